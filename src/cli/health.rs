@@ -61,7 +61,7 @@ impl Health {
             Failure::new(Exit::Unreachable, format!("no node answers at {}: {why}", self.admin))
                 .next("wharf health --admin HOST:PORT, with the node's listen.admin")
         };
-        let answer = match timeout(ANSWER_WITHIN, get(&self.admin, path)).await {
+        let answer = match timeout(ANSWER_WITHIN, get(&self.admin, path, MAX_HEALTH_ANSWER_BYTES)).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => return Err(silent(&error).into()),
             Err(_) => return Err(silent(&format_args!("not within {ANSWER_WITHIN:?}")).into()),
@@ -79,12 +79,12 @@ impl Health {
 }
 
 /// One request by hand: an HTTP client would be the only use of one.
-async fn get(addr: &str, path: &str) -> std::io::Result<String> {
+pub(super) async fn get(addr: &str, path: &str, most_bytes: u64) -> std::io::Result<String> {
     let mut stream = Env::real().net.connect(addr).await?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();
-    stream.take(MAX_HEALTH_ANSWER_BYTES).read_to_end(&mut answer).await?;
+    stream.take(most_bytes).read_to_end(&mut answer).await?;
     Ok(String::from_utf8_lossy(&answer).into_owned())
 }
 

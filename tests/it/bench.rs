@@ -104,6 +104,20 @@ async fn calls_copies_and_listeners() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn chores_a_restart_and_a_follower_that_lags() {
+    let _turn = Turn::take();
+    let steady = ["bench", "--json", "--rate", "100", "--duration", "6s"];
+    let bench = async |args: &[&str]| wharf("127.0.0.1:9", &[&steady, args].concat()).await;
+    let report = bench(&["--chores", "1s", "--restart"]).await.json();
+    assert!(number(&report["chores"]) >= 1.0 && number(&report["restart_ms"]) > 1.0, "{report}");
+    let report = bench(&["--kill-leader", "--lag", "300ms"]).await.json();
+    assert!(report["kill"]["lost"] == 0 && report["kill"]["duplicates"] == 0, "{report}");
+    assert!(bench(&["--kill-leader", "--lag", "3s"]).await.fails(2).contains("--duration"));
+    bench(&["--chores", "0s"]).await.fails(2);
+    bench(&["--restart", "--addr", "127.0.0.1:9"]).await.fails(2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_loss_of_the_leader_at_a_steady_rate() {
     let _turn = Turn::take();
     let args = ["--kill-leader", "--rate", "100", "--duration", "6s"];

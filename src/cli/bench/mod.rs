@@ -8,6 +8,8 @@
 //! arrive here. A run in which a confirmed package went missing fails.
 
 mod audience;
+mod chores;
+mod faults;
 mod pacer;
 mod plan;
 mod report;
@@ -20,11 +22,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use clap::{Args, ValueEnum};
+use bytesize::ByteSize;
+use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use self::audience::Audience;
+use self::chores::Chores;
+use self::faults::KillSignal;
 use self::plan::{Mode, Plan};
 use self::report::{Kill, Latency, Report, mb, ms, per_s};
 use self::stage::Stage;
@@ -54,6 +59,8 @@ const DEFAULT_COUNT: u64 = 200_000;
 const MOST_A_SECOND: f64 = 1e6;
 /// What the queue is called in which packages wait all the time.
 const WAITING: &str = "waiting";
+/// The same of what chores purge.
+const CHORES: &str = "chores";
 /// What listeners listen to, and nothing else is published under.
 const NEWS: &str = "news";
 /// The most packages that one run holds in mind.
@@ -82,6 +89,8 @@ Examples:
   wharf bench --rate 1000 --duration 30s         latency at a steady rate, counted from when each was due
   wharf bench --waiting 1000000                  what it costs that a million packages wait elsewhere
   wharf bench --kill-leader                      the longest pause when the leader dies
+  wharf bench --rate 1000 --duration 60s --chores 5s   latency beside snapshots, purges, scrapes and history
+  wharf bench --waiting 1000000 --restart        how long a node that holds a million takes to come back
   wharf bench --unary 64                         one package a call, 64 callers at once
   wharf bench --calls 16 --rate 500 --duration 20s   from call to result: submitted, worked, answered
   wharf bench --fanout 100 --count 1000000       each package published to 100 queues, by a route for each
@@ -143,6 +152,15 @@ pub struct Bench {
     /// How the leader is lost: killed, or stopped so that it falls silent with its connections open.
     #[arg(long, value_enum, default_value_t, value_name = "SIGNAL", requires = "kill_leader")]
     kill_signal: KillSignal,
+    /// Freeze a follower for so long before the leader is lost, so that the logs of those that are left differ.
+    #[arg(long, value_name = "DURATION", value_parser = args::duration, requires = "kill_leader")]
+    lag: Option<Duration>,
+    /// Force a purge and writes of history so often, and on each node a scrape of its metrics and a snapshot.
+    #[arg(long, value_name = "EVERY", value_parser = args::duration, conflicts_with = "kill_leader")]
+    chores: Option<Duration>,
+    /// After the run, kill a follower and measure how long it takes from its start until it has caught up.
+    #[arg(long, conflicts_with = "kill_leader")]
+    restart: bool,
     /// One package a message: in each submit and in each completion.
     #[arg(long, conflicts_with = "unary")]
     single: bool,
@@ -157,16 +175,6 @@ pub struct Bench {
     json: bool,
 }
 
-/// What the leader gets.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-enum KillSignal {
-    /// SIGKILL: its connections break at once.
-    #[default]
-    Kill,
-    /// SIGSTOP: nothing tells that it is gone but its silence.
-    Stop,
-}
-
 impl Bench {
     /// `named`: an address was given on the command line, so that cluster is measured.
     pub async fn run(self, target: &Target, named: bool) -> anyhow::Result<Exit> {
@@ -176,13 +184,13 @@ impl Bench {
         let mut stage = self.stage(target, named).await?;
         let run = run_name();
         let queues: Vec<String> = (0..plan.queues).map(|queue| format!("{run}-{queue}")).collect();
-        let waiting = format!("{run}-{WAITING}");
+        let beside = [WAITING, CHORES].map(|queue| format!("{run}-{queue}"));
         let played = tokio::select! {
-            played = self.play(&plan, &queues, &waiting, &mut stage) => played,
+            played = self.play(&plan, &queues, &beside, &mut stage) => played,
             _ = interrupt.recv() => Err(Failure::new(Exit::Failed, "interrupted").into()),
             _ = terminate.recv() => Err(Failure::new(Exit::Failed, "interrupted").into()),
         };
-        let all_queues: Vec<String> = queues.into_iter().chain([waiting]).collect();
+        let all_queues: Vec<String> = queues.into_iter().chain(beside).collect();
         let outcome = match stage.close(&all_queues, played.is_err()).await {
             Ok(()) => played,
             // What went wrong with the cluster is the cause of whatever failed.
@@ -193,8 +201,11 @@ impl Bench {
 
     fn plan(&self, named: bool) -> anyhow::Result<Plan> {
         let usage = |message: &str| Err(Failure::new(Exit::Usage, message).into());
-        if self.kill_leader && named {
-            return usage("only a cluster of the bench's own loses its leader: leave out --addr");
+        if (self.kill_leader || self.restart) && named {
+            return usage("the bench kills only nodes of its own: leave out --addr");
+        }
+        if self.chores.is_some_and(|every| every.is_zero()) {
+            return usage("chores need time between them, as in --chores 5s");
         }
         if self.kill_leader && self.nodes < 3 {
             return usage("with fewer than three nodes nothing goes on once the leader is lost: leave out --nodes");
@@ -225,6 +236,9 @@ impl Bench {
             _ if self.publish_only => Mode::Publish,
             _ => Mode::Cycle,
         };
+        if self.lag.zip(rate).is_some_and(|(lag, rate)| lag.as_secs_f64() * 3.0 > count as f64 / rate as f64) {
+            return usage("the run must last at least three times as long as --lag: name a longer --duration");
+        }
         let (payload_bytes, window) = (usize::try_from(self.payload)?, usize::try_from(self.window)?);
         let &Self { producers, consumers, prefetch, single, waiting, .. } = self;
         Ok(Plan {
@@ -251,7 +265,11 @@ impl Bench {
             client.check_reachable(Duration::from_millis(limits::CLIENT_REFUSED_MS)).await?;
             return Ok(Stage::Foreign { client, addrs: target.addr.join(",") });
         }
-        let options = Options { nodes: self.nodes, temporary_below: self.dir.clone(), ..Options::default() };
+        let mut options = Options { nodes: self.nodes, temporary_below: self.dir.clone(), ..Options::default() };
+        if self.chores.is_some() {
+            // Or a short run would never purge its log.
+            options.configure = Arc::new(|config| config.raft.log_keep = ByteSize::mib(1));
+        }
         Ok(Stage::Own(Box::new(Cluster::start(options).await?)))
     }
 
@@ -259,7 +277,7 @@ impl Bench {
         &self,
         plan: &Arc<Plan>,
         queues: &[String],
-        waiting: &str,
+        [waiting, purged]: &[String; 2],
         stage: &mut Stage,
     ) -> anyhow::Result<Report> {
         let at_once = matches!(plan.mode, Mode::Cycle | Mode::Call { .. });
@@ -286,6 +304,10 @@ impl Bench {
             None => say.tell(format_args!("node {leader} leads; {} packages follow", plan.count)),
         }
 
+        let chores = match self.chores {
+            Some(every) => Chores::begin(&client, purged, every).await?,
+            None => Chores::default(),
+        };
         let before = stage.used()?;
         let tally = Arc::new(Tally::new(plan.count, self.kill_leader));
         let scene =
@@ -320,10 +342,14 @@ impl Bench {
         }
         let count = plan.until.map_or(plan.count, |_| tally.confirmed_count());
         let cpu = stage.used()?.since(&before, same_leader.then_some(leader), count);
-        let heard = audience.leave()?;
+        let (heard, chores) = (audience.leave()?, chores.end()?);
         if memory.is_none() {
             (memory, disk) = (stage.memory_bytes(), stage.disk_bytes());
         }
+        let restart_ms = match stage {
+            Stage::Own(cluster) if self.restart => Some(ms(faults::restart(cluster).await?.as_micros() as u64)),
+            _ => None,
+        };
 
         let lead_us = plan.due_us(0).unwrap_or(0);
         let (confirms, deliveries) = (tally.confirms(), tally.deliveries());
@@ -360,6 +386,8 @@ impl Bench {
             call_ms,
             listeners: self.listeners,
             heard,
+            chores: self.chores.map(|_| chores),
+            restart_ms,
             lost: if consumes { tally.lost() } else { 0 },
             retries: tally.retries(),
         })
@@ -375,14 +403,9 @@ impl Bench {
     ) -> anyhow::Result<()> {
         let (true, Stage::Own(cluster)) = (self.kill_leader, stage) else { return Ok(()) };
         let third = plan.lasts().unwrap_or_default() / 3;
-        sleep_until(tally.instant(plan.due_us(0).unwrap_or(0)) + third.min(KILL_AT)).await;
-        let leader = cluster.leader(READY_WITHIN).await?;
-        match self.kill_signal {
-            KillSignal::Kill => cluster.kill(leader).await?,
-            KillSignal::Stop => cluster.freeze(leader)?,
-        }
-        let how = if self.kill_signal == KillSignal::Kill { "killed" } else { "stopped" };
-        say.tell(format_args!("node {leader}, the leader, was {how}"));
+        let at = tally.instant(plan.due_us(0).unwrap_or(0)) + third.min(KILL_AT);
+        let done = faults::lose_leader(cluster, at, self.kill_signal, self.lag).await?;
+        say.tell(format_args!("{done}"));
         Ok(())
     }
 

@@ -39,6 +39,12 @@ pub struct Report {
     /// Packages that listeners were told, all together.
     #[serde(skip_serializing_if = "none")]
     pub heard: u64,
+    /// Rounds of chores that were finished during the run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub chores: Option<u64>,
+    /// From the start of a node that was killed until it had caught up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restart_ms: Option<f64>,
     /// Packages confirmed and never delivered; the run failed.
     #[serde(skip)]
     pub lost: u64,
@@ -117,6 +123,7 @@ impl Report {
                     listeners => format!("{listeners}, which heard {} packages", self.heard),
                 },
             ),
+            ("chores", self.chores.map(|rounds| format!("{rounds} rounds finished")).unwrap_or_default()),
             ("published", rate(self.publish_per_s, ", each confirmed")),
             ("cycle", rate(self.cycle_per_s, ", each confirmed, delivered and completed")),
             ("drained", rate(self.drain_per_s, ", each delivered and completed")),
@@ -126,6 +133,7 @@ impl Report {
             ("cpu a package", self.cpu_us_per_package.text()),
             ("memory", self.memory_text()),
             ("disk", self.disk_mb.map(|mb| format!("{mb:.0} MB of all nodes")).unwrap_or_default()),
+            ("restart", self.restart_ms.map(|ms| format!("caught up after {ms:.0} ms")).unwrap_or_default()),
             ("leader lost", self.kill.map(|kill| kill.text()).unwrap_or_default()),
         ]
     }
@@ -200,6 +208,8 @@ mod tests {
             call_ms: None,
             listeners: 0,
             heard: 0,
+            chores: None,
+            restart_ms: None,
             lost: 0,
             retries: vec![],
         }

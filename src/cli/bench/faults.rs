@@ -1,0 +1,73 @@
+//! What the bench does to nodes of its own: the leader is lost, a follower starts again.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::ValueEnum;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::READY_WITHIN;
+use crate::cli::local::Cluster;
+use crate::types::NodeId;
+
+/// How often a node that starts is asked how far it is, and how long it may take.
+const ASK_EVERY: Duration = Duration::from_millis(10);
+const RESTART_WITHIN: Duration = Duration::from_secs(600);
+
+/// What the leader gets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum KillSignal {
+    /// SIGKILL: its connections break at once.
+    #[default]
+    Kill,
+    /// SIGSTOP: nothing tells that it is gone but its silence.
+    Stop,
+}
+
+/// Takes the leader away, no earlier than `at`, and tells what was done. With a `lag` a follower lies frozen for so long
+/// before, and wakes with a shorter log than the others.
+pub async fn lose_leader(
+    cluster: &mut Cluster,
+    at: Instant,
+    signal: KillSignal,
+    lag: Option<Duration>,
+) -> anyhow::Result<String> {
+    sleep_until(at).await;
+    let leader = cluster.leader(READY_WITHIN).await?;
+    let follower = follower(cluster, leader)?;
+    if let Some(lag) = lag {
+        cluster.freeze(follower)?;
+        sleep(lag).await;
+    }
+    let how = match signal {
+        KillSignal::Kill => cluster.kill(leader).await.map(|()| "killed")?,
+        KillSignal::Stop => cluster.freeze(leader).map(|()| "stopped")?,
+    };
+    let told = format!("node {leader}, the leader, was {how}");
+    let Some(lag) = lag else { return Ok(told) };
+    cluster.thaw(follower)?;
+    Ok(format!("{told}, with node {follower} {lag:?} behind"))
+}
+
+/// Kills a follower, or the only node, and starts it again: how long until it knows a leader and has applied all there was.
+pub async fn restart(cluster: &mut Cluster) -> anyhow::Result<Duration> {
+    let (client, leader) = (cluster.client()?, cluster.leader(READY_WITHIN).await?);
+    let applied = client.status_of(&cluster.node(leader)?.client_addr, READY_WITHIN).await?.applied_index;
+    let node = follower(cluster, leader).unwrap_or(leader);
+    cluster.kill(node).await?;
+    let began = Instant::now();
+    cluster.restart(node)?;
+    loop {
+        let status = client.status_of(&cluster.node(node)?.client_addr, READY_WITHIN).await;
+        if status.is_ok_and(|status| status.leader != 0 && status.applied_index >= applied) {
+            return Ok(began.elapsed());
+        }
+        cluster.check_alive()?;
+        anyhow::ensure!(began.elapsed() < RESTART_WITHIN, "node {node} was not back within {RESTART_WITHIN:?}");
+        sleep(ASK_EVERY).await;
+    }
+}
+
+fn follower(cluster: &Cluster, leader: NodeId) -> anyhow::Result<NodeId> {
+    cluster.ids().into_iter().find(|node| *node != leader).context("there is no follower")
+}
