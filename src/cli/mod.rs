@@ -29,6 +29,7 @@ mod queues;
 mod routes;
 mod rows;
 mod rule;
+mod runtime;
 mod serve;
 mod settings;
 mod submit;
@@ -190,17 +191,6 @@ struct Told {
     addr: bool,
 }
 
-/// Half of the processors, for the other half has the log's thread and the kernel's network to carry:
-/// measured in `benches/README.md`. `TOKIO_WORKER_THREADS` sets another number.
-fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        builder.worker_threads(processors.div_ceil(2));
-    }
-    builder.enable_all().build()
-}
-
 fn run(cli: Cli, told: Told) -> anyhow::Result<Exit> {
     if let Some(parent) = cli.die_with {
         local::die_with(parent)?;
@@ -208,7 +198,10 @@ fn run(cli: Cli, told: Told) -> anyhow::Result<Exit> {
     if let Verb::Become(verb) = cli.verb {
         verb.run();
     }
-    let runtime = runtime()?;
+    let runtime = match cli.verb {
+        Verb::Serve(_) | Verb::Bench(_) => runtime::for_load()?,
+        _ => runtime::ordinary()?,
+    };
     let exit = runtime.block_on(async move {
         if let Some(target) = cli.verb.calls(&cli.target).filter(|_| !told.patient) {
             let within = Duration::from_millis(limits::CLIENT_REFUSED_MS);

@@ -1,0 +1,28 @@
+//! The threads that a verb runs on. `docs/adr/0018` has the reasons.
+
+use std::io;
+use std::num::NonZero;
+
+use tokio::runtime::{Builder, Runtime};
+
+/// For verbs that may block while their tasks go on.
+pub fn ordinary() -> io::Result<Runtime> {
+    Builder::new_multi_thread().worker_threads(threads()).enable_all().build()
+}
+
+/// For a node, and for what loads one. Where they have a single thread, tasks run in the order in which they were woken: all
+/// that has arrived is read before any of it is passed on. The other scheduler follows each request to its end first.
+pub fn for_load() -> io::Result<Runtime> {
+    if threads() > 1 {
+        return ordinary();
+    }
+    Builder::new_current_thread().enable_all().build()
+}
+
+/// Half of the processors, for the other half has the log's thread and the kernel's network to carry.
+/// `TOKIO_WORKER_THREADS` sets another number.
+fn threads() -> usize {
+    let told = std::env::var("TOKIO_WORKER_THREADS").ok().and_then(|threads| threads.parse().ok());
+    told.or_else(|| std::thread::available_parallelism().ok().and_then(|all| NonZero::new(all.get().div_ceil(2))))
+        .map_or(1, NonZero::get)
+}
