@@ -6,6 +6,7 @@
 FROM rust:1.88-bookworm AS build
 WORKDIR /wharf
 COPY Cargo.toml Cargo.lock build.rs ./
+COPY .cargo .cargo
 COPY proto proto
 COPY src src
 # The manifest names a test and benches outside of src: they are not built here, but must be there.
