@@ -66,7 +66,7 @@ impl Home {
         }
         disk.create_dir(&log_dir)?;
         let log = Wal::open(Arc::clone(&disk), &log_dir, identity.incarnation, options)?;
-        let snapshots = Snapshots::open(Arc::clone(&disk), &snapshots_dir)?;
+        let snapshots = Snapshots::open(Arc::clone(&disk), &snapshots_dir)?.beside(log.stats());
         Ok(Self {
             is_new,
             log: Arc::new(log),

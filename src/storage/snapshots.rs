@@ -14,6 +14,8 @@
 //! The state is checked at every read, also when it is sent; the follower that takes it in builds
 //! its own file from it. The caller purges the log only after `finish`.
 
+mod pace;
+
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,9 +26,11 @@ use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use self::pace::{Pace, rest};
 use super::disk::{self, Disk, File, read_full};
 use super::error::Error;
 use super::log::LogId;
+use super::stats::IoStats;
 use crate::types::limits;
 use crate::types::mutant::{self, Mutant};
 
@@ -67,6 +71,8 @@ pub struct Snapshot {
 /// The snapshots of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct Snapshots {
+    /// Of the log on the same disk.
+    log: Arc<IoStats>,
     inner: Arc<Inner>,
 }
 
@@ -103,7 +109,12 @@ impl Snapshots {
         stored.sort_by_key(|snapshot| snapshot.meta.last);
         let inner =
             Inner { disk, dir: dir.to_path_buf(), stored: Mutex::new(stored), damaged, temporaries: AtomicU64::new(0) };
-        Ok(Self { inner: Arc::new(inner) })
+        Ok(Self { inner: Arc::new(inner), log: Arc::default() })
+    }
+
+    /// They are written with regard for this log.
+    pub(super) fn beside(self, log: Arc<IoStats>) -> Self {
+        Self { log, ..self }
     }
 
     /// Whether a node has kept any in this directory.
@@ -154,6 +165,7 @@ impl Snapshots {
             frames: 0,
             state_bytes: 0,
             frame: empty_frame(),
+            pace: Pace::new(Arc::clone(&self.log)),
         })
     }
 
@@ -234,12 +246,6 @@ impl Drop for Temporary {
     }
 }
 
-/// Leaves the disk to others for so long, within a limit.
-#[expect(clippy::disallowed_methods, reason = "nothing is waited for")]
-fn rest(time: Duration) {
-    std::thread::sleep(time.min(Duration::from_millis(limits::SNAPSHOT_REST_MS)));
-}
-
 /// Takes the state in and writes it framed. Dropped without [`Builder::finish`]: nothing happened.
 pub struct Builder {
     temporary: Temporary,
@@ -249,6 +255,7 @@ pub struct Builder {
     state_bytes: u64,
     /// The next frame, its head left open.
     frame: Vec<u8>,
+    pace: Pace,
 }
 
 fn empty_frame() -> Vec<u8> {
@@ -293,7 +300,7 @@ impl Builder {
         let begin = Instant::now();
         self.temporary.file.write_at(&self.frame, self.at)?;
         self.temporary.file.sync()?;
-        rest(begin.elapsed());
+        self.pace.wrote_frame(begin.elapsed());
         self.at += self.frame.len() as u64;
         self.frames += 1;
         self.frame.truncate(FRAME_HEAD_BYTES);
@@ -422,7 +429,11 @@ impl Snapshot {
 
     /// Reads all of it and checks it.
     pub fn verify(&self) -> io::Result<()> {
-        io::copy(&mut self.body(), &mut io::sink()).map(drop)
+        let mut body = self.body();
+        while !body.ended {
+            body.next_frame()?;
+        }
+        Ok(())
     }
 }
 
@@ -639,13 +650,6 @@ mod tests {
                 );
             }
         }
-    }
-
-    #[test]
-    fn the_disk_is_left_to_others_for_a_moment() {
-        let begin = Instant::now();
-        rest(Duration::MAX);
-        assert!(begin.elapsed() >= Duration::from_millis(limits::SNAPSHOT_REST_MS));
     }
 
     /// Each frame is synced before the snapshot is whole.

@@ -46,7 +46,7 @@ use self::writer::{Step, Writer};
 use super::disk::{Disk, read_full};
 use super::error::Error;
 use super::log::{Done, Ends, Entry, Log, LogId, Read, Vote};
-use super::stats::IoCounts;
+use super::stats::{IoCounts, IoStats};
 use crate::types::limits;
 
 /// Who writes and syncs.
@@ -253,6 +253,11 @@ impl Wal {
     /// What was written and synced since opening.
     pub fn io(&self) -> IoCounts {
         self.shared.stats.counts()
+    }
+
+    /// The same, as it goes on.
+    pub(super) fn stats(&self) -> Arc<IoStats> {
+        Arc::clone(&self.shared.stats)
     }
 
     /// What the segments take on disk, but for one made ahead.

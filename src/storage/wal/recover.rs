@@ -78,12 +78,10 @@ pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64, cache_bytes: usize
     };
 
     // Segments made ahead are zeros and come last.
-    let mut bytes = Vec::new();
     let mut unused = Vec::new();
     while let Some(number) = numbers.last().copied() {
         let segment = open(number)?;
-        segment.read_all(&mut bytes)?;
-        if !record::all_zero(&bytes) {
+        if !segment.is_blank()? {
             break;
         }
         numbers.pop();
@@ -91,7 +89,7 @@ pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64, cache_bytes: usize
     }
     let Some(last) = numbers.last().copied() else { return Err(Error::NoLog { dir: dir.to_path_buf() }) };
 
-    let mut scan = Scan::new(cache_bytes);
+    let (mut scan, mut bytes) = (Scan::new(cache_bytes), Vec::new());
     for number in &numbers {
         let segment = open(*number)?;
         segment.read_all(&mut bytes)?;
@@ -110,11 +108,16 @@ pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64, cache_bytes: usize
         return Err(damaged(first, 0, "entries before it are neither there nor purged"));
     }
 
-    // The last segment's very first write may be torn: then the log ends in the one before.
+    // The last segment's very first write may be torn: then the log ends in the one before. One clean segment made ahead is
+    // kept; a torn or left over one is made anew.
+    let mut ahead = None;
     if !scan.segments.contains_key(&last) {
         unused.insert(0, open(last)?);
+        scan.active().segment.read_all(&mut bytes)?;
+    } else if !unused.is_empty() {
+        ahead = Some(unused.remove(0));
     }
-    scan.repair(disk, dir, unused)
+    Ok(Recovered { ahead, ..scan.repair(disk, dir, &bytes, &unused)? })
 }
 
 fn damaged(file: &Path, offset: u64, what: impl Into<String>) -> Error {
@@ -235,7 +238,7 @@ impl Scan {
     fn check_tail(&self, bytes: &[u8], seed: Seed) -> Result<(), Error> {
         let Stop { file, offset, what } = &self.stopped;
         if *offset == 0 && !self.complete {
-            let before = self.segments.values().next_back().expect("a first segment was read");
+            let before = self.active();
             return Err(damaged(&before.segment.path, before.used, "the flush at its end is not whole"));
         }
         let suspect = self.flush + u64::from(self.complete);
@@ -249,15 +252,19 @@ impl Scan {
         }
     }
 
+    /// The last segment that holds records.
+    fn active(&self) -> &Known {
+        self.segments.values().next_back().expect("a first segment was read")
+    }
+
     /// Clears what is torn, ends its flush, and syncs: what was read may only be in the system's
-    /// memory, and from here on it counts as durable.
-    fn repair(self, disk: &dyn Disk, dir: &Path, mut unused: Vec<Segment>) -> Result<Recovered, Error> {
-        let known = self.segments.values().next_back().expect("a log has a segment");
-        let (active, mut offset) = (known.segment.clone(), known.used);
-        let mut bytes = Vec::new();
-        active.read_all(&mut bytes)?;
+    /// memory, and from here on it counts as durable. `bytes` are the active segment's; `unused` ones are removed.
+    fn repair(self, disk: &dyn Disk, dir: &Path, bytes: &[u8], unused: &[Segment]) -> Result<Recovered, Error> {
+        let (active, mut offset) = (self.active().segment.clone(), self.active().used);
         let rest = bytes.get(offset as usize..).unwrap_or_default();
-        if let Some(dirty) = rest.iter().rposition(|byte| *byte != 0) {
+        if !record::all_zero(rest)
+            && let Some(dirty) = rest.iter().rposition(|byte| *byte != 0)
+        {
             active.file.write_at(&vec![0; dirty + 1], offset)?;
             active.file.sync()?;
         }
@@ -276,15 +283,6 @@ impl Scan {
             return Err(damaged(&active.path, offset, "the file ends before what was read of it"));
         }
 
-        // One clean segment made ahead is kept; a torn or left over one is made anew.
-        let ahead = match unused.first() {
-            Some(first) if first.number == active.number + 1 => {
-                first.read_all(&mut bytes)?;
-                let clean = record::all_zero(&bytes) && bytes.len() as u64 == first.capacity && first.capacity > 0;
-                clean.then(|| unused.remove(0))
-            }
-            _ => None,
-        };
         for segment in unused.iter().rev() {
             disk.remove(&segment.path)?;
         }
@@ -295,6 +293,6 @@ impl Scan {
         if let Some(known) = segments.get_mut(&active.number) {
             known.used = offset;
         }
-        Ok(Recovered { index: self.index, segments, active, offset, page, flush: self.flush + 1, ahead })
+        Ok(Recovered { index: self.index, segments, active, offset, page, flush: self.flush + 1, ahead: None })
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::record::Seed;
+use super::record::{Seed, all_zero};
 use crate::storage::disk::{Disk, File, read_full};
 use crate::types::limits;
 
@@ -91,9 +91,20 @@ impl Segment {
         Ok(offset + len as u64)
     }
 
+    /// Whether it holds nothing but zeros. One that was written to is seen by its first piece.
+    pub fn is_blank(&self) -> io::Result<bool> {
+        let mut piece = vec![0; limits::SEGMENT_PIECE_BYTES];
+        for offset in (0..self.capacity).step_by(piece.len()) {
+            let read = read_full(&*self.file, &mut piece, offset)?;
+            if !all_zero(&piece[..read]) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// The whole file, into a buffer that is reused.
     pub fn read_all(&self, bytes: &mut Vec<u8>) -> io::Result<()> {
-        bytes.clear();
         bytes.resize(self.capacity as usize, 0);
         let read = read_full(&*self.file, bytes, 0)?;
         bytes.truncate(read);

@@ -45,7 +45,7 @@ pub struct Shared {
     pub wake_task: Notify,
     /// Told when the queue got shorter.
     pub room: Notify,
-    pub stats: IoStats,
+    pub stats: Arc<IoStats>,
     fatal: watch::Sender<Option<Arc<str>>>,
     full: AtomicBool,
 }
@@ -70,7 +70,7 @@ impl Shared {
             wake: Condvar::new(),
             wake_task: Notify::new(),
             room: Notify::new(),
-            stats: IoStats::default(),
+            stats: Arc::default(),
             fatal: watch::Sender::new(None),
             full: AtomicBool::new(false),
         }
