@@ -1,5 +1,7 @@
 //! ClusterService.
 
+use std::time::Duration;
+
 use super::authorize::Action;
 use super::call::Call;
 use super::forward::{Place, Rpc};
@@ -12,6 +14,7 @@ use crate::machine::command::{Fingerprint, Op, SetCluster};
 use crate::proto::v1;
 use crate::proto::v1::cluster_service_server::ClusterService;
 use crate::raft::handle::{FingerprintResult, Lane, ProposeError, TransferError};
+use crate::types::limits;
 
 unary_service! {
     ClusterService {
@@ -135,7 +138,9 @@ impl Rpc for v1::TakeSnapshotRequest {
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
-        let snapshot_index = core.raft.take_snapshot(call.left()).await?;
+        // A large state takes longer than an ordinary call may.
+        let within = call.waits_until().map_or(Duration::from_millis(limits::SNAPSHOT_TRANSFER_MS), |_| call.left());
+        let snapshot_index = core.raft.take_snapshot(within).await?;
         Ok(v1::TakeSnapshotResponse { snapshot_index, revision: core.revision() })
     }
 }

@@ -19,7 +19,8 @@ pub fn encoded(deliveries: &[Delivery]) -> v1::Deliver {
     let mut fields = Vec::new();
     // Packages that follow each other mostly came at one time: it is written once.
     let (mut wall, mut create) = (None, Vec::new());
-    for delivery in deliveries {
+    for (place, delivery) in deliveries.iter().enumerate() {
+        deliveries.get(place + 2).inspect(|later| later.body.fetch_payload());
         if wall != Some(delivery.body.create()) {
             create.clear();
             moment(20, delivery.body.create(), &mut create);

@@ -21,6 +21,7 @@ mod hash;
 mod health;
 mod heard;
 mod history;
+mod inbound;
 mod lease;
 mod list;
 mod members;

@@ -7,14 +7,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::StreamExt;
+use futures::future::join_all;
+use futures::{TryStreamExt, stream};
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use super::call::Call;
 use super::forward::Rpc;
+use super::inbound::{FEW, Inbound, Joinable, Share};
 use super::oversize::is_oversize;
 use super::status::{self, Refusal};
 use super::validate::{At, Problems};
@@ -64,19 +67,19 @@ impl Rpc for v1::SubmitRequest {
         let Reply::Submitted(each) = reply else {
             return Err(Refusal::Internal("a submit was answered by something else"));
         };
-        fill(&mut results, each);
+        fill(&mut results, &each);
         core.report_refused(&mut results).await;
         Ok(v1::SubmitResponse { results, revision: revision.0 })
     }
 }
 
 /// Gives each package that went to the machine its answer.
-fn fill(results: &mut [v1::SubmitResult], each: Vec<Result<Submitted, Reject>>) {
+fn fill(results: &mut [v1::SubmitResult], each: &[Result<Submitted, Reject>]) {
     let open = results.iter_mut().enumerate().filter(|(_, result)| result.error.is_none());
     for ((index, result), submitted) in open.zip(each) {
         match submitted {
             Ok(submitted) => result.duplicate = submitted.duplicate,
-            Err(reject) => result.error = Some(status::message(placed(reject, index).into())),
+            Err(reject) => result.error = Some(status::message(placed(reject.clone(), index).into())),
         }
     }
 }
@@ -88,11 +91,11 @@ fn refuse_open(results: &mut [v1::SubmitResult], refusal: Refusal) {
     open.for_each(|result| result.error = Some(error.clone()));
 }
 
-/// The machine may have got fewer packages: its places are not the client's.
-fn placed(reject: Reject, index: usize) -> Reject {
-    let placed = |field: String| {
-        let field = field.split_once("].").map_or(field.as_str(), |(_, field)| field);
-        format!("packages[{index}].{field}")
+/// The machine may have got fewer packages, or those of several requests: its places are not the client's.
+pub fn placed(reject: Reject, index: usize) -> Reject {
+    let placed = |field: String| match (field.split_once('['), field.split_once(']')) {
+        (Some((list, _)), Some((_, rest))) => format!("{list}[{index}]{rest}"),
+        _ => field,
     };
     match reject {
         Reject::BadField { field, problem } => Reject::BadField { field: placed(field), problem },
@@ -163,8 +166,29 @@ fn prepare(packages: Vec<v1::NewPackage>, atomic: bool, env: &Env) -> Prepared {
     Prepared { submit: Submit { packages: good, atomic }, results, refused }
 }
 
-/// An answer on its way, with its places in the stream's bound.
-type Answer = (v1::SubmitStreamResponse, Option<OwnedSemaphorePermit>);
+impl Joinable for v1::SubmitStreamRequest {
+    fn share(&self) -> Option<Share> {
+        let joins = !self.atomic && self.packages.len() <= FEW;
+        joins.then(|| Share { packages: self.packages.len(), bytes: self.encoded_len() })
+    }
+}
+
+/// The answers to the requests of one command on their way, with their places in the stream's bound.
+struct Answers {
+    each: std::vec::IntoIter<v1::SubmitStreamResponse>,
+    places: Option<OwnedSemaphorePermit>,
+}
+
+impl Iterator for Answers {
+    type Item = v1::SubmitStreamResponse;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.each.len() == 1 {
+            self.places = None;
+        }
+        self.each.next()
+    }
+}
 
 /// Serves a submit stream on the leader.
 pub fn serve(
@@ -173,14 +197,14 @@ pub fn serve(
 ) -> Response<BoxStream<v1::SubmitStreamResponse>> {
     const BOUND: usize = limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM;
     // Each answer has a place or more; one more for the last word.
-    let (outbound, answers) = mpsc::channel::<Result<Answer, Status>>(BOUND + 1);
+    let (outbound, answers) = mpsc::channel::<Result<Answers, Status>>(BOUND + 1);
     let pending = Arc::new(Pending { core: core.clone(), outbound, waiting: Mutex::default() });
-    tokio::spawn(read(core, inbound, pending));
-    let answers = ReceiverStream::new(answers).map(|answer| answer.map(|(answer, _place)| answer));
+    tokio::spawn(read(core, Inbound::new(inbound), pending));
+    let answers = ReceiverStream::new(answers).map_ok(|answers| stream::iter(answers.map(Ok))).try_flatten();
     Response::new(Box::pin(answers))
 }
 
-async fn read(core: Arc<Core>, mut inbound: Streaming<v1::SubmitStreamRequest>, pending: Arc<Pending>) {
+async fn read(core: Arc<Core>, mut inbound: Inbound<v1::SubmitStreamRequest>, pending: Arc<Pending>) {
     let places = Arc::new(Semaphore::new(limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM));
     let mut token = 0;
     let mut standing = core.raft.standing();
@@ -191,7 +215,7 @@ async fn read(core: Arc<Core>, mut inbound: Streaming<v1::SubmitStreamRequest>, 
             led = standing.wait_for(|standing| standing.leading.is_none()) => {
                 break led.ok().map(|led| Refusal::from(ProposeError::NotLeader { leader: led.leader.clone() }));
             }
-            next = inbound.message() => next,
+            next = inbound.next() => next,
         };
         let request = match next {
             Ok(Some(request)) => request,
@@ -199,23 +223,28 @@ async fn read(core: Arc<Core>, mut inbound: Streaming<v1::SubmitStreamRequest>, 
             // A client that broke and one that has said all are the same: what was read is answered.
             Ok(None) | Err(_) => break None,
         };
+        let others = inbound.joining(&request, places.available_permits());
         // A place for each result.
-        let count = request.packages.len().clamp(1, limits::MAX_PACKAGES_A_SUBMIT) as u32;
-        let Ok(place) = places.clone().acquire_many_owned(count).await else { return };
+        let results =
+            |request: &v1::SubmitStreamRequest| request.packages.len().clamp(1, limits::MAX_PACKAGES_A_SUBMIT);
+        let count = results(&request) + others.iter().map(results).sum::<usize>();
+        let Ok(place) = places.clone().acquire_many_owned(count as u32).await else { return };
         core.raft.ready(Lane::Submit).await;
-        token += 1;
-        let seq = request.seq;
-        let (mut submit, mut results) = prepare_alone(request, &core.env);
-        if let Err(refusal) = screen(&core, &mut submit, &mut results).await {
-            submit.packages.clear();
-            refuse_open(results.told(), refusal);
+        let (mut submit, first) = admit(&core, request).await;
+        submit.packages.reserve(count - submit.packages.len());
+        let mut waiting = Waiting { requests: Vec::with_capacity(1 + others.len()), place };
+        waiting.requests.push(first);
+        for request in others {
+            let (more, asked) = admit(&core, request).await;
+            submit.packages.extend(more.packages);
+            waiting.requests.push(asked);
         }
         if submit.packages.is_empty() {
-            let revision = core.raft.view(|machine| machine.revision().0);
-            pending.tell(results.answer(seq, revision), place);
+            pending.tell(waiting, core.raft.view(|machine| machine.revision().0));
             continue;
         }
-        pending.waiting.lock().insert(token, Waiting { seq, results, place });
+        token += 1;
+        pending.waiting.lock().insert(token, waiting);
         let command = Command { op: Some(Op::Submit(submit)) };
         let sink: Arc<dyn Sink> = pending.clone();
         core.raft.send(Lane::Submit, command, Responder::Sink(sink, token));
@@ -230,6 +259,18 @@ async fn read(core: Arc<Core>, mut inbound: Streaming<v1::SubmitStreamRequest>, 
         // The client may be gone: then nobody needs to know.
         let _ = pending.outbound.try_send(Err(refusal.into()));
     }
+}
+
+/// What of a stream's request goes to the machine, and what waits for the answer.
+async fn admit(core: &Core, request: v1::SubmitStreamRequest) -> (Submit, Asked) {
+    let seq = request.seq;
+    let (mut submit, mut results) = prepare_alone(request, &core.env);
+    if let Err(refusal) = screen(core, &mut submit, &mut results).await {
+        submit.packages.clear();
+        refuse_open(results.told(), refusal);
+    }
+    let proposed = submit.packages.len();
+    (submit, Asked { seq, results, proposed })
 }
 
 /// A stream's request. One that cannot be read at all gets one result that says so.
@@ -248,55 +289,75 @@ fn prepare_alone(request: v1::SubmitStreamRequest, env: &Env) -> (Submit, Result
 /// The requests of one stream that wait for the machine.
 struct Pending {
     core: Arc<Core>,
-    outbound: mpsc::Sender<Result<Answer, Status>>,
+    outbound: mpsc::Sender<Result<Answers, Status>>,
     /// By token.
     waiting: Mutex<BTreeMap<u64, Waiting>>,
 }
 
+/// The requests of one command.
 struct Waiting {
-    seq: u64,
-    results: Results,
+    requests: Vec<Asked>,
     place: OwnedSemaphorePermit,
 }
 
+struct Asked {
+    seq: u64,
+    results: Results,
+    /// So many of the command's packages are its own.
+    proposed: usize,
+}
+
+impl Waiting {
+    /// Gives each request its part of what the machine said.
+    fn fill(&mut self, mut each: &[Result<Submitted, Reject>]) {
+        for Asked { results, proposed, .. } in &mut self.requests {
+            let own = each.split_off(..*proposed).expect("the machine answers each package");
+            // Mostly they are all new, and there is nothing to add.
+            if !own.iter().all(|submitted| matches!(submitted, Ok(Submitted { duplicate: false }))) {
+                fill(results.told(), own);
+            }
+        }
+    }
+
+    fn refuse(&mut self, refusal: &Refusal) {
+        for asked in &mut self.requests {
+            refuse_open(asked.results.told(), refusal.clone());
+        }
+    }
+}
+
 impl Pending {
-    fn tell(&self, mut answer: v1::SubmitStreamResponse, place: OwnedSemaphorePermit) {
-        if refused::among(&answer.results) {
+    fn tell(&self, Waiting { requests, place }: Waiting, revision: u64) {
+        let each: Vec<_> = requests.into_iter().map(|asked| asked.results.answer(asked.seq, revision)).collect();
+        let mut answers = Answers { each: each.into_iter(), places: Some(place) };
+        if answers.each.as_slice().iter().any(|answer| refused::among(&answer.results)) {
             let (core, outbound) = (self.core.clone(), self.outbound.clone());
             tokio::spawn(async move {
-                core.report_refused(&mut answer.results).await;
-                let _ = outbound.try_send(Ok((answer, Some(place))));
+                let each = answers.each.as_mut_slice().iter_mut();
+                join_all(each.map(|answer| core.report_refused(&mut answer.results))).await;
+                let _ = outbound.try_send(Ok(answers));
             });
             return;
         }
         // There is room: the channel has one for each place. It may be closed, and then nobody listens.
-        let _ = self.outbound.try_send(Ok((answer, Some(place))));
+        let _ = self.outbound.try_send(Ok(answers));
     }
 }
 
 impl Sink for Pending {
     fn answer(&self, token: u64, result: Result<Outcome, ProposeError>) {
-        let Some(Waiting { seq, mut results, place }) = self.waiting.lock().remove(&token) else {
-            return;
-        };
+        let Some(mut waiting) = self.waiting.lock().remove(&token) else { return };
         let revision = match &result {
             Ok(outcome) => outcome.revision.0,
             Err(_) => self.core.raft.view(|machine| machine.revision().0),
         };
-        let refusal = match result {
-            Ok(Outcome { result: Ok(Reply::Submitted(each)), .. }) => {
-                // Mostly they are all new, and there is nothing to add.
-                if !each.iter().all(|submitted| matches!(submitted, Ok(Submitted { duplicate: false }))) {
-                    fill(results.told(), each);
-                }
-                return self.tell(results.answer(seq, revision), place);
-            }
-            Ok(Outcome { result: Ok(_), .. }) => Refusal::Internal("a submit was answered by something else"),
-            Ok(Outcome { result: Err(reject), .. }) => reject.into(),
-            Err(error) => error.into(),
-        };
-        refuse_open(results.told(), refusal);
-        self.tell(results.answer(seq, revision), place);
+        match result.map(|outcome| outcome.result) {
+            Ok(Ok(Reply::Submitted(each))) => waiting.fill(&each),
+            Ok(Ok(_)) => waiting.refuse(&Refusal::Internal("a submit was answered by something else")),
+            Ok(Err(reject)) => waiting.refuse(&reject.into()),
+            Err(error) => waiting.refuse(&error.into()),
+        }
+        self.tell(waiting, revision);
     }
 }
 

@@ -6,34 +6,37 @@
 //! `MAX_SETTLES_IN_FLIGHT_A_STREAM` requests have answers that the client has not taken; past that the
 //! stream is not read, and a client that takes nothing is cut off by dispatch.
 
+mod reader;
+
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Duration, Instant, timeout_at};
 use tonic::{Request, Response, Status, Streaming};
 
+use self::reader::Reader;
 use super::authorize::{Action, authorize};
 use super::call::Call;
 use super::forward::Route;
+use super::inbound::Inbound;
 use super::oversize::is_oversize;
 use super::status::{self, Refusal};
+use super::submit::placed;
 use super::validate::{At, Problems};
 use super::{Api, BoxStream, Core, answers, convert, deliver, settle};
 use crate::dispatch::{self, Attachment, End, Message, Settled, Stream, Taken};
-use crate::machine::command::{
-    Command, Complete, DrainSession, Extend, Fail, Heard, Op, OpenSession, Release, SetCredit,
-};
+use crate::machine::command::{Command, Op, OpenSession};
 use crate::machine::effect::{Verdict, VerdictKind};
-use crate::machine::{Outcome, Reject, Reply};
+use crate::machine::{Outcome, Reply};
 use crate::proto::v1;
 use crate::proto::v1::work_request::Request as Asked;
 use crate::proto::v1::work_response::Response as Told;
 use crate::proto::v1::worker_service_server::WorkerService;
-use crate::raft::handle::{Lane, ProposeError, Responder, Sink};
+use crate::raft::handle::{Lane, ProposeError, Sink};
 use crate::types::limits;
 
 const WORK: &str = "/wharf.v1.WorkerService/Work";
@@ -104,7 +107,17 @@ pub(super) struct Live {
     /// Why the reader gave up, for the writer to say.
     refusal: Mutex<Option<Status>>,
     /// Settlements that wait for the machine, by token.
-    waiting: Mutex<BTreeMap<u64, (Settled, OwnedSemaphorePermit)>>,
+    waiting: Mutex<BTreeMap<u64, (Owed, OwnedSemaphorePermit)>>,
+}
+
+/// The answers to come of one command.
+#[derive(Default)]
+struct Owed {
+    settled: Settled,
+    /// Where each settlement stood in its request.
+    indexes: Vec<usize>,
+    /// So many requests joined the first.
+    joined: u32,
 }
 
 pub(super) async fn serve(
@@ -132,6 +145,7 @@ pub(super) async fn serve(
     if opened.send(Ok(live.clone())).is_err() {
         return;
     }
+    let mut inbound = Inbound::new(inbound);
     if let Err(refusal) = work(&core, &live, &attachment, hello, &mut inbound).await {
         *live.refusal.lock() = Some(refusal.into());
         live.stream.end(End::Refused);
@@ -223,7 +237,7 @@ async fn work(
     live: &Arc<Live>,
     attachment: &Attachment,
     hello: OpenSession,
-    inbound: &mut Streaming<v1::WorkRequest>,
+    inbound: &mut Inbound<v1::WorkRequest>,
 ) -> Result<(), Refusal> {
     let stream = attachment.stream();
     stream.received(hello.received_fence);
@@ -237,17 +251,20 @@ async fn work(
     if timeout_at(Instant::now() + wait, stream.bound()).await.map_err(|_| unbound)?.is_none() {
         return Ok(());
     }
-    let mut reader = Reader { core, live, places: Arc::new(Semaphore::new(PLACES as usize)), token: 0 };
+    let mut reader = Reader::new(core, live);
     loop {
         stream.reading();
         let next = tokio::select! {
             biased;
             () = stream.ended() => return Ok(()),
-            next = inbound.message() => next,
+            next = inbound.next() => next,
         };
         stream.heard();
         match next {
-            Ok(Some(request)) => reader.take(request).await?,
+            Ok(Some(request)) => {
+                let others = inbound.joining(&request, reader.room());
+                reader.take(request, others).await?;
+            }
             Ok(None) => break,
             Err(status) if is_oversize(&status) => return Err(Refusal::Oversize),
             // The connection broke; dropping the attachment says so.
@@ -263,195 +280,6 @@ async fn work(
     Ok(())
 }
 
-/// Turns requests into commands.
-struct Reader<'a> {
-    core: &'a Core,
-    live: &'a Arc<Live>,
-    places: Arc<Semaphore>,
-    token: u64,
-}
-
-impl Reader<'_> {
-    async fn take(&mut self, request: v1::WorkRequest) -> Result<(), Refusal> {
-        let stream = &self.live.stream;
-        stream.received(request.received_fence);
-        if stream.sign_of_life_matters() {
-            let heard = Heard { speaker: Some(stream.speaker()) };
-            let sink: Arc<dyn Sink> = self.live.clone();
-            self.propose(Op::Heard(heard), Responder::Sink(sink, HEARD)).await;
-        }
-        match request.request {
-            Some(Asked::Done(done)) => self.done(done).await,
-            Some(Asked::Fail(fail)) => self.fail(fail).await,
-            Some(Asked::Extend(extend)) => self.extend(extend).await,
-            Some(Asked::Release(release)) => self.release(release).await,
-            Some(Asked::SetCredit(credit)) => {
-                if credit.max_in_flight > limits::MAX_IN_FLIGHT_CEILING {
-                    return Err(bad("set_credit.max_in_flight", "is above the ceiling"));
-                }
-                let speaker = Some(stream.speaker());
-                let op = Op::SetCredit(SetCredit { speaker, max_in_flight: credit.max_in_flight });
-                self.settle(op, Settled::default()).await
-            }
-            Some(Asked::Drain(v1::Drain {})) => {
-                let speaker = stream.speaker();
-                let op = Op::DrainSession(DrainSession { session: speaker.session, epoch: speaker.epoch });
-                self.settle(op, Settled::default()).await
-            }
-            Some(Asked::Ping(v1::Ping {})) => {
-                stream.pinged();
-                stream.push(Message::Pong);
-                Ok(())
-            }
-            Some(Asked::Hello(_)) => Err(bad("hello", "must come once: open another stream to say it again")),
-            None => Err(bad("request", "is empty or of a later version")),
-        }
-    }
-
-    async fn done(&mut self, done: v1::Done) -> Result<(), Refusal> {
-        let mut batch = Batch::new("done.completions", done.completions.len())?;
-        for (index, item) in done.completions.into_iter().enumerate() {
-            batch.name(&item.queue, &item.id, item.fence);
-            let at = At::Item("done.completions", index);
-            let item = settle::completion(item, at, &mut batch.problems, self.core);
-            if let Some(item) = batch.add(item)
-                && !item.children.is_empty()
-                && let Some(reject) = settle::refused_child(self.core, item, at).await?
-            {
-                batch.refuse_last(reject);
-            }
-        }
-        let speaker = Some(self.live.stream.speaker());
-        self.answer(batch, |completions| Op::Complete(Complete { speaker, completions })).await
-    }
-
-    async fn fail(&mut self, fail: v1::Fail) -> Result<(), Refusal> {
-        let mut batch = Batch::new("fail.failed", fail.failed.len())?;
-        for (index, item) in fail.failed.into_iter().enumerate() {
-            batch.name(&item.queue, &item.id, item.fence);
-            let item = settle::failed(item, At::Item("fail.failed", index), &mut batch.problems);
-            batch.add(item);
-        }
-        let speaker = Some(self.live.stream.speaker());
-        self.answer(batch, |failed| Op::Fail(Fail { speaker, failed })).await
-    }
-
-    async fn extend(&mut self, extend: v1::Extend) -> Result<(), Refusal> {
-        let mut batch = Batch::new("extend.extensions", extend.extensions.len())?;
-        for (index, item) in extend.extensions.into_iter().enumerate() {
-            batch.name(&item.queue, &item.id, item.fence);
-            let item = settle::extension(item, At::Item("extend.extensions", index), &mut batch.problems);
-            batch.add(item);
-        }
-        let speaker = Some(self.live.stream.speaker());
-        self.answer(batch, |extensions| Op::Extend(Extend { speaker, extensions })).await
-    }
-
-    async fn release(&mut self, release: v1::Release) -> Result<(), Refusal> {
-        let mut batch = Batch::new("release.held", release.held.len())?;
-        for (index, item) in release.held.into_iter().enumerate() {
-            batch.name(&item.queue, &item.id, item.fence);
-            let item = settle::held(item, At::Item("release.held", index), &mut batch.problems);
-            batch.add(item);
-        }
-        let speaker = Some(self.live.stream.speaker());
-        self.answer(batch, |leases| Op::Release(Release { speaker, leases })).await
-    }
-
-    /// Answers what is refused here, and sends the rest to the machine.
-    async fn answer<T>(&mut self, batch: Batch<T>, op: impl FnOnce(Vec<T>) -> Op) -> Result<(), Refusal> {
-        let Batch { items, settled, refused, .. } = batch;
-        if refused.count > 0 {
-            let place = self.place().await;
-            self.live.stream.settled(refused, place);
-        }
-        if items.is_empty() { Ok(()) } else { self.settle(op(items), settled).await }
-    }
-
-    async fn settle(&mut self, op: Op, settled: Settled) -> Result<(), Refusal> {
-        // No place: the stream has ended while it waited.
-        let Some(place) = self.place().await else { return Ok(()) };
-        self.token += 1;
-        self.live.waiting.lock().insert(self.token, (settled, place));
-        self.live.stream.outbox.owe();
-        let sink: Arc<dyn Sink> = self.live.clone();
-        self.propose(op, Responder::Sink(sink, self.token)).await;
-        Ok(())
-    }
-
-    async fn place(&self) -> Option<OwnedSemaphorePermit> {
-        tokio::select! {
-            biased;
-            place = self.places.clone().acquire_owned() => place.ok(),
-            () = self.live.stream.ended() => None,
-        }
-    }
-
-    async fn propose(&self, op: Op, responder: Responder) {
-        self.core.raft.ready(Lane::Settle).await;
-        self.core.raft.send(Lane::Settle, Command { op: Some(op) }, responder);
-    }
-}
-
-/// The settlements of one request: what goes to the machine, with the answers to come, and what is
-/// refused before.
-struct Batch<T> {
-    items: Vec<T>,
-    settled: Settled,
-    refused: Settled,
-    /// Where the last of the answers to come begins.
-    last: usize,
-    /// Of the item that is checked; nearly all have none.
-    problems: Problems,
-}
-
-impl<T> Batch<T> {
-    fn new(field: &str, len: usize) -> Result<Self, Refusal> {
-        let mut problems = Problems::default();
-        problems.items(field, len, limits::MAX_SETTLEMENTS_A_MESSAGE, false);
-        problems.check()?;
-        Ok(Self {
-            items: Vec::with_capacity(len),
-            settled: answers::with_capacity(len),
-            refused: Settled::default(),
-            last: 0,
-            problems: Problems::default(),
-        })
-    }
-
-    /// Names the next item as its client does, for the answer. It is checked then, and [`Self::add`] follows.
-    fn name(&mut self, queue: &str, id: &str, fence: u64) {
-        self.last = self.settled.written.len();
-        answers::taken(queue, id, fence, &mut self.settled);
-    }
-
-    /// The item, if it is not refused for its problems.
-    fn add(&mut self, item: T) -> Option<&mut T> {
-        if !self.problems.is_empty()
-            && let Some(refusal) = std::mem::take(&mut self.problems).refusal()
-        {
-            self.refuse(refusal);
-            return None;
-        }
-        self.items.push(item);
-        self.items.last_mut()
-    }
-
-    /// What was added last is refused after all.
-    fn refuse_last(&mut self, reject: Reject) {
-        self.items.pop();
-        self.refuse(dispatch::Refusal::Reject(reject));
-    }
-
-    /// What was named last is answered at once.
-    fn refuse(&mut self, refusal: dispatch::Refusal) {
-        self.settled.count -= 1;
-        self.refused.written.extend(self.settled.written.drain(self.last..));
-        self.refused.refused.push((self.refused.count, Arc::new(refusal)));
-        self.refused.count += 1;
-    }
-}
-
 /// Answers of settlements and signs of life.
 impl Sink for Live {
     fn answer(&self, token: u64, result: Result<Outcome, ProposeError>) {
@@ -462,7 +290,7 @@ impl Sink for Live {
             }
             return;
         }
-        let Some((mut settled, place)) = self.waiting.lock().remove(&token) else {
+        let Some((Owed { mut settled, indexes, .. }, place)) = self.waiting.lock().remove(&token) else {
             return;
         };
         let refusal = match result {
@@ -471,7 +299,7 @@ impl Sink for Live {
                 match result {
                     Ok(Reply::Settled(each)) => {
                         let refused = (0..settled.count).zip(each).filter_map(|(nth, result)| {
-                            let reject = result.err()?;
+                            let reject = placed(result.err()?, indexes[nth]);
                             Some((nth, Arc::new(dispatch::Refusal::Reject(reject))))
                         });
                         settled.refused = refused.collect();

@@ -20,6 +20,11 @@ impl Backoff {
         Self { random, started: Instant::now(), next_ms: limits::CLIENT_BACKOFF_FIRST_MS }
     }
 
+    /// A try went well: another row begins.
+    pub fn restart(&mut self, now: Instant) {
+        (self.started, self.next_ms) = (now, limits::CLIENT_BACKOFF_FIRST_MS);
+    }
+
     /// The next pause: between half and all of the current step, and never less than what the
     /// server asked for.
     pub fn pause(&mut self, asked: Option<Duration>) -> Duration {

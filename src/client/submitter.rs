@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use tokio::sync::{SemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tonic::{Code, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use super::backoff::Backoff;
 use super::call::{FOREVER, fits_a_message};
@@ -373,22 +373,12 @@ impl Pipeline {
             tokio::select! {
                 // In this order, so that a simulation repeats.
                 biased;
-                message = open.responses.next() => match message {
-                    Some(Ok(answer)) => {
-                        open.silence = Silence::begin();
-                        self.answered(&answer);
-                    }
-                    Some(Err(status)) => {
-                        let error = Error::from_status(&status);
-                        self.client.complain(&open.node, &error);
-                        self.client.nodes.learn(status.metadata());
+                message = open.responses.next() => {
+                    open.silence = Silence::begin();
+                    if let Err(error) = self.hear(&open.node, message, &mut open.responses) {
                         return Some(error);
                     }
-                    None => {
-                        self.client.nodes.elsewhere(&open.node);
-                        return Some(Error::unreachable("the node ended the stream"));
-                    }
-                },
+                }
                 room = open.requests.reserve(), if may_send => match room {
                     Ok(room) => if let Some(request) = self.next_request() { room.send(request) },
                     Err(_) => return Some(Error::unreachable("the stream broke")),
@@ -419,6 +409,36 @@ impl Pipeline {
                 }
             }
         }
+    }
+
+    /// Takes in a message, and all that arrived with it: no more than the window lets be unanswered.
+    fn hear(
+        &mut self,
+        node: &Node,
+        first: Option<Result<wire::Answer, Status>>,
+        responses: &mut Streaming<wire::Answer>,
+    ) -> Result<(), Error> {
+        let now = Instant::now();
+        if let Some(observer) = &self.on_answers {
+            observer();
+        }
+        let others = std::iter::from_fn(|| responses.next().now_or_never()).take(self.sent.len());
+        for message in [first].into_iter().chain(others) {
+            match message {
+                Some(Ok(answer)) => self.answered(&answer, now),
+                Some(Err(status)) => {
+                    let error = Error::from_status(&status);
+                    self.client.complain(node, &error);
+                    self.client.nodes.learn(status.metadata());
+                    return Err(error);
+                }
+                None => {
+                    self.client.nodes.elsewhere(node);
+                    return Err(Error::unreachable("the node ended the stream"));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Sends while there is room.
@@ -469,11 +489,8 @@ impl Pipeline {
         Some(request)
     }
 
-    fn answered(&mut self, answer: &wire::Answer) {
+    fn answered(&mut self, answer: &wire::Answer, now: Instant) {
         let Some(mut group) = self.sent.remove(&answer.seq) else { return };
-        if let Some(observer) = &self.on_answers {
-            observer();
-        }
         let results = answer.results();
         if group.len() != results.len() {
             let error = malformed("a submit with the wrong number of results");
@@ -482,7 +499,6 @@ impl Pipeline {
         }
         let mut pause = None;
         let mut refused: Option<(usize, Error)> = None;
-        let now = Instant::now();
         for (waiting, result) in group.iter_mut().zip(results) {
             match wire::became(result) {
                 // Full queues and missing leaders are backpressure here, not an end.
@@ -503,7 +519,7 @@ impl Pipeline {
         }
         match pause {
             Some(asked) => self.hold_until = Some(now + self.backoff.pause(Some(asked))),
-            None => self.backoff = Backoff::new(self.client.nodes.env().random.clone()),
+            None => self.backoff.restart(now),
         }
     }
 
@@ -562,8 +578,6 @@ impl Pipeline {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt;
-
     use super::*;
 
     #[tokio::test]

@@ -13,7 +13,7 @@ use super::begins::Begins;
 use super::keeper::Job;
 use crate::machine::Change;
 use crate::machine::view::FailureView;
-use crate::raft::changes::{Changes, Compacted, Taken};
+use crate::raft::changes::{Changes, Compacted, Reader, Taken};
 use crate::storage::history::{Attempt, Failure, Finished, Row};
 use crate::types::{Revision, State, limits};
 
@@ -46,7 +46,7 @@ impl Recorder {
         self.tell(Job::Begin { answer }).await?;
         let begin = begin.await.map_err(|_| Gone)?;
         self.written = begin - 1;
-        let Ok(mut reader) = changes.read(None, Revision(begin)) else {
+        let Ok(mut reader) = changes.read(None, Revision(begin)).map(Reader::patient) else {
             tracing::error!("too many readers follow the changes: no history is kept");
             return Err(Gone);
         };

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::Machine;
 use super::command::NewPackage;
 use super::state::{SessionNo, Slot};
+use super::tables::fetch::fetch_bytes;
 use super::view::{AttributeView, FailureView, PackageBody, PackageView, Profile};
 use crate::types::{Blob, Cause, Fence, PackageId, QueueName, Revision, State as Phase, Ticks, Wall};
 
@@ -207,6 +208,8 @@ impl Machine {
             Phase::Leased => package.in_hand().then(|| wall_of(package.ticks)),
             _ => None,
         };
+        // Their room is seldom in the caches, and the next reference that is counted would wait for it.
+        fetch_bytes(self.now.told.as_ptr_range().end.wrapping_add(4).cast(), size_of::<Change>());
         self.now.told.push(Change {
             revision: package.revision,
             from,

@@ -9,7 +9,7 @@ use prost::{DecodeError, Message};
 use super::command::{Batch, Command, Completion, NewPackage, Speaker};
 use super::entry::{Entry, More, Step, WrittenCompletion, WrittenPackage};
 use super::tables::ids::Named;
-use crate::proto::read::varint;
+use crate::proto::read::{text_again, varint};
 use crate::types::PackageId;
 
 /// What processors fetch from memory at once.
@@ -118,10 +118,10 @@ impl<'a> Fields<'a> {
     }
 
     fn submit(mut self) -> Option<Step<'a>> {
-        let (mut packages, mut atomic) = (Vec::with_capacity(self.count(1)?), false);
+        let (mut packages, mut atomic, mut queue) = (Vec::with_capacity(self.count(1)?), false, "");
         while let Some(field) = self.next()? {
             match field {
-                (1, Value::Bytes(package)) => packages.push(self.within(package).package(package)?),
+                (1, Value::Bytes(package)) => packages.push(self.within(package).package(package, &mut queue)?),
                 (2, Value::Varint(value)) => atomic = value != 0,
                 _ => return None,
             }
@@ -129,12 +129,12 @@ impl<'a> Fields<'a> {
         Some(Step::Submit { packages, atomic })
     }
 
-    fn package(mut self, whole: &'a [u8]) -> Option<WrittenPackage<'a>> {
-        let (mut queue, mut id, mut kind, mut content_type) = ("", PackageId::from(""), "", "");
+    fn package(mut self, whole: &'a [u8], last_queue: &mut &'a str) -> Option<WrittenPackage<'a>> {
+        let (mut queue, mut id, mut kind, mut content_type) = ("", PackageId::EMPTY, "", "");
         let (mut payload, mut content_hash, mut usual): (&[u8], _, _) = (&[], 0, true);
         while let Some(field) = self.next()? {
             match field {
-                (1, Value::Bytes(bytes)) => queue = text(bytes)?,
+                (1, Value::Bytes(bytes)) => queue = text_again(bytes, last_queue)?,
                 (2, Value::Bytes(bytes)) => id = PackageId::read(bytes)?,
                 (3, Value::Bytes(bytes)) => kind = text(bytes)?,
                 (4, Value::Bytes(bytes)) => payload = bytes,
@@ -151,23 +151,23 @@ impl<'a> Fields<'a> {
     }
 
     fn complete(mut self) -> Option<Step<'a>> {
-        let (mut speaker, mut written) = (None, Vec::with_capacity(self.count(2)?));
+        let (mut speaker, mut written, mut queue) = (None, Vec::with_capacity(self.count(2)?), "");
         while let Some(field) = self.next()? {
             match field {
                 (1, Value::Bytes(bytes)) if speaker.is_none() => speaker = Some(Speaker::decode(bytes).ok()?),
-                (2, Value::Bytes(one)) => written.push(self.within(one).completion(one)?),
+                (2, Value::Bytes(one)) => written.push(self.within(one).completion(one, &mut queue)?),
                 _ => return None,
             }
         }
         Some(Step::Complete(speaker, written))
     }
 
-    fn completion(mut self, whole: &'a [u8]) -> Option<WrittenCompletion<'a>> {
-        let (mut queue, mut id, mut result_content_type) = ("", PackageId::from(""), "");
+    fn completion(mut self, whole: &'a [u8], last_queue: &mut &'a str) -> Option<WrittenCompletion<'a>> {
+        let (mut queue, mut id, mut result_content_type) = ("", PackageId::EMPTY, "");
         let (mut result, mut fence, mut usual): (&[u8], _, _) = (&[], 0, true);
         while let Some(field) = self.next()? {
             match field {
-                (1, Value::Bytes(bytes)) => queue = text(bytes)?,
+                (1, Value::Bytes(bytes)) => queue = text_again(bytes, last_queue)?,
                 (2, Value::Bytes(bytes)) => id = PackageId::read(bytes)?,
                 (3, Value::Varint(value)) => fence = value,
                 (4, Value::Bytes(bytes)) => result = bytes,

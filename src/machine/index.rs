@@ -20,6 +20,9 @@ use crate::types::{QueueName, State as Phase, Ticks, Wall};
 
 pub type ClassNo = u32;
 
+/// A rebuild asks for the memory of what it enters so many steps later.
+const AHEAD: u32 = 8;
+
 #[derive(Clone, Debug, Default)]
 pub struct Index {
     pub queue_by_name: BTreeMap<QueueName, QueueNo>,
@@ -253,6 +256,7 @@ impl Index {
             index.queue_by_name.insert(queue.name.clone(), number);
             let line = index.line_mut(number);
             for (position, grave) in queue.tombstones.iter() {
+                queue.tombstones.get(position + u64::from(AHEAD)).inspect(|later| line.ids.fetch(later.id_hash));
                 line.ids.insert(grave.id_hash, Known::Grave(position as u32));
             }
             index.tombstones += queue.tombstones.len();
@@ -279,6 +283,10 @@ impl Index {
             }
         }
         for (slot, package) in state.packages.iter() {
+            if let Some(later) = state.packages.get(slot + AHEAD) {
+                index.line(later.queue).ids.fetch(Named::hash_of(later.body.id()));
+            }
+            state.packages.get(slot + 2 * AHEAD).inspect(|later| later.body.fetch());
             index.add(slot, package, Named::hash_of(package.body.id()));
             if package.phase == Phase::Leased {
                 index.hold(slot, package);

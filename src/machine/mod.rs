@@ -83,6 +83,8 @@ pub struct Applied {
     pub attributes: Vec<AttributeChange>,
     /// What was published, if somebody listens.
     pub publications: Vec<Publication>,
+    /// Packages that are left ready in the queues of which the batch completed some. None: it completed none.
+    pub backlog: Option<u64>,
 }
 
 /// The machine cannot go on: a broken invariant, or bytes of a later version. Halts the node.
@@ -127,6 +129,8 @@ struct Now {
     /// Queues of which completions of the command under way ended packages, and sessions that held those.
     ended_in: Numbers,
     ended_by: Numbers,
+    /// Those queues, of the whole batch.
+    worked: Numbers,
     /// Packages changed by the command under way.
     changes: usize,
     /// What happened that alerts want to hear of.
@@ -232,7 +236,9 @@ impl Machine {
         self.announce_ends();
         let outcomes = outcomes.into_iter().flatten().collect();
         let now = &mut self.now;
+        let ready = std::iter::from_fn(|| now.worked.pop()).map(|queue| self.index.line(queue).ready);
         Ok(Applied {
+            backlog: ready.reduce(|sum, ready| sum + ready),
             outcomes,
             effects: std::mem::take(&mut now.effects),
             changes: std::mem::take(&mut now.told),

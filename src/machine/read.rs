@@ -31,6 +31,10 @@ impl Machine {
         }
     }
 
+    pub fn route_count(&self) -> usize {
+        self.state.routes.len()
+    }
+
     /// Queues with a schema for their payloads.
     pub fn schemas(&self) -> u64 {
         self.index.schemas
@@ -302,6 +306,7 @@ impl Machine {
                 || !self.index.candidates.is_empty()
                 || !self.index.overfull.is_empty()
                 || self.state.stale_cursor.is_some(),
+            overdue_ms: self.index.timers.first().map_or(0, |(due, _)| self.state.ticks.since(*due)),
             next_timer_ms: self.index.timers.first().map(|(due, _)| due.since(self.state.ticks)),
             next_alarm: self.index.alarms.first().map(|(due, _)| *due),
         }

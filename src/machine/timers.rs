@@ -110,6 +110,7 @@ impl Machine {
             }
             let Some((position, grave)) = queue.tombstones.pop() else { break };
             queue.old_tombstones = queue.old_tombstones.saturating_sub(1);
+            self.warm_grave(number, position);
             self.index.line_mut(number).ids.remove(grave.id_hash, Known::Grave(position as u32));
             self.index.tombstones -= 1;
             self.now.changes += 1;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use triomphe::ThinArc;
 
-use super::tables::fetch::fetch_line;
+use super::tables::fetch::fetch_bytes;
 use crate::proto::internal::{Alert, Attribute, QueueSettings, Route};
 use crate::types::{Blob, Cause, Epoch, Fence, PackageId, QueueName, Revision, State, Wall};
 
@@ -202,6 +202,8 @@ pub struct Summary {
     pub needs_advance: bool,
     /// When the next timer is due, if any is armed: in ticks from the last stamp (0: overdue).
     pub next_timer_ms: Option<u64>,
+    /// For how long the first timer has been due.
+    pub overdue_ms: u64,
     /// The earliest time of the calendar that something waits for.
     pub next_alarm: Option<Wall>,
 }
@@ -219,7 +221,13 @@ impl PackageBody {
 
     /// Asks for the memory of all but its payload, which is wanted soon.
     pub fn fetch(&self) {
-        fetch_line(self.0.heap_ptr());
+        // With the count of references before it, and the payload's length behind.
+        fetch_bytes(self.0.heap_ptr().cast(), size_of::<(usize, BodyHead, usize)>());
+    }
+
+    /// The same of its payload's beginning: what follows, the processor asks for by itself.
+    pub fn fetch_payload(&self) {
+        fetch_bytes(self.payload().as_ptr(), self.payload().len().min(512));
     }
 
     pub fn profile(&self) -> &Arc<Profile> {

@@ -35,6 +35,12 @@ impl Machine {
         self.warm_ids(queue, packages.iter().map(|new| new.named.hash));
     }
 
+    /// What removing a tombstone will touch that stands a little behind this one.
+    pub(super) fn warm_grave(&self, queue: QueueNo, position: u64) {
+        let later = self.state.queues.at(queue).tombstones.get(position + MANY as u64);
+        self.warm_ids(queue, later.into_iter().map(|grave| grave.id_hash));
+    }
+
     /// Where ids with these hashes stand in the table of the queue, or would.
     fn warm_ids(&self, queue: QueueNo, hashes: impl Iterator<Item = u128>) {
         let line = self.index.line(queue);

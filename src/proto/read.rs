@@ -137,7 +137,7 @@ impl<'a> Fields<'a> {
     fn package(mut self, package: &mut v1::NewPackage, queue: &mut &'a str) -> Option<()> {
         while !self.left.is_empty() {
             match self.next()? {
-                (1, Value::Bytes(name)) => package.queue = text_again(name, queue)?,
+                (1, Value::Bytes(name)) => package.queue = text_again(name, queue)?.to_owned(),
                 (2, Value::Bytes(id)) => package.id = text(id)?,
                 (3, Value::Bytes(kind)) => package.kind = text(kind)?,
                 (4, Value::Bytes(payload)) => package.payload = self.whole.slice_ref(payload),
@@ -168,7 +168,7 @@ impl<'a> Fields<'a> {
     fn completion(mut self, completion: &mut v1::Completion, queue: &mut &'a str) -> Option<()> {
         while !self.left.is_empty() {
             match self.next()? {
-                (1, Value::Bytes(name)) => completion.queue = text_again(name, queue)?,
+                (1, Value::Bytes(name)) => completion.queue = text_again(name, queue)?.to_owned(),
                 (2, Value::Bytes(id)) => completion.id = text(id)?,
                 (3, Value::Number(fence)) => completion.fence = fence,
                 (4, Value::Bytes(result)) => completion.result = self.whole.slice_ref(result),
@@ -292,12 +292,13 @@ fn text(bytes: &[u8]) -> Option<String> {
     std::str::from_utf8(bytes).ok().map(str::to_owned)
 }
 
-/// The same, where it mostly is the last one again, which is known to be a text.
-fn text_again<'a>(bytes: &'a [u8], last: &mut &'a str) -> Option<String> {
+/// A text that mostly is the last one again, which is known to be one.
+#[inline]
+pub fn text_again<'a>(bytes: &'a [u8], last: &mut &'a str) -> Option<&'a str> {
     if bytes != last.as_bytes() {
         *last = std::str::from_utf8(bytes).ok()?;
     }
-    Some(String::from(*last))
+    Some(last)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -79,6 +79,8 @@ struct Signal {
     wake: Notify,
     /// The last change that concerns the reader.
     touched: AtomicU64,
+    /// No client waits for what it reads.
+    patient: AtomicBool,
 }
 
 /// The changes wanted are not kept any more.
@@ -181,6 +183,12 @@ impl Changes {
     #[cfg(test)]
     pub fn bound(&self, bounds: Bounds) {
         self.ring.lock().bounds = bounds;
+    }
+
+    /// Some client waits for what is read here.
+    pub fn is_awaited(&self) -> bool {
+        let readers = self.readers.lock();
+        !readers.of_queue.is_empty() || readers.of_all.iter().any(|signal| !signal.patient.load(Ordering::Relaxed))
     }
 
     /// Readers at this moment.
@@ -374,6 +382,12 @@ pub struct Reader {
 }
 
 impl Reader {
+    /// Of a reader of all queues: no client waits for what it reads.
+    pub fn patient(self) -> Self {
+        self.signal.patient.store(true, Ordering::Relaxed);
+        self
+    }
+
     /// What is new since the last look; of other queues, too. Moves on.
     pub fn take(&mut self) -> Result<Taken, Compacted> {
         let taken = self.changes.ring.lock().take(self.next, limits::CHANGES_A_READ)?;

@@ -133,7 +133,7 @@ pub fn stream_result_to_proto(result: &StreamAppendResult<TypeConfig>, health: p
         Err(StreamAppendError::Conflict(at)) => (Outcome::Conflict, Some(log_id_to_proto(at)), None),
         Err(StreamAppendError::HigherVote(vote)) => (Outcome::HigherVote, None, Some(vote_to_proto(vote))),
     };
-    pb::AppendResponse { outcome: outcome as i32, log_id, vote, health: Some(health) }
+    pb::AppendResponse { outcome: outcome as i32, log_id, vote, health: Some(health), patient: false }
 }
 
 pub fn stream_result(from: pb::AppendResponse) -> Result<StreamAppendResult<TypeConfig>, Malformed> {
@@ -162,7 +162,7 @@ pub fn append_response_to_proto(
         AppendEntriesResponse::Conflict => (Outcome::Conflict, None, None),
         AppendEntriesResponse::HigherVote(vote) => (Outcome::HigherVote, None, Some(vote_to_proto(vote))),
     };
-    pb::AppendResponse { outcome: outcome as i32, log_id, vote, health: Some(health) }
+    pb::AppendResponse { outcome: outcome as i32, log_id, vote, health: Some(health), patient: false }
 }
 
 pub fn append_response(from: pb::AppendResponse) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {

@@ -193,6 +193,11 @@ impl Handle {
         look(&self.inner.state.machine.read())
     }
 
+    /// How many routes there are, without a look at the machine.
+    pub fn route_count(&self) -> usize {
+        self.inner.state.routes.load(Ordering::Relaxed)
+    }
+
     /// Some queue has a schema for its payloads. Cheap: every submit asks.
     pub fn knows_schemas(&self) -> bool {
         self.inner.state.schemas.load(Ordering::Acquire) > 0

@@ -8,7 +8,7 @@
 use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use futures::{Stream, StreamExt};
 use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
@@ -33,6 +33,10 @@ use crate::storage::snapshots::{Snapshot as Kept, Snapshots};
 use crate::types::mutant::{self, Mutant};
 use crate::types::{NodeId, Revision, limits};
 
+/// Before a larger entry is applied, all else that is ready has its turn: acknowledgements, and what the entry before
+/// brought. Then disks, followers and workers are busy while this thread is.
+const SLOW_ENTRY_BYTES: usize = 2 << 10;
+
 /// The machine and what stands around it; shared with the handle and the tasks.
 pub struct State {
     pub node: NodeId,
@@ -49,6 +53,7 @@ pub struct State {
     pub blocking: Blocking,
     /// Queues with a schema, so that calls need not look at the machine while there is none.
     pub schemas: AtomicU64,
+    pub routes: AtomicUsize,
     /// Something was applied.
     pub applied: Notify,
     /// The term whose `LeaderStarted` this node proposes: effects flow from there on. 0: none.
@@ -89,6 +94,7 @@ impl State {
             listening: AtomicBool::new(false),
             blocking,
             schemas: AtomicU64::new(0),
+            routes: AtomicUsize::new(0),
             applied: Notify::new(),
             feed_term: AtomicU64::new(0),
             feed,
@@ -117,12 +123,12 @@ impl State {
             machine.deliver(self.feed_term.load(Ordering::Acquire) != 0);
             machine.listen(self.listening.load(Ordering::Acquire));
             let applied = machine.apply_entry(meta, &batch)?;
-            self.schemas.store(machine.schemas(), Ordering::Release);
+            self.count(&machine);
             Ok((applied, machine.revision()))
         })?;
         self.counters.applied(started.elapsed());
         self.time.note(batch.ticks, batch.wall);
-        let Applied { outcomes, mut effects, changes, attributes, publications } = applied;
+        let Applied { outcomes, mut effects, changes, attributes, publications, backlog } = applied;
         self.attributes.append(attributes);
         self.publications.append(publications);
         // After the others: who knows this revision finds what they have up to it.
@@ -132,7 +138,17 @@ impl State {
             self.take_fingerprint(meta.index);
         }
         self.feed(meta, batch, revision, effects);
-        Ok(GroupReply(outcomes))
+        Ok(GroupReply { outcomes, backlog })
+    }
+
+    fn count(&self, machine: &Machine) {
+        self.schemas.store(machine.schemas(), Ordering::Release);
+        self.routes.store(machine.route_count(), Ordering::Relaxed);
+    }
+
+    /// Some client waits at this node for what it applies.
+    pub fn is_watched(&self) -> bool {
+        self.changes.is_awaited() || self.attributes.is_read() || self.listening.load(Ordering::Relaxed)
     }
 
     /// An operator named this very entry as one to pass over.
@@ -219,7 +235,7 @@ impl State {
     /// The state was replaced as a whole.
     fn replace(&self, machine: Machine) {
         let summary = machine.summary();
-        self.schemas.store(machine.schemas(), Ordering::Release);
+        self.count(&machine);
         *self.machine.write() = machine;
         self.time.reset(summary.ticks, summary.wall);
         self.attributes.restart(summary.revision);
@@ -328,6 +344,9 @@ impl RaftStateMachine<TypeConfig> for Adapter {
             let (entry, responder) = next?;
             let id = entry.log_id;
             let meta = Meta { index: id.index, term: **id.committed_leader_id() };
+            if matches!(&entry.payload, EntryPayload::Normal(bytes) if bytes.0.len() > SLOW_ENTRY_BYTES) {
+                tokio::task::yield_now().await;
+            }
             let reply = match entry.payload {
                 EntryPayload::Normal(bytes) => self.state.apply(meta, &bytes.0).map_err(|broken| {
                     let crc = crc32c::crc32c(&bytes.0);
@@ -446,7 +465,7 @@ mod tests {
     fn an_entry_that_cannot_be_applied_halts_unless_an_operator_named_it() {
         let (meta, bytes) = (Meta { index: 7, term: 1 }, Bytes::from_static(&[0xff]));
         let crc = crc32c::crc32c(&bytes);
-        let apply = |skip| state(skip).0.apply(meta, &bytes).map(|reply| reply.0.len());
+        let apply = |skip| state(skip).0.apply(meta, &bytes).map(|reply| reply.outcomes.len());
         assert!(matches!(apply(None), Err(Broken::Invariant(_))));
         assert_eq!(apply(Some(SkipEntry { index: 7, crc })), Ok(0));
         assert!(apply(Some(SkipEntry { index: 7, crc: crc + 1 })).is_err(), "another entry is not skipped");
@@ -460,6 +479,20 @@ mod tests {
         assert!(matches!(&said, Fatal::Broken { index: 7, crc, .. } if *crc == crc32c::crc32c(&bytes)), "{said}");
         assert!(said.to_string().contains("recovery.skip_entry"), "{said}");
         assert_eq!(died_applying(), None, "a panic elsewhere is not the entry's fault");
+    }
+
+    #[test]
+    fn a_node_is_watched_while_a_client_reads_along() {
+        let (state, _) = state(None);
+        let read = |queue: &str| state.changes.read(crate::types::QueueName::parse(queue).ok(), Revision(0)).unwrap();
+        let _history = read("").patient();
+        for queue in ["", "jobs"] {
+            assert!(!state.is_watched());
+            let _watch = read(queue);
+            assert!(state.is_watched());
+        }
+        let _attributes = state.attributes.read(Revision(0));
+        assert!(state.is_watched());
     }
 
     fn started(term: u64, node: NodeId) -> Batch {

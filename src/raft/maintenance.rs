@@ -79,7 +79,7 @@ impl Maintenance {
             let snapshot = view.snapshot.map(|id| id.index);
             let applied = view.last_applied.map(|id| id.index);
             // Once for each snapshot: a build takes as long as it takes.
-            let due = self.log.bytes_after(snapshot) >= self.tuning.snapshot_every_log_bytes && applied > snapshot;
+            let due = self.log.bytes_after(snapshot) >= self.snapshot_every_bytes() && applied > snapshot;
             let awaited = asked.is_some_and(|(before, at)| before == snapshot && at.elapsed() < ASK_AGAIN);
             if due && !awaited && self.peers.room() != Room::Full {
                 asked = Some((snapshot, Instant::now()));
@@ -103,6 +103,12 @@ impl Maintenance {
             self.look_at_disk().await;
             self.look_at_clocks();
         }
+    }
+
+    /// A little less on each node than on its neighbour: while one writes a snapshot, the others make the quorum.
+    fn snapshot_every_bytes(&self) -> u64 {
+        let most = self.tuning.snapshot_every_log_bytes;
+        most - most / 32 * (self.peers.node.wrapping_sub(1) % 5)
     }
 
     /// How much log stays behind a snapshot. What comes while one travels must be there when it has arrived, or the

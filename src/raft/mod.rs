@@ -1,7 +1,7 @@
 //! The openraft adapter: one Raft group whose state machine is [`crate::machine`].
 //!
 //! The ways through: a command goes `handle` → `proposer` (group commit of its `frame`, at a `pace`) → Raft → `log_store` and
-//! `network` (less needless `notices`) → `machine_adapter` → back through the proposer. Beside it stand `leadership` (barrier,
+//! `network` (with `thrift`, less needless `notices`) → `machine_adapter` → back through the proposer. Beside it stand `leadership` (barrier,
 //! `LeaderStarted`), `ticker` and `clock` (time through the log), `failover`, `bootstrap`,
 //! `membership` and `reconfig` (who takes part), `maintenance` (snapshots, purge, alarms), `reads` (read
 //! index), `changes` (what happened to packages, for readers) and `peers` (who is who).
@@ -43,6 +43,7 @@ mod runtime;
 pub mod snapshots;
 #[cfg(test)]
 pub(crate) mod tests;
+mod thrift;
 mod ticker;
 pub mod types;
 
@@ -174,6 +175,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         peers: Arc::clone(&peers),
         channels: Arc::clone(&channels),
         gone_vote: Arc::clone(&gone_vote),
+        spares: Arc::default(),
         blocking,
     };
     let adapter = machine_adapter::Adapter::new(Arc::clone(&state), Arc::clone(&shelf));
@@ -252,6 +254,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         raft: raft.clone(),
         peers: Arc::clone(&peers),
         failover,
+        state: Arc::clone(&state),
         shelf,
         blocking,
         bootstrap_digest: bootstrap::digest(&bootstrap),

@@ -30,6 +30,7 @@ use super::convert::{self, Malformed};
 use super::notices;
 use super::peers::Peers;
 use super::snapshots::{self, Blocking, Snapshot};
+use super::thrift::{self, Follower, Spares};
 use super::types::{Member, TypeConfig};
 use crate::proto::internal as pb;
 use crate::proto::internal::peer_client::PeerClient;
@@ -165,6 +166,7 @@ pub struct Network {
     pub peers: Arc<Peers>,
     pub channels: Arc<Channels>,
     pub gone_vote: Arc<GoneVote>,
+    pub spares: Arc<Spares>,
     pub blocking: Blocking,
 }
 
@@ -279,6 +281,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
+            let follower = Arc::new(Follower::default());
+            let (network, target) = (self.network.clone(), self.target);
+            let seat = move || network.spares.seat(network.peers.spare_voters(target));
+            let input = Box::pin(thrift::sparing(input, Arc::clone(&follower), seat));
             let mut requests = Box::pin(notices::without_needless(input));
             // Before the call: openraft backs off from a peer that was unreachable as it gives the first request.
             let Some(first) = requests.next().await else { return Ok(futures::stream::empty().boxed()) };
@@ -293,7 +299,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let mut client = self.client();
             let limit = Duration::from_millis(limits::PEER_CONNECT_MS);
             let answers = self.call(RPCTypes::AppendEntries, limit, client.append_stream(requests)).await?;
-            let answers = Answers { client: self, answers, sent, received: 0 };
+            let answers = Answers { client: self, answers, follower, sent, received: 0 };
             let stream = futures::stream::unfold(Some(answers), |answers| async move {
                 let mut answers = answers?;
                 let next = answers.next().await?;
@@ -386,6 +392,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
 struct Answers<'s> {
     client: &'s Client,
     answers: tonic::Streaming<pb::AppendResponse>,
+    follower: Arc<Follower>,
     sent: Arc<AtomicU64>,
     received: u64,
 }
@@ -405,6 +412,7 @@ impl Answers<'_> {
                 Ok(Ok(Some(answer))) => answer,
             };
             self.received += 1;
+            self.follower.answered(answer.log_id.map_or(0, |id| id.index), answer.patient);
             self.client.network.peers.heard(self.client.target, self.client.member.incarnation, answer.health);
             return Some(convert::stream_result(answer).map_err(|error| malformed(error).into()));
         }

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use super::types::TypeConfig;
 use crate::types::limits;
 
-type Append = AppendEntriesRequest<TypeConfig>;
+pub type Append = AppendEntriesRequest<TypeConfig>;
 
 const HELD_FOR: Duration = Duration::from_millis(limits::PEER_NOTICE_MS);
 
@@ -28,6 +28,11 @@ const HELD_FOR: Duration = Duration::from_millis(limits::PEER_NOTICE_MS);
 pub fn without_needless(input: impl Stream<Item = Append> + Unpin) -> impl Stream<Item = Append> {
     let sieve = Sieve { input: input.fuse(), matched: None, entries_at: None, busy: false };
     futures::stream::unfold(sieve, |mut sieve| async move { Some((sieve.next().await?, sieve)) })
+}
+
+/// Up to where a follower has the log once it has taken this.
+pub fn reach(append: &Append) -> Option<LogIdOf<TypeConfig>> {
+    append.entries.last().map(|entry| entry.log_id).or(append.prev_log_id)
 }
 
 struct Sieve<S> {
@@ -61,7 +66,7 @@ impl<S: Stream<Item = Append> + Unpin> Sieve<S> {
     }
 
     fn note(&mut self, append: &Append) {
-        self.matched = append.entries.last().map(|entry| entry.log_id).or(append.prev_log_id);
+        self.matched = reach(append);
         if !append.entries.is_empty() {
             let now = Instant::now();
             self.busy = self.entries_at.is_some_and(|at| now - at < HELD_FOR);
@@ -72,27 +77,11 @@ impl<S: Stream<Item = Append> + Unpin> Sieve<S> {
 
 #[cfg(test)]
 mod tests {
-    use openraft::{Entry, EntryPayload, Vote};
     use tokio::sync::mpsc;
     use tokio::time::sleep;
 
-    use super::super::convert;
+    use super::super::tests::append;
     use super::*;
-    use crate::proto::internal as pb;
-
-    fn log_id(index: u64) -> Option<LogIdOf<TypeConfig>> {
-        Some(convert::log_id(&pb::LogId { term: 1, index }))
-    }
-
-    fn append(prev: u64, entries: u64, commit: u64) -> Append {
-        let entry = |index| Entry { log_id: log_id(index).unwrap(), payload: EntryPayload::Blank };
-        AppendEntriesRequest {
-            vote: Vote::new(1, 1),
-            prev_log_id: log_id(prev),
-            leader_commit: log_id(commit),
-            entries: (prev + 1..=prev + entries).map(entry).collect(),
-        }
-    }
 
     /// What goes out: where it begins, entries, commit, and when.
     type Seen = (u64, usize, u64, u64);

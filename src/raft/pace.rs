@@ -1,5 +1,6 @@
 //! How much may be submitted beside completions: as many packages as are settled, or a fixed number a
-//! millisecond, whichever is more, counted over a short window. Arithmetic only.
+//! millisecond, whichever is more, counted over a short window. A little less while workers are behind, so that
+//! they catch up; a little more while nothing waits for them, so that the pace can rise. Arithmetic only.
 //!
 //! Invariant: over any time the packages that pass are at most what was earned in it, plus
 //! `MAX_SUBMITS_EARNED` and one command. A command that is larger than the rest of what was earned
@@ -19,30 +20,47 @@ pub struct Pace {
     /// What earlier windows left; negative: passed ahead of its time.
     carried: i64,
     since: Instant,
-    settled: i64,
+    /// What was settled, in eighths of the submits that it earns.
+    earned: i64,
+    /// What was settled while workers were behind: it takes the place of as many of the fixed number.
+    pressing: i64,
     submitted: i64,
+    /// Packages that were left ready where completions were applied last.
+    backlog: Option<u64>,
 }
 
 impl Pace {
     pub fn new(now: Instant) -> Self {
-        Self { carried: 0, since: now, settled: 0, submitted: 0 }
+        Self { carried: 0, since: now, earned: 0, pressing: 0, submitted: 0, backlog: None }
     }
 
     /// Packages that may be submitted now.
     pub fn allows(&mut self, now: Instant) -> usize {
         let elapsed = now - self.since;
         let steady = elapsed.as_micros() as i64 * limits::SUBMITS_A_MS_WHILE_BUSY as i64 / 1_000;
-        let left = self.carried + self.settled.max(steady) - self.submitted;
+        let left = self.carried + (self.earned / 8).max(steady - self.pressing) - self.submitted;
         if elapsed >= WINDOW {
             let most = limits::MAX_SUBMITS_EARNED as i64;
-            *self = Self { carried: left.min(most), ..Self::new(now) };
+            *self = Self { carried: left.min(most), backlog: self.backlog, ..Self::new(now) };
             return self.carried.max(0) as usize;
         }
         left.max(0) as usize
     }
 
     pub fn settled(&mut self, packages: usize) {
-        self.settled += packages as i64;
+        let packages = packages as i64;
+        match self.backlog {
+            Some(0) => self.earned += 9 * packages,
+            None | Some(..=limits::BACKLOG_BEFORE_HOLD) => self.earned += 8 * packages,
+            Some(_) => {
+                self.earned += 7 * packages;
+                self.pressing += packages;
+            }
+        }
+    }
+
+    pub fn note_backlog(&mut self, packages: u64) {
+        self.backlog = Some(packages);
     }
 
     pub fn submitted(&mut self, packages: usize) {
@@ -55,6 +73,36 @@ mod tests {
     use super::*;
 
     const A_MS: usize = limits::SUBMITS_A_MS_WHILE_BUSY;
+
+    /// A flood beside workers that can settle so many in each millisecond: the backlog after 20 s, and what they settled last.
+    fn flood(can_settle: impl Fn(u64) -> usize) -> (u64, usize) {
+        let began = Instant::now();
+        let (mut pace, mut backlog, mut settled) = (Pace::new(began), 0, 0);
+        for ms in 0..20_000 {
+            let submitted = pace.allows(began + Duration::from_millis(ms));
+            pace.submitted(submitted);
+            settled = can_settle(ms).min(backlog + submitted);
+            backlog = backlog + submitted - settled;
+            pace.settled(settled);
+            pace.note_backlog(backlog as u64);
+        }
+        (backlog as u64, settled)
+    }
+
+    /// What happened: each stall let the fixed number pass, and that was never worked off.
+    #[test]
+    fn workers_catch_up_after_stalls() {
+        for rate in [A_MS * 3 / 4, 2 * A_MS] {
+            let (backlog, _) = flood(|ms| if ms % 2_000 < 100 { 0 } else { rate });
+            assert!(backlog < 2 * limits::BACKLOG_BEFORE_HOLD, "{backlog} wait at {rate} a millisecond");
+        }
+    }
+
+    #[test]
+    fn the_pace_rises_to_that_of_fast_workers_and_slow_ones_hold_nobody_to_theirs() {
+        assert_eq!(flood(|_| 10 * A_MS).1, 10 * A_MS);
+        assert!(flood(|_| 1).0 > 19_000 * A_MS as u64);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn what_passed_ahead_of_its_time_is_made_good() {

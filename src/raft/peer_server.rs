@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::convert;
 use super::failover::Failover;
-use super::machine_adapter::{Adapter, Shelf};
+use super::machine_adapter::{Adapter, Shelf, State};
 use super::peers::{Inbound, Peers};
 use super::snapshots::{Blocking, Snapshot, meta_to_stored};
 use super::types::TypeConfig;
@@ -41,6 +41,7 @@ pub struct Service {
     pub(super) raft: Raft,
     pub(super) peers: Arc<Peers>,
     pub(super) failover: Arc<Failover>,
+    pub(super) state: Arc<State>,
     pub(super) shelf: Arc<Shelf>,
     pub(super) blocking: Blocking,
     pub(super) bootstrap_digest: Bytes,
@@ -129,9 +130,12 @@ impl Peer for Service {
                 }
             }
         });
-        let peers = Arc::clone(&self.peers);
+        let (peers, state) = (Arc::clone(&self.peers), Arc::clone(&self.state));
         let answers = self.raft.stream_append(input).map(move |result| match result {
-            Ok(result) => Ok(convert::stream_result_to_proto(&result, peers.health())),
+            Ok(result) => Ok(pb::AppendResponse {
+                patient: !state.is_watched(),
+                ..convert::stream_result_to_proto(&result, peers.health())
+            }),
             Err(fatal) => Err(stopped(fatal)),
         });
         // A refusal follows the answers to what was taken before it.

@@ -237,6 +237,13 @@ impl Peers {
         self.table.lock().get(&node).and_then(|peer| peer.member.clone())
     }
 
+    /// How many voters a quorum can do without; 0 if `node` is no voter.
+    pub fn spare_voters(&self, node: NodeId) -> usize {
+        let table = self.table.lock();
+        let voters = table.values().filter(|peer| peer.voter).count();
+        if table.get(&node).is_some_and(|peer| peer.voter) { (voters - 1) / 2 } else { 0 }
+    }
+
     /// Every member, this node included, by number.
     pub fn members(&self) -> Vec<PeerView> {
         let now = Instant::now();

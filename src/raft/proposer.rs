@@ -456,16 +456,19 @@ impl Proposer {
             () = sleep_until(deadline) => return unknown(group, "no answer in time"),
         };
         match result {
-            Ok(response) if response.data.0.len() == group.len() => {
+            Ok(response) if response.data.outcomes.len() == group.len() => {
                 let copies = |outcome: &Outcome| match &outcome.result {
                     Ok(Reply::Published(each)) => each.len(),
                     _ => 0,
                 };
-                let published: usize = response.data.0.iter().map(copies).sum();
+                let published: usize = response.data.outcomes.iter().map(copies).sum();
                 if published > 0 {
                     self.queue.lock().published(published);
                 }
-                for (waiting, outcome) in group.into_iter().zip(response.data.0) {
+                if let Some(backlog) = response.data.backlog {
+                    self.queue.lock().pace.note_backlog(backlog);
+                }
+                for (waiting, outcome) in group.into_iter().zip(response.data.outcomes) {
                     self.counters.refused.outcome(&outcome);
                     waiting.answer(Ok(outcome));
                 }

@@ -68,6 +68,10 @@ impl<T: Entry> Ring<T> {
         self.news.send_replace(revision.0);
     }
 
+    pub fn is_read(&self) -> bool {
+        self.readers.load(Ordering::Relaxed) > 0
+    }
+
     /// A reader that begins at `start`.
     pub fn read(self: &Arc<Self>, start: Revision) -> Result<Reader<T>, Full> {
         if self.readers.fetch_add(1, Ordering::Relaxed) >= self.most_readers {

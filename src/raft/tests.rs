@@ -538,3 +538,15 @@ async fn a_node_that_shuts_down_hands_over_first() {
     .await;
     propose(&new, create_queue()).await.unwrap();
 }
+
+/// So many blank entries behind the index `prev`.
+pub(super) fn append(prev: u64, entries: u64, commit: u64) -> super::notices::Append {
+    let log_id = |index| super::convert::log_id(&crate::proto::internal::LogId { term: 1, index });
+    let entry = |index| openraft::Entry { log_id: log_id(index), payload: openraft::EntryPayload::Blank };
+    super::notices::Append {
+        vote: openraft::Vote::new(1, 1),
+        prev_log_id: Some(log_id(prev)),
+        leader_commit: Some(log_id(commit)),
+        entries: (prev + 1..=prev + entries).map(entry).collect(),
+    }
+}

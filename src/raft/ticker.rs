@@ -1,6 +1,6 @@
 //! The leader's own commands: `Tick` while timers are armed, `Advance` while work is left over.
 //!
-//! Invariants: one in flight at a time; nothing is proposed while the state waits for nothing.
+//! Invariants: one step is in flight at a time; nothing is proposed while the state waits for nothing.
 //! While both are wanted they take turns: a long sweep must not hold up time, nor a crowd of timers
 //! the sweep. A calendar that stands still, or was set back, is waited for and not proposed to.
 
@@ -47,6 +47,9 @@ pub async fn run(
         match next {
             Some(Step::Advance) => propose(&proposer, Op::Advance(Advance {})).await,
             Some(Step::Tick) => {
+                for _ in 0..further_ticks(&summary) {
+                    proposer.send(Lane::Settle, &Command { op: Some(Op::Tick(Tick {})) }, Responder::None);
+                }
                 propose(&proposer, Op::Tick(Tick {})).await;
                 ticked = Instant::now();
             }
@@ -83,10 +86,18 @@ fn next(tick_due: bool, needs_advance: bool, last: Option<Step>) -> Option<Step>
 fn until_due(summary: &Summary, ticks: Ticks, wall: Wall, since_tick: Duration) -> Option<Duration> {
     let timer = summary.next_timer_ms.map(|ms| {
         let left = Duration::from_millis(ms.saturating_sub(ticks.since(summary.ticks)));
-        left.min(TICK_EVERY.saturating_sub(since_tick))
+        // Each package leaves a tombstone, and their timers follow each other as the packages did: none is worth its own entry.
+        let gap = Duration::from_millis(if further_ticks(summary) == 0 { limits::TICK_GAP_MS } else { 0 });
+        left.clamp(gap.saturating_sub(since_tick), TICK_EVERY.saturating_sub(since_tick))
     });
     let alarm = summary.next_alarm.map(|alarm| Duration::from_millis(alarm.since(wall)));
     timer.into_iter().chain(alarm).min()
+}
+
+/// A tick does a bounded amount, and one round of Raft may bring far more. Timers ring in their order, so leases would end
+/// later and later behind tombstones: the further behind they are, the more ticks go together.
+fn further_ticks(summary: &Summary) -> u64 {
+    (summary.overdue_ms / (2 * limits::TICK_GAP_MS)).min(limits::MAX_TICKS_AT_ONCE - 1)
 }
 
 /// Proposes and waits; whatever the answer, the state tells what is next.
@@ -119,6 +130,18 @@ mod tests {
     }
 
     #[test]
+    fn close_timers_share_a_tick_and_overdue_ones_get_several() {
+        let ms = Duration::from_millis;
+        let plan = |overdue_ms| {
+            let due = Summary { next_timer_ms: Some(0), overdue_ms, ..Machine::new().summary() };
+            (until_due(&due, Ticks(0), Wall(0), ms(1)), 1 + further_ticks(&due))
+        };
+        assert_eq!(plan(3), (Some(ms(limits::TICK_GAP_MS - 1)), 1));
+        assert_eq!(plan(2 * limits::TICK_GAP_MS), (Some(ms(0)), 2));
+        assert_eq!(plan(60_000), (Some(ms(0)), limits::MAX_TICKS_AT_ONCE));
+    }
+
+    #[test]
     fn timers_go_by_ticks_and_alarms_by_the_calendar() {
         let (ms, idle) = (Duration::from_millis, Machine::new().summary());
         let idle = Summary { ticks: Ticks(1_000), wall: Wall(50_000), ..idle };
@@ -126,7 +149,7 @@ mod tests {
 
         let timer = Summary { next_timer_ms: Some(300), ..idle.clone() };
         assert_eq!(until_due(&timer, Ticks(1_100), Wall(99_000), ms(0)), Some(ms(200)));
-        assert_eq!(until_due(&timer, Ticks(1_300), Wall(0), ms(0)), Some(ms(0)));
+        assert_eq!(until_due(&timer, Ticks(1_300), Wall(0), ms(300)), Some(ms(0)));
         assert_eq!(until_due(&timer, Ticks(1_000), Wall(0), TICK_EVERY), Some(ms(0)), "ticks go on while one is armed");
 
         let alarm = Summary { next_alarm: Some(Wall(60_000)), ..idle };

@@ -37,9 +37,14 @@ impl fmt::Display for EntryBytes {
     }
 }
 
-/// The outcomes of one batch, in the order of its commands. Empty for entries without commands.
+/// What one batch gave, for who proposed it.
 #[derive(Clone, Debug, Default)]
-pub struct GroupReply(pub Vec<Outcome>);
+pub struct GroupReply {
+    /// In the order of its commands. Empty for entries without commands.
+    pub outcomes: Vec<Outcome>,
+    /// See [`Applied::backlog`](crate::machine::Applied::backlog).
+    pub backlog: Option<u64>,
+}
 
 /// What the membership stores of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -145,6 +145,10 @@ pub const DEFAULT_FAILOVER_GRACE_MS: u64 = 15_000;
 pub const MAX_TICK_STEP_MS: u64 = 1_000;
 /// While timers are armed the leader proposes a tick at least so often.
 pub const TICK_EVERY_MS: u64 = 500;
+/// Timers that follow each other more closely than this share a tick.
+pub const TICK_GAP_MS: u64 = 10;
+/// Ticks that are proposed at once while timers are overdue.
+pub const MAX_TICKS_AT_ONCE: u64 = 16;
 
 /// Bytes in one batch; a group closes when it is reached.
 pub const MAX_BATCH_BYTES: usize = 1 << 20;
@@ -196,6 +200,9 @@ pub const MAX_STREAM_QUEUE: usize = 1024;
 pub const MAX_SUBMITS_IN_FLIGHT_A_STREAM: usize = 65_536;
 /// Settling requests of one worker stream whose answer was not yet taken by its reader.
 pub const MAX_SETTLES_IN_FLIGHT_A_STREAM: usize = 256;
+/// Requests of one stream that arrived together become one command, of so many packages and bytes at most.
+pub const MAX_JOINED_PACKAGES: usize = 256;
+pub const MAX_JOINED_BYTES: usize = 128 << 10;
 /// Calls that wait for a package or queue at once, on one node.
 pub const MAX_WAITERS: usize = 100_000;
 /// gRPC streams a connection.
@@ -302,9 +309,9 @@ pub const LOG_RETRY_MS: u64 = 1_000;
 pub const SNAPSHOTS_KEPT: usize = 2;
 pub const SNAPSHOT_FRAME_BYTES: usize = 256 << 10;
 /// While a snapshot is written or removed, the disk is left to others for so long at the most, again and again.
-pub const SNAPSHOT_REST_MS: u64 = 4;
+pub const SNAPSHOT_REST_MS: u64 = 8;
 /// Bytes of the log's tail that stay in memory.
-pub const LOG_CACHE_BYTES: usize = 16 << 20;
+pub const LOG_CACHE_BYTES: usize = 8 << 20;
 /// Disk space set aside for completions and snapshots, at least.
 pub const DISK_RESERVE_BYTES: u64 = 256 << 20;
 
@@ -345,7 +352,7 @@ pub const CLIENT_AVOID_LEADER_MS: u64 = 30_000;
 /// Bytes of packages or results that the SDK puts into one message, unless it is a single one.
 pub const CLIENT_MESSAGE_BYTES: usize = 512 << 10;
 /// Messages that wait for the network on one of the SDK's streams.
-pub const CLIENT_STREAM_QUEUE: usize = 16;
+pub const CLIENT_STREAM_QUEUE: usize = 256;
 /// Packages submitted by a `Submitter` and not yet confirmed, unless its owner sets another number.
 pub const CLIENT_SUBMIT_WINDOW: usize = 4_096;
 /// A worker sends a sign of life so often, and takes its stream for dead after so long a silence.
@@ -411,6 +418,12 @@ pub const PEER_ANSWER_MS: u64 = 5_000;
 /// While entries follow each other by less than this, a follower hears of a commit with the next ones; no later
 /// than this.
 pub const PEER_NOTICE_MS: u64 = 3;
+/// A follower that the quorum does without gets small entries together: so much later, and of so many bytes, at most.
+pub const SPARE_HOLD_MS: u64 = 8;
+pub const SPARE_HOLD_BYTES: usize = 32 << 10;
+/// An entry that the others have not committed within this goes to it at once, as do all for so long after that.
+pub const SPARE_HEDGE_MS: u64 = 2;
+pub const SPARE_AGAIN_MS: u64 = 100;
 /// HTTP/2 between nodes.
 pub const PEER_STREAM_WINDOW_BYTES: u32 = 8 << 20;
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
@@ -426,6 +439,8 @@ pub const MAX_COMMAND_BYTES: usize = 24 << 20;
 /// before), or this many a millisecond, if that is more.
 pub const MAX_SUBMITS_EARNED: usize = MAX_BATCH_COMMANDS;
 pub const SUBMITS_A_MS_WHILE_BUSY: usize = 64;
+/// Workers are behind while more packages than this are ready in the queues that they complete.
+pub const BACKLOG_BEFORE_HOLD: u64 = 2_048;
 /// While completions come in, a batch takes so many bytes of submits.
 pub const MAX_SUBMIT_BYTES_WHILE_BUSY: usize = MAX_BATCH_BYTES / 4;
 /// Submits that wait before `ready` holds further ones back.

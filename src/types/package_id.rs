@@ -29,6 +29,9 @@ enum Form {
 }
 
 impl PackageId {
+    /// What a message has that names none.
+    pub const EMPTY: Self = Self(Form::Short { len: 0, bytes: [0; IN_PLACE] });
+
     /// Of the bytes of its text; none: they are no UTF-8. Those of a canonical UUID always are, and not looked at for that.
     pub fn read(bytes: &[u8]) -> Option<Self> {
         match canonical_uuid(bytes) {

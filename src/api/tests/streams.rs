@@ -78,6 +78,64 @@ async fn a_submit_stream_is_read_only_as_far_as_its_answers_are_taken_and_nothin
     assert!(seqs.into_iter().eq(0..ALL as u64));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn submits_that_arrive_together_share_a_command_and_each_has_its_own_answer() {
+    let mut node = single().await;
+    node.create("jobs", v1::QueueSettings { max_payload: Some(99), ..Default::default() }).await.unwrap();
+    let job = |id| package("jobs", id);
+    let large = || v1::NewPackage { payload: vec![0; 100].into(), ..job("large") };
+    let all = [
+        vec![job("a"), job("b")],
+        vec![],
+        vec![package("no queue", "c"), large(), job("a")],
+        vec![job("d")],
+        vec![job("e"), large()],
+        vec![job("e")],
+    ];
+    let requests = (0..).zip(all).map(|(seq, packages)| v1::SubmitStreamRequest { seq, packages, atomic: seq == 4 });
+    let answers = submit::serve(node.api.core.clone(), counted(futures::stream::iter(requests)).0).into_inner();
+    let mut answers: Vec<_> = timeout(WAIT, answers.map(|answer| received(&answer.unwrap())).collect()).await.unwrap();
+    answers.sort_by_key(|answer| answer.seq);
+    let word = |result: &v1::SubmitResult| match (&result.error, result.duplicate) {
+        (Some(_), _) => format!("!{}", result.id),
+        (None, true) => format!("={}", result.id),
+        (None, false) => format!("+{}", result.id),
+    };
+    let told: Vec<String> = answers.iter().map(|answer| answer.results.iter().map(word).collect()).collect();
+    assert_eq!(told, ["+a+b", "!", "!c!large=a", "+d", "!e!large", "+e"]);
+    let why = &answers[2].results[1].error.as_ref().unwrap().message;
+    assert!(why.contains("packages[1].payload"), "{why}");
+    assert_eq!(answers[0].revision, answers[3].revision, "they were one command");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn completions_that_arrive_together_are_each_refused_by_their_own_place() {
+    let mut node = single().await;
+    node.create("jobs", v1::QueueSettings { max_result: Some(1), ..Default::default() }).await.unwrap();
+    node.submit(["a", "b", "c"].map(|id| package("jobs", id)).to_vec()).await.unwrap();
+    let mut holder = node.worker(v1::Hello { max_in_flight: 3, ..hello("holder", "jobs") }).await;
+    let done = |(delivery, result): (v1::Delivery, &'static str)| {
+        let (id, fence) = (delivery.package.unwrap().id, delivery.fence);
+        let completion =
+            v1::Completion { queue: "jobs".into(), id, fence, result: result.into(), ..Default::default() };
+        Ask::Done(v1::Done { completions: vec![completion] })
+    };
+    // They stand on their fences, whoever says them.
+    let requests = holder.delivered().await.into_iter().zip(["", "too long", ""]).map(done);
+    let (live, _) = opened(&node, [Ask::Hello(hello("s", "jobs"))].into_iter().chain(requests).collect()).await;
+    let mut writer = Writer::Open(live);
+    let outcomes = loop {
+        let answer = timeout(WAIT, writer.next()).await.unwrap().unwrap().unwrap();
+        if let Some(Tell::Settled(settled)) = received(&answer).response {
+            break settled.outcomes;
+        }
+    };
+    let told: Vec<_> = outcomes.iter().map(|outcome| (&*outcome.id, outcome.status.is_none())).collect();
+    assert_eq!(told, [("a", true), ("b", false), ("c", true)]);
+    let why = &outcomes[1].status.as_ref().unwrap().message;
+    assert!(why.contains("completions[0].result"), "{why}");
+}
+
 /// A worker's stream whose answers are taken by hand; its client stays.
 async fn opened(node: &Node, requests: Vec<Ask>) -> (Arc<Live>, Arc<AtomicUsize>) {
     let requests = requests.into_iter().map(|ask| v1::WorkRequest { received_fence: 0, request: Some(ask) });

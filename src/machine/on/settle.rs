@@ -43,6 +43,7 @@ impl Machine {
         // Once for all that a worker has done.
         while let Some(queue) = self.now.ended_in.pop() {
             self.trim(queue);
+            self.now.worked.insert(queue);
         }
         while let Some(session) = self.now.ended_by.pop() {
             self.after_release(session);

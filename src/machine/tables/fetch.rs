@@ -8,7 +8,12 @@ const LINE: usize = 64;
 /// Asks for all of this value's own memory.
 #[inline]
 pub fn fetch<T>(value: &T) {
-    let (begin, size) = (std::ptr::from_ref(value).cast::<u8>(), size_of::<T>());
+    fetch_bytes(std::ptr::from_ref(value).cast(), size_of::<T>());
+}
+
+/// Asks for so many bytes, whoever has them.
+#[inline]
+pub fn fetch_bytes(begin: *const u8, size: usize) {
     for offset in (0..size).step_by(LINE) {
         fetch_line(begin.wrapping_add(offset));
     }

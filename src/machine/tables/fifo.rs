@@ -5,6 +5,8 @@ use std::collections::VecDeque;
 // Without weak references: whether a page is shared is one look, not an exchange.
 use triomphe::Arc;
 
+use super::fetch::fetch_line;
+
 const PAGE: usize = 1024;
 const LOW: u32 = u32::MAX >> 1;
 
@@ -35,6 +37,7 @@ impl<T: Clone> Fifo<T> {
         }
         let page = self.pages.back_mut().expect("a page was just made or has room");
         Arc::make_mut(page).push(value);
+        fetch_line(page.as_slice().as_ptr_range().end.wrapping_add(4));
         self.tail += 1;
         self.tail - 1
     }
@@ -70,7 +73,7 @@ impl<T: Clone> Fifo<T> {
 
     /// In order, with positions.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
-        (self.head..self.tail).filter_map(|position| Some((position, self.get(position)?)))
+        (self.head..).zip(self.pages.iter().flat_map(|page| page.iter()).skip((self.head - self.base) as usize))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use super::fetch::fetch_line;
+use super::fetch::fetch_bytes;
 use crate::types::PackageId;
 
 static SALT: OnceLock<[u64; 2]> = OnceLock::new();
@@ -29,33 +29,103 @@ type Entry = u64;
 const FREE: Entry = 0;
 /// Places of the smallest table. Each larger one has twice as many as the one before.
 const LEAST: usize = 4;
+/// Past so many entries they are spread over so many tables. One that grows holds up the node: half a second for ten million.
+const SPREAD_AT: usize = 24 << 10;
+const SHARDS: usize = 256;
 
 /// From an id's hash to what is known under it; equality is decided by whoever holds the ids. A few bits of the hash
 /// are kept, and one table has both: there are millions of entries, and each look at one is a wait for memory. A false
 /// match only costs a look at the id.
-///
-/// An entry stands where its hash says, or in the next place that was free: mostly one wait finds it, and its neighbours.
 #[derive(Clone, Debug)]
 pub struct Ids {
-    places: Vec<Entry>,
+    /// One, or [`SHARDS`]: by the lowest bits of what is kept of the hash.
+    shards: Vec<Table>,
     len: usize,
     salt: [u64; 2],
 }
 
 impl Default for Ids {
     fn default() -> Self {
-        Self { places: Vec::new(), len: 0, salt: SALT.get().copied().unwrap_or_default() }
+        Self { shards: vec![Table::default()], len: 0, salt: SALT.get().copied().unwrap_or_default() }
     }
 }
 
 impl Ids {
-    /// What is kept of a hash. All of it counts, and the salt.
-    fn short(&self, hash: u128) -> u32 {
+    /// What is kept of a hash, and the number of its shard. All of it counts, and the salt.
+    fn locate(&self, hash: u128) -> (u32, usize) {
         let [low, high] = [hash as u64 ^ self.salt[0], (hash >> 64) as u64 ^ self.salt[1]];
         let product = u128::from(low) * u128::from(high);
-        ((product ^ (product >> 64)) as u32).max(1)
+        let short = ((product ^ (product >> 64)) as u32).max(1);
+        (short, short as usize & (self.shards.len() - 1))
     }
 
+    /// Which of several comes first is not the same on every node.
+    pub fn find(&self, hash: u128, mut is_it: impl FnMut(Known) -> bool) -> Option<Known> {
+        let (short, shard) = self.locate(hash);
+        let alike = self.shards[shard].row(short).filter(|(_, entry)| short_of(*entry) == short);
+        alike.map(|(_, entry)| open(entry)).find(|known| is_it(*known))
+    }
+
+    /// False: nothing is known under this hash.
+    pub fn may_have(&self, hash: u128) -> bool {
+        self.find(hash, |_| true).is_some()
+    }
+
+    /// Asks for the memory where a search for this hash will begin, and mostly end.
+    pub fn fetch(&self, hash: u128) {
+        let (short, shard) = self.locate(hash);
+        let table = &self.shards[shard];
+        fetch_bytes(table.places.as_ptr().wrapping_add(table.home(short)).cast(), size_of::<[Entry; 6]>());
+    }
+
+    pub fn insert(&mut self, hash: u128, known: Known) {
+        if self.len == SPREAD_AT && self.shards.len() == 1 {
+            let before = std::mem::replace(&mut self.shards, vec![Table::default(); SHARDS]);
+            before.into_iter().flat_map(Table::into_entries).for_each(|entry| self.put(entry));
+        }
+        self.put(pack(self.locate(hash).0, known));
+        self.len += 1;
+    }
+
+    fn put(&mut self, entry: Entry) {
+        let shard = short_of(entry) as usize & (self.shards.len() - 1);
+        let table = &mut self.shards[shard];
+        // A quarter to a half stays free, so that rows are short. Each shard has its own share, or all would grow at once.
+        if (table.len + 1) * 4 * SHARDS > table.places.len() * (3 * SHARDS - shard) {
+            table.grow();
+        }
+        table.put(entry);
+    }
+
+    pub fn remove(&mut self, hash: u128, known: Known) {
+        let (short, shard) = self.locate(hash);
+        if let Some(place) = self.shards[shard].place_of(pack(short, known)) {
+            self.shards[shard].vacate(place);
+            self.len -= 1;
+        }
+    }
+
+    /// What is there changes into something else under the same id.
+    pub fn replace(&mut self, hash: u128, known: Known, by: Known) {
+        let (short, shard) = self.locate(hash);
+        if let Some(place) = self.shards[shard].place_of(pack(short, known)) {
+            self.shards[shard].places[place] = pack(short, by);
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.len
+    }
+}
+
+/// An entry stands where its hash says, or in the next place that was free: mostly one wait finds it, and its neighbours.
+#[derive(Clone, Debug, Default)]
+struct Table {
+    places: Vec<Entry>,
+    len: usize,
+}
+
+impl Table {
     /// The place that a hash says; a higher hash says none before it, so that growing goes through both tables in order.
     fn home(&self, short: u32) -> usize {
         ((u64::from(short) * self.places.len() as u64) >> 32) as usize
@@ -71,40 +141,17 @@ impl Ids {
         })
     }
 
-    fn place_of(&self, hash: u128, known: Known) -> Option<usize> {
-        let short = self.short(hash);
-        let wanted = pack(short, known);
-        self.row(short).find(|(_, entry)| *entry == wanted).map(|(place, _)| place)
+    fn place_of(&self, wanted: Entry) -> Option<usize> {
+        self.row(short_of(wanted)).find(|(_, entry)| *entry == wanted).map(|(place, _)| place)
     }
 
-    /// Which of several comes first is not the same on every node.
-    pub fn find(&self, hash: u128, mut is_it: impl FnMut(Known) -> bool) -> Option<Known> {
-        let short = self.short(hash);
-        let alike = self.row(short).filter(|(_, entry)| short_of(*entry) == short);
-        alike.map(|(_, entry)| open(entry)).find(|known| is_it(*known))
+    fn into_entries(self) -> impl Iterator<Item = Entry> {
+        self.places.into_iter().filter(|entry| *entry != FREE)
     }
 
-    /// False: nothing is known under this hash.
-    pub fn may_have(&self, hash: u128) -> bool {
-        self.find(hash, |_| true).is_some()
-    }
-
-    /// Asks for the memory where a search for this hash will begin.
-    pub fn fetch(&self, hash: u128) {
-        if let Some(place) = self.places.get(self.home(self.short(hash))) {
-            fetch_line(place);
-        }
-    }
-
-    pub fn insert(&mut self, hash: u128, known: Known) {
-        // A quarter stays free, so that rows are short.
-        if (self.len + 1) * 4 > self.places.len() * 3 {
-            let wider = vec![FREE; (self.places.len() * 2).max(LEAST)];
-            let before = std::mem::replace(&mut self.places, wider);
-            before.into_iter().filter(|entry| *entry != FREE).for_each(|entry| self.put(entry));
-        }
-        self.put(pack(self.short(hash), known));
-        self.len += 1;
+    fn grow(&mut self) {
+        let wider = Self { places: vec![FREE; (self.places.len() * 2).max(LEAST)], len: 0 };
+        std::mem::replace(self, wider).into_entries().for_each(|entry| self.put(entry));
     }
 
     /// At the end of its row.
@@ -112,10 +159,10 @@ impl Ids {
         let short = short_of(entry);
         let place = (self.home(short) + self.row(short).count()) & (self.places.len() - 1);
         self.places[place] = entry;
+        self.len += 1;
     }
 
-    pub fn remove(&mut self, hash: u128, known: Known) {
-        let Some(mut free) = self.place_of(hash, known) else { return };
+    fn vacate(&mut self, mut free: usize) {
         self.len -= 1;
         // A search ends at a free place. So each entry that follows moves into it, unless that lies before its home.
         let last = self.places.len() - 1;
@@ -130,17 +177,6 @@ impl Ids {
             next = (next + 1) & last;
         }
         self.places[free] = FREE;
-    }
-
-    /// What is there changes into something else under the same id.
-    pub fn replace(&mut self, hash: u128, known: Known, by: Known) {
-        if let Some(place) = self.place_of(hash, known) {
-            self.places[place] = pack(self.short(hash), by);
-        }
-    }
-
-    pub fn len(&self) -> usize {
-        self.len
     }
 }
 
@@ -243,6 +279,22 @@ mod tests {
     }
 
     #[test]
+    fn many_ids_grow_their_room_bit_by_bit() {
+        let hash = |slot: u32| Named::from(slot.to_string().as_str()).hash;
+        let room = |ids: &Ids| ids.shards.iter().map(|table| table.places.len()).sum::<usize>();
+        let mut ids = Ids { salt: SOME_SALT, ..Ids::default() };
+        for thousand in 0..500 {
+            let before = room(&ids);
+            (thousand * 1_000..).take(1_000).for_each(|slot| ids.insert(hash(slot), Known::Package(slot)));
+            assert!(room(&ids) - before <= 2 * SPREAD_AT, "from {before} to {} places", room(&ids));
+        }
+        (0..500_000).step_by(2).for_each(|slot| ids.remove(hash(slot), Known::Package(slot)));
+        for slot in 0..500_000 {
+            assert_eq!(ids.find(hash(slot), |known| known == Known::Package(slot)).is_some(), slot % 2 == 1);
+        }
+    }
+
+    #[test]
     fn ids_that_were_chosen_to_stand_at_one_place_do_not() {
         // Alike in all but some bits of one half.
         for shift in [0, 40, 64, 104] {
@@ -256,7 +308,7 @@ mod tests {
             });
             assert_eq!(found, Some(Known::Package(7)));
             assert!(looks < 10, "{looks} looks");
-            let longest = (0..10_000).map(|slot| ids.row(ids.short(hash(slot))).count()).max();
+            let longest = (0..10_000).map(|slot| ids.shards[0].row(ids.locate(hash(slot)).0).count()).max();
             assert!(longest < Some(100), "a row of {longest:?}");
         }
     }

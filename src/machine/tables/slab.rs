@@ -75,6 +75,7 @@ impl<T: Clone, const PAGE: usize> Slab<T, PAGE> {
             unreachable!("the free list names free slots")
         };
         self.free = next;
+        self.fetch(next);
         number
     }
 

@@ -1,0 +1,375 @@
+//! Reads the state back from the records of a snapshot.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::mem::take;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use prost::Message;
+
+use super::{FORMAT, PACKAGE, TOMBSTONE_BYTES};
+use crate::machine::Broken;
+use crate::machine::change::Carried;
+use crate::machine::settings::{Cluster, Settings};
+use crate::machine::state::{
+    Alert, Happening, Package, Queue, QueueNo, Rare, Route, Session, Settlement, State, Sweep, Tombstone, Work,
+};
+use crate::machine::tables::Fifo;
+use crate::machine::tables::slab::{NONE, Slab, Slot};
+use crate::machine::view::{AttributeView, BodyOptions, FailureView, PackageBody, Profile};
+use crate::proto::internal::snapshot_free::Table;
+use crate::proto::internal::snapshot_record::Record;
+use crate::proto::internal::snapshot_sweep::Work as StoredWork;
+use crate::proto::internal::{
+    Attribute, SnapshotAlert, SnapshotAttribute, SnapshotNodeAlarm, SnapshotPackage, SnapshotQueue, SnapshotRare,
+    SnapshotRecord, SnapshotRoute, SnapshotSession, SnapshotSweep,
+};
+use crate::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
+
+/// No record is larger: a package at its ceilings and then some.
+const MAX_RECORD_BYTES: usize = 64 << 20;
+
+fn broken(problem: impl std::fmt::Display) -> Broken {
+    Broken::Snapshot(problem.to_string())
+}
+
+/// Reads one record's bytes; `Err` at the end of the stream, since an End record comes before it.
+fn read_record(from: &mut dyn Read, buffer: &mut BytesMut) -> Result<Bytes, Broken> {
+    let mut length = 0usize;
+    let mut shift = 0;
+    loop {
+        let mut byte = [0u8];
+        from.read_exact(&mut byte).map_err(broken)?;
+        length |= ((byte[0] & 0x7f) as usize) << shift;
+        if byte[0] & 0x80 == 0 {
+            break;
+        }
+        shift += 7;
+        if shift > 28 {
+            return Err(broken("a record's length is malformed"));
+        }
+    }
+    if length > MAX_RECORD_BYTES {
+        return Err(broken(format!("a record of {length} bytes")));
+    }
+    buffer.resize(length, 0);
+    from.read_exact(buffer).map_err(broken)?;
+    Ok(buffer.split().freeze())
+}
+
+/// All of it is copied, so that nothing pins the buffer.
+fn decode(bytes: &[u8]) -> Result<Record, Broken> {
+    let record = SnapshotRecord::decode(bytes).map_err(broken)?;
+    record.record.ok_or_else(|| broken("a record of an unknown type: written by a later version"))
+}
+
+pub fn read_state(from: &mut dyn Read, knows: u32) -> Result<State, Broken> {
+    let (mut buffer, mut package) = (BytesMut::new(), SnapshotPackage::default());
+    let Record::Globals(globals) = decode(&read_record(from, &mut buffer)?)? else {
+        return Err(broken("the first record must be the globals"));
+    };
+    if globals.format != FORMAT {
+        return Err(broken(format!("format {}, this program reads {FORMAT}", globals.format)));
+    }
+    if globals.version > knows {
+        return Err(Broken::NewerVersion { needs: globals.version, knows });
+    }
+    let mut queues: Vec<Slot<Queue>> = Vec::new();
+    let mut sessions: Vec<Slot<Session>> = Vec::new();
+    let mut profiles = Profiles::new();
+    let mut state = State::new();
+    for records in 1u64.. {
+        let mut bytes = read_record(from, &mut buffer)?;
+        // Packages, by the million, are read into one place, and their payloads copied once.
+        if bytes.first() == Some(&((PACKAGE as u8) << 3 | 2)) {
+            bytes.advance(1);
+            package.merge_length_delimited(bytes).map_err(broken)?;
+            state.packages.append(Slot::Used(load_package(&mut package, &queues, &mut profiles)?));
+            package.clear();
+            continue;
+        }
+        match decode(&bytes)? {
+            Record::Globals(_) => return Err(broken("the globals come twice")),
+            Record::Free(free) => match Table::try_from(free.table).map_err(broken)? {
+                Table::Queues => queues.push(Slot::Free(free.next)),
+                Table::Sessions => sessions.push(Slot::Free(free.next)),
+                Table::Packages => state.packages.append(Slot::Free(free.next)),
+            },
+            Record::Queue(queue) => queues.push(Slot::Used(load_queue(queue)?)),
+            Record::Session(session) => sessions.push(Slot::Used(load_session(session))),
+            Record::Package(mut package) => {
+                state.packages.append(Slot::Used(load_package(&mut package, &queues, &mut profiles)?));
+            }
+            Record::Tombstones(graves) => {
+                let Some(Slot::Used(queue)) = queues.get_mut(graves.queue as usize) else {
+                    return Err(broken("tombstones of a queue that is not there"));
+                };
+                unpack(graves.packed, queue)?;
+            }
+            Record::Sweep(sweep) => {
+                let (number, sweep) = load_sweep(sweep)?;
+                state.sweeps.insert(number, sweep);
+            }
+            Record::Route(stored) => {
+                let (name, route) = load_route(stored)?;
+                state.routes.insert(name, Arc::new(route));
+            }
+            Record::Attribute(stored) => {
+                let attribute = load_attribute(stored)?;
+                state.attributes.insert(attribute.attribute.name.as_str().into(), Arc::new(attribute));
+            }
+            Record::Alert(stored) => {
+                let (name, alert) = load_alert(stored)?;
+                state.alerts.insert(name, Arc::new(alert));
+            }
+            Record::NodeAlarm(SnapshotNodeAlarm { name, detail }) => {
+                state.node_alarms.insert(name, detail);
+            }
+            Record::End(end) if end.records == records => break,
+            Record::End(_) => return Err(broken("records are missing")),
+        }
+    }
+    state.index = globals.index;
+    state.term = globals.term;
+    state.version = globals.version;
+    state.declared = Revision(globals.declared);
+    state.cluster =
+        Cluster::default().merged(&globals.cluster.unwrap_or_default()).map_err(|r| broken(format!("{r:?}")))?;
+    state.ticks = Ticks(globals.ticks);
+    state.wall = Wall(globals.wall);
+    state.revision = Revision(globals.revision);
+    state.next_seq = globals.next_seq;
+    state.next_finish = globals.next_finish;
+    state.grants = globals.grants;
+    state.cursor = globals.cursor;
+    state.leader_index = globals.leader_index;
+    state.leader_ticks = Ticks(globals.leader_ticks);
+    state.failover_armed = globals.failover_armed;
+    state.stale_cursor = globals.stale_cursor;
+    state.next_sweep = globals.next_sweep;
+    state.queues = Slab::restore(queues, globals.free_queue);
+    state.sessions = Slab::restore(sessions, globals.free_session);
+    state.packages.set_free_head(globals.free_package);
+    Ok(state)
+}
+
+/// What packages of one queue and kind share: those without options, and the last one with its likes.
+type Profiles = BTreeMap<(QueueNo, String), [Arc<Profile>; 2]>;
+
+fn load_queue(stored: SnapshotQueue) -> Result<Queue, Broken> {
+    let mut lease_ends = [0; 7];
+    for (count, stored) in lease_ends.iter_mut().zip(&stored.lease_ends) {
+        *count = *stored;
+    }
+    Ok(Queue {
+        name: QueueName::parse(&stored.name).map_err(broken)?,
+        settings: Settings::default()
+            .merged(&stored.settings.unwrap_or_default())
+            .map_err(|reject| broken(format!("{reject:?}")))?,
+        paused: stored.paused,
+        sealed: stored.sealed,
+        deleting: stored.deleting,
+        revision: Revision(stored.revision),
+        submitted: stored.submitted,
+        completed: stored.completed,
+        cancelled: stored.cancelled,
+        expired: stored.expired,
+        lease_ends,
+        grants: stored.grants,
+        idle_since: Ticks(stored.idle_since),
+        tombstones: Fifo::new(),
+        old_tombstones: stored.old_tombstones,
+        old_until: Ticks(stored.old_until),
+    })
+}
+
+fn load_session(stored: SnapshotSession) -> Session {
+    Session {
+        id: stored.id.into(),
+        worker: stored.worker.into(),
+        epoch: Epoch(stored.epoch),
+        queues: stored.queues,
+        kinds: stored.kinds.into_iter().map(Into::into).collect(),
+        labels: stored.labels.into_iter().collect(),
+        max_in_flight: stored.max_in_flight,
+        max_in_flight_bytes: stored.max_in_flight_bytes,
+        concurrency: stored.concurrency,
+        attached: stored.attached,
+        detached: stored.detached.map(Ticks),
+        draining: stored.draining,
+        silent: stored.silent,
+        withheld: stored.withheld,
+        served: stored.served,
+        received: Fence(stored.received),
+        open: Wall(stored.open),
+        unary: stored.unary,
+    }
+}
+
+/// Takes what it needs out of `stored`.
+fn load_package(
+    stored: &mut SnapshotPackage,
+    queues: &[Slot<Queue>],
+    profiles: &mut Profiles,
+) -> Result<Package, Broken> {
+    let Some(Slot::Used(queue)) = queues.get(stored.queue as usize) else {
+        return Err(broken("a package of a queue that is not there"));
+    };
+    let phase = Phase::from_number(stored.phase).ok_or_else(|| broken("a package in an unknown state"))?;
+    let settlement = match stored.settlement {
+        0 => Settlement::None,
+        1 => Settlement::Done,
+        2 => Settlement::Failed,
+        3 => Settlement::Released,
+        other => return Err(broken(format!("unknown settlement {other}"))),
+    };
+    let options = BodyOptions {
+        content_type: stored.content_type.as_str().into(),
+        labels: take(&mut stored.labels).into_iter().map(|(key, value)| (key.into(), value.into())).collect(),
+        not_before: stored.not_before.map(Wall),
+        expire: stored.expire.map(Wall),
+        max_attempts: stored.max_attempts,
+        reply_to: load_name(&stored.reply_to)?,
+        forward_to: (!stored.forward_to.is_empty()).then(|| stored.forward_to.as_str().into()),
+    };
+    let [plain, last] = profiles.entry((stored.queue, take(&mut stored.kind))).or_insert_with_key(|(_, kind)| {
+        let kind = kind.as_str().into();
+        let plain = Arc::new(Profile { queue: queue.name.clone(), kind, options: BodyOptions::default() });
+        [plain.clone(), plain]
+    });
+    let alike = if last.options == options { &*last } else { &*plain };
+    *last = alike.with(options);
+    let priority = stored.priority.map(|priority| priority.min(crate::types::limits::MAX_PRIORITY) as u8);
+    let body = PackageBody::new(
+        last.clone(),
+        stored.id.as_str().into(),
+        priority,
+        Wall(stored.create),
+        &take(&mut stored.payload),
+    );
+    Ok(Package {
+        body,
+        queue: stored.queue,
+        session: stored.session.unwrap_or(NONE),
+        attempts: stored.attempts,
+        phase,
+        level: stored.level.min(crate::types::limits::MAX_PRIORITY) as u8,
+        suspect: stored.suspect,
+        settlement,
+        seq: stored.seq,
+        content_hash: stored.content_hash,
+        fence: Fence(stored.fence),
+        settled: Fence(stored.settled),
+        ticks: Ticks(stored.ticks),
+        create_revision: Revision(stored.create_revision),
+        revision: Revision(stored.revision),
+        rare: stored.rare.take().map(load_rare).transpose()?.map(Box::new),
+    })
+}
+
+/// A queue's name, or none.
+fn load_name(text: &str) -> Result<Option<QueueName>, Broken> {
+    (!text.is_empty()).then(|| QueueName::parse(text)).transpose().map_err(broken)
+}
+
+fn load_rare(stored: SnapshotRare) -> Result<Rare, Broken> {
+    let failure = stored.failure.map(|failure| {
+        let cause = Cause::from_number(failure.cause).ok_or_else(|| broken("an unknown cause"))?;
+        Ok(Arc::new(FailureView {
+            cause,
+            message: failure.message.into(),
+            code: failure.code.into(),
+            time: Wall(failure.time),
+            worker: failure.worker.into(),
+        }))
+    });
+    let carried = Carried {
+        checkpoint: Blob::copied(&stored.checkpoint),
+        result: Blob::copied(&stored.result),
+        result_content_type: stored.result_content_type.map(Into::into),
+        moved_to: stored.moved_to.map(Into::into),
+        failure: failure.transpose()?,
+    };
+    Ok(Rare {
+        carried: (carried != Carried::default()).then(|| Arc::new(carried)),
+        result_evicted: stored.result_evicted,
+        leased: stored.leased.map(Ticks),
+        finish: Wall(stored.finish),
+        finish_seq: stored.finish_seq,
+        worker: stored.worker.map(Into::into),
+    })
+}
+
+fn unpack(mut packed: Bytes, queue: &mut Queue) -> Result<(), Broken> {
+    if !packed.len().is_multiple_of(TOMBSTONE_BYTES) {
+        return Err(broken("a torn run of tombstones"));
+    }
+    while packed.has_remaining() {
+        let (id_hash, content_hash) = (packed.get_u128(), packed.get_u64());
+        let (fence, until) = (Fence(packed.get_u64()), Ticks(packed.get_u64()));
+        let phase =
+            Phase::from_number(u32::from(packed.get_u8())).ok_or_else(|| broken("a tombstone in an unknown state"))?;
+        queue.tombstones.push(Tombstone { id_hash, content_hash, fence, until, phase });
+    }
+    Ok(())
+}
+
+fn load_route(stored: SnapshotRoute) -> Result<(QueueName, Route), Broken> {
+    let SnapshotRoute { route, revision } = stored;
+    let stored = route.ok_or_else(|| broken("a route without content"))?;
+    let name = QueueName::parse(&stored.name).map_err(broken)?;
+    if stored.pattern.is_none() {
+        return Err(broken("a route with a pattern of a later version"));
+    }
+    Ok((name, Route { stored, revision: Revision(revision) }))
+}
+
+fn load_attribute(stored: SnapshotAttribute) -> Result<AttributeView, Broken> {
+    let attribute = stored.attribute.ok_or_else(|| broken("an attribute without content"))?;
+    // Copied, so that no value keeps the buffer.
+    let value = Bytes::copy_from_slice(&attribute.value);
+    Ok(AttributeView {
+        attribute: Attribute { value, ..attribute },
+        create_revision: Revision(stored.create_revision),
+        revision: Revision(stored.revision),
+        update: Wall(stored.update),
+    })
+}
+
+fn load_alert(stored: SnapshotAlert) -> Result<(QueueName, Alert), Broken> {
+    let alert = stored.alert.ok_or_else(|| broken("an alert without content"))?;
+    let name = QueueName::parse(&alert.name).map_err(broken)?;
+    if alert.when.is_none() {
+        return Err(broken("an alert that waits for what only a later version knows"));
+    }
+    let alert = Alert {
+        stored: alert,
+        revision: Revision(stored.revision),
+        fired: stored.fired,
+        last: stored.last.map(Wall),
+        next: Ticks(stored.next),
+        raised: stored.raised,
+        told: stored.told.into_iter().collect(),
+        waiting: stored.waiting,
+        latest: Happening { queue: stored.queue, id: stored.id, detail: stored.detail },
+    };
+    Ok((name, alert))
+}
+
+fn load_sweep(stored: SnapshotSweep) -> Result<(u64, Sweep), Broken> {
+    let work = match stored.work.ok_or_else(|| broken("a sweep of an unknown kind"))? {
+        StoredWork::Purge(phases) => Work::Purge { phases },
+        StoredWork::Delete(_) => Work::Delete,
+        StoredWork::Redrive(redrive) => Work::Redrive { to: load_name(&redrive.to)?, left: redrive.left },
+    };
+    let sweep = Sweep {
+        work,
+        queue: stored.queue,
+        begin: Revision(stored.begin),
+        cursor: stored.cursor,
+        end: stored.end,
+        changed: stored.changed,
+    };
+    Ok((stored.number, sweep))
+}
