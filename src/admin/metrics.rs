@@ -330,6 +330,7 @@ mod tests {
             leases: 3,
             needs_advance: false,
             next_timer_ms: None,
+            overdue_ms: 0,
             next_alarm: None,
         };
         let history = crate::history::Snapshot { ready: true, rows: 12, dropped: 3, ..Default::default() };

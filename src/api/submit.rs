@@ -168,7 +168,9 @@ fn prepare(packages: Vec<v1::NewPackage>, atomic: bool, env: &Env) -> Prepared {
 
 impl Joinable for v1::SubmitStreamRequest {
     fn share(&self) -> Option<Share> {
-        let joins = !self.atomic && self.packages.len() <= FEW;
+        // Where a result is to go, other nodes may have to be asked: no neighbour waits for that.
+        let joins =
+            !self.atomic && self.packages.len() <= FEW && self.packages.iter().all(|new| new.forward_to.is_empty());
         joins.then(|| Share { packages: self.packages.len(), bytes: self.encoded_len() })
     }
 }

@@ -5,6 +5,10 @@ use std::num::NonZero;
 
 use tokio::runtime::{Builder, Runtime};
 
+/// So many tasks run, if as many are ready, before sockets and timers are looked at again and those that yielded go on. It
+/// takes a few for each connection that has something to say.
+const POLLS_A_TURN: u32 = 2_048;
+
 /// For verbs that may block while their tasks go on.
 pub fn ordinary() -> io::Result<Runtime> {
     Builder::new_multi_thread().worker_threads(threads()).enable_all().build()
@@ -16,7 +20,7 @@ pub fn for_load() -> io::Result<Runtime> {
     if threads() > 1 {
         return ordinary();
     }
-    Builder::new_current_thread().enable_all().build()
+    Builder::new_current_thread().event_interval(POLLS_A_TURN).enable_all().build()
 }
 
 /// Half of the processors, for the other half has the log's thread and the kernel's network to carry.

@@ -22,6 +22,11 @@ pub(super) trait Read: Sized + Send + Sync + 'static {
     fn read(message: Bytes) -> Result<Self, DecodeError>;
 }
 
+/// Where messages of at most `batch` packages wait for the network. Small ones leave together only if many have room.
+pub(super) fn queue(batch: usize) -> (mpsc::Sender<Written>, mpsc::Receiver<Written>) {
+    mpsc::channel(limits::CLIENT_STREAM_QUEUE.max(limits::MAX_JOINED_PACKAGES / batch))
+}
+
 /// Calls a method of which both sides are streams.
 pub(super) async fn open<H: Read>(
     channel: Channel,

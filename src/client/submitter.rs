@@ -329,7 +329,7 @@ impl Pipeline {
     async fn open(&mut self) -> Result<Open, Error> {
         let client = self.client.clone();
         let node = self.meanwhile(client.nodes.pick()).await?;
-        let (requests, receiver) = mpsc::channel(limits::CLIENT_STREAM_QUEUE);
+        let (requests, receiver) = stream::queue(self.batch);
         // The first request goes ahead: a server may read it before it answers with headers.
         if let Some(first) = self.next_request() {
             requests.try_send(first).map_err(|_| Error::unreachable("a new stream has no room"))?;
@@ -419,9 +419,6 @@ impl Pipeline {
         responses: &mut Streaming<wire::Answer>,
     ) -> Result<(), Error> {
         let now = Instant::now();
-        if let Some(observer) = &self.on_answers {
-            observer();
-        }
         let others = std::iter::from_fn(|| responses.next().now_or_never()).take(self.sent.len());
         for message in [first].into_iter().chain(others) {
             match message {
@@ -491,6 +488,9 @@ impl Pipeline {
 
     fn answered(&mut self, answer: &wire::Answer, now: Instant) {
         let Some(mut group) = self.sent.remove(&answer.seq) else { return };
+        if let Some(observer) = &self.on_answers {
+            observer();
+        }
         let results = answer.results();
         if group.len() != results.len() {
             let error = malformed("a submit with the wrong number of results");

@@ -6,10 +6,11 @@ use std::net::SocketAddr;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rustix::time::{ClockId, clock_gettime};
+use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{BoxStream, Clock, Listener, Net, Random};
-use crate::types::Wall;
+use crate::types::{Wall, limits};
 
 pub struct SystemClock;
 
@@ -48,6 +49,8 @@ impl Net for Tcp {
         async move {
             #[allow(clippy::disallowed_methods, reason = "the one place that binds")]
             let listener = TcpListener::bind(addr).await?;
+            // It is 128 so far, and after a failover all workers come at once.
+            SockRef::from(&listener).listen(limits::LISTEN_BACKLOG)?;
             Ok(Box::new(listener) as Box<dyn Listener>)
         }
         .boxed()
@@ -82,6 +85,17 @@ impl Listener for TcpListener {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn hundreds_connect_before_the_first_is_accepted() {
+        let listener = Tcp.bind("127.0.0.1:0").await.expect("a free port");
+        let addr = listener.local_addr().expect("bound").to_string();
+        for count in 0..limits::LISTEN_BACKLOG / 8 {
+            // It keeps its place when it is closed.
+            let connected = tokio::time::timeout(std::time::Duration::from_secs(10), Tcp.connect(&addr)).await;
+            assert!(matches!(connected, Ok(Ok(_))), "only {count} have room: is net.core.somaxconn that low?");
+        }
+    }
 
     #[test]
     fn it_is_roughly_as_late_as_it_is() {

@@ -20,7 +20,8 @@ pub type SessionNo = u32;
 /// No slot, no session.
 pub const NONE: u32 = slab::NONE;
 
-pub type Packages = Slab<Package, 128>;
+/// A page fills a block of 8 KiB, with the count of its references: the allocator would round others up.
+pub type Packages = Slab<Package, { ((8 << 10) - size_of::<usize>()) / size_of::<slab::Slot<Package>>() }>;
 pub type Queues = Slab<Queue, 16>;
 pub type Sessions = Slab<Session, 32>;
 

@@ -24,6 +24,8 @@ pub struct Pace {
     earned: i64,
     /// What was settled while workers were behind: it takes the place of as many of the fixed number.
     pressing: i64,
+    /// Eighths that were not earned since nothing was ready last.
+    withheld: i64,
     submitted: i64,
     /// Packages that were left ready where completions were applied last.
     backlog: Option<u64>,
@@ -31,7 +33,7 @@ pub struct Pace {
 
 impl Pace {
     pub fn new(now: Instant) -> Self {
-        Self { carried: 0, since: now, earned: 0, pressing: 0, submitted: 0, backlog: None }
+        Self { carried: 0, since: now, earned: 0, pressing: 0, withheld: 0, submitted: 0, backlog: None }
     }
 
     /// Packages that may be submitted now.
@@ -41,7 +43,7 @@ impl Pace {
         let left = self.carried + (self.earned / 8).max(steady - self.pressing) - self.submitted;
         if elapsed >= WINDOW {
             let most = limits::MAX_SUBMITS_EARNED as i64;
-            *self = Self { carried: left.min(most), backlog: self.backlog, ..Self::new(now) };
+            *self = Self { carried: left.min(most), backlog: self.backlog, withheld: self.withheld, ..Self::new(now) };
             return self.carried.max(0) as usize;
         }
         left.max(0) as usize
@@ -55,12 +57,18 @@ impl Pace {
             Some(_) => {
                 self.earned += 7 * packages;
                 self.pressing += packages;
+                self.withheld += packages;
             }
         }
     }
 
     pub fn note_backlog(&mut self, packages: u64) {
         self.backlog = Some(packages);
+        if packages == 0 {
+            // They have caught up: nobody waits for what was withheld to that end.
+            let owed = (8 * (self.submitted - self.carried) - self.earned).max(0);
+            self.earned += std::mem::take(&mut self.withheld).min(owed);
+        }
     }
 
     pub fn submitted(&mut self, packages: usize) {
@@ -96,6 +104,19 @@ mod tests {
             let (backlog, _) = flood(|ms| if ms % 2_000 < 100 { 0 } else { rate });
             assert!(backlog < 2 * limits::BACKLOG_BEFORE_HOLD, "{backlog} wait at {rate} a millisecond");
         }
+    }
+
+    /// As the copies of many publishes are.
+    #[test]
+    fn a_burst_is_made_good_once_it_is_worked_off() {
+        let now = Instant::now();
+        let mut pace = Pace::new(now);
+        pace.submitted(100_000);
+        pace.note_backlog(100_000);
+        pace.settled(100_000);
+        pace.note_backlog(0);
+        pace.settled(8);
+        assert_eq!(pace.allows(now), 9);
     }
 
     #[test]

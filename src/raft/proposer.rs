@@ -429,6 +429,10 @@ impl Proposer {
                 () = self.work.notified(), if free => {}
                 () = sleep(Duration::from_millis(1)), if free && held_back => {}
             }
+            if self.waiting() > 0 {
+                // What has arrived at this node and is not read yet goes into the same entry. Nothing is waited for.
+                tokio::task::yield_now().await;
+            }
         }
     }
 

@@ -155,7 +155,7 @@ pub const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Commands in one batch.
 pub const MAX_BATCH_COMMANDS: usize = 1024;
 /// Batches proposed and not yet answered.
-pub const MAX_PROPOSALS_IN_FLIGHT: usize = 6;
+pub const MAX_PROPOSALS_IN_FLIGHT: usize = 4;
 /// Commands that wait for a batch; more are answered `OVERLOADED`.
 pub const MAX_COMMANDS_WAITING: usize = 16 * 1024;
 /// Bytes of commands that wait for a batch.
@@ -209,6 +209,8 @@ pub const MAX_WAITERS: usize = 100_000;
 pub const MAX_STREAMS_A_CONNECTION: u32 = 16_384;
 /// Connections a listener.
 pub const MAX_CONNECTIONS: usize = 10_000;
+/// Connections that wait to be accepted, as far as the system allows (`net.core.somaxconn`). More try again after a second.
+pub const LISTEN_BACKLOG: i32 = 4_096;
 /// Changes of packages that a node keeps for watchers, and about how many bytes they may hold.
 pub const CHANGES_KEPT: usize = 65_536;
 pub const CHANGES_KEPT_BYTES: usize = 32 << 20;
@@ -351,8 +353,8 @@ pub const CLIENT_AVOID_SEED_MS: u64 = 1_000;
 pub const CLIENT_AVOID_LEADER_MS: u64 = 30_000;
 /// Bytes of packages or results that the SDK puts into one message, unless it is a single one.
 pub const CLIENT_MESSAGE_BYTES: usize = 512 << 10;
-/// Messages that wait for the network on one of the SDK's streams.
-pub const CLIENT_STREAM_QUEUE: usize = 256;
+/// Messages that wait for the network on one of the SDK's streams; more where each may hold only a few packages.
+pub const CLIENT_STREAM_QUEUE: usize = 16;
 /// Packages submitted by a `Submitter` and not yet confirmed, unless its owner sets another number.
 pub const CLIENT_SUBMIT_WINDOW: usize = 4_096;
 /// A worker sends a sign of life so often, and takes its stream for dead after so long a silence.

@@ -28,6 +28,15 @@ pub(super) enum Link {
     Up(Box<Up>),
 }
 
+/// What a stream is opened with.
+#[derive(Clone)]
+pub(super) struct Greeting {
+    pub hello: Hello,
+    pub received_fence: u64,
+    /// Settlements in one of its messages, at most.
+    pub batch: usize,
+}
+
 /// What an attempt brings when it succeeds.
 pub(super) type Attached = (Box<Up>, Welcome);
 
@@ -56,11 +65,11 @@ pub(super) enum News {
 
 impl Link {
     /// Begins to attach, after a pause.
-    pub fn attach(client: &Client, pause: Duration, hello: Hello, received_fence: u64) -> Self {
+    pub fn attach(client: &Client, pause: Duration, greeting: Greeting) -> Self {
         let client = client.clone();
         Self::Down(Box::pin(async move {
             sleep(pause).await;
-            attach(&client, hello, received_fence).await.map(Box::new)
+            attach(&client, greeting).await.map(Box::new)
         }))
     }
 
@@ -92,21 +101,21 @@ impl Link {
 }
 
 /// One try: at the node that is preferred now, and then at the leader if that names another.
-async fn attach(client: &Client, hello: Hello, received_fence: u64) -> Result<Attached, Error> {
-    let (up, welcome) = attach_once(client, hello.clone(), received_fence).await?;
+async fn attach(client: &Client, greeting: Greeting) -> Result<Attached, Error> {
+    let (up, welcome) = attach_once(client, greeting.clone()).await?;
     if client.nodes.better_than(&up.node) {
         // Through a follower each message makes a hop. What came on its stream is sent again.
         drop(up);
-        return attach_once(client, hello, received_fence).await;
+        return attach_once(client, greeting).await;
     }
     Ok((up, welcome))
 }
 
 /// Connect, Hello, Welcome.
-async fn attach_once(client: &Client, hello: Hello, received_fence: u64) -> Result<Attached, Error> {
+async fn attach_once(client: &Client, greeting: Greeting) -> Result<Attached, Error> {
     let node = client.nodes.pick().await?;
     let bound = Duration::from_millis(limits::CLIENT_WELCOME_MS);
-    match timeout(bound, greet(client, node.clone(), hello, received_fence)).await {
+    match timeout(bound, greet(client, node.clone(), greeting)).await {
         Ok(Ok(attached)) => Ok(attached),
         Ok(Err(error)) => {
             client.complain(&node, &error);
@@ -119,8 +128,9 @@ async fn attach_once(client: &Client, hello: Hello, received_fence: u64) -> Resu
     }
 }
 
-async fn greet(client: &Client, node: Node, hello: Hello, received_fence: u64) -> Result<Attached, Error> {
-    let (requests, receiver) = mpsc::channel(limits::CLIENT_STREAM_QUEUE);
+async fn greet(client: &Client, node: Node, greeting: Greeting) -> Result<Attached, Error> {
+    let Greeting { hello, received_fence, batch } = greeting;
+    let (requests, receiver) = stream::queue(batch);
     // The Hello goes ahead: the node reads it before it answers with headers. Silence it minds only of who has pinged.
     for request in [Request::Hello(hello), Request::Ping(Ping {})] {
         let first = Written::of(&WorkRequest { received_fence, request: Some(request) });

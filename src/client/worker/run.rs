@@ -22,7 +22,7 @@ use super::builder::{Options, Worker};
 use super::delivery::{Ask, Completion, Delivery, Failure};
 use super::event::{Event, Kind, Summary};
 use super::ledger::{Change, Ledger, Wish};
-use super::link::{Link, News, Up};
+use super::link::{Greeting, Link, News, Up};
 use crate::proto::v1::work_request::Request;
 use crate::proto::v1::work_response::Response;
 use crate::proto::v1::{self, Drain, Hello, Ping, Welcome};
@@ -93,9 +93,9 @@ impl Runner {
         let backoff = Backoff::new(client.nodes.env().random.clone());
         let capacity = options.concurrency.min(limits::MAX_IN_FLIGHT_CEILING) as usize;
         let ledger = Ledger::new(options.concurrency as usize);
-        let hello = hello(&options, &ledger);
+        let greeting = greeting(&options, &ledger);
         Self {
-            link: Link::attach(&client, Duration::ZERO, hello, 0),
+            link: Link::attach(&client, Duration::ZERO, greeting),
             handle,
             ledger,
             tasks: JoinSet::new(),
@@ -283,9 +283,9 @@ impl Runner {
     }
 
     fn attach_after(&mut self, pause: Duration) {
-        let hello = hello(&self.options, &self.ledger);
+        let greeting = greeting(&self.options, &self.ledger);
         self.blocked = false;
-        self.link = Link::attach(&self.client, pause, hello, self.ledger.received_fence());
+        self.link = Link::attach(&self.client, pause, greeting);
     }
 
     fn response(&mut self, response: Response, now: Instant) {
@@ -509,8 +509,8 @@ fn is_for_good(error: &Error) -> bool {
     }
 }
 
-fn hello(options: &Options, ledger: &Ledger) -> Hello {
-    Hello {
+fn greeting(options: &Options, ledger: &Ledger) -> Greeting {
+    let hello = Hello {
         worker: options.name.clone(),
         session: options.session.clone(),
         queues: options.queues.clone(),
@@ -520,7 +520,8 @@ fn hello(options: &Options, ledger: &Ledger) -> Hello {
         max_in_flight_bytes: options.max_in_flight_bytes,
         concurrency: options.concurrency,
         held: ledger.held(),
-    }
+    };
+    Greeting { hello, received_fence: ledger.received_fence(), batch: options.batch }
 }
 
 /// Runs a handler; drops it some time after its lease was lost.
