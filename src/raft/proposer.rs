@@ -35,6 +35,9 @@ use crate::types::{Revision, limits};
 /// The machine version that today's commands need.
 const MIN_VERSION: u64 = 1;
 
+/// A command of a package or a few.
+const SMALL_COMMAND_BYTES: usize = 2 << 10;
+
 /// Who may propose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Office {
@@ -166,6 +169,12 @@ impl Queue {
         }
         self.bytes -= group.iter().map(|waiting| waiting.framed.len()).sum::<usize>();
         group
+    }
+
+    /// What waits is small commands, and less than fills a batch: an entry would cost more than what is in it.
+    fn is_trickle(&self) -> bool {
+        let commands = self.settle.len() + self.submit.len();
+        commands < limits::MAX_BATCH_COMMANDS && self.bytes < commands * SMALL_COMMAND_BYTES
     }
 
     /// Completions come in.
@@ -429,7 +438,7 @@ impl Proposer {
                 () = self.work.notified(), if free => {}
                 () = sleep(Duration::from_millis(1)), if free && held_back => {}
             }
-            if self.waiting() > 0 {
+            if self.queue.lock().is_trickle() {
                 // What has arrived at this node and is not read yet goes into the same entry. Nothing is waited for.
                 tokio::task::yield_now().await;
             }

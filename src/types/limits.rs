@@ -155,7 +155,7 @@ pub const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Commands in one batch.
 pub const MAX_BATCH_COMMANDS: usize = 1024;
 /// Batches proposed and not yet answered.
-pub const MAX_PROPOSALS_IN_FLIGHT: usize = 4;
+pub const MAX_PROPOSALS_IN_FLIGHT: usize = 6;
 /// Commands that wait for a batch; more are answered `OVERLOADED`.
 pub const MAX_COMMANDS_WAITING: usize = 16 * 1024;
 /// Bytes of commands that wait for a batch.
