@@ -29,7 +29,7 @@ type Entry = u64;
 const FREE: Entry = 0;
 /// Places of the smallest table. Each larger one has twice as many as the one before.
 const LEAST: usize = 4;
-/// Past so many entries they are spread over so many tables. One that grows holds up the node: half a second for ten million.
+/// Past so many entries they are spread over so many tables. One that grows holds up the node until all of its entries have moved.
 const SPREAD_AT: usize = 24 << 10;
 const SHARDS: usize = 256;
 
