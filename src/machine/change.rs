@@ -179,6 +179,7 @@ impl Carried {
 impl Machine {
     /// Tells of the package in `slot`, which has just moved on `from` another state, out of `holder`'s
     /// hands if it was leased.
+    #[inline(always)]
     pub(super) fn tell(&mut self, slot: Slot, from: Option<Phase>, holder: SessionNo, lease_end: Option<LeaseEnd>) {
         let body = &self.state.packages.at(slot).body;
         let whose = (body.profile().clone(), body.id().clone());
@@ -186,6 +187,7 @@ impl Machine {
     }
 
     /// The same for who has the package's profile and id to give away.
+    #[inline(always)]
     pub(super) fn tell_of(
         &mut self,
         (profile, id): (Arc<Profile>, PackageId),

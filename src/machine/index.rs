@@ -9,11 +9,11 @@ use super::alerts::Watches;
 use super::change::Holder;
 use super::pattern::Patterns;
 use super::state::{Package, QueueNo, Session, SessionNo, Slot, State};
-use super::tables::Numbers;
 use super::tables::ids::{Ids, Known, Named};
 use super::tables::ordered::Ordered;
 use super::tables::ready::{Head, Ready};
 use super::tables::words::Words;
+use super::tables::{Numbers, Sorted};
 use super::view::Profile;
 use crate::types::mutant::{self, Mutant};
 use crate::types::{QueueName, State as Phase, Ticks, Wall};
@@ -226,9 +226,9 @@ pub struct Class {
     pub key: ClassKey,
     pub sessions: u32,
     /// With credit, and no suspect among what they hold: they may take one.
-    pub clean: BTreeSet<Place>,
+    pub clean: Sorted<Place>,
     /// With credit, and a suspect.
-    pub tainted: BTreeSet<Place>,
+    pub tainted: Sorted<Place>,
 }
 
 impl Class {
@@ -236,7 +236,7 @@ impl Class {
         self.key.1.is_empty() || self.key.1.binary_search_by(|known| (**known).cmp(kind)).is_ok()
     }
 
-    fn places(&mut self, clean: bool) -> &mut BTreeSet<Place> {
+    fn places(&mut self, clean: bool) -> &mut Sorted<Place> {
         if clean { &mut self.clean } else { &mut self.tainted }
     }
 
@@ -407,6 +407,7 @@ impl Index {
 
     /// Enters a package into the orders and timers of its state. A lease's session is told apart
     /// (`hold`).
+    #[inline(always)]
     pub fn place(&mut self, slot: Slot, package: &Package) {
         let line = self.line_mut(package.queue);
         if let Some(count) = line.count(package.phase) {
@@ -452,6 +453,7 @@ impl Index {
     }
 
     /// Takes a package out of what `place` put it in. To be called before its state changes.
+    #[inline(always)]
     pub fn displace(&mut self, slot: Slot, package: &Package) {
         let line = self.line_mut(package.queue);
         if let Some(count) = line.count(package.phase) {
@@ -633,12 +635,11 @@ impl Index {
         let hold = self.held_mut(number);
         let before = (std::mem::replace(&mut hold.place, place), std::mem::replace(&mut hold.clean, clean));
         let class = hold.class as usize;
-        // In before out: a worker that is alone would let go of the set's memory each time, and ask for it again.
-        if let Some(place) = place {
-            self.classes[class].places(clean).insert(place);
-        }
         if let (Some(place), clean) = before {
             self.classes[class].places(clean).remove(&place);
+        }
+        if let Some(place) = place {
+            self.classes[class].places(clean).insert(place);
         }
         if gained {
             for queue in &session.queues {

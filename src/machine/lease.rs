@@ -6,7 +6,7 @@ use super::command::Speaker;
 use super::effect::{Delivery, Effect, LeaseRef};
 use super::index::is_attached;
 use super::life::Blame;
-use super::state::{QueueNo, Session, SessionNo, Settlement, Slot};
+use super::state::{Package, QueueNo, Session, SessionNo, Settlement, Slot};
 use super::tables::ids::Named;
 use super::{Machine, Reject, Result};
 use crate::types::mutant::{self, Mutant};
@@ -23,20 +23,18 @@ pub enum Standing {
 impl Machine {
     /// Leases a ready package to a session; what goes out is the caller's to tell.
     pub(super) fn lease(&mut self, slot: Slot, number: SessionNo) {
-        let package = self.state.packages.at(slot);
-        let queue = package.queue;
-        self.index.displace(slot, package);
-        let fence = Fence(self.state.bump().0);
+        let revision = self.state.bump();
         let package = self.state.packages.at_mut(slot);
+        self.index.displace(slot, package);
         package.phase = Phase::Leased;
         package.session = number;
-        package.fence = fence;
+        package.fence = Fence(revision.0);
         package.ticks = Ticks(0);
-        package.revision = self.state.revision;
+        package.revision = revision;
+        self.index.place(slot, package);
+        self.index.hold(slot, package);
         self.state.grants += 1;
-        self.state.queues.at_mut(queue).grants += 1;
-        self.index.place(slot, self.state.packages.at(slot));
-        self.index.hold(slot, self.state.packages.at(slot));
+        self.state.queues.at_mut(package.queue).grants += 1;
         self.promote(number);
         let grants = self.state.grants;
         self.state.sessions.at_mut(number).served = grants;
@@ -60,10 +58,11 @@ impl Machine {
     }
 
     /// Fills a session's free hands with its oldest prefetch, whose time begins now.
+    #[inline]
     pub(super) fn promote(&mut self, number: SessionNo) {
-        let hands = self.state.sessions.at(number).hands();
         while let hold = self.index.held(number)
-            && hold.in_hand < hands
+            && hold.in_hand < hold.leases.len()
+            && hold.in_hand < self.state.sessions.at(number).hands()
             && let Some(slot) = hold.leases.nth(hold.in_hand)
         {
             self.take_in_hand(slot, 1);
@@ -84,7 +83,6 @@ impl Machine {
         let end = now.plus((settings.first_lease_ms() / parts).max(1));
         let end = package.capped(settings.max_run_ms, now, end);
         package.ticks = package.ticks.max(end);
-        let package = self.state.packages.at(slot);
         self.index.arm_hand(package.session, package.ticks);
     }
 
@@ -202,15 +200,17 @@ impl Machine {
     }
 
     /// The lease that a session holds under this fence: few are held, and many packages wait.
-    pub(super) fn lease_of(&self, holder: Option<SessionNo>, fence: Fence) -> Option<Slot> {
+    fn lease_of(&self, holder: Option<SessionNo>, fence: Fence) -> Option<Slot> {
         self.index.held(holder?).leases.get(fence.0)
     }
 
-    /// Records how the holder ended its lease.
-    pub(super) fn settle(&mut self, slot: Slot, how: Settlement) {
+    /// Records how the holder ended its lease. One that did the work, well or not, did not die of the package.
+    pub(super) fn settle(&mut self, slot: Slot, how: Settlement) -> &mut Package {
         let package = self.state.packages.at_mut(slot);
         package.settled = package.fence;
         package.settlement = how;
+        package.suspect &= how == Settlement::Released;
+        package
     }
 
     /// The queue with this name, unless it is being deleted.
@@ -325,7 +325,7 @@ impl Machine {
         let (received, worker) = (session.received, session.worker.clone());
         let slots: Vec<Slot> = self.index.held(number).leases.slots().collect();
         let held = slots.iter().map(|slot| self.state.packages.at(*slot));
-        let begun = |package: &super::state::Package| package.in_hand() && package.fence <= received;
+        let begun = |package: &Package| package.in_hand() && package.fence <= received;
         let guilty =
             slots.iter().zip(held).find(|(_, package)| begun(package) && package.suspect).map(|(slot, _)| *slot);
         let marks: Vec<bool> =
@@ -360,11 +360,6 @@ impl Machine {
     fn accuse(&mut self, slot: Slot) {
         let package = self.state.packages.at_mut(slot);
         package.suspect = true;
-    }
-
-    /// The worker itself ended the lease: it did not die of the package.
-    pub(super) fn exonerate(&mut self, slot: Slot) {
-        self.state.packages.at_mut(slot).suspect = false;
     }
 
     /// Forgets a session that holds nothing.

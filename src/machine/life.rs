@@ -27,12 +27,11 @@ impl Machine {
     /// Changes a package: out of its orders, changed, into those of its new state. `end`: how its lease
     /// ended, if it had one.
     fn shift(&mut self, slot: Slot, end: Option<LeaseEnd>, change: impl FnOnce(&mut Package)) {
-        let package = self.state.packages.at(slot);
+        let revision = self.state.bump();
+        let package = self.state.packages.at_mut(slot);
         let (queue, from, holder) = (package.queue, package.phase, package.session);
         self.index.displace(slot, package);
         let (before, was_live) = (package.bytes(), !package.phase.is_finished());
-        let revision = self.state.bump();
-        let package = self.state.packages.at_mut(slot);
         change(package);
         package.revision = revision;
         self.index.place(slot, package);
@@ -75,6 +74,7 @@ impl Machine {
         } else {
             Phase::Ready
         };
+        let overdue = body.expire().is_some_and(|expire| expire <= self.state.wall);
         let package = Package {
             level: self.level(queue, &body),
             body,
@@ -98,7 +98,7 @@ impl Machine {
         self.state.queues.at_mut(queue).submitted += 1;
         self.now.changes += 1;
         self.tell_of((profile, named.id), slot, None, NONE, None);
-        if self.is_due_to_expire(slot) {
+        if overdue {
             self.now.overdue.push(slot);
         }
     }
@@ -168,7 +168,7 @@ impl Machine {
         let finish_seq = self.state.next_finish;
         self.state.next_finish += 1;
         let package = self.state.packages.at(slot);
-        let (queue, was_live) = (package.queue, !package.phase.is_finished());
+        let (queue, replies) = (package.queue, !package.phase.is_finished() && package.body.reply_to().is_some());
         let worker = self.state.sessions.get(package.session).map(|session| session.worker.clone());
         self.shift(slot, end, |package| {
             package.phase = phase;
@@ -193,7 +193,7 @@ impl Machine {
             Phase::Expired => counts.expired += 1,
             _ => {}
         }
-        if was_live {
+        if replies {
             self.send_outcome(slot);
         }
     }
@@ -290,11 +290,10 @@ impl Machine {
 
     /// Takes a package away for good, leaving a tombstone if `mourned`.
     pub(super) fn remove(&mut self, slot: Slot, mourned: bool) {
-        let package = self.state.packages.at(slot);
-        let number = package.queue;
-        self.index.displace(slot, package);
-        self.index.forget(package);
         let package = self.state.packages.remove(slot);
+        let number = package.queue;
+        self.index.displace(slot, &package);
+        self.index.forget(&package);
         let (id_hash, known) = (Named::hash_of(package.body.id()), Known::Package(slot));
         self.state.bump();
         self.now.changes += 1;

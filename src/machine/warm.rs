@@ -8,7 +8,6 @@ use super::entry::WrittenPackage;
 use super::state::{QueueNo, SessionNo, Slot};
 use super::tables::fetch::fetch;
 use super::tables::ids::Named;
-use crate::types::Fence;
 
 /// Packages that are looked at together: so few that nothing of them has left the caches when the last one has its turn.
 const AT_ONCE: usize = 64;
@@ -18,10 +17,11 @@ const MANY: usize = 16;
 impl Machine {
     /// What completing packages with these fences will touch, and what has to go for them, whatever queues they are of.
     pub(super) fn warm_completions(&self, holder: Option<SessionNo>, fences: impl ExactSizeIterator<Item = u64>) {
-        if fences.len() < 2 {
-            return;
-        }
-        let slots: Vec<Slot> = fences.filter_map(|fence| self.lease_of(holder, Fence(fence))).collect();
+        let Some(holder) = holder.filter(|_| fences.len() > 1) else { return };
+        let leases = &self.index.held(holder).leases;
+        // Mostly they end in the order in which they were granted.
+        let slot = |(fence, (oldest, slot))| if fence == oldest { Some(slot) } else { leases.get(fence) };
+        let slots = listed(fences.len(), fences.zip(leases.iter()).filter_map(slot));
         self.warm_packages(&slots);
         let mut queues: Vec<QueueNo> = slots.iter().map(|slot| self.state.packages.at(*slot).queue).collect();
         queues.sort_unstable();
@@ -58,7 +58,7 @@ impl Machine {
             return usize::MAX;
         }
         let fronts = self.index.candidates.iter().map(|queue| self.index.line(queue).all.plain.in_order().take(each));
-        let slots: Vec<Slot> = fronts.flatten().collect();
+        let slots = listed(each * queues, fronts.flatten());
         self.warm_packages(&slots);
         slots.len().max(1)
     }

@@ -63,7 +63,8 @@ impl Machine {
             Standing::Answered => return Ok(()),
             Standing::Current(slot) => slot,
         };
-        let queue = self.state.packages.at(slot).queue;
+        let package = self.state.packages.at(slot);
+        let (queue, forwards) = (package.queue, package.body.forward_to().is_some());
         let most = self.state.queues.at(queue).settings.max_result;
         if op.result.len() as u64 > most {
             return Err(Reject::BadField {
@@ -72,16 +73,14 @@ impl Machine {
             });
         }
         check_word(op.result_content_type, || format!("completions[{place}].result_content_type"))?;
-        let onward = self.plan_onward(slot, place, op, room)?;
+        let onward = if forwards { Some(self.plan_onward(slot, place, op, room)?) } else { None };
         if !op.children.is_empty() {
             self.bear(queue, place, &op.children, room)?;
         }
         let session = self.unhold(slot);
-        self.settle(slot, Settlement::Done);
-        self.exonerate(slot);
-        self.state.packages.at_mut(slot).attempts += 1;
+        let package = self.settle(slot, Settlement::Done);
+        package.attempts += 1;
         if !op.result.is_empty() || !op.result_content_type.is_empty() {
-            let package = self.state.packages.at_mut(slot);
             let before = package.bytes();
             let carried = package.carried_mut();
             carried.result = Blob::copied(op.result);
@@ -90,7 +89,9 @@ impl Machine {
         }
         let number = self.state.next_finish;
         self.end(slot, Phase::Completed, None, None);
-        self.send_onward(onward, number);
+        if let Some(onward) = onward {
+            self.send_onward(onward, number);
+        }
         self.now.ended_in.insert(queue);
         self.now.ended_by.insert(session);
         Ok(())
@@ -128,7 +129,6 @@ impl Machine {
         let worker: Arc<str> = self.state.sessions.at(self.state.packages.at(slot).session).worker.clone();
         let session = self.unhold(slot);
         self.settle(slot, Settlement::Failed);
-        self.exonerate(slot);
         self.charge(
             slot,
             &Blame {

@@ -7,8 +7,10 @@ pub mod numbers;
 pub mod ordered;
 pub mod ready;
 pub mod slab;
+pub mod sorted;
 pub mod words;
 
 pub use fifo::Fifo;
 pub use numbers::Numbers;
 pub use slab::Slab;
+pub use sorted::Sorted;

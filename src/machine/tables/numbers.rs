@@ -35,11 +35,16 @@ impl Numbers {
         self.words.get(word).is_some_and(|bits| bits & bit != 0)
     }
 
+    #[inline]
     pub fn insert(&mut self, number: u32) {
         // Packages that follow each other are mostly of one queue.
-        if self.contains(number) {
-            return;
+        if !self.contains(number) {
+            self.add(number);
         }
+    }
+
+    #[inline(never)]
+    fn add(&mut self, number: u32) {
         let (word, bit) = place(number as usize);
         let (upper, filled) = place(word);
         if self.words.len() <= word {

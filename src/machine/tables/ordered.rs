@@ -148,7 +148,12 @@ impl Ordered {
         None
     }
 
+    #[inline]
     pub fn get(&self, seq: u64) -> Option<u32> {
+        self.first().filter(|(first, _)| *first == seq).map(|(_, slot)| slot).or_else(|| self.search(seq))
+    }
+
+    fn search(&self, seq: u64) -> Option<u32> {
         let chunk = self.chunks.get(self.chunk_of(seq))?;
         let (distance, slot) = chunk.live().get(chunk.before(seq))?;
         (chunk.key + u64::from(*distance) == seq).then_some(*slot)
@@ -190,8 +195,22 @@ impl Ordered {
     }
 
     /// The sequence must not be there.
+    #[inline]
     pub fn insert(&mut self, seq: u64, slot: u32) {
         self.len += 1;
+        // Mostly it is the highest, and its room is there.
+        if let Some(chunk) = self.chunks.back_mut()
+            && chunk.entries.len() < chunk.entries.capacity().min(CHUNK)
+            && chunk.last().is_some_and(|highest| highest < seq)
+            && let Ok(distance) = u32::try_from(seq - chunk.key)
+        {
+            return chunk.entries.push((distance, slot));
+        }
+        self.insert_anywhere(seq, slot);
+    }
+
+    #[inline(never)]
+    fn insert_anywhere(&mut self, seq: u64, slot: u32) {
         let Some(last) = self.chunks.back_mut() else {
             return self.chunks.push_back(Chunk::new(seq, slot));
         };
@@ -241,6 +260,7 @@ impl Ordered {
         self.chunks.insert(at + 1, half);
     }
 
+    #[inline]
     pub fn remove(&mut self, seq: u64) {
         // Mostly it is the first, and others follow it in its chunk.
         if let Some(chunk) = self.chunks.front_mut()
@@ -251,6 +271,11 @@ impl Ordered {
             self.len -= 1;
             return;
         }
+        self.remove_anywhere(seq);
+    }
+
+    #[inline(never)]
+    fn remove_anywhere(&mut self, seq: u64) {
         let at = self.chunk_of(seq);
         let Some(chunk) = self.chunks.get_mut(at) else { return };
         let place = chunk.before(seq);

@@ -64,6 +64,7 @@ impl<T: Clone, const PAGE: usize> Slab<T, PAGE> {
         number
     }
 
+    #[inline]
     pub fn insert(&mut self, value: T) -> u32 {
         self.used += 1;
         if self.free == NONE {
@@ -80,6 +81,7 @@ impl<T: Clone, const PAGE: usize> Slab<T, PAGE> {
     }
 
     /// The slot must be used.
+    #[inline]
     pub fn remove(&mut self, number: u32) -> T {
         let free = self.free;
         let slot = self.slot_mut(number).expect("the slot exists");
