@@ -49,7 +49,8 @@ impl Written {
     pub fn message(&mut self, tag: u32, message: &Self) {
         head(tag, message.size_bytes(), &mut self.copied);
         let before = self.copied.len();
-        self.copied.extend_from_slice(&message.copied);
+        self.copied.reserve(message.copied.len());
+        copy(&message.copied, &mut self.copied);
         self.shared.extend(message.shared.iter().map(|(place, bytes)| (before + place, bytes.clone())));
     }
 
@@ -64,7 +65,7 @@ impl Written {
             to.put_slice(bytes);
             from = *place;
         }
-        to.put_slice(&self.copied[from..]);
+        copy(&self.copied[from..], to);
     }
 
     #[cfg(test)]
@@ -79,6 +80,12 @@ impl From<Vec<u8>> for Written {
     fn from(copied: Vec<u8>) -> Self {
         Self { copied, shared: Vec::new() }
     }
+}
+
+/// In pieces for which glibc does not use `rep movsb`. On AMD's Zen 3 that takes ten times as long when the copy lies a few
+/// bytes later in its page than the original, as a message behind its head does.
+fn copy(bytes: &[u8], to: &mut impl BufMut) {
+    bytes.chunks(2 << 10).for_each(|piece| to.put_slice(piece));
 }
 
 /// What stands before a text, bytes or a message.
@@ -152,7 +159,9 @@ fn long_keyed(key: u32, value: u64, to: &mut Vec<u8>) {
     varint(value, to);
 }
 
-fn varint(mut value: u64, to: &mut Vec<u8>) {
+/// A number without a key.
+#[inline]
+pub fn varint(mut value: u64, to: &mut Vec<u8>) {
     while value >= 0x80 {
         to.push(value as u8 | 0x80);
         value >>= 7;
