@@ -79,7 +79,6 @@ const PACES: &[(&str, &[&str])] = &[
             "HISTORY_FLUSH_MS",
             "HISTORY_COVER_MS",
             "HISTORY_RETRY_MS",
-            "CLIENT_PING_EVERY_MS",
             "CLIENT_RESEND_MS",
             "BOOTSTRAP_RETRY_MS",
             "FAILOVER_STAGGER_MS",
@@ -98,7 +97,6 @@ const PACES: &[(&str, &[&str])] = &[
             "PEER_KEEPALIVE_MS",
             "PEER_KEEPALIVE_TIMEOUT_MS",
             "PEER_ANSWER_MS",
-            "CLIENT_DOUBT_MS",
             "CLIENT_DOUBT_AGAIN_MS",
             "CLIENT_WATCH_SILENCE_MS",
         ],
@@ -395,7 +393,8 @@ fn every_command_has_its_script() {
     let scripts = root().join("tests/machine/scripts/commands");
     let missing: Vec<_> = commands
         .into_iter()
-        .filter(|command| !scripts.join(command).exists())
+        // Every script is replayed in rows (`tests/machine/stage.rs`).
+        .filter(|command| !scripts.join(command.trim_end_matches("_rows")).exists())
         .map(|command| format!("tests/machine/scripts/commands/{command} is missing"))
         .collect();
     report(missing);

@@ -74,16 +74,20 @@ async fn silent_and_other() -> (Fake, Fake, Client) {
 }
 
 /// This takes less than [`QUICKLY`], by what it answers itself.
-async fn quickly(mut what: impl AsyncFnMut() -> Duration) {
+async fn quickly(what: impl AsyncFnMut() -> Duration) {
+    within(QUICKLY, what).await;
+}
+
+async fn within(bound: Duration, mut what: impl AsyncFnMut() -> Duration) {
     let mut all = Vec::new();
     for _ in 0..TURNS {
         let took = what().await;
-        if took < QUICKLY {
+        if took < bound {
             return;
         }
         all.push(took);
     }
-    panic!("it never took less than {QUICKLY:?}: {all:?}");
+    panic!("it never took less than {bound:?}: {all:?}");
 }
 
 #[tokio::test]
@@ -169,6 +173,24 @@ async fn a_worker_without_an_answer_to_its_ping_goes_where_another_leads() {
         stream.tell(Tell::EndOfWork(EndOfWork { queue: "jobs".into() })).await;
         run.await.expect("no panic").expect("it ends with the work");
         took
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_worker_whose_work_breaks_off_does_not_wait_for_its_next_ping() {
+    within(Duration::from_millis(limits::CLIENT_PING_EVERY_MS + limits::CLIENT_DOUBT_MS), async || {
+        let (mut silent, mut other, client) = silent_and_other().await;
+        let run = tokio::spawn(client.worker(["jobs"]).run(|_| async { Ok::<_, Failure>(()) }));
+        let mut stream = silent.stream().await;
+        let hello = stream.hello().await;
+        stream.welcome(&hello, &[]).await;
+        let began = Instant::now();
+        stream.deliver(&[1]).await;
+        *other.node.leader.lock() = Some(other.addr.clone());
+        let _moved = other.stream().await;
+        run.abort();
+        began.elapsed()
     })
     .await;
 }

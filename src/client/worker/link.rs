@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
 
+use super::super::doubt::DOUBT;
 use super::super::nodes::Node;
 use super::super::{Client, Error, stream};
 use crate::proto::read;
@@ -45,7 +46,23 @@ pub(super) struct Up {
     pub node: Node,
     pub requests: mpsc::Sender<Written>,
     pub heard: Instant,
+    /// What was heard then was work, or an answer to some: if silence follows, it is asked about at once.
+    busy: bool,
+    /// When a ping is due for that, beside the regular ones.
+    pub probe_at: Option<Instant>,
     responses: Streaming<WorkResponse>,
+}
+
+impl Up {
+    fn hear(&mut self, busy: bool) {
+        (self.heard, self.busy) = (Instant::now(), busy);
+        self.probe_at = busy.then(|| self.heard + DOUBT);
+    }
+
+    /// When even the answer to a ping is late.
+    pub fn doubted_at(&self) -> Instant {
+        self.heard + DOUBT + if self.busy { DOUBT } else { Duration::from_millis(limits::CLIENT_PING_EVERY_MS) }
+    }
 }
 
 impl stream::Read for WorkResponse {
@@ -80,11 +97,11 @@ impl Link {
             Self::Up(up) => loop {
                 match up.responses.next().await {
                     Some(Ok(WorkResponse { response: Some(response), .. })) => {
-                        up.heard = Instant::now();
+                        up.hear(matches!(response, Response::Deliver(_) | Response::Settled(_)));
                         return News::Response(Box::new(response));
                     }
                     // A kind of message that this SDK does not know yet.
-                    Some(Ok(_)) => up.heard = Instant::now(),
+                    Some(Ok(_)) => up.hear(false),
                     Some(Err(status)) => return News::Broken(Error::from_status(&status)),
                     None => return News::Ended,
                 }
@@ -162,9 +179,10 @@ async fn greet(client: &Client, node: Node, greeting: Greeting) -> Result<Attach
         }
     };
     match first {
-        Some(Response::Welcome(welcome)) => {
-            Ok((Box::new(Up { node, requests, responses, heard: Instant::now() }), welcome))
-        }
+        Some(Response::Welcome(welcome)) => Ok((
+            Box::new(Up { node, requests, responses, heard: Instant::now(), busy: false, probe_at: None }),
+            welcome,
+        )),
         Some(Response::Goaway(goaway)) => {
             client.nodes.elsewhere(&node);
             client.nodes.led_by(&goaway.leader);

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 use super::super::backoff::Backoff;
-use super::super::doubt::{DOUBT, LOOK_AGAIN};
+use super::super::doubt::LOOK_AGAIN;
 use super::super::error::reason;
 use super::super::{Client, Error};
 use super::builder::{Options, Worker};
@@ -27,9 +27,6 @@ use crate::proto::v1::work_request::Request;
 use crate::proto::v1::work_response::Response;
 use crate::proto::v1::{self, Drain, Hello, Ping, Welcome};
 use crate::types::limits;
-
-/// A stream is in doubt when even the answer to a ping is late.
-const DOUBTED: Duration = Duration::from_millis(limits::CLIENT_PING_EVERY_MS).saturating_add(DOUBT);
 
 /// What works a package.
 pub(super) enum Handle {
@@ -178,7 +175,8 @@ impl Runner {
         let mut wake = self.next_ping;
         let mut sooner = |at: Option<Instant>| wake = at.map_or(wake, |at| wake.min(at));
         sooner(self.ledger.next_due());
-        sooner(self.link.up().map(|up| (up.heard + DOUBTED).max(Instant::now() + LOOK_AGAIN)));
+        sooner(self.link.up().and_then(|up| up.probe_at));
+        sooner(self.link.up().map(|up| up.doubted_at().max(Instant::now() + LOOK_AGAIN)));
         sooner(self.leaving.as_ref().map(|leaving| leaving.goodbye_until.unwrap_or(leaving.handlers_until)));
         wake
     }
@@ -424,7 +422,7 @@ impl Runner {
         if silent >= Duration::from_millis(limits::CLIENT_SILENCE_MS) {
             self.client.nodes.lost(&up.node);
             self.detach(Error::unreachable("the stream fell silent"), now);
-        } else if silent >= DOUBTED && self.client.doubt(&up.node) {
+        } else if now >= up.doubted_at() && self.client.doubt(&up.node) {
             self.client.nodes.lost(&up.node);
             self.detach(Error::unreachable("the stream fell silent, and another node leads"), now);
         }
@@ -463,7 +461,11 @@ impl Runner {
         if self.next_ping <= now && self.link.up().is_none() {
             self.next_ping = now + Duration::from_millis(limits::CLIENT_PING_EVERY_MS);
         }
-        let Link::Up(up) = &self.link else { return };
+        let Link::Up(up) = &mut self.link else { return };
+        if up.probe_at.take_if(|at| *at <= now).is_some() {
+            // Where there is no room, enough waits for an answer.
+            let _ = up.requests.try_send(self.ledger.message(Request::Ping(Ping {})));
+        }
         self.blocked = false;
         loop {
             let tell = self.leaving.as_ref().is_some_and(|leaving| !leaving.told);
