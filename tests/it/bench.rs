@@ -152,6 +152,13 @@ async fn a_running_cluster_is_left_as_it_was() {
 
     let refused = wharf(&addrs, &["bench", "--addr", &addrs, "--kill-leader"]).await;
     assert!(refused.fails(2).contains("--addr"));
+    let by = async |command| {
+        let flags =
+            ["bench", "--addr", &addrs, "--json", "--kill-leader", "--rate", "100", "--count", "60", "--kill-by"];
+        wharf(&addrs, &[&flags[..], &[command]].concat()).await
+    };
+    assert_eq!(by("echo no JSON; test $WHARF_LEADER -ge 1").await.json()["kill"]["lost"], 0);
+    assert!(by("false").await.fails(1).contains("--kill-by failed"));
     wharf(&addrs, &["bench", "--duration", "101s"]).await.fails(2);
     assert!(wharf(&addrs, &["bench", "--queues", "257"]).await.fails(2).contains("--consumers"));
     wharf(&addrs, &["bench", "--backlog", "--unary", "4"]).await.fails(2);

@@ -1,10 +1,11 @@
-//! What the bench does to nodes of its own: the leader is lost, a follower starts again.
+//! What the bench does to nodes: the leader is lost, a follower starts again.
 
 use std::time::Duration;
 
 use anyhow::Context;
 use clap::ValueEnum;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::process::Command;
+use tokio::time::{Instant, sleep};
 
 use super::READY_WITHIN;
 use crate::cli::local::Cluster;
@@ -24,15 +25,9 @@ pub enum KillSignal {
     Stop,
 }
 
-/// Takes the leader away, no earlier than `at`, and tells what was done. With a `lag` a follower lies frozen for so long
+/// Takes the leader away, and tells what was done. With a `lag` a follower lies frozen for so long
 /// before, and wakes with a shorter log than the others.
-pub async fn lose_leader(
-    cluster: &mut Cluster,
-    at: Instant,
-    signal: KillSignal,
-    lag: Option<Duration>,
-) -> anyhow::Result<String> {
-    sleep_until(at).await;
+pub async fn lose_leader(cluster: &mut Cluster, signal: KillSignal, lag: Option<Duration>) -> anyhow::Result<String> {
     let leader = cluster.leader(READY_WITHIN).await?;
     let follower = follower(cluster, leader)?;
     if let Some(lag) = lag {
@@ -47,6 +42,15 @@ pub async fn lose_leader(
     let Some(lag) = lag else { return Ok(told) };
     cluster.thaw(follower)?;
     Ok(format!("{told}, with node {follower} {lag:?} behind"))
+}
+
+/// The same by the user's own command. What that prints stays out of the report.
+pub async fn lose_by(command: &str, leader: NodeId) -> anyhow::Result<String> {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", command]).env("WHARF_LEADER", leader.to_string()).stdout(std::io::stderr()).kill_on_drop(true);
+    let status = shell.status().await.context("cannot run sh for --kill-by")?;
+    anyhow::ensure!(status.success(), "the command of --kill-by failed ({status})");
+    Ok(format!("node {leader}, the leader, was taken away by --kill-by"))
 }
 
 /// Kills a follower, or the only node, and starts it again: how long until it knows a leader and has applied all there was.

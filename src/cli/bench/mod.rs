@@ -25,7 +25,7 @@ use anyhow::Context;
 use bytesize::ByteSize;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use self::audience::Audience;
 use self::chores::Chores;
@@ -152,6 +152,9 @@ pub struct Bench {
     /// How the leader is lost: killed, or stopped so that it falls silent with its connections open.
     #[arg(long, value_enum, default_value_t, value_name = "SIGNAL", requires = "kill_leader")]
     kill_signal: KillSignal,
+    /// Lose the leader by this shell command instead, which finds its number in WHARF_LEADER: for a partition, or with --addr.
+    #[arg(long, value_name = "COMMAND", requires = "kill_leader", conflicts_with_all = ["kill_signal", "lag"])]
+    kill_by: Option<String>,
     /// Freeze a follower for so long before the leader is lost, so that the logs of those that are left differ.
     #[arg(long, value_name = "DURATION", value_parser = args::duration, requires = "kill_leader")]
     lag: Option<Duration>,
@@ -201,8 +204,11 @@ impl Bench {
 
     fn plan(&self, named: bool) -> anyhow::Result<Plan> {
         let usage = |message: &str| Err(Failure::new(Exit::Usage, message).into());
-        if (self.kill_leader || self.restart) && named {
-            return usage("the bench kills only nodes of its own: leave out --addr");
+        if self.kill_leader && self.kill_by.is_none() && named {
+            return usage("the bench kills only nodes of its own: leave out --addr, or say how with --kill-by");
+        }
+        if self.restart && named {
+            return usage("the bench restarts only nodes of its own: leave out --addr");
         }
         if self.chores.is_some_and(|every| every.is_zero()) {
             return usage("chores need time between them, as in --chores 5s");
@@ -401,10 +407,16 @@ impl Bench {
         stage: &mut Stage,
         say: &output::Narrator,
     ) -> anyhow::Result<()> {
-        let (true, Stage::Own(cluster)) = (self.kill_leader, stage) else { return Ok(()) };
+        if !self.kill_leader {
+            return Ok(());
+        }
         let third = plan.lasts().unwrap_or_default() / 3;
-        let at = tally.instant(plan.due_us(0).unwrap_or(0)) + third.min(KILL_AT);
-        let done = faults::lose_leader(cluster, at, self.kill_signal, self.lag).await?;
+        sleep_until(tally.instant(plan.due_us(0).unwrap_or(0)) + third.min(KILL_AT)).await;
+        let done = match (&self.kill_by, stage) {
+            (Some(command), stage) => faults::lose_by(command, stage.leader().await?).await?,
+            (None, Stage::Own(cluster)) => faults::lose_leader(cluster, self.kill_signal, self.lag).await?,
+            (None, Stage::Foreign { .. }) => unreachable!("there is no plan for that"),
+        };
         say.tell(format_args!("{done}"));
         Ok(())
     }
