@@ -5,7 +5,8 @@ use divan::Bencher;
 use divan::counter::{BytesCount, ItemsCount};
 use prost::Message as _;
 use wharf::machine::command::{Batch, Command, Complete, Completion, NewPackage, Op, Submit};
-use wharf::machine::decode;
+use wharf::machine::entry::Step;
+use wharf::machine::{rows, version};
 
 #[global_allocator]
 static ALLOCATOR: wharf::allocator::Allocator = wharf::allocator::Allocator;
@@ -39,24 +40,26 @@ fn decode_completions(bencher: Bencher) {
     decode(bencher, &completions());
 }
 
-fn encode(bencher: Bencher, batch: &Batch) {
-    let bytes = batch.encoded_len();
-    let bencher = bencher.counter(ItemsCount::new(GROUP)).counter(BytesCount::new(bytes));
-    bencher.bench_local(|| divan::black_box(batch).encode_to_vec());
+fn encode(bencher: Bencher, command: &Command) {
+    let frame = || rows::frame(divan::black_box(command), version::CURRENT);
+    bencher.counter(ItemsCount::new(GROUP)).counter(BytesCount::new(frame().len())).bench_local(frame);
 }
 
 /// As `apply` does: payloads are slices of the entry.
-fn decode(bencher: Bencher, batch: &Batch) {
-    let bytes = Bytes::from(batch.encode_to_vec());
+fn decode(bencher: Bencher, command: &Command) {
+    let bytes = Bytes::from(rows::frame(command, version::CURRENT));
     let bencher = bencher.counter(ItemsCount::new(GROUP)).counter(BytesCount::new(bytes.len()));
-    bencher.bench_local(|| decode::batch(divan::black_box(&bytes)).expect("it was encoded here"));
+    bencher.bench_local(|| {
+        let batch = Batch::decode(divan::black_box(&bytes).clone()).expect("it was encoded here");
+        divan::black_box_drop(Step::read(&batch.commands[0]).expect("so were its rows"));
+    });
 }
 
-fn batch(op: Op) -> Batch {
-    Batch { min_version: 1, ticks: 1, wall: 1_767_225_600_000, commands: vec![Command { op: Some(op) }] }
+fn command(op: Op) -> Command {
+    Command { op: Some(op) }
 }
 
-fn submits(payload: usize) -> Batch {
+fn submits(payload: usize) -> Command {
     let package = |number| NewPackage {
         queue: "jobs".to_owned(),
         id: id(number),
@@ -64,17 +67,17 @@ fn submits(payload: usize) -> Batch {
         content_hash: number as u64,
         ..NewPackage::default()
     };
-    batch(Op::Submit(Submit { packages: (0..GROUP).map(package).collect(), atomic: false }))
+    command(Op::Submit(Submit { packages: (0..GROUP).map(package).collect(), atomic: false }))
 }
 
-fn completions() -> Batch {
+fn completions() -> Command {
     let completion = |number| Completion {
         queue: "jobs".to_owned(),
         id: id(number),
         fence: 1_000_000 + number as u64,
         ..Completion::default()
     };
-    batch(Op::Complete(Complete { speaker: None, completions: (0..GROUP).map(completion).collect() }))
+    command(Op::Complete(Complete { speaker: None, completions: (0..GROUP).map(completion).collect() }))
 }
 
 /// As long as those that the API mints.

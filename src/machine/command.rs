@@ -10,10 +10,11 @@ use crate::types::Revision;
 pub use crate::proto::internal::command::Op;
 pub use crate::proto::internal::{
     Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, CloseSession, ClusterSettings, Command, Complete,
-    Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute,
-    DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted, Lease, Names,
-    NewPackage, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim, Redrive, Release,
-    Report, Retry, Route, SealQueue, SetAttribute, SetCluster, SetCredit, Speaker, Submit, Tick, UpdateQueue,
+    CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
+    DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted,
+    Lease, Names, NewPackage, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim, Redrive,
+    Release, Report, Retry, Route, SealQueue, SetAttribute, SetCluster, SetCredit, Speaker, Submit, SubmitRows, Tick,
+    UpdateQueue,
 };
 
 /// A command's answer and the state's revision after it.

@@ -3,36 +3,26 @@
 
 use std::borrow::Cow;
 use std::ops::Deref;
+use std::rc::Rc;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use super::command::{Batch, Completion, NewPackage, Op, Speaker};
+use super::command::{Command, Completion, NewPackage, Op, Speaker};
 use super::tables::ids::Named;
+use super::{Broken, rows};
 use crate::types::PackageId;
-
-/// A batch, as [`super::decode`] reads it or as somebody made it.
-#[derive(Debug, Default)]
-pub struct Entry<'a> {
-    pub min_version: u32,
-    pub ticks: u64,
-    pub wall: u64,
-    pub commands: Vec<Step<'a>>,
-}
 
 /// One command of an entry.
 #[derive(Debug)]
 pub enum Step<'a> {
-    /// `Submit`.
-    Submit { packages: Vec<WrittenPackage<'a>>, atomic: bool },
-    /// `Complete`.
-    Complete(Option<Speaker>, Vec<WrittenCompletion<'a>>),
-    /// Any, read as a whole.
-    Read(Box<Op>),
-    /// Any, of a batch that somebody made.
-    Lent(&'a Op),
-    /// Of a later version.
-    Unknown,
+    /// In either of its forms, as is the next.
+    Submit {
+        packages: Vec<WrittenPackage<'a>>,
+        atomic: bool,
+    },
+    Complete(Option<&'a Speaker>, Vec<WrittenCompletion<'a>>),
+    Other(&'a Op),
 }
 
 /// A new package where it is written: in the bytes of its entry, or as somebody made it.
@@ -48,10 +38,10 @@ pub struct WrittenPackage<'a> {
     pub more: More<'a>,
 }
 
-/// All of a new package, if any other field than those of [`WrittenPackage`] is set; else it may be an empty one.
-#[derive(Debug)]
+/// Of this, only those fields count that [`WrittenPackage`] does not have itself.
+#[derive(Clone, Debug)]
 pub enum More<'a> {
-    Read(Box<NewPackage>),
+    Read(Rc<NewPackage>),
     Lent(&'a NewPackage),
 }
 
@@ -68,34 +58,18 @@ pub struct WrittenCompletion<'a> {
     pub children: Cow<'a, [NewPackage]>,
 }
 
-impl Step<'_> {
-    /// The command, if it is not one of the many that are left as they are written.
-    pub fn op(&self) -> Option<&Op> {
-        match self {
-            Self::Read(op) => Some(op),
-            Self::Lent(op) => Some(op),
-            Self::Submit { .. } | Self::Complete(..) | Self::Unknown => None,
-        }
-    }
-}
-
-impl From<Option<Op>> for Step<'_> {
-    fn from(op: Option<Op>) -> Self {
-        op.map_or(Self::Unknown, |op| Self::Read(Box::new(op)))
-    }
-}
-
-impl<'a> From<&'a Batch> for Entry<'a> {
-    fn from(batch: &'a Batch) -> Self {
-        let steps = batch.commands.iter().map(|command| command.op.as_ref().map_or(Step::Unknown, Step::Lent));
-        Self { min_version: batch.min_version, ticks: batch.ticks, wall: batch.wall, commands: steps.collect() }
-    }
-}
-
-impl From<Batch> for Entry<'_> {
-    fn from(batch: Batch) -> Self {
-        let steps = batch.commands.into_iter().map(|command| Step::from(command.op));
-        Self { min_version: batch.min_version, ticks: batch.ticks, wall: batch.wall, commands: steps.collect() }
+impl<'a> Step<'a> {
+    pub fn read(command: &'a Command) -> Result<Self, Broken> {
+        let malformed = || Broken::Invariant("a command's rows are malformed".to_owned());
+        Ok(match command.op.as_ref().ok_or(Broken::UnknownCommand)? {
+            Op::Submit(op) => Self::Submit { packages: written(&op.packages), atomic: op.atomic },
+            Op::SubmitRows(op) => {
+                Self::Submit { packages: rows::packages(op).ok_or_else(malformed)?, atomic: op.atomic }
+            }
+            Op::Complete(op) => Self::Complete(op.speaker.as_ref(), written(&op.completions)),
+            Op::CompleteRows(op) => Self::Complete(op.speaker.as_ref(), rows::completions(op).ok_or_else(malformed)?),
+            op => Self::Other(op),
+        })
     }
 }
 
@@ -115,6 +89,19 @@ impl<'a> WrittenPackage<'a> {
             content_type: &made.content_type,
             content_hash: made.content_hash,
             more: More::Lent(made),
+        }
+    }
+
+    /// As it was submitted, but without its payload.
+    pub fn bare(&self) -> NewPackage {
+        NewPackage {
+            queue: self.queue.to_owned(),
+            id: self.named.id.to_string(),
+            kind: self.kind.to_owned(),
+            payload: Bytes::new(),
+            content_type: self.content_type.to_owned(),
+            content_hash: self.content_hash,
+            ..NewPackage::clone(&self.more)
         }
     }
 }
@@ -155,44 +142,5 @@ impl<'a> From<&'a Completion> for WrittenCompletion<'a> {
             result_content_type: &made.result_content_type,
             children: Cow::Borrowed(made.children.as_slice()),
         }
-    }
-}
-
-/// What prost would give.
-#[cfg(test)]
-impl From<Entry<'_>> for Batch {
-    fn from(entry: Entry<'_>) -> Self {
-        use super::command::{Command, Complete, Submit};
-
-        let package = |new: WrittenPackage<'_>| NewPackage {
-            queue: new.queue.to_owned(),
-            id: new.named.id.to_string(),
-            kind: new.kind.to_owned(),
-            payload: Bytes::copy_from_slice(new.payload),
-            content_type: new.content_type.to_owned(),
-            content_hash: new.content_hash,
-            ..NewPackage::clone(&new.more)
-        };
-        let completion = |one: WrittenCompletion<'_>| Completion {
-            queue: one.queue.to_owned(),
-            id: one.id.to_string(),
-            fence: one.fence,
-            result: one.around.slice_ref(one.result),
-            result_content_type: one.result_content_type.to_owned(),
-            children: one.children.into_owned(),
-        };
-        let op = |step: Step<'_>| match step {
-            Step::Submit { packages, atomic } => {
-                Some(Op::Submit(Submit { packages: packages.into_iter().map(package).collect(), atomic }))
-            }
-            Step::Complete(speaker, completions) => {
-                Some(Op::Complete(Complete { speaker, completions: completions.into_iter().map(completion).collect() }))
-            }
-            Step::Read(op) => Some(*op),
-            Step::Lent(op) => Some(op.clone()),
-            Step::Unknown => None,
-        };
-        let commands = entry.commands.into_iter().map(|step| Command { op: op(step) }).collect();
-        Self { min_version: entry.min_version, ticks: entry.ticks, wall: entry.wall, commands }
     }
 }

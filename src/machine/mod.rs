@@ -16,7 +16,6 @@ pub mod alerts;
 pub mod change;
 mod check;
 pub mod command;
-pub mod decode;
 pub mod effect;
 pub mod entry;
 pub mod explain;
@@ -30,6 +29,7 @@ mod on;
 pub mod pattern;
 mod read;
 pub mod reject;
+pub mod rows;
 mod settings;
 mod snapshot;
 mod state;
@@ -52,7 +52,7 @@ pub use snapshot::Frozen;
 pub use tables::ids::salt;
 
 use command::{Batch, Op};
-use entry::{Entry, Step, written};
+use entry::Step;
 use index::Index;
 use state::{QueueNo, State};
 use tables::Numbers;
@@ -145,13 +145,11 @@ type Result<T> = std::result::Result<T, Reject>;
 
 /// About how many changes a command makes, with those of what is leased for it; `spread`: see [`Machine`].
 fn expected(step: &Step<'_>, spread: usize) -> usize {
-    match (step, step.op()) {
-        (Step::Submit { packages, .. }, _) => packages.len(),
-        (Step::Complete(_, completions), _) => completions.iter().map(|one| 2 + one.children.len()).sum(),
-        (_, Some(Op::Submit(op))) => op.packages.len(),
-        (_, Some(Op::Publish(_))) => spread,
-        (_, Some(Op::Complete(op))) => op.completions.iter().map(|completion| 2 + completion.children.len()).sum(),
-        _ => 0,
+    match step {
+        Step::Submit { packages, .. } => packages.len(),
+        Step::Complete(_, completions) => completions.iter().map(|one| 2 + one.children.len()).sum(),
+        Step::Other(Op::Publish(_)) => spread,
+        Step::Other(_) => 0,
     }
 }
 
@@ -193,6 +191,11 @@ impl Machine {
         Self { knows, ..self }
     }
 
+    /// The version of the rules in force.
+    pub fn version(&self) -> u32 {
+        self.state.version
+    }
+
     /// Without `Deliver` effects, for a node that would throw them away; or with them again.
     pub fn deliver(&mut self, delivers: bool) {
         self.delivers = delivers;
@@ -203,27 +206,24 @@ impl Machine {
         self.listens = listens;
     }
 
-    /// Applies a batch that somebody made. Total: refusals are outcomes; an error halts the node.
+    /// Applies one log entry. Total: refusals are outcomes; an error halts the node.
     pub fn apply(&mut self, meta: Meta, batch: &Batch) -> std::result::Result<Applied, Broken> {
-        self.apply_entry(meta, &Entry::from(batch))
-    }
-
-    /// The same for one log entry, as it is read.
-    pub fn apply_entry(&mut self, meta: Meta, entry: &Entry<'_>) -> std::result::Result<Applied, Broken> {
-        version::check(entry, self.knows)?;
-        self.stamp(meta, entry);
+        version::check(batch, self.knows)?;
+        // All are read before any is applied.
+        let steps = batch.commands.iter().map(Step::read).collect::<std::result::Result<Vec<_>, _>>()?;
+        self.stamp(meta, batch);
 
         // Room at once: growing would copy what is there again and again. A guess asks for no more than is ever kept.
-        let changes: usize = entry.commands.iter().map(|step| expected(step, self.spread)).sum();
+        let changes: usize = steps.iter().map(|step| expected(step, self.spread)).sum();
         self.now.told.reserve(changes.min(limits::CHANGES_KEPT));
 
         // Whatever a worker or client said by now beats the passing of time.
         let mut outcomes: Vec<Option<Outcome>> = Vec::new();
-        outcomes.resize_with(entry.commands.len(), || None);
+        outcomes.resize_with(steps.len(), || None);
         for ticks in [false, true] {
-            for (step, outcome) in entry.commands.iter().zip(&mut outcomes) {
-                if matches!(step.op(), Some(Op::Tick(_))) == ticks {
-                    *outcome = Some(self.take(meta, step)?);
+            for (step, outcome) in steps.iter().zip(&mut outcomes) {
+                if matches!(step, Step::Other(Op::Tick(_))) == ticks {
+                    *outcome = Some(self.take(meta, step));
                 }
             }
         }
@@ -254,30 +254,29 @@ impl Machine {
     }
 
     /// Both clocks go forward only, and ticks by no more than one step a batch.
-    fn stamp(&mut self, meta: Meta, entry: &Entry<'_>) {
+    fn stamp(&mut self, meta: Meta, batch: &Batch) {
         let latest = self.state.ticks.plus(limits::MAX_TICK_STEP_MS);
-        self.state.ticks = Ticks(entry.ticks).clamp(self.state.ticks, latest);
-        self.state.wall = self.state.wall.max(Wall(entry.wall));
+        self.state.ticks = Ticks(batch.ticks).clamp(self.state.ticks, latest);
+        self.state.wall = self.state.wall.max(Wall(batch.wall));
         self.skip(meta);
     }
 
-    fn take(&mut self, meta: Meta, step: &Step<'_>) -> std::result::Result<Outcome, Broken> {
+    fn take(&mut self, meta: Meta, step: &Step<'_>) -> Outcome {
         self.now.changes = 0;
         let result = match step {
             Step::Submit { packages, atomic } => self.on_submit(packages, *atomic),
-            Step::Complete(speaker, completions) => self.on_complete(speaker.as_ref(), completions),
-            Step::Read(op) => self.run(meta, op),
-            Step::Lent(op) => self.run(meta, op),
-            Step::Unknown => return Err(Broken::UnknownCommand),
+            Step::Complete(speaker, completions) => self.on_complete(*speaker, completions),
+            Step::Other(op) => self.run(meta, op),
         };
         self.expire_overdue();
-        Ok(Outcome { revision: self.state.revision, result })
+        Outcome { revision: self.state.revision, result }
     }
 
     fn run(&mut self, meta: Meta, op: &Op) -> Result<Reply> {
         match op {
-            Op::Submit(op) => self.on_submit(&written(&op.packages), op.atomic),
-            Op::Complete(op) => self.on_complete(op.speaker.as_ref(), &written(&op.completions)),
+            Op::Submit(_) | Op::SubmitRows(_) | Op::Complete(_) | Op::CompleteRows(_) => {
+                unreachable!("each has its own step")
+            }
             Op::Fail(op) => self.on_fail(op),
             Op::Extend(op) => self.on_extend(op),
             Op::Release(op) => self.on_release(op),

@@ -252,8 +252,8 @@ fn what_is_published_keeps_nothing_of_its_entry() {
     };
     let commands = vec![Command { op: Some(Op::Publish(publish)) }];
     let entry = Bytes::from(Batch { min_version: 1, commands, ..Default::default() }.encode_to_vec());
-    let batch = decode::batch(&entry).expect("it was encoded here");
-    let applied = run.machine.apply_entry(Meta { index: 2, term: 1 }, &batch).expect("known commands");
+    let batch = Batch::decode(entry.clone()).expect("it was encoded here");
+    let applied = run.machine.apply(Meta { index: 2, term: 1 }, &batch).expect("known commands");
     drop(batch);
     assert_eq!(applied.publications[0].package.payload, "p");
     assert!(entry.is_unique(), "something pins it");

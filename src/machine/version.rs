@@ -2,11 +2,10 @@
 //! members know it, so that no two nodes ever apply one entry differently.
 
 use super::Broken;
-use super::command::Op;
-use super::entry::{Entry, Step};
+use super::command::{Batch, Op};
 
 /// The highest version that this program can apply.
-pub const CURRENT: u32 = 3;
+pub const CURRENT: u32 = 4;
 
 /// From this version on an alert may call a webhook by https://. Members before it refuse that, and could not do it.
 pub const SECURE_WEBHOOKS: u32 = 2;
@@ -15,18 +14,19 @@ pub const SECURE_WEBHOOKS: u32 = 2;
 /// Before, one that was held up on its way gave back what its worker had got since.
 pub const HELLO_OF_ITS_TIME: u32 = 3;
 
+/// From this version on submits and completions are logged as [rows](super::rows).
+pub const ROWS: u32 = 4;
+
 /// Refuses what a version above `knows` wrote, before anything is applied.
-pub fn check(entry: &Entry<'_>, knows: u32) -> Result<(), Broken> {
-    let raised = entry.commands.iter().filter_map(|step| match step.op() {
+pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
+    let needed = batch.commands.iter().filter_map(|command| match &command.op {
         Some(Op::RaiseVersion(op)) => Some(op.version),
+        Some(Op::SubmitRows(_) | Op::CompleteRows(_)) => Some(ROWS),
         _ => None,
     });
-    let needs = raised.chain([entry.min_version]).max().unwrap_or(0);
+    let needs = needed.chain([batch.min_version]).max().unwrap_or(0);
     if needs > knows {
         return Err(Broken::NewerVersion { needs, knows });
-    }
-    if entry.commands.iter().any(|step| matches!(step, Step::Unknown)) {
-        return Err(Broken::UnknownCommand);
     }
     Ok(())
 }

@@ -29,11 +29,11 @@ use crate::config::{self, Config, Face};
 use crate::env::{Env, Listener};
 use crate::notify::Notifier;
 use crate::raft::bootstrap::BootstrapNode;
-use crate::raft::snapshots::Blocking;
+use crate::raft::snapshots::{Blocking, Restored};
 use crate::raft::types::Member;
 use crate::raft::{self, Fatal, Handle, SkipEntry, Tuning};
 use crate::storage::disk::{Disk, RealDisk};
-use crate::storage::home::Home;
+use crate::storage::home::{Claim, Home};
 use crate::storage::wal::{self, Flusher};
 use crate::telemetry::{self, field};
 use crate::types::limits;
@@ -189,7 +189,7 @@ impl Node {
         let admin = Box::new(listen::Limited::new(admin, most));
         let mut listeners = vec![("admin", tokio::spawn(serve_admin(admin, is_ready, ended.clone())))];
 
-        let home = open_home(config, &env, disk, flusher, blocking).await?;
+        let (home, restored) = open_home(config, &env, disk, flusher, blocking).await?;
         let options = raft::Options {
             node: config.node,
             bootstrap: bootstrap_list(config, &member),
@@ -197,6 +197,7 @@ impl Node {
             machine_version: machine::version::CURRENT,
             env: env.clone(),
             home,
+            restored,
             blocking,
             skip_entry: config.recovery.skip_entry.map(|skip| SkipEntry { index: skip.index, crc: skip.crc }),
             tuning: tuning(config),
@@ -305,13 +306,14 @@ async fn bind(env: &Env, key: &'static str, addr: &str) -> Result<Box<dyn Listen
     env.net.bind(addr).await.map_err(|error| Error::Bind { key, addr: addr.to_owned(), error })
 }
 
+/// Reads the log and the snapshot side by side: one waits for the disk, the other for memory.
 async fn open_home(
     config: &Config,
     env: &Env,
     disk: Arc<dyn Disk>,
     flusher: Flusher,
     blocking: Blocking,
-) -> Result<Home, Error> {
+) -> Result<(Home, Restored), Error> {
     let options = wal::Options {
         flusher,
         segment_bytes: config.limits.log_segment.as_u64(),
@@ -319,8 +321,13 @@ async fn open_home(
         ..wal::Options::default()
     };
     let (dir, node, incarnation) = (config.data_dir.clone(), config.node, env.random.next());
-    let opened = blocking.run(move || Home::open(disk, &dir, node, incarnation, options)).await?;
-    Ok(opened?)
+    let claim = blocking.run(move || Claim::take(disk, &dir, node, incarnation, options)).await??;
+    let snapshots = claim.snapshots.clone();
+    let (home, restored) = tokio::try_join!(
+        blocking.run(move || claim.recover()),
+        blocking.run(move || Restored::read(&snapshots, machine::version::CURRENT)),
+    )?;
+    Ok((home?, restored))
 }
 
 fn bootstrap_list(config: &Config, member: &Member) -> Vec<BootstrapNode> {

@@ -294,7 +294,7 @@ fn text(bytes: &[u8]) -> Option<String> {
 
 /// A text that mostly is the last one again, which is known to be one.
 #[inline]
-pub fn text_again<'a>(bytes: &'a [u8], last: &mut &'a str) -> Option<&'a str> {
+fn text_again<'a>(bytes: &'a [u8], last: &mut &'a str) -> Option<&'a str> {
     if bytes != last.as_bytes() {
         *last = std::str::from_utf8(bytes).ok()?;
     }

@@ -8,13 +8,14 @@
 use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use futures::{Stream, StreamExt};
 use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, SnapshotMeta, StoredMembership};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
+use prost::Message;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
@@ -23,19 +24,18 @@ use super::clock::AppliedTime;
 use super::counters::Counters;
 use super::handle::{EffectBatch, Feed, FingerprintResult};
 use super::ring::Ring;
-use super::snapshots::{Blocking, Snapshot, meta_from_stored, meta_to_stored};
+use super::snapshots::{Blocking, Shelf, Snapshot, meta_from_stored, meta_to_stored};
 use super::types::{GroupReply, TypeConfig};
 use super::{Fatal, SkipEntry};
 use crate::machine::command::{Batch, Command, Op};
-use crate::machine::entry::Entry;
-use crate::machine::{Applied, AttributeChange, Broken, Effect, Frozen, Machine, Meta, Publication, decode};
-use crate::storage::snapshots::{Snapshot as Kept, Snapshots};
+use crate::machine::{Applied, AttributeChange, Broken, Effect, Frozen, Machine, Meta, Publication};
+use crate::storage::snapshots::Snapshot as Kept;
 use crate::types::mutant::{self, Mutant};
 use crate::types::{NodeId, Revision, limits};
 
 /// Before a larger entry is applied, all else that is ready has its turn: acknowledgements, and what the entry before
 /// brought. Then disks, followers and workers are busy while this thread is.
-const SLOW_ENTRY_BYTES: usize = 2 << 10;
+const SLOW_ENTRY_BYTES: usize = 1 << 10;
 
 /// The machine and what stands around it; shared with the handle and the tasks.
 pub struct State {
@@ -54,6 +54,8 @@ pub struct State {
     /// Queues with a schema, so that calls need not look at the machine while there is none.
     pub schemas: AtomicU64,
     pub routes: AtomicUsize,
+    /// The state's machine version, for the proposer.
+    pub version: Arc<AtomicU32>,
     /// Something was applied.
     pub applied: Notify,
     /// The term whose `LeaderStarted` this node proposes: effects flow from there on. 0: none.
@@ -95,6 +97,7 @@ impl State {
             blocking,
             schemas: AtomicU64::new(0),
             routes: AtomicUsize::new(0),
+            version: Arc::default(),
             applied: Notify::new(),
             feed_term: AtomicU64::new(0),
             feed,
@@ -112,7 +115,8 @@ impl State {
             self.machine.write().skip(meta);
             return Ok(GroupReply::default());
         }
-        let mut batch = decode::batch(bytes).map_err(|error| Broken::Invariant(format!("undecodable: {error}")))?;
+        let mut batch =
+            Batch::decode(bytes.clone()).map_err(|error| Broken::Invariant(format!("undecodable: {error}")))?;
         if mutant::is(Mutant::ClockInApply) {
             batch.ticks += self.node;
         }
@@ -122,7 +126,7 @@ impl State {
             // Only the leader's go anywhere, and its term is known here before its first entry is written.
             machine.deliver(self.feed_term.load(Ordering::Acquire) != 0);
             machine.listen(self.listening.load(Ordering::Acquire));
-            let applied = machine.apply_entry(meta, &batch)?;
+            let applied = machine.apply(meta, &batch)?;
             self.count(&machine);
             Ok((applied, machine.revision()))
         })?;
@@ -137,12 +141,13 @@ impl State {
             effects.retain(|effect| !matches!(effect, Effect::Fingerprint));
             self.take_fingerprint(meta.index);
         }
-        self.feed(meta, batch, revision, effects);
+        self.feed(meta, &batch, revision, effects);
         Ok(GroupReply { outcomes, backlog })
     }
 
     fn count(&self, machine: &Machine) {
         self.schemas.store(machine.schemas(), Ordering::Release);
+        self.version.store(machine.version(), Ordering::Relaxed);
         self.routes.store(machine.route_count(), Ordering::Relaxed);
     }
 
@@ -164,15 +169,14 @@ impl State {
     }
 
     /// Hands the effects on if this batch is of the leadership that the feed serves.
-    fn feed<'a>(&self, meta: Meta, batch: impl Into<Entry<'a>>, revision: Revision, effects: Vec<Effect>) {
+    fn feed(&self, meta: Meta, batch: &Batch, revision: Revision, effects: Vec<Effect>) {
         let serving = self.feed_term.load(Ordering::Acquire);
         if meta.term != serving & TERM_BITS || serving == 0 {
             return;
         }
         if serving & STARTED_BIT == 0 {
             let own = |op: Option<&Op>| matches!(op, Some(Op::LeaderStarted(start)) if start.term == meta.term && start.node == self.node);
-            let entry: Entry<'a> = batch.into();
-            if !entry.commands.iter().any(|step| own(step.op())) {
+            if !batch.commands.iter().any(|command| own(command.op.as_ref())) {
                 return;
             }
             // Lost against a change of leadership: then that one's word holds.
@@ -281,39 +285,6 @@ pub fn died_applying() -> Option<Fatal> {
 const STARTED_BIT: u64 = 1 << 63;
 const TERM_BITS: u64 = STARTED_BIT - 1;
 
-/// A node's snapshots, and the one in use: the newest whose every byte checks.
-pub struct Shelf {
-    files: Snapshots,
-    current: Mutex<Option<Kept>>,
-}
-
-impl Shelf {
-    /// Reads through what is kept; slow for a large snapshot.
-    pub fn new(files: Snapshots) -> Self {
-        let (valid, errors) = files.latest_valid();
-        for error in errors {
-            tracing::error!(%error, "a snapshot is damaged: using the one before");
-        }
-        Self { files, current: Mutex::new(valid) }
-    }
-
-    pub fn files(&self) -> &Snapshots {
-        &self.files
-    }
-
-    pub fn current(&self) -> Option<Kept> {
-        self.current.lock().clone()
-    }
-
-    /// A newer one came meanwhile: it stays.
-    fn use_from_now(&self, kept: &Kept) {
-        let mut current = self.current.lock();
-        if current.as_ref().is_none_or(|current| current.meta.last <= kept.meta.last) {
-            *current = Some(kept.clone());
-        }
-    }
-}
-
 /// openraft's side of the machine.
 pub struct Adapter {
     state: Arc<State>,
@@ -325,6 +296,15 @@ pub struct Adapter {
 impl Adapter {
     pub fn new(state: Arc<State>, shelf: Arc<Shelf>) -> Self {
         Self { state, shelf, last: None, membership: StoredMembership::default() }
+    }
+
+    /// Goes on from this snapshot, of which the machine was made.
+    pub fn resume(&mut self, kept: &Kept, machine: Machine) -> io::Result<()> {
+        let meta = meta_from_stored(&kept.meta)?;
+        self.shelf.use_from_now(kept);
+        self.state.replace(machine);
+        (self.last, self.membership) = (meta.last_log_id, meta.last_membership);
+        Ok(())
     }
 }
 
@@ -382,23 +362,19 @@ impl RaftStateMachine<TypeConfig> for Adapter {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<TypeConfig>, snapshot: Snapshot) -> io::Result<()> {
         let received = matches!(snapshot, Snapshot::Received(_));
-        let shelf = Arc::clone(&self.shelf);
         let knows = self.state.machine_version;
-        let restore = move || -> io::Result<Machine> {
+        let restore = move || -> io::Result<(Kept, Machine)> {
             let kept = match snapshot {
                 Snapshot::Kept(kept) => kept,
                 Snapshot::Received(complete) => complete.keep()?,
                 Snapshot::Unwritten => return Err(io::Error::other("it was never written")),
             };
             let machine = Machine::restore_knowing(&mut kept.body(), knows).map_err(io::Error::other)?;
-            shelf.use_from_now(&kept);
-            Ok(machine)
+            Ok((kept, machine))
         };
-        let restored = self.state.blocking.run(restore).await.and_then(|machine| machine);
-        let machine = restored.map_err(|error| self.state.halt(Fatal::Snapshot(error.to_string())))?;
-        self.state.replace(machine);
-        self.last = meta.last_log_id;
-        self.membership = meta.last_membership.clone();
+        let restored = self.state.blocking.run(restore).await.and_then(|restored| restored);
+        let resumed = restored.and_then(|(kept, machine)| self.resume(&kept, machine));
+        resumed.map_err(|error| self.state.halt(Fatal::Snapshot(error.to_string())))?;
         if received {
             self.state.counters.snapshots_installed.fetch_add(1, Ordering::Relaxed);
             tracing::info!(index = meta.last_log_id.map(|id| id.index), "installed a snapshot from the leader");
@@ -428,7 +404,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let frozen = self.frozen.take().ok_or_else(|| io::Error::other("a builder builds once"))?;
         let (shelf, meta) = (Arc::clone(&self.shelf), meta_to_stored(&self.meta));
         let write = move || {
-            let mut file = shelf.files.build(meta)?;
+            let mut file = shelf.files().build(meta)?;
             frozen.write(&mut file)?;
             let kept = file.finish()?;
             shelf.use_from_now(&kept);
@@ -505,20 +481,20 @@ mod tests {
         let (state, mut feed) = state(None);
         let effects = || vec![Effect::Fingerprint];
         let meta = |index, term| Meta { index, term };
-        state.feed(meta(1, 2), started(2, 1), Revision(1), effects());
+        state.feed(meta(1, 2), &started(2, 1), Revision(1), effects());
         assert!(feed.try_recv().is_err(), "an old term, replayed");
         state.serve_feed(3);
-        state.feed(meta(2, 3), Batch::default(), Revision(1), effects());
-        state.feed(meta(3, 3), started(3, 2), Revision(1), effects());
+        state.feed(meta(2, 3), &Batch::default(), Revision(1), effects());
+        state.feed(meta(3, 3), &started(3, 2), Revision(1), effects());
         assert!(feed.try_recv().is_err(), "before its own start");
-        state.feed(meta(4, 3), started(3, 1), Revision(1), effects());
-        state.feed(meta(5, 3), Batch::default(), Revision(1), effects());
+        state.feed(meta(4, 3), &started(3, 1), Revision(1), effects());
+        state.feed(meta(5, 3), &Batch::default(), Revision(1), effects());
         for expected in [4, 5] {
             assert!(matches!(feed.try_recv(), Ok(Feed::Batch(batch)) if batch.index == expected));
         }
-        state.feed(meta(6, 4), Batch::default(), Revision(1), effects());
+        state.feed(meta(6, 4), &Batch::default(), Revision(1), effects());
         state.serve_feed(0);
-        state.feed(meta(7, 3), Batch::default(), Revision(1), effects());
+        state.feed(meta(7, 3), &Batch::default(), Revision(1), effects());
         assert!(feed.try_recv().is_err(), "after its end");
     }
 
@@ -526,7 +502,7 @@ mod tests {
     fn a_full_feed_loses_effects_and_says_so() {
         let (state, mut feed) = state(None);
         state.serve_feed(1);
-        let send = |index| state.feed(Meta { index, term: 1 }, started(1, 1), Revision(1), vec![Effect::Fingerprint]);
+        let send = |index| state.feed(Meta { index, term: 1 }, &started(1, 1), Revision(1), vec![Effect::Fingerprint]);
         let most = limits::MAX_EFFECT_BATCHES as u64;
         (0..most + 10).for_each(send);
         for expected in 0..most {

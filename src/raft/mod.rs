@@ -1,6 +1,6 @@
 //! The openraft adapter: one Raft group whose state machine is [`crate::machine`].
 //!
-//! The ways through: a command goes `handle` → `proposer` (group commit of its `frame`, at a `pace`) → Raft → `log_store` and
+//! The ways through: a command goes `handle` → `proposer` (group commit, at a `pace`) → Raft → `log_store` and
 //! `network` (with `thrift`, less needless `notices`) → `machine_adapter` → back through the proposer. Beside it stand `leadership` (barrier,
 //! `LeaderStarted`), `ticker` and `clock` (time through the log), `failover`, `bootstrap`,
 //! `membership` and `reconfig` (who takes part), `maintenance` (snapshots, purge, alarms), `reads` (read
@@ -20,7 +20,6 @@ mod convert;
 mod counters;
 mod data_dir;
 mod failover;
-mod frame;
 pub mod handle;
 mod leadership;
 pub mod log_store;
@@ -47,6 +46,7 @@ mod thrift;
 mod ticker;
 pub mod types;
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -66,7 +66,7 @@ use crate::types::{NodeId, limits};
 use bootstrap::{Bootstrap, BootstrapNode};
 use log_store::LogStore;
 use peers::Peers;
-use snapshots::Blocking;
+use snapshots::{Blocking, Restored, Shelf};
 use types::Member;
 
 /// What a node's Raft is made of.
@@ -81,6 +81,8 @@ pub struct Options {
     pub env: Env,
     /// The data directory, open.
     pub home: Home,
+    /// From its snapshots.
+    pub restored: Restored,
     pub blocking: Blocking,
     /// `recovery.skip_entry`.
     pub skip_entry: Option<SkipEntry>,
@@ -153,7 +155,8 @@ pub async fn start(options: Options) -> Result<Started, Fatal> {
 }
 
 async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
-    let Options { node, mut member, bootstrap, machine_version, env, home, blocking, skip_entry, tuning } = options;
+    let Options { node, mut member, bootstrap, machine_version, env, home, restored, blocking, skip_entry, tuning } =
+        options;
     let (fatal, fatal_out) = mpsc::channel(1);
     let counters = Arc::new(counters::Counters::default());
     let (state, effects) =
@@ -162,11 +165,9 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
     let home = Arc::new(home);
     let disk = Arc::new(data_dir::DataDir::new(Arc::clone(&home)));
     let log = LogStore::new(disk.log());
-    let snapshots = disk.snapshots();
-    let shelf = blocking.run(move || machine_adapter::Shelf::new(snapshots)).await;
-    let shelf = Arc::new(shelf.map_err(|error| Fatal::Snapshot(error.to_string()))?);
-    let covered = shelf.current().and_then(|kept| kept.meta.last);
-    home.check_covers(covered).map_err(|error| Fatal::Snapshot(error.to_string()))?;
+    let shelf = Arc::new(Shelf::new(disk.snapshots()));
+    let mut adapter = machine_adapter::Adapter::new(Arc::clone(&state), Arc::clone(&shelf));
+    resume(&mut adapter, restored, &home).map_err(|error| Fatal::Snapshot(error.to_string()))?;
     let peers = Arc::new(Peers::new(node, member, home, machine_version, env));
     peers.set_room(disk.look());
     let channels = Arc::new(network::Channels::new(Arc::clone(&peers)));
@@ -178,7 +179,6 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         spares: Arc::default(),
         blocking,
     };
-    let adapter = machine_adapter::Adapter::new(Arc::clone(&state), Arc::clone(&shelf));
     let stopped = |error: &dyn std::fmt::Display| Fatal::Raft(error.to_string());
     let config = Arc::new(config(tuning).validate().map_err(|error| stopped(&error))?);
     let raft =
@@ -186,7 +186,8 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
 
     let stamper = Arc::new(clock::Stamper::new(Arc::clone(&state.time), Arc::clone(&peers)));
     let (standing, standing_out) = watch::channel(handle::Standing::default());
-    let proposer = Arc::new(proposer::Proposer::new(standing_out.clone(), Arc::clone(&counters)));
+    let proposer =
+        Arc::new(proposer::Proposer::new(standing_out.clone(), Arc::clone(&state.version), Arc::clone(&counters)));
     let stopping = Arc::new(AtomicBool::new(false));
     let alarms = Arc::new(Mutex::default());
     let failover = Arc::new(failover::Failover {
@@ -275,6 +276,13 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         reconfig,
     });
     Ok(Started { handle, peer: service.into_server(), fatal: fatal_out })
+}
+
+/// Puts the state where the snapshot has it, if the log reaches back to there.
+fn resume(adapter: &mut machine_adapter::Adapter, Restored(restored): Restored, home: &Home) -> io::Result<()> {
+    home.check_covers(restored.as_ref().and_then(|(kept, _)| kept.meta.last))?;
+    let Some((kept, machine)) = restored else { return Ok(()) };
+    adapter.resume(&kept, machine.map_err(io::Error::other)?)
 }
 
 /// Raft's own settings; docs/adr/0001 says why.

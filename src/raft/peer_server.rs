@@ -15,9 +15,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::convert;
 use super::failover::Failover;
-use super::machine_adapter::{Adapter, Shelf, State};
+use super::machine_adapter::{Adapter, State};
 use super::peers::{Inbound, Peers};
-use super::snapshots::{Blocking, Snapshot, meta_to_stored};
+use super::snapshots::{Blocking, Shelf, Snapshot, meta_to_stored};
 use super::types::TypeConfig;
 use crate::proto::internal as pb;
 use crate::proto::internal::peer_server::{Peer, PeerServer};

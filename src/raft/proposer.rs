@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,21 +22,25 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::clock::Stamper;
 use super::counters::Counters;
-use super::frame::{self, frame};
 use super::handle::{Lane, Leader, ProposeError, Responder, Standing};
 use super::pace::Pace;
 use super::peer_server::Raft;
 use super::types::{EntryBytes, TypeConfig};
 use crate::machine::command::{Command, Op, Submitted};
-use crate::machine::{Outcome, Reply};
+use crate::machine::{Outcome, Reply, rows};
 use crate::types::mutant::{self, Mutant};
 use crate::types::{Revision, limits};
 
-/// The machine version that today's commands need.
+/// What needs a later machine version stands in the log behind the entry that raised it.
 const MIN_VERSION: u64 = 1;
 
 /// A command of a package or a few.
-const SMALL_COMMAND_BYTES: usize = 2 << 10;
+const SMALL_COMMAND_BYTES: usize = 1 << 10;
+
+/// An entry of some dozen packages.
+const SMALL_ENTRY_BYTES: usize = 16 << 10;
+/// Who settles so many at once has little left to work on, however few bytes they take.
+const MANY: usize = 64;
 
 /// Who may propose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,7 +144,7 @@ impl Queue {
     /// completions to cease.
     fn take(&mut self) -> Vec<Waiting> {
         let mut group = Vec::with_capacity((self.settle.len() + self.submit.len()).min(limits::MAX_BATCH_COMMANDS));
-        let mut room = Room { bytes: limits::MAX_BATCH_BYTES, packages: usize::MAX };
+        let mut room = Room { bytes: limits::MAX_BATCH_BYTES, packages: limits::MAX_BATCH_PACKAGES };
         let settled = if self.large { 0 } else { fill(&mut self.settle, &mut group, &mut room) };
         let now = Instant::now();
         if settled > 0 {
@@ -239,11 +243,13 @@ pub struct Proposer {
     office: watch::Sender<Office>,
     disk_full: AtomicBool,
     standing: watch::Receiver<Standing>,
+    /// The machine version of the applied state: every member knows it, and it never falls.
+    version: Arc<AtomicU32>,
     counters: Arc<Counters>,
 }
 
 impl Proposer {
-    pub fn new(standing: watch::Receiver<Standing>, counters: Arc<Counters>) -> Self {
+    pub fn new(standing: watch::Receiver<Standing>, version: Arc<AtomicU32>, counters: Arc<Counters>) -> Self {
         Self {
             queue: Mutex::new(Queue {
                 office: Office::Closed,
@@ -260,6 +266,7 @@ impl Proposer {
             office: watch::Sender::new(Office::Closed),
             disk_full: AtomicBool::new(false),
             standing,
+            version,
             counters,
         }
     }
@@ -337,10 +344,10 @@ impl Proposer {
 
     fn enqueue(&self, lane: Lane, command: &Command, responder: Responder, may: impl Fn(Office) -> bool) {
         // Encoded here, in the caller's task: the proposer only strings the fields together.
-        let framed = match frame(command) {
-            Ok(framed) => framed,
-            Err(error) => return respond(responder, Err(error)),
-        };
+        let framed = rows::frame(command, self.version.load(Ordering::Relaxed));
+        if framed.len() > limits::MAX_COMMAND_BYTES {
+            return respond(responder, Err(ProposeError::TooLarge { len: framed.len() }));
+        }
         let refused = {
             let mut queue = self.queue.lock();
             if !may(queue.office) {
@@ -393,6 +400,18 @@ impl Proposer {
         queue.settle.len() + queue.submit.len()
     }
 
+    /// How many proposals may be in flight, with that of what waits. Small entries cost the nodes more than what is in them: many
+    /// at once only wait for each other.
+    fn slots(&self) -> usize {
+        let queue = self.queue.lock();
+        let small = queue.bytes <= SMALL_ENTRY_BYTES && queue.settle.iter().all(|waiting| waiting.packages < MANY);
+        // `LeaderStarted` does not wait for what is left of an earlier term.
+        match small && matches!(queue.office, Office::Open(_)) {
+            true => limits::MAX_SMALL_PROPOSALS_IN_FLIGHT,
+            false => limits::MAX_PROPOSALS_IN_FLIGHT,
+        }
+    }
+
     fn take(&self) -> Option<(u64, Vec<Waiting>)> {
         let (term, group, held) = {
             let mut queue = self.queue.lock();
@@ -409,7 +428,7 @@ impl Proposer {
     pub async fn run(self: Arc<Self>, raft: Raft, stamper: Arc<Stamper>) {
         let mut slots = FuturesUnordered::new();
         loop {
-            while slots.len() < limits::MAX_PROPOSALS_IN_FLIGHT
+            while slots.len() < self.slots()
                 && let Some((term, mut group)) = self.take()
             {
                 self.counters.group(group.len());
@@ -436,7 +455,7 @@ impl Proposer {
                 biased;
                 Some(()) = slots.next(), if !slots.is_empty() => {}
                 () = self.work.notified(), if free => {}
-                () = sleep(Duration::from_millis(1)), if free && held_back => {}
+                () = sleep(Duration::from_millis(1)), if held_back && slots.len() < self.slots() => {}
             }
             if self.queue.lock().is_trickle() {
                 // What has arrived at this node and is not read yet goes into the same entry. Nothing is waited for.
@@ -534,7 +553,7 @@ fn encode(stamper: &Stamper, group: &mut [Waiting]) -> Bytes {
     let bytes: usize = group.iter().map(|waiting| waiting.framed.len()).sum();
     let mut framed = group.iter_mut().map(|waiting| std::mem::take(&mut waiting.framed));
     let mut batch = framed.next().unwrap_or_default();
-    batch.reserve_exact(bytes - batch.len() + frame::STAMPS_BYTES);
+    batch.reserve_exact(bytes - batch.len() + rows::STAMPS_BYTES);
     framed.for_each(|next| batch.extend_from_slice(&next));
     uint64::encode(1, &MIN_VERSION, &mut batch);
     uint64::encode(2, &ticks.0, &mut batch);

@@ -1,8 +1,11 @@
 //! What goes into a batch, in which order, and that everybody is answered once.
 
+use prost::Message;
+
 use super::*;
 use crate::env::Env;
 use crate::machine::command::{Batch, Complete, Completion, NewPackage, Submit, Tick};
+use crate::machine::version;
 use crate::raft::handle::Sink;
 use crate::raft::peers::{Peers, home};
 use crate::raft::types::Member;
@@ -18,7 +21,7 @@ impl Sink for Answers {
 
 fn proposer() -> (Proposer, Arc<Answers>) {
     let (_, standing) = watch::channel(Standing::default());
-    (Proposer::new(standing, Arc::default()), Arc::default())
+    (Proposer::new(standing, Arc::default(), Arc::default()), Arc::default())
 }
 
 fn submit(payload: usize) -> Command {
@@ -171,7 +174,7 @@ fn completions_go_first_and_hold_submits_small() {
     proposer.send(Lane::Settle, &tick(), Responder::None);
     assert_eq!(proposer.take().unwrap().1.len(), 1 + 9, "the passing of time holds nothing back");
     proposer.send(Lane::Settle, &complete(100), Responder::None);
-    let framed = frame(&complete(100)).unwrap();
+    let framed = rows::frame(&complete(100), 1);
     let (term, group) = proposer.take().unwrap();
     assert_eq!(term, 1);
     assert_eq!(group[0].framed, framed);
@@ -263,7 +266,40 @@ async fn a_batch_reads_back() {
     for commands in [vec![submit(300)], vec![submit(3), tick(), submit(300)]] {
         commands.iter().for_each(|command| proposer.send(Lane::Settle, command, Responder::None));
         let (_, mut group) = proposer.take().unwrap();
-        let batch = Batch::from(crate::machine::decode::batch(&encode(&stamper, &mut group)).unwrap());
+        let batch = Batch::decode(encode(&stamper, &mut group)).unwrap();
         assert_eq!((u64::from(batch.min_version), batch.commands), (MIN_VERSION, commands));
+    }
+}
+
+#[test]
+fn rows_are_written_once_the_state_has_their_version() {
+    let (proposer, _) = proposer();
+    proposer.open(1);
+    for (version, in_rows) in [(version::ROWS - 1, false), (version::ROWS, true)] {
+        proposer.version.store(version, Ordering::Relaxed);
+        proposer.send(Lane::Submit, &submit(1), Responder::None);
+        let batch = Batch::decode(&proposer.take().unwrap().1[0].framed[..]).unwrap();
+        assert_eq!(matches!(batch.commands[0].op, Some(Op::SubmitRows(_))), in_rows);
+    }
+}
+
+#[test]
+fn a_batch_closes_at_its_packages_however_small_they_are() {
+    let (proposer, _) = proposer();
+    proposer.open(1);
+    (0..17).for_each(|_| proposer.send(Lane::Settle, &complete(limits::MAX_BATCH_PACKAGES / 16), Responder::None));
+    assert_eq!(proposer.take().unwrap().1.len(), 16);
+}
+
+#[test]
+fn a_few_small_commands_get_fewer_slots_than_many_or_a_large_one() {
+    let (few, all) = (limits::MAX_SMALL_PROPOSALS_IN_FLIGHT, limits::MAX_PROPOSALS_IN_FLIGHT);
+    for (count, command, slots) in
+        [(10, submit(256), few), (100, submit(256), all), (9, complete(9), few), (1, complete(MANY), all)]
+    {
+        let (proposer, _) = proposer();
+        proposer.open(1);
+        (0..count).for_each(|_| proposer.send(Lane::Settle, &command, Responder::None));
+        assert_eq!(proposer.slots(), slots, "{count} commands");
     }
 }

@@ -235,7 +235,7 @@ impl Reconfig {
     }
 
     fn state_version(&self) -> u32 {
-        self.state.machine.read().summary().machine_version
+        self.state.machine.read().version()
     }
 
     fn term(&self) -> Result<u64, Error> {

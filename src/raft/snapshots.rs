@@ -11,13 +11,15 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::alias::SnapshotMetaOf;
 use openraft::{SnapshotMeta, StoredMembership};
+use parking_lot::Mutex;
 use prost::Message;
 
 use super::convert::{Membership, membership_to_proto};
 use super::log_store::{id_from_openraft, id_to_openraft, membership_from_proto};
 use super::types::TypeConfig;
+use crate::machine::{Broken, Machine};
 use crate::proto::internal as pb;
-use crate::storage::snapshots::{Complete, Meta, Snapshot as Kept};
+use crate::storage::snapshots::{Complete, Meta, Snapshot as Kept, Snapshots};
 use crate::types::limits;
 
 /// Where work that blocks goes.
@@ -45,6 +47,49 @@ pub enum Snapshot {
     Received(Complete),
     /// There was no room for it.
     Unwritten,
+}
+
+/// What a node starts from: its newest snapshot that is whole, and the state in it. By default, nothing.
+#[derive(Default)]
+pub struct Restored(pub(super) Option<(Kept, Result<Machine, Broken>)>);
+
+impl Restored {
+    /// Slow for a large snapshot. `knows`: the highest machine version that this program applies.
+    pub fn read(files: &Snapshots, knows: u32) -> Self {
+        let (found, errors) = files.read_latest(|body| Machine::restore_knowing(body, knows));
+        for error in errors {
+            tracing::error!(%error, "a snapshot is damaged: using the one before");
+        }
+        Self(found)
+    }
+}
+
+/// A node's snapshots, and the one in use: the newest whose every byte checks.
+pub struct Shelf {
+    files: Snapshots,
+    current: Mutex<Option<Kept>>,
+}
+
+impl Shelf {
+    pub fn new(files: Snapshots) -> Self {
+        Self { files, current: Mutex::default() }
+    }
+
+    pub fn files(&self) -> &Snapshots {
+        &self.files
+    }
+
+    pub fn current(&self) -> Option<Kept> {
+        self.current.lock().clone()
+    }
+
+    /// A newer one came meanwhile: it stays.
+    pub(super) fn use_from_now(&self, kept: &Kept) {
+        let mut current = self.current.lock();
+        if current.as_ref().is_none_or(|current| current.meta.last <= kept.meta.last) {
+            *current = Some(kept.clone());
+        }
+    }
 }
 
 /// A kept snapshot in the pieces that travel, `head` first. A read that fails ends them early: the

@@ -22,6 +22,8 @@ use super::snapshots::Snapshots;
 use super::space::Room;
 use super::wal::{Options, Wal};
 
+const LOG: &str = "log";
+
 /// See the module. Holds the directory's lock.
 pub struct Home {
     /// Whether this call made the directory.
@@ -35,16 +37,27 @@ pub struct Home {
     _lock: Box<dyn Send + Sync>,
 }
 
-impl Home {
-    /// Opens the directory of `node`, or makes it with `incarnation`, a fresh random number.
+/// A directory that is locked and known to be this node's. Its snapshots can be read while its log is recovered.
+pub struct Claim {
+    pub snapshots: Snapshots,
+    is_new: bool,
+    identity: Identity,
+    options: Options,
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    lock: Box<dyn Send + Sync>,
+}
+
+impl Claim {
+    /// Takes the directory of `node`, or makes it with `incarnation`, a fresh random number.
     /// An identity without its log is refused, and so is a log or a snapshot without its identity.
-    pub fn open(disk: Arc<dyn Disk>, dir: &Path, node: u64, incarnation: u64, options: Options) -> Result<Self, Error> {
+    pub fn take(disk: Arc<dyn Disk>, dir: &Path, node: u64, incarnation: u64, options: Options) -> Result<Self, Error> {
         disk.create_dir(dir)?;
         let lock = disk.lock(&dir.join("lock")).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => Error::InUse { dir: dir.to_path_buf() },
             _ => Error::Io(error),
         })?;
-        let (log_dir, snapshots_dir) = (dir.join("log"), dir.join("snapshots"));
+        let (log_dir, snapshots_dir) = (dir.join(LOG), dir.join("snapshots"));
         let found = Identity::read(&*disk, dir)?;
         let is_new = found.is_none();
         let identity = match found {
@@ -65,18 +78,31 @@ impl Home {
             return Err(Error::OtherNode { dir: dir.to_path_buf(), found, wanted });
         }
         disk.create_dir(&log_dir)?;
-        let log = Wal::open(Arc::clone(&disk), &log_dir, identity.incarnation, options)?;
-        let snapshots = Snapshots::open(Arc::clone(&disk), &snapshots_dir)?.beside(log.stats());
-        Ok(Self {
+        let snapshots = Snapshots::open(Arc::clone(&disk), &snapshots_dir)?;
+        Ok(Self { snapshots, is_new, identity, options, disk, dir: dir.to_path_buf(), lock })
+    }
+
+    /// Reads through the log.
+    pub fn recover(self) -> Result<Home, Error> {
+        let Self { snapshots, is_new, identity, options, disk, dir, lock } = self;
+        let log = Wal::open(Arc::clone(&disk), &dir.join(LOG), identity.incarnation, options)?;
+        Ok(Home {
             is_new,
+            snapshots: snapshots.beside(log.stats()),
             log: Arc::new(log),
-            snapshots,
             identity: Mutex::new(identity),
             room: Mutex::default(),
             disk,
-            dir: dir.to_path_buf(),
+            dir,
             _lock: lock,
         })
+    }
+}
+
+impl Home {
+    /// [`Claim::take`], then [`Claim::recover`].
+    pub fn open(disk: Arc<dyn Disk>, dir: &Path, node: u64, incarnation: u64, options: Options) -> Result<Self, Error> {
+        Claim::take(disk, dir, node, incarnation, options)?.recover()
     }
 
     pub fn identity(&self) -> Identity {

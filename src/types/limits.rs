@@ -154,8 +154,12 @@ pub const MAX_TICKS_AT_ONCE: u64 = 16;
 pub const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Commands in one batch.
 pub const MAX_BATCH_COMMANDS: usize = 1024;
+/// Packages that one batch settles, or submits while none are settled: small rows would fill it with more than is applied in a moment.
+pub const MAX_BATCH_PACKAGES: usize = 8_192;
 /// Batches proposed and not yet answered.
 pub const MAX_PROPOSALS_IN_FLIGHT: usize = 6;
+/// The same while only a few small commands wait.
+pub const MAX_SMALL_PROPOSALS_IN_FLIGHT: usize = 2;
 /// Commands that wait for a batch; more are answered `OVERLOADED`.
 pub const MAX_COMMANDS_WAITING: usize = 16 * 1024;
 /// Bytes of commands that wait for a batch.

@@ -29,15 +29,15 @@ enum Form {
 }
 
 impl PackageId {
-    /// What a message has that names none.
-    pub const EMPTY: Self = Self(Form::Short { len: 0, bytes: [0; IN_PLACE] });
+    /// The bytes of the UUID whose canonical text this is.
+    pub fn uuid_of(text: &str) -> Option<[u8; 16]> {
+        canonical_uuid(text.as_bytes()).map(|(high, low)| Uuid::from_u64_pair(high, low).into_bytes())
+    }
 
-    /// Of the bytes of its text; none: they are no UTF-8. Those of a canonical UUID always are, and not looked at for that.
-    pub fn read(bytes: &[u8]) -> Option<Self> {
-        match canonical_uuid(bytes) {
-            Some((high, low)) => Some(Self(Form::Uuid(high, low))),
-            None => std::str::from_utf8(bytes).ok().map(Self::other),
-        }
+    /// Of what [`Self::uuid_of`] gave.
+    pub fn uuid(bytes: [u8; 16]) -> Self {
+        let uuid = u128::from_be_bytes(bytes);
+        Self(Form::Uuid((uuid >> 64) as u64, uuid as u64))
     }
 
     /// Of a text that is no canonical UUID.
@@ -65,6 +65,7 @@ impl PackageId {
     }
 
     /// Shows what tells it from all others: the number of its form, and the bytes of that.
+    #[inline]
     pub fn show<R>(&self, look: impl FnOnce(u64, &[u8]) -> R) -> R {
         match &self.0 {
             Form::Uuid(high, low) => look(1, Uuid::from_u64_pair(*high, *low).as_bytes()),
@@ -195,7 +196,7 @@ mod tests {
             let id = PackageId::from(*text);
             assert_eq!((&*id.text(), id.len(), id.to_string().as_str()), (*text, text.len(), *text));
             assert_eq!(format!("{id:?}"), format!("{text:?}"));
-            assert_eq!(PackageId::read(text.as_bytes()), Some(id.clone()), "{text}");
+            assert!(PackageId::uuid_of(text).is_none_or(|bytes| PackageId::uuid(bytes) == id), "{text}");
             for other in &all {
                 assert_eq!(id == PackageId::from(*other), text == other, "{text} {other}");
                 let shown = |id: &PackageId| id.show(|form, bytes| (form, bytes.to_vec()));
@@ -215,7 +216,7 @@ mod tests {
             for place in 0..text.len() {
                 let mut bytes = text.as_bytes().to_vec();
                 bytes[place] |= 0x80;
-                assert_eq!(PackageId::read(&bytes), None, "{text} at {place}");
+                assert_eq!(canonical_uuid(&bytes), None, "{text} at {place}");
             }
         }
     }

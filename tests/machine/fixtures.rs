@@ -17,6 +17,7 @@ use wharf::machine::command::{
     NewPackage, Op, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim, Redrive, Release,
     Report, Retry, Route, SealQueue, SetAttribute, SetCluster, SetCredit, Speaker, Submit, Tick, UpdateQueue,
 };
+use wharf::machine::{rows, version};
 use wharf::proto::internal::alert::When;
 use wharf::proto::internal::new_package::{Expiry, Schedule};
 use wharf::proto::internal::route::Pattern;
@@ -31,6 +32,8 @@ fn name(op: &Op) -> &'static str {
     match op {
         Op::Submit(_) => "submit",
         Op::Complete(_) => "complete",
+        Op::SubmitRows(_) => "submit_rows",
+        Op::CompleteRows(_) => "complete_rows",
         Op::Fail(_) => "fail",
         Op::Extend(_) => "extend",
         Op::Release(_) => "release",
@@ -69,7 +72,7 @@ fn name(op: &Op) -> &'static str {
 }
 
 /// How many commands there are: the tags of `Command.op` in stored.proto.
-const COMMANDS: usize = 36;
+const COMMANDS: usize = 38;
 
 fn labels() -> BTreeMap<String, String> {
     BTreeMap::from([("team".into(), "blue".into()), ("zone".into(), "ä".into())])
@@ -365,11 +368,30 @@ fn later_samples() -> Vec<(&'static str, Op)> {
     ]
 }
 
+/// A command as the leader logs it.
+pub fn in_rows(op: Op) -> Op {
+    let framed = rows::frame(&Command { op: Some(op) }, version::ROWS);
+    Batch::decode(framed.as_slice()).expect("a batch").commands.remove(0).op.expect("a known command")
+}
+
+/// Rows with every part, with none, and with all emptied again.
+fn row_samples() -> [Op; 2] {
+    let minted = NewPackage { id: "01890a5d-ac96-774b-bcce-b302099a8057".into(), ..package() };
+    let packages = vec![package(), minted, NewPackage::default()];
+    let completion = |NewPackage { queue, id, payload: result, content_type: result_content_type, .. }| {
+        let children = if id == "p1" { vec![package()] } else { Vec::new() };
+        Completion { queue, id, fence: 1 << 48, result, result_content_type, children }
+    };
+    let completions = packages.iter().cloned().map(completion).collect();
+    [Op::Submit(Submit { packages, atomic: true }), Op::Complete(Complete { speaker: speaker(), completions })]
+        .map(in_rows)
+}
+
 #[test]
 fn stored_batches_decode_for_ever() {
     let bless = std::env::var("WHARF_BLESS").is_ok();
     let mut names = BTreeSet::new();
-    let first = samples().into_iter().map(|op| (name(&op).to_owned(), op));
+    let first = samples().into_iter().chain(row_samples()).map(|op| (name(&op).to_owned(), op));
     let later = later_samples().into_iter().map(|(version, op)| (format!("{}.{version}", name(&op)), op));
     for (name, op) in first.chain(later) {
         names.insert(format!("{name}.hex"));

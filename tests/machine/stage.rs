@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use prost::Message as _;
 use wharf::machine::command::{Batch, Command, Op};
-use wharf::machine::{Applied, Effect, Machine, Meta, decode};
+use wharf::machine::{Applied, Effect, Machine, Meta};
 use wharf::proto::internal::SnapshotRecord;
 
+use crate::fixtures::in_rows;
 use crate::follower::Follower;
 
 /// Snapshots taken along a log when its replay is proved.
@@ -256,10 +256,10 @@ impl Entry {
             machine.skip(self.meta);
             return Ok(None);
         };
-        // As nodes read it, and not as a whole.
-        let bytes = Bytes::copy_from_slice(batch);
-        let entry = decode::batch(&bytes).map_err(|e| e.to_string())?;
-        let applied = machine.apply_entry(self.meta, &entry).map_err(|e| format!("index {}: {e}", self.meta.index))?;
+        // It was applied in its plain form first: in rows it must give the same.
+        let mut batch = Batch::decode(batch.as_slice()).map_err(|e| e.to_string())?;
+        batch.commands.iter_mut().for_each(|command| command.op = command.op.take().map(in_rows));
+        let applied = machine.apply(self.meta, &batch).map_err(|e| format!("index {}: {e}", self.meta.index))?;
         Ok(Some(applied))
     }
 }

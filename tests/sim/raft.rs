@@ -15,7 +15,7 @@ use wharf::machine::command::{Command, CreateQueue, NewPackage, Op, QueueSetting
 use wharf::node::listen;
 use wharf::raft::bootstrap::BootstrapNode;
 use wharf::raft::handle::Lane;
-use wharf::raft::snapshots::Blocking;
+use wharf::raft::snapshots::{Blocking, Restored};
 use wharf::raft::types::Member;
 use wharf::raft::{Handle, Options, Started, peer_server, start};
 use wharf::storage::disk::{Crash, Disk, SimDisk, read_whole};
@@ -63,6 +63,7 @@ async fn node(node: u64, seed: u64, disk: SimDisk, seen: Seen) -> turmoil::Resul
         bootstrap: list.collect(),
         machine_version: 1,
         env,
+        restored: Restored::read(&home.snapshots, 1),
         home,
         blocking: Blocking::Inline,
         skip_entry: None,

@@ -128,7 +128,10 @@ async fn what_waits_for_a_log_that_hangs_is_bounded_and_refused_by_name() {
     let fill = |lane| raft.send(lane, filler(lane), Responder::None);
     node.disk.hang(true);
     for slot in 1..=IN_FLIGHT {
-        fill(Lane::Submit);
+        // Small ones would not get every slot.
+        let large = crate::machine::command::NewPackage { payload: vec![0; 64 << 10].into(), ..Default::default() };
+        let op = Some(Op::Submit(Submit { packages: vec![large], atomic: false }));
+        raft.send(Lane::Submit, Command { op }, Responder::None);
         eventually("its own batch", async || metrics().proposals_in_flight == slot as u64).await;
     }
     fill(Lane::Submit);

@@ -132,6 +132,7 @@ async fn start(list: &[BootstrapNode], at: usize, client: TcpListener, peer: Tcp
         machine_version: 1,
         env: env.clone(),
         home: home(&disk, this.node),
+        restored: Default::default(),
         blocking: Blocking::Threads,
         skip_entry: None,
         tuning: raft::tests::patient(),

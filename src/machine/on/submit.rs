@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use crate::machine::command::{NewPackage, Submitted};
+use crate::machine::command::Submitted;
 use crate::machine::entry::WrittenPackage;
 use crate::machine::letters::SUBJECT;
 use crate::machine::life::{has_options, is_profile_of, options_of};
@@ -229,6 +229,7 @@ impl Machine {
     }
 
     /// Would the package be taken? `number` is that of its queue, if that is there. Changes nothing.
+    #[inline(always)]
     fn check_new(
         &self,
         door: Door,
@@ -262,13 +263,15 @@ impl Machine {
             return repeated(new, *content_hash);
         }
         self.check_reply(door, &new.more.reply_to)?;
-        self.check_forward(door, &new.more)?;
+        self.check_forward(door, new)?;
         match number.map(|number| self.state.queues.at(number)) {
             Some(queue) if queue.sealed && !door.is_within(number) && !mutant::is(Mutant::AcceptIntoSealed) => {
                 return Err(Reject::QueueSealed { queue: name.to_string() });
             }
             Some(queue) => {
-                check_rules(&queue.settings, door, new)?;
+                if has_rules(&queue.settings) {
+                    check_rules(&queue.settings, door, new)?;
+                }
                 self.check_limits(number, &queue.settings, door, new, name, planned)?;
             }
             None if !self.state.cluster.auto_create_queues => return Err(not_found()),
@@ -298,15 +301,20 @@ impl Machine {
     }
 
     /// Somebody must want its result.
-    fn check_forward(&self, door: Door, new: &NewPackage) -> Result<()> {
-        if new.forward_to.is_empty() {
+    fn check_forward(&self, door: Door, new: &WrittenPackage<'_>) -> Result<()> {
+        if new.more.forward_to.is_empty() {
             return Ok(());
         }
-        let to = pattern::destination(&new.forward_to)
+        let to = pattern::destination(&new.more.forward_to)
             .map_err(|problem| Reject::BadField { field: format!("{door}.forward_to"), problem })?;
-        if new.forward_heard || self.leads(&to, new) { Ok(()) } else { Err(Reject::ForwardToNobody { to }) }
+        if new.more.forward_heard || self.leads(&to, &new.bare()) {
+            Ok(())
+        } else {
+            Err(Reject::ForwardToNobody { to })
+        }
     }
 
+    #[inline(always)]
     fn check_limits(
         &self,
         number: Option<QueueNo>,
@@ -390,6 +398,7 @@ impl fmt::Display for Door {
 }
 
 /// Bytes that the package will count against budgets.
+#[inline(always)]
 pub(super) fn cost(new: &WrittenPackage<'_>) -> u64 {
     let more = &new.more;
     let labels: usize = more.labels.iter().map(|(key, value)| key.len() + value.len() + LABEL_BYTES).sum();
@@ -403,6 +412,12 @@ fn repeated(new: &WrittenPackage<'_>, content_hash: u64) -> Result<Verdict> {
     } else {
         Err(Reject::IdConflict { queue: new.queue.to_owned(), id: new.named.id.to_string() })
     }
+}
+
+fn has_rules(settings: &Settings) -> bool {
+    [&settings.allowed_kinds, &settings.allowed_content_types, &settings.required_labels]
+        .iter()
+        .any(|rule| !rule.names.is_empty())
 }
 
 /// What the queue asks of packages, but for its schema, which is not the machine's.
@@ -452,6 +467,7 @@ fn listed(names: &[String]) -> String {
 }
 
 /// What the machine itself depends on; the API checks the same and more.
+#[inline(always)]
 pub(super) fn check_fields(door: Door, new: &WrittenPackage<'_>) -> Result<()> {
     let bad = |field: &str, problem: String| Err(Reject::BadField { field: format!("{door}.{field}"), problem });
     let (id, more) = (&new.named.id, &new.more);

@@ -346,6 +346,8 @@ impl Model {
             | Op::ApplyTopology(_)
             | Op::CreateAlert(_)
             | Op::DeleteAlert(_)
+            | Op::SubmitRows(_)
+            | Op::CompleteRows(_)
             | Op::Report(_) => Err("the model does not know this command".into()),
         }
     }

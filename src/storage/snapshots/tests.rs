@@ -1,0 +1,176 @@
+//! Snapshots are whole or not there, whatever happens to their files.
+
+use super::*;
+use crate::storage::disk::{Crash, Fault, SimDisk};
+
+fn dir() -> &'static Path {
+    Path::new("/snapshots")
+}
+
+fn meta(index: u64) -> Meta {
+    let membership_at = Some(LogId { term: 1, index: 1 });
+    Meta { last: Some(LogId { term: 2, index }), membership_at, membership: Bytes::from_static(b"members") }
+}
+
+fn open(disk: &SimDisk) -> Snapshots {
+    Snapshots::open(Arc::new(disk.clone()), dir()).expect("opened")
+}
+
+fn state(len: usize) -> Vec<u8> {
+    (0..len).map(|i| (i * 7 + i / 251) as u8).collect()
+}
+
+fn build(snapshots: &Snapshots, index: u64, len: usize) -> io::Result<Snapshot> {
+    let mut builder = snapshots.build(meta(index))?;
+    builder.write_all(&state(len))?;
+    builder.finish()
+}
+
+fn body(snapshot: &Snapshot) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    snapshot.body().read_to_end(&mut bytes).map(|_| bytes)
+}
+
+#[test]
+fn what_was_finished_survives_and_the_newest_two_are_kept() {
+    let disk = SimDisk::new();
+    let snapshots = open(&disk);
+    for (index, len) in [(5, 0), (9, 100), (12, limits::SNAPSHOT_FRAME_BYTES), (20, 1_000_000)] {
+        build(&snapshots, index, len).expect("built");
+        assert_eq!(body(&snapshots.latest().expect("one")).expect("whole"), state(len));
+    }
+    let unfinished = snapshots.build(meta(30)).expect("begun");
+    disk.crash(Crash::KeepUnsynced);
+    drop(unfinished);
+    let snapshots = open(&disk);
+    let latest = snapshots.latest().expect("one");
+    assert_eq!(latest.meta, meta(20));
+    assert_eq!(body(&latest).expect("whole"), state(1_000_000));
+    assert_eq!(disk.list(dir()).expect("listed").len(), limits::SNAPSHOTS_KEPT);
+}
+
+#[test]
+fn a_follower_builds_its_own_from_what_is_sent() {
+    let (here, there) = (SimDisk::new(), SimDisk::new());
+    let sent = build(&open(&here), 7, 600_000).expect("built");
+    assert_eq!(sent.state_bytes, 600_000);
+    let snapshots = open(&there);
+    let mut builder = snapshots.build(sent.meta.clone()).expect("begun");
+    io::copy(&mut sent.body().take(1000), &mut builder).expect("taken in");
+    drop(builder);
+    assert!(there.list(dir()).expect("listed").is_empty(), "nothing is left of half a snapshot");
+    let mut builder = snapshots.build(sent.meta.clone()).expect("begun");
+    io::copy(&mut sent.body(), &mut builder).expect("taken in");
+    let installed = builder.finish().expect("durable");
+    assert_eq!((installed.meta.clone(), body(&installed).expect("whole")), (meta(7), state(600_000)));
+}
+
+/// What happened: that there was no room came out when nobody could refuse the snapshot any more.
+#[test]
+fn a_snapshot_without_room_is_refused_before_it_is_kept() {
+    let disk = SimDisk::new();
+    let snapshots = open(&disk);
+    let begun = || {
+        let mut builder = snapshots.receive(meta(1), 300).expect("there is room");
+        builder.write_all(&state(300)).expect("less than a frame");
+        builder
+    };
+    let builder = begun();
+    disk.fill();
+    let refused = |error: Option<io::Error>| error.map(|error| error.kind()) == Some(io::ErrorKind::StorageFull);
+    assert!(refused(builder.complete().err()));
+    assert!(refused(snapshots.receive(meta(1), 300).err()), "at once");
+    disk.set_capacity(None);
+    let complete = begun().complete().expect("there is room");
+    disk.fill();
+    complete.keep().expect("it needs none");
+    assert_eq!(body(&snapshots.latest().expect("one")).expect("whole"), state(300));
+}
+
+#[test]
+fn any_flipped_bit_and_any_cut_is_noticed() {
+    let disk = SimDisk::new();
+    let path = build(&open(&disk), 7, 300).expect("built").path().to_path_buf();
+    let size = disk.content(&path).len();
+    let read = |disk: &SimDisk| -> io::Result<()> {
+        let (valid, errors) = Snapshots::open(Arc::new(disk.clone()), dir())?.latest_valid();
+        assert_eq!(valid.is_none(), !errors.is_empty());
+        valid.map(drop).ok_or(io::ErrorKind::InvalidData.into())
+    };
+    read(&disk).expect("whole");
+    for bit in 0..size * 8 {
+        let hurt = disk.fork();
+        hurt.damage(&path, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+        assert!(read(&hurt).is_err(), "bit {bit}");
+    }
+    for cut in 0..size {
+        let hurt = disk.fork();
+        hurt.damage(&path, |bytes| bytes.truncate(cut));
+        assert!(read(&hurt).is_err(), "cut at {cut}");
+    }
+    let mut longer = disk.content(&path);
+    longer.push(0);
+    disk.damage(&path, |bytes| *bytes = longer);
+    assert!(read(&disk).is_err());
+}
+
+#[test]
+fn a_failure_at_any_operation_leaves_what_was_finished() {
+    // Answers the last one that was said to be durable: the log may be purged up to it.
+    let life = |disk: &SimDisk| -> u64 {
+        let Ok(snapshots) = Snapshots::open(Arc::new(disk.clone()), dir()) else { return 0 };
+        let built = [1, 2, 3, 4].into_iter().take_while(|index| build(&snapshots, *index, 3000).is_ok());
+        built.last().unwrap_or_default()
+    };
+    let begun = || {
+        let disk = SimDisk::new();
+        build(&open(&disk), 0, 10).expect("built");
+        disk
+    };
+    let disk = begun();
+    let before = disk.operations();
+    assert_eq!(life(&disk), 4, "nothing fails");
+    for operation in 0..disk.operations() - before {
+        for (fault, crash) in [
+            (Fault::Error, Crash::KeepUnsynced),
+            (Fault::Halt, Crash::DropUnsynced),
+            (Fault::Halt, Crash::Tear(operation)),
+        ] {
+            let disk = begun();
+            disk.fail(operation, fault);
+            let finished = life(&disk);
+            disk.crash(crash);
+            let (latest, errors) = open(&disk).latest_valid();
+            let latest = latest.and_then(|snapshot| snapshot.meta.last).map(|last| last.index);
+            assert!(
+                latest >= Some(finished) && errors.is_empty(),
+                "operation {operation}, {fault:?}, {crash:?}: {latest:?} is left, {finished} was finished: {errors:?}"
+            );
+        }
+    }
+}
+
+/// Each frame is synced before the snapshot is whole.
+#[test]
+fn a_sync_that_fails_while_frames_are_written_ends_it() {
+    let disk = SimDisk::new();
+    let snapshots = open(&disk);
+    build(&snapshots, 1, 10).expect("built");
+    // The file, its header and the frame come before.
+    disk.fail(3, Fault::Error);
+    assert!(build(&snapshots, 2, limits::SNAPSHOT_FRAME_BYTES).is_err());
+    assert_eq!(snapshots.latest().expect("the older").meta, meta(1));
+    assert_eq!(disk.list(dir()).expect("listed").len(), 1, "nothing is left of it");
+}
+
+#[test]
+fn a_damaged_newest_gives_way_to_the_one_before() {
+    let disk = SimDisk::new();
+    let snapshots = open(&disk);
+    build(&snapshots, 1, 1000).expect("built");
+    let newest = build(&snapshots, 2, 1000).expect("built");
+    disk.damage(newest.path(), |bytes| bytes[500] ^= 4);
+    let (valid, errors) = open(&disk).latest_valid();
+    assert_eq!(valid.expect("the older").meta, meta(1));
+    assert!(errors[0].contains("fails its checksum"), "{errors:?}");
+}
