@@ -310,6 +310,12 @@ impl Sink for Live {
                     Err(reject) => Some(dispatch::Refusal::Reject(reject)),
                 }
             }
+            // No outcome could tell the worker of that.
+            Err(_) if settled.count == 0 => {
+                let reason = "its credit or drain may not have been taken, say Hello again";
+                self.stream.end(End::Goaway { leader: String::new(), reason });
+                None
+            }
             Err(error) => Some(dispatch::Refusal::Propose(error)),
         };
         if let Some(refusal) = refusal {

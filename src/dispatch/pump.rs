@@ -155,7 +155,7 @@ impl Pump {
         let now = Instant::now();
         let asleep = self.watch.round(now);
         if self.office.is_none() {
-            return;
+            return self.shared.registry.lock().forget_detachments();
         }
         let (streams, again) = {
             let mut registry = self.shared.registry.lock();
@@ -240,7 +240,8 @@ impl Sink for Shared {
     fn answer(&self, token: u64, result: Result<Outcome, ProposeError>) {
         let mut registry = self.registry.lock();
         let again = match result {
-            Err(ProposeError::Overloaded | ProposeError::DiskFull) => true,
+            // `NotLeader` too: only the end of the office detaches everybody, and that may not come.
+            Err(ProposeError::Overloaded | ProposeError::DiskFull | ProposeError::NotLeader { .. }) => true,
             Err(ProposeError::Unknown { .. }) => registry.may_repeat(token),
             _ => false,
         };
@@ -254,6 +255,21 @@ mod tests {
     use super::*;
     use crate::env::Env;
     use crate::raft::tests::alone;
+
+    /// What happened: a worker died while the leader had no word of its quorum for a second. The leader stayed, and so did the
+    /// session, with its packages, until their leases ran out.
+    #[tokio::test]
+    async fn a_detachment_that_raft_refuses_is_kept_for_as_long_as_the_office_lasts() {
+        // It refuses as such a leader does.
+        let (handle, mut pump) = super::super::new(alone().await, &Env::real());
+        let (_effects, feed) = mpsc::channel(1);
+        for (leading, kept) in [(Some(7), 1), (None, 0)] {
+            pump.follow(&Standing { leading, terms_of_office: 1, leader: None });
+            propose_detach(&handle.shared, Gone::Left(Speaker::default()));
+            pump.look_after(&feed);
+            assert_eq!(handle.shared.registry.lock().detach_again().len(), kept);
+        }
+    }
 
     #[tokio::test]
     async fn an_office_that_ended_and_began_again_between_two_looks_sends_its_streams_away() {

@@ -104,7 +104,11 @@ impl Registry {
             stream.end(End::Goaway { leader: leader.to_owned(), reason });
             self.forget(&stream);
         }
-        // The new leader's state takes every session of an older office for detached.
+        self.forget_detachments();
+    }
+
+    /// The next leader's state takes every session of an older office for detached.
+    pub fn forget_detachments(&mut self) {
         self.detaching.clear();
     }
 

@@ -224,7 +224,8 @@ impl Notifier {
         let until = Instant::now() + Duration::from_millis(limits::WEBHOOK_LEASE_MS);
         while Instant::now() < until {
             match self.try_propose(op.clone()).await {
-                Ok(_) | Err(ProposeError::NotLeader { .. } | ProposeError::ShuttingDown) => return,
+                Ok(_) | Err(ProposeError::ShuttingDown) => return,
+                Err(ProposeError::NotLeader { .. }) if self.raft.standing().borrow().leading.is_none() => return,
                 Err(_) => sleep(Duration::from_millis(limits::NOTIFY_RESEND_MS)).await,
             }
         }

@@ -38,6 +38,7 @@ pub use super::refused::Refused;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Certainly not applied: this node does not lead. `leader`: who does, if known.
+    /// Also said by a leader that no quorum has answered for `election_max`, which may yet stay in office.
     #[error("not the leader")]
     NotLeader { leader: Option<Leader> },
     /// May or may not have been applied. Repeating with the same id is safe.

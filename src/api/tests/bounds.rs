@@ -311,3 +311,16 @@ async fn a_call_past_the_streams_of_a_connection_waits_for_one_to_end() {
     assert!(timeout(WAIT, late).await.unwrap().unwrap().is_ok(), "a stream ended, so the next begins");
     others.iter().for_each(tokio::task::JoinHandle::abort);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_whose_credit_gets_no_answer_is_sent_to_say_hello_again() {
+    let mut node = single().await;
+    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut worker = node.worker(hello("s", "jobs")).await;
+    worker.welcome().await;
+    node.disk.hang(true);
+    worker.ask(Ask::SetCredit(v1::SetCredit { max_in_flight: 1 })).await;
+    let reason =
+        worker.until(|told| if let Tell::Goaway(away) = told { Some(away.reason.clone()) } else { None }).await;
+    assert!(reason.contains("credit"), "{reason}");
+}
