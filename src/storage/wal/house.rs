@@ -163,10 +163,15 @@ impl House {
         self.disk.rename(&segment.path, &going)?;
         self.disk.sync_dir(&self.dir)?;
         disk::remove_slowly(&*self.disk, &going, segment.file, || {
-            self.rest(&mut self.chores.lock());
             // The log may need it before all is gone.
             self.make_ahead();
-            !self.chores.lock().closing
+            let mut chores = self.chores.lock();
+            // Once more has been freed, the log grows faster than pieces go: at their pace it would fill the disk.
+            let has_time = chores.remove.is_empty();
+            if has_time {
+                self.rest(&mut chores);
+            }
+            has_time && !chores.closing
         })
     }
 
@@ -237,6 +242,15 @@ mod tests {
     use crate::storage::disk::{RealDisk, SimDisk, read_full};
     use crate::storage::wal::index::Index;
 
+    /// With one segment of this size.
+    fn simulated(bytes: u64) -> (Arc<SimDisk>, House) {
+        let (disk, shared) = (Arc::new(SimDisk::default()), Arc::new(Shared::new(Index::default(), BTreeMap::new())));
+        let dir = PathBuf::from("/log");
+        disk.create_dir(&dir).expect("created");
+        let active = Segment::create(&*disk, &dir, 1, bytes, 7).expect("created");
+        (disk.clone(), House::new(disk, dir, 7, bytes, shared, (&active, None)))
+    }
+
     #[test]
     fn a_freed_segment_goes_whole_whoever_removes_it() {
         let home = tempfile::tempdir().expect("a temporary directory");
@@ -262,13 +276,27 @@ mod tests {
         assert_eq!(disk.list(&dir).expect("listed").len(), 2);
     }
 
+    /// What happened: a log that wrote some hundred megabytes a second filled the disk with segments that had been freed.
+    #[test]
+    fn freed_segments_go_at_once_while_more_are_waiting() {
+        const PIECES: u64 = 4;
+        let (disk, house) = simulated(4096);
+        let make = |number| {
+            Segment::create(&*disk, &house.dir, number, PIECES * limits::REMOVED_AT_ONCE_BYTES, 7).expect("created")
+        };
+        let operations = |segment| {
+            let before = disk.operations();
+            house.remove_slowly(segment).expect("removed");
+            disk.operations() - before
+        };
+        let in_pieces = operations(make(2));
+        house.remove(vec![make(4)]);
+        assert!(operations(make(3)) <= in_pieces - (PIECES - 1));
+    }
+
     #[test]
     fn zeros_are_written_ahead_while_the_log_is_quiet() {
-        let (disk, shared) = (Arc::new(SimDisk::default()), Arc::new(Shared::new(Index::default(), BTreeMap::new())));
-        let (dir, bytes) = (PathBuf::from("/log"), 2 * limits::SEGMENT_PIECE_BYTES as u64);
-        disk.create_dir(&dir).expect("created");
-        let active = Segment::create(&*disk, &dir, 1, bytes, 7).expect("created");
-        let house = House::new(disk.clone(), dir, 7, bytes, shared, (&active, None));
+        let (disk, house) = simulated(2 * limits::SEGMENT_PIECE_BYTES as u64);
         assert!(!house.write_zeros(), "there is no segment ahead");
         house.prepare(2);
         house.work();
