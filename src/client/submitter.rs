@@ -6,6 +6,7 @@
 //! again may fall behind.
 
 mod inbox;
+mod silence;
 mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -23,13 +24,13 @@ use tonic::{Code, Status, Streaming};
 
 use super::backoff::Backoff;
 use super::call::{FOREVER, fits_a_message};
-use super::doubt::{DOUBT, LOOK_AGAIN};
 use super::nodes::Node;
 use super::packages::malformed;
 use super::{Client, Error, NewPackage, Submitted, Taken, stream};
 use crate::proto::write::Written;
 use crate::types::limits;
 use inbox::{Inbox, Outlet};
+use silence::{Silence, Verdict};
 use wire::Kept;
 
 /// Builds a [`Submitter`].
@@ -105,6 +106,7 @@ impl SubmitterBuilder {
             seq: 0,
             hold_until: None,
             expire_at: None,
+            silence: Silence::new(Instant::now()),
             batch: self.batch,
             on_retry: self.on_retry,
             on_answers: self.on_answers,
@@ -257,6 +259,7 @@ struct Pipeline {
     /// No deadline that somebody waits for is before this. None: nobody waits.
     expire_at: Option<Instant>,
     backoff: Backoff,
+    silence: Silence,
     /// Packages in one message, at most.
     batch: usize,
     on_retry: Option<Observer>,
@@ -267,20 +270,6 @@ struct Open {
     node: Node,
     requests: mpsc::Sender<Written>,
     responses: Streaming<wire::Answer>,
-    silence: Silence,
-}
-
-/// How long the node of a stream has owed answers and said nothing.
-struct Silence {
-    since: Instant,
-    doubted_at: Instant,
-}
-
-impl Silence {
-    fn begin() -> Self {
-        let now = Instant::now();
-        Self { since: now, doubted_at: now + DOUBT }
-    }
 }
 
 impl Pipeline {
@@ -350,7 +339,8 @@ impl Pipeline {
             }
         };
         self.client.nodes.learn(answer.metadata());
-        Ok(Open { node, requests, responses: answer.into_inner(), silence: Silence::begin() })
+        self.silence.begin(Instant::now());
+        Ok(Open { node, requests, responses: answer.into_inner() })
     }
 
     /// Sends and receives until the stream breaks. None: it ended in good order, to go on at the leader.
@@ -364,17 +354,12 @@ impl Pipeline {
             if !moving {
                 self.fill(&open.requests);
             }
-            // A stream that owes answers and is silent is dead, or its node is frozen.
-            let silent_at = open.silence.since + Duration::from_millis(limits::CLIENT_SILENCE_MS);
-            let wake = self.hold_until.unwrap_or(silent_at).min(silent_at).min(open.silence.doubted_at);
-            // Answers put off the silence, but no deadline.
-            let wake = self.expire_at.unwrap_or(wake).min(wake);
+            let wake = [self.hold_until, self.expire_at].into_iter().flatten().fold(self.silence.due(), Instant::min);
             let may_send = !self.unsent.is_empty() && self.hold_until.is_none() && !moving;
             tokio::select! {
                 // In this order, so that a simulation repeats.
                 biased;
                 message = open.responses.next() => {
-                    open.silence = Silence::begin();
                     if let Err(error) = self.hear(&open.node, message, &mut open.responses) {
                         return Some(error);
                     }
@@ -386,7 +371,7 @@ impl Pipeline {
                 () = self.inbox.wait(&mut self.arrived) => {
                     self.take();
                     if self.sent.is_empty() {
-                        open.silence = Silence::begin();
+                        self.silence.begin(Instant::now());
                     }
                 }
                 () = sleep_until(wake) => {
@@ -394,20 +379,23 @@ impl Pipeline {
                     if self.hold_until.is_some_and(|until| until <= now) {
                         self.hold_until = None;
                     } else if self.sent.is_empty() {
-                        open.silence = Silence::begin();
-                    } else if silent_at <= now {
+                        self.silence = Silence::new(now);
+                    } else if let Some(why) = self.gives_up(&open.node, now) {
                         self.client.nodes.lost(&open.node);
-                        return Some(Error::unreachable("the stream fell silent"));
-                    } else if open.silence.doubted_at <= now {
-                        open.silence.doubted_at = now + LOOK_AGAIN;
-                        if self.client.doubt(&open.node) {
-                            self.client.nodes.lost(&open.node);
-                            return Some(Error::unreachable("the stream fell silent, and another node leads"));
-                        }
+                        return Some(Error::unreachable(why));
                     }
                     self.expire(now);
                 }
             }
+        }
+    }
+
+    /// Why a node that owes answers is waited for no longer.
+    fn gives_up(&mut self, node: &Node, now: Instant) -> Option<&'static str> {
+        match self.silence.judge(now) {
+            Verdict::Usual => None,
+            Verdict::Doubted => self.client.doubt(node).then_some("the stream fell silent, and another node leads"),
+            Verdict::Dead => Some("the stream fell silent"),
         }
     }
 
@@ -488,6 +476,8 @@ impl Pipeline {
 
     fn answered(&mut self, answer: &wire::Answer, now: Instant) {
         let Some(mut group) = self.sent.remove(&answer.seq) else { return };
+        let handed_in = group.back().map_or(now, |waiting| waiting.deadline - self.timeout);
+        self.silence.begin(now);
         if let Some(observer) = &self.on_answers {
             observer();
         }
@@ -516,6 +506,8 @@ impl Pipeline {
             // The others have their answers.
             self.unsent.extend(group.into_iter().filter(|waiting| waiting.answer.is_some()));
             self.retrying(count, &error);
+        } else {
+            self.silence.answered(now - handed_in, now);
         }
         match pause {
             Some(asked) => self.hold_until = Some(now + self.backoff.pause(Some(asked))),
