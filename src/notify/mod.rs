@@ -145,7 +145,7 @@ impl Notifier {
                     // A lease ran out: nothing more comes until the session is heard from.
                     Taken::Message(Message::Revoke { .. }) => {
                         let op = Op::Heard(Heard { speaker: Some(stream.speaker()) });
-                        self.propose(op).await;
+                        self.settle(op).await;
                     }
                     Taken::Message(_) | Taken::Settled(_) => {}
                     // The next leader, or the next round, takes the session up, and calls again what is not settled.
