@@ -97,6 +97,7 @@ const PACES: &[(&str, &[&str])] = &[
             "PEER_KEEPALIVE_MS",
             "PEER_KEEPALIVE_TIMEOUT_MS",
             "PEER_ANSWER_MS",
+            "LEADER_UNHEARD_MS",
             "CLIENT_DOUBT_AGAIN_MS",
             "CLIENT_WATCH_SILENCE_MS",
         ],
@@ -123,13 +124,7 @@ const PACES: &[(&str, &[&str])] = &[
     ),
     (
         "how long an end in good order waits for others; tests see the end",
-        &[
-            "SHUTDOWN_TRANSFER_MS",
-            "SHUTDOWN_CALLS_MS",
-            "QUORUM_LOST_MS",
-            "SNAPSHOT_TRANSFER_MS",
-            "MONITOR_LAST_WORDS_MS",
-        ],
+        &["SHUTDOWN_TRANSFER_MS", "SHUTDOWN_CALLS_MS", "SNAPSHOT_TRANSFER_MS", "MONITOR_LAST_WORDS_MS"],
     ),
     (
         "windows and frames: past them the transport waits, which nobody sees",

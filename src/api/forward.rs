@@ -3,8 +3,8 @@
 //!
 //! Invariants: a call is tried again only when it was certainly not applied (NO_LEADER, or the
 //! connection was never made) or when repeating it changes nothing (reads). A hop that died with the
-//! call is `OUTCOME_UNKNOWN`. A forwarded call goes no further. While no leader is known, a call waits
-//! for one within its deadline, but not on a node that belongs to no cluster.
+//! call is `OUTCOME_UNKNOWN`, and so is one to a leader that fell silent and was replaced. A forwarded call goes no
+//! further. While no leader is known, a call waits for one within its deadline, but not on a node that belongs to no cluster.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use super::oversize::is_oversize;
 use super::status::{self, Refusal};
 use super::{Api, BoxStream, Core};
 use crate::raft::handle::{ProposeError, Standing};
-use crate::types::limits;
+use crate::types::{NodeId, limits};
 
 /// While nothing is heard of a change, the leader is asked again after this.
 const TRY_AGAIN: Duration = Duration::from_millis(100);
@@ -97,7 +97,13 @@ pub(super) use unary_service;
 /// Where a stream goes.
 pub enum Route {
     Here,
-    There(Channel),
+    There(Way),
+}
+
+/// The way to a leader.
+pub struct Way {
+    leader: NodeId,
+    channel: Channel,
 }
 
 impl Api {
@@ -136,7 +142,7 @@ impl Api {
                     Err(Refusal::Propose(ProposeError::Unknown { .. })) if read => {}
                     done => return Ok(done?),
                 },
-                Some(Route::There(channel)) => match self.hop(channel, call, &request).await {
+                Some(Route::There(way)) => match self.hop(way, call, &request).await {
                     Err(Hop::Again) => {}
                     Err(Hop::Over(status)) => return Err(*status),
                     Ok(answer) => return Ok(answer),
@@ -184,11 +190,11 @@ impl Api {
         if call.forwarded || leader.node == self.core.raft.node() {
             return None;
         }
-        self.core.raft.peer_channel(leader.node).map(Route::There)
+        self.core.raft.peer_channel(leader.node).map(|channel| Route::There(Way { leader: leader.node, channel }))
     }
 
-    async fn hop<R: Rpc>(&self, channel: Channel, call: &Call, request: &R) -> Result<R::Answer, Hop> {
-        let mut grpc = client(channel);
+    async fn hop<R: Rpc>(&self, way: Way, call: &Call, request: &R) -> Result<R::Answer, Hop> {
+        let mut grpc = client(way.channel);
         grpc.ready().await.map_err(|_| Hop::Again)?;
         let ends = if R::WAITS { call.waits_until() } else { Some(call.ends()) };
         let mut onward = onward(call, request.clone());
@@ -196,6 +202,7 @@ impl Api {
             onward.set_timeout(ends.saturating_duration_since(Instant::now()));
         }
         let answer = grpc.unary(onward, PathAndQuery::from_static(R::PATH), ProstCodec::<R, R::Answer>::default());
+        let answer = unless(self.core.raft.clone().given_up(way.leader), answer);
         let answer = match ends {
             Some(ends) => tokio::time::timeout_at(ends, answer).await,
             None => Ok(answer.await),
@@ -210,7 +217,7 @@ impl Api {
     /// Joins a client's stream with the leader's.
     pub(super) async fn hop_stream<Q, A>(
         &self,
-        channel: Channel,
+        way: Way,
         call: &Call,
         inbound: Streaming<Q>,
         path: &'static str,
@@ -219,7 +226,7 @@ impl Api {
         Q: Message + Default + Send + 'static,
         A: Message + Default + Send + 'static,
     {
-        let mut grpc = client(channel);
+        let mut grpc = client(way.channel);
         grpc.ready().await.map_err(|_| Status::from(Refusal::from(ProposeError::NotLeader { leader: None })))?;
         // A client that broke ends the leader's stream too. What it sent too large it is told here.
         let oversize = Arc::new(AtomicBool::new(false));
@@ -232,13 +239,27 @@ impl Api {
                 futures::future::ready(item.is_ok())
             })
             .filter_map(|item| futures::future::ready(item.ok()));
-        let answers = grpc
-            .streaming(onward(call, inbound), PathAndQuery::from_static(path), ProstCodec::<Q, A>::default())
-            .await
-            .map_err(stream_status)?;
+        let mut given_up = Box::pin(self.core.raft.clone().given_up(way.leader));
+        let opened =
+            grpc.streaming(onward(call, inbound), PathAndQuery::from_static(path), ProstCodec::<Q, A>::default());
+        let answers = unless(&mut given_up, opened).await.map_err(stream_status)?.into_inner();
+        let answers = futures::stream::try_unfold(Box::new((answers, given_up)), async |mut hop| {
+            let (answers, given_up) = &mut *hop;
+            let answer = unless(given_up, answers.message()).await.map_err(stream_status)?;
+            Ok(answer.map(|answer| (answer, hop)))
+        });
         let last = async move { oversize.load(Ordering::Relaxed).then(|| Err(Refusal::Oversize.into())) };
         let last = futures::stream::once(last).filter_map(futures::future::ready);
-        Ok(Response::new(Box::pin(answers.into_inner().map(|item| item.map_err(stream_status)).chain(last))))
+        Ok(Response::new(Box::pin(answers.chain(last))))
+    }
+}
+
+/// A leader that is given up is like one whose connection broke, which that of a silent one does only after seconds.
+async fn unless<T>(given_up: impl Future, answer: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    tokio::select! {
+        biased;
+        answer = answer => answer,
+        _ = given_up => Err(Status::unavailable("the leader fell silent")),
     }
 }
 

@@ -37,7 +37,7 @@ impl PackageService for Api {
         authorize(&call.identity, Action::Submit)?;
         let stream = match self.place(&call).await {
             Ok(Route::Here) => Ok(submit::serve(self.core.clone(), request.into_inner())),
-            Ok(Route::There(channel)) => self.hop_stream(channel, &call, request.into_inner(), SUBMIT_STREAM).await,
+            Ok(Route::There(way)) => self.hop_stream(way, &call, request.into_inner(), SUBMIT_STREAM).await,
             Err(refusal) => Err(refusal.into()),
         };
         self.with_leader(stream)

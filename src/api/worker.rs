@@ -59,7 +59,7 @@ impl WorkerService for Api {
                 let writer: Self::WorkStream = Box::pin(Writer::Opening(opening));
                 Ok(Response::new(writer))
             }
-            Ok(Route::There(channel)) => self.hop_stream(channel, &call, request.into_inner(), WORK).await,
+            Ok(Route::There(way)) => self.hop_stream(way, &call, request.into_inner(), WORK).await,
             Err(refusal) => Err(refusal.into()),
         };
         self.with_leader(stream)

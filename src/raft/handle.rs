@@ -12,9 +12,10 @@ use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::transport::Channel;
 
+use super::Tuning;
 use super::changes::Changes;
 use super::data_dir::DataDir;
 use super::machine_adapter::State;
@@ -145,6 +146,7 @@ pub(super) struct Inner {
     pub(super) alarms: Arc<Mutex<BTreeMap<&'static str, Alarm>>>,
     pub(super) stopping: Arc<AtomicBool>,
     pub(super) reconfig: Arc<Reconfig>,
+    pub(super) tuning: Tuning,
 }
 
 impl Handle {
@@ -267,6 +269,25 @@ impl Handle {
     /// The same for all other members.
     pub fn peer_channels(&self) -> Vec<Channel> {
         self.inner.peers.members().into_iter().filter_map(|peer| self.peer_channel(peer.node)).collect()
+    }
+
+    /// Ends once nothing more is to be expected of `leader`: another node leads, and it has been silent for as long as it
+    /// takes to be replaced for that. One that handed over still answers what it has.
+    pub async fn given_up(self, leader: NodeId) {
+        let mut standing = self.standing();
+        let replaced = |standing: &Standing| standing.leader.as_ref().is_some_and(|now| now.node != leader);
+        let mut last_word = None;
+        while standing.wait_for(replaced).await.is_ok() {
+            // Of one that is no member any more nothing is known: its time begins now.
+            last_word = last_word.max(self.inner.peers.last_word(leader));
+            let silent_at = *last_word.get_or_insert_with(Instant::now) + self.inner.tuning.patience().start;
+            if silent_at <= Instant::now() {
+                return;
+            }
+            sleep_until(silent_at).await;
+        }
+        // This node stops, which says nothing of that one.
+        std::future::pending().await
     }
 
     /// Waits until this node's state has all that it had applied before a restart, and more: what

@@ -18,7 +18,6 @@ use openraft::{ReadPolicy, ServerState};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
-use super::Fatal;
 use super::clock::Stamper;
 use super::data_dir::DataDir;
 use super::handle::{Leader, ProposeError, Responder, Standing};
@@ -27,17 +26,18 @@ use super::peer_server::Raft;
 use super::peers::Peers;
 use super::proposer::Proposer;
 use super::types::{Member, TypeConfig};
+use super::{Fatal, Tuning};
 use crate::machine::command::{Command, LeaderStarted, Op};
 use crate::types::{NodeId, limits};
 
 /// After an election Raft refuses a leader's first moves until a quorum has answered it.
 const TRY_AGAIN: Duration = Duration::from_millis(3);
 
-/// A leader looks this often whether a quorum still answers it.
+/// A node looks this often whether its leader is still heard, or its quorum.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// A leader that this node has not heard for so long is not named any more.
-const UNHEARD: Duration = Duration::from_millis(limits::QUORUM_LOST_MS);
+const UNHEARD: Duration = Duration::from_millis(limits::LEADER_UNHEARD_MS);
 
 /// What is known of the leader, from look to look.
 #[derive(Default)]
@@ -87,6 +87,7 @@ pub struct Leadership {
     pub standing: watch::Sender<Standing>,
     pub disk: Arc<DataDir>,
     pub stopping: Arc<AtomicBool>,
+    pub tuning: Tuning,
     pub fatal: mpsc::Sender<Fatal>,
 }
 
@@ -104,7 +105,7 @@ impl Leadership {
             let (lost, begun) = turn(office.as_ref().map(|office| office.term), won);
             if let Some(term) = lost {
                 office = None;
-                self.leave(term);
+                self.leave(term, self.leads(&view) == Some(term));
             }
             self.note_leader(&view, won, &mut known);
             if let Some(term) = begun {
@@ -112,16 +113,17 @@ impl Leadership {
                 self.proposer.start(term);
                 office = Some(Office { term, taking: Some(self.clone().take(term).boxed()) });
             }
+            let look_in = won.and_then(|_| self.quorum_lasts(&view)).map_or(LOOK_EVERY, |left| left.min(LOOK_EVERY));
             tokio::select! {
                 biased;
                 changed = metrics.changed() => if changed.is_err() { break },
                 term = taken(&mut office) => self.open(term),
                 // A lost quorum or leader changes no metric.
-                () = sleep(LOOK_EVERY), if view.current_leader.is_some() => {}
+                () = sleep(look_in), if view.current_leader.is_some() => {}
             }
         }
         if let Some(lost) = office {
-            self.leave(lost.term);
+            self.leave(lost.term, false);
         }
         self.proposer.stop();
         if !self.stopping.load(Ordering::Relaxed) {
@@ -136,14 +138,20 @@ impl Leadership {
     /// The term in which this node leads and a quorum knows it. Raft itself lets a leader that lost
     /// its quorum stay in office until it hears of another.
     fn won(&self, view: &RaftServerMetrics<TypeConfig>) -> Option<u64> {
-        let leads = view.state == ServerState::Leader && view.current_leader == Some(self.peers.node);
-        (leads && !self.lost_quorum(view)).then_some(view.vote.leader_id.term)
+        self.leads(view).filter(|_| self.quorum_lasts(view) != Some(Duration::ZERO))
     }
 
-    fn lost_quorum(&self, view: &RaftServerMetrics<TypeConfig>) -> bool {
-        let acked = self.raft.metrics().borrow_watched().last_quorum_acked.map(|at| at.elapsed());
-        let most = Duration::from_millis(limits::QUORUM_LOST_MS);
-        view.membership_config.voter_ids().count() > 1 && acked.is_some_and(|elapsed| elapsed > most)
+    /// The term in which it leads, by Raft's word.
+    fn leads(&self, view: &RaftServerMetrics<TypeConfig>) -> Option<u64> {
+        let leads = view.state == ServerState::Leader && view.current_leader == Some(self.peers.node);
+        leads.then_some(view.vote.leader_id.term)
+    }
+
+    /// For how much longer a quorum's last answer counts: until all followers who heard nothing since stand for election.
+    /// None: it needs no answer, or has yet to get its first.
+    fn quorum_lasts(&self, view: &RaftServerMetrics<TypeConfig>) -> Option<Duration> {
+        let silence = self.raft.metrics().borrow_watched().last_quorum_acked?.elapsed();
+        (view.membership_config.voter_ids().count() > 1).then(|| self.tuning.patience().end.saturating_sub(silence))
     }
 
     fn note_members(&self, view: &RaftServerMetrics<TypeConfig>) {
@@ -217,9 +225,12 @@ impl Leadership {
         });
     }
 
-    fn leave(&self, term: u64) {
-        tracing::info!(term, "no longer leader");
-        self.proposer.close();
+    fn leave(&self, term: u64, quorum_lost: bool) {
+        tracing::info!(term, quorum_lost, "no longer leader");
+        match quorum_lost {
+            true => self.proposer.cut_off(),
+            false => self.proposer.close(),
+        }
         self.state.serve_feed(0);
         self.standing.send_modify(|standing| standing.leading = None);
     }

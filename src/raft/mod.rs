@@ -47,8 +47,10 @@ mod ticker;
 pub mod types;
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -101,6 +103,14 @@ pub struct Tuning {
     pub snapshot_every_log_bytes: u64,
     /// So many bytes of log stay behind a snapshot, so that a follower that was away briefly needs none.
     pub log_keep_bytes: u64,
+}
+
+impl Tuning {
+    /// After how long a silence of their leader followers stand for election: its lease, and then their random time.
+    fn patience(&self) -> Range<Duration> {
+        let after = |random_ms| Duration::from_millis(self.election_max_ms + random_ms);
+        after(self.election_min_ms)..after(self.election_max_ms)
+    }
 }
 
 impl Default for Tuning {
@@ -205,6 +215,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         standing,
         disk: Arc::clone(&disk),
         stopping: Arc::clone(&stopping),
+        tuning,
         fatal: fatal.clone(),
     };
     let reconfig = Arc::new(reconfig::Reconfig {
@@ -274,6 +285,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         alarms,
         stopping,
         reconfig,
+        tuning,
     });
     Ok(Started { handle, peer: service.into_server(), fatal: fatal_out })
 }

@@ -254,7 +254,9 @@ impl Requests {
                 return Err(status);
             }
         };
-        if self.inbound.is_none() {
+        if let Some(inbound) = &self.inbound {
+            inbound.asked();
+        } else {
             let from = self.peers.check(message.envelope.take())?;
             self.inbound = Some(self.peers.inbound(from));
         }

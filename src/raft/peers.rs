@@ -40,6 +40,8 @@ struct Peer {
     voter: bool,
     heard: Option<Heard>,
     answered: Option<Instant>,
+    /// When a request of its own came last.
+    asked: Option<Instant>,
     /// As it last told how it wants to be known.
     told: Option<Member>,
     /// Append streams that come from it.
@@ -200,6 +202,15 @@ impl Peers {
         }
     }
 
+    fn asked(&self, node: NodeId) {
+        self.table.lock().entry(node).and_modify(|peer| peer.asked = Some(Instant::now()));
+    }
+
+    /// When it last asked or answered anything.
+    pub fn last_word(&self, node: NodeId) -> Option<Instant> {
+        self.table.lock().get(&node).and_then(|peer| peer.asked.max(peer.answered))
+    }
+
     /// A member told how it wants to be known. Ignored if it is another node of that number.
     pub fn told(&self, node: NodeId, member: Member) {
         let mut table = self.table.lock();
@@ -351,6 +362,7 @@ impl Peers {
                 envelope.from_node
             )));
         }
+        self.asked(envelope.from_node);
         Ok(envelope.from_node)
     }
 }
@@ -372,6 +384,11 @@ pub struct Inbound {
 }
 
 impl Inbound {
+    /// Another request came.
+    pub fn asked(&self) {
+        self.peers.asked(self.node);
+    }
+
     /// The stream broke off instead of ending.
     pub fn broke(&mut self) {
         self.broken = true;

@@ -3,7 +3,7 @@
 //! Invariants: every command is answered exactly once, also when leadership ends, the node stops
 //! or nothing comes back in time. "Not applied" is said only of what was never handed to Raft, or
 //! what Raft refused to append; all else is `Unknown`. Completions go before submits. Commands are
-//! proposed in the order of their lane. Nothing is retried here.
+//! proposed in the order of their lane, and who is held back goes on in turn. Nothing is retried here.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -47,6 +47,8 @@ const MANY: usize = 64;
 enum Office {
     /// This node does not lead.
     Closed,
+    /// The same, since no quorum answers it.
+    CutOff,
     /// It leads, but its state is not known to be current: only `LeaderStarted` may pass.
     Starting(u64),
     Open(u64),
@@ -59,7 +61,7 @@ impl Office {
     fn term(self) -> Option<u64> {
         match self {
             Office::Starting(term) | Office::Open(term) => Some(term),
-            Office::Closed | Office::Stopped => None,
+            Office::Closed | Office::CutOff | Office::Stopped => None,
         }
     }
 }
@@ -109,8 +111,6 @@ struct Queue {
     pace: Pace,
     /// The next submit does not fit beside completions: the next batch is its own.
     large: bool,
-    /// Tasks in `ready`.
-    held: usize,
 }
 
 impl Queue {
@@ -124,7 +124,7 @@ impl Queue {
         }
     }
 
-    /// Where streams are held back: well before commands are refused.
+    /// Where streams are held back: well before commands are refused. Never out of office, when nothing waits.
     fn is_ready(&self, lane: Lane) -> bool {
         match lane {
             Lane::Settle => {
@@ -239,6 +239,9 @@ pub struct Proposer {
     queue: Mutex<Queue>,
     work: Notify,
     room: Notify,
+    /// The lines of those who wait for room.
+    settlers: tokio::sync::Mutex<()>,
+    submitters: tokio::sync::Mutex<()>,
     /// The term that in-flight proposals belong to; changes when leadership ends.
     office: watch::Sender<Office>,
     disk_full: AtomicBool,
@@ -259,10 +262,11 @@ impl Proposer {
                 settled: None,
                 pace: Pace::new(Instant::now()),
                 large: false,
-                held: 0,
             }),
             work: Notify::new(),
             room: Notify::new(),
+            settlers: tokio::sync::Mutex::default(),
+            submitters: tokio::sync::Mutex::default(),
             office: watch::Sender::new(Office::Closed),
             disk_full: AtomicBool::new(false),
             standing,
@@ -284,6 +288,11 @@ impl Proposer {
     /// Leadership ended: what waits is certainly not applied; what is in flight gets its grace.
     pub fn close(&self) {
         self.set_office(Office::Closed);
+    }
+
+    /// The same without grace: nobody is there to commit what is in flight, and its senders have another leader to find.
+    pub fn cut_off(&self) {
+        self.set_office(Office::CutOff);
     }
 
     /// The node stops.
@@ -376,21 +385,19 @@ impl Proposer {
         }
     }
 
-    /// Waits until `lane` may go on. On a node that does not lead: at once.
+    /// Waits until `lane` may go on, first come first served. On a node that does not lead: at once.
     pub async fn ready(&self, lane: Lane) {
+        let line = match lane {
+            Lane::Settle => &self.settlers,
+            Lane::Submit => &self.submitters,
+        };
+        let _first = line.lock().await;
         loop {
-            let mut room = std::pin::pin!(self.room.notified());
-            room.as_mut().enable();
-            {
-                let mut queue = self.queue.lock();
-                if queue.office.term().is_none() || queue.is_ready(lane) {
-                    return;
-                }
-                queue.held += 1;
+            let room = self.room.notified();
+            if self.queue.lock().is_ready(lane) {
+                return;
             }
-            let held = Held(self);
             room.await;
-            drop(held);
         }
     }
 
@@ -413,15 +420,15 @@ impl Proposer {
     }
 
     fn take(&self) -> Option<(u64, Vec<Waiting>)> {
-        let (term, group, held) = {
+        let (term, group) = {
             let mut queue = self.queue.lock();
-            let term = queue.office.term()?;
-            (term, queue.take(), queue.held)
+            (queue.office.term()?, queue.take())
         };
-        if held > 0 {
-            self.room.notify_waiters();
+        if group.is_empty() {
+            return None;
         }
-        (!group.is_empty()).then_some((term, group))
+        self.room.notify_waiters();
+        Some((term, group))
     }
 
     /// The proposer's task: until the node stops.
@@ -474,9 +481,11 @@ impl Proposer {
         let deadline = Instant::now() + Duration::from_millis(limits::PROPOSAL_DEADLINE_MS);
         let mut office = self.office.subscribe();
         let ended = async {
-            // Raft keeps the responders of a leader that stepped down: most are still answered.
-            let _ = office.wait_for(|office| office.term() != Some(term)).await;
-            sleep(Duration::from_millis(limits::STEP_DOWN_GRACE_MS)).await;
+            let next = office.wait_for(|office| office.term() != Some(term)).await.map(|office| *office);
+            if !matches!(next, Ok(Office::CutOff)) {
+                // Raft keeps the responders of a leader that stepped down: most are still answered.
+                sleep(Duration::from_millis(limits::STEP_DOWN_GRACE_MS)).await;
+            }
         };
         let result = tokio::select! {
             biased;
@@ -514,15 +523,6 @@ impl Proposer {
             }
             Err(_) => unknown(group, "the entry was discarded by a change of leader"),
         }
-    }
-}
-
-/// One task in `ready`.
-struct Held<'p>(&'p Proposer);
-
-impl Drop for Held<'_> {
-    fn drop(&mut self) {
-        self.0.queue.lock().held -= 1;
     }
 }
 

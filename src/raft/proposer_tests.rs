@@ -129,12 +129,15 @@ async fn a_proposal_without_an_answer_is_unknown_after_its_deadline_or_soon_afte
     let took = follow().await.expect("it ends");
     assert!(within(took, limits::PROPOSAL_DEADLINE_MS), "{took} ms");
     assert!(matches!(refused(&answers)[..], [ProposeError::Unknown { why: "no answer in time" }]));
-    let following = follow();
-    tokio::task::yield_now().await;
-    proposer.close();
-    let took = following.await.expect("it ends");
-    assert!(within(took, limits::STEP_DOWN_GRACE_MS), "{took} ms");
-    assert!(matches!(refused(&answers)[..], [ProposeError::Unknown { why: "leadership ended" }]));
+    for (end, grace) in [(Proposer::close as fn(&Proposer), limits::STEP_DOWN_GRACE_MS), (Proposer::cut_off, 0)] {
+        proposer.open(1);
+        let following = follow();
+        tokio::task::yield_now().await;
+        end(&proposer);
+        let took = following.await.expect("it ends");
+        assert!(within(took, grace), "{took} ms");
+        assert!(matches!(refused(&answers)[..], [ProposeError::Unknown { why: "leadership ended" }]));
+    }
 }
 
 #[test]
@@ -255,6 +258,33 @@ async fn a_held_stream_goes_on_when_there_is_room() {
     assert!(!held.is_finished());
     assert_eq!(proposer.take().unwrap().1.len(), limits::MAX_BATCH_COMMANDS);
     held.await.unwrap();
+}
+
+/// What happened: the stream that was woken first took all the room, each time, and the others got no confirm at all.
+#[tokio::test]
+async fn held_streams_go_on_in_turn() {
+    let proposer = Arc::new(proposer().0);
+    proposer.open(1);
+    let send = |proposer: &Proposer| proposer.send(Lane::Submit, &submit(limits::MAX_BATCH_BYTES), Responder::None);
+    while proposer.queue.lock().is_ready(Lane::Submit) {
+        send(&proposer);
+    }
+    let (sent, mut senders) = tokio::sync::mpsc::channel(1);
+    for stream in 0..3 {
+        let (proposer, sent) = (proposer.clone(), sent.clone());
+        tokio::spawn(async move {
+            loop {
+                proposer.ready(Lane::Submit).await;
+                send(&proposer);
+                sent.try_send(stream).expect("there was room for one");
+            }
+        });
+    }
+    tokio::task::yield_now().await;
+    for stream in [0, 1, 2, 0, 1, 2] {
+        proposer.take().unwrap();
+        assert_eq!(senders.recv().await, Some(stream));
+    }
 }
 
 #[tokio::test]

@@ -412,8 +412,8 @@ pub const HEARTBEAT_MS: u64 = 200;
 /// after the lease and a random time between the two.
 pub const ELECTION_MIN_MS: u64 = 300;
 pub const ELECTION_MAX_MS: u64 = 500;
-/// A leader that no quorum answered for so long serves nobody until one does again.
-pub const QUORUM_LOST_MS: u64 = 2_000;
+/// A follower that nothing has connected to its leader for so long names none.
+pub const LEADER_UNHEARD_MS: u64 = 2_000;
 /// A connection to a peer is made within this.
 pub const PEER_CONNECT_MS: u64 = 1_000;
 /// A silent connection to a peer is probed after this, and given up after that.

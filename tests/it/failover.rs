@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use wharf::client::QueueSettings;
 use wharf::config::Config;
 use wharf::testkit::cluster::Options;
 use wharf::testkit::history::{Event, History};
+use wharf::testkit::wait;
 use wharf::testkit::workload::{Producer, WorkerSpec};
 
 use super::harness::{BY_TIMEOUT, OPTIMIZED, QUEUE, SOON, Scene, TURNS, binary, runs};
@@ -116,23 +118,62 @@ fn shipped(config: &mut Config) {
 /// The frozen leader wakes with completions of workers that have long told them to its successor.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_frozen_and_continued() {
+    within(SILENT_GAP, async || freeze_leader_once(Via::Leader).await).await;
+}
+
+/// What happened: followers waited for a silent leader until their connections to it broke, long after they had elected another.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_frozen_behind_a_follower() {
+    for via in [Via::StreamAtFollower, Via::CallsAtFollower] {
+        within(SILENT_GAP, async || freeze_leader_once(via).await).await;
+    }
+}
+
+/// Its workers hear its pongs, so they stay until it sends them away: once the others would have stood for election, not much later.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_no_quorum_answers_leaves_office() {
+    within(3 * Config::default().raft.election_max, async || {
+        let mut scene = Scene::with(Options { configure: Arc::new(shipped), ..Options::new(binary()) }).await;
+        let leader = scene.cluster.leader().await.unwrap();
+        for node in scene.cluster.ids().into_iter().filter(|node| *node != leader) {
+            scene.cluster.freeze(node).unwrap();
+        }
+        let began = Instant::now();
+        let left = || async { scene.cluster.log(leader).unwrap().contains("no longer leader").then_some(()) };
+        wait::until("the end of its office", SOON, left).await.unwrap();
+        began.elapsed()
+    })
+    .await;
+}
+
+async fn within(bar: Duration, mut measure: impl AsyncFnMut() -> Duration) {
     let mut least = Duration::MAX;
     for _ in 0..TURNS {
-        least = least.min(freeze_leader_once().await);
-        if least <= SILENT_GAP {
-            break;
+        least = least.min(measure().await);
+        if least <= bar {
+            return;
         }
     }
-    assert!(least <= SILENT_GAP, "the bar is {SILENT_GAP:?}: {least:?}");
+    panic!("the bar is {bar:?}: {least:?}");
+}
+
+/// How a producer submits. At a follower it stays, as a client does that knows one address.
+#[derive(Clone, Copy, PartialEq)]
+enum Via {
+    Leader,
+    StreamAtFollower,
+    CallsAtFollower,
 }
 
 /// Answers the time without a confirm.
-async fn freeze_leader_once() -> Duration {
+async fn freeze_leader_once(via: Via) -> Duration {
     let mut scene = Scene::with(Options { configure: Arc::new(shipped), ..Options::new(binary()) }).await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let workers: Vec<_> = team(&scene).into_iter().map(|worker| scene.start(worker)).collect();
-    let production =
-        Producer::new(QUEUE, RATE / 2).start(scene.cluster.client().unwrap(), scene.recorder.named("load"));
+    let follower = scene.cluster.follower().await.unwrap();
+    let client = if via == Via::Leader { scene.cluster.client() } else { scene.cluster.client_of(&[follower]) };
+    let producer = Producer { pipelined: via != Via::CallsAtFollower, ..Producer::new(QUEUE, RATE / 2) };
+    let production = producer.start(client.unwrap(), scene.recorder.named("load"));
     production.wait_confirmed(500, SOON).await.unwrap();
 
     let leader = scene.cluster.leader().await.unwrap();
