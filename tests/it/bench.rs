@@ -159,7 +159,7 @@ async fn a_running_cluster_is_left_as_it_was() {
     };
     assert_eq!(by("echo no JSON; test $WHARF_LEADER -ge 1").await.json()["kill"]["lost"], 0);
     assert!(by("false").await.fails(1).contains("--kill-by failed"));
-    wharf(&addrs, &["bench", "--duration", "101s"]).await.fails(2);
+    wharf(&addrs, &["bench", "--duration", "1001s"]).await.fails(2);
     assert!(wharf(&addrs, &["bench", "--queues", "257"]).await.fails(2).contains("--consumers"));
     wharf(&addrs, &["bench", "--backlog", "--unary", "4"]).await.fails(2);
     wharf(&addrs, &["bench", "--payload", "9MiB"]).await.fails(2);

@@ -63,8 +63,8 @@ const WAITING: &str = "waiting";
 const CHORES: &str = "chores";
 /// What listeners listen to, and nothing else is published under.
 const NEWS: &str = "news";
-/// The most packages that one run holds in mind.
-const MAX_COUNT: u64 = 100_000_000;
+/// The most packages that one run holds in mind, a byte each.
+const MAX_COUNT: u64 = 1_000_000_000;
 const MAX_QUEUES: u64 = 1_000;
 const MAX_CONSUMERS: u64 = 1_000;
 const MAX_CALLERS: u64 = 512;
@@ -232,7 +232,7 @@ impl Bench {
         };
         if !(1..=MAX_COUNT).contains(&count) {
             return usage(
-                "that makes no package, or may make more than 100 million: name another --duration or --rate",
+                "that makes no package, or may make more than a billion: name another --duration or --rate, or a --count",
             );
         }
         let mode = match (self.unary, self.calls) {
