@@ -1,8 +1,8 @@
 //! Any node serves any call: what only the leader can do goes there, over the peer listener, one hop
 //! at most, with the caller's identity.
 //!
-//! Invariants: a call is tried again only when it was certainly not applied (NO_LEADER, or the
-//! connection was never made) or when repeating it changes nothing (reads). A hop that died with the
+//! Invariants: a call is tried again only when it was certainly not applied (NO_LEADER, or no
+//! connection ever took it) or when repeating it changes nothing (reads). A hop that died with the
 //! call is `OUTCOME_UNKNOWN`, and so is one to a leader that fell silent and was replaced. A forwarded call goes no
 //! further. While no leader is known, a call waits for one within its deadline, but not on a node that belongs to no cluster.
 
@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::StreamExt;
 use http::uri::PathAndQuery;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::{Duration, Instant};
 use tonic::client::Grpc;
@@ -197,11 +198,15 @@ impl Api {
         let mut grpc = client(way.channel);
         grpc.ready().await.map_err(|_| Hop::Again)?;
         let ends = if R::WAITS { call.waits_until() } else { Some(call.ends()) };
-        let mut onward = onward(call, request.clone());
+        // Whoever takes it first: the connection, or this when it gives up.
+        let unsent = Arc::new(Mutex::new(Some(request.clone())));
+        let taken = Arc::clone(&unsent);
+        let mut onward = onward(call, futures::stream::iter(std::iter::from_fn(move || taken.lock().take())));
         if let Some(ends) = ends {
             onward.set_timeout(ends.saturating_duration_since(Instant::now()));
         }
-        let answer = grpc.unary(onward, PathAndQuery::from_static(R::PATH), ProstCodec::<R, R::Answer>::default());
+        let answer =
+            grpc.client_streaming(onward, PathAndQuery::from_static(R::PATH), ProstCodec::<R, R::Answer>::default());
         let answer = unless(self.core.raft.clone().given_up(way.leader), answer);
         let answer = match ends {
             Some(ends) => tokio::time::timeout_at(ends, answer).await,
@@ -209,6 +214,7 @@ impl Api {
         };
         match answer {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
+            Ok(Err(status)) if lost(&status) && unsent.lock().take().is_some() => Err(Hop::Again),
             Ok(Err(status)) => Err(Hop::judge(status, request.place() == Place::LeaderRead)),
             Err(_) => Err(Hop::over(Refusal::Deadline)),
         }

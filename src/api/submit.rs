@@ -231,7 +231,6 @@ async fn read(core: Arc<Core>, mut inbound: Inbound<v1::SubmitStreamRequest>, pe
             |request: &v1::SubmitStreamRequest| request.packages.len().clamp(1, limits::MAX_PACKAGES_A_SUBMIT);
         let count = results(&request) + others.iter().map(results).sum::<usize>();
         let Ok(place) = places.clone().acquire_many_owned(count as u32).await else { return };
-        core.raft.ready(Lane::Submit).await;
         let (mut submit, first) = admit(&core, request).await;
         submit.packages.reserve(count - submit.packages.len());
         let mut waiting = Waiting { requests: Vec::with_capacity(1 + others.len()), place };
@@ -245,6 +244,7 @@ async fn read(core: Arc<Core>, mut inbound: Inbound<v1::SubmitStreamRequest>, pe
             pending.tell(waiting, core.raft.view(|machine| machine.revision().0));
             continue;
         }
+        core.raft.ready_for_stream().await;
         token += 1;
         pending.waiting.lock().insert(token, waiting);
         let command = Command { op: Some(Op::Submit(submit)) };

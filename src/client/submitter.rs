@@ -252,7 +252,8 @@ struct Pipeline {
     arrived: VecDeque<Arrived>,
     /// To be sent, in order. Bounded by the window, like `sent`.
     unsent: VecDeque<Waiting>,
-    sent: BTreeMap<u64, VecDeque<Waiting>>,
+    /// By the number of their request, with its time.
+    sent: BTreeMap<u64, (Instant, VecDeque<Waiting>)>,
     seq: u64,
     /// Refused for the moment: nothing is sent before this.
     hold_until: Option<Instant>,
@@ -320,7 +321,7 @@ impl Pipeline {
         let node = self.meanwhile(client.nodes.pick()).await?;
         let (requests, receiver) = stream::queue(self.batch);
         // The first request goes ahead: a server may read it before it answers with headers.
-        if let Some(first) = self.next_request() {
+        if let Some(first) = self.next_request(Instant::now()) {
             requests.try_send(first).map_err(|_| Error::unreachable("a new stream has no room"))?;
         }
         let call = stream::open::<wire::Answer>(node.channel.clone(), wire::METHOD, receiver);
@@ -365,7 +366,7 @@ impl Pipeline {
                     }
                 }
                 room = open.requests.reserve(), if may_send => match room {
-                    Ok(room) => if let Some(request) = self.next_request() { room.send(request) },
+                    Ok(room) => if let Some(request) = self.next_request(Instant::now()) { room.send(request) },
                     Err(_) => return Some(Error::unreachable("the stream broke")),
                 },
                 () = self.inbox.wait(&mut self.arrived) => {
@@ -428,9 +429,10 @@ impl Pipeline {
 
     /// Sends while there is room.
     fn fill(&mut self, requests: &mpsc::Sender<Written>) {
+        let now = Instant::now();
         while self.hold_until.is_none() && !self.unsent.is_empty() {
             let Ok(room) = requests.try_reserve() else { return };
-            if let Some(request) = self.next_request() {
+            if let Some(request) = self.next_request(now) {
                 room.send(request);
             }
         }
@@ -438,7 +440,7 @@ impl Pipeline {
 
     /// As many unsent packages as fit; they count as sent. One that fits no message is refused: it would break stream
     /// after stream, and hold up all behind it.
-    fn next_request(&mut self) -> Option<Written> {
+    fn next_request(&mut self, now: Instant) -> Option<Written> {
         /// What stands around a package in a message.
         const AROUND: usize = 32;
         let (mut count, mut bytes) = (0, 0);
@@ -470,13 +472,12 @@ impl Pipeline {
         // What is larger is one package, which is not copied.
         let room = bytes.min(limits::CLIENT_MESSAGE_BYTES);
         let request = wire::request(self.seq, group.iter().map(|waiting| &waiting.package), room);
-        self.sent.insert(self.seq, group);
+        self.sent.insert(self.seq, (now, group));
         Some(request)
     }
 
     fn answered(&mut self, answer: &wire::Answer, now: Instant) {
-        let Some(mut group) = self.sent.remove(&answer.seq) else { return };
-        let handed_in = group.back().map_or(now, |waiting| waiting.deadline - self.timeout);
+        let Some((sent_at, mut group)) = self.sent.remove(&answer.seq) else { return };
         self.silence.begin(now);
         if let Some(observer) = &self.on_answers {
             observer();
@@ -507,7 +508,7 @@ impl Pipeline {
             self.unsent.extend(group.into_iter().filter(|waiting| waiting.answer.is_some()));
             self.retrying(count, &error);
         } else {
-            self.silence.answered(now - handed_in, now);
+            self.silence.answered(now - sent_at, now);
         }
         match pause {
             Some(asked) => self.hold_until = Some(now + self.backoff.pause(Some(asked))),
@@ -517,7 +518,7 @@ impl Pipeline {
 
     /// After a break: everything unconfirmed is to be sent again, oldest first.
     fn requeue(&mut self) {
-        for group in std::mem::take(&mut self.sent).into_values().rev() {
+        for (_, group) in std::mem::take(&mut self.sent).into_values().rev() {
             for mut waiting in group.into_iter().rev() {
                 waiting.unknown = true;
                 self.unsent.push_front(waiting);
@@ -559,11 +560,11 @@ impl Pipeline {
         }
         // What a node has keeps its place until that answers, or the stream breaks.
         let waits = |waiting: &Waiting| waiting.answer.is_some() && is_over(waiting);
-        for waiting in self.sent.values_mut().flatten().filter(|waiting| waits(waiting)) {
+        for waiting in self.sent.values_mut().flat_map(|(_, group)| group).filter(|waiting| waits(waiting)) {
             waiting.unknown = true;
             waiting.expire();
         }
-        let left = self.unsent.iter().chain(self.sent.values().flatten());
+        let left = self.unsent.iter().chain(self.sent.values().flat_map(|(_, group)| group));
         self.expire_at = left.filter(|waiting| waiting.answer.is_some()).map(|waiting| waiting.deadline).min();
     }
 }
@@ -601,7 +602,7 @@ mod tests {
             inbox.put(Arrived { package, answer: Answer::Ticket(oneshot::channel().0) });
             pipeline.inbox.wait(&mut pipeline.arrived).await;
             pipeline.take();
-            assert!(pipeline.next_request().is_some(), "it is sent");
+            assert!(pipeline.next_request(Instant::now()).is_some(), "it is sent");
             tokio::time::advance(SECOND).await;
         }
         let next = [2, 3, 4].map(|seconds: u32| {

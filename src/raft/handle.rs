@@ -180,6 +180,11 @@ impl Handle {
         self.inner.proposer.ready(lane).await;
     }
 
+    /// The same for a stream of submits, which lets calls pass.
+    pub async fn ready_for_stream(&self) {
+        self.inner.proposer.ready_for_stream().await;
+    }
+
     /// Nothing new is taken: a quorum has disks without room.
     pub fn is_disk_full(&self) -> bool {
         self.inner.proposer.is_disk_full()

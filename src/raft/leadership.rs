@@ -147,11 +147,15 @@ impl Leadership {
         leads.then_some(view.vote.leader_id.term)
     }
 
-    /// For how much longer a quorum's last answer counts: until all followers who heard nothing since stand for election.
-    /// None: it needs no answer, or has yet to get its first.
+    /// For how much longer a quorum's last answer counts: until all followers who heard nothing since stand for election. Twice
+    /// as long while they still speak: then their disks are slow, and they elect nobody. None: it needs no answer, or has yet to
+    /// get its first.
     fn quorum_lasts(&self, view: &RaftServerMetrics<TypeConfig>) -> Option<Duration> {
-        let silence = self.raft.metrics().borrow_watched().last_quorum_acked?.elapsed();
-        (view.membership_config.voter_ids().count() > 1).then(|| self.tuning.patience().end.saturating_sub(silence))
+        let unanswered = self.raft.metrics().borrow_watched().last_quorum_acked?.elapsed();
+        let silent = self.peers.last_word_of_quorum().map_or(unanswered, |at| at.elapsed().min(unanswered));
+        let patience = self.tuning.patience().end;
+        let left = patience.saturating_sub(silent).min((2 * patience).saturating_sub(unanswered));
+        (view.membership_config.voter_ids().count() > 1).then_some(left)
     }
 
     fn note_members(&self, view: &RaftServerMetrics<TypeConfig>) {

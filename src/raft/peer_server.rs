@@ -214,6 +214,7 @@ impl Peer for Service {
         if let Some(member) = request.member
             && (envelope.cluster_id == ours || envelope.cluster_id.is_empty())
         {
+            self.peers.asked(envelope.from_node);
             self.peers.told(envelope.from_node, convert::member(member));
         }
         // What is in force may yet be undone, and nobody may stop because of that.

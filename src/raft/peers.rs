@@ -48,6 +48,12 @@ struct Peer {
     inbound: u32,
 }
 
+impl Peer {
+    fn last_word(&self) -> Option<Instant> {
+        self.asked.max(self.answered)
+    }
+}
+
 /// A peer and what is known of it.
 #[derive(Clone, Debug)]
 pub struct PeerView {
@@ -202,13 +208,24 @@ impl Peers {
         }
     }
 
-    fn asked(&self, node: NodeId) {
+    /// A request of this peer came.
+    pub fn asked(&self, node: NodeId) {
         self.table.lock().entry(node).and_modify(|peer| peer.asked = Some(Instant::now()));
     }
 
     /// When it last asked or answered anything.
     pub fn last_word(&self, node: NodeId) -> Option<Instant> {
-        self.table.lock().get(&node).and_then(|peer| peer.asked.max(peer.answered))
+        self.table.lock().get(&node).and_then(Peer::last_word)
+    }
+
+    /// Since when a majority of the voters has had a word with this node, itself included.
+    pub fn last_word_of_quorum(&self) -> Option<Instant> {
+        let table = self.table.lock();
+        let word =
+            |(node, peer): (&NodeId, &Peer)| if *node == self.node { Some(Instant::now()) } else { peer.last_word() };
+        let mut words: Vec<_> = table.iter().filter(|(_, peer)| peer.voter).map(word).collect();
+        words.sort_unstable();
+        *words.iter().nth_back(words.len() / 2)?
     }
 
     /// A member told how it wants to be known. Ignored if it is another node of that number.

@@ -242,6 +242,7 @@ pub struct Proposer {
     /// The lines of those who wait for room.
     settlers: tokio::sync::Mutex<()>,
     submitters: tokio::sync::Mutex<()>,
+    streams: tokio::sync::Mutex<()>,
     /// The term that in-flight proposals belong to; changes when leadership ends.
     office: watch::Sender<Office>,
     disk_full: AtomicBool,
@@ -267,6 +268,7 @@ impl Proposer {
             room: Notify::new(),
             settlers: tokio::sync::Mutex::default(),
             submitters: tokio::sync::Mutex::default(),
+            streams: tokio::sync::Mutex::default(),
             office: watch::Sender::new(Office::Closed),
             disk_full: AtomicBool::new(false),
             standing,
@@ -399,6 +401,13 @@ impl Proposer {
             }
             room.await;
         }
+    }
+
+    /// The same for a stream of submits. One of them at a time stands in line: a call has a deadline, which it would spend
+    /// behind hundreds.
+    pub async fn ready_for_stream(&self) {
+        let _first = self.streams.lock().await;
+        self.ready(Lane::Submit).await;
     }
 
     /// Commands that wait for a batch.

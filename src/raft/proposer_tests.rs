@@ -262,7 +262,8 @@ async fn a_held_stream_goes_on_when_there_is_room() {
 
 /// What happened: the stream that was woken first took all the room, each time, and the others got no confirm at all.
 #[tokio::test]
-async fn held_streams_go_on_in_turn() {
+async fn held_streams_go_on_in_turn_and_a_call_waits_for_one_of_them() {
+    const CALLER: u32 = 3;
     let proposer = Arc::new(proposer().0);
     proposer.open(1);
     let send = |proposer: &Proposer| proposer.send(Lane::Submit, &submit(limits::MAX_BATCH_BYTES), Responder::None);
@@ -270,20 +271,23 @@ async fn held_streams_go_on_in_turn() {
         send(&proposer);
     }
     let (sent, mut senders) = tokio::sync::mpsc::channel(1);
-    for stream in 0..3 {
+    for sender in 0..=CALLER {
         let (proposer, sent) = (proposer.clone(), sent.clone());
         tokio::spawn(async move {
             loop {
-                proposer.ready(Lane::Submit).await;
+                match sender {
+                    CALLER => proposer.ready(Lane::Submit).await,
+                    _ => proposer.ready_for_stream().await,
+                }
                 send(&proposer);
-                sent.try_send(stream).expect("there was room for one");
+                sent.try_send(sender).expect("there was room for one");
             }
         });
     }
     tokio::task::yield_now().await;
-    for stream in [0, 1, 2, 0, 1, 2] {
+    for sender in [0, CALLER, 1, CALLER, 2, CALLER, 0] {
         proposer.take().unwrap();
-        assert_eq!(senders.recv().await, Some(stream));
+        assert_eq!(senders.recv().await, Some(sender));
     }
 }
 

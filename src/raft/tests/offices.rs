@@ -114,6 +114,22 @@ async fn a_transfer_to_a_node_that_hangs_is_answered_in_time_and_the_cluster_goe
     tokio::time::timeout(WAIT, served).await.expect("somebody leads again");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_leader_waits_longer_for_a_slow_disk_than_for_a_silent_follower() {
+    let cluster = Cluster::started(2).await;
+    let leader = cluster.leader().await;
+    cluster.settled().await;
+    let disk = &cluster.stores[cluster.follower().await.node() as usize - 1].disk;
+    let began = Instant::now();
+    disk.hang(true);
+    leader.send(Lane::Settle, create_queue(), Responder::None);
+    eventually("the end of its office", || leader.standing().borrow().leading.map_or(Ok(()), Err)).await;
+    let took = began.elapsed();
+    disk.hang(false);
+    assert!(took > cluster.tuning.patience().end * 4 / 3, "{took:?}");
+    propose(&cluster.leader().await, submit("later", 1)).await.expect("it leads again");
+}
+
 /// What happened: a leader spent a whole processor on dialling a follower that was gone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_follower_that_is_gone_is_dialled_now_and_then() {
