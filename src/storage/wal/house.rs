@@ -242,25 +242,20 @@ mod tests {
     use crate::storage::disk::{RealDisk, SimDisk, read_full};
     use crate::storage::wal::index::Index;
 
-    /// With one segment of this size.
-    fn simulated(bytes: u64) -> (Arc<SimDisk>, House) {
-        let (disk, shared) = (Arc::new(SimDisk::default()), Arc::new(Shared::new(Index::default(), BTreeMap::new())));
-        let dir = PathBuf::from("/log");
+    /// With one segment, of this number and size.
+    fn house(disk: Arc<dyn Disk>, dir: PathBuf, active: u32, bytes: u64) -> House {
         disk.create_dir(&dir).expect("created");
-        let active = Segment::create(&*disk, &dir, 1, bytes, 7).expect("created");
-        (disk.clone(), House::new(disk, dir, 7, bytes, shared, (&active, None)))
+        let active = Segment::create(&*disk, &dir, active, bytes, 7).expect("created");
+        House::new(disk, dir, 7, bytes, Arc::new(Shared::new(Index::default(), BTreeMap::new())), (&active, None))
     }
 
     #[test]
     fn a_freed_segment_goes_whole_whoever_removes_it() {
         let home = tempfile::tempdir().expect("a temporary directory");
         let (disk, dir) = (Arc::new(RealDisk), home.path().join("log"));
-        disk.create_dir(&dir).expect("created");
         let bytes = 2 * limits::REMOVED_AT_ONCE_BYTES + 4096;
-        let make = |number| Segment::create(&*disk, &dir, number, bytes, 7).expect("created");
-        let active = make(9);
-        let shared = Arc::new(Shared::new(Index::default(), BTreeMap::new()));
-        let house = House::new(disk.clone(), dir.clone(), 7, bytes, shared, (&active, None));
+        let house = house(disk.clone(), dir.clone(), 9, bytes);
+        let make = |number| house.create(number, 0, bytes).expect("created");
         let read = make(2);
         let reader = read.file.clone();
         house.prepare(10);
@@ -279,24 +274,24 @@ mod tests {
     /// What happened: a log that wrote some hundred megabytes a second filled the disk with segments that had been freed.
     #[test]
     fn freed_segments_go_at_once_while_more_are_waiting() {
-        const PIECES: u64 = 4;
-        let (disk, house) = simulated(4096);
-        let make = |number| {
-            Segment::create(&*disk, &house.dir, number, PIECES * limits::REMOVED_AT_ONCE_BYTES, 7).expect("created")
-        };
-        let operations = |segment| {
-            let before = disk.operations();
+        const PIECE: u64 = limits::REMOVED_AT_ONCE_BYTES;
+        let home = tempfile::tempdir().expect("a temporary directory");
+        let house = house(Arc::new(RealDisk), home.path().join("log"), 9, PIECE);
+        let make = |number| house.create(number, 0, 3 * PIECE).expect("created");
+        let last_size = |segment: Segment| {
+            let watched = RealDisk.open(&segment.path).expect("there");
             house.remove_slowly(segment).expect("removed");
-            disk.operations() - before
+            watched.size().expect("open")
         };
-        let in_pieces = operations(make(2));
-        house.remove(vec![make(4)]);
-        assert!(operations(make(3)) <= in_pieces - (PIECES - 1));
+        assert_eq!(last_size(make(1)), PIECE);
+        house.remove(vec![make(3)]);
+        assert_eq!(last_size(make(2)), 3 * PIECE);
     }
 
     #[test]
     fn zeros_are_written_ahead_while_the_log_is_quiet() {
-        let (disk, house) = simulated(2 * limits::SEGMENT_PIECE_BYTES as u64);
+        let disk = Arc::new(SimDisk::default());
+        let house = house(disk.clone(), "/log".into(), 1, 2 * limits::SEGMENT_PIECE_BYTES as u64);
         assert!(!house.write_zeros(), "there is no segment ahead");
         house.prepare(2);
         house.work();
