@@ -117,3 +117,11 @@ fn add(folder: &Path, sources: &mut blake3::Hasher) {
         }
     }
 }
+
+/// What happened: all others were down, so the fault met a wiped node in the moment before its first start.
+#[test]
+fn a_disk_is_not_filled_before_its_node_has_a_directory() {
+    let report = reports([35_022_160_932_175].into_iter(), false).remove(0);
+    assert_ne!(report.verdict, Verdict::Fail, "{report:#?}");
+    assert!(report.faults.contains_key("full_disk"), "{report:#?}");
+}

@@ -158,6 +158,11 @@ impl SimDisk {
         self.state.lock().capacity = bytes;
     }
 
+    /// Nothing is stored on it.
+    pub fn is_blank(&self) -> bool {
+        self.state.lock().used() == 0
+    }
+
     /// Has room for nothing more.
     pub fn fill(&self) {
         let mut state = self.state.lock();

@@ -321,7 +321,8 @@ impl Faults {
                 (Hold::SlowDisk(node, Duration::from_millis(*ms)), Sign::DiskUsed(node, before))
             }
             Fault::FullDisk { target } => {
-                let node = node(target, stage)?;
+                // On a disk of no bytes no node can make its directory, and none is meant to start.
+                let node = node(target, stage).filter(|node| !stage.disks()[node].is_blank())?;
                 stage.disks()[&node].fill();
                 (Hold::FullDisk(node), Sign::SaysFull(node))
             }
