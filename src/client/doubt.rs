@@ -1,7 +1,7 @@
 //! A second opinion on a silent node.
 //!
 //! A node that owes an answer and says nothing may be slow, frozen, or cut off. It counts as dead
-//! only after `CLIENT_SILENCE_MS`; long before, the other nodes are asked who leads. If they name
+//! only after `CLIENT_SILENCE_MS` or more; long before, the other nodes are asked who leads. If they name
 //! another one, whoever waits goes there. A leader that is merely slow is named by them again, and
 //! keeps its callers.
 
