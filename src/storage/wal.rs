@@ -15,6 +15,7 @@
 
 mod house;
 mod index;
+mod pages;
 mod record;
 mod recover;
 mod segment;

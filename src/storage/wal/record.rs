@@ -9,8 +9,9 @@
 //! or at another length does not check. All records of one write share a flush number; the last of
 //! them says so. Zeros where a header would stand mean that nothing was written there.
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 
+use super::pages::Pages;
 use crate::storage::log::{Entry, Kind, LogId, Vote};
 use crate::types::mutant::{self, Mutant};
 
@@ -124,13 +125,9 @@ impl Seed {
     }
 }
 
-/// What the writer's buffer holds at least. So large a block of mimalloc's begins at a page, as a write past the system's
-/// cache wants it.
-const ROOM_BYTES: usize = 64 << 10;
-
 /// Builds the bytes of one flush. The buffer is reused from flush to flush.
 pub struct Encoder {
-    bytes: Vec<u8>,
+    bytes: Pages,
     /// So many of them stand in the flush's first page since an earlier one.
     before: usize,
     seed: Seed,
@@ -141,19 +138,19 @@ pub struct Encoder {
 
 impl Encoder {
     pub fn new(seed: Seed, flush: u64) -> Self {
-        Self { bytes: Vec::new(), before: 0, seed, flush, open: None }
+        Self::in_page(seed, flush, &[])
     }
 
     /// Goes on in a page that holds `before` already.
     pub fn in_page(seed: Seed, flush: u64, before: &[u8]) -> Self {
-        let mut bytes = Vec::with_capacity(ROOM_BYTES);
+        let mut bytes = Pages::default();
         bytes.extend_from_slice(before);
         Self { bytes, before: before.len(), seed, flush, open: None }
     }
 
     /// Forgets the bytes and begins a segment.
     pub fn restart(&mut self, seed: Seed, flush: u64) {
-        self.bytes.clear();
+        self.bytes.resize(0);
         (self.before, self.seed, self.flush, self.open) = (0, seed, flush, None);
     }
 
@@ -162,7 +159,7 @@ impl Encoder {
         let end = self.before + len;
         let page = end - end % PAGE_BYTES;
         self.bytes.copy_within(page..end, 0);
-        self.bytes.truncate(end - page);
+        self.bytes.resize(end - page);
         self.bytes.shrink_to(keep_bytes);
         (self.before, self.flush, self.open) = (end - page, flush, None);
     }
@@ -178,20 +175,20 @@ impl Encoder {
     pub fn entry(&mut self, entry: &Entry) {
         self.record(Type::of_kind(entry.kind), |bytes| {
             put_id(bytes, entry.id);
-            bytes.put_slice(&entry.payload);
+            bytes.extend_from_slice(&entry.payload);
         });
     }
 
     pub fn state(&mut self, state: &State) {
         self.record(Type::State, |bytes| {
-            bytes.put_u32_le(FORMAT);
-            bytes.put_u32_le(SHARD);
-            bytes.put_u64_le(state.incarnation);
+            bytes.extend_from_slice(&FORMAT.to_le_bytes());
+            bytes.extend_from_slice(&SHARD.to_le_bytes());
+            bytes.extend_from_slice(&state.incarnation.to_le_bytes());
             put_option(bytes, state.vote, put_vote);
             put_option(bytes, state.committed, put_id);
             put_option(bytes, state.purged, put_id);
             put_option(bytes, state.last, put_id);
-            bytes.put_u64_le(state.size_bytes);
+            bytes.extend_from_slice(&state.size_bytes.to_le_bytes());
         });
     }
 
@@ -228,22 +225,21 @@ impl Encoder {
         self.seal(LAST_OF_FLUSH);
         let begin = offset - self.before as u64;
         let end = (begin + self.bytes.len() as u64).next_multiple_of(PAGE_BYTES as u64).min(capacity);
-        self.bytes.resize((end - begin) as usize, 0);
+        self.bytes.resize((end - begin) as usize);
         (&self.bytes, begin)
     }
 
-    fn record(&mut self, kind: Type, payload: impl FnOnce(&mut Vec<u8>)) {
+    fn record(&mut self, kind: Type, payload: impl FnOnce(&mut Pages)) {
         self.seal(0);
         let start = self.bytes.len();
-        self.bytes.put_u64_le(0);
-        self.bytes.put_u64_le(self.flush);
-        self.bytes.put_u8(kind as u8);
-        self.bytes.put_bytes(0, 3);
+        self.bytes.extend_from_slice(&[0; 8]);
+        self.bytes.extend_from_slice(&self.flush.to_le_bytes());
+        self.bytes.extend_from_slice(&[kind as u8, 0, 0, 0]);
         payload(&mut self.bytes);
         let end = self.bytes.len();
         let length = (end - start - HEADER_BYTES) as u32;
         self.bytes[start + 4..start + 8].copy_from_slice(&length.to_le_bytes());
-        self.bytes.resize(end.next_multiple_of(ALIGN), 0);
+        self.bytes.resize(end.next_multiple_of(ALIGN));
         self.open = Some((start, end));
     }
 
@@ -348,19 +344,19 @@ fn body(kind: Type, payload: &[u8]) -> Option<Body<'_>> {
     rest.is_empty().then_some(body)
 }
 
-fn put_id(bytes: &mut Vec<u8>, id: LogId) {
-    bytes.put_u64_le(id.term);
-    bytes.put_u64_le(id.index);
+fn put_id(bytes: &mut Pages, id: LogId) {
+    bytes.extend_from_slice(&id.term.to_le_bytes());
+    bytes.extend_from_slice(&id.index.to_le_bytes());
 }
 
-fn put_vote(bytes: &mut Vec<u8>, vote: Vote) {
-    bytes.put_u64_le(vote.term);
-    bytes.put_u64_le(vote.node);
-    bytes.put_u8(vote.committed.into());
+fn put_vote(bytes: &mut Pages, vote: Vote) {
+    bytes.extend_from_slice(&vote.term.to_le_bytes());
+    bytes.extend_from_slice(&vote.node.to_le_bytes());
+    bytes.extend_from_slice(&[vote.committed.into()]);
 }
 
-fn put_option<T>(bytes: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut Vec<u8>, T)) {
-    bytes.put_u8(value.is_some().into());
+fn put_option<T>(bytes: &mut Pages, value: Option<T>, put: impl FnOnce(&mut Pages, T)) {
+    bytes.extend_from_slice(&[value.is_some().into()]);
     if let Some(value) = value {
         put(bytes, value);
     }
