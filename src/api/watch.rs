@@ -54,7 +54,7 @@ impl Filter {
         Ok(Self { queue, states: request.states, id_prefix: request.id_prefix })
     }
 
-    fn takes(&self, change: &Change) -> bool {
+    fn takes(&self, change: &Change<'_>) -> bool {
         self.queue.as_ref().is_none_or(|queue| queue == change.queue())
             && (self.states.is_empty() || self.states.contains(&(change.to as i32)))
             && change.id.text().starts_with(&self.id_prefix)
@@ -129,7 +129,7 @@ impl Watcher {
         loop {
             let taken = self.reader.take()?;
             for change in taken.iter().filter(|change| self.filter.takes(change)) {
-                self.send(event(change), change.bytes()).await?;
+                self.send(event(&change), change.bytes()).await?;
                 self.told = change.revision.0;
             }
             if taken.upto().0 >= self.told.saturating_add(limits::WATCH_BOOKMARK_AFTER) {
@@ -183,7 +183,7 @@ impl Watcher {
     }
 }
 
-fn event(change: &Change) -> v1::WatchResponse {
+fn event(change: &Change<'_>) -> v1::WatchResponse {
     let revision = change.revision.0;
     let event = v1::Event {
         revision,

@@ -120,7 +120,8 @@ impl Recorder {
 
     /// Adds the lease that ended, and the end, as far as they are worth keeping. Most changes leave nothing, and cost
     /// little as long as what is made of the others stands apart.
-    fn record(&mut self, change: &Change, rows: &mut Vec<Row>) {
+    #[inline(always)]
+    fn record(&mut self, change: Change<'_>, rows: &mut Vec<Row>) {
         let leased = change.from == Some(State::Leased);
         // Also where nothing is kept any more: it may have been when the lease began.
         let begin = if leased { self.begins.remove(&change.fence.0) } else { None };
@@ -147,7 +148,7 @@ impl Recorder {
 }
 
 #[inline(never)]
-fn attempt(change: &Change, begin_ms: Option<u64>) -> Row {
+fn attempt(change: Change<'_>, begin_ms: Option<u64>) -> Row {
     let end = change.lease_end;
     let charged = end.is_some_and(|end| end.charged);
     Row::Attempt(Box::new(Attempt {
@@ -167,9 +168,9 @@ fn attempt(change: &Change, begin_ms: Option<u64>) -> Row {
 }
 
 #[inline(never)]
-fn finished(change: &Change) -> Row {
+fn finished(change: Change<'_>) -> Row {
     let options = &change.profile.options;
-    let carried = change.carried.as_deref().cloned().unwrap_or_default();
+    let carried = change.carried.cloned().unwrap_or_default();
     let kept = carried.result.len() <= limits::HISTORY_RESULT_BYTES;
     Row::Finished(Box::new(Finished {
         queue: change.queue().as_str().to_owned(),

@@ -7,6 +7,7 @@ use super::super::keeper::Keeper;
 use super::super::{Home, Stats, queue};
 use super::*;
 use crate::env::Env;
+use crate::machine::ChangeList;
 use crate::machine::change::{Carried, LeaseEnd};
 use crate::machine::view::Profile;
 use crate::raft::changes::Bounds;
@@ -15,16 +16,21 @@ use crate::types::{Cause, Fence, QueueName, Wall};
 
 const ALL: u32 = 3;
 
-fn profile(queue: &str) -> Arc<Profile> {
+/// A change only borrows what it tells of.
+fn lent<T>(value: T) -> &'static T {
+    Box::leak(Box::new(value))
+}
+
+fn profile(queue: &str) -> &'static Arc<Profile> {
     let queue = QueueName::parse(queue).unwrap();
-    Arc::new(Profile { queue, kind: "".into(), options: Default::default() })
+    lent(Arc::new(Profile { queue, kind: "".into(), options: Default::default() }))
 }
 
-fn carried(carried: Carried) -> Option<Arc<Carried>> {
-    Some(Arc::new(carried))
+fn carried(carried: Carried) -> Option<&'static Arc<Carried>> {
+    Some(lent(Arc::new(carried)))
 }
 
-fn change(history: u32, revision: u64, from: Option<State>, to: State) -> Change {
+fn change(history: u32, revision: u64, from: Option<State>, to: State) -> Change<'static> {
     Change {
         revision: Revision(revision),
         from,
@@ -32,7 +38,7 @@ fn change(history: u32, revision: u64, from: Option<State>, to: State) -> Change
         lease_end: None,
         history,
         profile: profile("q"),
-        id: "a".into(),
+        id: lent("a".into()),
         create: Wall(1),
         priority: 4,
         max_attempts: 5,
@@ -52,13 +58,13 @@ fn recorder() -> (Recorder, mpsc::Receiver<Job>) {
 }
 
 /// What is kept of a change.
-fn rows(recorder: &mut Recorder, change: &Change) -> Vec<Row> {
+fn rows(recorder: &mut Recorder, change: &Change<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
-    recorder.record(change, &mut rows);
+    recorder.record(*change, &mut rows);
     rows
 }
 
-fn failed() -> Option<Arc<Carried>> {
+fn failed() -> Option<&'static Arc<Carried>> {
     let (message, code, worker) = ("no".into(), "".into(), "w".into());
     let failure = Some(Arc::new(FailureView { cause: Cause::Failed, message, code, time: Wall(1), worker }));
     carried(Carried { failure, ..Carried::default() })
@@ -79,7 +85,7 @@ fn queues_say_what_is_kept() {
     let cancelled = |history| change(history, 9, Some(State::Ready), State::Cancelled);
     let new = |history| change(history, 9, None, State::Ready);
     // (attempt, end) of each.
-    let kept = |change: Change| {
+    let kept = |change: Change<'_>| {
         let rows = rows(&mut recorder().0, &change);
         let attempt = rows.iter().any(|row| matches!(row, Row::Attempt(_)));
         let end = rows.iter().any(|row| matches!(row, Row::Finished(_)));
@@ -129,7 +135,10 @@ async fn what_the_ring_let_go_before_it_was_read_is_told_as_a_gap() {
     let running = tokio::spawn(run(changes.clone(), jobs, stop.clone()));
     let Some(Job::Begin { answer }) = todo.recv().await else { panic!("it asks where to begin") };
     for revision in 1..=30 {
-        changes.append(vec![change(ALL, revision, Some(State::Ready), State::Cancelled)], Revision(revision));
+        changes.append(
+            ChangeList::from_iter([change(ALL, revision, Some(State::Ready), State::Cancelled)]),
+            Revision(revision),
+        );
     }
     answer.send(5).unwrap();
     let Some(Job::Gap { from: 5, to: 20 }) = todo.recv().await else { panic!("the ring kept ten") };
@@ -166,9 +175,9 @@ async fn a_store_that_hangs_fills_its_queue_and_what_did_not_fit_is_counted() {
     let Some(Job::Begin { answer }) = todo.recv().await else { panic!("it asks where to begin") };
     answer.send(1).unwrap();
     let finish = |revision: u64| {
-        let id = (&*format!("p{revision}")).into();
+        let id = lent((&*format!("p{revision}")).into());
         let change = Change { id, ..change(ALL, revision, Some(State::Ready), State::Cancelled) };
-        changes.append(vec![change], Revision(revision));
+        changes.append(ChangeList::from_iter([change]), Revision(revision));
     };
     for count in 1..=limits::HISTORY_JOBS {
         finish(count as u64);

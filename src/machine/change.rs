@@ -5,19 +5,21 @@
 //! payload is never kept by one. A package that is removed once it is finished makes none: its end
 //! was told.
 
+mod list;
+
 use std::mem::size_of;
 use std::sync::Arc;
 
 use super::Machine;
 use super::command::NewPackage;
 use super::state::{SessionNo, Slot};
-use super::tables::fetch::fetch_bytes;
 use super::view::{AttributeView, FailureView, PackageBody, PackageView, Profile};
 use crate::types::{Blob, Cause, Fence, PackageId, QueueName, Revision, State as Phase, Ticks, Wall};
+pub use list::ChangeList;
 
-/// One change of one package.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+/// One change of one package, as it goes into a [`ChangeList`] and is read from there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Change<'a> {
     /// The package's own revision after it.
     pub revision: Revision,
     /// None: the package is new.
@@ -27,8 +29,8 @@ pub struct Change {
     pub lease_end: Option<LeaseEnd>,
     /// What the queue wants to have kept of the past: as in its settings.
     pub history: u32,
-    pub profile: Arc<Profile>,
-    pub id: PackageId,
+    pub profile: &'a Arc<Profile>,
+    pub id: &'a PackageId,
     pub create: Wall,
     pub priority: u32,
     pub max_attempts: u32,
@@ -36,14 +38,14 @@ pub struct Change {
     /// The lease that was granted, or the latest one.
     pub fence: Fence,
     /// Who got the lease, or had it; else who had the last one, once the package is finished.
-    pub holder: Option<Arc<Holder>>,
+    pub holder: Option<&'a Arc<Holder>>,
     /// The calendar when it happened.
     pub time: Wall,
     /// SCHEDULED: when it is due. LEASED: when the lease ends, if its time runs.
     pub until: Option<Wall>,
     pub create_revision: Revision,
     /// What few packages carry.
-    pub carried: Option<Arc<Carried>>,
+    pub carried: Option<&'a Arc<Carried>>,
 }
 
 /// Who has a package or had it, by name. All changes that tell of one session share it: they are many, and kept for a while.
@@ -102,22 +104,22 @@ impl LeaseEnd {
     }
 }
 
-impl Change {
-    pub fn queue(&self) -> &QueueName {
+impl<'a> Change<'a> {
+    pub fn queue(&self) -> &'a QueueName {
         &self.profile.queue
     }
 
-    pub fn failure(&self) -> Option<&FailureView> {
-        self.carried.as_deref()?.failure.as_deref()
+    pub fn failure(&self) -> Option<&'a FailureView> {
+        self.carried?.failure.as_deref()
     }
 
-    pub fn worker(&self) -> Option<&Arc<str>> {
-        Some(&self.holder.as_ref()?.worker)
+    pub fn worker(&self) -> Option<&'a Arc<str>> {
+        Some(&self.holder?.worker)
     }
 
     /// The session that got the lease, or had it.
-    pub fn session(&self) -> Option<&Arc<str>> {
-        self.holder.as_ref()?.session.as_ref()
+    pub fn session(&self) -> Option<&'a Arc<str>> {
+        self.holder?.session.as_ref()
     }
 
     /// The package as it stood after the change, without its payload.
@@ -125,7 +127,7 @@ impl Change {
         let leased = self.to == Phase::Leased;
         let priority = u8::try_from(self.priority).ok();
         let body = PackageBody::new(self.profile.clone(), self.id.clone(), priority, self.create, &[]);
-        let carried = self.carried.as_deref().cloned().unwrap_or_default();
+        let carried = self.carried.map(|carried| Carried::clone(carried)).unwrap_or_default();
         PackageView {
             body: Some(body),
             queue: self.queue().clone(),
@@ -158,13 +160,14 @@ impl Change {
     }
 
     /// The same without what its profile has.
-    pub fn own_bytes(&self) -> usize {
-        let carried = self.carried.as_deref().map_or(0, |carried| {
+    #[inline]
+    fn own_bytes(&self) -> usize {
+        let carried = self.carried.map_or(0, |carried| {
             let failure =
                 carried.failure.as_ref().map_or(0, |failure| size_of::<FailureView>() + failure.message.len());
             size_of::<Carried>() + carried.checkpoint.len() + carried.result.len() + failure
         });
-        size_of::<Self>() + self.id.len() + carried
+        list::ALONE_BYTES + self.id.len() + carried
     }
 }
 
@@ -181,28 +184,12 @@ impl Machine {
     /// hands if it was leased.
     #[inline(always)]
     pub(super) fn tell(&mut self, slot: Slot, from: Option<Phase>, holder: SessionNo, lease_end: Option<LeaseEnd>) {
-        let body = &self.state.packages.at(slot).body;
-        let whose = (body.profile().clone(), body.id().clone());
-        self.tell_of(whose, slot, from, holder, lease_end);
-    }
-
-    /// The same for who has the package's profile and id to give away.
-    #[inline(always)]
-    pub(super) fn tell_of(
-        &mut self,
-        (profile, id): (Arc<Profile>, PackageId),
-        slot: Slot,
-        from: Option<Phase>,
-        holder: SessionNo,
-        lease_end: Option<LeaseEnd>,
-    ) {
         let package = self.state.packages.at(slot);
         let body = &package.body;
         let settings = &self.state.queues.at(package.queue).settings;
-        let last_holder = || {
-            let worker = package.rare.as_ref()?.worker.clone()?;
-            Some(Arc::new(Holder { worker, session: None }))
-        };
+        let holder = self.index.holder(holder);
+        let last_worker = package.rare.as_ref().filter(|_| holder.is_none()).and_then(|rare| rare.worker.clone());
+        let last_holder = last_worker.map(|worker| Arc::new(Holder { worker, session: None }));
         let wall_of = |ticks: Ticks| self.state.wall.plus(ticks.since(self.state.ticks));
         let until = match package.phase {
             Phase::Scheduled if package.ticks.0 == 0 => body.not_before(),
@@ -210,8 +197,6 @@ impl Machine {
             Phase::Leased => package.in_hand().then(|| wall_of(package.ticks)),
             _ => None,
         };
-        // Their room is seldom in the caches, and the next reference that is counted would wait for it.
-        fetch_bytes(self.now.told.as_ptr_range().end.wrapping_add(4).cast(), size_of::<Change>());
         self.now.told.push(Change {
             revision: package.revision,
             from,
@@ -222,13 +207,13 @@ impl Machine {
             max_attempts: body.max_attempts().unwrap_or(settings.max_attempts),
             attempts: package.attempts,
             fence: package.fence,
-            holder: self.index.holder(holder).or_else(last_holder),
+            holder: holder.or(last_holder.as_ref()),
             time: self.state.wall,
             until,
-            carried: package.carried().cloned(),
+            carried: package.carried(),
             create_revision: package.create_revision,
-            profile,
-            id,
+            profile: body.profile(),
+            id: body.id(),
             create: body.create(),
         });
     }

@@ -371,8 +371,8 @@ impl Index {
     }
 
     /// What changes tell of a session, if there is one.
-    pub fn holder(&self, session: SessionNo) -> Option<Arc<Holder>> {
-        self.holds.get(session as usize)?.names.clone()
+    pub fn holder(&self, session: SessionNo) -> Option<&Arc<Holder>> {
+        self.holds.get(session as usize)?.names.as_ref()
     }
 
     /// Enters a package: its id, by its hash, its kind, counts, and its place for the state it is in.

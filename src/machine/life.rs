@@ -52,20 +52,11 @@ impl Machine {
     /// A new package, checked before: scheduled or ready. One whose time is over already expires with the end of the
     /// command, so that nothing which follows from it comes between those that were checked together.
     pub(super) fn insert(&mut self, queue: QueueNo, body: PackageBody, content_hash: u64) {
-        let (profile, named) = (body.profile().clone(), body.id().into());
-        self.insert_as(profile, named, queue, body, content_hash);
+        self.insert_as(Named::hash_of(body.id()), queue, body, content_hash);
     }
 
-    /// The same with the body's profile and name, for the index and for who is told. The body was written just now, to memory
-    /// that is not in the caches: to read them from there, or to count a reference then, is to wait for it.
-    pub(super) fn insert_as(
-        &mut self,
-        profile: Arc<Profile>,
-        named: Named,
-        queue: QueueNo,
-        body: PackageBody,
-        content_hash: u64,
-    ) {
+    /// The same for who has the hash of its id.
+    pub(super) fn insert_as(&mut self, id_hash: u128, queue: QueueNo, body: PackageBody, content_hash: u64) {
         let revision = self.state.bump();
         let seq = if mutant::is(Mutant::NewestFirst) { u64::MAX - self.state.next_seq } else { self.state.next_seq };
         self.state.next_seq += 1;
@@ -94,10 +85,10 @@ impl Machine {
             rare: None,
         };
         let slot = self.state.packages.insert(package);
-        self.index.add(slot, self.state.packages.at(slot), named.hash);
+        self.index.add(slot, self.state.packages.at(slot), id_hash);
         self.state.queues.at_mut(queue).submitted += 1;
         self.now.changes += 1;
-        self.tell_of((profile, named.id), slot, None, NONE, None);
+        self.tell(slot, None, NONE, None);
         if overdue {
             self.now.overdue.push(slot);
         }

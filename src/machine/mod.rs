@@ -42,7 +42,7 @@ pub mod version;
 pub mod view;
 mod warm;
 
-pub use change::{AttributeChange, Change, Publication};
+pub use change::{AttributeChange, Change, ChangeList, Publication};
 pub use command::{Outcome, Reply};
 pub use effect::Effect;
 pub use letters::{result_of, under};
@@ -78,7 +78,7 @@ pub struct Applied {
     /// In the order in which they must leave. Only the leader acts on them.
     pub effects: Vec<Effect>,
     /// What happened to packages, in the order of revisions. The same on every node.
-    pub changes: Vec<Change>,
+    pub changes: ChangeList,
     /// What happened to attributes, in the order of revisions. The same on every node.
     pub attributes: Vec<AttributeChange>,
     /// What was published, if somebody listens.
@@ -119,7 +119,7 @@ pub struct Machine {
 #[derive(Default)]
 struct Now {
     effects: Vec<Effect>,
-    told: Vec<Change>,
+    told: ChangeList,
     attributes: Vec<AttributeChange>,
     publications: Vec<Publication>,
     /// New packages whose time is over, of the command under way.

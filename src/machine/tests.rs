@@ -326,7 +326,7 @@ fn packages_in_a_row_share_what_their_submitters_set_alike() {
     let labelled = |id: &str, value: &str| NewPackage { labels: [("a".into(), value.into())].into(), ..package(id) };
     let packages = vec![labelled("a", "x"), labelled("b", "x"), labelled("c", "y"), package("d"), labelled("e", "y")];
     let told = run.apply(vec![Op::Submit(Submit { packages, atomic: false })]).changes;
-    let shared = told.windows(2).map(|two| Arc::ptr_eq(&two[0].profile, &two[1].profile));
+    let shared = told.iter().zip(told.iter().skip(1)).map(|(one, next)| Arc::ptr_eq(one.profile, next.profile));
     assert_eq!(shared.collect::<Vec<_>>(), [true, false, false, false]);
     let labels = told.iter().map(|change| change.profile.options.labels.first().map(|(_, value)| &**value));
     assert_eq!(labels.collect::<Vec<_>>(), [Some("x"), Some("x"), Some("y"), None, Some("y")]);
@@ -455,9 +455,8 @@ fn a_kind_that_was_alone_keeps_its_order_when_another_comes_and_goes() {
     assert_eq!(got, ["b1", "a1", "a2", "a3", "a4", "b2"]);
 }
 
-/// There may be millions of packages, and each makes several changes.
+/// There may be millions of them.
 #[test]
-fn packages_and_changes_are_small() {
-    assert!(size_of::<Change>() <= 128, "{}", size_of::<Change>());
+fn packages_are_small() {
     assert!(size_of::<state::Package>() <= 88, "{}", size_of::<state::Package>());
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use triomphe::ThinArc;
 
-use super::tables::fetch::fetch_bytes;
 use crate::proto::internal::{Alert, Attribute, QueueSettings, Route};
+use crate::types::fetch::fetch_bytes;
 use crate::types::{Blob, Cause, Epoch, Fence, PackageId, QueueName, Revision, State, Wall};
 
 /// What a package's submitter set; shared by reference between state, views and deliveries. There are

@@ -6,8 +6,8 @@
 use super::Machine;
 use super::entry::WrittenPackage;
 use super::state::{QueueNo, SessionNo, Slot};
-use super::tables::fetch::fetch;
 use super::tables::ids::Named;
+use crate::types::fetch::fetch;
 
 /// Packages that are looked at together: so few that nothing of them has left the caches when the last one has its turn.
 const AT_ONCE: usize = 64;

@@ -16,13 +16,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::machine::Change;
-use crate::machine::view::Profile;
+use crate::machine::{Change, ChangeList};
 use crate::types::mutant::{self, Mutant};
 use crate::types::{QueueName, Revision, limits};
 
 /// The changes of one batch.
-pub type Chunk = Arc<Vec<Change>>;
+pub type Chunk = Arc<ChangeList>;
 
 /// See the module. Shared by the machine's adapter, which appends, and by readers.
 pub struct Changes {
@@ -32,7 +31,7 @@ pub struct Changes {
 }
 
 struct Ring {
-    kept: VecDeque<Kept>,
+    kept: VecDeque<Chunk>,
     count: usize,
     bytes: usize,
     bounds: Bounds,
@@ -40,17 +39,6 @@ struct Ring {
     oldest: u64,
     /// The state's revision.
     latest: u64,
-}
-
-struct Kept {
-    chunk: Chunk,
-    bytes: usize,
-}
-
-impl Kept {
-    fn last(&self) -> u64 {
-        self.chunk.last().map_or(0, |change| change.revision.0)
-    }
 }
 
 /// How much is kept.
@@ -104,20 +92,16 @@ impl Changes {
     }
 
     /// Takes the changes of a batch, after which the state is at `revision`. Never waits.
-    pub fn append(&self, mut changes: Vec<Change>, revision: Revision) {
+    pub fn append(&self, mut changes: ChangeList, revision: Revision) {
         if mutant::is(Mutant::SkipChange) {
-            changes.pop();
+            changes = changes.iter().take(changes.len().saturating_sub(1)).collect();
         }
         let told = !changes.is_empty();
-        // What is kept long must not keep much room that nobody uses.
-        if changes.capacity() > changes.len() + changes.len() / 4 {
-            changes.shrink_to_fit();
-        }
-        let bytes = bytes(&changes);
+        changes.trim();
         let gone = {
             let mut ring = self.ring.lock();
             ring.latest = revision.0;
-            if told { ring.push(Kept { chunk: Arc::new(changes), bytes }) } else { Vec::new() }
+            if told { ring.push(Arc::new(changes)) } else { Vec::new() }
         };
         // Freeing them may take long; nobody waits for it.
         drop(gone);
@@ -205,16 +189,16 @@ impl Changes {
 
 impl Ring {
     /// Answers what had to go for it.
-    fn push(&mut self, kept: Kept) -> Vec<Kept> {
-        self.count += kept.chunk.len();
-        self.bytes += kept.bytes;
+    fn push(&mut self, kept: Chunk) -> Vec<Chunk> {
+        self.count += kept.len();
+        self.bytes += kept.bytes();
         self.kept.push_back(kept);
         let mut gone = Vec::new();
         while self.count > self.bounds.count || self.bytes > self.bounds.bytes {
             let Some(first) = self.kept.pop_front() else { break };
-            self.count -= first.chunk.len();
-            self.bytes -= first.bytes;
-            self.oldest = first.last() + 1;
+            self.count -= first.len();
+            self.bytes -= first.bytes();
+            self.oldest = last(&first) + 1;
             gone.push(first);
         }
         gone
@@ -230,11 +214,11 @@ impl Ring {
         let mut count = 0;
         for kept in self.kept.range(first..) {
             if count >= most {
-                taken.upto = taken.chunks.last().and_then(|chunk| chunk.last()).map_or(0, |change| change.revision.0);
+                taken.upto = taken.chunks.last().map_or(0, last);
                 break;
             }
-            count += kept.chunk.len();
-            taken.chunks.push(kept.chunk.clone());
+            count += kept.len();
+            taken.chunks.push(kept.clone());
         }
         // A reader from the future has nothing to read, and stays where it is.
         taken.upto = taken.upto.max(next - 1);
@@ -244,7 +228,7 @@ impl Ring {
     /// The first of what is kept that reaches `next`. Sought from the end, where most readers are.
     fn place(&self, next: u64) -> usize {
         let len = self.kept.len();
-        let ends_before = |place: usize| self.kept[place].last() < next;
+        let ends_before = |place: usize| last(&self.kept[place]) < next;
         let mut step = 1;
         while step < len && !ends_before(len - step) {
             step *= 2;
@@ -263,7 +247,7 @@ impl Ring {
 
     /// Less than half of what is kept lies after this revision.
     fn half(&self) -> u64 {
-        self.kept.get(self.kept.len() / 2).map_or(self.oldest, Kept::last)
+        self.kept.get(self.kept.len() / 2).map_or(self.oldest, last)
     }
 }
 
@@ -315,17 +299,9 @@ impl Readers {
     }
 }
 
-/// The sum of [`Change::bytes`]. Neighbours mostly have one profile, which is then looked at once.
-fn bytes(changes: &[Change]) -> usize {
-    let (mut sum, mut options) = (0, 0);
-    let mut last: Option<&Arc<Profile>> = None;
-    for change in changes {
-        if last.is_none_or(|last| !Arc::ptr_eq(last, &change.profile)) {
-            (last, options) = (Some(&change.profile), change.profile.options.bytes());
-        }
-        sum += change.own_bytes() + options;
-    }
-    sum
+/// The revision of its last change.
+fn last(chunk: &Chunk) -> u64 {
+    chunk.latest().map_or(0, |revision| revision.0)
 }
 
 fn wake_each(signals: Option<&Vec<Arc<Signal>>>, upto: u64) {
@@ -344,19 +320,13 @@ pub struct Taken {
 
 impl Taken {
     /// The changes, in order.
-    pub fn iter(&self) -> impl Iterator<Item = &Change> {
-        let fresh = |change: &&Change| change.revision.0 >= self.from;
-        self.chunks.iter().flat_map(|chunk| chunk.iter()).skip_while(move |change| !fresh(change))
+    pub fn iter(&self) -> impl Iterator<Item = Change<'_>> {
+        self.batches().flatten()
     }
 
     /// The same, those of each batch together: looked at in two loops they cost less.
-    pub fn batches(&self) -> impl Iterator<Item = &[Change]> {
-        let known = |change: &Change| change.revision.0 < self.from;
-        self.chunks.iter().map(move |chunk| {
-            // Only the first may have some that were read before.
-            let begin = if chunk.first().is_some_and(known) { chunk.partition_point(known) } else { 0 };
-            &chunk[begin..]
-        })
+    pub fn batches(&self) -> impl Iterator<Item = impl Iterator<Item = Change<'_>>> {
+        self.chunks.iter().map(|chunk| chunk.from(Revision(self.from)))
     }
 
     /// All up to this revision has been read.

@@ -6,21 +6,26 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::machine::change::Carried;
-use crate::machine::view::BodyOptions;
+use crate::machine::view::{BodyOptions, Profile};
 use crate::types::{Fence, State, Wall};
 
 const WAIT: Duration = Duration::from_secs(10);
 
-fn profile(queue: &str) -> Arc<Profile> {
+/// A change only borrows what it tells of.
+fn lent<T>(value: T) -> &'static T {
+    Box::leak(Box::new(value))
+}
+
+fn profile(queue: &str) -> &'static Arc<Profile> {
     let queue = QueueName::parse(queue).unwrap();
-    Arc::new(Profile { queue, kind: "".into(), options: Default::default() })
+    lent(Arc::new(Profile { queue, kind: "".into(), options: Default::default() }))
 }
 
-fn carried(carried: Carried) -> Option<Arc<Carried>> {
-    Some(Arc::new(carried))
+fn carried(carried: Carried) -> Option<&'static Arc<Carried>> {
+    Some(lent(Arc::new(carried)))
 }
 
-fn change(queue: &str, revision: u64) -> Change {
+fn change(queue: &str, revision: u64) -> Change<'static> {
     Change {
         revision: Revision(revision),
         from: None,
@@ -28,7 +33,7 @@ fn change(queue: &str, revision: u64) -> Change {
         lease_end: None,
         history: 0,
         profile: profile(queue),
-        id: (&*format!("p{revision}")).into(),
+        id: lent((&*format!("p{revision}")).into()),
         create: Wall(0),
         priority: 4,
         max_attempts: 5,
@@ -105,7 +110,7 @@ fn what_is_kept_is_bounded_and_who_was_left_behind_is_told() {
 fn by_default_so_much_is_kept_and_so_much_is_read_at_once() {
     const MOST: u64 = limits::CHANGES_KEPT as u64;
     let changes = Changes::new(Bounds::default());
-    let append = |revision| changes.append(vec![change("q", revision)], Revision(revision));
+    let append = |revision| changes.append(ChangeList::from_iter([change("q", revision)]), Revision(revision));
     (1..=MOST).for_each(append);
     let mut reader = changes.read(None, Revision(1)).unwrap();
     assert_eq!(reader.take().unwrap().iter().count(), limits::CHANGES_A_READ);
@@ -117,7 +122,10 @@ fn by_default_so_much_is_kept_and_so_much_is_read_at_once() {
     let large = |revision| {
         let result = crate::types::Blob::copied(&vec![0; limits::CHANGES_KEPT_BYTES / 4]);
         changes.append(
-            vec![Change { carried: carried(Carried { result, ..Carried::default() }), ..change("q", revision) }],
+            ChangeList::from_iter([Change {
+                carried: carried(Carried { result, ..Carried::default() }),
+                ..change("q", revision)
+            }]),
             Revision(revision),
         );
     };
@@ -132,7 +140,10 @@ fn large_changes_count_with_what_they_hold() {
     for revision in 1..=100 {
         let result = crate::types::Blob::copied(&vec![0; 100 << 10]);
         changes.append(
-            vec![Change { carried: carried(Carried { result, ..Carried::default() }), ..change("q", revision) }],
+            ChangeList::from_iter([Change {
+                carried: carried(Carried { result, ..Carried::default() }),
+                ..change("q", revision)
+            }]),
             Revision(revision),
         );
     }
@@ -144,10 +155,10 @@ fn large_changes_count_with_what_they_hold() {
 fn each_change_counts_with_what_its_profile_has() {
     let plain = profile("q");
     let typed = plain.with(BodyOptions { content_type: "x".repeat(100).into(), ..Default::default() });
-    let of = |(revision, profile): (u64, &Arc<Profile>)| Change { profile: profile.clone(), ..change("q", revision) };
-    let all = [(1, &plain), (2, &typed), (3, &typed), (4, &plain), (5, &plain)].map(of);
+    let of = |(revision, profile)| Change { profile, ..change("q", revision) };
+    let all = [(1, plain), (2, &typed), (3, &typed), (4, plain), (5, plain)].map(of);
     let changes = Changes::new(Bounds::default());
-    changes.append(all.to_vec(), Revision(5));
+    changes.append(all.into_iter().collect(), Revision(5));
     let one = all[0].bytes();
     assert_eq!(changes.kept(), (5, 5 * one + 2 * 100));
 }

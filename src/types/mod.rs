@@ -4,6 +4,7 @@
 //! what came from outside was checked when it was made.
 
 pub mod blob;
+pub mod fetch;
 pub mod ids;
 pub mod limits;
 pub mod mutant;

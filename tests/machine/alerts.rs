@@ -261,7 +261,7 @@ impl Run {
 
     fn apply(&mut self, ops: Vec<Op>) -> Result<(), String> {
         let applied = self.stage.apply(ops)?;
-        for change in &applied.changes {
+        for change in applied.changes.iter() {
             let died = change.to == wharf::types::State::Dead && change.from != Some(change.to);
             if died && *change.profile.kind != *"wharf.alert" {
                 *self.due.entry("died").or_default() += 1;

@@ -20,7 +20,7 @@ pub struct Follower {
 impl Follower {
     /// Takes one batch's changes; the error says which of them cannot be.
     pub fn follow(&mut self, applied: &Applied, machine: &Machine) -> Result<(), String> {
-        for change in &applied.changes {
+        for change in applied.changes.iter() {
             let key = key_of(change);
             let wrong = |why: &str| Err(format!("a change that cannot be, {why}: {change:?}"));
             let before = self.packages.get(&key).copied();
@@ -47,14 +47,14 @@ impl Follower {
             self.last = change.revision.0;
             self.packages.insert(key, change.to);
         }
-        for change in &applied.changes {
+        for change in applied.changes.iter() {
             self.compare(change, machine)?;
         }
         Ok(())
     }
 
     /// The last change of a package shows it as the state does.
-    fn compare(&self, change: &Change, machine: &Machine) -> Result<(), String> {
+    fn compare(&self, change: Change<'_>, machine: &Machine) -> Result<(), String> {
         let (queue, id) = key_of(change);
         let Ok(view) = machine.package(&queue, &id) else { return Ok(()) };
         if view.revision != change.revision || view.body.is_none() {
@@ -103,6 +103,6 @@ impl Follower {
     }
 }
 
-fn key_of(change: &Change) -> Key {
+fn key_of(change: Change<'_>) -> Key {
     (change.queue().to_string(), change.id.to_string())
 }

@@ -199,9 +199,8 @@ impl Machine {
         let now = self.state.wall;
         let profile = self.profile_of(queue, new);
         let priority = new.more.priority.map(|priority| priority.min(limits::MAX_PRIORITY) as u8);
-        let (told, named) = (profile.clone(), new.named.clone());
-        let body = PackageBody::new(profile, named.id.clone(), priority, now, new.payload);
-        self.insert_as(told, named, queue, body, new.content_hash);
+        let body = PackageBody::new(profile, new.named.id.clone(), priority, now, new.payload);
+        self.insert_as(new.named.hash, queue, body, new.content_hash);
         Submitted { duplicate: false }
     }
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 // Without weak references: whether a page is shared is one look, not an exchange.
 use triomphe::Arc;
 
-use super::fetch::fetch_line;
+use crate::types::fetch::fetch_line;
 
 const PAGE: usize = 1024;
 const LOW: u32 = u32::MAX >> 1;

@@ -2,8 +2,8 @@
 
 use std::sync::OnceLock;
 
-use super::fetch::fetch_bytes;
 use crate::types::PackageId;
+use crate::types::fetch::fetch_bytes;
 
 static SALT: OnceLock<[u64; 2]> = OnceLock::new();
 

@@ -1,6 +1,5 @@
 //! The containers of the state. Each iterates in an order that is part of the state, or not at all.
 
-pub mod fetch;
 pub mod fifo;
 pub mod ids;
 pub mod numbers;

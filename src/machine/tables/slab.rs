@@ -7,7 +7,7 @@
 // Without weak references: whether a page is shared is one look, not an exchange.
 use triomphe::Arc;
 
-use super::fetch::fetch;
+use crate::types::fetch::fetch;
 
 /// No slot.
 pub const NONE: u32 = u32::MAX;

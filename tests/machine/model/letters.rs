@@ -5,18 +5,28 @@ use std::collections::BTreeSet;
 
 use wharf::machine::Change;
 use wharf::machine::command::Route;
+use wharf::machine::view::Profile;
 use wharf::proto::internal::route::Pattern;
 use wharf::types::State;
 
 use super::{Check, Key, Model, Package, ensure};
 
-fn label<'a>(change: &'a Change, key: &str) -> Option<&'a str> {
-    change.profile.options.labels.iter().find(|(k, _)| &**k == key).map(|(_, value)| &**value)
+/// A new package that tells of another's end.
+#[derive(Debug)]
+pub(super) struct Letter {
+    profile: Profile,
+    id: String,
 }
 
-/// A new package that tells of another's end.
-pub(super) fn is_outcome(change: &Change) -> bool {
-    change.from.is_none() && label(change, "wharf.state").is_some()
+impl Letter {
+    pub(super) fn of(change: Change<'_>) -> Option<Self> {
+        let letter = Self { profile: Profile::clone(change.profile), id: change.id.to_string() };
+        (change.from.is_none() && letter.label("wharf.state").is_some()).then_some(letter)
+    }
+
+    fn label(&self, key: &str) -> Option<&str> {
+        self.profile.options.labels.iter().find(|(k, _)| &**k == key).map(|(_, value)| &**value)
+    }
 }
 
 impl Model {
@@ -49,16 +59,16 @@ impl Model {
     }
 
     fn claim(&mut self, key: &Key, package: &Package, target: &str) -> Check {
-        let tells = |change: &Change| {
-            change.queue().as_str() == target
-                && label(change, "wharf.origin-queue") == Some(&key.0)
-                && label(change, "wharf.origin-id") == Some(&key.1)
-                && label(change, "wharf.state") == Some(package.state.as_str())
-                && *change.profile.kind == *package.kind
+        let tells = |letter: &Letter| {
+            letter.profile.queue.as_str() == target
+                && letter.label("wharf.origin-queue") == Some(&key.0)
+                && letter.label("wharf.origin-id") == Some(&key.1)
+                && letter.label("wharf.state") == Some(package.state.as_str())
+                && *letter.profile.kind == *package.kind
         };
         let place = self.letters.iter().position(tells);
         let place = place.ok_or_else(|| format!("{key:?} ended, and {target} was not told: {:?}", self.letters))?;
-        let id = self.letters.remove(place).id.to_string();
+        let id = self.letters.remove(place).id;
         let own = (target.to_owned(), key.1.clone());
         if id == key.1 {
             ensure!(!self.packages.contains_key(&own), "a letter took the id of {own:?}");

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharf::machine::command::{Op, QueueSettings, Reply, Route, Speaker};
-use wharf::machine::{Applied, Change, Machine, Outcome, Reject};
+use wharf::machine::{Applied, Machine, Outcome, Reject};
 use wharf::types::{State, limits};
 
 /// Queue and id.
@@ -116,7 +116,7 @@ pub struct Model {
     revived_now: BTreeSet<String>,
     ended_now: BTreeSet<String>,
     /// New packages of this batch that nobody submitted: letters, not yet claimed.
-    letters: Vec<Change>,
+    letters: Vec<letters::Letter>,
     /// Ids that letters of this batch did not get, so somebody must have them.
     taken: Vec<Key>,
     /// Copies that the command under way made.
@@ -154,7 +154,7 @@ impl Model {
         self.revived_now.clear();
         self.published_now.clear();
         self.forget_tombstones();
-        self.letters = applied.changes.iter().filter(|change| letters::is_outcome(change)).cloned().collect();
+        self.letters = applied.changes.iter().filter_map(letters::Letter::of).collect();
         self.taken.clear();
         let news = applied.changes.iter().filter(|change| change.from.is_none());
         self.came =
