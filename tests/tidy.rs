@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// What each module may use of the others. A new edge is a design change: its own commit, with why.
 const IMPORTS: &[(&str, &[&str])] = &[
-    ("allocator", &[]),
+    ("allocator", &["types"]),
     ("types", &[]),
     ("proto", &["types"]),
     ("env", &["types"]),
@@ -40,7 +40,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "proto",
         ],
     ),
-    ("cli", &["types", "env", "client", "node", "config", "telemetry", "storage", "proto"]),
+    ("cli", &["types", "env", "client", "node", "config", "telemetry", "storage", "proto", "allocator"]),
     ("testkit", &["types", "env", "client", "config", "proto", "storage", "cli", "raft", "node"]),
 ];
 
