@@ -1,12 +1,12 @@
-//! Thrifty replication: a follower that the quorum does without gets small entries several at a time.
+//! Thrifty replication: a follower that the quorum does without gets entries several at a time.
 //!
-//! A small entry costs a follower a write, a sync and four wake-ups, whatever is in it. While entries follow each other
+//! An append costs a follower a write, a sync and four wake-ups, whatever is in it. While entries follow each other
 //! closely and are committed before a follower has answered them, that one is *spare*: its appends are joined for some
 //! milliseconds. `docs/adr/0019` has the reasons.
 //!
 //! Invariants: all that Raft sends is sent, in its order; to Raft this is a slower link. No more followers are spare than a
-//! quorum can do without, and none at which a client waits. Nothing is held for longer than [`limits::SPARE_HOLD_MS`],
-//! nor than [`limits::SPARE_HEDGE_MS`] without being committed.
+//! quorum can do without, and none at which a client waits. Nothing is held beyond the [`Bounds`] of the load at the
+//! time when it came.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,12 +24,33 @@ use super::notices::{Append, reach};
 use super::types::TypeConfig;
 use crate::types::limits;
 
-const HOLD: Duration = Duration::from_millis(limits::SPARE_HOLD_MS);
-const HEDGE: Duration = Duration::from_millis(limits::SPARE_HEDGE_MS);
 const AGAIN: Duration = Duration::from_millis(limits::SPARE_AGAIN_MS);
-/// The load is steady after so many small entries in a row, each within this of the one before.
+/// The load is steady after so many entries in a row, each close to the one before.
 const STEADY: u32 = 16;
-const CLOSE: Duration = Duration::from_millis(limits::SPARE_HOLD_MS / 2);
+
+/// For how long and how much is held.
+struct Bounds {
+    hold: Duration,
+    /// The same of what is not committed meanwhile.
+    hedge: Duration,
+    /// Entries that are further apart, or larger than a quarter of `bytes`, end a steady load.
+    close: Duration,
+    bytes: usize,
+}
+
+/// Of small entries, whose round takes less than a millisecond.
+const LIGHT: Bounds = Bounds {
+    hold: Duration::from_millis(limits::SPARE_HOLD_MS),
+    hedge: Duration::from_millis(limits::SPARE_HEDGE_MS),
+    close: Duration::from_millis(limits::SPARE_HOLD_MS / 2),
+    bytes: limits::SPARE_HOLD_BYTES,
+};
+
+/// While some are too large for those: a round takes several milliseconds then, as a rule.
+const HEAVY: Bounds = {
+    let hold = Duration::from_millis(limits::SPARE_HEAVY_HOLD_MS);
+    Bounds { hold, hedge: hold, close: hold, bytes: limits::SPARE_HEAVY_HOLD_BYTES }
+};
 
 /// How many of a leader's followers are spare.
 #[derive(Default)]
@@ -73,8 +94,17 @@ pub fn sparing(
     find_seat: impl Fn() -> Option<Seat>,
 ) -> impl Stream<Item = Append> {
     let (input, now) = (input.fuse(), Instant::now());
-    let thrift =
-        Thrift { input, ahead: None, follower, find_seat, seat: None, needed_until: now, entries_at: now, in_a_row: 0 };
+    let thrift = Thrift {
+        input,
+        ahead: None,
+        follower,
+        find_seat,
+        seat: None,
+        needed_until: now,
+        heavy_until: now,
+        entries_at: now,
+        in_a_row: 0,
+    };
     futures::stream::unfold(thrift, |mut thrift| async move { Some((thrift.next().await?, thrift)) })
 }
 
@@ -87,7 +117,9 @@ struct Thrift<S, F> {
     seat: Option<Seat>,
     /// It is not spare before this.
     needed_until: Instant,
-    /// When the last entries came, and how many small ones closely before them.
+    /// The load is heavy until then.
+    heavy_until: Instant,
+    /// When the last entries came, and how many closely before them.
     entries_at: Instant,
     in_a_row: u32,
 }
@@ -108,13 +140,22 @@ impl<S: Stream<Item = Append> + Unpin, F: Fn() -> Option<Seat>> Thrift<S, F> {
     /// Notes the pace of entries; answers the time.
     fn note(&mut self, append: &Append) -> Instant {
         let now = Instant::now();
-        if now - self.entries_at > CLOSE || bytes(append) > limits::SPARE_HOLD_BYTES / 4 {
+        let bytes = bytes(append);
+        if bytes > LIGHT.bytes / 4 {
+            self.heavy_until = now + HEAVY.close;
+        }
+        let bounds = self.bounds(now);
+        if now - self.entries_at > bounds.close || bytes > bounds.bytes / 4 {
             self.in_a_row = 0;
         }
         if !append.entries.is_empty() {
             (self.entries_at, self.in_a_row) = (now, self.in_a_row.saturating_add(1));
         }
         now
+    }
+
+    fn bounds(&self, now: Instant) -> &'static Bounds {
+        if now < self.heavy_until { &HEAVY } else { &LIGHT }
     }
 
     fn is_spare(&mut self, append: &Append, now: Instant) -> bool {
@@ -132,32 +173,32 @@ impl<S: Stream<Item = Append> + Unpin, F: Fn() -> Option<Seat>> Thrift<S, F> {
 
     /// Adds to `held` what follows it, for as long as the others commit without it.
     async fn gather(&mut self, held: &mut Append, began: Instant) {
-        let mut held_bytes = bytes(held);
+        let (bounds, mut held_bytes) = (self.bounds(began), bytes(held));
         // How far each append reaches, and when it came.
         let mut open: VecDeque<(Option<LogIdOf<TypeConfig>>, Instant)> = VecDeque::from([(reach(held), began)]);
         loop {
             open.retain(|(reach, _)| *reach > held.leader_commit);
-            let hedge = open.front().map(|(_, came)| *came + HEDGE).filter(|hedge| *hedge <= began + HOLD);
-            let until = hedge.unwrap_or(began + HOLD);
-            let Ok(Some(next)) = timeout_at(until, self.input.next()).await else {
-                if hedge.is_some() {
-                    (self.seat, self.needed_until) = (None, until + AGAIN);
-                }
-                return;
-            };
+            let hedge = open.front().map(|(_, came)| *came + bounds.hedge);
+            let until = hedge.into_iter().fold(began + bounds.hold, Instant::min);
+            let Ok(Some(next)) = timeout_at(until, self.input.next()).await else { break };
             held_bytes += bytes(&next);
-            if next.vote != held.vote || next.prev_log_id != reach(held) || held_bytes > limits::SPARE_HOLD_BYTES {
+            if next.vote != held.vote || next.prev_log_id != reach(held) || held_bytes > bounds.bytes {
                 self.ahead = Some(next);
-                return;
+                break;
             }
             let now = self.note(&next);
             open.push_back((reach(&next), now));
             held.entries.extend(next.entries);
             held.leader_commit = next.leader_commit;
             // A timeout does not end what is ready each time that it is asked.
-            if now >= began + HOLD {
-                return;
+            if now >= began + bounds.hold {
+                break;
             }
+        }
+        // Whatever ended it: if the others have stalled, this follower is needed.
+        let now = Instant::now();
+        if open.iter().any(|(reach, came)| *reach > held.leader_commit && *came + bounds.hedge <= now) {
+            (self.seat, self.needed_until) = (None, now + AGAIN);
         }
     }
 }
@@ -166,7 +207,7 @@ impl<S: Stream<Item = Append> + Unpin, F: Fn() -> Option<Seat>> Thrift<S, F> {
 fn bytes(append: &Append) -> usize {
     let each = append.entries.iter().map(|entry| match &entry.payload {
         EntryPayload::Normal(batch) => batch.0.len(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => limits::SPARE_HOLD_BYTES + 1,
+        EntryPayload::Blank | EntryPayload::Membership(_) => HEAVY.bytes + 1,
     });
     each.sum()
 }
@@ -192,6 +233,7 @@ mod tests {
     }
 
     const USUAL: Load = Load { every_ms: 1, bytes: 100, commit: |index| index, patient: true, seats: 1 };
+    const LARGE: Load = Load { bytes: limits::SPARE_HOLD_BYTES, ..USUAL };
 
     impl Load {
         /// For how many milliseconds each entry is held, and in how many appends they go.
@@ -210,7 +252,7 @@ mod tests {
             let (mut held, mut appends) = (Vec::new(), 0);
             while let Some(append) = output.next().await {
                 assert_eq!(append.prev_log_id.unwrap().index, held.len() as u64);
-                assert!(bytes(&append) <= limits::SPARE_HOLD_BYTES);
+                assert!(bytes(&append) <= if self.bytes > LIGHT.bytes / 4 { HEAVY.bytes } else { LIGHT.bytes });
                 for entry in append.entries {
                     held.push(due(held.len() as u64).elapsed().as_millis() as u64);
                     assert_eq!(entry.log_id.index, held.len() as u64);
@@ -244,10 +286,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn large_entries_are_held_for_longer_until_the_others_stall() {
+        let late = |index: u64| index.saturating_sub(2 * limits::SPARE_HEDGE_MS);
+        let (held, appends) = Load { commit: late, ..LARGE }.run().await;
+        assert_eq!(held.iter().max(), Some(&limits::SPARE_HEAVY_HOLD_MS));
+        assert!(appends < ENTRIES / 5, "{appends}");
+        let (_, appends) = Load { bytes: limits::SPARE_HEAVY_HOLD_BYTES / 4, ..USUAL }.run().await;
+        assert!(appends < ENTRIES / 3, "{appends}");
+        let (held, _) = Load { commit: |index| index.min(50), ..LARGE }.run().await;
+        assert!(held[50 + 2 * limits::SPARE_HEAVY_HOLD_MS as usize..150].iter().all(|ms| *ms == 0), "{held:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn nothing_is_held_that_is_rare_large_awaited_or_needed() {
         for load in [
             Load { every_ms: 5, ..USUAL },
-            Load { bytes: limits::SPARE_HOLD_BYTES / 2, ..USUAL },
+            Load { every_ms: limits::SPARE_HEAVY_HOLD_MS + 1, ..LARGE },
+            Load { bytes: limits::SPARE_HEAVY_HOLD_BYTES / 2, ..USUAL },
             Load { patient: false, ..USUAL },
             Load { seats: 0, ..USUAL },
             Load { commit: |_| 0, ..USUAL },
