@@ -449,7 +449,7 @@ pub const MAX_COMMAND_BYTES: usize = 24 << 20;
 pub const MAX_SUBMITS_EARNED: usize = MAX_BATCH_COMMANDS;
 pub const SUBMITS_A_MS_WHILE_BUSY: usize = 64;
 /// Workers are behind while more packages than this are ready in the queues that they complete.
-pub const BACKLOG_BEFORE_HOLD: u64 = 2_048;
+pub const BACKLOG_BEFORE_HOLD: u64 = 512;
 /// While completions come in, a batch takes so many bytes of submits.
 pub const MAX_SUBMIT_BYTES_WHILE_BUSY: usize = MAX_BATCH_BYTES / 4;
 /// Submits that wait before `ready` holds further ones back.
