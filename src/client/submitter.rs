@@ -28,6 +28,7 @@ use super::nodes::Node;
 use super::packages::malformed;
 use super::{Client, Error, NewPackage, Submitted, Taken, stream};
 use crate::proto::write::Written;
+use crate::types::fetch::fetch_line;
 use crate::types::limits;
 use inbox::{Inbox, Outlet};
 use silence::{Silence, Verdict};
@@ -235,6 +236,13 @@ impl Waiting {
                 tracing::error!("a callback of `submit_then` panicked");
             }),
             None => {}
+        }
+    }
+
+    /// Asks for the memory of whoever is to be told: it was last touched a round of Raft ago.
+    fn fetch(&self) {
+        if let Some(Answer::Then(then)) = &self.answer {
+            fetch_line(std::ptr::from_ref(&**then).cast::<u8>());
         }
     }
 
@@ -488,6 +496,7 @@ impl Pipeline {
             group.iter_mut().for_each(|waiting| waiting.answer(Err(error.clone())));
             return self.inbox.make_room(group.len());
         }
+        group.iter().for_each(Waiting::fetch);
         let mut pause = None;
         let mut refused: Option<(usize, Error)> = None;
         for (waiting, result) in group.iter_mut().zip(results) {

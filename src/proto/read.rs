@@ -54,7 +54,16 @@ pub fn varint(left: &mut &[u8]) -> Option<u64> {
     }
 }
 
+/// Fences and seconds have up to five bytes, for a long time.
 fn long_varint(left: &mut &[u8]) -> Option<u64> {
+    let mut value = 0;
+    for (place, byte) in left.iter().take(5).enumerate() {
+        value |= u64::from(byte & 0x7f) << (7 * place);
+        if *byte < 0x80 {
+            *left = &left[place + 1..];
+            return Some(value);
+        }
+    }
     decode_varint(left).ok()
 }
 
@@ -189,7 +198,9 @@ impl<'a> Fields<'a> {
             match self.next()? {
                 (1, Value::Number(revision)) => heard.revision = revision,
                 (3, Value::Bytes(deliver)) if heard.response.is_none() => {
-                    heard.response = Some(Response::Deliver(self.within(deliver).list(Self::delivery)?.into()));
+                    let mut queue = "";
+                    let deliveries = self.within(deliver).list(|item, to| item.delivery(to, &mut queue))?;
+                    heard.response = Some(Response::Deliver(deliveries.into()));
                 }
                 (4, Value::Bytes(settled)) if heard.response.is_none() => {
                     heard.response = Some(Response::Settled(self.within(settled).list(Self::outcome)?.into()));
@@ -200,11 +211,11 @@ impl<'a> Fields<'a> {
         Some(heard)
     }
 
-    fn delivery(mut self, delivery: &mut v1::Delivery) -> Option<()> {
+    fn delivery(mut self, delivery: &mut v1::Delivery, queue: &mut &'a str) -> Option<()> {
         while !self.left.is_empty() {
             match self.next()? {
                 (1, Value::Bytes(package)) => {
-                    self.within(package).delivered(delivery.package.get_or_insert_default())?;
+                    self.within(package).delivered(delivery.package.get_or_insert_default(), queue)?;
                 }
                 (2, Value::Number(fence)) => delivery.fence = fence,
                 (3, Value::Bytes(lease)) => {
@@ -220,10 +231,10 @@ impl<'a> Fields<'a> {
     }
 
     /// All that `api::deliver` tells of a package.
-    fn delivered(mut self, package: &mut v1::Package) -> Option<()> {
+    fn delivered(mut self, package: &mut v1::Package, queue: &mut &'a str) -> Option<()> {
         while !self.left.is_empty() {
             match self.next()? {
-                (1, Value::Bytes(queue)) => package.queue = text(queue)?,
+                (1, Value::Bytes(name)) => package.queue = text_again(name, queue)?.to_owned(),
                 (2, Value::Bytes(id)) => package.id = text(id)?,
                 (3, Value::Bytes(kind)) => package.kind = text(kind)?,
                 (4, Value::Bytes(payload)) => package.payload = self.whole.slice_ref(payload),
