@@ -144,15 +144,7 @@ impl Client {
         if repeat == Repeat::IfNotApplied || try_for > Duration::from_millis(limits::CLIENT_TRY_MS) {
             return self.call_node(&node, try_for, request, rpc).await;
         }
-        tokio::select! {
-            // In this order, so that a simulation repeats.
-            biased;
-            answer = self.call_node(&node, try_for, request, rpc) => answer,
-            () = self.deposed(&node) => {
-                self.nodes.lost(&node);
-                Err(Error::deadline(format!("{} is silent, and another node leads", node.addr)))
-            }
-        }
+        self.unless_deposed(&node, self.call_node(&node, try_for, request, rpc)).await?
     }
 
     /// One try at one node.

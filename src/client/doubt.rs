@@ -11,8 +11,8 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Client;
 use super::nodes::Node;
+use super::{Client, Error};
 use crate::types::limits;
 
 /// Who owes an answer and is silent for so long is doubted.
@@ -22,11 +22,22 @@ pub(super) const DOUBT: Duration = Duration::from_millis(limits::CLIENT_DOUBT_MS
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(limits::CLIENT_DOUBT_AGAIN_MS);
 
 impl Client {
-    /// Ends once another node leads than this one, which owes an answer from now on.
-    pub(super) async fn deposed(&self, node: &Node) {
-        sleep(DOUBT).await;
-        while !self.doubt(node) {
-            sleep(LOOK_AGAIN).await;
+    /// What this node answers, unless another one leads before it does.
+    pub(super) async fn unless_deposed<T>(&self, node: &Node, answer: impl Future<Output = T>) -> Result<T, Error> {
+        let deposed = async {
+            sleep(DOUBT).await;
+            while !self.doubt(node) {
+                sleep(LOOK_AGAIN).await;
+            }
+        };
+        tokio::select! {
+            // In this order, so that a simulation repeats.
+            biased;
+            answer = answer => Ok(answer),
+            () = deposed => {
+                self.nodes.lost(node);
+                Err(Error::deadline(format!("{} is silent, and another node leads", node.addr)))
+            }
         }
     }
 

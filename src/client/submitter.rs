@@ -334,7 +334,7 @@ impl Pipeline {
         }
         let call = stream::open::<wire::Answer>(node.channel.clone(), wire::METHOD, receiver);
         let bound = Duration::from_millis(limits::CLIENT_TRY_MS);
-        let answer = match self.meanwhile(timeout(bound, call)).await {
+        let answer = match self.meanwhile(client.unless_deposed(&node, timeout(bound, call))).await? {
             Ok(Ok(answer)) => answer,
             Ok(Err(status)) => {
                 let error = Error::from_status(&status);

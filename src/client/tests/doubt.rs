@@ -106,6 +106,40 @@ async fn a_silent_node_is_left_as_soon_as_another_leads() {
     .await;
 }
 
+/// A node whose system still takes connections, another one that leads, and a client that asks the frozen one first.
+async fn frozen_and_leader() -> (std::net::TcpListener, Fake, Client) {
+    let (frozen, leader) = (std::net::TcpListener::bind("127.0.0.1:0").expect("a port"), Fake::start().await);
+    *leader.node.leader.lock() = Some(leader.addr.clone());
+    let addrs = format!("{},{}", frozen.local_addr().expect("it is bound"), leader.addr);
+    (frozen, leader, Client::builder(&addrs).timeout(SOON).build().expect("addresses"))
+}
+
+#[tokio::test]
+async fn a_submitter_does_not_wait_for_a_frozen_node_to_take_its_stream() {
+    within(Duration::from_millis(limits::CLIENT_TRY_MS / 2), async || {
+        let (_frozen, _leader, client) = frozen_and_leader().await;
+        let (submitter, began) = (client.submitter().build(), Instant::now());
+        submitter.submit(NewPackage::new("jobs", "first")).await.expect("taken").await.expect("confirmed");
+        assert!(began.elapsed() >= Duration::from_millis(limits::CLIENT_DOUBT_MS), "it asked the frozen one first");
+        began.elapsed()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_worker_does_not_wait_for_the_welcome_of_a_frozen_node() {
+    within(Duration::from_millis(limits::CLIENT_WELCOME_MS / 2), async || {
+        let (_frozen, mut leader, client) = frozen_and_leader().await;
+        let began = Instant::now();
+        let run = tokio::spawn(client.worker(["jobs"]).run(|_| async { Ok::<_, Failure>(()) }));
+        let _moved = leader.stream().await;
+        run.abort();
+        assert!(began.elapsed() >= Duration::from_millis(limits::CLIENT_DOUBT_MS), "it asked the frozen one first");
+        began.elapsed()
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn what_a_silent_node_has_is_unknown_when_its_time_is_over() {
     quickly(async || {

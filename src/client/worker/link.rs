@@ -132,7 +132,7 @@ async fn attach(client: &Client, greeting: Greeting) -> Result<Attached, Error> 
 async fn attach_once(client: &Client, greeting: Greeting) -> Result<Attached, Error> {
     let node = client.nodes.pick().await?;
     let bound = Duration::from_millis(limits::CLIENT_WELCOME_MS);
-    match timeout(bound, greet(client, node.clone(), greeting)).await {
+    match client.unless_deposed(&node, timeout(bound, greet(client, node.clone(), greeting))).await? {
         Ok(Ok(attached)) => Ok(attached),
         Ok(Err(error)) => {
             client.complain(&node, &error);
