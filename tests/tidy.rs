@@ -105,10 +105,8 @@ const PACES: &[(&str, &[&str])] = &[
     (
         "how long one try takes before the next: the tests that kill and freeze nodes see the next one",
         &[
-            "CLIENT_TRY_MS",
             "CLIENT_WAIT_TRY_MS",
             "CLIENT_CONNECT_MS",
-            "CLIENT_WELCOME_MS",
             "CLIENT_AVOID_SEED_MS",
             "PEER_CONNECT_MS",
             "PROBE_MS",

@@ -3,7 +3,8 @@
 //! A block of mimalloc's begins at a multiple of 16, if it holds as much. Asked for that alignment by name, as Rust does each
 //! time, it makes sure by looking for a larger block: one of 320 bytes takes 384, by a slower way. So it is not asked.
 //!
-//! Invariant: a small block has the whole of its `Size`, whichever thread made it and however: any thread may keep it.
+//! Invariants: every block is mimalloc's. A small one has the whole of its `Size`, whichever thread made it and however: any
+//! thread may keep it.
 
 pub mod stock;
 

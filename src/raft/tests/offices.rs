@@ -130,6 +130,16 @@ async fn a_leader_waits_longer_for_a_slow_disk_than_for_a_silent_follower() {
     propose(&cluster.leader().await, submit("later", 1)).await.expect("it leads again");
 }
 
+/// For all it knows another one leads by now, and has confirmed what it lacks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_leader_without_a_quorum_gives_no_read_point() {
+    let mut cluster = Cluster::started(2).await;
+    let leader = cluster.leader().await;
+    leader.read_barrier(WAIT).await.unwrap();
+    cluster.kill(cluster.follower().await.node()).await;
+    assert!(leader.read_barrier(WAIT).await.is_err());
+}
+
 /// What happened: a leader spent a whole processor on dialling a follower that was gone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_follower_that_is_gone_is_dialled_now_and_then() {
