@@ -42,7 +42,7 @@ impl Core {
     async fn heard(&self, spoken: Vec<Spoken>) -> Vec<bool> {
         let mut heard = self.listeners.hear(&spoken);
         let request = HeardRequest { spoken };
-        let others = self.raft.peer_channels().into_iter().map(|channel| ask(channel, request.clone()));
+        let others = self.raft.peer_channels().into_iter().map(|(node, answered)| ask(node, answered, request.clone()));
         let mut others: FuturesUnordered<_> = others.collect();
         while heard.contains(&false)
             && let Some(there) = others.next().await
@@ -59,10 +59,12 @@ fn spoken(subject: &str, package: NewPackage) -> Spoken {
     Spoken { subject: subject.to_owned(), kind, labels }
 }
 
-/// Who hears it there; nothing is no answer in time.
-async fn ask(channel: Channel, request: HeardRequest) -> Vec<bool> {
+/// Who hears it there; nothing is no answer in time. A node that has not `answered` lately may be back just now, but may as well
+/// stay away for days: it is not waited for long.
+async fn ask(channel: Channel, answered: bool, request: HeardRequest) -> Vec<bool> {
+    let within = if answered { limits::PROBE_MS } else { limits::ASK_THE_SILENT_MS };
     let mut node = ListeningClient::new(channel);
-    let answer = timeout(Duration::from_millis(limits::PROBE_MS), node.heard(request)).await;
+    let answer = timeout(Duration::from_millis(within), node.heard(request)).await;
     answer.ok().and_then(Result::ok).map(|answer| answer.into_inner().heard).unwrap_or_default()
 }
 

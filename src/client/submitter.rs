@@ -7,11 +7,11 @@
 
 mod inbox;
 mod silence;
+mod waiting;
 mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -28,10 +28,10 @@ use super::nodes::Node;
 use super::packages::malformed;
 use super::{Client, Error, NewPackage, Submitted, Taken, stream};
 use crate::proto::write::Written;
-use crate::types::fetch::fetch_line;
 use crate::types::limits;
 use inbox::{Inbox, Outlet};
 use silence::{Silence, Verdict};
+use waiting::{Answer, Arrived, Waiting};
 use wire::Kept;
 
 /// Builds a [`Submitter`].
@@ -198,57 +198,6 @@ impl Future for Ticket {
 
 fn closed() -> Error {
     Error::refused(Code::Cancelled, "the submitter was closed")
-}
-
-/// Told of an answer where it arrives.
-type Then = Box<dyn FnOnce(Result<Taken<'_>, Error>) + Send>;
-
-/// Where an answer goes.
-enum Answer {
-    Ticket(oneshot::Sender<Result<Submitted, Error>>),
-    Then(Then),
-}
-
-/// A package that was handed in.
-struct Arrived {
-    package: Kept,
-    answer: Answer,
-}
-
-/// A package of which the cluster has not answered. Whoever drops one gives its room back ([`Outlet::make_room`]).
-struct Waiting {
-    package: Kept,
-    /// None: its time was over, and whoever waited knows that.
-    answer: Option<Answer>,
-    deadline: Instant,
-    /// An earlier try may have been carried out.
-    unknown: bool,
-}
-
-impl Waiting {
-    fn answer(&mut self, result: Result<Taken<'_>, Error>) {
-        let result = result.map_err(|error| error.or_unknown(self.unknown));
-        match self.answer.take() {
-            // Whoever dropped the ticket does not want to know.
-            Some(Answer::Ticket(answer)) => drop(answer.send(result.map(Submitted::from))),
-            Some(Answer::Then(then)) => catch_unwind(AssertUnwindSafe(|| then(result))).unwrap_or_else(|_| {
-                // What it said, and where, the panic hook has told.
-                tracing::error!("a callback of `submit_then` panicked");
-            }),
-            None => {}
-        }
-    }
-
-    /// Asks for the memory of whoever is to be told: it was last touched a round of Raft ago.
-    fn fetch(&self) {
-        if let Some(Answer::Then(then)) = &self.answer {
-            fetch_line(std::ptr::from_ref(&**then).cast::<u8>());
-        }
-    }
-
-    fn expire(&mut self) {
-        self.answer(Err(Error::unreachable("no node confirmed the package before its deadline")));
-    }
 }
 
 /// The task.

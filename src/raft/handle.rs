@@ -1,7 +1,9 @@
 //! The only door to the replicated state: propose a command, look at the state, follow the
 //! leadership. Cheap to clone.
 
-use std::cmp::Reverse;
+mod status;
+mod transfer;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,7 +24,7 @@ use super::machine_adapter::State;
 use super::membership;
 use super::network::{Channels, Purpose};
 use super::peer_server::Raft;
-use super::peers::{PeerView, Peers};
+use super::peers::Peers;
 use super::proposer::Proposer;
 use super::reads::Reads;
 use super::reconfig::Reconfig;
@@ -34,6 +36,8 @@ use crate::types::mutant::{self, Mutant};
 use crate::types::{NodeId, Revision, limits};
 
 pub use super::refused::Refused;
+pub use status::{Alarm, DiskStatus, MICROS_BUCKETS, MemberStatus, Metrics, Status};
+pub use transfer::TransferError;
 
 /// Why a proposal has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -271,9 +275,10 @@ impl Handle {
         Some(self.inner.channels.get(node, &member.peer_addr, Purpose::Forward))
     }
 
-    /// The same for all other members.
-    pub fn peer_channels(&self) -> Vec<Channel> {
-        self.inner.peers.members().into_iter().filter_map(|peer| self.peer_channel(peer.node)).collect()
+    /// The same for all other members, each with whether it has answered lately.
+    pub fn peer_channels(&self) -> Vec<(Channel, bool)> {
+        let members = self.inner.peers.members().into_iter();
+        members.filter_map(|peer| Some((self.peer_channel(peer.node)?, peer.reachable))).collect()
     }
 
     /// Ends once nothing more is to be expected of `leader`: another node leads, and it has been silent for as long as it
@@ -299,59 +304,6 @@ impl Handle {
     /// the cluster has committed up to the end of its log. Needs a leader. False: not in time.
     pub async fn wait_recovered(&self, limit: Duration) -> bool {
         self.inner.raft.wait_for_recovery(Some(limit)).await.is_ok()
-    }
-
-    /// Moves leadership to `to`, or to the most current voter. Answers with the new leader.
-    pub async fn transfer_leadership(&self, to: Option<NodeId>, deadline: Duration) -> Result<NodeId, TransferError> {
-        let mut standing = self.standing();
-        let (leading, leader) = {
-            let standing = standing.borrow_and_update();
-            (standing.leading, standing.leader.clone())
-        };
-        if leading.is_none() {
-            return Err(TransferError::NotLeader { leader });
-        }
-        let to = self.successor(to).await?;
-        if to == self.node() {
-            return Ok(to);
-        }
-        if self.inner.raft.trigger().transfer_leader(to).await.is_err() {
-            return Err(TransferError::NotLeader { leader: None });
-        }
-        let deadline = deadline.min(Duration::from_millis(limits::TRANSFER_MS));
-        let own = self.node();
-        let took_over = standing.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader.node != own));
-        match timeout(deadline, took_over).await {
-            Ok(Ok(now)) => match &now.leader {
-                Some(leader) if leader.node != to => Err(TransferError::AnotherLeads { to, leader: leader.node }),
-                _ => Ok(to),
-            },
-            Ok(Err(_)) | Err(_) => Err(TransferError::TimedOut(to)),
-        }
-    }
-
-    /// Who takes over: the one asked for, or the voter that has most of the log. It must answer now: one
-    /// that just died would let nobody write until an election.
-    async fn successor(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
-        let voters: Vec<_> = self.inner.peers.members().into_iter().filter(|peer| peer.voter).collect();
-        if let Some(to) = to {
-            let known = voters.iter().any(|peer| peer.node == to);
-            return match known {
-                false => Err(TransferError::NoVoter(to)),
-                true if to == self.node() || self.inner.reconfig.answers(to).await => Ok(to),
-                true => Err(TransferError::Unreachable(to)),
-            };
-        }
-        let matched = self.matched();
-        let mut others: Vec<_> = voters.iter().filter(|peer| peer.node != self.node() && peer.reachable).collect();
-        // The lowest number among equals.
-        others.sort_by_key(|peer| (Reverse(matched.get(&peer.node)), peer.node));
-        for peer in others {
-            if self.inner.reconfig.answers(peer.node).await {
-                return Ok(peer.node);
-            }
-        }
-        Err(TransferError::Alone)
     }
 
     /// Adds the node that waits at `addr` as a learner; with `replace`, in the place of a node of that
@@ -407,51 +359,6 @@ impl Handle {
         self.inner.peers.waiting()
     }
 
-    /// How far each member's log is known to agree; empty on followers.
-    fn matched(&self) -> BTreeMap<NodeId, u64> {
-        let replication = self.inner.raft.metrics().borrow_watched().replication.clone();
-        let matched = replication.into_iter().flatten();
-        matched.filter_map(|(node, id)| Some((node, id?.index))).collect()
-    }
-
-    /// Raft's and the log's standing, for status and metrics.
-    pub fn status(&self) -> Status {
-        let inner = &self.inner;
-        let view = inner.raft.metrics().borrow_watched().clone();
-        let index = |id: &Option<openraft::alias::LogIdOf<TypeConfig>>| id.as_ref().map_or(0, |id| id.index);
-        let matched = self.matched();
-        let member = |peer: PeerView| MemberStatus {
-            node: peer.node,
-            voter: peer.voter,
-            reachable: peer.reachable,
-            machine_version: match peer.node == inner.peers.node {
-                true => Some(inner.peers.machine_version()),
-                false => peer.heard.map(|heard| heard.machine_version),
-            },
-            matched_index: matched.get(&peer.node).copied(),
-            member: peer.member,
-        };
-        let mut metrics = inner.state.counters.metrics();
-        metrics.commands_waiting = inner.proposer.waiting() as u64;
-        inner.disk.fill_metrics(&mut metrics);
-        Status {
-            cluster_id: inner.peers.cluster_id().iter().map(|byte| format!("{byte:02x}")).collect(),
-            node: self.node(),
-            leader: inner.standing.borrow().leader.clone(),
-            term: view.current_term,
-            last_log_index: view.last_log_index.unwrap_or(0),
-            committed_index: index(&view.local_committed),
-            applied_index: index(&view.last_applied),
-            snapshot_index: index(&view.snapshot),
-            purged_index: index(&view.purged),
-            members: inner.peers.members().into_iter().map(member).collect(),
-            change_under_way: inner.reconfig.under_way(),
-            disk: inner.disk.status(),
-            alarms: inner.alarms.lock().values().cloned().collect(),
-            metrics,
-        }
-    }
-
     /// Writes a snapshot now; answers with its index.
     pub async fn take_snapshot(&self, deadline: Duration) -> Result<u64, ProposeError> {
         let raft = &self.inner.raft;
@@ -487,16 +394,6 @@ impl Handle {
         self.halt().await;
     }
 
-    /// Hands leadership over if this node has it and somebody can take it, within a bounded time.
-    pub async fn hand_over(&self) {
-        let limit = Duration::from_millis(limits::SHUTDOWN_TRANSFER_MS);
-        match self.transfer_leadership(None, limit).await {
-            Ok(to) => tracing::info!(to, "handed leadership over"),
-            Err(TransferError::NotLeader { .. } | TransferError::Alone) => {}
-            Err(error) => tracing::warn!(%error, "stopping as leader"),
-        }
-    }
-
     /// Stops Raft as it is.
     pub async fn halt(&self) {
         self.inner.stopping.store(true, Ordering::Relaxed);
@@ -523,24 +420,6 @@ impl Handle {
     }
 }
 
-/// Why leadership did not move.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TransferError {
-    #[error("not the leader")]
-    NotLeader { leader: Option<Leader> },
-    #[error("node {0} is no voter")]
-    NoVoter(NodeId),
-    /// It would not take over, and nobody could write until somebody else did.
-    #[error("node {0} cannot be reached")]
-    Unreachable(NodeId),
-    #[error("node {0} did not take over in time; nobody can write until the next election")]
-    TimedOut(NodeId),
-    #[error("node {leader} leads now, not node {to}")]
-    AnotherLeads { to: NodeId, leader: NodeId },
-    #[error("there is no other voter that can be reached")]
-    Alone,
-}
-
 /// A state hash at an index and the invariants found broken there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FingerprintResult {
@@ -548,83 +427,3 @@ pub struct FingerprintResult {
     pub hash: String,
     pub violations: Vec<String>,
 }
-
-/// A member as this node sees it.
-#[derive(Clone, Debug)]
-pub struct MemberStatus {
-    pub node: NodeId,
-    pub member: Member,
-    pub voter: bool,
-    pub reachable: bool,
-    /// The highest machine version that it applies, as it last said.
-    pub machine_version: Option<u32>,
-    /// Only the leader knows.
-    pub matched_index: Option<u64>,
-}
-
-/// Disk space of the data directory.
-#[derive(Clone, Debug, Default)]
-pub struct DiskStatus {
-    pub path: String,
-    pub free_bytes: u64,
-    pub total_bytes: u64,
-    pub log_bytes: u64,
-    pub snapshot_bytes: u64,
-    /// OK, RESERVE or FULL.
-    pub status: &'static str,
-}
-
-/// A standing problem that an operator should see.
-#[derive(Clone, Debug)]
-pub struct Alarm {
-    /// Such as CLOCK_SKEW or DISK_FULL.
-    pub name: &'static str,
-    pub message: String,
-    pub since: crate::types::Wall,
-}
-
-/// See [`Handle::status`].
-#[derive(Clone, Debug, Default)]
-pub struct Status {
-    pub cluster_id: String,
-    pub node: NodeId,
-    pub leader: Option<Leader>,
-    pub term: u64,
-    pub last_log_index: u64,
-    pub committed_index: u64,
-    pub applied_index: u64,
-    pub snapshot_index: u64,
-    pub purged_index: u64,
-    pub members: Vec<MemberStatus>,
-    /// A change of members is not at its end.
-    pub change_under_way: bool,
-    pub disk: DiskStatus,
-    pub alarms: Vec<Alarm>,
-    pub metrics: Metrics,
-}
-
-/// Counters and sums since start; times in microseconds. The admin listener turns them into metrics.
-#[derive(Clone, Debug, Default)]
-pub struct Metrics {
-    pub proposals: u64,
-    pub commands: u64,
-    pub commands_waiting: u64,
-    pub proposals_in_flight: u64,
-    /// Commands in a batch: count at most 1, 4, 16, 64, 256, 1024, more.
-    pub group_sizes: [u64; 7],
-    pub fsyncs: u64,
-    pub fsync_micros: u64,
-    pub fsync_micros_buckets: [u64; 10],
-    pub applied_batches: u64,
-    pub apply_micros: u64,
-    pub apply_micros_buckets: [u64; 10],
-    pub log_bytes_written: u64,
-    pub snapshots_built: u64,
-    pub snapshots_installed: u64,
-    pub elections: u64,
-    /// Packages that their queue's rules did not let in, by queue and rule.
-    pub refused: Vec<Refused>,
-}
-
-/// Upper bounds, in microseconds, of the buckets in [`Metrics`]; the last bucket has none.
-pub const MICROS_BUCKETS: [u64; 9] = [50, 100, 250, 500, 1_000, 2_500, 10_000, 100_000, 1_000_000];

@@ -414,6 +414,8 @@ pub const ELECTION_MIN_MS: u64 = 300;
 pub const ELECTION_MAX_MS: u64 = 500;
 /// A follower that nothing has connected to its leader for so long names none.
 pub const LEADER_UNHEARD_MS: u64 = 2_000;
+/// A node that has named none for so long sends its watchers and listeners away. No ordinary election takes that long.
+pub const LEADERLESS_MS: u64 = 2_000;
 /// A connection to a peer is made within this.
 pub const PEER_CONNECT_MS: u64 = 1_000;
 /// A silent connection to a peer is probed after this, and given up after that.
@@ -478,6 +480,8 @@ pub const FAILOVER_VOTE_MS: u64 = 400;
 pub const BOOTSTRAP_RETRY_MS: u64 = 150;
 /// A probe is answered within this.
 pub const PROBE_MS: u64 = 1_000;
+/// A node that has not answered lately has so long to say whether anybody listens there.
+pub const ASK_THE_SILENT_MS: u64 = 50;
 /// Whoever is to take leadership over does so within this.
 pub const TRANSFER_MS: u64 = 5_000;
 /// Members of a cluster, learners included: each gets the whole log from the leader.

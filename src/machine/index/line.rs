@@ -1,0 +1,112 @@
+//! What is computed of one queue: its orders, its kinds and its counts.
+
+use std::sync::Arc;
+
+use super::ClassNo;
+use crate::machine::tables::ids::Ids;
+use crate::machine::tables::ordered::Ordered;
+use crate::machine::tables::ready::Ready;
+use crate::machine::tables::words::Words;
+use crate::machine::view::Profile;
+use crate::types::{State as Phase, Ticks};
+
+/// Two ready orders: packages, and packages under suspicion.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Lane {
+    pub plain: Ready,
+    pub suspects: Ready,
+}
+
+impl Lane {
+    pub fn of(&self, suspect: bool) -> &Ready {
+        if suspect { &self.suspects } else { &self.plain }
+    }
+
+    pub fn of_mut(&mut self, suspect: bool) -> &mut Ready {
+        if suspect { &mut self.suspects } else { &mut self.plain }
+    }
+}
+
+/// A kind that is known in a queue.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Kind {
+    /// Packages of this kind in the queue, in any state.
+    pub packages: u64,
+    /// Kept while kinds stand apart; see [`Line::lane`].
+    pub(super) lane: Lane,
+    /// What those without options share.
+    pub profile: Arc<Profile>,
+}
+
+/// A queue's orders and counts.
+#[derive(Clone, Debug, Default)]
+pub struct Line {
+    /// Of packages and tombstones.
+    pub ids: Ids,
+    /// Every package, in the order of submit.
+    pub roll: Ordered,
+    pub all: Lane,
+    pub kinds: Words<Kind>,
+    /// Each kind has a lane of its own: so from when there are packages of two kinds until there is none at all.
+    pub(super) apart: bool,
+    /// What leaves by age, count and bytes, first to go first.
+    pub finished: Ordered,
+    pub finished_bytes: u64,
+    /// DEAD and not moved.
+    pub dead: Ordered,
+    /// Finished packages that are still there, by the number of their state.
+    pub kept: [u64; 8],
+    pub scheduled: u64,
+    pub ready: u64,
+    pub leased: u64,
+    pub bytes: u64,
+    /// In order. Each grant goes through them.
+    pub classes: Vec<ClassNo>,
+    pub sessions: u64,
+    /// Queues whose dead-letter queue this is, and routes and alerts that lead to it.
+    pub referred: u64,
+    /// The armed timers.
+    pub finished_timer: Option<Ticks>,
+    pub grave_timer: Option<Ticks>,
+    pub idle_timer: Option<Ticks>,
+    /// Some alert minds its depth or age.
+    pub watched: bool,
+    /// It stands among those that changed.
+    pub touched: bool,
+}
+
+impl Line {
+    /// What keeps a sealed queue from its end.
+    pub fn live(&self) -> u64 {
+        self.scheduled + self.ready + self.leased
+    }
+
+    /// What counts against `max_packages`.
+    pub fn counted(&self) -> u64 {
+        self.live() + self.dead.len() as u64
+    }
+
+    pub fn count(&mut self, phase: Phase) -> Option<&mut u64> {
+        match phase {
+            Phase::Scheduled => Some(&mut self.scheduled),
+            Phase::Ready => Some(&mut self.ready),
+            Phase::Leased => Some(&mut self.leased),
+            _ => None,
+        }
+    }
+
+    /// What is ready of one of its kinds. Most queues know only one: what is ready of that is all that is.
+    pub fn lane<'a>(&'a self, kind: &'a Kind) -> &'a Lane {
+        if self.apart { &kind.lane } else { &self.all }
+    }
+
+    /// Enters the first package of a kind.
+    pub(super) fn meet(&mut self, profile: Arc<Profile>) {
+        if !self.apart {
+            // At most one, which was alone until now: to copy all at once costs less than a second lane would have by now.
+            self.kinds.values_mut().for_each(|kind| kind.lane = self.all.clone());
+        }
+        self.apart = self.kinds.len() > 0;
+        self.kinds.insert(profile.kind.clone(), Kind { packages: 1, lane: Lane::default(), profile });
+    }
+}
