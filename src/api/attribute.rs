@@ -19,7 +19,7 @@ use crate::machine::{AttributeChange, Machine, Reply};
 use crate::proto::v1;
 use crate::proto::v1::attribute_service_server::AttributeService;
 use crate::proto::v1::watch_attributes_response::Update;
-use crate::raft::handle::{Lane, ProposeError};
+use crate::raft::handle::Lane;
 use crate::raft::ring::Reader;
 use crate::types::mutant::{self, Mutant};
 use crate::types::{Revision, limits};
@@ -184,14 +184,13 @@ impl Watch {
                 continue;
             }
             if self.next_bookmark <= Instant::now() {
-                self.core.check_leader()?;
                 self.next_bookmark = Instant::now() + BOOKMARK_EVERY;
                 self.told = self.told.max(latest);
                 let bookmark = Update::Bookmark(v1::Bookmark { revision: self.told });
                 return Ok(v1::WatchAttributesResponse { update: Some(bookmark), revision: self.told });
             }
             tokio::select! {
-                () = self.core.leaving.cancelled() => return Err(ProposeError::ShuttingDown.into()),
+                why = self.core.parting() => return Err(why.into()),
                 () = self.reader.changed() => {}
                 () = sleep_until(self.next_bookmark) => {}
             }

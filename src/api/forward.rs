@@ -195,8 +195,6 @@ impl Api {
     }
 
     async fn hop<R: Rpc>(&self, way: Way, call: &Call, request: &R) -> Result<R::Answer, Hop> {
-        let mut grpc = client(way.channel);
-        grpc.ready().await.map_err(|_| Hop::Again)?;
         let ends = if R::WAITS { call.waits_until() } else { Some(call.ends()) };
         // Whoever takes it first: the connection, or this when it gives up.
         let unsent = Arc::new(Mutex::new(Some(request.clone())));
@@ -205,8 +203,10 @@ impl Api {
         if let Some(ends) = ends {
             onward.set_timeout(ends.saturating_duration_since(Instant::now()));
         }
-        let answer =
-            grpc.client_streaming(onward, PathAndQuery::from_static(R::PATH), ProstCodec::<R, R::Answer>::default());
+        let answer = async {
+            let (path, codec) = (PathAndQuery::from_static(R::PATH), ProstCodec::<R, R::Answer>::default());
+            client(way.channel).await?.client_streaming(onward, path, codec).await
+        };
         let answer = unless(self.core.raft.clone().given_up(way.leader), answer);
         let answer = match ends {
             Some(ends) => tokio::time::timeout_at(ends, answer).await,
@@ -232,8 +232,9 @@ impl Api {
         Q: Message + Default + Send + 'static,
         A: Message + Default + Send + 'static,
     {
-        let mut grpc = client(way.channel);
-        grpc.ready().await.map_err(|_| Status::from(Refusal::from(ProposeError::NotLeader { leader: None })))?;
+        let mut given_up = Box::pin(self.core.raft.clone().given_up(way.leader));
+        let grpc = unless(&mut given_up, client(way.channel)).await;
+        let mut grpc = grpc.map_err(|_| Refusal::from(ProposeError::NotLeader { leader: None }))?;
         // A client that broke ends the leader's stream too. What it sent too large it is told here.
         let oversize = Arc::new(AtomicBool::new(false));
         let noted = Arc::clone(&oversize);
@@ -245,7 +246,6 @@ impl Api {
                 futures::future::ready(item.is_ok())
             })
             .filter_map(|item| futures::future::ready(item.ok()));
-        let mut given_up = Box::pin(self.core.raft.clone().given_up(way.leader));
         let opened =
             grpc.streaming(onward(call, inbound), PathAndQuery::from_static(path), ProstCodec::<Q, A>::default());
         let answers = unless(&mut given_up, opened).await.map_err(stream_status)?.into_inner();
@@ -269,10 +269,13 @@ async fn unless<T>(given_up: impl Future, answer: impl Future<Output = Result<T,
     }
 }
 
-fn client(channel: Channel) -> Grpc<Channel> {
-    Grpc::new(channel)
+/// With room for a call, which it waits for while many stand before a connection that is not made.
+async fn client(channel: Channel) -> Result<Grpc<Channel>, Status> {
+    let mut grpc = Grpc::new(channel)
         .max_decoding_message_size(limits::MAX_PEER_MESSAGE_BYTES)
-        .max_encoding_message_size(limits::MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(limits::MAX_PEER_MESSAGE_BYTES);
+    grpc.ready().await.map_err(|_| Status::unavailable("there is no connection to the leader"))?;
+    Ok(grpc)
 }
 
 fn onward<T>(call: &Call, message: T) -> Request<T> {

@@ -28,6 +28,7 @@ mod members;
 mod oversize;
 mod package;
 mod page;
+mod parting;
 mod queue;
 mod rates;
 mod refused;
@@ -47,7 +48,7 @@ mod worker;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -105,6 +106,8 @@ pub(crate) struct Core {
     health: tonic_health::server::HealthReporter,
     /// The node stops: streams end.
     leaving: CancellationToken,
+    /// The node has lost the others: see `parting`.
+    adrift: Notify,
     began: Instant,
 }
 
@@ -122,6 +125,7 @@ impl Api {
             listeners: subscribe::Listeners::default(),
             health: tonic_health::server::HealthReporter::new(),
             leaving: CancellationToken::new(),
+            adrift: Notify::new(),
             began: Instant::now(),
         };
         Self { core: Arc::new(core), mode: Mode::Client }
@@ -162,6 +166,7 @@ impl Api {
         tokio::select! {
             () = stop.cancelled() => {}
             () = health::follow(&self.core.health, self.core.raft.standing()) => {}
+            () = self.core.mind_the_leader() => {}
             () = self.core.sample_rates() => {}
             () = subscribe::run(&self.core) => {}
             () = self.core.write_reports() => {}
@@ -220,13 +225,6 @@ impl Core {
             self.raft.read_barrier(call.left()).await?;
         }
         Ok(self.raft.view(|machine| (look(machine), machine.summary().revision)))
-    }
-
-    /// A node that has lost the others learns of nothing: who follows it is better off elsewhere.
-    fn check_leader(&self) -> Result<(), Refusal> {
-        let standing = self.raft.standing();
-        let leader = standing.borrow().leader.clone();
-        if leader.is_some() { Ok(()) } else { Err(ProposeError::NotLeader { leader }.into()) }
     }
 
     /// Waits for a sweep's end: how many packages it changed.

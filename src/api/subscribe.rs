@@ -243,7 +243,7 @@ impl Subscription {
         let due = self.next_heartbeat <= Instant::now();
         let next = tokio::select! {
             biased;
-            () = core.leaving.cancelled() => Err(ProposeError::ShuttingDown.into()),
+            why = core.parting() => Err(why.into()),
             () = sleep_until(self.next_heartbeat), if !due => self.heartbeat(),
             () = std::future::ready(()), if due => self.heartbeat(),
             heard = self.heard.recv() => match heard {
@@ -262,7 +262,9 @@ impl Subscription {
     fn heartbeat(&mut self) -> Result<v1::SubscribeResponse, Refusal> {
         self.next_heartbeat = Instant::now() + HEARTBEAT_EVERY;
         let core = &self.place.core;
-        core.check_leader()?;
+        if core.raft.standing().borrow().leader.is_none() {
+            return Err(ProposeError::NotLeader { leader: None }.into());
+        }
         let revision = core.raft.view(|machine| machine.revision()).0;
         Ok(v1::SubscribeResponse { revision, ..Default::default() })
     }

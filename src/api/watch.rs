@@ -140,10 +140,9 @@ impl Watcher {
             }
             tokio::select! {
                 () = self.events.closed() => return Err(End::Left),
-                () = self.core.leaving.cancelled() => return Err(ProposeError::ShuttingDown.into()),
+                why = self.core.parting() => return Err(why.into()),
                 () = self.reader.changed() => {}
                 () = sleep_until(bookmark_at) => {
-                    self.core.check_leader()?;
                     self.reader.skip_quiet();
                     self.bookmark(self.reader.next().0 - 1).await?;
                     bookmark_at = Instant::now() + BOOKMARK_EVERY;

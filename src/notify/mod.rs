@@ -125,13 +125,14 @@ impl Notifier {
             Err(_) => return,
         }
         let mut under_way = BTreeSet::new();
-        let mut calls = FuturesUnordered::new();
+        let (mut calls, mut words) = (FuturesUnordered::new(), FuturesUnordered::new());
         let mut look = interval(LOOK);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
                 Some(fence) = calls.next() => drop(under_way.remove(&fence)),
+                Some(()) = words.next() => {}
                 taken = stream.outbox.taken() => match taken {
                     Taken::Message(Message::Deliver(deliveries)) => {
                         for delivery in deliveries {
@@ -144,8 +145,7 @@ impl Notifier {
                     }
                     // A lease ran out: nothing more comes until the session is heard from.
                     Taken::Message(Message::Revoke { .. }) => {
-                        let op = Op::Heard(Heard { speaker: Some(stream.speaker()) });
-                        self.settle(op).await;
+                        words.push(self.settle(Op::Heard(Heard { speaker: Some(stream.speaker()) })));
                     }
                     Taken::Message(_) | Taken::Settled(_) => {}
                     // The next leader, or the next round, takes the session up, and calls again what is not settled.

@@ -197,6 +197,54 @@ async fn what_only_a_listener_wants_is_wanted_wherever_it_listens() {
     assert_eq!(heard().await, told("data.eu", "p2", "x"));
 }
 
+/// What happened: for as long as a node was away, each publish that no route took waited a second for it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_silent_is_not_waited_for_long() {
+    let (leader, one, _other) = three().await;
+    let silent = one.raft.node();
+    let addr = leader.raft.status().members.into_iter().find(|member| member.node == silent).unwrap().member.peer_addr;
+    one.raft.halt().await;
+    drop(one);
+    // Takes connections and says nothing, as the system of a frozen process does.
+    let frozen = std::sync::OnceLock::new();
+    eventually("its port", async || std::net::TcpListener::bind(&addr).is_ok_and(|port| frozen.set(port).is_ok()))
+        .await;
+    let is_missed = || leader.raft.status().members.iter().any(|member| member.node == silent && !member.reachable);
+    eventually("it is missed", async || is_missed()).await;
+    let mut took = Vec::new();
+    for id in ["n1", "n2", "n3"] {
+        let began = Instant::now();
+        assert_eq!(reason(&leader.publish("news.eu", id, false).await.unwrap_err()).as_deref(), Some("UNROUTABLE"));
+        took.push(began.elapsed().as_millis() as u64);
+    }
+    let soon = limits::ASK_THE_SILENT_MS..limits::PROBE_MS / 2;
+    assert!(took.iter().any(|ms| soon.contains(ms)), "it is asked, for a moment: {took:?}");
+}
+
+/// What happened: they heard nothing until their next bookmark was due, while the others had long had another leader.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_has_lost_the_others_sends_watchers_and_listeners_away() {
+    async fn end<T>(mut stream: Streaming<T>) -> Option<String> {
+        loop {
+            match timeout(WAIT, stream.message()).await.expect("in time") {
+                Ok(told) => assert!(told.is_some(), "it ends with a reason"),
+                Err(status) => return reason(&status),
+            }
+        }
+    }
+    let (mut leader, one, other) = three().await;
+    let began = Instant::now();
+    let packages = leader.packages.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
+    let (attributes, listener) = (leader.tell_attributes("", 0).await.unwrap().0, leader.subscribe(">").await.unwrap());
+    for follower in [one, other] {
+        follower.raft.halt().await;
+    }
+    let ends = tokio::join!(end(packages), end(attributes), end(listener));
+    assert_eq!(<[_; 3]>::from(ends), ["NO_LEADER"; 3].map(|reason| Some(reason.to_owned())));
+    let took = began.elapsed().as_millis() as u64;
+    assert!((limits::LEADERLESS_MS..limits::WATCH_BOOKMARK_MS).contains(&took), "{took} ms");
+}
+
 /// Also by labels that the cluster sets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn listeners_are_found_by_all_that_they_would_be_told() {
