@@ -6,7 +6,9 @@
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
-use super::checkers::{answered, attributes, declared, doors, lost, published, purged, redelivery, same_state};
+use super::checkers::{
+    answered, attributes, declared, doors, linearizable, lost, published, purged, redelivery, same_state,
+};
 use crate::types::mutant::{Mutant, VARIABLE, name};
 
 /// Where tests are.
@@ -51,7 +53,7 @@ pub const TABLE: &[Planted] = {
         planted(SkipChange, "a watch has every change, once", Unit, "raft::changes"),
         planted(DenyTheUnknown, "what may have been applied is never reported as refused", Unit, "raft::proposer"),
         planted(ForgetLines, "what is kept has one line", Unit, "cli::persist::folder"),
-        planted(StaleRead, "a read shows what was confirmed before it", Unit, "gives_no_read_point"),
+        planted(StaleRead, "a read shows what was confirmed before it", Simulation, linearizable::INVARIANT),
         planted(ClockInApply, "nodes at one index have one state", Simulation, same_state::INVARIANT),
         planted(DeliverBeforeCommit, "nobody works on what may never have been", Simulation, redelivery::INVARIANT),
         planted(ForgetHeld, "a change of leader redelivers nothing", Simulation, redelivery::INVARIANT),

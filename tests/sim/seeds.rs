@@ -14,7 +14,7 @@ const FIXED: Range<u64> = if cfg!(debug_assertions) { 1..7 } else { 1..101 };
 /// Fresh ones find what nobody thought of. More of them: `wharf sim --seeds 500`.
 const FRESH: u64 = if cfg!(debug_assertions) { 2 } else { 20 };
 /// Kinds of faults.
-const KINDS: usize = 21;
+const KINDS: usize = 22;
 /// Of the fixed ones, so many are run twice.
 const TWICE: usize = if cfg!(debug_assertions) { 2 } else { 20 };
 /// With members that come and go: so many fixed ones, so many fresh.

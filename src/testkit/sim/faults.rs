@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use super::super::dice::mix;
 use super::super::history::{self, Recorder};
 use super::super::report::Landed;
+use super::links::{Link, Links, Pair, between, both};
 use super::plan::{Fault, Plan, Power, Target};
 use super::stage::{Stage, host};
 use crate::storage::disk::{self, Crash};
@@ -54,6 +55,8 @@ enum Hold {
         links: Links,
         worker: Option<String>,
     },
+    /// These ways answer with a reset.
+    Reset(Links),
     Frozen {
         name: String,
         worker: bool,
@@ -74,9 +77,6 @@ enum Hold {
     /// There is nothing to take back.
     Nothing,
 }
-
-/// From whom to whom.
-type Links = Vec<(String, String)>;
 
 /// What shows that a fault came.
 enum Sign {
@@ -109,46 +109,6 @@ impl Sign {
             Sign::SaysFull(node) => stage.says_full(*node),
             Sign::DiskFails => false,
             Sign::Ordered(done) => done.load(Ordering::Relaxed),
-        }
-    }
-}
-
-/// What a link does in one direction.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-enum Link {
-    #[default]
-    Well,
-    Held,
-    Cut,
-}
-
-/// Two hosts, in order of their names.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Pair(String, String);
-
-impl Pair {
-    /// The pair, and which way of it goes `from` one `to` the other.
-    fn of(from: &str, to: &str) -> (Self, usize) {
-        let backwards = from > to;
-        let (a, b) = if backwards { (to, from) } else { (from, to) };
-        (Self(a.to_owned(), b.to_owned()), usize::from(backwards))
-    }
-
-    /// turmoil holds and releases both ways at once.
-    fn change(&self, was: [Link; 2], is: [Link; 2], stage: &Stage) {
-        let Self(a, b) = self;
-        if was.contains(&Link::Held) {
-            stage.release(a, b);
-        }
-        if is.contains(&Link::Held) {
-            stage.hold(a, b);
-        }
-        for (state, (from, to)) in is.into_iter().zip([(a, b), (b, a)]) {
-            match state {
-                Link::Cut => stage.cut(from, to),
-                Link::Well => stage.mend(from, to),
-                Link::Held => {}
-            }
         }
     }
 }
@@ -297,6 +257,11 @@ impl Faults {
                 let links = between(stage.nodes(), |a, b| a != node && b != node);
                 (Hold::Loss { node, chance }, Sign::kept_back(links, stage))
             }
+            Fault::Reset => {
+                let node = node(&Target::Leader, stage)?;
+                let links = between(stage.nodes(), |a, b| a != node && b != node);
+                (Hold::Reset(links.clone()), Sign::kept_back(links, stage))
+            }
             Fault::Freeze { target } => self.freeze(host(node(target, stage)?), false, stage),
             Fault::WorkerFreeze { worker } => {
                 let name = self.worker(*worker)?;
@@ -402,6 +367,7 @@ impl Faults {
             }
             Hold::Cut { worker: None, .. }
             | Hold::Frozen { worker: false, .. }
+            | Hold::Reset(_)
             | Hold::SlowDisk(..)
             | Hold::Nothing => {}
             Hold::Delay(name, _) => {
@@ -565,6 +531,10 @@ impl Faults {
                 _ => {}
             }
         }
+        stage.reset(self.active.iter().flat_map(|active| match &active.hold {
+            Hold::Reset(links) => links.as_slice(),
+            _ => &[],
+        }));
         let known: BTreeSet<Pair> = self.links.keys().chain(wanted.keys()).cloned().collect();
         for pair in known {
             let was = self.links.get(&pair).copied().unwrap_or_default();
@@ -586,7 +556,9 @@ impl Hold {
     /// That this very node is its victim.
     fn hits(&self, node: u64) -> bool {
         match self {
-            Hold::Cut { links, worker: None } => links.iter().any(|(from, to)| [from, to].contains(&&host(node))),
+            Hold::Cut { links, worker: None } | Hold::Reset(links) => {
+                links.iter().any(|(from, to)| [from, to].contains(&&host(node)))
+            }
             Hold::Frozen { name, worker: false } => *name == host(node),
             Hold::Loss { node: hit, .. } | Hold::DiskFails { node: hit, .. } => *hit == node,
             Hold::SlowDisk(hit, _) | Hold::FullDisk(hit) => *hit == node,
@@ -601,14 +573,4 @@ pub const REORGANIZER: &str = "reorganizer";
 
 pub fn worker_name(worker: u64) -> String {
     format!("worker-{worker}")
-}
-
-fn both(a: &str, b: &str) -> [(String, String); 2] {
-    [(a.to_owned(), b.to_owned()), (b.to_owned(), a.to_owned())]
-}
-
-/// The links, both ways, between nodes that are not together.
-fn between(count: u64, together: impl Fn(u64, u64) -> bool) -> Links {
-    let all = (1..=count).flat_map(|a| (a + 1..=count).map(move |b| (a, b)));
-    all.filter(|(a, b)| !together(*a, *b)).flat_map(|(a, b)| both(&host(a), &host(b))).collect()
 }

@@ -1,4 +1,5 @@
-//! Messages that turmoil drops or holds, by link: what shows that a cut hit somebody. It tells of each in its log.
+//! Messages that are dropped, held or answered with a reset, by link: what shows that a cut hit somebody. turmoil tells of its own
+//! in its log.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -19,6 +20,11 @@ pub fn count(from: IpAddr, to: IpAddr) -> u64 {
     COUNTS.lock().get(&(from, to)).copied().unwrap_or_default()
 }
 
+/// One more.
+pub fn note(from: IpAddr, to: IpAddr) {
+    *COUNTS.lock().entry((from, to)).or_default() += 1;
+}
+
 /// Counts them; part of the run's subscriber.
 pub fn layer<S: Subscriber + for<'a> LookupSpan<'a> + 'static>() -> impl Layer<S> {
     Counting.with_filter(filter_fn(|metadata| metadata.is_event() && metadata.target() == "turmoil"))
@@ -31,7 +37,7 @@ impl<S: Subscriber> Layer<S> for Counting {
         let mut told = Told::default();
         event.record(&mut told);
         if let Told { kept_back: true, from: Some(from), to: Some(to) } = told {
-            *COUNTS.lock().entry((from.ip(), to.ip())).or_default() += 1;
+            note(from.ip(), to.ip());
         }
     }
 }

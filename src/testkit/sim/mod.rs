@@ -10,7 +10,9 @@
 
 pub mod entropy;
 pub mod faults;
+mod firewall;
 pub mod kept_back;
+mod links;
 pub mod plan;
 pub mod run;
 pub mod seeds;

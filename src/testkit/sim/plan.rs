@@ -69,6 +69,9 @@ pub enum Fault {
     /// In each millisecond, all that is on the way between the target and another node is lost with this chance. A
     /// connection that lost something is dumb until an end gives it up.
     Loss { target: Target, per_mille: u64 },
+    /// Connections between the leader and the other nodes break, and new ones are refused. They take it for dead, and replace it
+    /// at once: for a second two nodes think that they lead.
+    Reset,
     /// The target is frozen: what goes to and from it arrives when this ends, and what it flushes is on its disk then.
     Freeze { target: Target },
     /// Messages to and from the target take up to so many milliseconds.
@@ -119,6 +122,7 @@ impl Fault {
             Fault::Bridge { .. } => "bridge",
             Fault::Ring => "ring",
             Fault::Loss { .. } => "loss",
+            Fault::Reset => "reset",
             Fault::Freeze { .. } => "freeze",
             Fault::Delay { .. } => "delay",
             Fault::ClockStep { .. } => "clock_step",
@@ -166,13 +170,18 @@ impl Plan {
             at += dice.ms(1, EVERY_MS);
         }
         let latest = suffer.saturating_sub(LAST).as_millis() as u64;
+        let mut once = |one_run_of, fault: &dyn Fn(Target) -> Fault| {
+            if dice.below(one_run_of) == 0 && latest > CALM.as_millis() as u64 {
+                let at = dice.ms(CALM.as_millis() as u64, latest);
+                let until = (at + dice.ms(100, 4_000)).min(suffer - SPARE);
+                let place = faults.partition_point(|planned: &Planned| planned.at <= at);
+                faults.insert(place, Planned { at, until, fault: fault(dice.target(nodes)) });
+            }
+        };
         // One at most: what two disks of three held alone would be gone.
-        if dice.below(3) == 0 && latest > CALM.as_millis() as u64 {
-            let at = dice.ms(CALM.as_millis() as u64, latest);
-            let until = (at + dice.ms(100, 4_000)).min(suffer - SPARE);
-            let place = faults.partition_point(|planned: &Planned| planned.at <= at);
-            faults.insert(place, Planned { at, until, fault: Fault::Wipe { target: dice.target(nodes) } });
-        }
+        once(3, &|target| Fault::Wipe { target });
+        // Often: nothing else makes two leaders for long.
+        once(2, &|_| Fault::Reset);
         Self { seed, nodes, founders: nodes, changes: Vec::new(), workers, suffer, skews_ms, faults }
     }
 
@@ -286,7 +295,7 @@ mod tests {
         let plans: Vec<Plan> = (0..200).map(draw).collect();
         let names: BTreeSet<_> =
             plans.iter().flat_map(|plan| &plan.faults).map(|planned| planned.fault.name()).collect();
-        assert_eq!(names.len(), 21, "{names:?}");
+        assert_eq!(names.len(), 22, "{names:?}");
         assert!(plans.iter().all(|plan| plan.faults.iter().all(|planned| planned.until <= plan.suffer)));
         assert!(plans.iter().any(|plan| plan.nodes == 5));
     }

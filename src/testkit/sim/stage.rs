@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::super::dice::mix;
 use super::super::history::History;
+use super::firewall::Firewall;
 use super::world::{self, Skew};
 use super::{kept_back, time};
 use crate::config::{self, Advertise, Cluster, Config, Limits, Listen};
@@ -95,6 +96,7 @@ struct Berth {
     seed: u64,
     disk: SimDisk,
     skew: Skew,
+    firewall: Firewall,
     handles: Handles,
 }
 
@@ -104,8 +106,9 @@ async fn node(berth: &Berth) -> anyhow::Result<()> {
     config.validate()?;
     // Another start draws other numbers.
     let starts_at = turmoil::sim_elapsed().unwrap_or_default().as_micros() as u64;
+    let seed = mix(berth.seed ^ berth.node) ^ mix(starts_at);
     let around = Surroundings {
-        env: world::skewed(mix(berth.seed ^ berth.node) ^ mix(starts_at), berth.skew.clone()),
+        env: world::of_node(seed, berth.skew.clone(), berth.firewall.clone()),
         disk: Arc::new(berth.disk.clone()),
         flusher: Flusher::Task,
         blocking: Blocking::Inline,
@@ -144,6 +147,7 @@ pub struct Stage {
     sim: turmoil::Sim<'static>,
     disks: BTreeMap<u64, SimDisk>,
     skews: BTreeMap<u64, Skew>,
+    firewall: Firewall,
     handles: Handles,
     ended: Ended,
     elapsed_ms: Arc<AtomicU64>,
@@ -184,6 +188,7 @@ impl Stage {
             sim,
             disks: BTreeMap::new(),
             skews: BTreeMap::new(),
+            firewall: Firewall::default(),
             handles: Handles::default(),
             ended: Ended::default(),
             elapsed_ms: Arc::default(),
@@ -205,6 +210,7 @@ impl Stage {
             seed: self.seed,
             disk: SimDisk::new(),
             skew: Skew::default(),
+            firewall: self.firewall.clone(),
             handles: Arc::clone(&self.handles),
         };
         self.disks.insert(number, berth.disk.clone());
@@ -362,6 +368,12 @@ impl Stage {
 
     pub fn mend(&self, from: &str, to: &str) {
         self.sim.repair_oneway(from, to);
+    }
+
+    /// Connections on these links between nodes break, and new ones are refused; on all others no longer.
+    pub fn reset<'a>(&self, links: impl Iterator<Item = &'a (String, String)>) {
+        let ip = |name: &String| self.sim.lookup(name.as_str());
+        self.firewall.shut(&links.map(|(from, to)| (ip(from), ip(to))).collect());
     }
 
     /// What goes between two hosts waits until it is released.

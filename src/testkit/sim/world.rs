@@ -9,6 +9,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::super::dice::mix;
+use super::firewall::Firewall;
 use crate::env::{BoxStream, Clock, Env, Listener, Net, Random};
 use crate::types::Wall;
 
@@ -25,12 +26,13 @@ impl Skew {
 
 /// A program's surroundings with a right clock; `seed` decides what it draws.
 pub fn env(seed: u64) -> Env {
-    skewed(seed, Skew::default())
+    of_node(seed, Skew::default(), Firewall::default())
 }
 
-/// The same with a wrong clock.
-pub fn skewed(seed: u64, skew: Skew) -> Env {
-    Env { clock: Arc::new(SimClock(skew)), net: Arc::new(SimNet), random: Arc::new(SimRandom(AtomicU64::new(seed))) }
+/// The same with a clock that may be wrong, behind a firewall.
+pub(super) fn of_node(seed: u64, skew: Skew, firewall: Firewall) -> Env {
+    let random = Arc::new(SimRandom(AtomicU64::new(seed)));
+    Env { clock: Arc::new(SimClock(skew)), net: Arc::new(SimNet(firewall)), random }
 }
 
 struct SimClock(Skew);
@@ -57,33 +59,29 @@ impl Random for SimRandom {
     }
 }
 
-struct SimNet;
+struct SimNet(Firewall);
 
 impl Net for SimNet {
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         async move {
             let listener = turmoil::net::TcpListener::bind(addr).await?;
-            Ok(Box::new(SimListener(listener)) as Box<dyn Listener>)
+            Ok(Box::new(SimListener(listener, self.0.clone())) as Box<dyn Listener>)
         }
         .boxed()
     }
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
-        async move {
-            let stream = turmoil::net::TcpStream::connect(addr).await?;
-            Ok(Box::pin(stream) as BoxStream)
-        }
-        .boxed()
+        async move { self.0.connected(turmoil::net::TcpStream::connect(addr).await?) }.boxed()
     }
 }
 
-struct SimListener(turmoil::net::TcpListener);
+struct SimListener(turmoil::net::TcpListener, Firewall);
 
 impl Listener for SimListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
         async move {
             let (stream, peer) = self.0.accept().await?;
-            Ok((Box::pin(stream) as BoxStream, peer))
+            Ok((self.1.accepted(stream)?, peer))
         }
         .boxed()
     }
