@@ -17,8 +17,9 @@ use crate::types::fetch::fetch_bytes;
 
 /// Larger blocks are not kept.
 const LARGEST_BYTES: usize = 512;
-/// Blocks of each size: 4.3 MB if all shelves are full.
-const DEPTH: usize = 512;
+const SHELVES: usize = LARGEST_BYTES / GIVEN;
+/// Blocks of each size: as many as are under way in a flood. 17 MB if all shelves are full; a flood fills few of them.
+const DEPTH: usize = 2_048;
 /// A block is asked for when so many stand before it.
 const AHEAD: usize = 2;
 
@@ -27,7 +28,7 @@ thread_local! {
     static STOCK: Cell<Option<NonNull<Stock>>> = const { Cell::new(None) };
 }
 
-type Stock = [Shelf; LARGEST_BYTES / GIVEN];
+type Stock = [Shelf; SHELVES];
 
 /// Blocks of one size; the last to come is the first to go.
 struct Shelf {
@@ -60,12 +61,12 @@ pub fn open() {
     }
 }
 
-/// Apart: it is made on the stack first, and a function that holds room for it there touches all of that at each call.
+/// Apart: each shelf is made on the stack first, and a function that holds room for it there touches all of that at each call.
 #[cold]
 #[inline(never)]
 fn empty() -> Box<Stock> {
     let shelf = |_| Shelf { len: Cell::new(0), blocks: [const { Cell::new(std::ptr::null_mut()) }; DEPTH] };
-    Box::new(std::array::from_fn(shelf))
+    (0..SHELVES).map(shelf).collect::<Box<[_]>>().try_into().unwrap_or_else(|_| unreachable!("there are so many"))
 }
 
 /// Gives back what this thread has kept; it keeps no more.

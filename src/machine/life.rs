@@ -9,6 +9,7 @@ use super::entry::WrittenPackage;
 use super::state::{NONE, Package, QueueNo, Settlement, Slot, Tombstone};
 use super::tables::ids::{Known, Named, hash_of};
 use super::view::{BodyOptions, FailureView, PackageBody, Profile};
+use super::warm::Coming;
 use super::{Machine, pattern};
 use crate::types::mutant::{self, Mutant};
 use crate::types::{Cause, Epoch, Fence, QueueName, State as Phase, Ticks, Wall, limits};
@@ -310,13 +311,12 @@ impl Machine {
     /// Finished packages beyond what the queue keeps go, first finished first, a bounded number a
     /// command.
     pub(super) fn trim(&mut self, queue: QueueNo) {
-        // So many of the next to go have been looked at.
-        let mut ahead = 0;
+        let mut coming = Coming::default();
         while self.index.is_overfull(&self.state, queue) && self.now.changes < limits::MAX_CHANGES_A_COMMAND * 2 {
-            if ahead == 0 {
-                ahead = self.warm_trim(queue);
+            if coming.is_over() {
+                coming = self.warm_trim(queue);
             }
-            ahead -= 1;
+            self.warm_next(&mut coming);
             let Some((_, slot)) = self.index.line(queue).finished.first() else { break };
             self.remove(slot, true);
         }

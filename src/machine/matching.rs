@@ -13,6 +13,7 @@ use super::effect::{Delivery, Effect};
 use super::index::Lane;
 use super::state::{QueueNo, SessionNo};
 use super::tables::ready::Head;
+use super::warm::Coming;
 use crate::types::limits;
 
 /// What waits at the front, and whether it is under suspicion.
@@ -26,8 +27,7 @@ impl Machine {
     /// Grants until nothing more fits or the batch's budget is spent; what is left is match debt. `expected`: about how many
     /// there will be; it decides nothing.
     pub(super) fn match_packages(&mut self, mut expected: usize) {
-        // So many of the next packages have been looked at.
-        let mut ahead = 0;
+        let mut coming = Coming::default();
         let mut deliveries: BTreeMap<SessionNo, Vec<Delivery>> = BTreeMap::new();
         let mut budget = limits::MAX_GRANTS_A_BATCH;
         while budget > 0 {
@@ -36,11 +36,10 @@ impl Machine {
             let Some(queue) = turn else { break };
             match self.choose(queue) {
                 Some((choice, session)) => {
-                    if ahead == 0 {
-                        ahead = self.warm_ready(expected);
-                        expected = expected.saturating_sub(ahead);
+                    if coming.is_over() {
+                        coming = self.warm_ready(&mut expected);
                     }
-                    ahead -= 1;
+                    self.warm_next(&mut coming);
                     let slot = choice.head.slot;
                     self.lease(slot, session);
                     if self.delivers {

@@ -1,101 +1,169 @@
-//! Reading ahead: what a command with many packages will touch is looked at first, all at once.
+//! Reading ahead: what a command with many packages will touch is asked for before its turn.
 //!
-//! With many packages, each step of each is a wait for memory. One after the other the waits add up; where all of it is asked
-//! for before any is read, they overlap. Nothing here changes or decides anything.
+//! With many packages, each step of each is a wait for memory. A long row of one queue asks a few packages ahead, so that the
+//! memory comes while those before are worked on. Short rows of many queues ask for all at once: their waits at least overlap.
+//! Nothing here changes or decides anything.
 
 use super::Machine;
-use super::entry::WrittenPackage;
-use super::state::{QueueNo, SessionNo, Slot};
+use super::entry::{WrittenCompletion, WrittenPackage};
+use super::state::{Package, QueueNo, SessionNo, Slot};
 use super::tables::ids::Named;
 use crate::types::fetch::fetch;
 
-/// Packages that are looked at together: so few that nothing of them has left the caches when the last one has its turn.
+/// So many packages are worked on while one wait for memory passes.
+const LEAD: usize = 4;
+/// Packages that are asked for together: so few that nothing of them has left the caches when the last one has its turn.
 const AT_ONCE: usize = 64;
-/// So many finished packages of one queue are looked at when they go; fewer with those of other queues.
+/// A row is long from so many on.
 const MANY: usize = 16;
+/// Of a long row so many are listed at a time.
+const LISTED: usize = 512;
+
+/// The packages that will probably be worked on next, in their order.
+#[derive(Default)]
+pub(super) struct Coming {
+    /// Those that are asked for one after the other.
+    slots: Vec<Slot>,
+    /// They are to be removed.
+    leave: bool,
+    turn: usize,
+    /// For so many turns this holds.
+    turns: usize,
+}
+
+impl Coming {
+    fn row(slots: Vec<Slot>, leave: bool) -> Self {
+        Self { turns: slots.len(), slots, leave, turn: 0 }
+    }
+
+    /// Nothing is to be asked for during so many turns.
+    fn nothing(turns: usize) -> Self {
+        Self { turns, ..Self::default() }
+    }
+
+    /// It is time to look what comes next.
+    pub fn is_over(&self) -> bool {
+        self.turn >= self.turns
+    }
+}
+
+/// The item that stands so far behind the one whose `turn` it is; at the first turn, all up to that.
+#[inline]
+fn due<T>(items: &[T], turn: usize, lead: usize) -> &[T] {
+    let begin = if turn == 0 { 0 } else { turn + lead };
+    items.get(begin..items.len().min(turn + lead + 1)).unwrap_or_default()
+}
 
 impl Machine {
-    /// What completing packages with these fences will touch, and what has to go for them, whatever queues they are of.
-    pub(super) fn warm_completions(&self, holder: Option<SessionNo>, fences: impl ExactSizeIterator<Item = u64>) {
-        let Some(holder) = holder.filter(|_| fences.len() > 1) else { return };
+    /// Before each of them. A slot tells where its body is, and that where its id stands: each is asked for when the one before
+    /// it has come.
+    #[inline]
+    pub(super) fn warm_next(&self, coming: &mut Coming) {
+        let packages = &self.state.packages;
+        let ahead = |waits: usize| due(&coming.slots, coming.turn, waits * LEAD).iter().copied();
+        let waits = if coming.leave { 3 } else { 2 };
+        ahead(waits).for_each(|slot| packages.fetch(slot));
+        ahead(waits - 1).filter_map(|slot| packages.get(slot)).for_each(fetch_parts);
+        if coming.leave {
+            ahead(1).filter_map(|slot| packages.get(slot)).for_each(|package| self.fetch_id(package));
+        }
+        coming.turn += 1;
+    }
+
+    /// What these completions will touch; and what has to go for them, if they are of many queues.
+    pub(super) fn warm_completions(&self, holder: Option<SessionNo>, all: &[WrittenCompletion<'_>]) -> Coming {
+        let (Some(holder), [first, .., last]) = (holder, all) else { return Coming::default() };
         let leases = &self.index.held(holder).leases;
         // Mostly they end in the order in which they were granted.
         let slot = |(fence, (oldest, slot))| if fence == oldest { Some(slot) } else { leases.get(fence) };
-        let slots = listed(fences.len(), fences.zip(leases.iter()).filter_map(slot));
-        self.warm_packages(&slots);
+        let slots = listed(all.len(), all.iter().map(|one| one.fence).zip(leases.iter()).filter_map(slot));
+        // Rows name a queue once, for as long as it is the same.
+        if all.len() >= MANY && std::ptr::eq(first.queue, last.queue) {
+            return Coming::row(slots, false);
+        }
+        self.warm_all(&slots);
         let mut queues: Vec<QueueNo> = slots.iter().map(|slot| self.state.packages.at(*slot).queue).collect();
         queues.sort_unstable();
         for same in queues.chunk_by(|one, other| one == other).filter(|same| same.len() < MANY) {
             self.warm_finished(same[0], same.len());
         }
+        Coming::default()
     }
 
-    /// What submitting these packages into this queue will touch.
-    pub(super) fn warm_submits(&self, queue: QueueNo, packages: &[WrittenPackage<'_>]) {
-        self.warm_ids(queue, packages.iter().map(|new| new.named.hash));
+    /// Before each of these packages is submitted into this queue.
+    #[inline]
+    pub(super) fn warm_submit(&self, queue: QueueNo, packages: &[WrittenPackage<'_>], turn: usize) {
+        due(packages, turn, LEAD).iter().for_each(|new| self.index.line(queue).ids.fetch(new.named.hash));
     }
 
     /// What removing a tombstone will touch that stands a little behind this one.
     pub(super) fn warm_grave(&self, queue: QueueNo, position: u64) {
-        let later = self.state.queues.at(queue).tombstones.get(position + MANY as u64);
-        self.warm_ids(queue, later.into_iter().map(|grave| grave.id_hash));
-    }
-
-    /// Where ids with these hashes stand in the table of the queue, or would.
-    fn warm_ids(&self, queue: QueueNo, hashes: impl Iterator<Item = u128>) {
-        let line = self.index.line(queue);
-        for hash in hashes {
-            line.ids.fetch(hash);
+        if let Some(later) = self.state.queues.at(queue).tombstones.get(position + MANY as u64) {
+            self.index.line(queue).ids.fetch(later.id_hash);
         }
     }
 
-    /// What leasing the next of about `count` packages will touch: the same number of each queue that has some. Returns for how
-    /// many of them this need not be asked again.
-    pub(super) fn warm_ready(&self, count: usize) -> usize {
+    /// What leasing the next of about `count` packages will touch: the same number of each queue that has some. `count` is left
+    /// with the rest.
+    pub(super) fn warm_ready(&self, count: &mut usize) -> Coming {
         let queues = self.index.candidates.len().max(1);
-        let each = count.min(AT_ONCE.max(2 * queues)) / queues;
+        let each = (*count).min(if queues == 1 { LISTED } else { AT_ONCE.max(2 * queues) }) / queues;
         if each < 2 {
-            return usize::MAX;
+            return Coming::nothing(usize::MAX);
         }
         let fronts = self.index.candidates.iter().map(|queue| self.index.line(queue).all.plain.in_order().take(each));
         let slots = listed(each * queues, fronts.flatten());
-        self.warm_packages(&slots);
-        slots.len().max(1)
-    }
-
-    fn warm_packages(&self, slots: &[Slot]) {
-        let packages = &self.state.packages;
-        slots.iter().for_each(|slot| packages.fetch(*slot));
-        for package in slots.iter().filter_map(|slot| packages.get(*slot)) {
-            package.body.fetch();
-            if let Some(rare) = package.rare.as_deref() {
-                fetch(rare);
-            }
+        *count = count.saturating_sub(slots.len().max(1));
+        if queues == 1 {
+            return Coming::row(slots, false);
         }
+        self.warm_all(&slots);
+        Coming::nothing(slots.len())
     }
 
     /// What removing the next finished packages will touch, where many have to go: looked at with the completions, most of it
-    /// would have left the caches again. Returns for how many this need not be asked again.
-    pub(super) fn warm_trim(&self, queue: QueueNo) -> usize {
+    /// would have left the caches again.
+    pub(super) fn warm_trim(&self, queue: QueueNo) -> Coming {
+        let finished = &self.index.line(queue).finished;
         let keeps = self.state.queues.at(queue).settings.keep_finished_count;
-        let going = (self.index.line(queue).finished.len() as u64).saturating_sub(keeps).min(AT_ONCE as u64) as usize;
-        if going >= MANY {
-            self.warm_finished(queue, going);
+        let going = (finished.len() as u64).saturating_sub(keeps).min(LISTED as u64) as usize;
+        if going < MANY {
+            Coming::nothing(going)
+        } else {
+            Coming::row(listed(going, finished.slots().take(going)), true)
         }
-        going.max(1)
     }
 
     /// The oldest finished packages of a queue that keeps as many as it may.
     fn warm_finished(&self, queue: QueueNo, count: usize) {
         let line = self.index.line(queue);
         let full = line.finished.len() as u64 + count as u64 > self.state.queues.at(queue).settings.keep_finished_count;
-        if !full {
-            return;
+        if full {
+            let slots = listed(count, line.finished.slots().take(count));
+            self.warm_all(&slots);
+            slots.iter().filter_map(|slot| self.state.packages.get(*slot)).for_each(|package| self.fetch_id(package));
         }
-        let slots = listed(count, line.finished.slots().take(count));
-        self.warm_packages(&slots);
-        let going = slots.iter().filter_map(|slot| self.state.packages.get(*slot));
-        self.warm_ids(queue, going.map(|package| Named::hash_of(package.body.id())));
+    }
+
+    fn warm_all(&self, slots: &[Slot]) {
+        let packages = &self.state.packages;
+        slots.iter().for_each(|slot| packages.fetch(*slot));
+        slots.iter().filter_map(|slot| packages.get(*slot)).for_each(fetch_parts);
+    }
+
+    /// Where its id stands in the table of its queue.
+    #[inline]
+    fn fetch_id(&self, package: &Package) {
+        self.index.line(package.queue).ids.fetch(Named::hash_of(package.body.id()));
+    }
+}
+
+/// What it has beside its slot.
+#[inline]
+fn fetch_parts(package: &Package) {
+    package.body.fetch();
+    if let Some(rare) = package.rare.as_deref() {
+        fetch(rare);
     }
 }
 

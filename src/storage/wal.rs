@@ -15,7 +15,6 @@
 
 mod house;
 mod index;
-mod pages;
 mod record;
 mod recover;
 mod segment;

@@ -10,6 +10,7 @@ pub mod limits;
 pub mod mutant;
 pub mod name;
 pub mod package_id;
+pub mod pages;
 pub mod state;
 pub mod time;
 pub mod webhook;

@@ -83,6 +83,11 @@ impl PackageId {
         }
     }
 
+    /// It has no memory but its own.
+    pub fn is_in_place(&self) -> bool {
+        !matches!(self.0, Form::Long(_))
+    }
+
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

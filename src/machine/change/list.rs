@@ -28,6 +28,17 @@ pub struct ChangeList {
     carried: Vec<Arc<Carried>>,
     /// The sum of [`Change::bytes`].
     bytes: usize,
+    /// Some id has memory of its own.
+    has_long_ids: bool,
+}
+
+/// To look at each row for something to free would be to wait for all of their memory once more.
+impl Drop for ChangeList {
+    fn drop(&mut self) {
+        if !self.has_long_ids {
+            std::mem::forget(self.rows.drain(..));
+        }
+    }
 }
 
 struct Row {
@@ -104,6 +115,7 @@ impl ChangeList {
         }
         let common = self.commons.len() - 1;
         self.bytes += change.own_bytes() + self.commons[common].options_bytes as usize;
+        self.has_long_ids |= !change.id.is_in_place();
         fetch_line(self.rows.as_ptr_range().end.wrapping_add(6));
         self.rows.push(Row {
             id: change.id.clone(),

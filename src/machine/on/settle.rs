@@ -36,10 +36,13 @@ impl Machine {
     ) -> Result<Reply> {
         check_count("completions", completions.len())?;
         let holder = self.hear_settler(speaker);
-        self.warm_completions(holder, completions.iter().map(|one| one.fence));
+        let mut coming = self.warm_completions(holder, completions);
         let mut room = Room::default();
-        let each = completions.iter().enumerate();
-        let settled = each.map(|(place, one)| self.complete(holder, place, one, &mut room)).collect();
+        let settled = completions.iter().enumerate().map(|(place, one)| {
+            self.warm_next(&mut coming);
+            self.complete(holder, place, one, &mut room)
+        });
+        let settled = settled.collect();
         // Once for all that a worker has done.
         while let Some(queue) = self.now.ended_in.pop() {
             self.trim(queue);

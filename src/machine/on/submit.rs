@@ -73,18 +73,19 @@ impl Machine {
             });
         }
         let queue = self.same_queue(packages);
-        if let Some(queue) = queue {
-            self.warm_submits(queue, packages);
-        }
         let each = packages.iter().enumerate();
         if !atomic {
-            let taken = each.map(|(place, new)| self.submit_one(Door::Client(place), queue, new));
+            let taken = each.map(|(place, new)| {
+                queue.inspect(|queue| self.warm_submit(*queue, packages, place));
+                self.submit_one(Door::Client(place), queue, new)
+            });
             return Ok(Reply::Submitted(taken.collect()));
         }
         // All are checked against the state and each other; then nothing can refuse one of them.
         let mut planned = Planned::default();
         let mut verdicts = Vec::with_capacity(packages.len());
         for (place, new) in each {
+            queue.inspect(|queue| self.warm_submit(*queue, packages, place));
             match self.check_planned(Door::Client(place), new, &mut planned) {
                 Ok(verdict) => verdicts.push(verdict),
                 Err(cause) => return Err(Reject::AtomicRefused { index: place as u32, cause: Box::new(cause) }),

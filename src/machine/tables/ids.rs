@@ -1,9 +1,11 @@
 //! Point look-ups by a hash that is the same on every node. Cannot be iterated.
 
+use std::ops::{Deref, DerefMut};
 use std::sync::OnceLock;
 
 use crate::types::PackageId;
 use crate::types::fetch::fetch_bytes;
+use crate::types::pages::{HUGE_PAGE_BYTES, Pages};
 
 static SALT: OnceLock<[u64; 2]> = OnceLock::new();
 
@@ -29,16 +31,17 @@ type Entry = u64;
 const FREE: Entry = 0;
 /// Places of the smallest table. Each larger one has twice as many as the one before.
 const LEAST: usize = 4;
-/// Past so many entries they are spread over so many tables. One that grows holds up the node until all of its entries have moved.
-const SPREAD_AT: usize = 24 << 10;
-const SHARDS: usize = 256;
+/// Places of a table that fills a huge page. Then there come more tables, not larger ones: one that grows holds up the node until
+/// all of its entries have moved.
+const WHOLE: usize = HUGE_PAGE_BYTES / size_of::<Entry>();
 
 /// From an id's hash to what is known under it; equality is decided by whoever holds the ids. A few bits of the hash
 /// are kept, and one table has both: there are millions of entries, and each look at one is a wait for memory. A false
 /// match only costs a look at the id.
 #[derive(Clone, Debug)]
 pub struct Ids {
-    /// One, or [`SHARDS`]: by the lowest bits of what is kept of the hash.
+    /// By the lowest bits of what is kept of the hash. They are split one after the other, round after round, and one bit more
+    /// counts for those that had their turn (*linear hashing*, Litwin 1980).
     shards: Vec<Table>,
     len: usize,
     salt: [u64; 2],
@@ -56,7 +59,18 @@ impl Ids {
         let [low, high] = [hash as u64 ^ self.salt[0], (hash >> 64) as u64 ^ self.salt[1]];
         let product = u128::from(low) * u128::from(high);
         let short = ((product ^ (product >> 64)) as u32).max(1);
-        (short, short as usize & (self.shards.len() - 1))
+        (short, self.shard_of(short))
+    }
+
+    fn shard_of(&self, short: u32) -> usize {
+        let round = self.round();
+        let shard = short as usize & (2 * round - 1);
+        if shard < self.shards.len() { shard } else { shard - round }
+    }
+
+    /// How many shards there were when this round of splits began.
+    fn round(&self) -> usize {
+        1 << self.shards.len().ilog2()
     }
 
     /// Which of several comes first is not the same on every node.
@@ -79,19 +93,27 @@ impl Ids {
     }
 
     pub fn insert(&mut self, hash: u128, known: Known) {
-        if self.len == SPREAD_AT && self.shards.len() == 1 {
-            let before = std::mem::replace(&mut self.shards, vec![Table::default(); SHARDS]);
-            before.into_iter().flat_map(Table::into_entries).for_each(|entry| self.put(entry));
+        let (round, next) = (self.round(), self.shards.len() - self.round());
+        // Those of one round fill alike. Each has its own limit below three quarters, or all would be split at once.
+        if self.shards[next].len * round > WHOLE / 16 * (9 * round + 3 * next) {
+            self.split(next);
         }
         self.put(pack(self.locate(hash).0, known));
         self.len += 1;
     }
 
+    fn split(&mut self, shard: usize) {
+        let before = std::mem::replace(&mut self.shards[shard], Table::with_places(WHOLE));
+        self.shards.push(Table::with_places(WHOLE));
+        before.entries().for_each(|entry| self.put(entry));
+    }
+
     fn put(&mut self, entry: Entry) {
-        let shard = short_of(entry) as usize & (self.shards.len() - 1);
+        let shard = self.shard_of(short_of(entry));
         let table = &mut self.shards[shard];
-        // A quarter to a half stays free, so that rows are short. Each shard has its own share, or all would grow at once.
-        if (table.len + 1) * 4 * SHARDS > table.places.len() * (3 * SHARDS - shard) {
+        // Much stays free, so that rows are short. A whole one is split before, unless hashes are not what they should be.
+        let sixteenths = if table.places.len() < WHOLE { 10 } else { 13 };
+        if (table.len + 1) * 16 > table.places.len() * sixteenths {
             table.grow();
         }
         table.put(entry);
@@ -109,7 +131,7 @@ impl Ids {
     pub fn replace(&mut self, hash: u128, known: Known, by: Known) {
         let (short, shard) = self.locate(hash);
         if let Some(place) = self.shards[shard].place_of(pack(short, known)) {
-            self.shards[shard].places[place] = pack(short, by);
+            self.shards[shard].set(place, pack(short, by));
         }
     }
 
@@ -121,11 +143,63 @@ impl Ids {
 /// An entry stands where its hash says, or in the next place that was free: mostly one wait finds it, and its neighbours.
 #[derive(Clone, Debug, Default)]
 struct Table {
-    places: Vec<Entry>,
+    places: Places,
     len: usize,
 }
 
+#[derive(Clone, Debug)]
+enum Places {
+    Few(Vec<Place>),
+    Many(Pages),
+}
+
+/// The bytes of an [`Entry`].
+type Place = [u8; size_of::<Entry>()];
+
+impl Default for Places {
+    fn default() -> Self {
+        Self::Few(Vec::new())
+    }
+}
+
+impl Deref for Places {
+    type Target = [Place];
+
+    fn deref(&self) -> &[Place] {
+        match self {
+            Self::Few(places) => places,
+            Self::Many(pages) => pages.as_chunks().0,
+        }
+    }
+}
+
+impl DerefMut for Places {
+    fn deref_mut(&mut self) -> &mut [Place] {
+        match self {
+            Self::Few(places) => places,
+            Self::Many(pages) => pages.as_chunks_mut().0,
+        }
+    }
+}
+
 impl Table {
+    /// All are free.
+    fn with_places(count: usize) -> Self {
+        let places = match count {
+            ..WHOLE => Places::Few(vec![Place::default(); count]),
+            WHOLE.. => Places::Many(Pages::zeros(count * size_of::<Place>())),
+        };
+        Self { places, len: 0 }
+    }
+
+    fn at(&self, place: usize) -> Entry {
+        Entry::from_ne_bytes(self.places[place])
+    }
+
+    fn set(&mut self, place: usize, entry: Entry) {
+        self.places[place] = entry.to_ne_bytes();
+    }
+
     /// The place that a hash says; a higher hash says none before it, so that growing goes through both tables in order.
     fn home(&self, short: u32) -> usize {
         ((u64::from(short) * self.places.len() as u64) >> 32) as usize
@@ -133,10 +207,10 @@ impl Table {
 
     /// All entries from its home to the next free place, and where they stand.
     fn row(&self, short: u32) -> impl Iterator<Item = (usize, Entry)> {
-        let mut next = self.home(short);
+        let (places, mut next) = (&*self.places, self.home(short));
         std::iter::from_fn(move || {
-            let (place, entry) = (next, *self.places.get(next)?);
-            next = (place + 1) & (self.places.len() - 1);
+            let (place, entry) = (next, Entry::from_ne_bytes(*places.get(next)?));
+            next = (place + 1) & (places.len() - 1);
             (entry != FREE).then_some((place, entry))
         })
     }
@@ -145,20 +219,20 @@ impl Table {
         self.row(short_of(wanted)).find(|(_, entry)| *entry == wanted).map(|(place, _)| place)
     }
 
-    fn into_entries(self) -> impl Iterator<Item = Entry> {
-        self.places.into_iter().filter(|entry| *entry != FREE)
+    fn entries(&self) -> impl Iterator<Item = Entry> {
+        self.places.iter().map(|place| Entry::from_ne_bytes(*place)).filter(|entry| *entry != FREE)
     }
 
     fn grow(&mut self) {
-        let wider = Self { places: vec![FREE; (self.places.len() * 2).max(LEAST)], len: 0 };
-        std::mem::replace(self, wider).into_entries().for_each(|entry| self.put(entry));
+        let wider = Self::with_places((self.places.len() * 2).max(LEAST));
+        std::mem::replace(self, wider).entries().for_each(|entry| self.put(entry));
     }
 
     /// At the end of its row.
     fn put(&mut self, entry: Entry) {
         let short = short_of(entry);
         let place = (self.home(short) + self.row(short).count()) & (self.places.len() - 1);
-        self.places[place] = entry;
+        self.set(place, entry);
         self.len += 1;
     }
 
@@ -167,16 +241,16 @@ impl Table {
         // A search ends at a free place. So each entry that follows moves into it, unless that lies before its home.
         let last = self.places.len() - 1;
         let mut next = (free + 1) & last;
-        while self.places[next] != FREE {
-            let home = self.home(short_of(self.places[next]));
+        while self.at(next) != FREE {
+            let home = self.home(short_of(self.at(next)));
             let way_from = |place: usize| next.wrapping_sub(place) & last;
             if way_from(home) >= way_from(free) {
-                self.places[free] = self.places[next];
+                self.set(free, self.at(next));
                 free = next;
             }
             next = (next + 1) & last;
         }
-        self.places[free] = FREE;
+        self.set(free, FREE);
     }
 }
 
@@ -283,14 +357,19 @@ mod tests {
         let hash = |slot: u32| Named::from(slot.to_string().as_str()).hash;
         let room = |ids: &Ids| ids.shards.iter().map(|table| table.places.len()).sum::<usize>();
         let mut ids = Ids { salt: SOME_SALT, ..Ids::default() };
-        for thousand in 0..500 {
+        const MANY: u32 = 1_400_000;
+        for thousand in 0..MANY / 1_000 {
             let before = room(&ids);
             (thousand * 1_000..).take(1_000).for_each(|slot| ids.insert(hash(slot), Known::Package(slot)));
-            assert!(room(&ids) - before <= 2 * SPREAD_AT, "from {before} to {} places", room(&ids));
+            assert!(room(&ids) - before <= WHOLE, "from {before} to {} places", room(&ids));
+            assert!(room(&ids) < 4 * ids.len(), "{} places for {}", room(&ids), ids.len());
         }
-        (0..500_000).step_by(2).for_each(|slot| ids.remove(hash(slot), Known::Package(slot)));
-        for slot in 0..500_000 {
-            assert_eq!(ids.find(hash(slot), |known| known == Known::Package(slot)).is_some(), slot % 2 == 1);
+        // In the middle of a round.
+        assert!(!ids.shards.len().is_power_of_two() && ids.shards.iter().all(|table| table.places.len() == WHOLE));
+        (0..MANY).step_by(2).for_each(|slot| ids.remove(hash(slot), Known::Package(slot)));
+        let copy = ids.clone();
+        for slot in 0..MANY {
+            assert_eq!(copy.find(hash(slot), |known| known == Known::Package(slot)).is_some(), slot % 2 == 1);
         }
     }
 

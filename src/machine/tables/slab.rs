@@ -7,7 +7,7 @@
 // Without weak references: whether a page is shared is one look, not an exchange.
 use triomphe::Arc;
 
-use crate::types::fetch::fetch;
+use crate::types::fetch::{fetch, fetch_line};
 
 /// No slot.
 pub const NONE: u32 = u32::MAX;
@@ -106,6 +106,8 @@ impl<T: Clone, const PAGE: usize> Slab<T, PAGE> {
     /// Asks for the memory of a slot that is wanted soon.
     pub fn fetch(&self, number: u32) {
         if let Some(page) = self.pages.get(number as usize / PAGE) {
+            // Who writes to it looks at the count of its page's references first.
+            fetch_line(page.heap_ptr());
             fetch(&page[number as usize % PAGE]);
         }
     }

@@ -11,9 +11,9 @@
 
 use bytes::Bytes;
 
-use super::pages::Pages;
 use crate::storage::log::{Entry, Kind, LogId, Vote};
 use crate::types::mutant::{self, Mutant};
+use crate::types::pages::Pages;
 
 pub const HEADER_BYTES: usize = 20;
 /// Records begin at multiples of this.

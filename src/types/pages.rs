@@ -1,7 +1,8 @@
-//! The memory that a flush is written from.
+//! Memory in huge pages, for the few places that gain by it and use all of it.
 //!
 //! A write past the system's cache goes to the disk as a list of the pieces of physical memory that hold it. Ordinary memory lies
-//! in pieces of 4 KiB, each of which is pinned, listed and fetched by itself; a huge page is one piece. `docs/adr/0002` has the figures.
+//! in pieces of 4 KiB, each of which is pinned, listed and fetched by itself; a huge page is one piece (`docs/adr/0002`). And who
+//! looks into a large table at random waits for the processor to find the page, before it waits for what is there (`docs/adr/0023`).
 //!
 //! Invariant: the bytes begin at a page.
 
@@ -10,11 +11,12 @@ use std::ops::{Deref, DerefMut};
 
 use memmap2::{Advice, MmapMut};
 
-/// A log that never flushes more at once takes no huge page.
+/// No more than this takes no huge page.
 const SMALL_BYTES: usize = 64 << 10;
-const HUGE_PAGE_BYTES: usize = 2 << 20;
+pub const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 /// Bytes that grow at their end, as those of a `Vec` do.
+#[derive(Debug)]
 pub struct Pages {
     map: MmapMut,
     /// Where they begin in it.
@@ -28,7 +30,20 @@ impl Default for Pages {
     }
 }
 
+impl Clone for Pages {
+    fn clone(&self) -> Self {
+        let mut copy = Self::with_room(self.len);
+        copy.extend_from_slice(self);
+        copy
+    }
+}
+
 impl Pages {
+    /// So many zeros, as the system gives them.
+    pub fn zeros(len: usize) -> Self {
+        Self { len, ..Self::with_room(len) }
+    }
+
     fn with_room(bytes: usize) -> Self {
         if bytes <= SMALL_BYTES {
             return Self { map: map(SMALL_BYTES), begin: 0, len: 0 };
@@ -81,7 +96,7 @@ impl Pages {
 
 /// Without memory a node ends, here as anywhere.
 fn map(bytes: usize) -> MmapMut {
-    let layout = Layout::array::<u8>(bytes).expect("a flush is far smaller than memory");
+    let layout = Layout::array::<u8>(bytes).expect("it is far smaller than memory");
     MmapMut::map_anon(bytes).unwrap_or_else(|_| handle_alloc_error(layout))
 }
 
@@ -101,8 +116,9 @@ impl DerefMut for Pages {
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::PAGE_BYTES;
     use super::*;
+
+    const PAGE_BYTES: usize = 4 << 10;
 
     #[test]
     fn they_hold_what_a_vec_would_and_begin_at_a_page_of_their_size() {
