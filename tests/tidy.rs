@@ -75,7 +75,6 @@ const PACES: &[(&str, &[&str])] = &[
         &[
             "RECALL_EVERY_MS",
             "LOG_RETRY_MS",
-            "WATCH_BOOKMARK_MS",
             "HISTORY_FLUSH_MS",
             "HISTORY_COVER_MS",
             "HISTORY_RETRY_MS",
@@ -109,7 +108,6 @@ const PACES: &[(&str, &[&str])] = &[
             "CLIENT_CONNECT_MS",
             "CLIENT_AVOID_SEED_MS",
             "PEER_CONNECT_MS",
-            "PROBE_MS",
             "FAILOVER_EVERY_MS",
             "FAILOVER_ASK_MS",
             "FAILOVER_TRY_MS",
