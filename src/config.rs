@@ -144,7 +144,7 @@ pub struct Limits {
     /// Bytes of a log file.
     #[serde(serialize_with = "exact")]
     pub log_segment: ByteSize,
-    /// Bytes of the log's tail that stay in memory.
+    /// Bytes of the log's tail that stay in memory while a follower is behind; else 1 MiB at the most.
     #[serde(serialize_with = "exact")]
     pub log_cache: ByteSize,
 }

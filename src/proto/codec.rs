@@ -48,6 +48,7 @@ where
 }
 
 /// Makes room for a message before it is written: a buffer that grew with it would copy it again and again.
+#[derive(Default)]
 pub struct Fitting<T>(PhantomData<fn(T)>);
 
 impl<T: Message> Encoder for Fitting<T> {

@@ -3,6 +3,7 @@
 
 pub(crate) mod codec;
 mod lists;
+pub(crate) mod outgoing;
 pub(crate) mod read;
 pub(crate) mod write;
 

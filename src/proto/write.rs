@@ -68,6 +68,18 @@ impl Written {
         copy(&self.copied[from..], to);
     }
 
+    /// The same without a copy.
+    pub fn into_pieces(self) -> Vec<Bytes> {
+        let (copied, mut from) = (Bytes::from(self.copied), 0);
+        let mut pieces = Vec::with_capacity(2 * self.shared.len() + 1);
+        for (place, bytes) in self.shared {
+            pieces.extend([copied.slice(from..place), bytes]);
+            from = place;
+        }
+        pieces.push(copied.slice(from..));
+        pieces
+    }
+
     #[cfg(test)]
     pub fn to_vec(&self) -> Vec<u8> {
         let mut bytes = Vec::new();

@@ -16,6 +16,8 @@ use super::log_store::membership_from_proto;
 pub use super::log_store::{Membership, membership_to_proto};
 use super::types::{EntryBytes, Member, TypeConfig};
 use crate::proto::internal as pb;
+use crate::proto::outgoing::LARGE_BYTES;
+use crate::proto::write::{self, Written};
 use crate::types::NodeId;
 
 pub(crate) type Entry = <TypeConfig as openraft::RaftTypeConfig>::Entry;
@@ -87,13 +89,14 @@ pub fn entry_to_proto(entry: &Entry) -> pb::Entry {
     pb::Entry { log_id: Some(log_id_to_proto(&entry.log_id)), kind: kind as i32, payload }
 }
 
-/// Copies the payload out of the frame: a slice would pin the buffer that it came in, which is twice as long, for tonic makes
-/// room for a message again once it is there. And while one is pinned, tonic copies the next message into another.
+/// A large payload stays in the buffer that its append came in, which was made for it (`proto::outgoing`). A small one is copied
+/// out: it could pin a buffer many times its size.
 pub fn entry(from: pb::Entry) -> Result<Entry, Malformed> {
     use pb::entry::Kind;
     let id = log_id(from.log_id.as_ref().ok_or(Malformed("an entry without a log id"))?);
     let payload = match Kind::try_from(from.kind) {
         Ok(Kind::Blank) => EntryPayload::Blank,
+        Ok(Kind::Normal) if from.payload.len() >= LARGE_BYTES => EntryPayload::Normal(EntryBytes(from.payload)),
         Ok(Kind::Normal) => EntryPayload::Normal(EntryBytes(Bytes::copy_from_slice(&from.payload))),
         Ok(Kind::Membership) => {
             let decoded = pb::Membership::decode(from.payload).map_err(|_| Malformed("membership"))?;
@@ -115,6 +118,26 @@ pub fn append_to_proto(
         committed: request.leader_commit.as_ref().map(log_id_to_proto),
         entries: request.entries.iter().map(entry_to_proto).collect(),
     }
+}
+
+/// The same bytes that prost would write, without a copy of what is large.
+pub fn written(mut append: pb::AppendRequest) -> Written {
+    /// Fields of `AppendRequest` and `Entry`, each the last.
+    const ENTRIES: u32 = 5;
+    const PAYLOAD: u32 = 3;
+    /// No more stands before a payload.
+    const HEAD_BYTES: usize = 32;
+    let (entries, mut written) = (std::mem::take(&mut append.entries), Written::default());
+    let room = |entry: &pb::Entry| HEAD_BYTES + write::payload_room(&entry.payload);
+    written.fields().reserve(append.encoded_len() + entries.iter().map(room).sum::<usize>());
+    append.encode_raw(written.fields());
+    for mut entry in entries {
+        write::head(ENTRIES, entry.encoded_len(), written.fields());
+        let payload = std::mem::take(&mut entry.payload);
+        entry.encode_raw(written.fields());
+        written.payload(PAYLOAD, &payload);
+    }
+    written
 }
 
 pub fn append(from: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Malformed> {
@@ -247,13 +270,33 @@ mod tests {
     }
 
     #[test]
-    fn no_entry_pins_the_frame_that_it_came_in() {
-        for len in [10, 1 << 20] {
-            let frame = Bytes::from(vec![7; len + 100]);
-            let (kind, payload) = (pb::entry::Kind::Normal as i32, frame.slice(50..50 + len));
+    fn no_small_entry_pins_the_buffer_that_it_came_in() {
+        for len in [10, LARGE_BYTES - 1, LARGE_BYTES] {
+            let buffer = Bytes::from(vec![7; len + 100]);
+            let (kind, payload) = (pb::entry::Kind::Normal as i32, buffer.slice(50..50 + len));
             let kept = entry(pb::Entry { log_id: Some(pb::LogId::default()), kind, payload }).unwrap();
-            assert!(frame.is_unique(), "{len} bytes");
-            assert_eq!(kept.payload, EntryPayload::Normal(EntryBytes(frame.slice(50..50 + len))));
+            assert_eq!(buffer.is_unique(), len < LARGE_BYTES, "{len} bytes");
+            assert_eq!(kept.payload, EntryPayload::Normal(EntryBytes(buffer.slice(50..50 + len))));
+        }
+    }
+
+    #[test]
+    fn an_append_is_written_as_prost_writes_it() {
+        let log_id = Some(pb::LogId { term: u64::MAX, index: u64::MAX });
+        let entries = [0, 1, 300, LARGE_BYTES, 5, write::COPIED_BYTES + 1].map(|len| pb::Entry {
+            log_id,
+            kind: len as i32 % 3,
+            payload: vec![len as u8; len].into(),
+        });
+        for count in 0..=entries.len() {
+            let append = pb::AppendRequest {
+                envelope: Some(pb::Envelope { from_node: 1, ..Default::default() }),
+                vote: Some(pb::Vote { term: 3, node: 1, committed: true }),
+                prev: log_id,
+                committed: log_id,
+                entries: entries[..count].to_vec(),
+            };
+            assert!(written(append.clone()).to_vec() == append.encode_to_vec(), "with {count} entries");
         }
     }
 

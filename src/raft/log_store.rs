@@ -81,7 +81,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     /// Reads piece by piece: a restart applies the log since its snapshot, which may be far larger
-    /// than what should be in memory at once.
+    /// than what should be in memory at once. Only apply reads so, and it is through with what stands before.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -89,7 +89,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let pieces = Pieces { store: self.clone(), left: bounds(&range), ready: Vec::new().into_iter() };
+        let left = bounds(&range);
+        self.log.applied_before(left.start);
+        let pieces = Pieces { store: self.clone(), left, ready: Vec::new().into_iter() };
         Box::pin(stream::try_unfold(pieces, Pieces::next))
     }
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use hyper_util::rt::TokioIo;
 use openraft::alias::{SnapshotOf, VoteOf};
@@ -22,6 +23,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
+use prost::{DecodeError, Message};
 use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -34,11 +36,14 @@ use super::thrift::{self, Follower, Spares};
 use super::types::{Member, TypeConfig};
 use crate::proto::internal as pb;
 use crate::proto::internal::peer_client::PeerClient;
+use crate::proto::outgoing::{self, Read};
 use crate::types::{NodeId, limits};
 
 /// Forwarded calls that waited behind a connect which took all its time fail with it, for so long. Else each would
 /// make a connect of its own, one after the other.
 const FAIL_TOGETHER: Duration = Duration::from_millis(50);
+
+const APPEND_STREAM: &str = "/wharf.internal.v1.Peer/AppendStream";
 
 type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 type BoxStream<'a, T> = std::pin::Pin<Box<dyn Stream<Item = T> + Send + 'a>>;
@@ -138,10 +143,14 @@ impl Channels {
     }
 
     pub fn client(&self, node: NodeId, addr: &str, purpose: Purpose) -> PeerClient<Channel> {
-        PeerClient::new(self.get(node, addr, purpose))
-            .max_decoding_message_size(limits::MAX_PEER_MESSAGE_BYTES)
-            .max_encoding_message_size(limits::MAX_PEER_MESSAGE_BYTES)
+        client_of(self.get(node, addr, purpose))
     }
+}
+
+fn client_of(channel: Channel) -> PeerClient<Channel> {
+    PeerClient::new(channel)
+        .max_decoding_message_size(limits::MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(limits::MAX_PEER_MESSAGE_BYTES)
 }
 
 /// Set while this node stands because the leader is gone: its votes say so. See `failover`.
@@ -213,12 +222,16 @@ impl Client {
         self.network.peers.envelope(self.target, self.member.incarnation)
     }
 
-    fn client(&self) -> PeerClient<Channel> {
+    fn channel(&self) -> Channel {
         let purpose = if self.kind == Kind::Snapshot { Purpose::Snapshot } else { Purpose::Raft };
         // openraft keeps a client for as long as a node is a member: its address may have changed since.
         let now = self.network.peers.member(self.target).filter(|now| now.incarnation == self.member.incarnation);
         let addr = now.map_or_else(|| self.member.peer_addr.clone(), |now| now.peer_addr);
-        self.network.channels.client(self.target, &addr, purpose)
+        self.network.channels.get(self.target, &addr, purpose)
+    }
+
+    fn client(&self) -> PeerClient<Channel> {
+        client_of(self.channel())
     }
 
     fn timed_out(&self, action: RPCTypes, after: Duration) -> Timeout<TypeConfig> {
@@ -294,11 +307,11 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let mut envelope = Some(self.envelope());
             let requests = futures::stream::iter([first]).chain(requests).map(move |request| {
                 counter.fetch_add(1, Ordering::Relaxed);
-                convert::append_to_proto(envelope.take(), &request)
+                convert::written(convert::append_to_proto(envelope.take(), &request))
             });
-            let mut client = self.client();
+            let call = outgoing::call(self.channel(), APPEND_STREAM, requests, limits::MAX_PEER_MESSAGE_BYTES);
             let limit = Duration::from_millis(limits::PEER_CONNECT_MS);
-            let answers = self.call(RPCTypes::AppendEntries, limit, client.append_stream(requests)).await?;
+            let answers = self.call(RPCTypes::AppendEntries, limit, call).await?;
             let answers = Answers { client: self, answers, follower, sent, received: 0 };
             let stream = futures::stream::unfold(Some(answers), |answers| async move {
                 let mut answers = answers?;
@@ -385,6 +398,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
     fn backoff(&self) -> Option<Backoff> {
         let steps = [10, 20, 40, 80, 160, 320].into_iter().chain(std::iter::repeat(500));
         Some(Backoff::new(steps.map(Duration::from_millis)))
+    }
+}
+
+impl Read for pb::AppendResponse {
+    fn read(message: Bytes) -> Result<Self, DecodeError> {
+        Self::decode(message)
     }
 }
 

@@ -112,6 +112,9 @@ pub trait Log: Send + Sync + 'static {
     /// reached; one at least, if there is one.
     fn read(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Read>;
 
+    /// The entries before this one are applied. A hint: they may be read as before, but need not be at hand.
+    fn applied_before(&self, index: u64);
+
     /// Bytes of log after this index: what a restart would replay on top of a snapshot there.
     fn bytes_after(&self, index: Option<u64>) -> u64;
 

@@ -109,6 +109,8 @@ impl Log for MemoryLog {
         Ok(Read::Ready(inner.entries.range(from..to).take_while(within).cloned().collect()))
     }
 
+    fn applied_before(&self, _index: u64) {}
+
     fn bytes_after(&self, index: Option<u64>) -> u64 {
         let inner = self.inner.lock();
         let from = index.map_or(0, |index| inner.position(index + 1));

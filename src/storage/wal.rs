@@ -381,17 +381,22 @@ impl Log for Wal {
     }
 
     fn read(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Read> {
-        let inner = self.shared.lock_alive()?;
+        let mut inner = self.shared.lock_alive()?;
         let plan = inner.index.plan(range, max_bytes);
         if plan.places.is_empty() {
             return Ok(Read::Ready(plan.cached));
         }
+        inner.index.missed();
         let fetch = self.fetch(&inner, plan);
         drop(inner);
         match self.flusher {
             Flusher::Thread => Ok(Read::Blocking(Box::new(fetch))),
             _ => Ok(Read::Ready(fetch()?)),
         }
+    }
+
+    fn applied_before(&self, index: u64) {
+        self.shared.lock().index.applied_before(index);
     }
 
     fn bytes_after(&self, index: Option<u64>) -> u64 {

@@ -316,8 +316,12 @@ pub const SNAPSHOTS_KEPT: usize = 2;
 pub const SNAPSHOT_FRAME_BYTES: usize = 256 << 10;
 /// While a snapshot is written or removed, the disk is left to others for so long at the most, again and again.
 pub const SNAPSHOT_REST_MS: u64 = 8;
-/// Bytes of the log's tail that stay in memory.
+/// Bytes of the log's tail that stay in memory, at the most.
 pub const LOG_CACHE_BYTES: usize = 8 << 20;
+/// The same while apply and all followers keep up.
+pub const LOG_CACHE_LEAN_BYTES: usize = 1 << 20;
+/// After a reader had to go to the disk, the whole cache is used for so many entries.
+pub const LOG_CACHE_FULL_FOR_ENTRIES: u64 = 4_096;
 /// Disk space set aside for completions and snapshots, at least.
 pub const DISK_RESERVE_BYTES: u64 = 256 << 20;
 

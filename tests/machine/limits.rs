@@ -26,6 +26,7 @@ use wharf::types::limits::{
 use crate::stage::Stage;
 
 mod beside;
+mod room;
 
 /// A stage with the queue `mail`.
 fn stage() -> Stage {
@@ -427,82 +428,6 @@ fn kinds_of_a_queue() {
     let refused = submit(&mut stage, NewPackage { kind: "one more".into(), ..package("late") });
     assert!(matches!(&refused, Err(Reject::TooManyKinds { queue, .. }) if queue == "mail"), "{refused:?}");
     assert_ok(submit(&mut stage, NewPackage { kind: "kind0".into(), ..package("known") }));
-}
-
-#[test]
-fn a_full_queue() {
-    let mut stage = stage_with(QueueSettings { max_packages: Some(2), ..QueueSettings::default() });
-    assert_ok(submit(&mut stage, package("a")));
-    assert_ok(submit(&mut stage, package("b")));
-    let refused = submit(&mut stage, package("c"));
-    assert!(matches!(&refused, Err(Reject::QueueFull { limit: 2, .. })), "{refused:?}");
-    // A repeat is answered also when it is full.
-    assert_ok(submit(&mut stage, package("a")));
-    // All or nothing: the one that does not fit refuses the others.
-    let atomic = Op::Submit(Submit { packages: vec![package("a"), package("d")], atomic: true });
-    let refused = one(&mut stage, atomic);
-    assert!(matches!(&refused, Err(Reject::AtomicRefused { index: 1, .. })), "{refused:?}");
-
-    let mut stage = stage_with(QueueSettings { max_bytes: Some(10_000), ..QueueSettings::default() });
-    let with = |id: &str| NewPackage { payload: Bytes::from(vec![0; 6_000]), ..package(id) };
-    assert_ok(submit(&mut stage, with("a")));
-    let refused = submit(&mut stage, with("b"));
-    assert!(matches!(&refused, Err(Reject::QueueFull { limit: 10_000, .. })), "{refused:?}");
-}
-
-/// Atomic submits count their own packages against the limits: 3 do not fit where 2 do.
-#[test]
-fn an_atomic_submit_counts_itself() {
-    let mut stage = stage_with(QueueSettings { max_packages: Some(2), ..QueueSettings::default() });
-    let packages = vec![package("a"), package("b"), package("c")];
-    let refused = one(&mut stage, Op::Submit(Submit { packages, atomic: true }));
-    assert!(matches!(&refused, Err(Reject::AtomicRefused { index: 2, .. })), "{refused:?}");
-    assert!(stage.machine.package("mail", "a").is_err(), "a refused atomic submit left a package");
-}
-
-#[test]
-fn memory() {
-    let mut stage = stage();
-    let settings = ClusterSettings { memory_budget_bytes: Some(1 << 20), ..ClusterSettings::default() };
-    assert_ok(one(&mut stage, Op::SetCluster(SetCluster { settings: Some(settings) })));
-    let with = |id: &str| NewPackage { payload: Bytes::from(vec![0; 600 << 10]), ..package(id) };
-    assert_ok(submit(&mut stage, with("a")));
-    let refused = submit(&mut stage, with("b"));
-    assert!(matches!(&refused, Err(Reject::MemoryBudget { limit_bytes }) if *limit_bytes == 1 << 20), "{refused:?}");
-}
-
-#[test]
-fn labels_take_memory() {
-    let mut stage = stage();
-    let settings = ClusterSettings { memory_budget_bytes: Some(64 << 10), ..ClusterSettings::default() };
-    assert_ok(one(&mut stage, Op::SetCluster(SetCluster { settings: Some(settings) })));
-    let labels: BTreeMap<String, String> = (0..10).map(|n| (n.to_string(), long(MAX_LABEL_VALUE_BYTES))).collect();
-    let with = |id: &str| NewPackage { labels: labels.clone(), ..package(id) };
-    for id in ["a", "b", "c", "d", "e", "f"] {
-        assert_ok(submit(&mut stage, with(id)));
-    }
-    let refused = submit(&mut stage, with("g"));
-    assert!(matches!(&refused, Err(Reject::MemoryBudget { .. })), "{refused:?}");
-}
-
-/// Finished packages go first under memory pressure: their results make room.
-#[test]
-fn memory_pressure_evicts_what_is_finished() {
-    let mut stage = stage();
-    let fence = leased(&mut stage, "done");
-    let completion = Completion {
-        queue: "mail".into(),
-        id: "done".into(),
-        fence,
-        result: Bytes::from(vec![0; 600 << 10]),
-        ..Completion::default()
-    };
-    assert_ok(one(&mut stage, Op::Complete(Complete { speaker: None, completions: vec![completion] })));
-    let settings = ClusterSettings { memory_budget_bytes: Some(1 << 20), ..ClusterSettings::default() };
-    assert_ok(one(&mut stage, Op::SetCluster(SetCluster { settings: Some(settings) })));
-    assert_ok(submit(&mut stage, NewPackage { payload: Bytes::from(vec![0; 600 << 10]), ..package("new") }));
-    let done = stage.machine.package("mail", "done").expect("its tombstone is left, or its bare state");
-    assert!(done.body.is_none() || done.result_evicted, "{done:?}");
 }
 
 #[test]

@@ -9,9 +9,9 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use prost::{DecodeError, Message};
 
 use super::super::packages::{malformed, submitted};
-use super::super::stream::Read;
 use super::super::{Error, NewPackage, Taken, ids};
 use crate::env::Env;
+use crate::proto::outgoing::Read;
 use crate::proto::read::varint;
 use crate::proto::v1::SubmitResult;
 use crate::proto::write::{self, Written};

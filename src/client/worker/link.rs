@@ -14,6 +14,7 @@ use tonic::Streaming;
 use super::super::doubt::DOUBT;
 use super::super::nodes::Node;
 use super::super::{Client, Error, stream};
+use crate::proto::outgoing::Read;
 use crate::proto::read;
 use crate::proto::v1::work_request::Request;
 use crate::proto::v1::work_response::Response;
@@ -65,7 +66,7 @@ impl Up {
     }
 }
 
-impl stream::Read for WorkResponse {
+impl Read for WorkResponse {
     fn read(message: Bytes) -> Result<Self, DecodeError> {
         read::heard(&message).map_or_else(|| Self::decode(message), Ok)
     }

@@ -31,9 +31,12 @@ type Entry = u64;
 const FREE: Entry = 0;
 /// Places of the smallest table. Each larger one has twice as many as the one before.
 const LEAST: usize = 4;
-/// Places of a table that fills a huge page. Then there come more tables, not larger ones: one that grows holds up the node until
-/// all of its entries have moved.
+/// Places of a table that fills a huge page. Then there come more tables, not larger ones: a table is there twice while it grows.
 const WHOLE: usize = HUGE_PAGE_BYTES / size_of::<Entry>();
+/// To move all entries of a table at once would hold up the node for 10 ms. So those of so many places go at a time, and so many
+/// new ones come in between: a table takes a sixteenth more at the most, until it is left.
+const PLACES_A_STEP: u64 = 512;
+const INSERTS_A_STEP: usize = 32;
 
 /// From an id's hash to what is known under it; equality is decided by whoever holds the ids. A few bits of the hash
 /// are kept, and one table has both: there are millions of entries, and each look at one is a wait for memory. A false
@@ -43,23 +46,56 @@ pub struct Ids {
     /// By the lowest bits of what is kept of the hash. They are split one after the other, round after round, and one bit more
     /// counts for those that had their turn (*linear hashing*, Litwin 1980).
     shards: Vec<Table>,
+    leaving: Option<Box<Leaving>>,
     len: usize,
     salt: [u64; 2],
 }
 
+/// A table that became too full. Its entries move into the shards that took its place, by the order of their hashes.
+#[derive(Clone, Debug)]
+struct Leaving {
+    table: Table,
+    /// One larger, or two among which it is split.
+    heirs: [usize; 2],
+    /// What stands here under a lower hash has moved, and counts no more.
+    moved: u64,
+    inserts: usize,
+}
+
+impl Leaving {
+    fn holds(&self, short: u32, shard: usize) -> bool {
+        self.heirs.contains(&shard) && u64::from(short) >= self.moved
+    }
+}
+
 impl Default for Ids {
     fn default() -> Self {
-        Self { shards: vec![Table::default()], len: 0, salt: SALT.get().copied().unwrap_or_default() }
+        Self { shards: vec![Table::default()], leaving: None, len: 0, salt: SALT.get().copied().unwrap_or_default() }
     }
 }
 
 impl Ids {
-    /// What is kept of a hash, and the number of its shard. All of it counts, and the salt.
-    fn locate(&self, hash: u128) -> (u32, usize) {
+    /// What is kept of a hash. All of it counts, and the salt.
+    fn short(&self, hash: u128) -> u32 {
         let [low, high] = [hash as u64 ^ self.salt[0], (hash >> 64) as u64 ^ self.salt[1]];
         let product = u128::from(low) * u128::from(high);
-        let short = ((product ^ (product >> 64)) as u32).max(1);
-        (short, self.shard_of(short))
+        ((product ^ (product >> 64)) as u32).max(1)
+    }
+
+    fn table(&self, short: u32) -> &Table {
+        let shard = self.shard_of(short);
+        match &self.leaving {
+            Some(leaving) if leaving.holds(short, shard) => &leaving.table,
+            _ => &self.shards[shard],
+        }
+    }
+
+    fn table_mut(&mut self, short: u32) -> &mut Table {
+        let shard = self.shard_of(short);
+        match &mut self.leaving {
+            Some(leaving) if leaving.holds(short, shard) => &mut leaving.table,
+            _ => &mut self.shards[shard],
+        }
     }
 
     fn shard_of(&self, short: u32) -> usize {
@@ -75,8 +111,8 @@ impl Ids {
 
     /// Which of several comes first is not the same on every node.
     pub fn find(&self, hash: u128, mut is_it: impl FnMut(Known) -> bool) -> Option<Known> {
-        let (short, shard) = self.locate(hash);
-        let alike = self.shards[shard].row(short).filter(|(_, entry)| short_of(*entry) == short);
+        let short = self.short(hash);
+        let alike = self.table(short).row(short).filter(|(_, entry)| short_of(*entry) == short);
         alike.map(|(_, entry)| open(entry)).find(|known| is_it(*known))
     }
 
@@ -87,51 +123,73 @@ impl Ids {
 
     /// Asks for the memory where a search for this hash will begin, and mostly end.
     pub fn fetch(&self, hash: u128) {
-        let (short, shard) = self.locate(hash);
-        let table = &self.shards[shard];
+        let short = self.short(hash);
+        let table = self.table(short);
         fetch_bytes(table.places.as_ptr().wrapping_add(table.home(short)).cast(), size_of::<[Entry; 6]>());
     }
 
     pub fn insert(&mut self, hash: u128, known: Known) {
-        let (round, next) = (self.round(), self.shards.len() - self.round());
-        // Those of one round fill alike. Each has its own limit below three quarters, or all would be split at once.
-        if self.shards[next].len * round > WHOLE / 16 * (9 * round + 3 * next) {
-            self.split(next);
+        if self.leaving.is_none() {
+            self.leaving = self.too_full();
         }
-        self.put(pack(self.locate(hash).0, known));
+        if let Some(leaving) = self.leaving.take() {
+            self.leaving = self.move_on(leaving);
+        }
+        let short = self.short(hash);
+        self.table_mut(short).put(pack(short, known));
         self.len += 1;
     }
 
-    fn split(&mut self, shard: usize) {
-        let before = std::mem::replace(&mut self.shards[shard], Table::with_places(WHOLE));
-        self.shards.push(Table::with_places(WHOLE));
-        before.entries().for_each(|entry| self.put(entry));
+    /// Takes out the table whose turn it is, if that is too full, and puts empty ones in its place. Much stays free, so that rows are short.
+    fn too_full(&mut self) -> Option<Box<Leaving>> {
+        let (round, next) = (self.round(), self.shards.len() - self.round());
+        let (len, places) = (self.shards[next].len, self.shards[next].places.len());
+        let mut heirs = [next; 2];
+        if places < WHOLE {
+            if (len + 1) * 16 <= places * 10 {
+                return None;
+            }
+        // Those of one round fill alike. Each has its own limit below three quarters, or all would be split at once.
+        } else if len * round <= WHOLE / 16 * (9 * round + 3 * next) {
+            return None;
+        } else {
+            heirs[1] = self.shards.len();
+            self.shards.push(Table::with_places(WHOLE));
+        }
+        let table = std::mem::replace(&mut self.shards[next], Table::with_places((2 * places).clamp(LEAST, WHOLE)));
+        Some(Box::new(Leaving { table, heirs, moved: 0, inserts: 0 }))
     }
 
-    fn put(&mut self, entry: Entry) {
-        let shard = self.shard_of(short_of(entry));
-        let table = &mut self.shards[shard];
-        // Much stays free, so that rows are short. A whole one is split before, unless hashes are not what they should be.
-        let sixteenths = if table.places.len() < WHOLE { 10 } else { 13 };
-        if (table.len + 1) * 16 > table.places.len() * sixteenths {
-            table.grow();
+    /// Once for each insert. None: all has moved.
+    fn move_on(&mut self, mut leaving: Box<Leaving>) -> Option<Box<Leaving>> {
+        const ALL: u64 = 1 << 32;
+        if leaving.inserts.is_multiple_of(INSERTS_A_STEP) {
+            let upto = ALL.min(leaving.moved + ALL * PLACES_A_STEP / leaving.table.places.len().max(1) as u64);
+            for entry in leaving.table.between(leaving.moved as u32, (upto - 1) as u32) {
+                let shard = self.shard_of(short_of(entry));
+                self.shards[shard].put(entry);
+            }
+            leaving.moved = upto;
         }
-        table.put(entry);
+        leaving.inserts += 1;
+        (leaving.moved < ALL).then_some(leaving)
     }
 
     pub fn remove(&mut self, hash: u128, known: Known) {
-        let (short, shard) = self.locate(hash);
-        if let Some(place) = self.shards[shard].place_of(pack(short, known)) {
-            self.shards[shard].vacate(place);
+        let short = self.short(hash);
+        let table = self.table_mut(short);
+        if let Some(place) = table.place_of(pack(short, known)) {
+            table.vacate(place);
             self.len -= 1;
         }
     }
 
     /// What is there changes into something else under the same id.
     pub fn replace(&mut self, hash: u128, known: Known, by: Known) {
-        let (short, shard) = self.locate(hash);
-        if let Some(place) = self.shards[shard].place_of(pack(short, known)) {
-            self.shards[shard].set(place, pack(short, by));
+        let short = self.short(hash);
+        let table = self.table_mut(short);
+        if let Some(place) = table.place_of(pack(short, known)) {
+            table.set(place, pack(short, by));
         }
     }
 
@@ -219,21 +277,35 @@ impl Table {
         self.row(short_of(wanted)).find(|(_, entry)| *entry == wanted).map(|(place, _)| place)
     }
 
-    fn entries(&self) -> impl Iterator<Item = Entry> {
-        self.places.iter().map(|place| Entry::from_ne_bytes(*place)).filter(|entry| *entry != FREE)
-    }
-
-    fn grow(&mut self) {
-        let wider = Self::with_places((self.places.len() * 2).max(LEAST));
-        std::mem::replace(self, wider).entries().for_each(|entry| self.put(entry));
+    /// The entries whose hashes lie between these two, with both.
+    fn between(&self, lowest: u32, highest: u32) -> impl Iterator<Item = Entry> {
+        let (places, first) = (self.places.len(), self.home(lowest));
+        let end = (self.home(highest) + self.row(highest).count()).min(first + places);
+        let rows = self.places[first..end.min(places)].iter().chain(&self.places[..end.saturating_sub(places)]);
+        let wanted = lowest.max(1)..=highest;
+        rows.map(|place| Entry::from_ne_bytes(*place)).filter(move |entry| wanted.contains(&short_of(*entry)))
     }
 
     /// At the end of its row.
     fn put(&mut self, entry: Entry) {
-        let short = short_of(entry);
-        let place = (self.home(short) + self.row(short).count()) & (self.places.len() - 1);
-        self.set(place, entry);
+        // It was left long before, unless hashes are not what they should be.
+        if (self.len + 1) * 8 > self.places.len() * 7 {
+            self.grow();
+        }
+        let (short, last) = (short_of(entry), self.places.len() - 1);
+        let mut place = self.home(short);
+        let places = &mut *self.places;
+        while Entry::from_ne_bytes(places[place]) != FREE {
+            place = (place + 1) & last;
+        }
+        places[place] = entry.to_ne_bytes();
         self.len += 1;
+    }
+
+    #[cold]
+    fn grow(&mut self) {
+        let wider = Self::with_places(2 * self.places.len());
+        std::mem::replace(self, wider).between(0, u32::MAX).for_each(|entry| self.put(entry));
     }
 
     fn vacate(&mut self, mut free: usize) {
@@ -373,6 +445,42 @@ mod tests {
         }
     }
 
+    /// What happened: the insert at which a table was split took 8 to 12 ms.
+    #[test]
+    fn no_insert_moves_many_and_all_is_found_meanwhile() {
+        let hash = |slot: u32| Named::from(slot.to_string().as_str()).hash;
+        let settled = |ids: &Ids| ids.shards.iter().map(|table| table.len).sum::<usize>();
+        let has = |ids: &Ids, slot, known| ids.find(hash(slot), |found| found == known).is_some();
+        let mut ids = Ids { salt: SOME_SALT, ..Ids::default() };
+        let mut meanwhile = 0;
+        for slot in 0..400_000 {
+            let (before, was_leaving) = (settled(&ids), ids.leaving.is_some());
+            ids.insert(hash(slot), Known::Package(slot));
+            let Some(leaving) = &ids.leaving else { continue };
+            let taken_out = if was_leaving { 0 } else { leaving.table.len };
+            assert!(settled(&ids) + taken_out <= before + PLACES_A_STEP as usize, "at {slot}");
+            // An older one becomes a tombstone, goes, and is there again.
+            let (old, package, grave) = (slot / 2, Known::Package(slot / 2), Known::Grave(slot / 2));
+            ids.replace(hash(old), package, grave);
+            assert!(has(&ids, old, grave) && !has(&ids, old, package), "{old} at {slot}");
+            ids.remove(hash(old), grave);
+            assert!(!has(&ids, old, grave), "{old} at {slot}");
+            ids.insert(hash(old), package);
+            meanwhile += 1;
+        }
+        assert!(meanwhile > 20_000 && ids.shards.len() == 4 && ids.leaving.is_none(), "{meanwhile} came meanwhile");
+        assert!((0..400_000).all(|slot| has(&ids, slot, Known::Package(slot))));
+        assert_eq!((settled(&ids), ids.len()), (400_000, 400_000), "each is there once");
+    }
+
+    #[test]
+    fn a_table_that_fills_out_of_turn_grows() {
+        let mut table = Table::with_places(LEAST);
+        (1..=1_000).for_each(|short| table.put(pack(short << 20, Known::Package(short))));
+        assert!((1..=1_000).all(|short| table.place_of(pack(short << 20, Known::Package(short))).is_some()));
+        assert_eq!((table.len, table.places.len()), (1_000, 2_048));
+    }
+
     #[test]
     fn ids_that_were_chosen_to_stand_at_one_place_do_not() {
         // Alike in all but some bits of one half.
@@ -387,7 +495,8 @@ mod tests {
             });
             assert_eq!(found, Some(Known::Package(7)));
             assert!(looks < 10, "{looks} looks");
-            let longest = (0..10_000).map(|slot| ids.shards[0].row(ids.locate(hash(slot)).0).count()).max();
+            let longest =
+                (0..10_000).map(|slot| ids.short(hash(slot))).map(|short| ids.table(short).row(short).count()).max();
             assert!(longest < Some(100), "a row of {longest:?}");
         }
     }

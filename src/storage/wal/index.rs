@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use crate::storage::log::{Ends, Entry, LogId, Vote};
+use crate::types::limits;
 
 /// Where a record stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +36,8 @@ pub struct Index {
     /// The newest entries, without a hole up to the last.
     cache: VecDeque<Entry>,
     cache_bytes: usize,
+    /// Until this entry is applied, the cache keeps all that it has room for.
+    keeps_until: u64,
 }
 
 /// Where the entries of a read are: first those on disk, then those in memory.
@@ -151,7 +154,27 @@ impl Index {
 
     /// Lets the oldest cached entries go until `limit_bytes` are kept. What is not on disk stays.
     pub fn evict(&mut self, limit_bytes: usize) {
-        while self.cache_bytes > limit_bytes && self.oldest_cached().is_some_and(|slot| slot.place.is_some()) {
+        self.evict_before(u64::MAX, limit_bytes);
+    }
+
+    /// Keeps few of the entries before this one, unless somebody has missed some lately. Then the next ones come into memory that is
+    /// still in the processor's caches.
+    pub fn applied_before(&mut self, index: u64) {
+        if index >= self.keeps_until {
+            self.evict_before(index, limits::LOG_CACHE_LEAN_BYTES);
+        }
+    }
+
+    /// A reader was further behind than the cache reaches.
+    pub fn missed(&mut self) {
+        self.keeps_until = self.end() + limits::LOG_CACHE_FULL_FOR_ENTRIES;
+    }
+
+    fn evict_before(&mut self, index: u64, limit_bytes: usize) {
+        while self.cache_bytes > limit_bytes
+            && self.cache.front().is_some_and(|oldest| oldest.id.index < index)
+            && self.oldest_cached().is_some_and(|slot| slot.place.is_some())
+        {
             self.uncache();
         }
     }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use tonic::transport::Endpoint;
 
 use super::super::history::{Fault, Recorder};
-use super::faults::node_name;
+use super::crew::node_name;
 use super::mutations;
 use crate::cli::local;
 use crate::client::Client;

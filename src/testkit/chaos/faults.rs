@@ -11,15 +11,13 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::super::history::{self, Recorder};
+use super::super::history;
 use super::super::sim::plan::Target;
-use super::super::workload::{WorkerProcess, WorkerSpec};
-use super::errands::{self, Nodes};
-use super::ground::Ground;
+use super::crew::{Crew, node_name};
+use super::errands;
 use super::links::{self, Inbound, Links};
 use super::plan::{Fault, Kind, Plan, Planned};
 use crate::cli::local;
-use crate::client::Client;
 use crate::types::NodeId;
 
 /// Who leads is looked for so long.
@@ -39,10 +37,6 @@ const DONE_WITHIN: Duration = Duration::from_secs(60);
 /// While waiting for that, nodes are looked after so often.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const COUNTERS: [&str; 3] = ["deaf", "lossy", "torn"];
-
-pub fn node_name(node: NodeId) -> String {
-    format!("node-{node}")
-}
 
 /// A fault of the plan that was tried.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -93,43 +87,6 @@ struct Active {
     until: Instant,
     tried: Tried,
     hold: Hold,
-}
-
-/// Everybody whom a fault may hit, and who does what an operator would.
-pub struct Crew {
-    pub nodes: Nodes,
-    pub ground: Ground,
-    /// By their numbers, from 1 on; None: it does not run.
-    pub workers: Vec<Option<WorkerProcess>>,
-    pub specs: Vec<WorkerSpec>,
-    pub client: Client,
-    pub recorder: Recorder,
-    /// The number of the node that comes and goes.
-    pub spare: NodeId,
-}
-
-impl Crew {
-    pub async fn kill(&self, node: NodeId) -> anyhow::Result<()> {
-        self.recorder.fault(&node_name(node), history::Fault::Killed);
-        self.nodes.lock().await.kill(node).await
-    }
-
-    /// Starts a node that does not run. It may have left meanwhile.
-    async fn start(&self, node: NodeId) -> anyhow::Result<()> {
-        let mut nodes = self.nodes.lock().await;
-        if nodes.node(node).is_ok_and(|node| !node.runs()) {
-            nodes.restart(node)?;
-            self.recorder.fault(&node_name(node), history::Fault::Healed);
-        }
-        Ok(())
-    }
-
-    pub fn start_worker(&mut self, worker: u64) -> anyhow::Result<()> {
-        let place = worker as usize - 1;
-        let started = self.specs[place].clone().spawn_process(&std::env::current_exe()?, &[])?;
-        self.workers[place] = Some(started);
-        Ok(())
-    }
 }
 
 /// See the module.

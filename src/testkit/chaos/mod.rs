@@ -9,6 +9,7 @@
 //! inconclusive; what cannot be done here is told with why, and never counted. Nothing of the machine is changed that
 //! does not go with the process.
 
+pub mod crew;
 pub mod errands;
 pub mod faults;
 pub mod ground;

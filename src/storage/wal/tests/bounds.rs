@@ -173,3 +173,28 @@ fn a_new_log_is_small_at_first_and_keeps_its_tail_in_memory() {
     let grown = [1, 2, 3, 4].map(|number| bytes(number) / limits::FIRST_SEGMENT_BYTES);
     assert_eq!(grown, [1, 2, 4, 4], "each is twice the one before, up to the limit");
 }
+
+#[test]
+fn what_is_applied_leaves_memory_unless_a_reader_has_missed_some_lately() {
+    const LEAN: usize = limits::LOG_CACHE_LEAN_BYTES;
+    let log = create(&SimDisk::new(), Options { flusher: Flusher::Inline, ..Options::default() }).expect("created");
+    let append = |indexes: Range<u64>, bytes| {
+        log.append(indexes.map(|index| entry(1, index, bytes)).collect(), Box::new(|_| {})).expect("accepted");
+    };
+    let cached = || log.shared.lock().index.cached();
+    append(0..12, LEAN / 3);
+    log.applied_before(5);
+    assert_eq!(cached(), 7, "what is not applied stays");
+    log.applied_before(12);
+    assert_eq!(cached(), 2);
+
+    let read = log.read(3..12, u64::MAX).and_then(Read::wait).expect("readable");
+    assert!(read == (3..12).map(|index| entry(1, index, LEAN / 3)).collect::<Vec<_>>());
+    let until = 12 + limits::LOG_CACHE_FULL_FOR_ENTRIES;
+    append(12..20, LEAN / 3);
+    append(20..until, 1);
+    log.applied_before(until - 1);
+    assert_eq!(cached() as u64, until - 10);
+    log.applied_before(until);
+    assert_eq!(cached() as u64, until - 18);
+}
