@@ -178,9 +178,10 @@ fn a_new_log_is_small_at_first_and_keeps_its_tail_in_memory() {
 fn what_is_applied_leaves_memory_unless_a_reader_has_missed_some_lately() {
     const LEAN: usize = limits::LOG_CACHE_LEAN_BYTES;
     let log = create(&SimDisk::new(), Options { flusher: Flusher::Inline, ..Options::default() }).expect("created");
-    let append = |indexes: Range<u64>, bytes| {
-        log.append(indexes.map(|index| entry(1, index, bytes)).collect(), Box::new(|_| {})).expect("accepted");
+    let entries = |indexes: Range<u64>, bytes| -> Vec<_> {
+        indexes.map(|index| Entry { id: id(1, index), kind: Kind::Normal, payload: vec![7; bytes].into() }).collect()
     };
+    let append = |indexes, bytes| log.append(entries(indexes, bytes), Box::new(|_| {})).expect("accepted");
     let cached = || log.shared.lock().index.cached();
     append(0..12, LEAN / 3);
     log.applied_before(5);
@@ -189,7 +190,7 @@ fn what_is_applied_leaves_memory_unless_a_reader_has_missed_some_lately() {
     assert_eq!(cached(), 2);
 
     let read = log.read(3..12, u64::MAX).and_then(Read::wait).expect("readable");
-    assert!(read == (3..12).map(|index| entry(1, index, LEAN / 3)).collect::<Vec<_>>());
+    assert!(read == entries(3..12, LEAN / 3));
     let until = 12 + limits::LOG_CACHE_FULL_FOR_ENTRIES;
     append(12..20, LEAN / 3);
     append(20..until, 1);
