@@ -141,6 +141,7 @@ impl Ids {
     }
 
     /// Takes out the table whose turn it is, if that is too full, and puts empty ones in its place. Much stays free, so that rows are short.
+    /// Whole ones of one round fill alike: each has its own limit below three quarters, or all would be split at once.
     fn too_full(&mut self) -> Option<Box<Leaving>> {
         let (round, next) = (self.round(), self.shards.len() - self.round());
         let (len, places) = (self.shards[next].len, self.shards[next].places.len());
@@ -149,7 +150,6 @@ impl Ids {
             if (len + 1) * 16 <= places * 10 {
                 return None;
             }
-        // Those of one round fill alike. Each has its own limit below three quarters, or all would be split at once.
         } else if len * round <= WHOLE / 16 * (9 * round + 3 * next) {
             return None;
         } else {

@@ -175,7 +175,10 @@ impl Faults {
         }
         self.end_over().await?;
         let deadline = now + DONE_WITHIN;
-        while !(self.active.is_empty() && self.restarts.is_empty()) && Instant::now() < deadline {
+        // A node may die of a fault in its very last moment, and nobody looks after this.
+        while !(self.active.is_empty() && self.restarts.is_empty() && self.excuses.are_over())
+            && Instant::now() < deadline
+        {
             self.supervise().await?;
             self.end_over().await?;
             sleep(LOOK_EVERY).await;
@@ -515,6 +518,11 @@ impl Excuses {
         self.0.retain(|_, until| now <= *until);
         excused
     }
+
+    /// Whatever those faults did was looked at.
+    fn are_over(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 impl Tried {
@@ -565,5 +573,16 @@ mod tests {
         let late = over + SEEN_WITHIN * 2;
         assert_eq!(excuses.look([1, 2].into_iter(), late), BTreeSet::from([1]));
         assert!(excuses.look([1].into_iter(), late).is_empty(), "what ends later has another cause");
+    }
+
+    /// `--for 30s --seed 3586155299`: a node was killed for its memory just as all was healed, and never started again.
+    #[test]
+    fn healing_looks_on_for_as_long_as_a_node_may_end() {
+        let (mut excuses, over) = (Excuses::default(), Instant::now());
+        excuses.add(1, over);
+        excuses.look([].into_iter(), over);
+        assert!(!excuses.are_over(), "it may be dying");
+        excuses.look([].into_iter(), over + SEEN_WITHIN * 2);
+        assert!(excuses.are_over());
     }
 }
