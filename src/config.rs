@@ -144,7 +144,7 @@ pub struct Limits {
     /// Bytes of a log file.
     #[serde(serialize_with = "exact")]
     pub log_segment: ByteSize,
-    /// Bytes of the log's tail that stay in memory while a follower is behind; else 1 MiB at the most.
+    /// Bytes of the log's tail that stay in memory while a follower is behind. While all keep up, 1 MiB of what is applied stays.
     #[serde(serialize_with = "exact")]
     pub log_cache: ByteSize,
 }
