@@ -320,6 +320,14 @@ impl PackageBody {
 }
 
 impl BodyOptions {
+    /// None is given.
+    pub fn is_empty(&self) -> bool {
+        let Self { content_type, labels, not_before, expire, max_attempts, reply_to, forward_to } = self;
+        content_type.is_empty()
+            && labels.is_empty()
+            && matches!((not_before, expire, max_attempts, reply_to, forward_to), (None, None, None, None, None))
+    }
+
     /// Of all that may be long.
     pub fn bytes(&self) -> usize {
         let labels: usize = self.labels.iter().map(|(key, value)| key.len() + value.len() + LABEL_BYTES).sum();

@@ -145,3 +145,22 @@ async fn one_append_takes_no_more_than_its_bytes_unless_an_entry_has_more() {
     }
     assert_eq!(sizes, [3, 3, 3, 1, 1], "four and their frames are more than fits");
 }
+
+#[tokio::test]
+async fn what_apply_has_read_need_not_stay_in_memory() {
+    let (disk, dir, options) = (Arc::new(SimDisk::new()), std::path::Path::new("/log"), Options::default());
+    Wal::create(&*disk, dir, 7, &options).expect("created");
+    let mut store = LogStore::new(Arc::new(Wal::open(disk, dir, 7, options).expect("open")));
+    let entry = |index| crate::storage::Entry {
+        id: crate::storage::LogId { term: 1, index },
+        kind: crate::storage::Kind::Normal,
+        payload: vec![0; limits::LOG_CACHE_LEAN_BYTES].into(),
+    };
+    let (done, flushed) = tokio::sync::oneshot::channel();
+    store.log().append((0..3).map(entry).collect(), Box::new(|result| drop(done.send(result)))).expect("accepted");
+    flushed.await.expect("answered").expect("on disk");
+    let is_at_hand = |store: &LogStore| matches!(store.log().read(0..1, 1), Ok(crate::storage::log::Read::Ready(_)));
+    assert!(is_at_hand(&store));
+    drop(store.entries_stream(2..3).await);
+    assert!(!is_at_hand(&store));
+}

@@ -17,6 +17,7 @@ mod house;
 mod index;
 mod record;
 mod recover;
+mod runway;
 mod segment;
 mod shared;
 mod writer;
@@ -108,10 +109,6 @@ impl Wal {
             }
         }
         let segment = Segment::create(disk, dir, 1, options.first_segment_bytes, incarnation)?;
-        let mut zeros = 0;
-        while zeros < segment.capacity {
-            zeros = segment.write_zeros(zeros)?;
-        }
         segment.file.write_at(head, 0)?;
         segment.file.sync()?;
         Ok(())
@@ -120,7 +117,7 @@ impl Wal {
     /// Opens the log of this incarnation: all that was ever reported durable, or an error that says
     /// what is wrong. With [`Flusher::Task`], call it in the runtime that shall flush.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, incarnation: u64, options: Options) -> Result<Self, Error> {
-        let mut found = recover::recover(&*disk, dir, incarnation, options.cache_bytes)?;
+        let mut found = recover::recover(&*disk, dir, incarnation)?;
         let ends = found.index.ends();
         let state = State {
             incarnation,
@@ -343,10 +340,7 @@ impl Log for Wal {
     fn append(&self, entries: Vec<Entry>, done: Done) -> io::Result<()> {
         self.submit(|inner| {
             for entry in &entries {
-                inner
-                    .index
-                    .push(entry.clone(), None)
-                    .map_err(|what| io::Error::new(io::ErrorKind::InvalidInput, what))?;
+                inner.index.push(entry.clone()).map_err(|what| io::Error::new(io::ErrorKind::InvalidInput, what))?;
                 inner.queue_bytes += entry.cost_bytes();
             }
             Ok(Some(Op::Append(entries.into_iter(), Some(done))))

@@ -28,7 +28,7 @@ pub struct Planted {
     /// The promise, in README's or DESIGN's words.
     pub promise: &'static str,
     pub layer: Layer,
-    /// The test, by its name or the beginning of it; of the simulation, words of what it finds violated.
+    /// The test, by a part of its name; of the simulation, words of what it finds violated.
     pub by: &'static str,
 }
 
@@ -63,25 +63,25 @@ pub const TABLE: &[Planted] = {
         planted(ApplyInPart, "what is declared is there as a whole, or not at all", Simulation, declared::INVARIANT),
         planted(IgnoreIfRevision, "who names a revision changes nothing else", Simulation, attributes::INVARIANT),
         planted(PurgeAnything, "a purge takes what it means, and nothing else", Simulation, purged::INVARIANT),
-        planted(AcceptAnyFence, "only the current lease settles a package", Machine, ""),
-        planted(ForgetDuplicates, "an id is taken once", Machine, ""),
-        planted(ForgetChildren, "what a completion makes is there with it", Machine, ""),
-        planted(ForgetSettlement, "a repeat gets the recorded answer", Machine, ""),
-        planted(ForgetTombstones, "a snapshot is the state", Machine, ""),
-        planted(BlameTheInnocent, "only what a worker caused is an attempt", Machine, ""),
-        planted(BelieveLateHello, "what a live worker holds stays with it", Machine, ""),
-        planted(LoseCredit, "work goes on after a change of leader", Machine, ""),
-        planted(KeepDeadSessions, "a dead worker's packages move on", Machine, ""),
-        planted(KeepPrefetch, "a slow worker delays only what it has in hand", Machine, ""),
-        planted(CreditWithoutEnd, "a worker holds no more than it asked for", Machine, ""),
-        planted(NewestFirst, "first in, first out among equals", Machine, ""),
-        planted(DeliverEarly, "not before its time", Machine, ""),
-        planted(NeverDie, "attempts are bounded", Machine, ""),
-        planted(AcceptIntoSealed, "a sealed queue takes nothing", Machine, ""),
-        planted(EndOfWorkEarly, "the end of work is told when it is there", Machine, ""),
-        planted(KeepBytes, "counters equal a recount", Machine, ""),
-        planted(IgnoreLimits, "past its limit a queue refuses, and says so", Machine, ""),
-        planted(ForgetFiring, "what an alert could not tell at once it tells later", Machine, ""),
+        planted(AcceptAnyFence, "only the current lease settles a package", Machine, "stories::stale_fence"),
+        planted(ForgetDuplicates, "an id is taken once", Machine, "stories::dedup"),
+        planted(ForgetChildren, "what a completion makes is there with it", Machine, "stories::children"),
+        planted(ForgetSettlement, "a repeat gets the recorded answer", Machine, "stories::repeated_done"),
+        planted(ForgetTombstones, "a snapshot is the state", Machine, "stories::dedup"),
+        planted(BlameTheInnocent, "only what a worker caused is an attempt", Machine, "commands::close_session"),
+        planted(BelieveLateHello, "what a live worker holds stays with it", Machine, "commands::open_session"),
+        planted(LoseCredit, "work goes on after a change of leader", Machine, "stories::failover"),
+        planted(KeepDeadSessions, "a dead worker's packages move on", Machine, "commands::detach_session"),
+        planted(KeepPrefetch, "a slow worker delays only what it has in hand", Machine, "stories::reclaim_slow_worker"),
+        planted(CreditWithoutEnd, "a worker holds no more than it asked for", Machine, "commands::complete"),
+        planted(NewestFirst, "first in, first out among equals", Machine, "commands::complete"),
+        planted(DeliverEarly, "not before its time", Machine, "commands::submit"),
+        planted(NeverDie, "attempts are bounded", Machine, "commands::fail"),
+        planted(AcceptIntoSealed, "a sealed queue takes nothing", Machine, "commands::seal_queue"),
+        planted(EndOfWorkEarly, "the end of work is told when it is there", Machine, "commands::seal_queue"),
+        planted(KeepBytes, "counters equal a recount", Machine, "commands::complete"),
+        planted(IgnoreLimits, "past its limit a queue refuses, and says so", Machine, "stories::atomic_limits"),
+        planted(ForgetFiring, "what an alert could not tell at once it tells later", Machine, "stories::alerts"),
     ]
 };
 
@@ -103,7 +103,7 @@ pub fn survivors(layer: Layer, asks: &str) -> Vec<Mutant> {
     let program = std::env::current_exe().expect("a test has a program");
     let passes = |by: &str, mutant: Option<Mutant>| {
         let mut again = Command::new(&program);
-        again.args(["--skip", asks]).args((!by.is_empty()).then_some(by));
+        again.args(["--skip", asks, by]);
         plant(&mut again, mutant).stdout(Stdio::null()).status().expect("it runs again").success()
     };
     for by in of(layer).map(|planted| planted.by).collect::<BTreeSet<_>>() {
@@ -129,8 +129,7 @@ mod tests {
         assert_eq!(rows.lines().take_while(|row| !row.is_empty()).count(), TABLE.len() + 2, "no rows but these");
         for planted in TABLE {
             let layer = match planted.layer {
-                Layer::Machine => "machine",
-                Layer::Unit => planted.by,
+                Layer::Machine | Layer::Unit => planted.by,
                 Layer::Simulation => "simulation",
             };
             let row = format!("| `{}` | {} | {layer} |", name(planted.mutant), planted.promise);

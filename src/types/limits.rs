@@ -298,11 +298,11 @@ pub const SNAPSHOT_EVERY_LOG_BYTES: u64 = 256 << 20;
 /// A log segment; the very first one is smaller, so that a new node starts at once, and those behind it grow.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
 pub const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
-/// The zeros of a segment that is made ahead are written in pieces, with a rest after each: about 10 MB/s.
+/// So many zeros are written ahead of small flushes at a time.
 pub const SEGMENT_PIECE_BYTES: usize = 128 << 10;
-pub const SEGMENT_PIECE_REST_MS: u64 = 12;
-/// Large files are removed in such pieces.
+/// Large files are removed in such pieces; between those of a segment the disk is left to the log for so long.
 pub const REMOVED_AT_ONCE_BYTES: u64 = 4 << 20;
+pub const SEGMENT_REMOVAL_REST_MS: u64 = 12;
 /// Bytes of appended entries that wait for the flush thread; past that `append` waits.
 pub const LOG_QUEUE_BYTES: usize = 64 << 20;
 /// Bytes in one write of the log; a longer queue takes several.

@@ -6,7 +6,6 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use rustix::io::Errno;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
@@ -32,12 +31,8 @@ impl Pacer {
             }
             let once = Itimerspec { it_interval: timespec(Duration::ZERO), it_value: timespec(left) };
             timerfd_settime(self.0.get_ref(), TimerfdTimerFlags::empty(), &once)?;
-            let mut ready = self.0.readable().await?;
-            let mut expirations = [0; 8];
-            match rustix::io::read(ready.get_inner(), &mut expirations) {
-                Ok(_) | Err(Errno::AGAIN) => ready.clear_ready(),
-                Err(error) => return Err(error.into()),
-            }
+            // Setting it anew forgets that it has expired: there is nothing to read.
+            self.0.readable().await?.clear_ready();
         }
     }
 }

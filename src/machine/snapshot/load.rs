@@ -1,12 +1,13 @@
 //! Reads the state back from the records of a snapshot.
 
 use std::collections::BTreeMap;
-use std::io::Read;
+use std::io::{BufReader, Read};
 use std::mem::take;
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use prost::Message;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint};
 
 use super::{FORMAT, PACKAGE, TOMBSTONE_BYTES};
 use crate::machine::Broken;
@@ -29,13 +30,17 @@ use crate::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as Phas
 
 /// No record is larger: a package at its ceilings and then some.
 const MAX_RECORD_BYTES: usize = 64 << 20;
+/// So much is read at once.
+const READ_BYTES: usize = 32 << 10;
+/// The number of `SnapshotPackage.payload`.
+const PAYLOAD: u32 = 4;
 
 fn broken(problem: impl std::fmt::Display) -> Broken {
     Broken::Snapshot(problem.to_string())
 }
 
-/// Reads one record's bytes; `Err` at the end of the stream, since an End record comes before it.
-fn read_record(from: &mut dyn Read, buffer: &mut BytesMut) -> Result<Bytes, Broken> {
+/// Reads the next record's bytes into `buffer`; `Err` at the end of the stream, since an End record comes before it.
+fn read_record<'b>(from: &mut impl Read, buffer: &'b mut Vec<u8>) -> Result<&'b [u8], Broken> {
     let mut length = 0usize;
     let mut shift = 0;
     loop {
@@ -55,18 +60,38 @@ fn read_record(from: &mut dyn Read, buffer: &mut BytesMut) -> Result<Bytes, Brok
     }
     buffer.resize(length, 0);
     from.read_exact(buffer).map_err(broken)?;
-    Ok(buffer.split().freeze())
+    Ok(buffer)
 }
 
-/// All of it is copied, so that nothing pins the buffer.
 fn decode(bytes: &[u8]) -> Result<Record, Broken> {
     let record = SnapshotRecord::decode(bytes).map_err(broken)?;
     record.record.ok_or_else(|| broken("a record of an unknown type: written by a later version"))
 }
 
+/// Reads the value of `SnapshotRecord.package` into `package`, all but the payload: that stays where it is.
+fn decode_package<'b>(mut bytes: &'b [u8], package: &mut SnapshotPackage) -> Result<&'b [u8], Broken> {
+    let (mut fields, mut payload) = (take_delimited(&mut bytes)?, &[][..]);
+    package.clear();
+    while !fields.is_empty() {
+        match decode_key(&mut fields).map_err(broken)? {
+            (PAYLOAD, WireType::LengthDelimited) => payload = take_delimited(&mut fields)?,
+            (number, wire) => {
+                package.merge_field(number, wire, &mut fields, DecodeContext::default()).map_err(broken)?
+            }
+        }
+    }
+    Ok(payload)
+}
+
+fn take_delimited<'b>(bytes: &mut &'b [u8]) -> Result<&'b [u8], Broken> {
+    let len = usize::try_from(decode_varint(bytes).map_err(broken)?).map_err(broken)?;
+    bytes.split_off(..len).ok_or_else(|| broken("a field is longer than its record"))
+}
+
 pub fn read_state(from: &mut dyn Read, knows: u32) -> Result<State, Broken> {
-    let (mut buffer, mut package) = (BytesMut::new(), SnapshotPackage::default());
-    let Record::Globals(globals) = decode(&read_record(from, &mut buffer)?)? else {
+    let (mut buffer, mut package) = (Vec::new(), SnapshotPackage::default());
+    let from = &mut BufReader::with_capacity(READ_BYTES, from);
+    let Record::Globals(globals) = decode(read_record(from, &mut buffer)?)? else {
         return Err(broken("the first record must be the globals"));
     };
     if globals.format != FORMAT {
@@ -80,16 +105,14 @@ pub fn read_state(from: &mut dyn Read, knows: u32) -> Result<State, Broken> {
     let mut profiles = Profiles::new();
     let mut state = State::new();
     for records in 1u64.. {
-        let mut bytes = read_record(from, &mut buffer)?;
-        // Packages, by the million, are read into one place, and their payloads copied once.
-        if bytes.first() == Some(&((PACKAGE as u8) << 3 | 2)) {
-            bytes.advance(1);
-            package.merge_length_delimited(bytes).map_err(broken)?;
-            state.packages.append(Slot::Used(load_package(&mut package, &queues, &mut profiles)?));
-            package.clear();
+        let bytes = read_record(from, &mut buffer)?;
+        // Packages, by the million, are read into one place.
+        if let Some(value) = bytes.strip_prefix(&[(PACKAGE as u8) << 3 | WireType::LengthDelimited as u8]) {
+            let payload = decode_package(value, &mut package)?;
+            state.packages.append(Slot::Used(load_package(&mut package, payload, &queues, &mut profiles)?));
             continue;
         }
-        match decode(&bytes)? {
+        match decode(bytes)? {
             Record::Globals(_) => return Err(broken("the globals come twice")),
             Record::Free(free) => match Table::try_from(free.table).map_err(broken)? {
                 Table::Queues => queues.push(Slot::Free(free.next)),
@@ -99,7 +122,8 @@ pub fn read_state(from: &mut dyn Read, knows: u32) -> Result<State, Broken> {
             Record::Queue(queue) => queues.push(Slot::Used(load_queue(queue)?)),
             Record::Session(session) => sessions.push(Slot::Used(load_session(session))),
             Record::Package(mut package) => {
-                state.packages.append(Slot::Used(load_package(&mut package, &queues, &mut profiles)?));
+                let payload = take(&mut package.payload);
+                state.packages.append(Slot::Used(load_package(&mut package, &payload, &queues, &mut profiles)?));
             }
             Record::Tombstones(graves) => {
                 let Some(Slot::Used(queue)) = queues.get_mut(graves.queue as usize) else {
@@ -155,7 +179,7 @@ pub fn read_state(from: &mut dyn Read, knows: u32) -> Result<State, Broken> {
 }
 
 /// What packages of one queue and kind share: those without options, and the last one with its likes.
-type Profiles = BTreeMap<(QueueNo, String), [Arc<Profile>; 2]>;
+type Profiles = BTreeMap<QueueNo, BTreeMap<Box<str>, [Arc<Profile>; 2]>>;
 
 fn load_queue(stored: SnapshotQueue) -> Result<Queue, Broken> {
     let mut lease_ends = [0; 7];
@@ -210,6 +234,7 @@ fn load_session(stored: SnapshotSession) -> Session {
 /// Takes what it needs out of `stored`.
 fn load_package(
     stored: &mut SnapshotPackage,
+    payload: &[u8],
     queues: &[Slot<Queue>],
     profiles: &mut Profiles,
 ) -> Result<Package, Broken> {
@@ -224,30 +249,9 @@ fn load_package(
         3 => Settlement::Released,
         other => return Err(broken(format!("unknown settlement {other}"))),
     };
-    let options = BodyOptions {
-        content_type: stored.content_type.as_str().into(),
-        labels: take(&mut stored.labels).into_iter().map(|(key, value)| (key.into(), value.into())).collect(),
-        not_before: stored.not_before.map(Wall),
-        expire: stored.expire.map(Wall),
-        max_attempts: stored.max_attempts,
-        reply_to: load_name(&stored.reply_to)?,
-        forward_to: (!stored.forward_to.is_empty()).then(|| stored.forward_to.as_str().into()),
-    };
-    let [plain, last] = profiles.entry((stored.queue, take(&mut stored.kind))).or_insert_with_key(|(_, kind)| {
-        let kind = kind.as_str().into();
-        let plain = Arc::new(Profile { queue: queue.name.clone(), kind, options: BodyOptions::default() });
-        [plain.clone(), plain]
-    });
-    let alike = if last.options == options { &*last } else { &*plain };
-    *last = alike.with(options);
+    let profile = load_profile(stored, queue, profiles)?;
     let priority = stored.priority.map(|priority| priority.min(crate::types::limits::MAX_PRIORITY) as u8);
-    let body = PackageBody::new(
-        last.clone(),
-        stored.id.as_str().into(),
-        priority,
-        Wall(stored.create),
-        &take(&mut stored.payload),
-    );
+    let body = PackageBody::new(profile, stored.id.as_str().into(), priority, Wall(stored.create), payload);
     Ok(Package {
         body,
         queue: stored.queue,
@@ -266,6 +270,32 @@ fn load_package(
         revision: Revision(stored.revision),
         rare: stored.rare.take().map(load_rare).transpose()?.map(Box::new),
     })
+}
+
+fn load_profile(stored: &mut SnapshotPackage, queue: &Queue, profiles: &mut Profiles) -> Result<Arc<Profile>, Broken> {
+    let options = BodyOptions {
+        content_type: stored.content_type.as_str().into(),
+        labels: take(&mut stored.labels).into_iter().map(|(key, value)| (key.into(), value.into())).collect(),
+        not_before: stored.not_before.map(Wall),
+        expire: stored.expire.map(Wall),
+        max_attempts: stored.max_attempts,
+        reply_to: load_name(&stored.reply_to)?,
+        forward_to: (!stored.forward_to.is_empty()).then(|| stored.forward_to.as_str().into()),
+    };
+    let kinds = profiles.entry(stored.queue).or_default();
+    if options.is_empty()
+        && let Some([plain, _]) = kinds.get(stored.kind.as_str())
+    {
+        return Ok(plain.clone());
+    }
+    let [plain, last] = kinds.entry(stored.kind.as_str().into()).or_insert_with_key(|kind| {
+        let kind = (**kind).into();
+        let plain = Arc::new(Profile { queue: queue.name.clone(), kind, options: BodyOptions::default() });
+        [plain.clone(), plain]
+    });
+    let alike = if last.options == options { &*last } else { &*plain };
+    *last = alike.with(options);
+    Ok(last.clone())
 }
 
 /// A queue's name, or none.

@@ -17,6 +17,9 @@ const ZERO_PIECE_BYTES: usize = 256 << 10;
 /// Memory, place and length of what goes past the cache are multiples of this.
 const DIRECT_BYTES: usize = 4096;
 
+/// A read of so many bytes is shared by two threads: most of its time goes into finding memory for them, not into the disk.
+const SHARED_READ_BYTES: usize = 16 << 20;
+
 /// See [`Disk`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
@@ -60,6 +63,21 @@ impl RealFile {
     fn go_direct(&mut self) {
         let direct = OFlags::DIRECT.bits() as i32;
         self.direct = OpenOptions::new().write(true).custom_flags(direct).open(&self.path).ok();
+    }
+
+    fn read_halves(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        let half = buf.len() / 2;
+        let (first, second) = buf.split_at_mut(half);
+        std::thread::scope(|scope| {
+            let beside =
+                std::thread::Builder::new().spawn_scoped(scope, || self.file.read_at(second, offset + half as u64));
+            let read = self.file.read_at(first, offset)?;
+            // What does not follow without a gap is left to the next read, as is what found no thread.
+            match beside.ok().and_then(|beside| beside.join().ok()) {
+                Some(more) if read == half => Ok(read + more?),
+                _ => Ok(read),
+            }
+        })
     }
 
     /// Takes room for `len` zeros, which are written only where a file system has no other way to promise it.
@@ -179,7 +197,11 @@ impl File for RealFile {
     }
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.file.read_at(buf, offset).map_err(at("read", &self.path))
+        match buf.len() {
+            ..SHARED_READ_BYTES => self.file.read_at(buf, offset),
+            _ => self.read_halves(buf, offset),
+        }
+        .map_err(at("read", &self.path))
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -267,6 +289,19 @@ mod tests {
             file.sync().expect("synced");
             expected[offset..offset + len].fill(value);
             assert!(fs::read(&path).expect("read") == expected, "{len} bytes at {offset}");
+        }
+    }
+
+    #[test]
+    fn a_large_read_ends_where_the_file_does() {
+        let home = tempfile::tempdir().expect("a temporary directory");
+        let file = RealDisk.create(&home.path().join("large")).expect("created");
+        let content: Vec<u8> = (0..SHARED_READ_BYTES + 3).map(|at| (at % 251) as u8).collect();
+        file.write_at(&content, 0).expect("written");
+        for left in [0, 9, SHARED_READ_BYTES / 2, SHARED_READ_BYTES / 2 + 9, content.len()] {
+            let (mut found, from) = (vec![0; SHARED_READ_BYTES + 1], content.len() - left);
+            let read = crate::storage::disk::read_full(&*file, &mut found, from as u64).expect("read");
+            assert!(read == left.min(found.len()) && found[..read] == content[from..][..read], "{left} bytes left");
         }
     }
 

@@ -1,17 +1,11 @@
 //! The log's housekeeping, off the flush path: the next segment is made ahead, freed ones are
 //! removed. Done by a thread of its own, or by whoever flushes.
 //!
-//! A new segment has its room on the disk, but nothing is written there: then each flush makes the file system note what is
-//! written now. So the thread writes the zeros of the segment ahead while the log is quiet, when every moment of a
-//! flush is somebody's wait. Beside a busy log it leaves them out: they would be as many bytes as the log's own, and
-//! each flush would wait for them. Once it is quiet again, the log goes on in a segment that has them.
-//!
-//! Each is twice as large as the one before, up to the limit: a small cluster takes little of the disk.
+//! Each segment is twice as large as the one before, up to the limit: a small cluster takes little of the disk.
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -27,24 +21,14 @@ pub struct House {
     incarnation: u64,
     segment_bytes: u64,
     shared: Arc<Shared>,
-    /// Held while a segment is made, so that the writer waits instead of making another; and while a piece of it is
-    /// written.
+    /// Held while a segment is made, so that the writer waits instead of making another.
     ahead: Mutex<Ahead>,
-    /// The segment ahead is ready, with all its zeros.
-    written: AtomicBool,
-    /// Bytes that were flushed since the housekeeper last looked.
-    flushed: AtomicUsize,
     chores: Mutex<Chores>,
     wake: Condvar,
 }
 
-/// A log that writes no more between two pieces of zeros is quiet.
-const QUIET_BYTES: usize = limits::SEGMENT_PIECE_BYTES / 4;
-
 struct Ahead {
     ready: Option<Segment>,
-    /// Up to here its zeros are written. Past its end: they are left out.
-    zeros: u64,
     /// The highest number in use. A late wish for it must not make, and so empty, it again.
     taken: u32,
     /// Bytes of the newest segment.
@@ -75,10 +59,7 @@ impl House {
             incarnation,
             segment_bytes,
             shared,
-            // Whether zeros were written before a restart, nobody can tell.
-            ahead: Mutex::new(Ahead { ready, zeros: 0, taken: active.number, newest_bytes }),
-            written: AtomicBool::new(false),
-            flushed: AtomicUsize::new(0),
+            ahead: Mutex::new(Ahead { ready, taken: active.number, newest_bytes }),
             chores: Mutex::default(),
             wake: Condvar::new(),
         }
@@ -101,26 +82,13 @@ impl House {
     /// Segment `number` with room for at least `room_bytes`: the one made ahead, or a new one.
     pub fn take(&self, number: u32, room_bytes: u64) -> io::Result<Segment> {
         let mut ahead = self.ahead.lock();
-        let written = self.written.swap(false, Relaxed);
         let segment = match ahead.ready.take() {
-            Some(segment) if segment.number == number && segment.capacity >= room_bytes => {
-                Segment { written, ..segment }
-            }
+            Some(segment) if segment.number == number && segment.capacity >= room_bytes => segment,
             _ => self.create(number, ahead.newest_bytes, room_bytes)?,
         };
         ahead.taken = number;
         ahead.newest_bytes = segment.capacity;
         Ok(segment)
-    }
-
-    /// The segment ahead is ready, and each flush into it will take as little as it can.
-    pub fn has_written_ahead(&self) -> bool {
-        self.written.load(Relaxed)
-    }
-
-    /// So much was flushed.
-    pub fn wrote(&self, bytes: usize) {
-        self.flushed.fetch_add(bytes, Relaxed);
     }
 
     fn create(&self, number: u32, before_bytes: u64, room_bytes: u64) -> io::Result<Segment> {
@@ -153,7 +121,6 @@ impl House {
         let mut ahead = self.ahead.lock();
         if ahead.ready.is_none() && number > ahead.taken {
             ahead.ready = self.create(number, ahead.newest_bytes, 0).ok();
-            ahead.zeros = 0;
         }
     }
 
@@ -178,39 +145,15 @@ impl House {
     /// Until the next piece, or something else is to be done.
     fn rest(&self, chores: &mut MutexGuard<'_, Chores>) {
         if !chores.closing {
-            self.wake.wait_for(chores, Duration::from_millis(limits::SEGMENT_PIECE_REST_MS));
+            self.wake.wait_for(chores, Duration::from_millis(limits::SEGMENT_REMOVAL_REST_MS));
         }
-    }
-
-    /// Writes the next piece of zeros, if the log is quiet. Answers whether there are more to write.
-    fn write_zeros(&self) -> bool {
-        let is_quiet = self.flushed.swap(0, Relaxed) <= QUIET_BYTES;
-        let mut ahead = self.ahead.lock();
-        let Some(segment) = ahead.ready.as_ref().filter(|segment| ahead.zeros < segment.capacity) else { return false };
-        if is_quiet {
-            // The log can do without them.
-            let zeros = segment.write_zeros(ahead.zeros).unwrap_or(u64::MAX);
-            let are_all = zeros == segment.capacity;
-            // Or its first flush there would wait for them. A sync that fails tells so only once.
-            if are_all && let Err(error) = segment.file.sync() {
-                self.shared.fail(&error);
-                return false;
-            }
-            self.written.store(are_all, Relaxed);
-            ahead.zeros = zeros;
-        }
-        true
     }
 
     /// The housekeeping thread.
     pub fn run(&self) {
         loop {
-            let has_more = self.write_zeros();
             let mut chores = self.chores.lock();
-            if has_more {
-                self.rest(&mut chores);
-            }
-            while !has_more && !chores.closing && chores.prepare.is_none() && chores.remove.is_empty() {
+            while !chores.closing && chores.prepare.is_none() && chores.remove.is_empty() {
                 self.wake.wait(&mut chores);
             }
             let closing = chores.closing;
@@ -239,7 +182,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::storage::disk::{RealDisk, SimDisk, read_full};
+    use crate::storage::disk::{RealDisk, SimDisk};
     use crate::storage::wal::index::Index;
 
     /// With one segment, of this number and size.
@@ -289,33 +232,10 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_written_ahead_while_the_log_is_quiet() {
-        let disk = Arc::new(SimDisk::default());
-        let house = house(disk.clone(), "/log".into(), 1, 2 * limits::SEGMENT_PIECE_BYTES as u64);
-        assert!(!house.write_zeros(), "there is no segment ahead");
-        house.prepare(2);
-        house.work();
-
-        let operations = || disk.operations();
-        let before = operations();
-        house.wrote(QUIET_BYTES + 1);
-        assert!(house.write_zeros());
-        assert_eq!(operations(), before, "the log is busy");
-        assert!(house.write_zeros() && house.write_zeros());
-        assert!(operations() > before, "it is quiet again");
-        assert!(!house.write_zeros(), "all are written");
+    fn the_disk_is_left_to_the_log_between_pieces() {
+        let house = house(Arc::new(SimDisk::default()), "/log".into(), 1, 4096);
         let begin = Instant::now();
         house.rest(&mut house.chores.lock());
-        assert!(begin.elapsed() >= Duration::from_millis(limits::SEGMENT_PIECE_REST_MS), "nothing else is to be done");
-
-        assert!(house.has_written_ahead());
-
-        let taken = house.take(2, 0).expect("made");
-        assert!(taken.written && !house.has_written_ahead());
-        taken.file.write_at(b"first", 0).expect("written");
-        assert!(!house.write_zeros(), "it is the writer's now");
-        let mut found = [0; 5];
-        read_full(&*taken.file, &mut found, 0).expect("read");
-        assert_eq!(&found, b"first");
+        assert!(begin.elapsed() >= Duration::from_millis(limits::SEGMENT_REMOVAL_REST_MS));
     }
 }

@@ -89,8 +89,20 @@ impl Index {
     }
 
     /// Adds an entry at the end; refuses a hole. A log that never held anything begins anywhere.
-    pub fn push(&mut self, entry: Entry, place: Option<Place>) -> Result<(), String> {
-        let id = entry.id;
+    pub fn push(&mut self, entry: Entry) -> Result<(), String> {
+        self.push_slot(entry.id, None)?;
+        self.cache_bytes += entry.cost_bytes();
+        self.cache.push_back(entry);
+        Ok(())
+    }
+
+    /// The same for one that recovery finds on the disk, before any other is added. It stays there: nearly all would leave the cache at once.
+    pub fn push_found(&mut self, id: LogId, place: Place) -> Result<(), String> {
+        debug_assert!(self.cache.is_empty());
+        self.push_slot(id, Some(place))
+    }
+
+    fn push_slot(&mut self, id: LogId, place: Option<Place>) -> Result<(), String> {
         match self.last() {
             Some(last) if last.index + 1 != id.index => {
                 return Err(format!("entry {} follows entry {}", id.index, last.index));
@@ -101,8 +113,6 @@ impl Index {
             self.first = id.index;
         }
         self.slots.push_back(Slot { term: id.term, place });
-        self.cache_bytes += entry.cost_bytes();
-        self.cache.push_back(entry);
         Ok(())
     }
 

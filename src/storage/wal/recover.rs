@@ -10,14 +10,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
-
 use super::index::{Index, Place};
 use super::record::{self, Body, Encoder, Seed, State};
 use super::segment::{self, Segment};
 use crate::storage::disk::{Disk, read_full};
 use crate::storage::error::Error;
-use crate::storage::log::Entry;
 
 /// A log as it was found, ready to go on.
 pub struct Recovered {
@@ -45,7 +42,6 @@ pub struct Known {
 /// How far the records were read.
 struct Scan {
     index: Index,
-    cache_bytes: usize,
     segments: BTreeMap<u32, Known>,
     flush: u64,
     /// Whether the last record read ends its flush.
@@ -62,7 +58,7 @@ struct Stop {
 }
 
 /// Reads the log in `dir`, repairs a torn tail, and makes all of it durable.
-pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64, cache_bytes: usize) -> Result<Recovered, Error> {
+pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64) -> Result<Recovered, Error> {
     let mut numbers = segment::numbers(disk, dir)?;
     if let Some(gap) = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
         return Err(damaged(&segment::path(dir, gap[0] + 1), 0, "the segment is missing, later ones are there"));
@@ -89,7 +85,7 @@ pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64, cache_bytes: usize
     }
     let Some(last) = numbers.last().copied() else { return Err(Error::NoLog { dir: dir.to_path_buf() }) };
 
-    let (mut scan, mut bytes) = (Scan::new(cache_bytes), Vec::new());
+    let (mut scan, mut bytes) = (Scan::new(), Vec::new());
     for number in &numbers {
         let segment = open(*number)?;
         segment.read_all(&mut bytes)?;
@@ -131,9 +127,9 @@ impl Stop {
 }
 
 impl Scan {
-    fn new(cache_bytes: usize) -> Self {
+    fn new() -> Self {
         let stopped = Stop { file: PathBuf::new(), offset: 0, what: "" };
-        Self { index: Index::default(), cache_bytes, segments: BTreeMap::new(), flush: 0, complete: true, stopped }
+        Self { index: Index::default(), segments: BTreeMap::new(), flush: 0, complete: true, stopped }
     }
 
     /// Reads a segment's records as far as they are good. A segment whose first record is bad is
@@ -219,11 +215,7 @@ impl Scan {
                 return Err("a state record inside a segment".to_owned());
             }
             Body::State(_) | Body::NewerState(_) | Body::Close => {}
-            Body::Entry { id, kind, payload } => {
-                let payload = Bytes::copy_from_slice(payload);
-                self.index.push(Entry { id, kind, payload }, Some(place))?;
-                self.index.evict(self.cache_bytes);
-            }
+            Body::Entry { id, .. } => self.index.push_found(id, place)?,
             Body::Vote(vote) => self.index.vote = Some(vote),
             Body::Committed(committed) => self.index.committed = committed,
             Body::Truncate(last) => self.index.truncate(last),

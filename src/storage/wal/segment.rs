@@ -12,12 +12,6 @@ const SUFFIX: &str = ".wal";
 /// What is not whole yet, or no longer: a segment under its own name is.
 pub const UNFINISHED: &str = "new";
 
-/// Whole pages in memory, as what goes past the system's cache has to be.
-#[repr(align(4096))]
-struct Zeros([u8; limits::SEGMENT_PIECE_BYTES]);
-
-static ZEROS: Zeros = Zeros([0; limits::SEGMENT_PIECE_BYTES]);
-
 /// An open segment.
 #[derive(Clone)]
 pub struct Segment {
@@ -25,8 +19,6 @@ pub struct Segment {
     pub path: PathBuf,
     pub file: Arc<dyn File>,
     pub capacity: u64,
-    /// All of it was written once, if only with zeros: then a flush changes nothing but the bytes that it writes.
-    pub written: bool,
     pub seed: Seed,
 }
 
@@ -56,7 +48,7 @@ impl Segment {
         match created {
             Ok(file) => {
                 let seed = Seed::new(number.into(), incarnation);
-                Ok(Self { number, path, file, capacity, written: false, seed })
+                Ok(Self { number, path, file, capacity, seed })
             }
             Err(error) => {
                 // The first error is the one to tell; the next attempt truncates the file anyway.
@@ -79,16 +71,7 @@ impl Segment {
         let path = path(dir, number);
         let file = disk.open(&path)?;
         let capacity = file.size()?;
-        // Most were written before they were used, and nobody can tell.
-        Ok(Self { number, path, file, capacity, written: true, seed: Seed::new(number.into(), incarnation) })
-    }
-
-    /// Writes the zeros of the piece that begins at `offset`, where nothing else was written yet: a disk that had them
-    /// written takes what comes in their place sooner. Answers where it ends.
-    pub fn write_zeros(&self, offset: u64) -> io::Result<u64> {
-        let len = ZEROS.0.len().min((self.capacity - offset) as usize);
-        self.file.write_at(&ZEROS.0[..len], offset)?;
-        Ok(offset + len as u64)
+        Ok(Self { number, path, file, capacity, seed: Seed::new(number.into(), incarnation) })
     }
 
     /// Whether it holds nothing but zeros. One that was written to is seen by its first piece.

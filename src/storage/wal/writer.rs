@@ -13,6 +13,7 @@ use super::house::House;
 use super::index::Place;
 use super::record::{self, Encoder, State};
 use super::recover::{Known, Recovered};
+use super::runway::Runway;
 use super::segment::Segment;
 use super::shared::{Op, Shared};
 use crate::storage::log::{Done, LogId};
@@ -39,6 +40,7 @@ pub struct Writer {
     offset: u64,
     flush: u64,
     encoder: Encoder,
+    runway: Runway,
     /// What the records up to here have built: the next segment's head.
     state: State,
     /// Taken from the queue, not yet encoded.
@@ -79,6 +81,7 @@ impl Writer {
             offset: found.offset,
             flush: found.flush,
             encoder,
+            runway: Runway::default(),
             state,
             backlog: VecDeque::new(),
             batch: Batch::default(),
@@ -114,9 +117,7 @@ impl Writer {
             if !self.fits(need) {
                 self.commit()?;
             }
-            // After a rush the log leaves a segment in which flushes take longer than they need to.
-            let leaves = self.encoder.is_empty() && !self.active.written && self.house.has_written_ahead();
-            if leaves || !self.fits(need) {
+            if !self.fits(need) {
                 self.roll(need)?;
             }
             self.encode_next();
@@ -193,19 +194,19 @@ impl Writer {
         self.batch.done.extend(done);
     }
 
-    /// One write, one sync, then the callbacks. A failed sync is never tried again: the pages may
+    /// One write, now and then zeros behind it, one sync, then the callbacks. A failed sync is never tried again: the pages may
     /// be gone while a second sync succeeds.
     fn commit(&mut self) -> io::Result<()> {
         if !self.encoder.is_empty() {
             let (len, before) = (self.encoder.len(), Instant::now());
             let (pages, begin) = self.encoder.finish_pages(self.offset, self.active.capacity);
             self.active.file.write_at(pages, begin)?;
+            self.runway.extend(&self.active, len, begin + pages.len() as u64)?;
             if !mutant::is(Mutant::SkipSync) {
                 self.active.file.sync()?;
             }
             self.shared.stats.flushed(len, before.elapsed());
             self.offset += len as u64;
-            self.house.wrote(len);
             self.flush += 1;
             self.encoder.go_on(len, self.flush, limits::MAX_FLUSH_BYTES);
         }
@@ -259,6 +260,7 @@ impl Writer {
         })?;
         self.shared.set_full(false);
         self.offset = 0;
+        self.runway.restart();
         self.encoder.restart(self.active.seed, self.flush);
         self.encoder.state(&State { size_bytes: self.active.capacity, ..self.state });
         self.house.prepare(number + 1);
