@@ -153,8 +153,9 @@ async fn listeners_hear_what_is_published_and_listen_again_when_their_node_dies(
 async fn private_queues_take_replies_and_go() {
     let mut scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
-    // Long enough for all that comes before the listener calls.
-    let settings = QueueSettings { expire_after_idle: duration(Duration::from_secs(10)), ..QueueSettings::default() };
+    // Long enough for all that comes before the listener calls, and before it settles. The test waits for both to pass.
+    let long = duration(Duration::from_secs(10));
+    let settings = QueueSettings { expire_after_idle: long, lease: long, ..QueueSettings::default() };
     let inbox = scene.client.create_private_queue(settings).await.unwrap().name;
     let mut listener = scene.client.call_worker("listener", [inbox.as_str()]);
     for n in 0..3 {

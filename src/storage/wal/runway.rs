@@ -25,25 +25,22 @@ static ZEROS: Zeros = Zeros([0; limits::SEGMENT_PIECE_BYTES]);
 /// See the module.
 #[derive(Default)]
 pub struct Runway {
-    /// Up to here the segment has its zeros. What was written before a restart, nobody can tell.
-    end: u64,
+    /// Where the last zeros end: a segment's number, and a place in it. What was written before a restart, nobody can tell.
+    end: (u32, u64),
     mean_flush_bytes: usize,
 }
 
 impl Runway {
-    /// The log goes on in a new segment.
-    pub fn restart(&mut self) {
-        self.end = 0;
-    }
-
     /// For each flush, before its sync: it has so many bytes, and its last page ends at `flushed`.
     pub fn extend(&mut self, segment: &Segment, flush_bytes: usize, flushed: u64) -> io::Result<()> {
         self.mean_flush_bytes = (self.mean_flush_bytes * (FLUSHES_REMEMBERED - 1) + flush_bytes) / FLUSHES_REMEMBERED;
-        if flushed <= self.end || flushed == segment.capacity || self.mean_flush_bytes > SMALL_FLUSH_BYTES {
+        let has_zeros = (segment.number, flushed) <= self.end;
+        if has_zeros || flushed == segment.capacity || self.mean_flush_bytes > SMALL_FLUSH_BYTES {
             return Ok(());
         }
-        self.end = segment.capacity.min(flushed + ZEROS.0.len() as u64);
-        segment.file.write_at(&ZEROS.0[..(self.end - flushed) as usize], flushed)
+        let end = segment.capacity.min(flushed + ZEROS.0.len() as u64);
+        self.end = (segment.number, end);
+        segment.file.write_at(&ZEROS.0[..(end - flushed) as usize], flushed)
     }
 }
 

@@ -260,7 +260,6 @@ impl Writer {
         })?;
         self.shared.set_full(false);
         self.offset = 0;
-        self.runway.restart();
         self.encoder.restart(self.active.seed, self.flush);
         self.encoder.state(&State { size_bytes: self.active.capacity, ..self.state });
         self.house.prepare(number + 1);
