@@ -22,6 +22,30 @@ fn purged_segments_go_and_the_rest_stays() {
 }
 
 #[test]
+fn small_flushes_write_zeros_ahead_in_every_segment() {
+    const PIECE: usize = limits::SEGMENT_PIECE_BYTES;
+    let disk = SimDisk::new();
+    let log = create(&disk, inline(4 * PIECE as u64)).expect("created");
+    let mut appends = (0..).map(|index| Call::Append(vec![entry(1, index, 6_000)]));
+    for _ in 0..2 {
+        let (path, _) = last_segment(&log);
+        // Ones show what is never written.
+        disk.damage(&path, |bytes| bytes[2 * PIECE..].fill(1));
+        let mut most_ahead = 0;
+        while let (active, used) = last_segment(&log)
+            && active == path
+        {
+            if used as usize > 2 * PIECE {
+                let ahead = disk.content(&path)[used as usize..].iter().take_while(|byte| **byte == 0).count();
+                most_ahead = most_ahead.max(ahead);
+            }
+            run(&log, appends.next().as_slice());
+        }
+        assert!(most_ahead >= PIECE, "{most_ahead} in {}", path.display());
+    }
+}
+
+#[test]
 fn a_full_disk_delays_and_loses_nothing() {
     let disk = SimDisk::new();
     let log = create(&disk, inline(1024)).expect("created");
