@@ -183,12 +183,9 @@ impl Index {
         &self.lines[queue as usize]
     }
 
+    #[inline]
     pub fn line_mut(&mut self, queue: QueueNo) -> &mut Line {
-        let place = queue as usize;
-        if self.lines.len() <= place {
-            self.lines.resize_with(place + 1, Line::default);
-        }
-        &mut self.lines[place]
+        reach(&mut self.lines, queue as usize)
     }
 
     /// Enters a package: its id, by its hash, its kind, counts, and its place for the state it is in.
@@ -356,6 +353,20 @@ impl Index {
         let line = self.line(number);
         line.finished.len() as u64 > settings.keep_finished_count || line.finished_bytes > settings.keep_finished_bytes
     }
+}
+
+/// What stands at this place of a list that grows as far as it must.
+#[inline]
+fn reach<T: Default>(list: &mut Vec<T>, place: usize) -> &mut T {
+    #[cold]
+    #[inline(never)]
+    fn grow<T: Default>(list: &mut Vec<T>, len: usize) {
+        list.resize_with(len, T::default);
+    }
+    if list.len() <= place {
+        grow(list, place + 1);
+    }
+    &mut list[place]
 }
 
 /// Moves a timer, or an alarm. None: it is not armed.

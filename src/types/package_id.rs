@@ -1,14 +1,17 @@
 //! Package ids, small: there are millions of them.
 
 use std::fmt;
+use std::num::NonZero;
 use std::ops::Deref;
 use std::sync::Arc;
 
 use uuid::Uuid;
 use uuid::fmt::Hyphenated;
 
-/// Bytes of an id that are kept in place.
-const IN_PLACE: usize = 22;
+/// Bytes of an id that are kept in place, behind one that tells how many they are.
+const IN_PLACE: usize = 23;
+/// In the place of that one.
+const UUID: NonZero<u64> = NonZero::new(0xff).expect("it is not 0");
 
 /// A package's id as its client gave it, in 24 bytes for most. A UUID in its canonical text, which is what SDKs mint, is
 /// kept as its 16 bytes.
@@ -19,12 +22,9 @@ pub struct PackageId(Form);
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Form {
-    /// Its upper and lower half: ids are copied all the time, and whole words go fastest.
-    Uuid(u64, u64),
-    Short {
-        len: u8,
-        bytes: [u8; IN_PLACE],
-    },
+    /// [`UUID`] and its upper and lower half; or the bytes of a short text behind one more than their count, lowest first. Ids are copied
+    /// all the time: anything but whole words is read back in other pieces than it was written in, and the processor waits for that.
+    Words(NonZero<u64>, u64, u64),
     Long(Arc<str>),
 }
 
@@ -37,48 +37,50 @@ impl PackageId {
     /// Of what [`Self::uuid_of`] gave.
     pub fn uuid(bytes: [u8; 16]) -> Self {
         let uuid = u128::from_be_bytes(bytes);
-        Self(Form::Uuid((uuid >> 64) as u64, uuid as u64))
+        Self(Form::Words(UUID, (uuid >> 64) as u64, uuid as u64))
     }
 
     /// Of a text that is no canonical UUID.
     fn other(text: &str) -> Self {
-        let mut bytes = [0; IN_PLACE];
-        match bytes.get_mut(..text.len()) {
-            Some(place) => {
-                place.copy_from_slice(text.as_bytes());
-                Self(Form::Short { len: text.len() as u8, bytes })
-            }
-            None => Self(Form::Long(text.into())),
-        }
+        let mut words = [[0; 8]; 3];
+        let Some(place) = words.as_flattened_mut()[1..].get_mut(..text.len()) else {
+            return Self(Form::Long(text.into()));
+        };
+        place.copy_from_slice(text.as_bytes());
+        words[0][0] = text.len() as u8;
+        let [first, second, third] = words.map(u64::from_le_bytes);
+        Self(Form::Words(NonZero::<u64>::MIN.saturating_add(first), second, third))
     }
 
     pub fn text(&self) -> Text<'_> {
-        match &self.0 {
-            Form::Uuid(high, low) => {
-                let mut text = [0; Hyphenated::LENGTH];
-                Uuid::from_u64_pair(*high, *low).hyphenated().encode_lower(&mut text);
-                Text::Uuid(text)
+        let mut bytes = [0; Hyphenated::LENGTH];
+        match self.0 {
+            Form::Words(UUID, high, low) => {
+                Uuid::from_u64_pair(high, low).hyphenated().encode_lower(&mut bytes);
             }
-            Form::Short { len, bytes } => Text::Kept(utf8(&bytes[..*len as usize])),
-            Form::Long(text) => Text::Kept(text),
+            Form::Words(first, second, third) => {
+                let words = [first.get(), second, third].map(u64::to_le_bytes);
+                bytes[..IN_PLACE].copy_from_slice(&words.as_flattened()[1..]);
+            }
+            Form::Long(ref text) => return Text::Kept(text),
         }
+        Text::Made { bytes, len: self.len() }
     }
 
     /// Shows what tells it from all others: the number of its form, and the bytes of that.
     #[inline]
     pub fn show<R>(&self, look: impl FnOnce(u64, &[u8]) -> R) -> R {
-        match &self.0 {
-            Form::Uuid(high, low) => look(1, Uuid::from_u64_pair(*high, *low).as_bytes()),
-            Form::Short { len, bytes } => look(0, &bytes[..*len as usize]),
-            Form::Long(text) => look(0, text.as_bytes()),
+        match self.0 {
+            Form::Words(UUID, high, low) => look(1, Uuid::from_u64_pair(high, low).as_bytes()),
+            _ => look(0, self.text().as_ref()),
         }
     }
 
     /// Bytes of its text.
     pub fn len(&self) -> usize {
         match &self.0 {
-            Form::Uuid(..) => Hyphenated::LENGTH,
-            Form::Short { len, .. } => *len as usize,
+            Form::Words(UUID, ..) => Hyphenated::LENGTH,
+            Form::Words(first, ..) => usize::from(first.get() as u8) - 1,
             Form::Long(text) => text.len(),
         }
     }
@@ -96,7 +98,7 @@ impl PackageId {
 impl From<&str> for PackageId {
     fn from(text: &str) -> Self {
         match canonical_uuid(text.as_bytes()) {
-            Some((high, low)) => Self(Form::Uuid(high, low)),
+            Some((high, low)) => Self(Form::Words(UUID, high, low)),
             None => Self::other(text),
         }
     }
@@ -130,13 +132,9 @@ fn hexadecimal(digits: u64) -> (u64, u64) {
     ((fours | (fours >> 16)) & 0xffff_ffff, wrong)
 }
 
-fn utf8(bytes: &[u8]) -> &str {
-    std::str::from_utf8(bytes).expect("it was made of a text")
-}
-
 /// An id's text, borrowed or on the stack.
 pub enum Text<'a> {
-    Uuid([u8; Hyphenated::LENGTH]),
+    Made { bytes: [u8; Hyphenated::LENGTH], len: usize },
     Kept(&'a str),
 }
 
@@ -145,7 +143,7 @@ impl Deref for Text<'_> {
 
     fn deref(&self) -> &str {
         match self {
-            Self::Uuid(text) => utf8(text),
+            Self::Made { .. } => std::str::from_utf8(self.as_ref()).expect("it was made of a text"),
             Self::Kept(text) => text,
         }
     }
@@ -155,7 +153,7 @@ impl Deref for Text<'_> {
 impl AsRef<[u8]> for Text<'_> {
     fn as_ref(&self) -> &[u8] {
         match self {
-            Self::Uuid(text) => text,
+            Self::Made { bytes, len } => &bytes[..*len],
             Self::Kept(text) => text.as_bytes(),
         }
     }
@@ -194,7 +192,8 @@ mod tests {
     fn an_id_is_its_text_whatever_its_form() {
         let uuid = "01a20e32-c931-7b7d-adb0-6221947be5b6";
         let near_misses = ["01A20E32-C931-7B7D-ADB0-6221947BE5B6", "01a20e32c931-7b7d-adb0-6221947be5b6-", &uuid[1..]];
-        let texts = [uuid, "", "order-1", "a text of 22 bytes, so", "a text of 23 bytes, see", "größe-π"];
+        let texts =
+            [uuid, "", "order-1", "a text of 23 bytes, see", "a text of 24 bytes, look", "größe-π", "\0", "\0\0"];
         let wide = "x".repeat(256);
         let all: Vec<&str> = texts.into_iter().chain(near_misses).chain([wide.as_str()]).collect();
         for text in &all {
@@ -210,7 +209,7 @@ mod tests {
             }
         }
         assert_eq!(size_of::<PackageId>(), 24);
-        assert!(matches!(PackageId::from(uuid).0, Form::Uuid(..)));
+        assert!(matches!(PackageId::from(uuid).0, Form::Words(UUID, ..)));
         assert!(matches!(PackageId::from(near_misses[0]).0, Form::Long(_)));
     }
 

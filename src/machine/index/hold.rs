@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Index, Timer, rearm};
+use super::{Index, Timer, reach, rearm};
 use crate::machine::change::Holder;
 use crate::machine::state::{Package, QueueNo, Session, SessionNo, Slot, State};
 use crate::machine::tables::Sorted;
@@ -81,12 +81,9 @@ impl Index {
         &self.holds[session as usize]
     }
 
+    #[inline]
     pub fn held_mut(&mut self, session: SessionNo) -> &mut Hold {
-        let place = session as usize;
-        if self.holds.len() <= place {
-            self.holds.resize_with(place + 1, Hold::default);
-        }
-        &mut self.holds[place]
+        reach(&mut self.holds, session as usize)
     }
 
     /// What changes tell of a session, if there is one.
