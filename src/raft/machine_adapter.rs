@@ -26,16 +26,14 @@ use super::handle::{EffectBatch, Feed, FingerprintResult};
 use super::ring::Ring;
 use super::snapshots::{Blocking, Shelf, Snapshot, meta_from_stored, meta_to_stored};
 use super::types::{GroupReply, TypeConfig};
+use super::yielding::Outlook;
 use super::{Fatal, SkipEntry};
 use crate::machine::command::{Batch, Command, Op};
 use crate::machine::{Applied, AttributeChange, Broken, Effect, Frozen, Machine, Meta, Publication};
+use crate::storage::Log;
 use crate::storage::snapshots::Snapshot as Kept;
 use crate::types::mutant::{self, Mutant};
 use crate::types::{NodeId, Revision, limits};
-
-/// Before a larger entry is applied, all else that is ready has its turn: acknowledgements, and what the entry before
-/// brought. Then disks, followers and workers are busy while this thread is.
-const SLOW_ENTRY_BYTES: usize = 1 << 10;
 
 /// The machine and what stands around it; shared with the handle and the tasks.
 pub struct State {
@@ -289,13 +287,27 @@ const TERM_BITS: u64 = STARTED_BIT - 1;
 pub struct Adapter {
     state: Arc<State>,
     shelf: Arc<Shelf>,
+    log: Arc<dyn Log>,
     last: Option<LogIdOf<TypeConfig>>,
+    /// The state's, before the last entry.
+    revision: Revision,
     membership: StoredMembershipOf<TypeConfig>,
 }
 
 impl Adapter {
-    pub fn new(state: Arc<State>, shelf: Arc<Shelf>) -> Self {
-        Self { state, shelf, last: None, membership: StoredMembership::default() }
+    pub fn new(state: Arc<State>, shelf: Arc<Shelf>, log: Arc<dyn Log>) -> Self {
+        Self { state, shelf, log, last: None, revision: Revision(0), membership: StoredMembership::default() }
+    }
+
+    /// Once before each entry with commands.
+    fn outlook(&mut self, index: u64, entry_bytes: usize) -> Outlook {
+        let before = std::mem::replace(&mut self.revision, self.state.machine.read().revision());
+        Outlook {
+            entry_bytes,
+            leads: self.state.feed_term.load(Ordering::Acquire) != 0,
+            changes: self.revision.0.saturating_sub(before.0),
+            behind: self.log.committed().map_or(0, |committed| committed.index.saturating_sub(index)),
+        }
     }
 
     /// Goes on from this snapshot, of which the machine was made.
@@ -324,8 +336,8 @@ impl RaftStateMachine<TypeConfig> for Adapter {
             let (entry, responder) = next?;
             let id = entry.log_id;
             let meta = Meta { index: id.index, term: **id.committed_leader_id() };
-            if matches!(&entry.payload, EntryPayload::Normal(bytes) if bytes.0.len() > SLOW_ENTRY_BYTES) {
-                tokio::task::yield_now().await;
+            if let EntryPayload::Normal(bytes) = &entry.payload {
+                self.outlook(id.index, bytes.0.len()).give_way().await;
             }
             let reply = match entry.payload {
                 EntryPayload::Normal(bytes) => self.state.apply(meta, &bytes.0).map_err(|broken| {

@@ -1,7 +1,7 @@
 //! The openraft adapter: one Raft group whose state machine is [`crate::machine`].
 //!
 //! The ways through: a command goes `handle` → `proposer` (group commit, at a `pace`) → Raft → `log_store` and
-//! `network` (with `thrift`, less needless `notices`) → `machine_adapter` → back through the proposer. Beside it stand `leadership` (barrier,
+//! `network` (with `thrift`, less needless `notices`) → `machine_adapter` (after `yielding`) → back through the proposer. Beside it stand `leadership` (barrier,
 //! `LeaderStarted`), `ticker` and `clock` (time through the log), `failover`, `bootstrap`,
 //! `membership` and `reconfig` (who takes part), `maintenance` (snapshots, purge, alarms), `reads` (read
 //! index), `changes` (what happened to packages, for readers) and `peers` (who is who).
@@ -45,6 +45,7 @@ pub(crate) mod tests;
 mod thrift;
 mod ticker;
 pub mod types;
+mod yielding;
 
 use std::io;
 use std::ops::Range;
@@ -176,7 +177,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
     let disk = Arc::new(data_dir::DataDir::new(Arc::clone(&home)));
     let log = LogStore::new(disk.log());
     let shelf = Arc::new(Shelf::new(disk.snapshots()));
-    let mut adapter = machine_adapter::Adapter::new(Arc::clone(&state), Arc::clone(&shelf));
+    let mut adapter = machine_adapter::Adapter::new(Arc::clone(&state), Arc::clone(&shelf), disk.log());
     resume(&mut adapter, restored, &home).map_err(|error| Fatal::Snapshot(error.to_string()))?;
     let peers = Arc::new(Peers::new(node, member, home, machine_version, env));
     peers.set_room(disk.look());

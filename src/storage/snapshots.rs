@@ -307,7 +307,7 @@ impl Builder {
         self.frame[4..FRAME_HEAD_BYTES].copy_from_slice(&crc.to_le_bytes());
         // The log's own syncs wait for what is on its way to the disk. So each frame goes there by itself, and the next one later.
         let begin = Instant::now();
-        self.temporary.file.write_at(&self.frame, self.at)?;
+        self.pace.write(&*self.temporary.file, &self.frame, self.at)?;
         self.temporary.file.sync()?;
         self.pace.wrote_frame(begin.elapsed());
         self.at += self.frame.len() as u64;
@@ -332,6 +332,7 @@ impl Write for Builder {
         let room = FRAME_HEAD_BYTES + limits::SNAPSHOT_FRAME_BYTES - self.frame.len();
         let taken = room.min(bytes.len());
         self.frame.extend_from_slice(&bytes[..taken]);
+        self.pace.made(taken);
         if taken == room {
             self.write_frame()?;
         }

@@ -156,6 +156,8 @@ pub const MAX_BATCH_BYTES: usize = 1 << 20;
 pub const MAX_BATCH_COMMANDS: usize = 1024;
 /// Packages that one batch settles, or submits while none are settled: small rows would fill it with more than is applied in a moment.
 pub const MAX_BATCH_PACKAGES: usize = 8_192;
+/// A follower that has so many committed entries yet to apply leaves the processor to nobody.
+pub const MAX_ENTRIES_BEHIND_TO_YIELD: u64 = 16;
 /// Batches proposed and not yet answered.
 pub const MAX_PROPOSALS_IN_FLIGHT: usize = 6;
 /// The same while only a few small commands wait.
@@ -298,7 +300,7 @@ pub const SNAPSHOT_EVERY_LOG_BYTES: u64 = 256 << 20;
 /// A log segment; the very first one is smaller, so that a new node starts at once, and those behind it grow.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
 pub const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
-/// So many zeros are written ahead of small flushes at a time.
+/// So many zeros are written ahead of small flushes at a time, and read at a time to see whether a segment is blank.
 pub const SEGMENT_PIECE_BYTES: usize = 128 << 10;
 /// Large files are removed in such pieces; between those of a segment the disk is left to the log for so long.
 pub const REMOVED_AT_ONCE_BYTES: u64 = 4 << 20;

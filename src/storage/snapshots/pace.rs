@@ -1,30 +1,73 @@
 //! How fast a snapshot is written beside the log, whose syncs wait for it and whose threads share the processors with it.
 //!
 //! After each frame the disk is left alone for as long as the frame had it. Beside a log that writes little, each sync of which
-//! somebody waits for, the snapshot takes only a quarter of the time: it still outruns that log four times.
+//! somebody waits for, the snapshot takes only a quarter of the time: it still outruns that log four times. It also
+//! offers its processor to others every few dozen microseconds then: the system would let them wait for a millisecond or more.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::storage::disk::File;
 use crate::storage::stats::IoStats;
 use crate::types::limits;
 
 /// A log that writes no more from frame to frame writes little.
 const LITTLE_BYTES: u64 = limits::SNAPSHOT_FRAME_BYTES as u64 / 4;
 
+/// So much of the state is made in about the time in which a file takes four times as much.
+const MADE_BYTES: usize = 8 << 10;
+const WRITTEN_BYTES: usize = 4 * MADE_BYTES;
+/// A frame that has taken so long yields no more: the others may be such as never let go.
+const YIELDS_FOR: Duration = Duration::from_millis(limits::SNAPSHOT_REST_MS);
+
 /// Of one snapshot.
 pub struct Pace {
     log: Arc<IoStats>,
     /// What the log had written at the last frame.
     logged: u64,
+    /// That was little more than at the frame before.
+    is_quiet: bool,
     rested: Instant,
+    /// Since it could have yielded last.
+    made_bytes: usize,
 }
 
 impl Pace {
     pub fn new(log: Arc<IoStats>) -> Self {
-        Self { logged: log.counts().bytes_written, log, rested: Instant::now() }
+        Self { logged: log.counts().bytes_written, log, is_quiet: false, rested: Instant::now(), made_bytes: 0 }
+    }
+
+    /// So many bytes were added to the frame.
+    #[inline]
+    pub fn made(&mut self, bytes: usize) {
+        self.made_bytes += bytes;
+        if self.made_bytes >= MADE_BYTES {
+            self.made_bytes = 0;
+            self.give_way();
+        }
+    }
+
+    /// Writes a frame, in pieces where others are to run in between.
+    pub fn write(&self, file: &dyn File, frame: &[u8], at: u64) -> io::Result<()> {
+        let size = if self.is_quiet { WRITTEN_BYTES } else { frame.len() };
+        for (piece, at) in frame.chunks(size).zip((at..).step_by(size)) {
+            file.write_at(piece, at)?;
+            self.give_way();
+        }
+        Ok(())
+    }
+
+    fn give_way(&self) {
+        if self.yields() {
+            std::thread::yield_now();
+        }
+    }
+
+    fn yields(&self) -> bool {
+        self.is_quiet && self.rested.elapsed() < YIELDS_FOR
     }
 
     /// Rests after a frame that took the disk so long.
@@ -35,7 +78,8 @@ impl Pace {
 
     fn owed(&mut self, worked: Duration, on_disk: Duration) -> Duration {
         let before = std::mem::replace(&mut self.logged, self.log.counts().bytes_written);
-        if (1..=LITTLE_BYTES).contains(&(self.logged - before)) { 3 * worked } else { on_disk }
+        self.is_quiet = (1..=LITTLE_BYTES).contains(&(self.logged - before));
+        if self.is_quiet { 3 * worked } else { on_disk }
     }
 }
 
@@ -47,7 +91,18 @@ pub fn rest(time: Duration) {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
+    use crate::storage::disk::{Disk, SimDisk};
+
+    /// After a frame beside which the log wrote so much.
+    fn beside(logged: u64) -> Pace {
+        let mut pace = Pace::new(Arc::default());
+        pace.log.flushed(logged as usize, Duration::ZERO);
+        pace.wrote_frame(Duration::ZERO);
+        pace
+    }
 
     #[test]
     fn only_a_log_that_writes_little_slows_a_snapshot() {
@@ -56,6 +111,29 @@ mod tests {
         for (logged, owed) in [(0, 1), (300, 6), (LITTLE_BYTES + 1, 1), (LITTLE_BYTES, 6)] {
             log.flushed(logged as usize, Duration::ZERO);
             assert_eq!(pace.owed(ms(2), ms(1)), ms(owed), "{logged} bytes");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn it_yields_beside_a_log_that_writes_little_until_the_frame_is_late() {
+        assert!(!beside(0).yields() && !beside(LITTLE_BYTES + 1).yields());
+        let pace = beside(1);
+        assert!(pace.yields());
+        tokio::time::advance(YIELDS_FOR).await;
+        assert!(!pace.yields());
+    }
+
+    #[test]
+    fn a_frame_is_the_same_whole_and_in_pieces() {
+        let frame: Vec<u8> = (0..2 * WRITTEN_BYTES + 9).map(|place| (place % 251) as u8).collect();
+        for (logged, writes) in [(0, 1), (1, 3)] {
+            let (disk, path) = (SimDisk::new(), Path::new("/frames"));
+            disk.create_dir(Path::new("/")).expect("created");
+            let file = disk.create(path).expect("created");
+            let before = disk.operations();
+            beside(logged).write(&*file, &frame, 5).expect("written");
+            assert_eq!(disk.operations() - before, writes);
+            assert!(disk.content(path)[5..] == frame);
         }
     }
 
