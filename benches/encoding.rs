@@ -41,13 +41,13 @@ fn decode_completions(bencher: Bencher) {
 }
 
 fn encode(bencher: Bencher, command: &Command) {
-    let frame = || rows::frame(divan::black_box(command), version::CURRENT);
+    let frame = || rows::frame(divan::black_box(command), version::CURRENT).bytes;
     bencher.counter(ItemsCount::new(GROUP)).counter(BytesCount::new(frame().len())).bench_local(frame);
 }
 
 /// As `apply` does: payloads are slices of the entry.
 fn decode(bencher: Bencher, command: &Command) {
-    let bytes = Bytes::from(rows::frame(command, version::CURRENT));
+    let bytes = Bytes::from(rows::frame(command, version::CURRENT).bytes);
     let bencher = bencher.counter(ItemsCount::new(GROUP)).counter(BytesCount::new(bytes.len()));
     bencher.bench_local(|| {
         let batch = Batch::decode(divan::black_box(&bytes).clone()).expect("it was encoded here");

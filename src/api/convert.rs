@@ -25,10 +25,7 @@ pub fn new_package(
     id: impl FnOnce() -> String,
 ) -> stored::NewPackage {
     let queue = problems.own_queue(at, "queue", package.queue);
-    problems.id_or_none(at, &package.id);
-    problems.word(at, "kind", &package.kind);
-    problems.word(at, "content_type", &package.content_type);
-    problems.at_most(at, "payload", package.payload.len(), limits::MAX_PAYLOAD_CEILING_BYTES as usize);
+    problems.package(at, &package.id, &package.kind, &package.content_type, package.payload.len());
     problems.labels(at, &package.labels);
     if let Some(priority) = package.priority {
         problems.priority(at, "priority", priority);

@@ -17,14 +17,16 @@ use prost::Message;
 use tokio::time::{Duration, Instant};
 use tonic::client::Grpc;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use super::authorize::{Action, authorize};
 use super::call::{Call, HOP};
+use super::inbound::Brought;
 use super::oversize::is_oversize;
 use super::status::{self, Refusal};
 use super::{Api, BoxStream, Core};
+use crate::proto::incoming::{Incoming, Read};
 use crate::raft::handle::{ProposeError, Standing};
 use crate::types::{NodeId, limits};
 
@@ -225,11 +227,12 @@ impl Api {
         &self,
         way: Way,
         call: &Call,
-        inbound: Streaming<Q>,
+        inbound: Incoming<Brought<Q>>,
         path: &'static str,
     ) -> Result<Response<BoxStream<A>>, Status>
     where
         Q: Message + Default + Send + 'static,
+        Brought<Q>: Read,
         A: Message + Default + Send + 'static,
     {
         let mut given_up = Box::pin(self.core.raft.clone().given_up(way.leader));
@@ -239,6 +242,7 @@ impl Api {
         let oversize = Arc::new(AtomicBool::new(false));
         let noted = Arc::clone(&oversize);
         let inbound = inbound
+            .map(|brought| brought?.whole())
             .take_while(move |item| {
                 if item.as_ref().is_err_and(is_oversize) {
                     noted.store(true, Ordering::Relaxed);

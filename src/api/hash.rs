@@ -6,13 +6,12 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use crate::machine::command::NewPackage;
 use crate::proto::internal::new_package::{Expiry, Schedule};
+use crate::proto::read::PlainPackage;
 
 /// For submits: over what the client set in a package, but for its queue and id.
 pub fn content(package: &NewPackage) -> u64 {
     let mut row = Row::new();
-    row.part(1, package.kind.as_bytes());
-    row.part(2, &package.payload);
-    row.part(3, package.content_type.as_bytes());
+    row.begin(&package.kind, &package.payload, &package.content_type);
     // In the order of their keys.
     for (key, value) in &package.labels {
         row.part(4, key.as_bytes());
@@ -42,6 +41,15 @@ pub fn content(package: &NewPackage) -> u64 {
     row.digest()
 }
 
+/// The same for one package without options after the other.
+pub fn plain() -> impl FnMut(&PlainPackage<'_>) -> u64 {
+    let mut row = Row::new();
+    move |package| {
+        row.begin(package.kind, package.payload, package.content_type);
+        row.digest()
+    }
+}
+
 /// For publishes: over that, and the subject.
 pub fn under(subject: &str, content: u64) -> u64 {
     let mut row = Row::new();
@@ -65,6 +73,15 @@ const LITTLE_BYTES: usize = 512;
 impl Row {
     fn new() -> Self {
         Self { little: [0; LITTLE_BYTES], len: 0, hash: None }
+    }
+
+    /// Anew, with what every package has.
+    fn begin(&mut self, kind: &str, payload: &[u8], content_type: &str) {
+        self.len = 0;
+        self.hash = None;
+        self.part(1, kind.as_bytes());
+        self.part(2, payload);
+        self.part(3, content_type.as_bytes());
     }
 
     /// Adds a part, behind its tag and its length.

@@ -29,6 +29,7 @@ mod oversize;
 mod package;
 mod page;
 mod parting;
+mod plain;
 mod queue;
 mod rates;
 mod refused;
@@ -58,6 +59,7 @@ use tonic::{Response, Status};
 use crate::env::Env;
 use crate::machine::command::{Command, Op};
 use crate::machine::{Machine, Outcome, Reply};
+use crate::proto::incoming::WithIncoming;
 use crate::proto::internal::listening_server::ListeningServer;
 use crate::proto::v1::alert_service_server::AlertServiceServer;
 use crate::proto::v1::attribute_service_server::AttributeServiceServer;
@@ -77,9 +79,11 @@ pub use call::Mode;
 use call::Call;
 use doors::Doors;
 use forward::unary_service;
+use package::SUBMIT_STREAM;
 use rates::Rates;
 use refused::Refused;
 use status::Refusal;
+use worker::WORK;
 
 /// What the streaming calls answer with.
 type BoxStream<T> = Pin<Box<dyn futures::Stream<Item = Result<T, Status>> + Send>>;
@@ -144,8 +148,10 @@ impl Api {
                 $server::new(api.clone()).max_decoding_message_size(limit).max_encoding_message_size(limit)
             };
         }
-        let routes = Routes::new(limited!(PackageServiceServer))
-            .add_service(limited!(WorkerServiceServer))
+        let packages =
+            WithIncoming { service: limited!(PackageServiceServer), method: SUBMIT_STREAM, most_bytes: limit };
+        let routes = Routes::new(packages)
+            .add_service(WithIncoming { service: limited!(WorkerServiceServer), method: WORK, most_bytes: limit })
             .add_service(limited!(QueueServiceServer))
             .add_service(limited!(RouteServiceServer))
             .add_service(limited!(AttributeServiceServer))

@@ -11,7 +11,7 @@ use crate::proto::codec;
 
 /// Whether the transport refused what the client sent for its size.
 pub fn is_oversize(status: &Status) -> bool {
-    let told = ["decoded message length too large", codec::TOO_MANY];
+    let told = [codec::TOO_LONG, codec::TOO_MANY];
     status.code() == Code::OutOfRange && told.iter().any(|told| status.message().contains(told))
 }
 

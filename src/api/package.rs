@@ -13,12 +13,13 @@ use super::{Api, BoxStream, Core, convert, submit, watch};
 use crate::dispatch::{Waiter, Wake};
 use crate::machine::command::{Cancel, NewPackage, Op, Purge, Retry};
 use crate::machine::{Machine, Reject, Reply};
+use crate::proto::incoming::Incoming;
 use crate::proto::v1;
 use crate::proto::v1::package_service_server::PackageService;
 use crate::raft::handle::{Lane, ProposeError};
 use crate::types::{QueueName, State, limits};
 
-const SUBMIT_STREAM: &str = "/wharf.v1.PackageService/SubmitStream";
+pub const SUBMIT_STREAM: &str = "/wharf.v1.PackageService/SubmitStream";
 
 #[tonic::async_trait]
 impl PackageService for Api {
@@ -35,9 +36,10 @@ impl PackageService for Api {
     ) -> Result<Response<Self::SubmitStreamStream>, Status> {
         let call = Call::new(request.metadata(), self.mode);
         authorize(&call.identity, Action::Submit)?;
+        let requests = Incoming::requests(request)?;
         let stream = match self.place(&call).await {
-            Ok(Route::Here) => Ok(submit::serve(self.core.clone(), request.into_inner())),
-            Ok(Route::There(way)) => self.hop_stream(way, &call, request.into_inner(), SUBMIT_STREAM).await,
+            Ok(Route::Here) => Ok(submit::serve(self.core.clone(), requests)),
+            Ok(Route::There(way)) => self.hop_stream(way, &call, requests, SUBMIT_STREAM).await,
             Err(refusal) => Err(refusal.into()),
         };
         self.with_leader(stream)

@@ -25,8 +25,7 @@ pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &
     if !item.children.is_empty() && core.raft.is_disk_full() {
         problems.disk_full();
     }
-    problems.at_most(at, "result", item.result.len(), limits::MAX_PAYLOAD_CEILING_BYTES as usize);
-    problems.word(at, "result_content_type", &item.result_content_type);
+    problems.result(at, item.result.len(), &item.result_content_type);
     let Lease { queue, id, fence } = lease(item.queue, item.id, item.fence, at, problems);
     if item.children.len() > limits::MAX_PACKAGES_A_SUBMIT {
         let (len, limit) = (item.children.len(), limits::MAX_PACKAGES_A_SUBMIT);

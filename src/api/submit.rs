@@ -13,18 +13,19 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Response, Status, Streaming};
+use tonic::{Response, Status};
 
 use super::call::Call;
 use super::forward::Rpc;
-use super::inbound::{FEW, Inbound, Joinable, Share};
+use super::inbound::{Brought, FEW, Inbound, Joinable, Share};
 use super::oversize::is_oversize;
 use super::status::{self, Refusal};
 use super::validate::{At, Problems};
-use super::{BoxStream, Core, answers::Results, authorize::Action, convert, refused};
+use super::{BoxStream, Core, answers::Results, authorize::Action, convert, plain, refused};
 use crate::env::Env;
 use crate::machine::command::{Command, Op, Submit, Submitted};
 use crate::machine::{Outcome, Reject, Reply};
+use crate::proto::incoming::Incoming;
 use crate::proto::v1;
 use crate::raft::handle::{Lane, ProposeError, Responder, Sink};
 use crate::types::limits;
@@ -195,7 +196,7 @@ impl Iterator for Answers {
 /// Serves a submit stream on the leader.
 pub fn serve(
     core: Arc<Core>,
-    inbound: Streaming<v1::SubmitStreamRequest>,
+    inbound: Incoming<Brought<v1::SubmitStreamRequest>>,
 ) -> Response<BoxStream<v1::SubmitStreamResponse>> {
     const BOUND: usize = limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM;
     // Each answer has a place or more; one more for the last word.
@@ -219,7 +220,20 @@ async fn read(core: Arc<Core>, mut inbound: Inbound<v1::SubmitStreamRequest>, pe
             }
             next = inbound.next() => next,
         };
-        let request = match next {
+        // Payloads are held against schemas on the other way.
+        if let Ok(Some(Brought::Many(message))) = &next
+            && core.raft.knows_rows()
+            && !core.raft.knows_schemas()
+            && let Some(plain::Submit { seq, command, results }) = plain::Submit::of(message)
+        {
+            drop(next);
+            let Ok(place) = places.clone().acquire_many_owned(command.packages as u32).await else { return };
+            let waiting = Waiting { requests: vec![Asked { seq, results, proposed: command.packages }], place };
+            core.raft.ready_for_stream().await;
+            core.raft.send_rows(Lane::Submit, command, pending.responder(&mut token, waiting));
+            continue;
+        }
+        let request = match Brought::whole_of(next) {
             Ok(Some(request)) => request,
             Err(status) if is_oversize(&status) => break Some(Refusal::Oversize),
             // A client that broke and one that has said all are the same: what was read is answered.
@@ -245,11 +259,7 @@ async fn read(core: Arc<Core>, mut inbound: Inbound<v1::SubmitStreamRequest>, pe
             continue;
         }
         core.raft.ready_for_stream().await;
-        token += 1;
-        pending.waiting.lock().insert(token, waiting);
-        let command = Command { op: Some(Op::Submit(submit)) };
-        let sink: Arc<dyn Sink> = pending.clone();
-        core.raft.send(Lane::Submit, command, Responder::Sink(sink, token));
+        core.raft.send(Lane::Submit, Command { op: Some(Op::Submit(submit)) }, pending.responder(&mut token, waiting));
     };
     // Every request that was read gets its answer before the stream ends.
     let everything = places.acquire_many(limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM as u32);
@@ -329,6 +339,13 @@ impl Waiting {
 }
 
 impl Pending {
+    /// For the command of these requests, under the token after the `last`.
+    fn responder(self: &Arc<Self>, last: &mut u64, waiting: Waiting) -> Responder {
+        *last += 1;
+        self.waiting.lock().insert(*last, waiting);
+        Responder::Sink(self.clone(), *last)
+    }
+
     fn tell(&self, Waiting { requests, place }: Waiting, revision: u64) {
         let each: Vec<_> = requests.into_iter().map(|asked| asked.results.answer(asked.seq, revision)).collect();
         let mut answers = Answers { each: each.into_iter(), places: Some(place) };

@@ -171,6 +171,22 @@ impl Problems {
         }
     }
 
+    /// What every new package has, but for its queue.
+    #[inline]
+    pub fn package(&mut self, at: At, id: &str, kind: &str, content_type: &str, payload_bytes: usize) {
+        self.id_or_none(at, id);
+        self.word(at, "kind", kind);
+        self.word(at, "content_type", content_type);
+        self.at_most(at, "payload", payload_bytes, limits::MAX_PAYLOAD_CEILING_BYTES as usize);
+    }
+
+    /// That of a completion.
+    #[inline]
+    pub fn result(&mut self, at: At, bytes: usize, content_type: &str) {
+        self.at_most(at, "result", bytes, limits::MAX_PAYLOAD_CEILING_BYTES as usize);
+        self.word(at, "result_content_type", content_type);
+    }
+
     /// A kind, a worker's name, a session, a content type.
     pub fn word(&mut self, at: At, field: &str, word: &str) {
         self.at_most(at, field, word.len(), limits::MAX_WORD_BYTES);

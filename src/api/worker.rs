@@ -22,16 +22,17 @@ use self::reader::Reader;
 use super::authorize::{Action, authorize};
 use super::call::Call;
 use super::forward::Route;
-use super::inbound::Inbound;
+use super::inbound::{Brought, Inbound};
 use super::oversize::is_oversize;
 use super::status::{self, Refusal};
 use super::submit::placed;
 use super::validate::{At, Problems};
-use super::{Api, BoxStream, Core, answers, convert, deliver, settle};
+use super::{Api, BoxStream, Core, answers, convert, deliver, plain, settle};
 use crate::dispatch::{self, Attachment, End, Message, Settled, Stream, Taken};
 use crate::machine::command::{Command, Op, OpenSession};
 use crate::machine::effect::{Verdict, VerdictKind};
 use crate::machine::{Outcome, Reply};
+use crate::proto::incoming::Incoming;
 use crate::proto::v1;
 use crate::proto::v1::work_request::Request as Asked;
 use crate::proto::v1::work_response::Response as Told;
@@ -39,7 +40,7 @@ use crate::proto::v1::worker_service_server::WorkerService;
 use crate::raft::handle::{Lane, ProposeError, Sink};
 use crate::types::limits;
 
-const WORK: &str = "/wharf.v1.WorkerService/Work";
+pub const WORK: &str = "/wharf.v1.WorkerService/Work";
 /// The token of a sign of life; settlements count from 1.
 pub(super) const HEARD: u64 = 0;
 const PLACES: u32 = limits::MAX_SETTLES_IN_FLIGHT_A_STREAM as u32;
@@ -51,15 +52,16 @@ impl WorkerService for Api {
     async fn work(&self, request: Request<Streaming<v1::WorkRequest>>) -> Result<Response<Self::WorkStream>, Status> {
         let call = Call::new(request.metadata(), self.mode);
         authorize(&call.identity, Action::Work)?;
+        let requests = Incoming::requests(request)?;
         let stream = match self.place(&call).await {
             Ok(Route::Here) => {
                 // The answer begins before the Hello is read: some clients wait for that.
                 let (opened, opening) = oneshot::channel();
-                tokio::spawn(serve(self.core.clone(), request.into_inner(), opened));
+                tokio::spawn(serve(self.core.clone(), requests, opened));
                 let writer: Self::WorkStream = Box::pin(Writer::Opening(opening));
                 Ok(Response::new(writer))
             }
-            Ok(Route::There(way)) => self.hop_stream(way, &call, request.into_inner(), WORK).await,
+            Ok(Route::There(way)) => self.hop_stream(way, &call, requests, WORK).await,
             Err(refusal) => Err(refusal.into()),
         };
         self.with_leader(stream)
@@ -122,7 +124,7 @@ struct Owed {
 
 pub(super) async fn serve(
     core: Arc<Core>,
-    mut inbound: Streaming<v1::WorkRequest>,
+    mut inbound: Incoming<Brought<v1::WorkRequest>>,
     opened: oneshot::Sender<Result<Arc<Live>, Status>>,
 ) {
     let hello = match first(&mut inbound).await {
@@ -155,9 +157,9 @@ pub(super) async fn serve(
 }
 
 /// The Hello, which must come first and soon.
-async fn first(inbound: &mut Streaming<v1::WorkRequest>) -> Result<OpenSession, Refusal> {
+async fn first(inbound: &mut Incoming<Brought<v1::WorkRequest>>) -> Result<OpenSession, Refusal> {
     let until = Instant::now() + Duration::from_millis(limits::WORKER_SILENCE_MS);
-    let request = match timeout_at(until, inbound.message()).await {
+    let request = match timeout_at(until, inbound.message()).await.map(Brought::whole_of) {
         Err(_) => return Err(Refusal::Silent),
         Ok(Err(status)) if is_oversize(&status) => return Err(Refusal::Oversize),
         Ok(Ok(Some(request))) => request,
@@ -260,7 +262,14 @@ async fn work(
             next = inbound.next() => next,
         };
         stream.heard();
-        match next {
+        if let Ok(Some(Brought::Many(message))) = &next
+            && core.raft.knows_rows()
+            && let Some(done) = plain::Done::of(message)
+        {
+            reader.take_plain(done).await;
+            continue;
+        }
+        match Brought::whole_of(next) {
             Ok(Some(request)) => {
                 let others = inbound.joining(&request, reader.room());
                 reader.take(request, others).await?;

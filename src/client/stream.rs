@@ -3,9 +3,10 @@
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Response, Status, Streaming};
+use tonic::{Response, Status};
 
-use crate::proto::outgoing::{self, Read};
+use crate::proto::incoming::{Incoming, Read};
+use crate::proto::outgoing;
 use crate::proto::write::Written;
 use crate::types::limits;
 
@@ -19,6 +20,6 @@ pub(super) async fn open<H: Read>(
     channel: Channel,
     method: &'static str,
     said: mpsc::Receiver<Written>,
-) -> Result<Response<Streaming<H>>, Status> {
+) -> Result<Response<Incoming<H>>, Status> {
     outgoing::call(channel, method, ReceiverStream::new(said), limits::MAX_CLIENT_MESSAGE_BYTES).await
 }

@@ -20,13 +20,14 @@ use std::time::Duration;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::{SemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use super::backoff::Backoff;
 use super::call::{FOREVER, fits_a_message};
 use super::nodes::Node;
 use super::packages::malformed;
 use super::{Client, Error, NewPackage, Submitted, Taken, stream};
+use crate::proto::incoming::Incoming;
 use crate::proto::write::Written;
 use crate::types::limits;
 use inbox::{Inbox, Outlet};
@@ -227,7 +228,7 @@ struct Pipeline {
 struct Open {
     node: Node,
     requests: mpsc::Sender<Written>,
-    responses: Streaming<wire::Answer>,
+    responses: Incoming<wire::Answer>,
 }
 
 impl Pipeline {
@@ -362,7 +363,7 @@ impl Pipeline {
         &mut self,
         node: &Node,
         first: Option<Result<wire::Answer, Status>>,
-        responses: &mut Streaming<wire::Answer>,
+        responses: &mut Incoming<wire::Answer>,
     ) -> Result<(), Error> {
         let now = Instant::now();
         let others = std::iter::from_fn(|| responses.next().now_or_never()).take(self.sent.len());

@@ -245,8 +245,7 @@ impl Index {
             }
             Phase::Leased => self.leases += 1,
             _ if package.leaves() => {
-                let rare = package.rare.as_ref();
-                line.finished.insert(rare.map_or(0, |rare| rare.finish_seq), slot);
+                line.finished.insert(package.finish_seq, slot);
                 line.kept[package.phase as usize] += 1;
                 line.finished_bytes += package.bytes();
                 self.finished_bytes += package.bytes();
@@ -289,8 +288,7 @@ impl Index {
             }
             Phase::Leased => self.leases -= 1,
             _ if package.leaves() => {
-                let rare = package.rare.as_ref();
-                line.finished.remove(rare.map_or(0, |rare| rare.finish_seq));
+                line.finished.remove(package.finish_seq);
                 line.kept[package.phase as usize] -= 1;
                 line.finished_bytes -= package.bytes();
                 if line.finished.is_empty() {

@@ -75,10 +75,8 @@ impl Machine {
         let now = self.state.ticks;
         let package = self.state.packages.at_mut(slot);
         let settings = &self.state.queues.at(package.queue).settings;
-        if package.ticks.0 == 0
-            && let Some(rare) = &mut package.rare
-        {
-            rare.leased = None;
+        if package.ticks.0 == 0 && package.rare.is_some() {
+            package.rare().leased = None;
         }
         let end = now.plus((settings.first_lease_ms() / parts).max(1));
         let end = package.capped(settings.max_run_ms, now, end);

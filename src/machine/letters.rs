@@ -40,8 +40,7 @@ impl Machine {
         let Some(queue) = self.letter_box(&target) else { return };
         let package = self.state.packages.at(slot);
         // No end has another's number.
-        let end = package.rare.as_ref().map_or(0, |rare| rare.finish_seq);
-        let id = self.free_id(queue, &package.body.id().text(), end);
+        let id = self.free_id(queue, &package.body.id().text(), package.finish_seq);
         let body = outcome(package, target, id, self.state.wall);
         let content_hash = package.content_hash;
         self.insert(queue, body, content_hash);

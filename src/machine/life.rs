@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::change::LeaseEnd;
 use super::effect::{Effect, SessionId};
 use super::entry::WrittenPackage;
-use super::state::{NONE, Package, QueueNo, Settlement, Slot, Tombstone};
+use super::state::{NONE, Package, QueueNo, Rare, Settlement, Slot, Tombstone};
 use super::tables::ids::{Known, Named, hash_of};
 use super::view::{BodyOptions, FailureView, PackageBody, Profile};
 use super::warm::Coming;
@@ -83,6 +83,7 @@ impl Machine {
             ticks: Ticks(0),
             create_revision: revision,
             revision,
+            finish_seq: 0,
             rare: None,
         };
         let slot = self.state.packages.insert(package);
@@ -161,16 +162,21 @@ impl Machine {
         self.state.next_finish += 1;
         let package = self.state.packages.at(slot);
         let (queue, replies) = (package.queue, !package.phase.is_finished() && package.body.reply_to().is_some());
-        let worker = self.state.sessions.get(package.session).map(|session| session.worker.clone());
+        let worker = self.state.sessions.get(package.session).map(|session| &session.worker);
+        let rare = match &package.rare {
+            None => ending(&mut self.now.ending, wall, worker),
+            Some(own) => {
+                let worker = worker.or(own.worker.as_ref()).cloned();
+                Rare { finish: wall, worker, ..Rare::clone(own) }.into()
+            }
+        };
         self.shift(slot, end, |package| {
             package.phase = phase;
             package.session = NONE;
             package.ticks = ticks;
             package.suspect = false;
-            let rare = package.rare();
-            rare.finish = wall;
-            rare.finish_seq = finish_seq;
-            rare.worker = worker.or(rare.worker.take());
+            package.finish_seq = finish_seq;
+            package.rare = Some(rare);
             if moved_to.is_some() {
                 package.carried_mut().moved_to = moved_to;
             }
@@ -269,8 +275,8 @@ impl Machine {
             package.attempts = 0;
             package.suspect = false;
             package.ticks = Ticks(0);
-            if let Some(rare) = &mut package.rare {
-                rare.worker = None;
+            if package.rare.is_some() {
+                package.rare().worker = None;
             }
             if package.body.expire().is_some_and(|expire| expire <= wall) {
                 let mut profile = Profile::clone(package.body.profile());
@@ -456,6 +462,12 @@ pub(super) fn is_profile_of(profile: &Profile, new: &WrittenPackage<'_>) -> bool
 /// Most are empty, and then not read: see `tables/words.rs`.
 fn is_same(one: &str, other: &str) -> bool {
     one.len() == other.len() && (one.is_empty() || one == other)
+}
+
+/// What a package has that ends now and had nothing rare before: mostly the same as the `last` such.
+fn ending(last: &mut Option<triomphe::Arc<Rare>>, finish: Wall, worker: Option<&Arc<str>>) -> triomphe::Arc<Rare> {
+    last.take_if(|last| last.finish != finish || last.worker.as_ref().map(Arc::as_ptr) != worker.map(Arc::as_ptr));
+    last.get_or_insert_with(|| Rare { finish, worker: worker.cloned(), ..Rare::default() }.into()).clone()
 }
 
 fn drop_payload(package: &mut Package) {

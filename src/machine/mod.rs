@@ -131,6 +131,8 @@ struct Now {
     ended_by: Numbers,
     /// Those queues, of the whole batch.
     worked: Numbers,
+    /// What the last package got that ended with nothing rare of its own.
+    ending: Option<triomphe::Arc<state::Rare>>,
     /// Packages changed by the command under way.
     changes: usize,
     /// What happened that alerts want to hear of.

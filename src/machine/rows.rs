@@ -16,15 +16,16 @@ use std::borrow::Cow;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use prost::Message;
 use prost::encoding::{encoded_len_varint, key_len};
+use prost::{DecodeError, Message};
 
-use super::command::{Command, Complete, CompleteRows, Completion, NewPackage, Op, Submit, SubmitRows};
+use super::command::{Command, Complete, CompleteRows, Completion, NewPackage, Op, Speaker, Submit, SubmitRows};
 use super::entry::{More, WrittenCompletion, WrittenPackage};
 use super::tables::ids::Named;
 use super::version;
 use super::view::LABEL_BYTES;
-use crate::proto::{read, write};
+use crate::proto::read::{self, PlainCompletion, PlainPackage};
+use crate::proto::write;
 use crate::types::PackageId;
 
 const QUEUE: u8 = 1;
@@ -46,26 +47,73 @@ const BODIES: u32 = 4;
 /// What the other fields of `Batch` take at most: three numbers.
 pub const STAMPS_BYTES: usize = 3 * 11;
 
-/// A command as a field of `Batch`, for a state of this version, with room for the stamps behind it.
-pub fn frame(command: &Command, version: u32) -> Vec<u8> {
-    match command.op.as_ref().filter(|_| version >= version::ROWS) {
-        Some(Op::Submit(Submit { packages, atomic })) => {
-            let (count, rows) = Writer::all(packages, Writer::package);
-            let op = SubmitRows { count, rows, atomic: *atomic, payloads: Bytes::new() };
-            with_bodies(SUBMIT_ROWS, &op, packages.iter().map(|package| &package.payload))
-        }
-        Some(Op::Complete(Complete { speaker, completions })) => {
-            let (count, rows) = Writer::all(completions, Writer::completion);
-            let op = CompleteRows { count, rows, speaker: speaker.clone(), results: Bytes::new() };
-            with_bodies(COMPLETE_ROWS, &op, completions.iter().map(|completion| &completion.result))
-        }
-        _ => {
-            let mut framed = begin(command.encoded_len());
-            command.encode_raw(&mut framed);
-            framed
-        }
-    }
+/// A command as a field of `Batch`, with room for the stamps behind it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Framed {
+    pub bytes: Vec<u8>,
+    /// How many packages it submits or settles.
+    pub packages: usize,
 }
+
+/// For a state of this version.
+pub fn frame(command: &Command, version: u32) -> Framed {
+    let packages = match &command.op {
+        Some(Op::Submit(Submit { packages, atomic })) if version >= version::ROWS => {
+            let rows = Writer::all(packages, Writer::package);
+            return submit_rows(rows, *atomic, packages.iter().map(|package| &*package.payload));
+        }
+        Some(Op::Complete(Complete { speaker, completions })) if version >= version::ROWS => {
+            let rows = Writer::all(completions, Writer::completion);
+            return complete_rows(rows, speaker.clone(), completions.iter().map(|completion| &*completion.result));
+        }
+        Some(Op::Submit(submit)) => submit.packages.len(),
+        Some(Op::Complete(complete)) => complete.completions.len(),
+        Some(Op::Fail(fail)) => fail.failed.len(),
+        Some(Op::Release(release)) => release.leases.len(),
+        _ => 0,
+    };
+    let mut bytes = begin(command.encoded_len());
+    command.encode_raw(&mut bytes);
+    Framed { bytes, packages }
+}
+
+/// The same of a `Submit` of these, for a state that knows rows. `hash` tells the content of each.
+pub(crate) fn submit(
+    packages: &[PlainPackage<'_>],
+    atomic: bool,
+    mut hash: impl FnMut(&PlainPackage<'_>) -> u64,
+) -> Framed {
+    let rows =
+        Writer::all(packages, |writer, package, before| writer.plain_package(package, before, None, hash(package)));
+    submit_rows(rows, atomic, packages.iter().map(|package| package.payload))
+}
+
+/// The same of a `Complete`.
+pub(crate) fn complete(completions: &[PlainCompletion<'_>], speaker: Speaker) -> Framed {
+    let rows = Writer::all(completions, |writer, completion, before| writer.plain_completion(completion, before, &[]));
+    complete_rows(rows, Some(speaker), completions.iter().map(|completion| completion.result))
+}
+
+fn submit_rows<'a>(rows: Bytes, atomic: bool, payloads: impl Bodies<'a>) -> Framed {
+    with_bodies(
+        SUBMIT_ROWS,
+        &SubmitRows { count: payloads.len() as u32, rows, atomic, payloads: Bytes::new() },
+        payloads,
+    )
+}
+
+fn complete_rows<'a>(rows: Bytes, speaker: Option<Speaker>, results: impl Bodies<'a>) -> Framed {
+    with_bodies(
+        COMPLETE_ROWS,
+        &CompleteRows { count: results.len() as u32, rows, speaker, results: Bytes::new() },
+        results,
+    )
+}
+
+/// One for each row.
+trait Bodies<'a>: ExactSizeIterator<Item = &'a [u8]> + Clone {}
+
+impl<'a, I: ExactSizeIterator<Item = &'a [u8]> + Clone> Bodies<'a> for I {}
 
 /// What stands before a command of this length, with room for the rest.
 fn begin(len: usize) -> Vec<u8> {
@@ -75,15 +123,15 @@ fn begin(len: usize) -> Vec<u8> {
 }
 
 /// Frames `op` as if it held these, which are copied only once that way.
-fn with_bodies<'a>(tag: u32, op: &impl Message, bodies: impl Iterator<Item = &'a Bytes> + Clone) -> Vec<u8> {
-    let bodies_len = bodies.clone().map(Bytes::len).sum();
+fn with_bodies<'a>(tag: u32, op: &impl Message, bodies: impl Bodies<'a>) -> Framed {
+    let (packages, bodies_len) = (bodies.len(), bodies.clone().map(<[u8]>::len).sum());
     let len = op.encoded_len() + write::message_len(bodies_len);
     let mut framed = begin(key_len(tag) + encoded_len_varint(len as u64) + len);
     write::head(tag, len, &mut framed);
     op.encode_raw(&mut framed);
     write::head(BODIES, bodies_len, &mut framed);
     bodies.filter(|body| !body.is_empty()).for_each(|body| framed.extend_from_slice(body));
-    framed
+    Framed { bytes: framed, packages }
 }
 
 struct Writer {
@@ -94,7 +142,7 @@ struct Writer {
 
 impl Writer {
     /// `row` gets each item with the one before it.
-    fn all<T: Default>(items: &[T], row: impl Fn(&mut Self, &T, &T)) -> (u32, Bytes) {
+    fn all<T: Default>(items: &[T], mut row: impl FnMut(&mut Self, &T, &T)) -> Bytes {
         const USUAL_BYTES: usize = 28;
         let mut writer = Self { rows: Vec::with_capacity((items.len() + 3) * USUAL_BYTES), flags: 0 };
         let mut before = &T::default();
@@ -105,38 +153,60 @@ impl Writer {
             writer.rows[begin] = std::mem::take(&mut writer.flags);
             before = item;
         }
-        (items.len() as u32, writer.rows.into())
+        writer.rows.into()
     }
 
     fn package(&mut self, package: &NewPackage, before: &NewPackage) {
-        self.changed(QUEUE, &package.queue, &before.queue);
-        self.id(&package.id);
-        self.changed(KIND, &package.kind, &before.kind);
-        self.changed(CONTENT_TYPE, &package.content_type, &before.content_type);
         let labels_bytes: usize = package.labels.iter().map(|(key, value)| key.len() + value.len() + LABEL_BYTES).sum();
-        if labels_bytes > SHARED_LABELS_BYTES || options(package) != options(before) {
+        let tells = labels_bytes > SHARED_LABELS_BYTES || options(package) != options(before);
+        self.plain_package(&package.into(), &before.into(), tells.then_some(package), package.content_hash);
+    }
+
+    /// `options`: of this one, where they are to be told.
+    #[inline(always)]
+    fn plain_package(
+        &mut self,
+        package: &PlainPackage<'_>,
+        before: &PlainPackage<'_>,
+        options: Option<&NewPackage>,
+        hash: u64,
+    ) {
+        self.changed(QUEUE, package.queue, before.queue);
+        self.id(package.id);
+        self.changed(KIND, package.kind, before.kind);
+        self.changed(CONTENT_TYPE, package.content_type, before.content_type);
+        if let Some(options) = options {
             let (queue, id, kind, content_type, payload, content_hash) = Default::default();
-            self.more(&NewPackage { queue, id, kind, content_type, payload, content_hash, ..package.clone() });
+            self.more(&NewPackage { queue, id, kind, content_type, payload, content_hash, ..options.clone() });
         }
-        self.rows.extend_from_slice(&package.content_hash.to_le_bytes());
+        self.rows.extend_from_slice(&hash.to_le_bytes());
         self.length(package.payload.len());
     }
 
     fn completion(&mut self, completion: &Completion, before: &Completion) {
-        let Completion { queue, id, fence, result, result_content_type, children } = completion;
-        self.changed(QUEUE, queue, &before.queue);
-        self.id(id);
-        self.changed(CONTENT_TYPE, result_content_type, &before.result_content_type);
+        self.plain_completion(&completion.into(), &before.into(), &completion.children);
+    }
+
+    #[inline(always)]
+    fn plain_completion(
+        &mut self,
+        completion: &PlainCompletion<'_>,
+        before: &PlainCompletion<'_>,
+        children: &[NewPackage],
+    ) {
+        self.changed(QUEUE, completion.queue, before.queue);
+        self.id(completion.id);
+        self.changed(CONTENT_TYPE, completion.result_content_type, before.result_content_type);
         if !children.is_empty() {
-            self.more(&Completion { children: children.clone(), ..Completion::default() });
+            self.more(&Completion { children: children.to_vec(), ..Completion::default() });
         }
-        write::varint(*fence, &mut self.rows);
-        self.length(result.len());
+        write::varint(completion.fence, &mut self.rows);
+        self.length(completion.result.len());
     }
 
     #[inline]
     fn changed(&mut self, flag: u8, text: &str, before: &str) {
-        if word(text) != word(before) {
+        if !std::ptr::eq(text, before) && word(text) != word(before) {
             self.flags |= flag;
             self.text(text);
         }
@@ -161,6 +231,18 @@ impl Writer {
 
     fn length(&mut self, len: usize) {
         write::varint(len as u64, &mut self.rows);
+    }
+}
+
+impl<'a> From<&'a NewPackage> for PlainPackage<'a> {
+    fn from(NewPackage { queue, id, kind, payload, content_type, .. }: &'a NewPackage) -> Self {
+        Self { queue, id, kind, payload, content_type }
+    }
+}
+
+impl<'a> From<&'a Completion> for PlainCompletion<'a> {
+    fn from(Completion { queue, id, fence, result, result_content_type, children: _ }: &'a Completion) -> Self {
+        Self { queue, id, fence: *fence, result, result_content_type }
     }
 }
 
@@ -194,16 +276,16 @@ fn word(text: &str) -> Option<&str> {
 pub fn packages(op: &SubmitRows) -> Option<Vec<WrittenPackage<'_>>> {
     let (mut queue, mut kind, mut content_type, mut more) = ("", "", "", More::default());
     Reader::all(op.count, &op.rows, &op.payloads, |row| {
-        row.changed(QUEUE, &mut queue)?;
-        let id = row.id()?;
-        row.changed(KIND, &mut kind)?;
-        row.changed(CONTENT_TYPE, &mut content_type)?;
+        row.changed(QUEUE, &mut queue);
+        let id = row.id();
+        row.changed(KIND, &mut kind);
+        row.changed(CONTENT_TYPE, &mut content_type);
         if row.has(MORE) {
-            more = More::Read(Rc::new(NewPackage::decode(row.bytes()?).ok()?));
+            more = More::Read(Rc::new(row.message(NewPackage::decode)));
         }
-        let (content_hash, payload) = (u64::from_le_bytes(row.fixed()?), row.body()?);
+        let (content_hash, payload) = (u64::from_le_bytes(row.fixed()), row.body());
         let named = Named { hash: Named::hash_of(&id), id };
-        Some(WrittenPackage { queue, named, kind, payload, content_type, content_hash, more: more.clone() })
+        WrittenPackage { queue, named, kind, payload, content_type, content_hash, more: more.clone() }
     })
 }
 
@@ -211,44 +293,46 @@ pub fn packages(op: &SubmitRows) -> Option<Vec<WrittenPackage<'_>>> {
 pub fn completions(op: &CompleteRows) -> Option<Vec<WrittenCompletion<'_>>> {
     let (mut queue, mut result_content_type) = ("", "");
     Reader::all(op.count, &op.rows, &op.results, |row| {
-        row.changed(QUEUE, &mut queue)?;
-        let id = row.id()?;
-        row.changed(CONTENT_TYPE, &mut result_content_type)?;
+        row.changed(QUEUE, &mut queue);
+        let id = row.id();
+        row.changed(CONTENT_TYPE, &mut result_content_type);
         let children = match row.has(MORE) {
-            true => Completion::decode(op.rows.slice_ref(row.bytes()?)).ok()?.children.into(),
+            true => row.message(|bytes| Completion::decode(op.rows.slice_ref(bytes))).children.into(),
             false => Cow::Borrowed(&[][..]),
         };
-        let (fence, result) = (row.number()?, row.body()?);
-        Some(WrittenCompletion { queue, id, fence, result, around: &op.results, result_content_type, children })
+        let (fence, result) = (row.number(), row.body());
+        WrittenCompletion { queue, id, fence, result, around: &op.results, result_content_type, children }
     })
 }
 
-/// What is left to read.
+/// What is left to read. What cannot be read is given as empty, and spoils all: so each row is made where it is to stand, not
+/// beside it.
 struct Reader<'a> {
     rows: &'a [u8],
     bodies: &'a [u8],
     /// Of the row under way, as far as nobody has asked for them.
     flags: u8,
+    is_spoilt: bool,
 }
 
 impl<'a> Reader<'a> {
     /// No byte and no flag may be left over.
-    fn all<T>(
-        count: u32,
-        rows: &'a [u8],
-        bodies: &'a [u8],
-        mut row: impl FnMut(&mut Self) -> Option<T>,
-    ) -> Option<Vec<T>> {
-        let mut items = Vec::with_capacity(rows.len().min(count as usize));
-        let mut reader = Self { rows, bodies, flags: 0 };
-        for _ in 0..count {
-            [reader.flags] = reader.fixed()?;
-            items.push(row(&mut reader)?);
-            if reader.flags != 0 {
-                return None;
-            }
-        }
-        (reader.rows.is_empty() && reader.bodies.is_empty()).then_some(items)
+    fn all<T>(count: u32, rows: &'a [u8], bodies: &'a [u8], mut row: impl FnMut(&mut Self) -> T) -> Option<Vec<T>> {
+        let mut reader = Self { rows, bodies, flags: 0, is_spoilt: false };
+        let count = Some(count as usize).filter(|count| *count <= rows.len())?;
+        let items = (0..count).map(|_| {
+            reader.is_spoilt |= reader.flags != 0;
+            [reader.flags] = reader.fixed();
+            row(&mut reader)
+        });
+        let items = items.collect();
+        (!reader.is_spoilt && reader.flags == 0 && reader.rows.is_empty() && reader.bodies.is_empty()).then_some(items)
+    }
+
+    #[inline(always)]
+    fn sound<T: Default>(&mut self, read: Option<T>) -> T {
+        self.is_spoilt |= read.is_none();
+        read.unwrap_or_default()
     }
 
     fn has(&mut self, flag: u8) -> bool {
@@ -258,47 +342,58 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-    fn changed(&mut self, flag: u8, text: &mut &'a str) -> Option<()> {
+    fn changed(&mut self, flag: u8, text: &mut &'a str) {
         if self.has(flag) {
-            *text = self.text()?;
+            *text = self.text();
         }
-        Some(())
+    }
+
+    #[inline(always)]
+    fn id(&mut self) -> PackageId {
+        if self.has(UUID) { PackageId::uuid(self.fixed()) } else { self.text().into() }
+    }
+
+    fn message<M: Default>(&mut self, decode: impl FnOnce(&'a [u8]) -> Result<M, DecodeError>) -> M {
+        let message = decode(self.bytes()).ok();
+        self.sound(message)
+    }
+
+    fn text(&mut self) -> &'a str {
+        let text = str::from_utf8(self.bytes()).ok();
+        self.sound(text)
+    }
+
+    fn bytes(&mut self) -> &'a [u8] {
+        let bytes = usize::try_from(self.number()).ok().and_then(|len| self.rows.split_off(..len));
+        self.sound(bytes)
     }
 
     #[inline]
-    fn id(&mut self) -> Option<PackageId> {
-        if self.has(UUID) { self.fixed().map(PackageId::uuid) } else { self.text().map(PackageId::from) }
-    }
-
-    fn text(&mut self) -> Option<&'a str> {
-        std::str::from_utf8(self.bytes()?).ok()
-    }
-
-    fn bytes(&mut self) -> Option<&'a [u8]> {
-        let len = usize::try_from(self.number()?).ok()?;
-        self.rows.split_off(..len)
+    fn body(&mut self) -> &'a [u8] {
+        let body = usize::try_from(self.number()).ok().and_then(|len| self.bodies.split_off(..len));
+        self.sound(body)
     }
 
     #[inline]
-    fn body(&mut self) -> Option<&'a [u8]> {
-        let len = usize::try_from(self.number()?).ok()?;
-        self.bodies.split_off(..len)
-    }
-
-    fn fixed<const N: usize>(&mut self) -> Option<[u8; N]> {
-        self.rows.split_off(..N)?.try_into().ok()
+    fn fixed<const N: usize>(&mut self) -> [u8; N]
+    where
+        [u8; N]: Default,
+    {
+        let bytes = self.rows.split_off(..N).and_then(|bytes| bytes.try_into().ok());
+        self.sound(bytes)
     }
 
     #[inline]
-    fn number(&mut self) -> Option<u64> {
-        read::varint(&mut self.rows)
+    fn number(&mut self) -> u64 {
+        let number = read::varint(&mut self.rows);
+        self.sound(number)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::command::{Batch, Speaker};
+    use crate::machine::command::Batch;
     use crate::proto::internal::new_package::{Expiry, Schedule};
 
     const ID: &str = "01890a5d-ac96-774b-bcce-b302099a8057";
@@ -336,7 +431,7 @@ mod tests {
 
     fn stored(op: &Op, version: u32) -> Op {
         let framed = frame(&Command { op: Some(op.clone()) }, version);
-        Batch::decode(&framed[..]).expect("a batch").commands.remove(0).op.expect("known")
+        Batch::decode(&framed.bytes[..]).expect("a batch").commands.remove(0).op.expect("known")
     }
 
     /// The plain form of a command in rows.
@@ -383,7 +478,7 @@ mod tests {
     #[test]
     fn what_neighbours_share_is_written_once_unless_it_is_much() {
         let second_row = |package: NewPackage| {
-            let [one, two] = [1, 2].map(|count| Writer::all(&vec![package.clone(); count], Writer::package).1.len());
+            let [one, two] = [1, 2].map(|count| Writer::all(&vec![package.clone(); count], Writer::package).len());
             two - one
         };
         assert_eq!(second_row(package(3)), 1 + 16 + 8 + 1);

@@ -268,13 +268,13 @@ fn store_package(package: &Package) -> SnapshotPackage {
         ticks: package.ticks.0,
         create_revision: package.create_revision.0,
         revision: package.revision.0,
-        rare: package.rare.as_ref().map(|rare| store_rare(rare)),
+        rare: package.rare.as_ref().map(|rare| store_rare(rare, package.finish_seq)),
         reply_to: body.reply_to().map(|queue| queue.to_string()).unwrap_or_default(),
         forward_to: body.forward_to().unwrap_or_default().to_owned(),
     }
 }
 
-fn store_rare(rare: &Rare) -> SnapshotRare {
+fn store_rare(rare: &Rare, finish_seq: u64) -> SnapshotRare {
     let carried = rare.carried.as_deref().cloned().unwrap_or_default();
     SnapshotRare {
         checkpoint: carried.checkpoint.to_bytes(),
@@ -291,7 +291,7 @@ fn store_rare(rare: &Rare) -> SnapshotRare {
         }),
         leased: rare.leased.map(|ticks| ticks.0),
         finish: rare.finish.0,
-        finish_seq: rare.finish_seq,
+        finish_seq,
         worker: rare.worker.as_ref().map(|text| text.to_string()),
     }
 }

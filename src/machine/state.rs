@@ -20,8 +20,8 @@ pub type SessionNo = u32;
 /// No slot, no session.
 pub const NONE: u32 = slab::NONE;
 
-/// A page fills a block of 8 KiB, with the count of its references: the allocator would round others up.
-pub type Packages = Slab<Package, { ((8 << 10) - size_of::<usize>()) / size_of::<slab::Slot<Package>>() }>;
+/// A page fills a block of 4 KiB, with the count of its references: who writes to a slot looks at both, in one page of memory.
+pub type Packages = Slab<Package, { ((4 << 10) - size_of::<usize>()) / size_of::<slab::Slot<Package>>() }>;
 pub type Queues = Slab<Queue, 16>;
 pub type Sessions = Slab<Session, 32>;
 
@@ -131,7 +131,10 @@ pub struct Package {
     pub ticks: Ticks,
     pub create_revision: Revision,
     pub revision: Revision,
-    pub rare: Option<Box<Rare>>,
+    /// Given as it finishes: see [`State::next_finish`].
+    pub finish_seq: u64,
+    /// Shared by those that end together, and have nothing else.
+    pub rare: Option<triomphe::Arc<Rare>>,
 }
 
 /// What few packages have while they wait.
@@ -143,7 +146,6 @@ pub struct Rare {
     /// Since when the current lease counts against `max_run`; none: it does not yet.
     pub leased: Option<Ticks>,
     pub finish: Wall,
-    pub finish_seq: u64,
     /// The last holder's name, kept once it is finished.
     pub worker: Option<Arc<str>>,
 }
@@ -160,8 +162,9 @@ pub enum Settlement {
 }
 
 impl Package {
+    /// To be changed: its own from now on.
     pub fn rare(&mut self) -> &mut Rare {
-        self.rare.get_or_insert_with(Box::default)
+        triomphe::Arc::make_mut(self.rare.get_or_insert_default())
     }
 
     /// What it got on its way, if anything.

@@ -458,5 +458,5 @@ fn a_kind_that_was_alone_keeps_its_order_when_another_comes_and_goes() {
 /// There may be millions of them.
 #[test]
 fn packages_are_small() {
-    assert!(size_of::<state::Package>() <= 88, "{}", size_of::<state::Package>());
+    assert!(size_of::<state::Package>() <= 96, "{}", size_of::<state::Package>());
 }

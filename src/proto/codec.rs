@@ -7,7 +7,7 @@
 use std::any::TypeId;
 use std::marker::PhantomData;
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost::{DecodeError, Message};
 use tonic::Status;
@@ -18,6 +18,8 @@ use crate::types::limits;
 
 /// What a request is refused with that holds more; `api::oversize` gives it its reason.
 pub const TOO_MANY: &str = "more items than are read";
+/// The same for one that is longer than any may be, in the words of tonic.
+pub const TOO_LONG: &str = "decoded message length too large";
 
 /// What generated clients and services speak (`build.rs`).
 pub struct Codec<T, U>(PhantomData<fn(T) -> U>);
@@ -43,7 +45,7 @@ where
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        Counting { shape: Shape::of::<U>(), message: PhantomData }
+        Counting(PhantomData)
     }
 }
 
@@ -63,27 +65,27 @@ impl<T: Message> Encoder for Fitting<T> {
 }
 
 /// Counts what may be much, and reads it then.
-pub struct Counting<U> {
-    shape: Option<&'static Shape>,
-    message: PhantomData<fn() -> U>,
-}
+pub struct Counting<U>(PhantomData<fn() -> U>);
 
 impl<U: Message + Default + 'static> Decoder for Counting<U> {
     type Item = U;
     type Error = Status;
 
     fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        let mut room = limits::MAX_ITEMS_A_MESSAGE;
-        // Each takes two bytes or more: an ordinary message is too short for so many.
-        if let Some(shape) = self.shape.filter(|_| message.remaining() > 2 * room) {
-            shape.count(message.chunk(), &mut room)?;
-        }
-        let whole = message.copy_to_bytes(message.remaining());
-        match read::message(&whole) {
-            Some(message) => Ok(Some(message)),
-            None => U::decode(whole).map(Some).map_err(malformed),
-        }
+        counted(message.copy_to_bytes(message.remaining())).map(Some)
     }
+}
+
+/// Reads a whole message, unless it holds too many.
+pub fn counted<U: Message + Default + 'static>(whole: Bytes) -> Result<U, Status> {
+    let mut room = limits::MAX_ITEMS_A_MESSAGE;
+    // Each takes two bytes or more: an ordinary message is too short for so many.
+    if whole.len() > 2 * room
+        && let Some(shape) = Shape::of::<U>()
+    {
+        shape.count(&whole, &mut room)?;
+    }
+    read::message(&whole).map_or_else(|| U::decode(whole).map_err(malformed), Ok)
 }
 
 /// The fields of a message that hold what is counted, by number, each with what it may hold in turn.
@@ -140,7 +142,7 @@ impl Shape {
 }
 
 /// As it is told where messages are read.
-fn malformed(error: DecodeError) -> Status {
+pub fn malformed(error: DecodeError) -> Status {
     Status::internal(error.to_string())
 }
 

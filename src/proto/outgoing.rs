@@ -1,8 +1,7 @@
-//! Calls whose requests are a stream that carries much. tonic makes the call and reads the answers; but it would copy each request
-//! into a buffer of its own, so those are framed here ([gRPC over HTTP/2], "Length-Prefixed-Message").
+//! Calls whose requests are a stream that carries much. tonic makes the call; but it would copy each request into a buffer of its own,
+//! so those are framed here ([gRPC over HTTP/2], "Length-Prefixed-Message"). The answers are [`Incoming`].
 //!
-//! A large piece leaves as it is, in a frame of its own. So its length arrives before it, and a tonic at the other end makes room for
-//! it once: told both together, that copies the message first and makes the room then, which moves it again.
+//! A large piece leaves as it is, in a frame of its own: so the other end can leave it where it arrives.
 //!
 //! Invariants: the bytes are those that tonic would send. Messages that wait together leave together, and nothing is waited for.
 //!
@@ -10,36 +9,28 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream::{self, Fuse, Stream, StreamExt};
 use http::uri::PathAndQuery;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use prost::DecodeError;
 use tonic::body::Body;
 use tonic::client::Grpc;
-use tonic::codec::{Codec, DecodeBuf, Decoder};
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
 use tower::ServiceExt;
 
-use super::codec::Fitting;
+use super::codec::Codec;
+use super::incoming::{self, Incoming, Read};
 use super::write::Written;
 
 /// A frame of this size is worth a write of its own to the socket.
 pub const LARGE_BYTES: usize = 32 << 10;
 /// Whether it is compressed, and its length.
-const PREFIX_BYTES: usize = 5;
-
-/// What such a call is answered with.
-pub trait Read: Sized + Send + Sync + 'static {
-    /// Reads a whole message.
-    fn read(message: Bytes) -> Result<Self, DecodeError>;
-}
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// Calls a method of which both sides are streams. No answer may be longer than `most_bytes`; of requests the other end is the judge.
 pub async fn call<A: Read>(
@@ -47,13 +38,14 @@ pub async fn call<A: Read>(
     method: &'static str,
     requests: impl Stream<Item = Written> + Send + Unpin + 'static,
     most_bytes: usize,
-) -> Result<Response<Streaming<A>>, Status> {
+) -> Result<Response<Incoming<A>>, Status> {
     let frames = Frames::new(requests).map(|data| Ok::<_, Infallible>(Frame::data(data)));
     let mut body = Some(Body::new(StreamBody::new(frames)));
     let channel = channel.map_request(move |head: http::Request<Body>| head.map(|_| body.take().unwrap_or_default()));
-    let mut service = Grpc::new(channel).max_decoding_message_size(most_bytes);
+    let mut service = Grpc::new(channel.map_response(move |response| incoming::put_aside(response, most_bytes)));
     service.ready().await.map_err(|error| Status::unknown(format!("the service is not ready: {error}")))?;
-    service.streaming(Request::new(stream::empty()), PathAndQuery::from_static(method), Answers(PhantomData)).await
+    let (nothing, path) = (Request::new(stream::empty::<()>()), PathAndQuery::from_static(method));
+    Incoming::answers(service.streaming(nothing, path, Codec::default()).await?)
 }
 
 /// What the frames of HTTP/2 are to hold.
@@ -110,34 +102,6 @@ impl<S: Stream<Item = Written> + Unpin> Stream for Frames<S> {
     }
 }
 
-/// Reads them. What tonic writes is not sent.
-struct Answers<A>(PhantomData<fn() -> A>);
-
-impl<A: Read> Codec for Answers<A> {
-    type Encode = ();
-    type Decode = A;
-    type Encoder = Fitting<()>;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Fitting<()> {
-        Fitting::default()
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self(PhantomData)
-    }
-}
-
-impl<A: Read> Decoder for Answers<A> {
-    type Item = A;
-    type Error = Status;
-
-    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<A>, Status> {
-        let whole = message.copy_to_bytes(message.remaining());
-        A::read(whole).map(Some).map_err(|error| Status::internal(error.to_string()))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
@@ -146,6 +110,7 @@ mod tests {
     use tonic::codec::EncodeBody;
 
     use super::*;
+    use crate::proto::codec::Fitting;
     use crate::proto::v1::Completion;
 
     fn completion(result: &Bytes) -> Completion {

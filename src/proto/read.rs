@@ -30,6 +30,101 @@ pub fn heard(whole: &Bytes) -> Option<v1::WorkResponse> {
     Fields { whole, left: whole }.response()
 }
 
+/// A `NewPackage` without options, where it is written.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PlainPackage<'a> {
+    pub queue: &'a str,
+    pub id: &'a str,
+    pub kind: &'a str,
+    pub payload: &'a [u8],
+    pub content_type: &'a str,
+}
+
+/// A `Completion` without children, where it is written.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PlainCompletion<'a> {
+    pub queue: &'a str,
+    pub id: &'a str,
+    pub fence: u64,
+    pub result: &'a [u8],
+    pub result_content_type: &'a str,
+}
+
+/// A `SubmitStreamRequest` of such packages.
+#[derive(Default)]
+pub struct PlainSubmit<'a> {
+    pub seq: u64,
+    pub packages: Vec<PlainPackage<'a>>,
+    pub atomic: bool,
+}
+
+/// A `WorkRequest` with a `Done` of such completions.
+#[derive(Default)]
+pub struct PlainDone<'a> {
+    pub received_fence: u64,
+    pub completions: Vec<PlainCompletion<'a>>,
+}
+
+/// None: it is not plain, or has more than `most`.
+pub fn plain_submit(message: &[u8], most: usize) -> Option<PlainSubmit<'_>> {
+    let (mut fields, mut submit, mut queue) = (Fields::lent(message), PlainSubmit::default(), "");
+    while !fields.left.is_empty() {
+        match fields.next()? {
+            (1, Value::Number(seq)) => submit.seq = seq,
+            (2, Value::Bytes(package)) => {
+                let to = another(&mut submit.packages, message.len() / (1 + package.len()), most)?;
+                fields.within(package).plain_package(to, &mut queue)?;
+            }
+            (3, Value::Number(atomic)) => submit.atomic = atomic != 0,
+            _ => return None,
+        }
+    }
+    Some(submit)
+}
+
+/// None: it is not plain, or has more than `most`.
+pub fn plain_done(message: &[u8], most: usize) -> Option<PlainDone<'_>> {
+    let (mut fields, mut done, mut queue) = (Fields::lent(message), PlainDone::default(), "");
+    while !fields.left.is_empty() {
+        match fields.next()? {
+            (1, Value::Number(fence)) => done.received_fence = fence,
+            (3, Value::Bytes(items)) => {
+                let mut items = fields.within(items);
+                while !items.left.is_empty() {
+                    let (1, Value::Bytes(item)) = items.next()? else { return None };
+                    let to = another(&mut done.completions, message.len() / (1 + item.len()), most)?;
+                    items.within(item).plain_completion(to, &mut queue)?;
+                }
+            }
+            _ => return None,
+        }
+    }
+    Some(done)
+}
+
+/// One more at the end of a list, to be filled in where it stands; with the first comes room for `about` so many. None: it has `most`.
+#[inline]
+fn another<T: Default>(list: &mut Vec<T>, about: usize, most: usize) -> Option<&mut T> {
+    if list.is_empty() {
+        list.reserve(about.min(most));
+    }
+    (list.len() < most).then(|| list.push(T::default()))?;
+    list.last_mut()
+}
+
+/// Whether more than `few` texts, bytes or messages stand at this path of field numbers, along the first message of each.
+pub fn holds_more(message: &[u8], path: &[u32], few: usize) -> bool {
+    let (mut fields, [number, within @ ..]) = (Fields::lent(message), path) else { return false };
+    let mut found = std::iter::from_fn(|| fields.next()).filter_map(|field| match field {
+        (found, Value::Bytes(bytes)) if found == *number => Some(bytes),
+        _ => None,
+    });
+    match within {
+        [] => found.nth(few).is_some(),
+        _ => found.next().is_some_and(|inner| holds_more(inner, within, few)),
+    }
+}
+
 /// The value of a field, as it was written.
 enum Value<'a> {
     Number(u64),
@@ -75,6 +170,12 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
+    /// For who keeps no slice of them.
+    fn lent(left: &'a [u8]) -> Self {
+        static NOTHING: Bytes = Bytes::new();
+        Self { whole: &NOTHING, left }
+    }
+
     /// The fields of a message within.
     fn within(self, left: &'a [u8]) -> Self {
         Self { left, ..self }
@@ -152,6 +253,38 @@ impl<'a> Fields<'a> {
                 (4, Value::Bytes(payload)) => package.payload = self.whole.slice_ref(payload),
                 (5, Value::Bytes(content_type)) => package.content_type = text(content_type)?,
                 (6, Value::Bytes(label)) => package.labels.extend([self.within(label).label()?]),
+                _ => return None,
+            }
+        }
+        Some(())
+    }
+
+    #[inline]
+    fn plain_package(mut self, package: &mut PlainPackage<'a>, queue: &mut &'a str) -> Option<()> {
+        while !self.left.is_empty() {
+            match self.next()? {
+                (1, Value::Bytes(name)) => package.queue = text_again(name, queue)?,
+                (2, Value::Bytes(id)) => package.id = str::from_utf8(id).ok()?,
+                (3, Value::Bytes(kind)) => package.kind = str::from_utf8(kind).ok()?,
+                (4, Value::Bytes(payload)) => package.payload = payload,
+                (5, Value::Bytes(content_type)) => package.content_type = str::from_utf8(content_type).ok()?,
+                _ => return None,
+            }
+        }
+        Some(())
+    }
+
+    #[inline]
+    fn plain_completion(mut self, completion: &mut PlainCompletion<'a>, queue: &mut &'a str) -> Option<()> {
+        while !self.left.is_empty() {
+            match self.next()? {
+                (1, Value::Bytes(name)) => completion.queue = text_again(name, queue)?,
+                (2, Value::Bytes(id)) => completion.id = str::from_utf8(id).ok()?,
+                (3, Value::Number(fence)) => completion.fence = fence,
+                (4, Value::Bytes(result)) => completion.result = result,
+                (5, Value::Bytes(content_type)) => {
+                    completion.result_content_type = str::from_utf8(content_type).ok()?
+                }
                 _ => return None,
             }
         }

@@ -31,7 +31,8 @@ use super::reconfig::Reconfig;
 use super::ring::Ring;
 use super::types::{Member, TypeConfig};
 use crate::machine::command::Command;
-use crate::machine::{AttributeChange, Effect, Machine, Outcome, Publication, Reject};
+use crate::machine::rows::Framed;
+use crate::machine::{AttributeChange, Effect, Machine, Outcome, Publication, Reject, version};
 use crate::types::mutant::{self, Mutant};
 use crate::types::{NodeId, Revision, limits};
 
@@ -177,6 +178,16 @@ impl Handle {
             self.inner.state.deliver_ahead(&command);
         }
         self.inner.proposer.send(lane, &command, responder);
+    }
+
+    /// Every member knows commands in rows, from now on for ever.
+    pub fn knows_rows(&self) -> bool {
+        self.inner.state.version.load(Ordering::Relaxed) >= version::ROWS
+    }
+
+    /// [`Self::send`] for a command that is in rows already; see [`Self::knows_rows`].
+    pub fn send_rows(&self, lane: Lane, command: Framed, responder: Responder) {
+        self.inner.proposer.send_framed(lane, command, responder);
     }
 
     /// Waits until `lane` has room (backpressure for streams).

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use hyper_util::rt::TokioIo;
 use openraft::alias::{SnapshotOf, VoteOf};
@@ -23,7 +22,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
-use prost::{DecodeError, Message};
+use prost::Message;
 use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -34,16 +33,17 @@ use super::peers::Peers;
 use super::snapshots::{self, Blocking, Snapshot};
 use super::thrift::{self, Follower, Spares};
 use super::types::{Member, TypeConfig};
+use crate::proto::incoming::{Incoming, Pieces, Read};
 use crate::proto::internal as pb;
 use crate::proto::internal::peer_client::PeerClient;
-use crate::proto::outgoing::{self, Read};
+use crate::proto::{codec, outgoing};
 use crate::types::{NodeId, limits};
 
 /// Forwarded calls that waited behind a connect which took all its time fail with it, for so long. Else each would
 /// make a connect of its own, one after the other.
 const FAIL_TOGETHER: Duration = Duration::from_millis(50);
 
-const APPEND_STREAM: &str = "/wharf.internal.v1.Peer/AppendStream";
+pub(super) const APPEND_STREAM: &str = "/wharf.internal.v1.Peer/AppendStream";
 
 type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 type BoxStream<'a, T> = std::pin::Pin<Box<dyn Stream<Item = T> + Send + 'a>>;
@@ -402,15 +402,15 @@ impl RaftNetworkV2<TypeConfig> for Client {
 }
 
 impl Read for pb::AppendResponse {
-    fn read(message: Bytes) -> Result<Self, DecodeError> {
-        Self::decode(message)
+    fn read(message: Pieces) -> Result<Self, Status> {
+        Self::decode(message).map_err(codec::malformed)
     }
 }
 
 /// The answers of one append stream.
 struct Answers<'s> {
     client: &'s Client,
-    answers: tonic::Streaming<pb::AppendResponse>,
+    answers: Incoming<pb::AppendResponse>,
     follower: Arc<Follower>,
     sent: Arc<AtomicU64>,
     received: u64,

@@ -11,14 +11,18 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{SnapshotMeta, StoredMembership};
+use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::convert;
 use super::failover::Failover;
 use super::machine_adapter::{Adapter, State};
+use super::network::APPEND_STREAM;
 use super::peers::{Inbound, Peers};
 use super::snapshots::{Blocking, Shelf, Snapshot, meta_to_stored};
 use super::types::TypeConfig;
+use crate::proto::codec;
+use crate::proto::incoming::{Incoming, Pieces, Read, WithIncoming};
 use crate::proto::internal as pb;
 use crate::proto::internal::peer_server::{Peer, PeerServer};
 use crate::types::limits;
@@ -49,10 +53,10 @@ pub struct Service {
 
 impl Service {
     /// The service to mount, with the peers' message limits.
-    pub fn into_server(self) -> PeerServer<Self> {
-        PeerServer::new(self)
-            .max_decoding_message_size(limits::MAX_PEER_MESSAGE_BYTES)
-            .max_encoding_message_size(limits::MAX_PEER_MESSAGE_BYTES)
+    pub fn into_server(self) -> WithIncoming<PeerServer<Self>> {
+        let most_bytes = limits::MAX_PEER_MESSAGE_BYTES;
+        let service = PeerServer::new(self).max_decoding_message_size(most_bytes).max_encoding_message_size(most_bytes);
+        WithIncoming { service, method: APPEND_STREAM, most_bytes }
     }
 
     /// Shields a voter's lease from the word that the leader is gone: it counts only if this node
@@ -116,7 +120,7 @@ impl Peer for Service {
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         // The first message may come late: the response stream must not wait for it.
-        let requests = Requests { stream: request.into_inner(), peers: Arc::clone(&self.peers), inbound: None };
+        let requests = Requests { stream: Incoming::requests(request)?, peers: Arc::clone(&self.peers), inbound: None };
         let (refusals, mut refusal) = tokio::sync::mpsc::channel::<Status>(1);
         let input = futures::stream::unfold(Some((requests, refusals)), |state| async move {
             let (mut requests, refusals) = state?;
@@ -234,9 +238,18 @@ impl Peer for Service {
     }
 }
 
+impl Read for pb::AppendRequest {
+    /// Each large entry comes in a frame of its own.
+    const IN_PIECES: bool = true;
+
+    fn read(message: Pieces) -> Result<Self, Status> {
+        Self::decode(message).map_err(codec::malformed)
+    }
+}
+
 /// The requests of one append stream, checked.
 struct Requests {
-    stream: Streaming<pb::AppendRequest>,
+    stream: Incoming<pb::AppendRequest>,
     peers: Arc<Peers>,
     /// Some once the envelope was found good.
     inbound: Option<Inbound>,

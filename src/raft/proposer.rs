@@ -26,8 +26,9 @@ use super::handle::{Lane, Leader, ProposeError, Responder, Standing};
 use super::pace::Pace;
 use super::peer_server::Raft;
 use super::types::{EntryBytes, TypeConfig};
-use crate::machine::command::{Command, Op, Submitted};
-use crate::machine::{Outcome, Reply, rows};
+use crate::machine::command::{Command, Submitted};
+use crate::machine::rows::{self, Framed};
+use crate::machine::{Outcome, Reply};
 use crate::types::mutant::{self, Mutant};
 use crate::types::{Revision, limits};
 
@@ -223,17 +224,6 @@ fn fill(from: &mut VecDeque<Waiting>, group: &mut Vec<Waiting>, room: &mut Room)
     moved
 }
 
-/// How many packages a command submits or settles.
-fn packages(command: &Command) -> usize {
-    match &command.op {
-        Some(Op::Submit(submit)) => submit.packages.len(),
-        Some(Op::Complete(complete)) => complete.completions.len(),
-        Some(Op::Fail(fail)) => fail.failed.len(),
-        Some(Op::Release(release)) => release.leases.len(),
-        _ => 0,
-    }
-}
-
 /// See the module.
 pub struct Proposer {
     queue: Mutex<Queue>,
@@ -345,17 +335,25 @@ impl Proposer {
     }
 
     pub fn send(&self, lane: Lane, command: &Command, responder: Responder) {
+        self.send_framed(lane, self.frame(command), responder);
+    }
+
+    pub fn send_framed(&self, lane: Lane, command: Framed, responder: Responder) {
         self.enqueue(lane, command, responder, |office| matches!(office, Office::Open(_)));
     }
 
     /// For `LeaderStarted`, before this node serves anybody.
     pub fn send_first(&self, command: &Command, responder: Responder) {
-        self.enqueue(Lane::Settle, command, responder, |office| office.term().is_some());
+        self.enqueue(Lane::Settle, self.frame(command), responder, |office| office.term().is_some());
     }
 
-    fn enqueue(&self, lane: Lane, command: &Command, responder: Responder, may: impl Fn(Office) -> bool) {
-        // Encoded here, in the caller's task: the proposer only strings the fields together.
-        let framed = rows::frame(command, self.version.load(Ordering::Relaxed));
+    /// In the caller's task: the proposer only strings the fields together.
+    fn frame(&self, command: &Command) -> Framed {
+        rows::frame(command, self.version.load(Ordering::Relaxed))
+    }
+
+    fn enqueue(&self, lane: Lane, command: Framed, responder: Responder, may: impl Fn(Office) -> bool) {
+        let Framed { bytes: framed, packages } = command;
         if framed.len() > limits::MAX_COMMAND_BYTES {
             return respond(responder, Err(ProposeError::TooLarge { len: framed.len() }));
         }
@@ -369,7 +367,7 @@ impl Proposer {
                 Some((responder, Ok(ProposeError::Overloaded)))
             } else {
                 queue.bytes += framed.len();
-                let mut waiting = Waiting { framed, packages: packages(command), responder };
+                let mut waiting = Waiting { framed, packages, responder };
                 if lane == Lane::Submit && mutant::is(Mutant::ConfirmBeforeCommit) {
                     waiting.answer_once(Ok(taken(waiting.packages)));
                 }

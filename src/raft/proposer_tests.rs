@@ -4,7 +4,7 @@ use prost::Message;
 
 use super::*;
 use crate::env::Env;
-use crate::machine::command::{Batch, Complete, Completion, NewPackage, Submit, Tick};
+use crate::machine::command::{Batch, Complete, Completion, NewPackage, Op, Submit, Tick};
 use crate::machine::version;
 use crate::raft::handle::Sink;
 use crate::raft::peers::{Peers, home};
@@ -177,7 +177,7 @@ fn completions_go_first_and_hold_submits_small() {
     proposer.send(Lane::Settle, &tick(), Responder::None);
     assert_eq!(proposer.take().unwrap().1.len(), 1 + 9, "the passing of time holds nothing back");
     proposer.send(Lane::Settle, &complete(100), Responder::None);
-    let framed = rows::frame(&complete(100), 1);
+    let framed = rows::frame(&complete(100), 1).bytes;
     let (term, group) = proposer.take().unwrap();
     assert_eq!(term, 1);
     assert_eq!(group[0].framed, framed);

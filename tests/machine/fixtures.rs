@@ -370,7 +370,7 @@ fn later_samples() -> Vec<(&'static str, Op)> {
 
 /// A command as the leader logs it.
 pub fn in_rows(op: Op) -> Op {
-    let framed = rows::frame(&Command { op: Some(op) }, version::ROWS);
+    let framed = rows::frame(&Command { op: Some(op) }, version::ROWS).bytes;
     Batch::decode(framed.as_slice()).expect("a batch").commands.remove(0).op.expect("a known command")
 }
 

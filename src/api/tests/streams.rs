@@ -7,22 +7,23 @@ use axum::body::Body;
 use bytes::{BufMut, BytesMut};
 use futures::{Stream, StreamExt};
 use tokio::sync::oneshot;
-use tonic::codec::Codec;
-use tonic_prost::ProstCodec;
 
+use super::super::inbound::Brought;
 use super::super::status::reason;
 use super::super::worker::{HEARD, Live, Writer, serve};
 use super::super::{submit, watch};
 use super::*;
 use crate::dispatch::Message;
+use crate::proto::incoming::{Incoming, Read};
 use crate::raft::changes::Bounds;
 use crate::raft::handle::{ProposeError, Sink};
 use crate::types::limits;
 
 /// What a client sends, and how many messages of it were read.
-fn counted<T>(messages: impl Stream<Item = T> + Send + 'static) -> (Streaming<T>, Arc<AtomicUsize>)
+fn counted<T>(messages: impl Stream<Item = T> + Send + 'static) -> (Incoming<Brought<T>>, Arc<AtomicUsize>)
 where
-    T: prost::Message + Default + Send + 'static,
+    T: prost::Message,
+    Brought<T>: Read,
 {
     let read = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&read);
@@ -34,8 +35,7 @@ where
         message.encode(&mut frame).expect("BytesMut grows");
         Ok::<_, Infallible>(frame.freeze())
     });
-    let decoder = ProstCodec::<T, T>::default().decoder();
-    (Streaming::new_request(decoder, Body::from_stream(frames), None, None), read)
+    (Incoming::new(tonic::body::Body::new(Body::from_stream(frames)), None, usize::MAX), read)
 }
 
 /// What the client reads of an answer, whose list may be written already.

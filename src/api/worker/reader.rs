@@ -9,13 +9,13 @@ use super::{HEARD, Live, Owed, PLACES, bad};
 use crate::api::inbound::{FEW, Joinable, Share};
 use crate::api::status::Refusal;
 use crate::api::validate::{At, Problems};
-use crate::api::{Core, answers, settle};
+use crate::api::{Core, answers, plain, settle};
 use crate::dispatch::{self, Message, Settled};
 use crate::machine::Reject;
 use crate::machine::command::{Command, Complete, DrainSession, Extend, Fail, Heard, Op, Release, SetCredit};
 use crate::proto::v1;
 use crate::proto::v1::work_request::Request as Asked;
-use crate::raft::handle::{Lane, Responder, Sink};
+use crate::raft::handle::{Lane, Responder};
 use crate::types::limits;
 
 impl Joinable for v1::WorkRequest {
@@ -50,12 +50,7 @@ impl<'a> Reader<'a> {
     /// `others`: the completions that join those of the request.
     pub async fn take(&mut self, request: v1::WorkRequest, others: Vec<v1::WorkRequest>) -> Result<(), Refusal> {
         let stream = &self.live.stream;
-        stream.received(others.iter().map(|other| other.received_fence).fold(request.received_fence, u64::max));
-        if stream.sign_of_life_matters() {
-            let heard = Heard { speaker: Some(stream.speaker()) };
-            let sink: Arc<dyn Sink> = self.live.clone();
-            self.propose(Op::Heard(heard), Responder::Sink(sink, HEARD)).await;
-        }
+        self.hear(others.iter().map(|other| other.received_fence).fold(request.received_fence, u64::max)).await;
         match request.request {
             Some(Asked::Done(done)) => self.done(done, others).await,
             Some(Asked::Fail(fail)) => self.fail(fail).await,
@@ -81,6 +76,26 @@ impl<'a> Reader<'a> {
             }
             Some(Asked::Hello(_)) => Err(bad("hello", "must come once: open another stream to say it again")),
             None => Err(bad("request", "is empty or of a later version")),
+        }
+    }
+
+    pub async fn take_plain(&mut self, done: plain::Done<'_>) {
+        self.hear(done.received_fence).await;
+        let command = done.command(self.live.stream.speaker());
+        let owed = Owed { indexes: (0..command.packages).collect(), settled: done.settled, joined: 0 };
+        if let Some(responder) = self.owe(owed).await {
+            self.core.raft.ready(Lane::Settle).await;
+            self.core.raft.send_rows(Lane::Settle, command, responder);
+        }
+    }
+
+    /// Any request says so much: the worker lives, and has all up to this fence.
+    async fn hear(&self, received_fence: u64) {
+        let stream = &self.live.stream;
+        stream.received(received_fence);
+        if stream.sign_of_life_matters() {
+            let heard = Heard { speaker: Some(stream.speaker()) };
+            self.propose(Op::Heard(heard), Responder::Sink(self.live.clone(), HEARD)).await;
         }
     }
 
@@ -151,14 +166,19 @@ impl<'a> Reader<'a> {
     }
 
     async fn settle(&mut self, op: Op, owed: Owed) -> Result<(), Refusal> {
-        // No place: the stream has ended while it waited.
-        let Some(place) = self.places(1 + owed.joined).await else { return Ok(()) };
+        if let Some(responder) = self.owe(owed).await {
+            self.propose(op, responder).await;
+        }
+        Ok(())
+    }
+
+    /// Waits for room for these answers; their command is to follow. None: the stream has ended meanwhile.
+    async fn owe(&mut self, owed: Owed) -> Option<Responder> {
+        let place = self.places(1 + owed.joined).await?;
         self.token += 1;
         self.live.waiting.lock().insert(self.token, (owed, place));
         self.live.stream.outbox.owe();
-        let sink: Arc<dyn Sink> = self.live.clone();
-        self.propose(op, Responder::Sink(sink, self.token)).await;
-        Ok(())
+        Some(Responder::Sink(self.live.clone(), self.token))
     }
 
     async fn places(&self, requests: u32) -> Option<OwnedSemaphorePermit> {

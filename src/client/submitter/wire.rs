@@ -7,11 +7,13 @@ use std::ops::Range;
 use bytes::Bytes;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost::{DecodeError, Message};
+use tonic::Status;
 
 use super::super::packages::{malformed, submitted};
 use super::super::{Error, NewPackage, Taken, ids};
 use crate::env::Env;
-use crate::proto::outgoing::Read;
+use crate::proto::codec;
+use crate::proto::incoming::{Pieces, Read};
 use crate::proto::read::varint;
 use crate::proto::v1::SubmitResult;
 use crate::proto::write::{self, Written};
@@ -104,10 +106,8 @@ impl Answer {
     pub fn results(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.results.iter().map(move |place| &self.message[place.clone()])
     }
-}
 
-impl Read for Answer {
-    fn read(message: Bytes) -> Result<Self, DecodeError> {
+    fn of(message: Bytes) -> Result<Self, DecodeError> {
         let (mut seq, mut results) = (0, Vec::new());
         let mut left = &message[..];
         while !left.is_empty() {
@@ -128,6 +128,12 @@ impl Read for Answer {
             }
         }
         Ok(Self { seq, message, results })
+    }
+}
+
+impl Read for Answer {
+    fn read(message: Pieces) -> Result<Self, Status> {
+        Self::of(message.whole()).map_err(codec::malformed)
     }
 }
 
@@ -216,7 +222,7 @@ mod tests {
         ];
         let mut response = SubmitStreamResponse::from(results.clone());
         (response.seq, response.revision) = (300, 9);
-        let answer = Answer::read(response.encode_to_vec().into()).expect("it is well formed");
+        let answer = Answer::of(response.encode_to_vec().into()).expect("it is well formed");
         assert_eq!((answer.seq, answer.results().len()), (300, results.len()));
         for (read, result) in answer.results().zip(results) {
             let (read, known) = (became(read).map(Submitted::from), submitted(result));

@@ -3,23 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use prost::{DecodeError, Message};
+use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Streaming;
+use tonic::Status;
 
 use super::super::doubt::DOUBT;
 use super::super::nodes::Node;
 use super::super::{Client, Error, stream};
-use crate::proto::outgoing::Read;
-use crate::proto::read;
+use crate::proto::incoming::{Incoming, Pieces, Read};
 use crate::proto::v1::work_request::Request;
 use crate::proto::v1::work_response::Response;
 use crate::proto::v1::{Hello, Ping, Welcome, WorkRequest, WorkResponse};
 use crate::proto::write::Written;
+use crate::proto::{codec, read};
 use crate::types::limits;
 
 const METHOD: &str = "/wharf.v1.WorkerService/Work";
@@ -51,7 +50,7 @@ pub(super) struct Up {
     busy: bool,
     /// When a ping is due for that, beside the regular ones.
     pub probe_at: Option<Instant>,
-    responses: Streaming<WorkResponse>,
+    responses: Incoming<WorkResponse>,
 }
 
 impl Up {
@@ -67,8 +66,9 @@ impl Up {
 }
 
 impl Read for WorkResponse {
-    fn read(message: Bytes) -> Result<Self, DecodeError> {
-        read::heard(&message).map_or_else(|| Self::decode(message), Ok)
+    fn read(message: Pieces) -> Result<Self, Status> {
+        let message = message.whole();
+        read::heard(&message).map_or_else(|| Self::decode(message).map_err(codec::malformed), Ok)
     }
 }
 
@@ -154,7 +154,7 @@ async fn greet(client: &Client, node: Node, greeting: Greeting) -> Result<Attach
         let first = Written::of(&WorkRequest { received_fence, request: Some(request) });
         requests.try_send(first).map_err(|_| Error::unreachable("a new stream has no room"))?;
     }
-    let refused = |status: &tonic::Status| Error::from_status(status);
+    let refused = |status: &Status| Error::from_status(status);
     let answer = match stream::open::<WorkResponse>(node.channel.clone(), METHOD, receiver).await {
         Ok(answer) => answer,
         Err(status) => {

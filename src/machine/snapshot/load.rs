@@ -268,7 +268,8 @@ fn load_package(
         ticks: Ticks(stored.ticks),
         create_revision: Revision(stored.create_revision),
         revision: Revision(stored.revision),
-        rare: stored.rare.take().map(load_rare).transpose()?.map(Box::new),
+        finish_seq: stored.rare.as_ref().map_or(0, |rare| rare.finish_seq),
+        rare: stored.rare.take().map(load_rare).transpose()?.map(Into::into),
     })
 }
 
@@ -326,7 +327,6 @@ fn load_rare(stored: SnapshotRare) -> Result<Rare, Broken> {
         result_evicted: stored.result_evicted,
         leased: stored.leased.map(Ticks),
         finish: Wall(stored.finish),
-        finish_seq: stored.finish_seq,
         worker: stored.worker.map(Into::into),
     })
 }
