@@ -59,7 +59,7 @@ use tonic::{Response, Status};
 use crate::env::Env;
 use crate::machine::command::{Command, Op};
 use crate::machine::{Machine, Outcome, Reply};
-use crate::proto::incoming::WithIncoming;
+use crate::proto::direct::Direct;
 use crate::proto::internal::listening_server::ListeningServer;
 use crate::proto::v1::alert_service_server::AlertServiceServer;
 use crate::proto::v1::attribute_service_server::AttributeServiceServer;
@@ -148,10 +148,9 @@ impl Api {
                 $server::new(api.clone()).max_decoding_message_size(limit).max_encoding_message_size(limit)
             };
         }
-        let packages =
-            WithIncoming { service: limited!(PackageServiceServer), method: SUBMIT_STREAM, most_bytes: limit };
+        let packages = Direct { service: limited!(PackageServiceServer), method: SUBMIT_STREAM, most_bytes: limit };
         let routes = Routes::new(packages)
-            .add_service(WithIncoming { service: limited!(WorkerServiceServer), method: WORK, most_bytes: limit })
+            .add_service(Direct { service: limited!(WorkerServiceServer), method: WORK, most_bytes: limit })
             .add_service(limited!(QueueServiceServer))
             .add_service(limited!(RouteServiceServer))
             .add_service(limited!(AttributeServiceServer))

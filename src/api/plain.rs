@@ -126,7 +126,9 @@ mod tests {
     /// Each sort before and behind each other, and whether both are plain.
     fn neighbours<T: Clone>(sorts: &[T]) -> impl Iterator<Item = (Vec<T>, bool)> {
         let pairs = (0..sorts.len()).flat_map(|one| (0..sorts.len()).map(move |other| (one, other)));
-        pairs.map(|(one, other)| ([one, other, other, one].map(|sort| sorts[sort].clone()).into(), one.max(other) < PLAIN))
+        pairs.map(|(one, other)| {
+            ([one, other, other, one].map(|sort| sorts[sort].clone()).into(), one.max(other) < PLAIN)
+        })
     }
 
     fn framed(op: Op) -> Framed {
@@ -193,7 +195,8 @@ mod tests {
                 answers::taken(&queue, &id, fence, &mut settled);
                 Completion { queue, id, fence, result, result_content_type, children: Vec::new() }
             });
-            let known = framed(Op::Complete(Complete { speaker: Some(speaker.clone()), completions: stored.collect() }));
+            let known =
+                framed(Op::Complete(Complete { speaker: Some(speaker.clone()), completions: stored.collect() }));
             assert_eq!((plain.received_fence, plain.command(speaker.clone())), (300, known));
             assert_eq!((plain.settled.count, plain.settled.written), (settled.count, settled.written));
         }

@@ -28,12 +28,20 @@ pub enum Step<'a> {
 /// A new package where it is written: in the bytes of its entry, or as somebody made it.
 #[derive(Debug)]
 pub struct WrittenPackage<'a> {
-    pub queue: &'a str,
     pub named: Named,
-    pub kind: &'a str,
     pub payload: &'a [u8],
-    pub content_type: &'a str,
     pub content_hash: u64,
+    /// Its other fields, to which it dereferences.
+    pub common: Rc<PackageCommon<'a>>,
+}
+
+/// What a package mostly shares with its neighbours. Apart, since all of an entry are read before the first is applied: the less
+/// memory they take, the more of the state stays in the caches.
+#[derive(Clone, Debug, Default)]
+pub struct PackageCommon<'a> {
+    pub queue: &'a str,
+    pub kind: &'a str,
+    pub content_type: &'a str,
     /// Its other fields, which few have.
     pub more: More<'a>,
 }
@@ -48,14 +56,37 @@ pub enum More<'a> {
 /// A completion where it is written.
 #[derive(Debug)]
 pub struct WrittenCompletion<'a> {
-    pub queue: &'a str,
     pub id: PackageId,
     pub fence: u64,
     pub result: &'a [u8],
+    /// Its other fields, to which it dereferences.
+    pub common: Rc<CompletionCommon<'a>>,
+}
+
+/// See [`PackageCommon`]. One that has children is shared with nobody.
+#[derive(Clone, Debug)]
+pub struct CompletionCommon<'a> {
+    pub queue: &'a str,
     /// What the result stands in, for who shares it.
     pub around: &'a Bytes,
     pub result_content_type: &'a str,
     pub children: Cow<'a, [NewPackage]>,
+}
+
+impl<'a> Deref for WrittenPackage<'a> {
+    type Target = PackageCommon<'a>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.common
+    }
+}
+
+impl<'a> Deref for WrittenCompletion<'a> {
+    type Target = CompletionCommon<'a>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.common
+    }
 }
 
 impl<'a> Step<'a> {
@@ -81,15 +112,9 @@ pub fn written<'a, M, W: From<&'a M>>(made: &'a [M]) -> Vec<W> {
 impl<'a> WrittenPackage<'a> {
     /// One that somebody made, under this id.
     pub fn of(made: &'a NewPackage, named: Named) -> Self {
-        Self {
-            queue: &made.queue,
-            named,
-            kind: &made.kind,
-            payload: &made.payload,
-            content_type: &made.content_type,
-            content_hash: made.content_hash,
-            more: More::Lent(made),
-        }
+        let NewPackage { queue, kind, content_type, payload, content_hash, .. } = made;
+        let common = Rc::new(PackageCommon { queue, kind, content_type, more: More::Lent(made) });
+        Self { named, payload, content_hash: *content_hash, common }
     }
 
     /// As it was submitted, but without its payload.
@@ -132,15 +157,9 @@ impl Deref for More<'_> {
 }
 
 impl<'a> From<&'a Completion> for WrittenCompletion<'a> {
-    fn from(made: &'a Completion) -> Self {
-        Self {
-            queue: &made.queue,
-            id: made.id.as_str().into(),
-            fence: made.fence,
-            result: &made.result,
-            around: &made.result,
-            result_content_type: &made.result_content_type,
-            children: Cow::Borrowed(made.children.as_slice()),
-        }
+    fn from(Completion { queue, id, fence, result, result_content_type, children }: &'a Completion) -> Self {
+        let common =
+            Rc::new(CompletionCommon { queue, around: result, result_content_type, children: children.into() });
+        Self { id: id.as_str().into(), fence: *fence, result, common }
     }
 }

@@ -20,7 +20,7 @@ use prost::encoding::{encoded_len_varint, key_len};
 use prost::{DecodeError, Message};
 
 use super::command::{Command, Complete, CompleteRows, Completion, NewPackage, Op, Speaker, Submit, SubmitRows};
-use super::entry::{More, WrittenCompletion, WrittenPackage};
+use super::entry::{CompletionCommon, More, PackageCommon, WrittenCompletion, WrittenPackage};
 use super::tables::ids::Named;
 use super::version;
 use super::view::LABEL_BYTES;
@@ -274,34 +274,44 @@ fn word(text: &str) -> Option<&str> {
 
 /// The packages, where they stand. None: the rows are malformed.
 pub fn packages(op: &SubmitRows) -> Option<Vec<WrittenPackage<'_>>> {
-    let (mut queue, mut kind, mut content_type, mut more) = ("", "", "", More::default());
+    let mut common = Rc::<PackageCommon<'_>>::default();
     Reader::all(op.count, &op.rows, &op.payloads, |row| {
-        row.changed(QUEUE, &mut queue);
+        if row.has(QUEUE) {
+            Rc::make_mut(&mut common).queue = row.text();
+        }
         let id = row.id();
-        row.changed(KIND, &mut kind);
-        row.changed(CONTENT_TYPE, &mut content_type);
+        if row.has(KIND) {
+            Rc::make_mut(&mut common).kind = row.text();
+        }
+        if row.has(CONTENT_TYPE) {
+            Rc::make_mut(&mut common).content_type = row.text();
+        }
         if row.has(MORE) {
-            more = More::Read(Rc::new(row.message(NewPackage::decode)));
+            Rc::make_mut(&mut common).more = More::Read(Rc::new(row.message(NewPackage::decode)));
         }
         let (content_hash, payload) = (u64::from_le_bytes(row.fixed()), row.body());
-        let named = Named { hash: Named::hash_of(&id), id };
-        WrittenPackage { queue, named, kind, payload, content_type, content_hash, more: more.clone() }
+        WrittenPackage { named: Named { hash: Named::hash_of(&id), id }, payload, content_hash, common: common.clone() }
     })
 }
 
 /// The same of completions.
 pub fn completions(op: &CompleteRows) -> Option<Vec<WrittenCompletion<'_>>> {
-    let (mut queue, mut result_content_type) = ("", "");
+    let (around, children) = (&op.results, Cow::Borrowed(&[][..]));
+    let mut childless = Rc::new(CompletionCommon { queue: "", around, result_content_type: "", children });
     Reader::all(op.count, &op.rows, &op.results, |row| {
-        row.changed(QUEUE, &mut queue);
+        if row.has(QUEUE) {
+            Rc::make_mut(&mut childless).queue = row.text();
+        }
         let id = row.id();
-        row.changed(CONTENT_TYPE, &mut result_content_type);
-        let children = match row.has(MORE) {
-            true => row.message(|bytes| Completion::decode(op.rows.slice_ref(bytes))).children.into(),
-            false => Cow::Borrowed(&[][..]),
-        };
-        let (fence, result) = (row.number(), row.body());
-        WrittenCompletion { queue, id, fence, result, around: &op.results, result_content_type, children }
+        if row.has(CONTENT_TYPE) {
+            Rc::make_mut(&mut childless).result_content_type = row.text();
+        }
+        let mut common = childless.clone();
+        if row.has(MORE) {
+            let children = row.message(|bytes| Completion::decode(op.rows.slice_ref(bytes))).children;
+            Rc::make_mut(&mut common).children = children.into();
+        }
+        WrittenCompletion { id, fence: row.number(), result: row.body(), common }
     })
 }
 
@@ -339,13 +349,6 @@ impl<'a> Reader<'a> {
         let has = self.flags & flag != 0;
         self.flags &= !flag;
         has
-    }
-
-    #[inline]
-    fn changed(&mut self, flag: u8, text: &mut &'a str) {
-        if self.has(flag) {
-            *text = self.text();
-        }
     }
 
     #[inline(always)]
@@ -444,7 +447,7 @@ mod tests {
             fence: one.fence,
             result: one.around.slice_ref(one.result),
             result_content_type: one.result_content_type.to_owned(),
-            children: one.children.into_owned(),
+            children: one.children.to_vec(),
         };
         Some(match op {
             Op::SubmitRows(op) => {

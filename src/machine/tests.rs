@@ -455,6 +455,31 @@ fn a_kind_that_was_alone_keeps_its_order_when_another_comes_and_goes() {
     assert_eq!(got, ["b1", "a1", "a2", "a3", "a4", "b2"]);
 }
 
+#[test]
+fn packages_that_end_together_share_what_is_rare_and_nothing_else() {
+    let mut run = Run::new();
+    run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings: None })).0.expect("created");
+    run.one(hello("s", 5)).0.expect("opened");
+    let ids = ["a", "b", "c", "d", "e", "f"];
+    let leases = fences(&run.one(Op::Submit(Submit { packages: ids.map(package).into(), atomic: false })).1);
+    let done = |nth: usize, result: &'static str| {
+        let (id, fence) = leases[nth].clone();
+        let completion = Completion { queue: "jobs".into(), id, fence, result: result.into(), ..Default::default() };
+        Op::Complete(Complete { speaker: None, completions: vec![completion] })
+    };
+    let cancel = Op::Cancel(Cancel { queue: "jobs".into(), id: "f".into(), ..Default::default() });
+    run.apply(vec![done(0, ""), done(1, "r"), done(2, ""), cancel, done(3, "")]);
+    run.pass(1);
+    run.apply(vec![done(4, "")]);
+
+    let ends = ids.map(|id| run.machine.package("jobs", id).expect("kept"));
+    let ends = ends.map(|end| (end.finish.map(|wall| wall.0 - 1_000_000), end.worker.is_some(), end.result.len()));
+    let usual = (Some(0), true, 0);
+    assert_eq!(ends, [usual, (Some(0), true, 1), usual, usual, (Some(1_000), true, 0), (Some(0), false, 0)]);
+    let rare = |slot| run.machine.state.packages.at(slot).rare.as_ref().expect("it has ended").heap_ptr();
+    assert_eq!(rare(0), rare(2));
+}
+
 /// There may be millions of them.
 #[test]
 fn packages_are_small() {

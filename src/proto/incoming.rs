@@ -1,5 +1,5 @@
 //! The messages of a stream that carries much, read where they arrived. tonic makes and takes the call; but it would copy each frame
-//! of HTTP/2 into a buffer of its own, so the body is put aside before it sees it, and taken apart here ([gRPC over HTTP/2],
+//! of HTTP/2 into a buffer of its own, so the body goes past it (`direct`), and is taken apart here ([gRPC over HTTP/2],
 //! "Length-Prefixed-Message").
 //!
 //! Invariants: messages, refusals and the end are those that tonic would give. Nothing follows an error. What waits for the rest of its
@@ -10,7 +10,6 @@
 use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -18,13 +17,12 @@ use futures::{FutureExt, Stream, StreamExt, stream};
 use http::{Extensions, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::{Body as _, Frame};
-use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::codec::Codec as _;
-use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::codec::{self, Codec};
+use super::direct::Aside;
 use super::outgoing::{LARGE_BYTES, PREFIX_BYTES};
 
 /// What such a stream brings.
@@ -34,60 +32,6 @@ pub trait Read: Sized + Send + 'static {
 
     /// Reads a whole message.
     fn read(message: Pieces) -> Result<Self, Status>;
-}
-
-/// A service of which one method takes its requests as [`Incoming`].
-#[derive(Clone)]
-pub struct WithIncoming<S> {
-    pub service: S,
-    /// Its path.
-    pub method: &'static str,
-    /// No request of it may be longer.
-    pub most_bytes: usize,
-}
-
-impl<S: NamedService> NamedService for WithIncoming<S> {
-    const NAME: &'static str = S::NAME;
-}
-
-impl<S: tower::Service<http::Request<Body>>> tower::Service<http::Request<Body>> for WithIncoming<S> {
-    type Response = S::Response;
-    type Error = S::Error;
-    type Future = S::Future;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.service.poll_ready(context)
-    }
-
-    fn call(&mut self, mut request: http::Request<Body>) -> S::Future {
-        if request.uri().path() == self.method {
-            let aside = Aside::new(request.body_mut(), None, self.most_bytes);
-            request.extensions_mut().insert(aside);
-        }
-        self.service.call(request)
-    }
-}
-
-/// The same of a call's answers.
-pub fn put_aside(mut response: http::Response<Body>, most_bytes: usize) -> http::Response<Body> {
-    let status = Some(response.status());
-    let aside = Aside::new(response.body_mut(), status, most_bytes);
-    response.extensions_mut().insert(aside);
-    response
-}
-
-/// A body on its way past tonic, among the extensions: those must be `Clone` and `Sync`.
-#[derive(Clone)]
-struct Aside {
-    body: Arc<Mutex<Body>>,
-    status: Option<StatusCode>,
-    most_bytes: usize,
-}
-
-impl Aside {
-    fn new(body: &mut Body, status: Option<StatusCode>, most_bytes: usize) -> Self {
-        Self { body: Arc::new(Mutex::new(std::mem::take(body))), status, most_bytes }
-    }
 }
 
 /// See the module.
@@ -104,12 +48,12 @@ pub struct Incoming<T> {
 }
 
 impl<T: Read> Incoming<T> {
-    /// The requests of a call that a service [`WithIncoming`] has taken.
+    /// The requests of a call that a [`Direct`](super::direct::Direct) service has taken.
     pub fn requests<U>(request: Request<Streaming<U>>) -> Result<Self, Status> {
         Self::among(request.extensions())
     }
 
-    /// The answers of a call, which were [`put_aside`].
+    /// The answers of a call, whose body was put [`Aside`].
     pub fn answers(response: Response<Streaming<()>>) -> Result<Response<Self>, Status> {
         let answers = Self::among(response.extensions())?;
         Ok(response.map(|_| answers))
@@ -117,7 +61,7 @@ impl<T: Read> Incoming<T> {
 
     fn among(extensions: &Extensions) -> Result<Self, Status> {
         let aside = extensions.get::<Aside>().ok_or_else(|| Status::internal("the stream was not put aside"))?;
-        Ok(Self::new(std::mem::take(&mut *aside.body.lock()), aside.status, aside.most_bytes))
+        Ok(Self::new(aside.take_body(), aside.status, aside.most_bytes))
     }
 
     /// `status`: of the response, if these are answers.
@@ -372,7 +316,8 @@ mod tests {
         let large = sent(&[3, 3 * LARGE_BYTES, 0, LARGE_BYTES, 7]);
         let places = [0, 14, 17, 19, 25, 30, LARGE_BYTES, LARGE_BYTES + 30, 3 * LARGE_BYTES, 3 * LARGE_BYTES + 40];
         for chosen in 0..1 << places.len() {
-            let places: Vec<_> = (0..places.len()).filter(|nth| chosen >> nth & 1 == 1).map(|nth| places[nth]).collect();
+            let places: Vec<_> =
+                (0..places.len()).filter(|nth| chosen >> nth & 1 == 1).map(|nth| places[nth]).collect();
             agree(&cut(&large, &places), End::Silently, None);
         }
     }

@@ -2,6 +2,7 @@
 //! the internal ones are the bytes that the log, the snapshots and the peers share.
 
 pub(crate) mod codec;
+pub(crate) mod direct;
 pub(crate) mod incoming;
 mod lists;
 pub(crate) mod outgoing;

@@ -24,7 +24,8 @@ use tonic::{Request, Response, Status};
 use tower::ServiceExt;
 
 use super::codec::Codec;
-use super::incoming::{self, Incoming, Read};
+use super::direct::Aside;
+use super::incoming::{Incoming, Read};
 use super::write::Written;
 
 /// A frame of this size is worth a write of its own to the socket.
@@ -42,7 +43,10 @@ pub async fn call<A: Read>(
     let frames = Frames::new(requests).map(|data| Ok::<_, Infallible>(Frame::data(data)));
     let mut body = Some(Body::new(StreamBody::new(frames)));
     let channel = channel.map_request(move |head: http::Request<Body>| head.map(|_| body.take().unwrap_or_default()));
-    let mut service = Grpc::new(channel.map_response(move |response| incoming::put_aside(response, most_bytes)));
+    let mut service = Grpc::new(channel.map_response(move |mut response: http::Response<Body>| {
+        Aside::new(Some(response.status()), response.body_mut(), most_bytes).put(response.extensions_mut());
+        response
+    }));
     service.ready().await.map_err(|error| Status::unknown(format!("the service is not ready: {error}")))?;
     let (nothing, path) = (Request::new(stream::empty::<()>()), PathAndQuery::from_static(method));
     Incoming::answers(service.streaming(nothing, path, Codec::default()).await?)

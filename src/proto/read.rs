@@ -1,5 +1,5 @@
 //! Reads what comes by the hundred in a message: submits, completions, deliveries and outcomes with the usual fields. It gives
-//! what prost would, for less. Whatever else there is, prost reads.
+//! what prost would, for less; plain submits and completions also where they stand. Whatever else there is, prost reads.
 
 use std::any::Any;
 

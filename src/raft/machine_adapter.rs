@@ -26,7 +26,7 @@ use super::handle::{EffectBatch, Feed, FingerprintResult};
 use super::ring::Ring;
 use super::snapshots::{Blocking, Shelf, Snapshot, meta_from_stored, meta_to_stored};
 use super::types::{GroupReply, TypeConfig};
-use super::yielding::Outlook;
+use super::yielding::{self, Outlook};
 use super::{Fatal, SkipEntry};
 use crate::machine::command::{Batch, Command, Op};
 use crate::machine::{Applied, AttributeChange, Broken, Effect, Frozen, Machine, Meta, Publication};
@@ -54,6 +54,8 @@ pub struct State {
     pub routes: AtomicUsize,
     /// The state's machine version, for the proposer.
     pub version: Arc<AtomicU32>,
+    /// How many changes of packages the last batch made.
+    last_changes: AtomicUsize,
     /// Something was applied.
     pub applied: Notify,
     /// The term whose `LeaderStarted` this node proposes: effects flow from there on. 0: none.
@@ -96,6 +98,7 @@ impl State {
             schemas: AtomicU64::new(0),
             routes: AtomicUsize::new(0),
             version: Arc::default(),
+            last_changes: AtomicUsize::new(0),
             applied: Notify::new(),
             feed_term: AtomicU64::new(0),
             feed,
@@ -131,6 +134,7 @@ impl State {
         self.counters.applied(started.elapsed());
         self.time.note(batch.ticks, batch.wall);
         let Applied { outcomes, mut effects, changes, attributes, publications, backlog } = applied;
+        self.last_changes.store(changes.len(), Ordering::Relaxed);
         self.attributes.append(attributes);
         self.publications.append(publications);
         // After the others: who knows this revision finds what they have up to it.
@@ -289,23 +293,19 @@ pub struct Adapter {
     shelf: Arc<Shelf>,
     log: Arc<dyn Log>,
     last: Option<LogIdOf<TypeConfig>>,
-    /// The state's, before the last entry.
-    revision: Revision,
     membership: StoredMembershipOf<TypeConfig>,
 }
 
 impl Adapter {
     pub fn new(state: Arc<State>, shelf: Arc<Shelf>, log: Arc<dyn Log>) -> Self {
-        Self { state, shelf, log, last: None, revision: Revision(0), membership: StoredMembership::default() }
+        Self { state, shelf, log, last: None, membership: StoredMembership::default() }
     }
 
-    /// Once before each entry with commands.
-    fn outlook(&mut self, index: u64, entry_bytes: usize) -> Outlook {
-        let before = std::mem::replace(&mut self.revision, self.state.machine.read().revision());
+    /// Before an entry with commands.
+    fn outlook(&self, index: u64) -> Outlook {
         Outlook {
-            entry_bytes,
             leads: self.state.feed_term.load(Ordering::Acquire) != 0,
-            changes: self.revision.0.saturating_sub(before.0),
+            changes: self.state.last_changes.load(Ordering::Relaxed),
             behind: self.log.committed().map_or(0, |committed| committed.index.saturating_sub(index)),
         }
     }
@@ -337,7 +337,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
             let id = entry.log_id;
             let meta = Meta { index: id.index, term: **id.committed_leader_id() };
             if let EntryPayload::Normal(bytes) = &entry.payload {
-                self.outlook(id.index, bytes.0.len()).give_way().await;
+                yielding::give_way(bytes.0.len(), || self.outlook(id.index), std::thread::yield_now).await;
             }
             let reply = match entry.payload {
                 EntryPayload::Normal(bytes) => self.state.apply(meta, &bytes.0).map_err(|broken| {

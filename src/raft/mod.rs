@@ -63,7 +63,7 @@ pub(crate) use machine_adapter::naming as applying;
 
 use crate::env::Env;
 use crate::machine::Broken;
-use crate::proto::incoming::WithIncoming;
+use crate::proto::direct::Direct;
 use crate::proto::internal::peer_server::PeerServer;
 use crate::storage::home::Home;
 use crate::types::{NodeId, limits};
@@ -155,7 +155,7 @@ pub enum Fatal {
 pub struct Started {
     pub handle: Handle,
     /// To be mounted on the peer listener.
-    pub peer: WithIncoming<PeerServer<peer_server::Service>>,
+    pub peer: Direct<PeerServer<peer_server::Service>>,
     /// One message, the first reason, when the node cannot go on.
     pub fatal: mpsc::Receiver<Fatal>,
 }

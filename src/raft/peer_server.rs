@@ -22,7 +22,8 @@ use super::peers::{Inbound, Peers};
 use super::snapshots::{Blocking, Shelf, Snapshot, meta_to_stored};
 use super::types::TypeConfig;
 use crate::proto::codec;
-use crate::proto::incoming::{Incoming, Pieces, Read, WithIncoming};
+use crate::proto::direct::Direct;
+use crate::proto::incoming::{Incoming, Pieces, Read};
 use crate::proto::internal as pb;
 use crate::proto::internal::peer_server::{Peer, PeerServer};
 use crate::types::limits;
@@ -53,10 +54,10 @@ pub struct Service {
 
 impl Service {
     /// The service to mount, with the peers' message limits.
-    pub fn into_server(self) -> WithIncoming<PeerServer<Self>> {
+    pub fn into_server(self) -> Direct<PeerServer<Self>> {
         let most_bytes = limits::MAX_PEER_MESSAGE_BYTES;
         let service = PeerServer::new(self).max_decoding_message_size(most_bytes).max_encoding_message_size(most_bytes);
-        WithIncoming { service, method: APPEND_STREAM, most_bytes }
+        Direct { service, method: APPEND_STREAM, most_bytes }
     }
 
     /// Shields a voter's lease from the word that the leader is gone: it counts only if this node

@@ -14,68 +14,64 @@ use crate::types::limits;
 const SLOW_ENTRY_BYTES: usize = 1 << 10;
 /// So many changes of one entry tell of a flood. Under a lighter load apply is too short to hold anybody up, and a busy
 /// neighbour would keep the processor for longer than a round takes.
-const FLOOD_CHANGES: u64 = 256;
+const FLOOD_CHANGES: usize = 256;
 /// Those that ran the first time mostly brought the next entries, which wake the log's thread.
 const TIMES: usize = 2;
 
 /// How a node stands before an entry.
 #[derive(Clone, Copy)]
 pub struct Outlook {
-    pub entry_bytes: usize,
     pub leads: bool,
     /// What the entry before it changed.
-    pub changes: u64,
+    pub changes: usize,
     /// Committed entries that follow it.
     pub behind: u64,
 }
 
-/// Who goes first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum First {
-    Nobody,
-    Tasks,
-    TasksAndThreads,
-}
-
-impl Outlook {
-    /// Returns when it is the entry's turn.
-    pub async fn give_way(self) {
-        let first = self.first();
-        if first != First::Nobody {
-            tokio::task::yield_now().await;
-        }
-        if first == First::TasksAndThreads {
-            for _ in 0..TIMES {
-                std::thread::yield_now();
-                tokio::task::yield_now().await;
-            }
-        }
+/// Returns when it is the turn of an entry of this size. `yield_thread` gives the processor to whoever is ready for it.
+pub async fn give_way(entry_bytes: usize, outlook: impl FnOnce() -> Outlook, yield_thread: impl Fn()) {
+    if entry_bytes <= SLOW_ENTRY_BYTES {
+        return;
     }
-
-    fn first(self) -> First {
-        if self.entry_bytes <= SLOW_ENTRY_BYTES {
-            First::Nobody
-        } else if self.leads || self.changes < FLOOD_CHANGES || self.behind >= limits::MAX_ENTRIES_BEHIND_TO_YIELD {
-            First::Tasks
-        } else {
-            First::TasksAndThreads
+    let Outlook { leads, changes, behind } = outlook();
+    tokio::task::yield_now().await;
+    if !leads && changes >= FLOOD_CHANGES && behind < limits::MAX_ENTRIES_BEHIND_TO_YIELD {
+        for _ in 0..TIMES {
+            yield_thread();
+            tokio::task::yield_now().await;
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+    use std::pin::pin;
+
+    use futures::FutureExt;
+
     use super::*;
+
+    /// How often tasks had their turn, and how often threads.
+    fn turns(entry_bytes: usize, outlook: impl FnOnce() -> Outlook) -> (usize, usize) {
+        let threads = Cell::new(0);
+        let mut way = pin!(give_way(entry_bytes, outlook, || threads.set(threads.get() + 1)));
+        let tasks = std::iter::repeat_with(|| way.as_mut().now_or_never()).take_while(Option::is_none).count();
+        (tasks, threads.get())
+    }
 
     #[test]
     fn only_a_follower_that_keeps_up_with_a_flood_yields_to_threads() {
         let most = limits::MAX_ENTRIES_BEHIND_TO_YIELD;
-        let flood =
-            Outlook { entry_bytes: SLOW_ENTRY_BYTES + 1, leads: false, changes: FLOOD_CHANGES, behind: most - 1 };
-        assert_eq!(flood.first(), First::TasksAndThreads);
-        assert_eq!(Outlook { leads: true, ..flood }.first(), First::Tasks);
-        assert_eq!(Outlook { changes: FLOOD_CHANGES - 1, ..flood }.first(), First::Tasks);
-        assert_eq!(Outlook { behind: most, ..flood }.first(), First::Tasks);
-        assert_eq!(Outlook { entry_bytes: SLOW_ENTRY_BYTES, ..flood }.first(), First::Nobody);
+        let flood = Outlook { leads: false, changes: FLOOD_CHANGES, behind: most - 1 };
+        assert_eq!(turns(SLOW_ENTRY_BYTES + 1, || flood), (1 + TIMES, TIMES));
+        for other in [
+            Outlook { leads: true, ..flood },
+            Outlook { changes: FLOOD_CHANGES - 1, ..flood },
+            Outlook { behind: most, ..flood },
+        ] {
+            assert_eq!(turns(SLOW_ENTRY_BYTES + 1, || other), (1, 0));
+        }
+        assert_eq!(turns(SLOW_ENTRY_BYTES, || panic!("a small entry does not even look")), (0, 0));
     }
 }

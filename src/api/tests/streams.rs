@@ -8,7 +8,7 @@ use bytes::{BufMut, BytesMut};
 use futures::{Stream, StreamExt};
 use tokio::sync::oneshot;
 
-use super::super::inbound::Brought;
+use super::super::inbound::{Brought, FEW};
 use super::super::status::reason;
 use super::super::worker::{HEARD, Live, Writer, serve};
 use super::super::{submit, watch};
@@ -134,6 +134,60 @@ async fn completions_that_arrive_together_are_each_refused_by_their_own_place() 
     assert_eq!(told, [("a", true), ("b", false), ("c", true)]);
     let why = &outcomes[1].status.as_ref().unwrap().message;
     assert!(why.contains("completions[0].result"), "{why}");
+}
+
+/// Plain ones are judged by the machine alone; one fault that the API finds, or a schema, sends a request the other way.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn among_many_each_is_refused_by_its_own_place_on_either_way() {
+    const MANY: usize = FEW + 8;
+    let mut node = single().await;
+    let small = v1::QueueSettings { max_payload: Some(2), max_result: Some(2), ..Default::default() };
+    node.create("jobs", small).await.unwrap();
+    let refused = async |node: &Node, round: usize, change: fn(&mut v1::NewPackage)| {
+        let new = |nth| v1::NewPackage { payload: "{}".into(), ..package("jobs", &format!("{round}-{nth}")) };
+        let mut packages: Vec<_> = (0..MANY).map(new).collect();
+        change(&mut packages[35]);
+        let request = counted(futures::stream::iter([v1::SubmitStreamRequest { seq: 7, packages, atomic: false }]));
+        let mut answers = submit::serve(node.api.core.clone(), request.0).into_inner();
+        let answer = received(&timeout(WAIT, answers.next()).await.unwrap().unwrap().unwrap());
+        assert_eq!((answer.seq, answer.results.len()), (7, MANY));
+        only_refusal(answer.results.into_iter().map(|result| result.error))
+    };
+    assert!(refused(&node, 0, |new| new.payload = "too long".into()).await.contains("packages[35].payload"));
+    assert!(refused(&node, 1, |new| new.id = "a\nb".into()).await.contains("packages[35].id"));
+
+    let mut holder = node.worker(v1::Hello { max_in_flight: 2 * MANY as u32, ..hello("holder", "jobs") }).await;
+    let done = |delivery: v1::Delivery| v1::Completion {
+        queue: "jobs".into(),
+        id: delivery.package.unwrap().id,
+        fence: delivery.fence,
+        ..Default::default()
+    };
+    let mut plain: Vec<_> = holder.delivered().await.into_iter().map(done).collect();
+    let mut other = plain.split_off(MANY - 1);
+    (plain[35].result, other[35].id) = ("too long".into(), String::new());
+    for (completions, field) in [(plain, "completions[35].result"), (other, "completions[35].id")] {
+        let (live, _) =
+            opened(&node, vec![Ask::Hello(hello(field, "jobs")), Ask::Done(v1::Done { completions })]).await;
+        let (mut writer, mut outcomes) = (Writer::Open(live), Vec::new());
+        while outcomes.len() < MANY - 1 {
+            let answer = timeout(WAIT, writer.next()).await.unwrap().unwrap().unwrap();
+            if let Some(Tell::Settled(settled)) = received(&answer).response {
+                outcomes.extend(settled.outcomes);
+            }
+        }
+        assert!(only_refusal(outcomes.into_iter().map(|outcome| outcome.status)).contains(field));
+    }
+
+    let strict = v1::QueueSettings { payload_schema: Some(r#"{"type": "array"}"#.into()), ..Default::default() };
+    node.create("strict", strict).await.unwrap();
+    assert!(refused(&node, 2, |new| new.queue = "strict".into()).await.contains("packages[35].payload"));
+}
+
+#[track_caller]
+fn only_refusal(each: impl Iterator<Item = Option<tonic_types::pb::Status>>) -> String {
+    let [only] = each.flatten().collect::<Vec<_>>().try_into().expect("one is refused");
+    only.message
 }
 
 /// A worker's stream whose answers are taken by hand; its client stays.

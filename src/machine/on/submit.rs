@@ -102,7 +102,8 @@ impl Machine {
     /// The queue of them all, if there are several of one queue and it is there: no submit removes it.
     fn same_queue(&self, packages: &[WrittenPackage<'_>]) -> Option<QueueNo> {
         let [first, others @ ..] = packages else { return None };
-        let same = !others.is_empty() && others.iter().all(|new| new.queue == first.queue);
+        let same = !others.is_empty()
+            && others.iter().all(|new| std::ptr::eq(new.queue, first.queue) || new.queue == first.queue);
         if same { self.index.queue(first.queue) } else { None }
     }
 
