@@ -89,7 +89,7 @@ pub fn entry_to_proto(entry: &Entry) -> pb::Entry {
     pb::Entry { log_id: Some(log_id_to_proto(&entry.log_id)), kind: kind as i32, payload }
 }
 
-/// A large payload stays in the buffer that its append came in, which was made for it (`proto::outgoing`). A small one is copied
+/// A large payload stays in the buffer that its frame was read into (`proto::incoming`). A small one is copied
 /// out: it could pin a buffer many times its size.
 pub fn entry(from: pb::Entry) -> Result<Entry, Malformed> {
     use pb::entry::Kind;
