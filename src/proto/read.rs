@@ -1,5 +1,7 @@
 //! Reads what comes by the hundred in a message: submits, completions, deliveries and outcomes with the usual fields. It gives
-//! what prost would, for less; plain submits and completions also where they stand. Whatever else there is, prost reads.
+//! what prost would, for less. Whatever else there is, prost reads.
+
+mod plain;
 
 use std::any::Any;
 
@@ -8,6 +10,7 @@ use prost::Message;
 use prost::encoding::decode_varint;
 use prost_types::{Duration, Timestamp};
 
+pub use self::plain::{PlainCompletion, PlainDone, PlainPackage, PlainSubmit, plain_done, plain_submit};
 use super::v1;
 use super::v1::work_request::Request;
 use super::v1::work_response::Response;
@@ -28,88 +31,6 @@ pub fn message<U: 'static>(whole: &Bytes) -> Option<U> {
 /// The same of what a worker hears. It knows its leases by their fences: outcomes come without the names of their packages.
 pub fn heard(whole: &Bytes) -> Option<v1::WorkResponse> {
     Fields { whole, left: whole }.response()
-}
-
-/// A `NewPackage` without options, where it is written.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct PlainPackage<'a> {
-    pub queue: &'a str,
-    pub id: &'a str,
-    pub kind: &'a str,
-    pub payload: &'a [u8],
-    pub content_type: &'a str,
-}
-
-/// A `Completion` without children, where it is written.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct PlainCompletion<'a> {
-    pub queue: &'a str,
-    pub id: &'a str,
-    pub fence: u64,
-    pub result: &'a [u8],
-    pub result_content_type: &'a str,
-}
-
-/// A `SubmitStreamRequest` of such packages.
-#[derive(Default)]
-pub struct PlainSubmit<'a> {
-    pub seq: u64,
-    pub packages: Vec<PlainPackage<'a>>,
-    pub atomic: bool,
-}
-
-/// A `WorkRequest` with a `Done` of such completions.
-#[derive(Default)]
-pub struct PlainDone<'a> {
-    pub received_fence: u64,
-    pub completions: Vec<PlainCompletion<'a>>,
-}
-
-/// None: it is not plain, or has more than `most`.
-pub fn plain_submit(message: &[u8], most: usize) -> Option<PlainSubmit<'_>> {
-    let (mut fields, mut submit, mut queue) = (Fields::lent(message), PlainSubmit::default(), "");
-    while !fields.left.is_empty() {
-        match fields.next()? {
-            (1, Value::Number(seq)) => submit.seq = seq,
-            (2, Value::Bytes(package)) => {
-                let to = another(&mut submit.packages, message.len() / (1 + package.len()), most)?;
-                fields.within(package).plain_package(to, &mut queue)?;
-            }
-            (3, Value::Number(atomic)) => submit.atomic = atomic != 0,
-            _ => return None,
-        }
-    }
-    Some(submit)
-}
-
-/// None: it is not plain, or has more than `most`.
-pub fn plain_done(message: &[u8], most: usize) -> Option<PlainDone<'_>> {
-    let (mut fields, mut done, mut queue) = (Fields::lent(message), PlainDone::default(), "");
-    while !fields.left.is_empty() {
-        match fields.next()? {
-            (1, Value::Number(fence)) => done.received_fence = fence,
-            (3, Value::Bytes(items)) => {
-                let mut items = fields.within(items);
-                while !items.left.is_empty() {
-                    let (1, Value::Bytes(item)) = items.next()? else { return None };
-                    let to = another(&mut done.completions, message.len() / (1 + item.len()), most)?;
-                    items.within(item).plain_completion(to, &mut queue)?;
-                }
-            }
-            _ => return None,
-        }
-    }
-    Some(done)
-}
-
-/// One more at the end of a list, to be filled in where it stands; with the first comes room for `about` so many. None: it has `most`.
-#[inline]
-fn another<T: Default>(list: &mut Vec<T>, about: usize, most: usize) -> Option<&mut T> {
-    if list.is_empty() {
-        list.reserve(about.min(most));
-    }
-    (list.len() < most).then(|| list.push(T::default()))?;
-    list.last_mut()
 }
 
 /// Whether more than `few` texts, bytes or messages stand at this path of field numbers, along the first message of each.
@@ -253,38 +174,6 @@ impl<'a> Fields<'a> {
                 (4, Value::Bytes(payload)) => package.payload = self.whole.slice_ref(payload),
                 (5, Value::Bytes(content_type)) => package.content_type = text(content_type)?,
                 (6, Value::Bytes(label)) => package.labels.extend([self.within(label).label()?]),
-                _ => return None,
-            }
-        }
-        Some(())
-    }
-
-    #[inline]
-    fn plain_package(mut self, package: &mut PlainPackage<'a>, queue: &mut &'a str) -> Option<()> {
-        while !self.left.is_empty() {
-            match self.next()? {
-                (1, Value::Bytes(name)) => package.queue = text_again(name, queue)?,
-                (2, Value::Bytes(id)) => package.id = str::from_utf8(id).ok()?,
-                (3, Value::Bytes(kind)) => package.kind = str::from_utf8(kind).ok()?,
-                (4, Value::Bytes(payload)) => package.payload = payload,
-                (5, Value::Bytes(content_type)) => package.content_type = str::from_utf8(content_type).ok()?,
-                _ => return None,
-            }
-        }
-        Some(())
-    }
-
-    #[inline]
-    fn plain_completion(mut self, completion: &mut PlainCompletion<'a>, queue: &mut &'a str) -> Option<()> {
-        while !self.left.is_empty() {
-            match self.next()? {
-                (1, Value::Bytes(name)) => completion.queue = text_again(name, queue)?,
-                (2, Value::Bytes(id)) => completion.id = str::from_utf8(id).ok()?,
-                (3, Value::Number(fence)) => completion.fence = fence,
-                (4, Value::Bytes(result)) => completion.result = result,
-                (5, Value::Bytes(content_type)) => {
-                    completion.result_content_type = str::from_utf8(content_type).ok()?
-                }
                 _ => return None,
             }
         }
