@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -34,6 +36,10 @@ use inbox::{Inbox, Outlet};
 use silence::{Silence, Verdict};
 use waiting::{Answer, Arrived, Waiting};
 use wire::Kept;
+
+/// Tokio has a task give way after 128 waits, though none took any time, and what it has handed in by then leaves as one message.
+/// So many packages that find room count as one wait: then that message is full.
+const PACKAGES_A_WAIT: usize = limits::MAX_PACKAGES_A_SUBMIT.div_ceil(128);
 
 /// Builds a [`Submitter`].
 #[must_use]
@@ -92,7 +98,7 @@ impl SubmitterBuilder {
         let (client, window_size) = (self.client.clone(), self.window);
         let (inbox, pipeline) = self.pipeline();
         let task = tokio::spawn(pipeline.run());
-        Submitter { client, window_size, inbox, task }
+        Submitter { client, window_size, inbox, reserved: AtomicUsize::new(0), task }
     }
 
     fn pipeline(self) -> (Arc<Inbox<Arrived>>, Pipeline) {
@@ -122,6 +128,8 @@ pub struct Submitter {
     client: Client,
     window_size: usize,
     inbox: Arc<Inbox<Arrived>>,
+    /// How often room was asked for.
+    reserved: AtomicUsize,
     task: tokio::task::JoinHandle<()>,
 }
 
@@ -133,7 +141,12 @@ impl Submitter {
 
     /// Waits for room in the window.
     pub async fn reserve(&self) -> Result<Room<'_>, Error> {
-        let room = self.inbox.window.acquire().await.map_err(|_| closed())?;
+        let window = &self.inbox.window;
+        let counts = self.reserved.fetch_add(1, Relaxed).is_multiple_of(PACKAGES_A_WAIT);
+        let room = match (!counts).then(|| window.try_acquire()) {
+            Some(Ok(room)) => room,
+            _ => window.acquire().await.map_err(|_| closed())?,
+        };
         Ok(Room { submitter: self, room })
     }
 
@@ -548,6 +561,18 @@ mod tests {
         let answer = timeout(soon, tickets.swap_remove(0)).await.expect("by its deadline").expect_err("nobody answers");
         assert!(!answer.is_unknown(), "nothing was ever sent");
         timeout(soon, late).await.expect("soon").expect("there is room");
+    }
+
+    /// What happened: messages held 128 packages, however many were at hand.
+    #[tokio::test]
+    async fn a_task_that_submits_without_pause_fills_a_message_and_then_gives_way() {
+        let submitter = Client::new("127.0.0.1:9").expect("an address").submitter().build();
+        let in_one_turn = tokio::spawn(async move {
+            std::iter::from_fn(|| submitter.submit(NewPackage::new("jobs", "x")).now_or_never()).count()
+        });
+        let full = limits::MAX_PACKAGES_A_SUBMIT;
+        let in_one_turn = in_one_turn.await.expect("no panic");
+        assert!((full..2 * full).contains(&in_one_turn), "{in_one_turn}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,12 +6,11 @@ mod load;
 
 use std::io::{self, Read, Write};
 
-use bytes::BufMut;
 use prost::Message;
 use prost::encoding::encode_varint;
 
 use super::index::Counts;
-use super::state::{Alert, Package, Queue, Rare, Route, Session, State, Sweep, Tombstone, Work};
+use super::state::{Alert, OVERHEAD_BYTES, Package, Queue, Rare, Route, Session, State, Sweep, Tombstone, Work};
 use super::tables::slab::{NONE, Slot};
 use super::view::AttributeView;
 use super::{Broken, Machine};
@@ -29,6 +28,8 @@ use crate::types::mutant::{self, Mutant};
 const FORMAT: u32 = 1;
 /// The number of `SnapshotRecord.package`.
 const PACKAGE: u32 = 4;
+/// About what its record takes besides what a package carries.
+const PACKAGE_BYTES: u64 = 96;
 const TOMBSTONE_BYTES: usize = 41;
 const TOMBSTONES_A_RECORD: usize = 1024;
 
@@ -48,6 +49,13 @@ impl Machine {
     /// The same, with the live counts of every queue, for [`Frozen::check`].
     pub fn freeze_with_counts(&self) -> Frozen {
         Frozen { state: self.state.clone(), counts: Some(self.index.counts()) }
+    }
+
+    /// About how much [`Frozen::write`] would write.
+    pub fn snapshot_bytes(&self) -> u64 {
+        let packages = u64::from(self.state.packages.len());
+        let carried = self.index.bytes - packages * OVERHEAD_BYTES as u64 + self.index.attribute_bytes as u64;
+        carried + packages * PACKAGE_BYTES + self.index.tombstones * TOMBSTONE_BYTES as u64
     }
 
     /// Builds the state from what [`Frozen::write`] wrote.
@@ -342,12 +350,9 @@ fn store_alert(alert: &Alert) -> SnapshotAlert {
 }
 
 fn pack(grave: &Tombstone, to: &mut Vec<u8>) {
-    let mut packed = [0; TOMBSTONE_BYTES];
-    let mut rest = &mut packed[..];
-    rest.put_u128(grave.id_hash);
-    rest.put_u64(grave.content_hash);
-    rest.put_u64(grave.fence.0);
-    rest.put_u64(grave.until.0);
-    rest.put_u8(grave.phase as u8);
-    to.extend_from_slice(&packed);
+    to.extend_from_slice(&grave.id_hash.to_be_bytes());
+    for number in [grave.content_hash, grave.fence.0, grave.until.0] {
+        to.extend_from_slice(&number.to_be_bytes());
+    }
+    to.push(grave.phase as u8);
 }

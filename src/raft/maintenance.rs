@@ -22,6 +22,7 @@ use super::convert;
 use super::data_dir::DataDir;
 use super::handle::{Alarm, Standing};
 use super::log_store::LogStore;
+use super::machine_adapter::State;
 use super::network::{Channels, Purpose};
 use super::peer_server::Raft;
 use super::peers::{Heard, PeerView, Peers};
@@ -30,9 +31,9 @@ use super::reconfig::Reconfig;
 use super::{Fatal, Tuning};
 use crate::proto::internal as pb;
 use crate::storage::space::Room;
-use crate::types::{NodeId, Wall};
+use crate::types::{NodeId, Wall, limits};
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+pub const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// A snapshot that did not come by then may have found no room: it is asked for again.
 const ASK_AGAIN: Duration = Duration::from_secs(60);
@@ -44,6 +45,7 @@ const KEPT_WHILE_SENDING: u64 = 16;
 pub struct Maintenance {
     pub raft: Raft,
     pub log: LogStore,
+    pub state: Arc<State>,
     pub peers: Arc<Peers>,
     pub channels: Arc<Channels>,
     pub proposer: Arc<Proposer>,
@@ -79,7 +81,9 @@ impl Maintenance {
             let snapshot = view.snapshot.map(|id| id.index);
             let applied = view.last_applied.map(|id| id.index);
             // Once for each snapshot: a build takes as long as it takes.
-            let due = self.log.bytes_after(snapshot) >= self.snapshot_every_bytes() && applied > snapshot;
+            let state_bytes = self.state.machine.read().snapshot_bytes();
+            let due_at = snapshot_due_at(self.tuning.snapshot_every_log_bytes, state_bytes, self.peers.node);
+            let due = self.log.bytes_after(snapshot) >= due_at && applied > snapshot;
             let awaited = asked.is_some_and(|(before, at)| before == snapshot && at.elapsed() < ASK_AGAIN);
             if due && !awaited && self.peers.room() != Room::Full {
                 asked = Some((snapshot, Instant::now()));
@@ -103,12 +107,6 @@ impl Maintenance {
             self.look_at_disk().await;
             self.look_at_clocks();
         }
-    }
-
-    /// A little less on each node than on its neighbour: while one writes a snapshot, the others make the quorum.
-    fn snapshot_every_bytes(&self) -> u64 {
-        let most = self.tuning.snapshot_every_log_bytes;
-        most - most / 32 * (self.peers.node.wrapping_sub(1) % 5)
     }
 
     /// How much log stays behind a snapshot. What comes while one travels must be there when it has arrived, or the
@@ -240,6 +238,16 @@ impl Maintenance {
     }
 }
 
+/// After so many bytes of log a snapshot is taken. One that is as large as the log which it replaces saves nothing, and all of a
+/// large state would be written again and again: then the log may grow a quarter beyond it, within a bound (`docs/adr/0027`).
+///
+/// A little less on each node than on its neighbour: while one writes a snapshot, the others make the quorum.
+fn snapshot_due_at(every_bytes: u64, state_bytes: u64, node: NodeId) -> u64 {
+    let most =
+        (state_bytes + state_bytes / 4).clamp(every_bytes, every_bytes.saturating_mul(limits::MAX_SNAPSHOT_DEFERRAL));
+    most - most / 32 * (node.wrapping_sub(1) % 5)
+}
+
 /// Whether every quorum of those that answer needs a disk that is nearly full. Who does not answer has no room to
 /// offer.
 fn lacks_room(voters: usize, answering: &[Room]) -> bool {
@@ -271,7 +279,17 @@ fn purge_upto(log: &LogStore, first: u64, snapshot: u64, keep_bytes: u64) -> Opt
 mod tests {
     use super::*;
     use crate::storage::{Entry, Kind, LogId};
-    use crate::types::limits;
+
+    #[test]
+    fn a_snapshot_waits_for_a_log_that_is_larger_than_itself_within_a_bound() {
+        const EVERY: u64 = 3_200;
+        let due_at = |state_bytes| [1, 2, 5, 6].map(|node| snapshot_due_at(EVERY, state_bytes, node));
+        assert_eq!(due_at(0), [EVERY, 3_100, 2_800, EVERY]);
+        assert_eq!(due_at(EVERY / 2), due_at(0));
+        assert_eq!(due_at(5_120), [6_400, 6_200, 5_600, 6_400]);
+        assert_eq!(due_at(1_000 * EVERY), due_at(0).map(|bytes| bytes * limits::MAX_SNAPSHOT_DEFERRAL));
+        assert_eq!(snapshot_due_at(u64::MAX, 0, 1), u64::MAX);
+    }
 
     /// What happened: a node that was down counted as one with room, and the reserve went on submits.
     #[test]

@@ -232,6 +232,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
     let maintenance = maintenance::Maintenance {
         raft: raft.clone(),
         log,
+        state: Arc::clone(&state),
         peers: Arc::clone(&peers),
         channels: Arc::clone(&channels),
         proposer: Arc::clone(&proposer),

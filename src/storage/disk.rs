@@ -19,6 +19,9 @@ use crate::types::limits;
 pub use real::RealDisk;
 pub use sim::{Crash, Fault, SimDisk};
 
+/// A write goes past the system's cache if its memory, its place and its length are multiples of this.
+pub const PAGE_BYTES: usize = 4096;
+
 /// A file system, as far as storage needs one. Errors name the operation and the path.
 pub trait Disk: Send + Sync + 'static {
     /// Makes a directory (0700) and the way to it. One that is there already is checked.

@@ -27,12 +27,13 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::pace::{Pace, rest};
-use super::disk::{self, Disk, File, read_full};
+use super::disk::{self, Disk, File, PAGE_BYTES, read_full};
 use super::error::Error;
 use super::log::LogId;
 use super::stats::IoStats;
 use crate::types::limits;
 use crate::types::mutant::{self, Mutant};
+use crate::types::pages::Pages;
 
 const MAGIC: &[u8; 8] = b"WHARFSNP";
 const FORMAT: u32 = 1;
@@ -166,14 +167,17 @@ impl Snapshots {
         let temporary = self.temporary()?;
         let header = encode_header(&meta);
         let crc = u32::from_le_bytes(header[header.len() - 4..].try_into().expect("four bytes"));
-        temporary.file.write_at(&header, 0)?;
+        let mut unwritten = Pages::default();
+        unwritten.extend_from_slice(&header);
+        unwritten.resize(header.len() + FRAME_HEAD_BYTES);
         Ok(Builder {
             temporary,
-            at: header.len() as u64,
+            unwritten,
+            at: 0,
+            body: header.len() + FRAME_HEAD_BYTES,
             header_crc: crc,
             frames: 0,
             state_bytes: 0,
-            frame: empty_frame(),
             pace: Pace::new(Arc::clone(&self.log)),
         })
     }
@@ -258,19 +262,17 @@ impl Drop for Temporary {
 /// Takes the state in and writes it framed. Dropped without [`Builder::finish`]: nothing happened.
 pub struct Builder {
     temporary: Temporary,
+    /// The rest of what came before the next frame, and that frame with its head left open. Whole pages leave from here, past the
+    /// system's cache: filling that and emptying it again takes longer than all the rest.
+    unwritten: Pages,
+    /// Where it begins in the file: at a page.
     at: u64,
+    /// Where the state's bytes begin in it.
+    body: usize,
     header_crc: u32,
     frames: u64,
     state_bytes: u64,
-    /// The next frame, its head left open.
-    frame: Vec<u8>,
     pace: Pace,
-}
-
-fn empty_frame() -> Vec<u8> {
-    let mut frame = Vec::with_capacity(FRAME_HEAD_BYTES + limits::SNAPSHOT_FRAME_BYTES);
-    frame.put_u64_le(0);
-    frame
 }
 
 fn frame_crc(header_crc: u32, frame: u64, bytes: &[u8]) -> u32 {
@@ -285,34 +287,53 @@ impl Builder {
 
     /// Writes and syncs what is left: to be kept it needs no more room.
     pub fn complete(mut self) -> io::Result<Complete> {
-        if self.frame.len() > FRAME_HEAD_BYTES {
-            self.write_frame()?;
+        if self.frame_bytes() > 0 {
+            self.close_frame();
         }
-        let state_bytes = self.state_bytes.to_le_bytes();
-        let mut end = [0; END_BYTES];
-        end[4..FRAME_HEAD_BYTES].copy_from_slice(&frame_crc(self.header_crc, self.frames, &state_bytes).to_le_bytes());
-        end[FRAME_HEAD_BYTES..].copy_from_slice(&state_bytes);
-        self.temporary.file.write_at(&end, self.at)?;
+        self.unwritten.extend_from_slice(&self.state_bytes.to_le_bytes());
+        self.fill_head(0);
+        self.temporary.file.write_at(&self.unwritten, self.at)?;
         if !mutant::is(Mutant::PublishUnsynced) {
             self.temporary.file.sync()?;
         }
         Ok(Complete(self.temporary))
     }
 
+    /// Of the state, in the frame that is open.
+    fn frame_bytes(&self) -> usize {
+        self.unwritten.len() - self.body
+    }
+
+    fn fill_head(&mut self, len: u32) {
+        let crc = frame_crc(self.header_crc, self.frames, &self.unwritten[self.body..]);
+        let mut head = &mut self.unwritten[self.body - FRAME_HEAD_BYTES..];
+        head.put_u32_le(len);
+        head.put_u32_le(crc);
+    }
+
+    /// And opens the next.
+    fn close_frame(&mut self) {
+        let len = self.frame_bytes();
+        self.fill_head(len as u32);
+        self.state_bytes += len as u64;
+        self.frames += 1;
+        self.body = self.unwritten.len() + FRAME_HEAD_BYTES;
+        self.unwritten.resize(self.body);
+    }
+
     fn write_frame(&mut self) -> io::Result<()> {
-        let len = (self.frame.len() - FRAME_HEAD_BYTES) as u32;
-        self.state_bytes += u64::from(len);
-        let crc = frame_crc(self.header_crc, self.frames, &self.frame[FRAME_HEAD_BYTES..]);
-        self.frame[..4].copy_from_slice(&len.to_le_bytes());
-        self.frame[4..FRAME_HEAD_BYTES].copy_from_slice(&crc.to_le_bytes());
+        self.close_frame();
+        let closed = self.body - FRAME_HEAD_BYTES;
+        let pages = closed - closed % PAGE_BYTES;
         // The log's own syncs wait for what is on its way to the disk. So each frame goes there by itself, and the next one later.
         let begin = Instant::now();
-        self.pace.write(&*self.temporary.file, &self.frame, self.at)?;
+        self.temporary.file.write_at(&self.unwritten[..pages], self.at)?;
         self.temporary.file.sync()?;
         self.pace.wrote_frame(begin.elapsed());
-        self.at += self.frame.len() as u64;
-        self.frames += 1;
-        self.frame.truncate(FRAME_HEAD_BYTES);
+        self.at += pages as u64;
+        self.body -= pages;
+        self.unwritten.copy_within(pages.., 0);
+        self.unwritten.resize(self.body);
         Ok(())
     }
 }
@@ -329,9 +350,9 @@ impl Complete {
 
 impl Write for Builder {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = FRAME_HEAD_BYTES + limits::SNAPSHOT_FRAME_BYTES - self.frame.len();
+        let room = limits::SNAPSHOT_FRAME_BYTES - self.frame_bytes();
         let taken = room.min(bytes.len());
-        self.frame.extend_from_slice(&bytes[..taken]);
+        self.unwritten.extend_from_slice(&bytes[..taken]);
         self.pace.made(taken);
         if taken == room {
             self.write_frame()?;

@@ -297,6 +297,8 @@ pub const MAX_SWEEPS_REMEMBERED: usize = 1024;
 pub const MAX_RATED_QUEUES: usize = 1000;
 /// Log bytes after which a snapshot is taken.
 pub const SNAPSHOT_EVERY_LOG_BYTES: u64 = 256 << 20;
+/// While a snapshot would be larger than that log, it waits for up to so many times as much.
+pub const MAX_SNAPSHOT_DEFERRAL: u64 = 4;
 /// A log segment; the very first one is smaller, so that a new node starts at once, and those behind it grow.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
 pub const FIRST_SEGMENT_BYTES: u64 = 4 << 20;

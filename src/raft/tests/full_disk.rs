@@ -24,8 +24,8 @@ async fn a_snapshot_that_finds_no_room_ends_nobody_and_comes_once_there_is_some(
     };
     eventually("word of the full disk", full).await;
     // A snapshot is due after them. In this lane, for submits are refused.
-    for id in ["a", "b"] {
-        leader.propose(Lane::Settle, submit(id, 600_000), WAIT).await.expect("work goes on");
+    for _ in 0..2 {
+        leader.propose(Lane::Settle, submit("b", 600_000), WAIT).await.expect("work goes on");
     }
     assert!(has(&leader, "b"));
     assert_eq!(leader.status().snapshot_index, 0);

@@ -47,9 +47,9 @@ async fn a_snapshot_comes_by_itself_after_so_many_bytes_of_log_and_the_log_befor
     cluster.start(1).await;
     let leader = cluster.leader().await;
     propose(&leader, create_queue()).await.unwrap();
-    propose(&leader, submit("small", 500_000)).await.unwrap();
+    propose(&leader, submit("twice", 600_000)).await.unwrap();
     assert_eq!(leader.status().snapshot_index, 0);
-    propose(&leader, submit("more", 600_000)).await.unwrap();
+    propose(&leader, submit("twice", 600_000)).await.unwrap();
     let snapshot = eventually("a snapshot", || match leader.status().snapshot_index {
         0 => Err(()),
         index => Ok(index),
@@ -63,6 +63,28 @@ async fn a_snapshot_comes_by_itself_after_so_many_bytes_of_log_and_the_log_befor
     assert!(purged < snapshot, "{purged}: nothing is left behind the snapshot at {snapshot}");
 }
 
+/// What happened: all that waited was written again after each so many bytes, by a snapshot as large as the log that it replaced.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_backlog_that_grows_puts_the_snapshot_off_until_the_log_is_at_its_bound() {
+    const EVERY: usize = 1 << 20;
+    let mut cluster = Cluster::new(1);
+    cluster.tuning.snapshot_every_log_bytes = EVERY as u64;
+    cluster.start(1).await;
+    let leader = cluster.leader().await;
+    propose(&leader, create_queue()).await.unwrap();
+    let fill = async |ids: std::ops::Range<u64>| {
+        for id in ids {
+            propose(&leader, submit(&id.to_string(), EVERY / 2)).await.unwrap();
+        }
+    };
+    let bound = 2 * limits::MAX_SNAPSHOT_DEFERRAL;
+    fill(0..bound - 1).await;
+    tokio::time::sleep(3 * crate::raft::maintenance::LOOK_EVERY).await;
+    assert_eq!(leader.status().snapshot_index, 0);
+    fill(bound - 1..bound).await;
+    eventually("a snapshot", || if leader.status().snapshot_index > 0 { Ok(()) } else { Err(()) }).await;
+}
+
 /// What happened: under load the log behind each snapshot was gone when that had arrived, and the next one followed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_log_behind_a_snapshot_stays_while_one_travels() {
@@ -74,9 +96,9 @@ async fn the_log_behind_a_snapshot_stays_while_one_travels() {
     propose(&leader, create_queue()).await.unwrap();
     let travels = leader.reconfig().channels.sending();
     let mut snapshot = 0;
-    for round in 0..3 {
-        for n in 0..2 {
-            propose(&leader, submit(&format!("{round}-{n}"), 600_000)).await.unwrap();
+    for _ in 0..3 {
+        for _ in 0..2 {
+            propose(&leader, submit("again", 600_000)).await.unwrap();
         }
         let before = snapshot;
         snapshot = eventually("the next snapshot", || match leader.status().snapshot_index {

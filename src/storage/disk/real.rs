@@ -9,13 +9,10 @@ use std::sync::Arc;
 use rustix::fs::{FallocateFlags, FlockOperation, OFlags, fallocate, flock, statvfs};
 use rustix::io::{Errno, retry_on_intr};
 
-use super::{Disk, File, Space};
+use super::{Disk, File, PAGE_BYTES, Space};
 
 /// So many zeros are written at once, where they have to be.
 const ZERO_PIECE_BYTES: usize = 256 << 10;
-
-/// Memory, place and length of what goes past the cache are multiples of this.
-const DIRECT_BYTES: usize = 4096;
 
 /// A read of so many bytes is shared by two threads: most of its time goes into finding memory for them, not into the disk.
 const SHARED_READ_BYTES: usize = 16 << 20;
@@ -50,7 +47,9 @@ fn check_private(path: &Path, metadata: &fs::Metadata) -> io::Result<()> {
 
 impl RealFile {
     fn open(path: &Path, options: &OpenOptions) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(Self::open_raw(path, options)?))
+        let mut file = Self::open_raw(path, options)?;
+        file.go_direct();
+        Ok(Arc::new(file))
     }
 
     fn open_raw(path: &Path, options: &OpenOptions) -> io::Result<Self> {
@@ -108,7 +107,7 @@ fn may_sync() -> io::Result<()> {
 /// Whole pages from whole pages of memory: what may go past the cache.
 fn is_whole_pages(bytes: &[u8], offset: u64) -> bool {
     let places = [bytes.as_ptr().addr(), bytes.len(), offset as usize];
-    places.iter().all(|place| place.is_multiple_of(DIRECT_BYTES))
+    places.iter().all(|place| place.is_multiple_of(PAGE_BYTES))
 }
 
 /// A file system that writes through its cache only.
@@ -152,9 +151,7 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let mut file = RealFile::open_raw(path, &options())?;
-        file.go_direct();
-        Ok(Arc::new(file))
+        RealFile::open(path, &options())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -252,7 +249,7 @@ mod tests {
     fn a_new_segment_is_all_zeros_and_has_its_room_whichever_way_it_is_made() {
         let home = tempfile::tempdir().expect("a temporary directory");
         let path = home.path().join("segment");
-        for len in [0, 10, DIRECT_BYTES, 3 * ZERO_PIECE_BYTES, 2 * ZERO_PIECE_BYTES + 1] {
+        for len in [0, 10, PAGE_BYTES, 3 * ZERO_PIECE_BYTES, 2 * ZERO_PIECE_BYTES + 1] {
             fs::write(&path, vec![7; 100]).expect("written");
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("changed");
             let file = RealDisk.create_zeroed(&path, len as u64).expect("created");
@@ -273,18 +270,13 @@ mod tests {
     fn what_was_written_to_a_segment_is_read_whichever_way_it_went() {
         let home = tempfile::tempdir().expect("a temporary directory");
         let path = home.path().join("segment");
-        let mut expected = vec![0; 8 * DIRECT_BYTES];
+        let mut expected = vec![0; 8 * PAGE_BYTES];
         let file = RealDisk.create_zeroed(&path, expected.len() as u64).expect("created");
-        let writes = [
-            (0, 100),
-            (0, 2 * DIRECT_BYTES),
-            (DIRECT_BYTES - 9, 99),
-            (DIRECT_BYTES, 7 * DIRECT_BYTES),
-            (3 * DIRECT_BYTES, 5),
-        ];
+        let writes =
+            [(0, 100), (0, 2 * PAGE_BYTES), (PAGE_BYTES - 9, 99), (PAGE_BYTES, 7 * PAGE_BYTES), (3 * PAGE_BYTES, 5)];
         for (value, (offset, len)) in (1..).zip(writes) {
-            let room = vec![value; len + DIRECT_BYTES];
-            let from = room.as_ptr().align_offset(DIRECT_BYTES);
+            let room = vec![value; len + PAGE_BYTES];
+            let from = room.as_ptr().align_offset(PAGE_BYTES);
             file.write_at(&room[from..from + len], offset as u64).expect("written");
             file.sync().expect("synced");
             expected[offset..offset + len].fill(value);

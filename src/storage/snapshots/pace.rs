@@ -4,22 +4,19 @@
 //! somebody waits for, the snapshot takes only a quarter of the time: it still outruns that log four times. It also
 //! offers its processor to others every few dozen microseconds then: the system would let them wait for a millisecond or more.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::storage::disk::File;
 use crate::storage::stats::IoStats;
 use crate::types::limits;
 
 /// A log that writes no more from frame to frame writes little.
 const LITTLE_BYTES: u64 = limits::SNAPSHOT_FRAME_BYTES as u64 / 4;
 
-/// So much of the state is made in about the time in which a file takes four times as much.
+/// So much of the state is made in a few dozen microseconds.
 const MADE_BYTES: usize = 8 << 10;
-const WRITTEN_BYTES: usize = 4 * MADE_BYTES;
 /// A frame that has taken so long yields no more: the others may be such as never let go.
 const YIELDS_FOR: Duration = Duration::from_millis(limits::SNAPSHOT_REST_MS);
 
@@ -46,23 +43,9 @@ impl Pace {
         self.made_bytes += bytes;
         if self.made_bytes >= MADE_BYTES {
             self.made_bytes = 0;
-            self.give_way();
-        }
-    }
-
-    /// Writes a frame, in pieces where others are to run in between.
-    pub fn write(&self, file: &dyn File, frame: &[u8], at: u64) -> io::Result<()> {
-        let size = if self.is_quiet { WRITTEN_BYTES } else { frame.len() };
-        for (piece, at) in frame.chunks(size).zip((at..).step_by(size)) {
-            file.write_at(piece, at)?;
-            self.give_way();
-        }
-        Ok(())
-    }
-
-    fn give_way(&self) {
-        if self.yields() {
-            std::thread::yield_now();
+            if self.yields() {
+                std::thread::yield_now();
+            }
         }
     }
 
@@ -91,10 +74,7 @@ pub fn rest(time: Duration) {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
-    use crate::storage::disk::{Disk, SimDisk};
 
     /// After a frame beside which the log wrote so much.
     fn beside(logged: u64) -> Pace {
@@ -121,20 +101,6 @@ mod tests {
         assert!(pace.yields());
         tokio::time::advance(YIELDS_FOR).await;
         assert!(!pace.yields());
-    }
-
-    #[test]
-    fn a_frame_is_the_same_whole_and_in_pieces() {
-        let frame: Vec<u8> = (0..2 * WRITTEN_BYTES + 9).map(|place| (place % 251) as u8).collect();
-        for (logged, writes) in [(0, 1), (1, 3)] {
-            let (disk, path) = (SimDisk::new(), Path::new("/frames"));
-            disk.create_dir(Path::new("/")).expect("created");
-            let file = disk.create(path).expect("created");
-            let before = disk.operations();
-            beside(logged).write(&*file, &frame, 5).expect("written");
-            assert_eq!(disk.operations() - before, writes);
-            assert!(disk.content(path)[5..] == frame);
-        }
     }
 
     #[test]

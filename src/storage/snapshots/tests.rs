@@ -1,7 +1,7 @@
 //! Snapshots are whole or not there, whatever happens to their files.
 
 use super::*;
-use crate::storage::disk::{Crash, Fault, SimDisk};
+use crate::storage::disk::{Crash, Fault, RealDisk, SimDisk};
 
 fn dir() -> &'static Path {
     Path::new("/snapshots")
@@ -47,6 +47,22 @@ fn what_was_finished_survives_and_the_newest_two_are_kept() {
     assert_eq!(latest.meta, meta(20));
     assert_eq!(body(&latest).expect("whole"), state(1_000_000));
     assert_eq!(disk.list(dir()).expect("listed").len(), limits::SNAPSHOTS_KEPT);
+}
+
+/// Whole pages go past the system's cache, the last piece through it.
+#[test]
+fn on_a_real_disk_it_is_whole_wherever_its_frames_end_in_a_page() {
+    let home = tempfile::tempdir().expect("a temporary directory");
+    let snapshots = Snapshots::open(Arc::new(RealDisk), &home.path().join("snapshots")).expect("opened");
+    let first_frame_ends_a_page = PAGE_BYTES - encode_header(&Meta::default()).len() - FRAME_HEAD_BYTES;
+    for members in (first_frame_ends_a_page - 9..first_frame_ends_a_page + 2).chain([0, 3 * PAGE_BYTES]) {
+        let meta = Meta { membership: vec![1; members].into(), ..meta(members as u64 + 1) };
+        let state = state(2 * limits::SNAPSHOT_FRAME_BYTES + members % 2);
+        let mut builder = snapshots.build(meta.clone()).expect("begun");
+        builder.write_all(&state).expect("written");
+        let snapshot = builder.finish().expect("durable");
+        assert!(snapshot.meta == meta && body(&snapshot).expect("whole") == state, "{members}");
+    }
 }
 
 #[test]
@@ -156,8 +172,8 @@ fn a_sync_that_fails_while_frames_are_written_ends_it() {
     let disk = SimDisk::new();
     let snapshots = open(&disk);
     build(&snapshots, 1, 10).expect("built");
-    // The file, its header and the frame come before.
-    disk.fail(3, Fault::Error);
+    // The file and the frame come before.
+    disk.fail(2, Fault::Error);
     assert!(build(&snapshots, 2, limits::SNAPSHOT_FRAME_BYTES).is_err());
     assert_eq!(snapshots.latest().expect("the older").meta, meta(1));
     assert_eq!(disk.list(dir()).expect("listed").len(), 1, "nothing is left of it");

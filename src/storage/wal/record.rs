@@ -11,6 +11,7 @@
 
 use bytes::Bytes;
 
+use crate::storage::disk::PAGE_BYTES;
 use crate::storage::log::{Entry, Kind, LogId, Vote};
 use crate::types::mutant::{self, Mutant};
 use crate::types::pages::Pages;
@@ -18,8 +19,6 @@ use crate::types::pages::Pages;
 pub const HEADER_BYTES: usize = 20;
 /// Records begin at multiples of this.
 pub const ALIGN: usize = 8;
-/// What the system reads and writes at once.
-pub const PAGE_BYTES: usize = 4096;
 /// The format of segments and records that this program writes.
 pub const FORMAT: u32 = 1;
 /// There is one Raft group so far.

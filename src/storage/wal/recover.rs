@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::index::{Index, Place};
 use super::record::{self, Body, Encoder, Seed, State};
 use super::segment::{self, Segment};
-use crate::storage::disk::{Disk, read_full};
+use crate::storage::disk::{Disk, PAGE_BYTES, read_full};
 use crate::storage::error::Error;
 
 /// A log as it was found, ready to go on.
@@ -268,7 +268,7 @@ impl Scan {
             offset += bytes.len() as u64;
         }
         active.file.sync()?;
-        let before = offset as usize % record::PAGE_BYTES;
+        let before = offset as usize % PAGE_BYTES;
         let mut page = vec![0; before];
         // The next flush writes the page whole.
         if read_full(&*active.file, &mut page, offset - before as u64)? < before {
