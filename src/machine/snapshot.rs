@@ -10,7 +10,9 @@ use prost::Message;
 use prost::encoding::encode_varint;
 
 use super::index::Counts;
-use super::state::{Alert, OVERHEAD_BYTES, Package, Queue, Rare, Route, Session, State, Sweep, Tombstone, Work};
+use super::state::{
+    Alert, OVERHEAD_BYTES, Package, Queue, QueueNo, Rare, Route, Session, State, Sweep, Tombstone, Work,
+};
 use super::tables::slab::{NONE, Slot};
 use super::view::AttributeView;
 use super::{Broken, Machine};
@@ -20,14 +22,15 @@ use crate::proto::internal::snapshot_sweep::Work as StoredWork;
 use crate::proto::internal::{
     SnapshotAlert, SnapshotAttribute, SnapshotEnd, SnapshotFailure, SnapshotFree, SnapshotGlobals, SnapshotNodeAlarm,
     SnapshotPackage, SnapshotQueue, SnapshotRare, SnapshotRecord, SnapshotRedrive, SnapshotRoute, SnapshotSession,
-    SnapshotSweep, SnapshotTombstones,
+    SnapshotSweep,
 };
 use crate::proto::write;
 use crate::types::mutant::{self, Mutant};
 
 const FORMAT: u32 = 1;
-/// The number of `SnapshotRecord.package`.
+/// Fields of `SnapshotRecord`.
 const PACKAGE: u32 = 4;
+const TOMBSTONES: u32 = 5;
 /// About what its record takes besides what a package carries.
 const PACKAGE_BYTES: u64 = 96;
 const TOMBSTONE_BYTES: usize = 41;
@@ -87,18 +90,12 @@ impl Frozen {
             }
         }
         for (number, queue) in self.state.queues.iter() {
-            let mut packed = Vec::new();
-            for (_, grave) in queue.tombstones.iter().filter(|_| !mutant::is(Mutant::ForgetTombstones)) {
-                pack(grave, &mut packed);
-                if packed.len() == TOMBSTONES_A_RECORD * TOMBSTONE_BYTES {
-                    let packed =
-                        std::mem::replace(&mut packed, Vec::with_capacity(TOMBSTONES_A_RECORD * TOMBSTONE_BYTES))
-                            .into();
-                    out.put(Record::Tombstones(SnapshotTombstones { queue: number, packed }))?;
-                }
-            }
-            if !packed.is_empty() {
-                out.put(Record::Tombstones(SnapshotTombstones { queue: number, packed: packed.into() }))?;
+            let mut graves = queue.tombstones.iter().map(|(_, grave)| grave);
+            let mut left = if mutant::is(Mutant::ForgetTombstones) { 0 } else { queue.tombstones.len() as usize };
+            while left > 0 {
+                let count = left.min(TOMBSTONES_A_RECORD);
+                out.put_tombstones(number, count, &mut graves)?;
+                left -= count;
             }
         }
         for (number, sweep) in &self.state.sweeps {
@@ -158,13 +155,32 @@ impl Records<'_> {
 
     /// The same bytes as of `Record::Package`, which would measure it three times: there are millions.
     fn put_package(&mut self, package: &SnapshotPackage) -> io::Result<()> {
-        let len = package.encoded_len();
+        self.begin(PACKAGE, package.encoded_len());
+        package.encode_raw(&mut self.buffer);
+        self.to.write_all(&self.buffer)
+    }
+
+    /// The same bytes as of `Record::Tombstones` with the next so many, each of which is written where it is to stand.
+    fn put_tombstones<'a>(
+        &mut self,
+        queue: QueueNo,
+        count: usize,
+        graves: impl Iterator<Item = &'a Tombstone>,
+    ) -> io::Result<()> {
+        let len = count * TOMBSTONE_BYTES;
+        self.begin(TOMBSTONES, write::number_len(queue.into()) + write::message_len(len));
+        write::number(1, queue.into(), &mut self.buffer);
+        write::head(2, len, &mut self.buffer);
+        graves.take(count).for_each(|grave| pack(grave, &mut self.buffer));
+        self.to.write_all(&self.buffer)
+    }
+
+    /// A record with this field, of this length.
+    fn begin(&mut self, field: u32, len: usize) {
         self.buffer.clear();
         encode_varint(write::message_len(len) as u64, &mut self.buffer);
-        write::head(PACKAGE, len, &mut self.buffer);
-        package.encode_raw(&mut self.buffer);
+        write::head(field, len, &mut self.buffer);
         self.records += 1;
-        self.to.write_all(&self.buffer)
     }
 }
 
