@@ -18,6 +18,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use prost::Message;
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
 use super::types::{EntryBytes, Member, TypeConfig};
 use crate::proto::internal;
@@ -56,9 +57,28 @@ impl LogStore {
     }
 
     async fn read(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<EntryOf<TypeConfig>>> {
-        let entries = match self.log.read(range, max_bytes)? {
-            log::Read::Ready(entries) => entries,
-            log::Read::Blocking(read) => tokio::task::spawn_blocking(read).await.map_err(io::Error::other)??,
+        self.begin(range, max_bytes)?.end().await
+    }
+
+    fn begin(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Reading> {
+        Ok(match self.log.read(range, max_bytes)? {
+            log::Read::Ready(entries) => Reading::Done(entries),
+            log::Read::Blocking(read) => Reading::FromDisk(tokio::task::spawn_blocking(read)),
+        })
+    }
+}
+
+/// A read that has begun.
+enum Reading {
+    Done(Vec<Entry>),
+    FromDisk(JoinHandle<io::Result<Vec<Entry>>>),
+}
+
+impl Reading {
+    async fn end(self) -> io::Result<Vec<EntryOf<TypeConfig>>> {
+        let entries = match self {
+            Self::Done(entries) => entries,
+            Self::FromDisk(read) => read.await.map_err(io::Error::other)??,
         };
         entries.into_iter().map(to_openraft).collect()
     }
@@ -91,24 +111,35 @@ impl RaftLogReader<TypeConfig> for LogStore {
     {
         let left = bounds(&range);
         self.log.applied_before(left.start);
-        let pieces = Pieces { store: self.clone(), left, ready: Vec::new().into_iter() };
+        let pieces = Pieces { store: self.clone(), left, ready: Vec::new().into_iter(), ahead: None };
         Box::pin(stream::try_unfold(pieces, Pieces::next))
     }
 }
 
-/// A range that is read piece by piece.
+/// A range that is read piece by piece. While one from the disk is applied, the next is read.
 struct Pieces {
     store: LogStore,
     left: Range<u64>,
     ready: std::vec::IntoIter<EntryOf<TypeConfig>>,
+    /// Of the first that are left.
+    ahead: Option<Reading>,
 }
 
 impl Pieces {
+    fn begin(&self) -> io::Result<Reading> {
+        self.store.begin(self.left.clone(), limits::MAX_APPEND_BYTES)
+    }
+
     async fn next(mut self) -> io::Result<Option<(EntryOf<TypeConfig>, Self)>> {
         if self.ready.len() == 0 && !self.left.is_empty() {
-            let piece = self.store.read(self.left.clone(), limits::MAX_APPEND_BYTES).await?;
+            let reading = self.ahead.take().map_or_else(|| self.begin(), Ok)?;
+            let is_from_disk = matches!(reading, Reading::FromDisk(_));
+            let piece = reading.end().await?;
             self.left.start = piece.last().map_or(self.left.end, |last| last.log_id.index + 1);
             self.ready = piece.into_iter();
+            if is_from_disk && !self.left.is_empty() {
+                self.ahead = Some(self.begin()?);
+            }
         }
         Ok(self.ready.next().map(|entry| (entry, self)))
     }

@@ -146,19 +146,38 @@ async fn one_append_takes_no_more_than_its_bytes_unless_an_entry_has_more() {
     assert_eq!(sizes, [3, 3, 3, 1, 1], "four and their frames are more than fits");
 }
 
-#[tokio::test]
-async fn what_apply_has_read_need_not_stay_in_memory() {
+/// With so many entries on its disk, each of which fills a lean cache.
+async fn store_of_large(count: u64) -> LogStore {
     let (disk, dir, options) = (Arc::new(SimDisk::new()), std::path::Path::new("/log"), Options::default());
     Wal::create(&*disk, dir, 7, &options).expect("created");
-    let mut store = LogStore::new(Arc::new(Wal::open(disk, dir, 7, options).expect("open")));
+    let store = LogStore::new(Arc::new(Wal::open(disk, dir, 7, options).expect("open")));
     let entry = |index| crate::storage::Entry {
         id: crate::storage::LogId { term: 1, index },
         kind: crate::storage::Kind::Normal,
         payload: vec![0; limits::LOG_CACHE_LEAN_BYTES].into(),
     };
     let (done, flushed) = tokio::sync::oneshot::channel();
-    store.log().append((0..3).map(entry).collect(), Box::new(|result| drop(done.send(result)))).expect("accepted");
+    let entries = (0..count).map(entry).collect();
+    store.log().append(entries, Box::new(|result| drop(done.send(result)))).expect("accepted");
     flushed.await.expect("answered").expect("on disk");
+    store
+}
+
+#[tokio::test]
+async fn apply_gets_each_entry_once_and_in_order_from_the_disk_and_on_into_the_cache() {
+    const COUNT: u64 = 2 * limits::LOG_CACHE_BYTES as u64 / limits::LOG_CACHE_LEAN_BYTES as u64;
+    let mut store = store_of_large(COUNT).await;
+    assert!(matches!(store.log().read(4..5, 1), Ok(crate::storage::log::Read::Blocking(_))));
+    for range in [0..1, 1..5, 0..COUNT, 3..COUNT + 5] {
+        let read = store.entries_stream(range.clone()).await.map_ok(|entry| entry.log_id.index);
+        let read: Vec<u64> = read.try_collect().await.expect("readable");
+        assert_eq!(read, Vec::from_iter(range.start..range.end.min(COUNT)));
+    }
+}
+
+#[tokio::test]
+async fn what_apply_has_read_need_not_stay_in_memory() {
+    let mut store = store_of_large(3).await;
     let is_at_hand = |store: &LogStore| matches!(store.log().read(0..1, 1), Ok(crate::storage::log::Read::Ready(_)));
     assert!(is_at_hand(&store));
     drop(store.entries_stream(2..3).await);

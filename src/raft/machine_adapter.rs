@@ -483,6 +483,19 @@ mod tests {
         assert!(state.is_watched());
     }
 
+    #[test]
+    fn the_outlook_tells_who_leads_and_how_much_is_committed_beyond_an_entry() {
+        use crate::storage::{LogId, disk::SimDisk, memory::MemoryLog, snapshots::Snapshots};
+        let files = Snapshots::open(Arc::new(SimDisk::new()), "/snapshots".as_ref()).expect("opened");
+        let (state, log) = (state(None).0, Arc::new(MemoryLog::new()));
+        let adapter = Adapter::new(state.clone(), Arc::new(Shelf::new(files)), log.clone());
+        let seen = |index| (adapter.outlook(index).leads, adapter.outlook(index).behind);
+        assert_eq!(seen(3), (false, 0));
+        log.save_committed(Some(LogId { term: 1, index: 10 })).expect("noted");
+        state.serve_feed(1);
+        assert_eq!([3, 10, 11].map(seen), [(true, 7), (true, 0), (true, 0)]);
+    }
+
     fn started(term: u64, node: NodeId) -> Batch {
         let op = Some(Op::LeaderStarted(LeaderStarted { term, node }));
         Batch { commands: vec![Command { op }], ..Batch::default() }

@@ -14,6 +14,7 @@
 //! The state is checked at every read, also when it is sent; the follower that takes it in builds
 //! its own file from it. The caller purges the log only after `finish`.
 
+mod ahead;
 mod pace;
 
 use std::io::{self, Read, Write};
@@ -130,12 +131,13 @@ impl Snapshots {
 
     /// The newest snapshot whose every byte checks, with what `read` made of it, and why newer ones did not check. The caller
     /// sees whether the log reaches back to it (`Home::check_covers`).
-    pub fn read_latest<T>(&self, read: impl Fn(&mut Body) -> T) -> (Option<(Snapshot, T)>, Vec<String>) {
+    pub fn read_latest<T>(&self, read: impl Fn(&mut dyn Read) -> T) -> (Option<(Snapshot, T)>, Vec<String>) {
         let mut errors = self.inner.damaged.clone();
         let stored = self.inner.stored.lock().clone();
         for snapshot in stored.into_iter().rev() {
             let mut body = snapshot.body();
-            let made = read(&mut body);
+            let is_large = snapshot.file_bytes >= ahead::LARGE_BYTES;
+            let made = if is_large { ahead::read(&mut body, &read) } else { read(&mut body) };
             match body.check_rest() {
                 Ok(()) => return (Some((snapshot, made)), errors),
                 Err(error) => errors.push(error.to_string()),
@@ -486,6 +488,14 @@ impl Body {
         Ok(())
     }
 
+    /// Afterwards the frame is empty only at the end.
+    fn fill(&mut self) -> io::Result<()> {
+        if self.frame.is_empty() && !self.ended {
+            self.next_frame().inspect_err(|error| self.failed = Some(error.to_string()))?;
+        }
+        Ok(())
+    }
+
     /// Moves on only if it checks.
     fn next_frame(&mut self) -> io::Result<()> {
         let (file, offset) = (self.path.clone(), self.at);
@@ -524,12 +534,8 @@ impl Read for Body {
         if buf.is_empty() {
             return Ok(0);
         }
-        if self.frame.is_empty() && !self.ended {
-            self.next_frame().inspect_err(|error| self.failed = Some(error.to_string()))?;
-        }
-        let taken = buf.len().min(self.frame.len());
-        self.frame.copy_to_slice(&mut buf[..taken]);
-        Ok(taken)
+        self.fill()?;
+        (&mut self.frame).reader().read(buf)
     }
 }
 

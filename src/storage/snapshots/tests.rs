@@ -190,3 +190,27 @@ fn a_damaged_newest_gives_way_to_the_one_before() {
     assert_eq!(valid.expect("the older").meta, meta(1));
     assert!(errors[0].contains("fails its checksum"), "{errors:?}");
 }
+
+#[test]
+fn a_large_one_that_is_read_ahead_is_the_same_and_is_checked_to_its_end() {
+    let (disk, len) = (SimDisk::new(), ahead::LARGE_BYTES as usize);
+    let path = build(&open(&disk), 1, len).expect("built").path().to_path_buf();
+    let read_upto = |most: usize| {
+        let (found, errors) = open(&disk).read_latest(|body| {
+            let mut bytes = Vec::new();
+            body.take(most as u64).read_to_end(&mut bytes).map(|_| bytes)
+        });
+        found.map(|(_, read)| read.expect("nothing fails")).ok_or(errors)
+    };
+    for most in [0, 9, len + 1] {
+        assert!(read_upto(most) == Ok(state(most.min(len))), "{most}");
+    }
+    for place in [500, len / 2, disk.content(&path).len() - 1] {
+        disk.damage(&path, |bytes| bytes[place] ^= 4);
+        for most in [0, len + 1] {
+            let errors = read_upto(most).err().unwrap_or_default().concat();
+            assert!(errors.contains("fails its checksum"), "at {place}, with {most} read: {errors}");
+        }
+        disk.damage(&path, |bytes| bytes[place] ^= 4);
+    }
+}
