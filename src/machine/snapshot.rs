@@ -32,7 +32,7 @@ const FORMAT: u32 = 1;
 const PACKAGE: u32 = 4;
 const TOMBSTONES: u32 = 5;
 /// About what its record takes besides what a package carries.
-const PACKAGE_BYTES: u64 = 96;
+const PACKAGE_BYTES: u64 = 40;
 const TOMBSTONE_BYTES: usize = 41;
 const TOMBSTONES_A_RECORD: usize = 1024;
 

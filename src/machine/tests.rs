@@ -190,7 +190,7 @@ fn the_size_of_a_snapshot_is_roughly_known_before_it_is_written() {
         let mut run = Run::new();
         let settings = Some(QueueSettings { keep_finished_count: Some(0), ..Default::default() });
         run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings })).0.expect("created");
-        let ids: Vec<_> = (0..200).map(|number| uuid::Uuid::from_u128(number).to_string()).collect();
+        let ids: Vec<_> = (0..200).map(|number| format!("{number:036}")).collect();
         let packages = ids.iter().map(|id| NewPackage { payload: vec![7; payload_bytes].into(), ..package(id) });
         run.one(Op::Submit(Submit { packages: packages.collect(), atomic: true })).0.expect("submitted");
         let cancel = |id: &String| Op::Cancel(Cancel { queue: "jobs".into(), id: id.clone(), ..Default::default() });
@@ -198,8 +198,8 @@ fn the_size_of_a_snapshot_is_roughly_known_before_it_is_written() {
 
         let mut written = Vec::new();
         run.machine.freeze().write(&mut written).expect("a vector takes everything");
-        let share = run.machine.snapshot_bytes() as f64 / written.len() as f64;
-        assert!((0.7..1.4).contains(&share), "{share} with {payload_bytes} bytes and {cancelled} gone");
+        let percent = 100 * run.machine.snapshot_bytes() / written.len() as u64;
+        assert!((70..140).contains(&percent), "{percent} % with {payload_bytes} bytes and {cancelled} gone");
     }
 }
 
