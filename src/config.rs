@@ -127,7 +127,7 @@ pub struct Raft {
     pub election_min: Duration,
     #[serde(with = "jiff::fmt::serde::unsigned_duration::friendly::compact::required")]
     pub election_max: Duration,
-    /// Log bytes after which a snapshot is taken.
+    /// Log bytes after which a snapshot is taken; up to four times as many beside a large state.
     #[serde(serialize_with = "exact")]
     pub snapshot_every: ByteSize,
     /// Log bytes that stay behind a snapshot. A node that was away for longer gets the snapshot.
