@@ -6,6 +6,7 @@
 //! Invariants: every block is mimalloc's. A small one has the whole of its `Size`, whichever thread made it and however: any
 //! thread may keep it.
 
+pub mod purge;
 pub mod stock;
 
 use std::alloc::{GlobalAlloc, Layout};

@@ -5,7 +5,7 @@ use std::num::NonZero;
 
 use tokio::runtime::{Builder, Runtime};
 
-use crate::allocator::stock;
+use crate::allocator::{purge, stock};
 
 /// So many tasks run, if as many are ready, before sockets and timers are looked at again and those that yielded go on. It
 /// takes a few for each connection that has something to say.
@@ -19,8 +19,10 @@ pub fn ordinary() -> io::Result<Runtime> {
 /// For a node, and for what loads one. Where they have a single thread, tasks run in the order in which they were woken: all
 /// that has arrived is read before any of it is passed on. The other scheduler follows each request to its end first.
 ///
-/// The threads that run tasks keep a stock of small blocks; the caller's does for as long as the process lives.
+/// The threads that run tasks keep a stock of small blocks; the caller's does for as long as the process lives. Another gives
+/// free memory back.
 pub fn for_load() -> io::Result<Runtime> {
+    purge::start()?;
     stock::open();
     if threads() > 1 {
         // Only those that run tasks ever park, not those that block.

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use super::alerts::Watches;
 use super::pattern::Patterns;
 use super::state::{Package, QueueNo, SessionNo, Slot, State};
-use super::tables::Numbers;
 use super::tables::ids::{Known, Named};
 use super::tables::ready::Head;
+use super::tables::{Cells, Numbers};
 use crate::types::{QueueName, State as Phase, Ticks, Wall};
 pub use hold::{Class, ClassKey, ClassNo, Hold, is_attached};
 pub use line::{Lane, Line};
@@ -27,6 +27,8 @@ pub struct Index {
     pub session_by_id: BTreeMap<Arc<str>, SessionNo>,
     /// By queue number.
     pub lines: Vec<Line>,
+    /// By slot: the package's card among the ids of its queue.
+    pub cards: Cells,
     /// By session number.
     pub holds: Vec<Hold>,
     pub classes: Vec<Class>,
@@ -190,8 +192,9 @@ impl Index {
 
     /// Enters a package: its id, by its hash, its kind, counts, and its place for the state it is in.
     pub fn add(&mut self, slot: Slot, package: &Package, id_hash: u128) {
+        let card = self.line_mut(package.queue).ids.insert(id_hash, Known::Package(slot));
+        self.cards.set(slot, card);
         let line = self.line_mut(package.queue);
-        line.ids.insert(id_hash, Known::Package(slot));
         line.roll.insert(package.seq, slot);
         match line.kinds.get_mut(package.body.kind()) {
             Some(kind) => kind.packages += 1,

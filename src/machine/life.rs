@@ -292,7 +292,7 @@ impl Machine {
         let number = package.queue;
         self.index.displace(slot, &package);
         self.index.forget(&package);
-        let (id_hash, known) = (Named::hash_of(package.body.id()), Known::Package(slot));
+        let id_hash = Named::hash_of(package.body.id());
         self.state.bump();
         self.now.changes += 1;
         if mourned {
@@ -304,10 +304,11 @@ impl Machine {
                 until: self.state.ticks.plus(queue.settings.dedup_window_ms),
                 phase: package.phase,
             });
-            self.index.line_mut(number).ids.replace(id_hash, known, Known::Grave(position as u32));
+            let card = self.index.cards.at(slot);
+            self.index.line_mut(number).ids.replace(card, Known::Grave(position as u32));
             self.index.tombstones += 1;
         } else {
-            self.index.line_mut(number).ids.remove(id_hash, known);
+            self.index.line_mut(number).ids.remove(id_hash, Known::Package(slot));
         }
         if !package.phase.is_finished() && self.index.line(number).live() == 0 {
             self.now.emptied.push(number);

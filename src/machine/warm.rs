@@ -7,7 +7,6 @@
 use super::Machine;
 use super::entry::{WrittenCompletion, WrittenPackage};
 use super::state::{Package, QueueNo, SessionNo, Slot};
-use super::tables::ids::Named;
 use crate::types::fetch::fetch;
 
 /// So many packages are worked on while one wait for memory passes.
@@ -24,16 +23,14 @@ const LISTED: usize = 512;
 pub(super) struct Coming {
     /// Those that are asked for one after the other.
     slots: Vec<Slot>,
-    /// They are to be removed.
-    leave: bool,
     turn: usize,
     /// For so many turns this holds.
     turns: usize,
 }
 
 impl Coming {
-    fn row(slots: Vec<Slot>, leave: bool) -> Self {
-        Self { turns: slots.len(), slots, leave, turn: 0 }
+    fn row(slots: Vec<Slot>) -> Self {
+        Self { turns: slots.len(), slots, turn: 0 }
     }
 
     /// Nothing is to be asked for during so many turns.
@@ -55,18 +52,13 @@ fn due<T>(items: &[T], turn: usize, lead: usize) -> &[T] {
 }
 
 impl Machine {
-    /// Before each of them. A slot tells where its body is, and that where its id stands: each is asked for when the one before
-    /// it has come.
+    /// Before each of them. A slot tells where its body is, which is asked for when the slot has come.
     #[inline]
     pub(super) fn warm_next(&self, coming: &mut Coming) {
         let packages = &self.state.packages;
         let ahead = |waits: usize| due(&coming.slots, coming.turn, waits * LEAD).iter().copied();
-        let waits = if coming.leave { 3 } else { 2 };
-        ahead(waits).for_each(|slot| packages.fetch(slot));
-        ahead(waits - 1).filter_map(|slot| packages.get(slot)).for_each(fetch_parts);
-        if coming.leave {
-            ahead(1).filter_map(|slot| packages.get(slot)).for_each(|package| self.fetch_id(package));
-        }
+        ahead(2).for_each(|slot| packages.fetch(slot));
+        ahead(1).filter_map(|slot| packages.get(slot)).for_each(fetch_parts);
         coming.turn += 1;
     }
 
@@ -79,7 +71,7 @@ impl Machine {
         let slots = listed(all.len(), all.iter().map(|one| one.fence).zip(leases.iter()).filter_map(slot));
         // Rows name a queue once, for as long as it is the same.
         if all.len() >= MANY && std::ptr::eq(first.queue, last.queue) {
-            return Coming::row(slots, false);
+            return Coming::row(slots);
         }
         self.warm_all(&slots);
         let mut queues: Vec<QueueNo> = slots.iter().map(|slot| self.state.packages.at(*slot).queue).collect();
@@ -115,7 +107,7 @@ impl Machine {
         let slots = listed(each * queues, fronts.flatten());
         *count = count.saturating_sub(slots.len().max(1));
         if queues == 1 {
-            return Coming::row(slots, false);
+            return Coming::row(slots);
         }
         self.warm_all(&slots);
         Coming::nothing(slots.len())
@@ -127,11 +119,7 @@ impl Machine {
         let finished = &self.index.line(queue).finished;
         let keeps = self.state.queues.at(queue).settings.keep_finished_count;
         let going = (finished.len() as u64).saturating_sub(keeps).min(LISTED as u64) as usize;
-        if going < MANY {
-            Coming::nothing(going)
-        } else {
-            Coming::row(listed(going, finished.slots().take(going)), true)
-        }
+        if going < MANY { Coming::nothing(going) } else { Coming::row(listed(going, finished.slots().take(going))) }
     }
 
     /// The oldest finished packages of a queue that keeps as many as it may.
@@ -139,9 +127,7 @@ impl Machine {
         let line = self.index.line(queue);
         let full = line.finished.len() as u64 + count as u64 > self.state.queues.at(queue).settings.keep_finished_count;
         if full {
-            let slots = listed(count, line.finished.slots().take(count));
-            self.warm_all(&slots);
-            slots.iter().filter_map(|slot| self.state.packages.get(*slot)).for_each(|package| self.fetch_id(package));
+            self.warm_all(&listed(count, line.finished.slots().take(count)));
         }
     }
 
@@ -149,12 +135,6 @@ impl Machine {
         let packages = &self.state.packages;
         slots.iter().for_each(|slot| packages.fetch(*slot));
         slots.iter().filter_map(|slot| packages.get(*slot)).for_each(fetch_parts);
-    }
-
-    /// Where its id stands in the table of its queue.
-    #[inline]
-    fn fetch_id(&self, package: &Package) {
-        self.index.line(package.queue).ids.fetch(Named::hash_of(package.body.id()));
     }
 }
 

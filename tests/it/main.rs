@@ -26,6 +26,7 @@ mod history;
 mod idle_waits;
 mod languages;
 mod membership;
+mod memory;
 mod metrics;
 mod monitor;
 mod pace;

@@ -3,6 +3,7 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::OnceLock;
 
+use super::Cells;
 use crate::types::PackageId;
 use crate::types::fetch::fetch_bytes;
 use crate::types::pages::{HUGE_PAGE_BYTES, Pages};
@@ -24,7 +25,10 @@ pub enum Known {
     Grave(u32),
 }
 
-/// The kept part of a hash above, and below it what is known.
+/// Where it is noted what is known under an id. Who keeps the number changes that without a search.
+pub type CardNo = u32;
+
+/// The kept part of a hash above, and below it the number of its card.
 type Entry = u64;
 
 /// No entry: the kept part is never 0.
@@ -39,15 +43,15 @@ const PLACES_A_STEP: u64 = 512;
 const INSERTS_A_STEP: usize = 32;
 
 /// From an id's hash to what is known under it; equality is decided by whoever holds the ids. A few bits of the hash
-/// are kept, and one table has both: there are millions of entries, and each look at one is a wait for memory. A false
-/// match only costs a look at the id.
+/// are kept in a table: there are millions of entries, and each look at one is a wait for memory. A false match only costs a look at
+/// its card, and at the id.
 #[derive(Clone, Debug)]
 pub struct Ids {
     /// By the lowest bits of what is kept of the hash. They are split one after the other, round after round, and one bit more
     /// counts for those that had their turn (*linear hashing*, Litwin 1980).
     shards: Vec<Table>,
     leaving: Option<Box<Leaving>>,
-    len: usize,
+    cards: Cards,
     salt: [u64; 2],
 }
 
@@ -70,7 +74,8 @@ impl Leaving {
 
 impl Default for Ids {
     fn default() -> Self {
-        Self { shards: vec![Table::default()], leaving: None, len: 0, salt: SALT.get().copied().unwrap_or_default() }
+        let salt = SALT.get().copied().unwrap_or_default();
+        Self { shards: vec![Table::default()], leaving: None, cards: Cards::default(), salt }
     }
 }
 
@@ -111,14 +116,18 @@ impl Ids {
 
     /// Which of several comes first is not the same on every node.
     pub fn find(&self, hash: u128, mut is_it: impl FnMut(Known) -> bool) -> Option<Known> {
-        let short = self.short(hash);
-        let alike = self.table(short).row(short).filter(|(_, entry)| short_of(*entry) == short);
-        alike.map(|(_, entry)| open(entry)).find(|known| is_it(*known))
+        self.alike(self.short(hash)).map(|(_, card)| self.cards.read(card)).find(|known| is_it(*known))
+    }
+
+    /// The entries that have kept this of their hash: where they stand, and their cards.
+    fn alike(&self, short: u32) -> impl Iterator<Item = (usize, CardNo)> {
+        let alike = self.table(short).row(short).filter(move |(_, entry)| short_of(*entry) == short);
+        alike.map(|(place, entry)| (place, entry as CardNo))
     }
 
     /// False: nothing is known under this hash.
     pub fn may_have(&self, hash: u128) -> bool {
-        self.find(hash, |_| true).is_some()
+        self.alike(self.short(hash)).next().is_some()
     }
 
     /// Asks for the memory where a search for this hash will begin, and mostly end.
@@ -128,16 +137,16 @@ impl Ids {
         fetch_bytes(table.places.as_ptr().wrapping_add(table.home(short)).cast(), size_of::<[Entry; 6]>());
     }
 
-    pub fn insert(&mut self, hash: u128, known: Known) {
+    pub fn insert(&mut self, hash: u128, known: Known) -> CardNo {
         if self.leaving.is_none() {
             self.leaving = self.too_full();
         }
         if let Some(leaving) = self.leaving.take() {
             self.leaving = self.move_on(leaving);
         }
-        let short = self.short(hash);
-        self.table_mut(short).put(pack(short, known));
-        self.len += 1;
+        let (short, card) = (self.short(hash), self.cards.take(known));
+        self.table_mut(short).put(pack(short, card));
+        card
     }
 
     /// Takes out the table whose turn it is, if that is too full, and puts empty ones in its place. Much stays free, so that rows are short.
@@ -177,24 +186,65 @@ impl Ids {
 
     pub fn remove(&mut self, hash: u128, known: Known) {
         let short = self.short(hash);
-        let table = self.table_mut(short);
-        if let Some(place) = table.place_of(pack(short, known)) {
-            table.vacate(place);
-            self.len -= 1;
-        }
+        let Some((place, card)) = self.alike(short).find(|(_, card)| self.cards.read(*card) == known) else { return };
+        self.table_mut(short).vacate(place);
+        self.cards.give_back(card);
     }
 
     /// What is there changes into something else under the same id.
-    pub fn replace(&mut self, hash: u128, known: Known, by: Known) {
-        let short = self.short(hash);
-        let table = self.table_mut(short);
-        if let Some(place) = table.place_of(pack(short, known)) {
-            table.set(place, pack(short, by));
-        }
+    #[inline]
+    pub fn replace(&mut self, card: CardNo, by: Known) {
+        self.cards.write(card, by);
     }
 
     pub fn len(&self) -> usize {
-        self.len
+        (self.cards.made - self.cards.free) as usize
+    }
+}
+
+/// What is known, apart from the table: ids come and go in about the same order, and so their cards lie side by side.
+#[derive(Clone, Debug, Default)]
+struct Cards {
+    /// Of a card in use: a number, and in the lowest bit what it is of. Of a free one: the one that was given back before it.
+    cells: Cells,
+    made: u32,
+    /// How many are free, and the last of them.
+    free: u32,
+    last_free: CardNo,
+}
+
+impl Cards {
+    #[inline]
+    fn take(&mut self, known: Known) -> CardNo {
+        let card = if self.free == 0 {
+            self.made += 1;
+            self.made - 1
+        } else {
+            self.free -= 1;
+            let before = self.cells.at(self.last_free);
+            std::mem::replace(&mut self.last_free, before)
+        };
+        self.write(card, known);
+        card
+    }
+
+    fn give_back(&mut self, card: CardNo) {
+        self.cells.set(card, std::mem::replace(&mut self.last_free, card));
+        self.free += 1;
+    }
+
+    fn read(&self, card: CardNo) -> Known {
+        let cell = self.cells.at(card);
+        if cell & 1 == 0 { Known::Package(cell >> 1) } else { Known::Grave(cell >> 1) }
+    }
+
+    #[inline]
+    fn write(&mut self, card: CardNo, known: Known) {
+        let cell = match known {
+            Known::Package(slot) => slot << 1,
+            Known::Grave(position) => position << 1 | 1,
+        };
+        self.cells.set(card, cell);
     }
 }
 
@@ -273,10 +323,6 @@ impl Table {
         })
     }
 
-    fn place_of(&self, wanted: Entry) -> Option<usize> {
-        self.row(short_of(wanted)).find(|(_, entry)| *entry == wanted).map(|(place, _)| place)
-    }
-
     /// The entries whose hashes lie between these two, with both.
     fn between(&self, lowest: u32, highest: u32) -> impl Iterator<Item = Entry> {
         let (places, first) = (self.places.len(), self.home(lowest));
@@ -326,22 +372,12 @@ impl Table {
     }
 }
 
-/// The lowest bit tells which it is.
-fn pack(short: u32, known: Known) -> Entry {
-    let low = match known {
-        Known::Package(slot) => slot << 1,
-        Known::Grave(position) => position << 1 | 1,
-    };
-    Entry::from(short) << 32 | Entry::from(low)
+fn pack(short: u32, card: CardNo) -> Entry {
+    Entry::from(short) << 32 | Entry::from(card)
 }
 
 fn short_of(entry: Entry) -> u32 {
     (entry >> 32) as u32
-}
-
-fn open(entry: Entry) -> Known {
-    let low = entry as u32;
-    if low & 1 == 0 { Known::Package(low >> 1) } else { Known::Grave(low >> 1) }
 }
 
 /// A hash of bytes that is the same on every node. Part of the machine version.
@@ -378,7 +414,7 @@ impl From<&str> for Named {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use std::collections::BTreeMap;
 
     use super::*;
 
@@ -393,29 +429,28 @@ mod tests {
         };
         // Without a salt all of these have one home.
         for salt in [SOME_SALT, [0; 2]] {
-            let (mut ids, mut model) = (Ids { salt, ..Ids::default() }, BTreeSet::<(u128, u32)>::new());
+            let (mut ids, mut model) = (Ids { salt, ..Ids::default() }, BTreeMap::<(u128, u32), CardNo>::new());
+            let mut most = 0;
             for step in 0..5_000u32 {
                 let hash = u128::from(roll(300));
-                let there = model.range((hash, 0)..=(hash, u32::MAX)).next().copied();
+                let there = model.range((hash, 0)..=(hash, u32::MAX)).next().map(|((_, slot), card)| (*slot, *card));
                 match (there, roll(4)) {
-                    (Some((_, slot)), 0 | 1) => {
+                    (Some((slot, _)), 0 | 1) => {
                         ids.remove(hash, Known::Package(slot));
                         model.remove(&(hash, slot));
                         assert_eq!(ids.find(hash, |known| known == Known::Package(slot)), None);
                     }
-                    (Some((_, slot)), 2) => {
-                        ids.replace(hash, Known::Package(slot), Known::Package(step));
+                    (Some((slot, card)), 2) => {
+                        ids.replace(card, Known::Package(step));
                         model.remove(&(hash, slot));
-                        model.insert((hash, step));
+                        model.insert((hash, step), card);
                     }
-                    _ => {
-                        ids.insert(hash, Known::Package(step));
-                        model.insert((hash, step));
-                    }
+                    _ => drop(model.insert((hash, step), ids.insert(hash, Known::Package(step)))),
                 }
-                assert_eq!(ids.len(), model.len());
+                most = most.max(model.len());
+                assert_eq!((ids.len(), ids.cards.made as usize), (model.len(), most), "cards are used again");
                 if step % 50 == 0 {
-                    for (hash, slot) in &model {
+                    for (hash, slot) in model.keys() {
                         let wanted = Known::Package(*slot);
                         assert_eq!(ids.find(*hash, |known| known == wanted), Some(wanted), "{hash} at step {step}");
                     }
@@ -432,7 +467,9 @@ mod tests {
         const MANY: u32 = 1_400_000;
         for thousand in 0..MANY / 1_000 {
             let before = room(&ids);
-            (thousand * 1_000..).take(1_000).for_each(|slot| ids.insert(hash(slot), Known::Package(slot)));
+            for slot in (thousand * 1_000..).take(1_000) {
+                ids.insert(hash(slot), Known::Package(slot));
+            }
             assert!(room(&ids) - before <= WHOLE, "from {before} to {} places", room(&ids));
             assert!(room(&ids) < 4 * ids.len(), "{} places for {}", room(&ids), ids.len());
         }
@@ -452,20 +489,20 @@ mod tests {
         let settled = |ids: &Ids| ids.shards.iter().map(|table| table.len).sum::<usize>();
         let has = |ids: &Ids, slot, known| ids.find(hash(slot), |found| found == known).is_some();
         let mut ids = Ids { salt: SOME_SALT, ..Ids::default() };
-        let mut meanwhile = 0;
+        let (mut meanwhile, mut cards) = (0, Vec::new());
         for slot in 0..400_000 {
             let (before, was_leaving) = (settled(&ids), ids.leaving.is_some());
-            ids.insert(hash(slot), Known::Package(slot));
+            cards.push(ids.insert(hash(slot), Known::Package(slot)));
             let Some(leaving) = &ids.leaving else { continue };
             let taken_out = if was_leaving { 0 } else { leaving.table.len };
             assert!(settled(&ids) + taken_out <= before + PLACES_A_STEP as usize, "at {slot}");
             // An older one becomes a tombstone, goes, and is there again.
             let (old, package, grave) = (slot / 2, Known::Package(slot / 2), Known::Grave(slot / 2));
-            ids.replace(hash(old), package, grave);
+            ids.replace(cards[old as usize], grave);
             assert!(has(&ids, old, grave) && !has(&ids, old, package), "{old} at {slot}");
             ids.remove(hash(old), grave);
             assert!(!has(&ids, old, grave), "{old} at {slot}");
-            ids.insert(hash(old), package);
+            cards[old as usize] = ids.insert(hash(old), package);
             meanwhile += 1;
         }
         assert!(meanwhile > 20_000 && ids.shards.len() == 4 && ids.leaving.is_none(), "{meanwhile} came meanwhile");
@@ -476,8 +513,8 @@ mod tests {
     #[test]
     fn a_table_that_fills_out_of_turn_grows() {
         let mut table = Table::with_places(LEAST);
-        (1..=1_000).for_each(|short| table.put(pack(short << 20, Known::Package(short))));
-        assert!((1..=1_000).all(|short| table.place_of(pack(short << 20, Known::Package(short))).is_some()));
+        (1..=1_000).for_each(|card| table.put(pack(card << 20, card)));
+        assert!((1..=1_000).all(|card| table.row(card << 20).any(|(_, entry)| entry == pack(card << 20, card))));
         assert_eq!((table.len, table.places.len()), (1_000, 2_048));
     }
 
@@ -487,7 +524,9 @@ mod tests {
         for shift in [0, 40, 64, 104] {
             let mut ids = Ids { salt: SOME_SALT, ..Ids::default() };
             let hash = |slot: u32| u128::from(slot) << shift;
-            (0..10_000).for_each(|slot| ids.insert(hash(slot), Known::Package(slot)));
+            for slot in 0..10_000 {
+                ids.insert(hash(slot), Known::Package(slot));
+            }
             let mut looks = 0;
             let found = ids.find(hash(7), |known| {
                 looks += 1;

@@ -1,5 +1,6 @@
 //! The containers of the state. Each iterates in an order that is part of the state, or not at all.
 
+pub mod cells;
 pub mod fifo;
 pub mod ids;
 pub mod numbers;
@@ -9,6 +10,7 @@ pub mod slab;
 pub mod sorted;
 pub mod words;
 
+pub use cells::Cells;
 pub use fifo::Fifo;
 pub use numbers::Numbers;
 pub use slab::Slab;
