@@ -64,12 +64,12 @@ async fn run_through<P: Peer>(peer: &P, cluster: &Cluster, workload: Workload) -
         consumers.start(peer, &meter, workload);
     }
     if !meter.all_delivered(STALL).await {
-        let delivered = meter.delivered().distinct;
-        bail!("nothing was delivered for {STALL:?}: {delivered} of {} came", workload.count);
+        let (confirmed, delivered) = (meter.confirmed().distinct, meter.delivered().distinct);
+        bail!("nothing was delivered for {STALL:?}: {delivered} of {confirmed} came");
     }
     let cpu_us = cluster.cpu_us()? - cpu_before;
-    let count = workload.count as f64;
     let (confirmed, delivered) = (meter.confirmed(), meter.delivered());
+    let count = confirmed.distinct as f64;
     figures.publish_per_s = Some(count / publish_seconds);
     figures.confirm_ms = Some(confirmed.quantiles());
     figures.e2e_ms = Some(delivered.quantiles());
@@ -88,6 +88,9 @@ async fn produce<P: Producer>(producer: P, meter: Arc<Meter>, workload: Workload
     for number in (first..workload.count).step_by(workload.producers) {
         let permit = Arc::clone(&window).acquire_owned().await?;
         let sent = meter.due(number, workload.rate).await;
+        if workload.seconds.is_some_and(|seconds| sent.due_us >= seconds * 1_000_000) {
+            break;
+        }
         let confirm = producer.publish(queue_of(number, workload), sent.body(workload.payload_bytes)).await?;
         let meter = Arc::clone(&meter);
         confirms.spawn(async move {

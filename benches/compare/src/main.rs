@@ -77,7 +77,7 @@ struct Args {
     /// Packages of a run, in place of 200 000 (drain: 300 000).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(100..=10_000_000))]
     count: Option<u64>,
-    /// How long the modes with a rate send, in place of 14 s.
+    /// How long the modes with a rate send, in place of 14 s (lasting: 60 s).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(mode::KILL_AFTER_SECONDS + 1..=3_600))]
     seconds: Option<u64>,
     /// The peers listen on loopback, at the 20 ports behind this one.

@@ -10,6 +10,9 @@ const COUNT: u64 = 200_000;
 const BACKLOG: u64 = 300_000;
 /// How long a mode with a rate sends, likewise.
 const SECONDS: u64 = 14;
+/// How long a lasting flood goes on, likewise; and more packages a second than a peer takes.
+const LASTING_SECONDS: u64 = 60;
+const LASTING_MOST: u64 = 1_000_000;
 /// When the leader is killed.
 pub const KILL_AFTER_SECONDS: u64 = 4;
 
@@ -19,6 +22,8 @@ pub enum Mode {
     Cycle,
     /// The same over four queues.
     Cycle4,
+    /// The same over one queue for a minute: with snapshots, compactions and whatever else comes with time.
+    Lasting,
     /// Publish and confirm only.
     Publish,
     /// Publish a backlog, look at memory and disk, then deliver and ack.
@@ -47,6 +52,8 @@ pub struct Workload {
     pub prefetch: usize,
     /// Packages a second of all producers together. 0: as fast as the window allows.
     pub rate: u64,
+    /// Producers stop after so many seconds, if `count` has not ended them.
+    pub seconds: Option<u64>,
     /// Consumers begin when everything is published.
     pub backlog: bool,
     /// The leader is killed on the way; a publish that fails is tried again.
@@ -77,14 +84,20 @@ impl Mode {
             window: 512,
             prefetch: 256,
             rate: 0,
+            seconds: None,
             backlog: false,
             kill: false,
             single: false,
         };
-        let paced = |rate| Workload { rate, count: rate * size.seconds.unwrap_or(SECONDS), ..fast };
+        let timed = |rate, most, seconds| {
+            let seconds = size.seconds.unwrap_or(seconds);
+            Workload { rate, count: most * seconds, seconds: Some(seconds), ..fast }
+        };
+        let paced = |rate| timed(rate, rate, SECONDS);
         match self {
             Mode::Cycle => fast,
             Mode::Cycle4 => Workload { queues: 4, ..fast },
+            Mode::Lasting => timed(0, LASTING_MOST, LASTING_SECONDS),
             Mode::Publish => Workload { backlog: true, ..fast },
             Mode::Drain => Workload { backlog: true, count: size.count.unwrap_or(BACKLOG), ..fast },
             Mode::Rate1000 => paced(1_000),
@@ -98,7 +111,7 @@ impl Mode {
     pub fn metrics(self) -> &'static [Metric] {
         use Metric::*;
         match self {
-            Mode::Cycle | Mode::Cycle4 | Mode::Single => &[CyclePerSecond, CpuPerPackage],
+            Mode::Cycle | Mode::Cycle4 | Mode::Lasting | Mode::Single => &[CyclePerSecond, CpuPerPackage],
             Mode::Publish => &[PublishPerSecond],
             Mode::Drain => &[DrainPerSecond, MemoryANode, DiskOfAll],
             Mode::Rate1000 | Mode::Rate10000 => {
@@ -227,7 +240,7 @@ mod tests {
         let small = Size { count: Some(100), seconds: Some(1) };
         for mode in Mode::value_variants() {
             let workload = mode.workload(small);
-            assert!(workload.count == 100 || workload.count == workload.rate, "{mode:?} {workload:?}");
+            assert!(workload.count == 100 || workload.seconds == Some(1), "{mode:?} {workload:?}");
         }
     }
 }

@@ -70,12 +70,12 @@ fn flags(workload: Workload) -> Vec<String> {
     flag("consumers", workload.consumers.to_string());
     flag("window", workload.window.to_string());
     flag("prefetch", workload.prefetch.to_string());
-    match workload.rate {
-        0 => flag("count", workload.count.to_string()),
-        rate => {
-            flag("rate", rate.to_string());
-            flag("duration", format!("{}s", workload.count / rate));
-        }
+    if workload.rate > 0 {
+        flag("rate", workload.rate.to_string());
+    }
+    match workload.seconds {
+        None => flag("count", workload.count.to_string()),
+        Some(seconds) => flag("duration", format!("{seconds}s")),
     }
     for (set, name) in [(workload.backlog, "backlog"), (workload.kill, "kill-leader"), (workload.single, "single")] {
         flags.extend(set.then(|| format!("--{name}")));
@@ -93,6 +93,7 @@ mod tests {
         let said = |mode: Mode| flags(mode.workload(Size::default())).join(" ");
         let common = "--payload 256 --queues 1 --producers 4 --consumers 4 --window 512 --prefetch 256";
         assert_eq!(said(Mode::Cycle), format!("bench --json {common} --count 200000"));
+        assert_eq!(said(Mode::Lasting), format!("bench --json {common} --duration 60s"));
         assert_eq!(said(Mode::Drain), format!("bench --json {common} --count 300000 --backlog"));
         assert_eq!(said(Mode::Rate1000), format!("bench --json {common} --rate 1000 --duration 14s"));
         assert_eq!(said(Mode::Kill), format!("bench --json {common} --rate 1000 --duration 14s --kill-leader"));
