@@ -96,7 +96,7 @@ impl Index {
             index.queue_by_name.insert(queue.name.clone(), number);
             let line = index.line_mut(number);
             for (position, grave) in queue.tombstones.iter() {
-                queue.tombstones.get(position + u64::from(AHEAD)).inspect(|later| line.ids.fetch(later.id_hash));
+                queue.tombstones.id_hash(position + u64::from(AHEAD)).inspect(|later| line.ids.fetch(*later));
                 line.ids.insert(grave.id_hash, Known::Grave(position as u32));
             }
             index.tombstones += queue.tombstones.len();

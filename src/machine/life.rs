@@ -6,8 +6,9 @@ use std::sync::Arc;
 use super::change::LeaseEnd;
 use super::effect::{Effect, SessionId};
 use super::entry::WrittenPackage;
-use super::state::{NONE, Package, QueueNo, Rare, Settlement, Slot, Tombstone};
+use super::state::{NONE, Package, QueueNo, Rare, Settlement, Slot};
 use super::tables::ids::{Known, Named, hash_of};
+use super::tombstones::Tombstone;
 use super::view::{BodyOptions, FailureView, PackageBody, Profile};
 use super::warm::Coming;
 use super::{Machine, pattern};
@@ -398,9 +399,9 @@ impl Machine {
     }
 
     /// What is left of a package with this id; of the last one, if a redrive brought another.
-    pub(super) fn find_grave(&self, queue: QueueNo, named: &Named) -> Option<&Tombstone> {
+    pub(super) fn find_grave(&self, queue: QueueNo, named: &Named) -> Option<Tombstone> {
         let tombstones = &self.state.queues.at(queue).tombstones;
-        let lasts = |grave: &Tombstone| grave.id_hash == named.hash && grave.until > self.state.ticks;
+        let lasts = |grave: Tombstone| grave.id_hash == named.hash && grave.until > self.state.ticks;
         let mut last: Option<u64> = None;
         self.index.line(queue).ids.find(named.hash, |known| {
             if let Known::Grave(low) = known {

@@ -38,6 +38,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod tombstones;
 pub mod version;
 pub mod view;
 mod warm;

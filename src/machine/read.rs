@@ -8,7 +8,8 @@ use bytes::Bytes;
 use super::change::Carried;
 use super::effect::{Delivery, SessionId};
 use super::index::is_attached;
-use super::state::{QueueNo, SessionNo, Slot, Tombstone};
+use super::state::{QueueNo, SessionNo, Slot};
+use super::tombstones::Tombstone;
 use super::view::{PackageView, QueueView, SessionStatus, SessionView, Summary};
 use super::{Machine, Reject, Result, sweep};
 use crate::proto::internal::{ClusterSettings, NewPackage};
@@ -93,7 +94,7 @@ impl Machine {
         }
     }
 
-    fn grave_view(&self, queue: QueueNo, id: &str, grave: &Tombstone) -> PackageView {
+    fn grave_view(&self, queue: QueueNo, id: &str, grave: Tombstone) -> PackageView {
         PackageView {
             body: None,
             queue: self.state.queues.at(queue).name.clone(),

@@ -10,10 +10,9 @@ use prost::Message;
 use prost::encoding::encode_varint;
 
 use super::index::Counts;
-use super::state::{
-    Alert, OVERHEAD_BYTES, Package, Queue, QueueNo, Rare, Route, Session, State, Sweep, Tombstone, Work,
-};
+use super::state::{Alert, OVERHEAD_BYTES, Package, Queue, QueueNo, Rare, Route, Session, State, Sweep, Work};
 use super::tables::slab::{NONE, Slot};
+use super::tombstones::Tombstone;
 use super::view::AttributeView;
 use super::{Broken, Machine};
 use crate::proto::internal::snapshot_free::Table;
@@ -161,11 +160,11 @@ impl Records<'_> {
     }
 
     /// The same bytes as of `Record::Tombstones` with the next so many, each of which is written where it is to stand.
-    fn put_tombstones<'a>(
+    fn put_tombstones(
         &mut self,
         queue: QueueNo,
         count: usize,
-        graves: impl Iterator<Item = &'a Tombstone>,
+        graves: impl Iterator<Item = Tombstone>,
     ) -> io::Result<()> {
         let len = count * TOMBSTONE_BYTES;
         self.begin(TOMBSTONES, write::number_len(queue.into()) + write::message_len(len));
@@ -365,7 +364,7 @@ fn store_alert(alert: &Alert) -> SnapshotAlert {
     }
 }
 
-fn pack(grave: &Tombstone, to: &mut Vec<u8>) {
+fn pack(grave: Tombstone, to: &mut Vec<u8>) {
     to.extend_from_slice(&grave.id_hash.to_be_bytes());
     for number in [grave.content_hash, grave.fence.0, grave.until.0] {
         to.extend_from_slice(&number.to_be_bytes());

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use super::change::Carried;
 use super::settings::{Cluster, Settings};
-use super::tables::{Fifo, Slab, slab};
+use super::tables::{Slab, slab};
+use super::tombstones::Tombstones;
 use super::view::{AttributeView, PackageBody};
 use crate::proto::internal;
 use crate::types::{Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
@@ -210,16 +211,6 @@ impl Package {
 /// What a package costs besides what it carries. Fixed.
 pub const OVERHEAD_BYTES: usize = 256;
 
-/// What is left of a package once it is gone.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tombstone {
-    pub id_hash: u128,
-    pub content_hash: u64,
-    pub fence: Fence,
-    pub until: Ticks,
-    pub phase: Phase,
-}
-
 #[derive(Clone, Debug)]
 pub struct Queue {
     pub name: QueueName,
@@ -240,7 +231,7 @@ pub struct Queue {
     pub grants: u64,
     /// Without a session: since then.
     pub idle_since: Ticks,
-    pub tombstones: Fifo<Tombstone>,
+    pub tombstones: Tombstones,
     /// So many of them, the oldest, are from before the dedup window became shorter: they go by `old_until`.
     pub old_tombstones: u64,
     pub old_until: Ticks,

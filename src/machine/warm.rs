@@ -23,14 +23,16 @@ const LISTED: usize = 512;
 pub(super) struct Coming {
     /// Those that are asked for one after the other.
     slots: Vec<Slot>,
+    /// They are to be removed.
+    leave: bool,
     turn: usize,
     /// For so many turns this holds.
     turns: usize,
 }
 
 impl Coming {
-    fn row(slots: Vec<Slot>) -> Self {
-        Self { turns: slots.len(), slots, turn: 0 }
+    fn row(slots: Vec<Slot>, leave: bool) -> Self {
+        Self { turns: slots.len(), slots, leave, turn: 0 }
     }
 
     /// Nothing is to be asked for during so many turns.
@@ -59,6 +61,9 @@ impl Machine {
         let ahead = |waits: usize| due(&coming.slots, coming.turn, waits * LEAD).iter().copied();
         ahead(2).for_each(|slot| packages.fetch(slot));
         ahead(1).filter_map(|slot| packages.get(slot)).for_each(fetch_parts);
+        if coming.leave {
+            ahead(1).for_each(|slot| self.index.cards.fetch(slot));
+        }
         coming.turn += 1;
     }
 
@@ -71,7 +76,7 @@ impl Machine {
         let slots = listed(all.len(), all.iter().map(|one| one.fence).zip(leases.iter()).filter_map(slot));
         // Rows name a queue once, for as long as it is the same.
         if all.len() >= MANY && std::ptr::eq(first.queue, last.queue) {
-            return Coming::row(slots);
+            return Coming::row(slots, false);
         }
         self.warm_all(&slots);
         let mut queues: Vec<QueueNo> = slots.iter().map(|slot| self.state.packages.at(*slot).queue).collect();
@@ -90,8 +95,8 @@ impl Machine {
 
     /// What removing a tombstone will touch that stands a little behind this one.
     pub(super) fn warm_grave(&self, queue: QueueNo, position: u64) {
-        if let Some(later) = self.state.queues.at(queue).tombstones.get(position + MANY as u64) {
-            self.index.line(queue).ids.fetch(later.id_hash);
+        if let Some(later) = self.state.queues.at(queue).tombstones.id_hash(position + MANY as u64) {
+            self.index.line(queue).ids.fetch(later);
         }
     }
 
@@ -107,7 +112,7 @@ impl Machine {
         let slots = listed(each * queues, fronts.flatten());
         *count = count.saturating_sub(slots.len().max(1));
         if queues == 1 {
-            return Coming::row(slots);
+            return Coming::row(slots, false);
         }
         self.warm_all(&slots);
         Coming::nothing(slots.len())
@@ -119,7 +124,11 @@ impl Machine {
         let finished = &self.index.line(queue).finished;
         let keeps = self.state.queues.at(queue).settings.keep_finished_count;
         let going = (finished.len() as u64).saturating_sub(keeps).min(LISTED as u64) as usize;
-        if going < MANY { Coming::nothing(going) } else { Coming::row(listed(going, finished.slots().take(going))) }
+        if going < MANY {
+            Coming::nothing(going)
+        } else {
+            Coming::row(listed(going, finished.slots().take(going)), true)
+        }
     }
 
     /// The oldest finished packages of a queue that keeps as many as it may.
@@ -127,7 +136,9 @@ impl Machine {
         let line = self.index.line(queue);
         let full = line.finished.len() as u64 + count as u64 > self.state.queues.at(queue).settings.keep_finished_count;
         if full {
-            self.warm_all(&listed(count, line.finished.slots().take(count)));
+            let slots = listed(count, line.finished.slots().take(count));
+            self.warm_all(&slots);
+            slots.iter().for_each(|slot| self.index.cards.fetch(*slot));
         }
     }
 

@@ -6,7 +6,7 @@ use crate::machine::command::{CreateQueue, PauseQueue, SealQueue, UpdateQueue};
 use crate::machine::on::expect;
 use crate::machine::settings::Settings;
 use crate::machine::state::{Queue, QueueNo};
-use crate::machine::tables::Fifo;
+use crate::machine::tombstones::Tombstones;
 use crate::machine::{Machine, Reject, Reply, Result};
 use crate::types::{QueueName, Ticks, limits};
 
@@ -60,7 +60,7 @@ impl Machine {
             lease_ends: [0; 7],
             grants: 0,
             idle_since: self.state.ticks,
-            tombstones: Fifo::new(),
+            tombstones: Tombstones::new(),
             old_tombstones: 0,
             old_until: Ticks(0),
         });

@@ -14,10 +14,10 @@ use crate::machine::Broken;
 use crate::machine::change::Carried;
 use crate::machine::settings::{Cluster, Settings};
 use crate::machine::state::{
-    Alert, Happening, Package, Queue, QueueNo, Rare, Route, Session, Settlement, State, Sweep, Tombstone, Work,
+    Alert, Happening, Package, Queue, QueueNo, Rare, Route, Session, Settlement, State, Sweep, Work,
 };
-use crate::machine::tables::Fifo;
 use crate::machine::tables::slab::{NONE, Slab, Slot};
+use crate::machine::tombstones::{Tombstone, Tombstones};
 use crate::machine::view::{AttributeView, BodyOptions, FailureView, PackageBody, Profile};
 use crate::proto::internal::snapshot_free::Table;
 use crate::proto::internal::snapshot_record::Record;
@@ -202,7 +202,7 @@ fn load_queue(stored: SnapshotQueue) -> Result<Queue, Broken> {
         lease_ends,
         grants: stored.grants,
         idle_since: Ticks(stored.idle_since),
-        tombstones: Fifo::new(),
+        tombstones: Tombstones::new(),
         old_tombstones: stored.old_tombstones,
         old_until: Ticks(stored.old_until),
     })

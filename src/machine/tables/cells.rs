@@ -1,5 +1,7 @@
 //! Numbers by number, from 0 on. There are millions, so they stand in pages: growing moves none but those of the last.
 
+use crate::types::fetch::fetch_line;
+
 /// 16 KiB.
 const PAGE: usize = 1 << 12;
 
@@ -14,6 +16,14 @@ impl Cells {
     #[inline]
     pub fn at(&self, number: u32) -> u32 {
         self.pages[number as usize / PAGE][number as usize % PAGE]
+    }
+
+    /// Asks for the memory of one that is wanted soon.
+    #[inline]
+    pub fn fetch(&self, number: u32) {
+        if let Some(page) = self.pages.get(number as usize / PAGE) {
+            fetch_line(page.as_ptr().wrapping_add(number as usize % PAGE));
+        }
     }
 
     #[inline]

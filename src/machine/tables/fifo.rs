@@ -1,6 +1,7 @@
 //! A line in copy-on-write pages: pushed at the back, popped at the front, read by position.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 // Without weak references: whether a page is shared is one look, not an exchange.
 use triomphe::Arc;
@@ -45,6 +46,15 @@ impl<T: Clone> Fifo<T> {
 
     pub fn front(&self) -> Option<&T> {
         self.get(self.head)
+    }
+
+    pub fn back(&self) -> Option<&T> {
+        self.get(self.tail.checked_sub(1)?)
+    }
+
+    /// Of all elements.
+    pub fn positions(&self) -> Range<u64> {
+        self.head..self.tail
     }
 
     /// The first element and its position.
