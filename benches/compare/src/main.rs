@@ -65,7 +65,7 @@ struct Args {
         value_enum,
         value_delimiter = ',',
         value_name = "MODE,...",
-        default_value = "cycle,cycle4,publish,drain,rate1000,rate10000,single,kill"
+        default_value = "cycle,cycle4,lasting,publish,drain,rate1000,rate10000,single,kill"
     )]
     modes: Vec<Mode>,
     /// Whom to compare with.
