@@ -188,15 +188,6 @@ impl Index {
         }
         oldest
     }
-
-    /// Counts of this queue changed, which some alert may want to know.
-    pub(super) fn touch(&mut self, number: QueueNo) {
-        let line = &mut self.lines[number as usize];
-        if line.watched && !line.touched {
-            line.touched = true;
-            self.touched.push(number);
-        }
-    }
 }
 
 /// What an alert has to say.

@@ -10,11 +10,11 @@ mod list;
 use std::mem::size_of;
 use std::sync::Arc;
 
-use super::Machine;
 use super::command::NewPackage;
-use super::state::{SessionNo, Slot};
+use super::settings::Settings;
+use super::state::{Package, Stamps};
 use super::view::{AttributeView, FailureView, PackageBody, PackageView, Profile};
-use crate::types::{Blob, Cause, Fence, PackageId, QueueName, Revision, State as Phase, Ticks, Wall};
+use crate::types::{Blob, Cause, Fence, PackageId, QueueName, Revision, State as Phase, Wall};
 pub use list::ChangeList;
 
 /// One change of one package, as it goes into a [`ChangeList`] and is read from there.
@@ -179,25 +179,27 @@ impl Carried {
     }
 }
 
-impl Machine {
-    /// Tells of the package in `slot`, which has just moved on `from` another state, out of `holder`'s
-    /// hands if it was leased.
+impl ChangeList {
+    /// Tells of a package of a queue with these `settings`, which has just moved on `from` another state, into or out of
+    /// `holder`'s hands if it was or is leased.
     #[inline(always)]
-    pub(super) fn tell(&mut self, slot: Slot, from: Option<Phase>, holder: SessionNo, lease_end: Option<LeaseEnd>) {
-        let package = self.state.packages.at(slot);
+    pub(super) fn tell(
+        &mut self,
+        (package, settings, now): (&Package, &Settings, Stamps),
+        from: Option<Phase>,
+        holder: Option<&Arc<Holder>>,
+        lease_end: Option<LeaseEnd>,
+    ) {
         let body = &package.body;
-        let settings = &self.state.queues.at(package.queue).settings;
-        let holder = self.index.holder(holder);
         let last_worker = package.rare.as_ref().filter(|_| holder.is_none()).and_then(|rare| rare.worker.clone());
         let last_holder = last_worker.map(|worker| Arc::new(Holder { worker, session: None }));
-        let wall_of = |ticks: Ticks| self.state.wall.plus(ticks.since(self.state.ticks));
         let until = match package.phase {
             Phase::Scheduled if package.ticks.0 == 0 => body.not_before(),
-            Phase::Scheduled => Some(wall_of(package.ticks)),
-            Phase::Leased => package.in_hand().then(|| wall_of(package.ticks)),
+            Phase::Scheduled => Some(now.wall_of(package.ticks)),
+            Phase::Leased => package.in_hand().then(|| now.wall_of(package.ticks)),
             _ => None,
         };
-        self.now.told.push(Change {
+        self.push(Change {
             revision: package.revision,
             from,
             to: package.phase,
@@ -208,7 +210,7 @@ impl Machine {
             attempts: package.attempts,
             fence: package.fence,
             holder: holder.or(last_holder.as_ref()),
-            time: self.state.wall,
+            time: now.wall,
             until,
             carried: package.carried(),
             create_revision: package.create_revision,

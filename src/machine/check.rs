@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Machine;
-use super::index::{Class, Index, Lane, Line, Timer, is_attached};
+use super::index::{Class, Index, Lane, Line, Timer};
 use super::state::{NONE, QueueNo};
 use super::view::Profile;
 use crate::types::{Fence, PackageId, State as Phase};
@@ -52,7 +52,8 @@ impl Machine {
                 expect(fences.insert(package.fence, slot).is_none(), &|| {
                     format!("{}: fence {} twice", name(), package.fence)
                 });
-                let attached = state.sessions.get(package.session).is_some_and(|session| is_attached(state, session));
+                let attached =
+                    state.sessions.get(package.session).is_some_and(|session| session.is_attached(state.leader_index));
                 let unary = state.sessions.get(package.session).is_some_and(|session| session.unary);
                 let alarm = self.index.held(package.session).alarm.filter(|alarm| *alarm <= package.ticks);
                 let armed = alarm.is_some_and(|due| self.index.timers.contains(&(due, Timer::Hand(package.session))));
@@ -74,7 +75,7 @@ impl Machine {
             });
             let oldest = hold.leases.slots().take(hold.in_hand).all(|slot| state.packages.at(slot).in_hand());
             expect(oldest, &|| format!("session {}: its oldest leases are not those in hand", session.id));
-            let waits = session.unary && !is_attached(state, session);
+            let waits = session.unary && !session.is_attached(state.leader_index);
             expect(!session.draining || held > 0 || waits, &|| {
                 format!("session {}: drained and still there", session.id)
             });
@@ -143,8 +144,8 @@ impl Machine {
     fn undelivered(&self) -> Option<String> {
         let idle = self.state.queues.iter().filter(|(number, _)| !self.index.candidates.contains(*number));
         let found = idle.filter_map(|(number, queue)| Some((queue, self.choose(number)?))).next();
-        let (queue, (choice, session)) = found?;
-        let id = &self.state.packages.at(choice.head.slot).body.id();
+        let (queue, (head, session)) = found?;
+        let id = &self.state.packages.at(head.slot).body.id();
         let session = &self.state.sessions.at(session).id;
         Some(format!("{}/{id} is ready, session {session} has credit, and no match debt is noted", queue.name))
     }

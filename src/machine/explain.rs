@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::index::is_attached;
 use super::state::{Package, QueueNo, SessionNo, Slot};
 use super::tables::ready::Head;
 use super::{Machine, Reject, Result};
@@ -196,7 +195,7 @@ impl Machine {
 
     fn what_keeps_it<'a>(&self, number: SessionNo, suspect: bool, takers: &'a mut Takers) -> &'a mut usize {
         let (session, hold) = (self.state.sessions.at(number), self.index.held(number));
-        let is_attached = is_attached(&self.state, session);
+        let is_attached = session.is_attached(self.state.leader_index);
         if !is_attached && !session.unary {
             &mut takers.detached
         } else if session.draining {

@@ -15,7 +15,7 @@ use super::tables::ids::{Known, Named};
 use super::tables::ready::Head;
 use super::tables::{Cells, Numbers};
 use crate::types::{QueueName, State as Phase, Ticks, Wall};
-pub use hold::{Class, ClassKey, ClassNo, Hold, is_attached};
+pub use hold::{Class, ClassKey, ClassNo, Hold};
 pub use line::{Lane, Line};
 
 /// A rebuild asks for the memory of what it enters so many steps later.
@@ -133,7 +133,7 @@ impl Index {
             }
         }
         for (number, session) in state.sessions.iter() {
-            index.refresh(state, number, session);
+            index.refresh(state.leader_index, number, session);
         }
         for (number, _) in state.queues.iter() {
             index.arm_queue(state, number);
@@ -191,10 +191,10 @@ impl Index {
     }
 
     /// Enters a package: its id, by its hash, its kind, counts, and its place for the state it is in.
+    #[inline(always)]
     pub fn add(&mut self, slot: Slot, package: &Package, id_hash: u128) {
-        let card = self.line_mut(package.queue).ids.insert(id_hash, Known::Package(slot));
-        self.cards.set(slot, card);
-        let line = self.line_mut(package.queue);
+        let line = &mut self.lines[package.queue as usize];
+        self.cards.set(slot, line.ids.insert(id_hash, Known::Package(slot)));
         line.roll.insert(package.seq, slot);
         match line.kinds.get_mut(package.body.kind()) {
             Some(kind) => kind.packages += 1,
@@ -207,9 +207,10 @@ impl Index {
     }
 
     /// Forgets a package that was displaced before; but for its id.
+    #[inline(always)]
     pub fn forget(&mut self, package: &Package) {
         let bytes = package.bytes();
-        let line = self.line_mut(package.queue);
+        let line = &mut self.lines[package.queue as usize];
         line.roll.remove(package.seq);
         if let Some(kind) = line.kinds.get_mut(package.body.kind()) {
             kind.packages -= 1;
@@ -225,11 +226,12 @@ impl Index {
     /// (`hold`).
     #[inline(always)]
     pub fn place(&mut self, slot: Slot, package: &Package) {
-        let line = self.line_mut(package.queue);
-        if let Some(count) = line.count(package.phase) {
+        let (line, phase) = (&mut self.lines[package.queue as usize], package.phase);
+        line.touch(package.queue, &mut self.touched);
+        if let Some(count) = line.count(phase) {
             *count += 1;
         }
-        match package.phase {
+        match phase {
             Phase::Ready => {
                 let head = Head { level: package.level, seq: package.seq, slot };
                 line.all.of_mut(package.suspect).insert(head);
@@ -249,32 +251,33 @@ impl Index {
             Phase::Leased => self.leases += 1,
             _ if package.leaves() => {
                 line.finished.insert(package.finish_seq, slot);
-                line.kept[package.phase as usize] += 1;
-                line.finished_bytes += package.bytes();
-                self.finished_bytes += package.bytes();
+                line.kept[phase as usize] += 1;
+                let bytes = package.bytes();
+                line.finished_bytes += bytes;
+                self.finished_bytes += bytes;
                 self.keepers.insert(package.queue);
             }
             _ => {
                 line.dead.insert(package.seq, slot);
-                line.kept[package.phase as usize] += 1;
+                line.kept[phase as usize] += 1;
             }
         }
-        if matches!(package.phase, Phase::Scheduled | Phase::Ready)
+        if matches!(phase, Phase::Scheduled | Phase::Ready)
             && let Some(expire) = package.body.expire()
         {
             self.alarms.insert((expire, Alarm::Expire(slot)));
         }
-        self.touch(package.queue);
     }
 
     /// Takes a package out of what `place` put it in. To be called before its state changes.
     #[inline(always)]
     pub fn displace(&mut self, slot: Slot, package: &Package) {
-        let line = self.line_mut(package.queue);
-        if let Some(count) = line.count(package.phase) {
+        let (line, phase) = (&mut self.lines[package.queue as usize], package.phase);
+        line.touch(package.queue, &mut self.touched);
+        if let Some(count) = line.count(phase) {
             *count -= 1;
         }
-        match package.phase {
+        match phase {
             Phase::Ready => {
                 line.all.of_mut(package.suspect).remove(package.level, package.seq);
                 if line.apart
@@ -292,24 +295,24 @@ impl Index {
             Phase::Leased => self.leases -= 1,
             _ if package.leaves() => {
                 line.finished.remove(package.finish_seq);
-                line.kept[package.phase as usize] -= 1;
-                line.finished_bytes -= package.bytes();
+                line.kept[phase as usize] -= 1;
+                let bytes = package.bytes();
+                line.finished_bytes -= bytes;
+                self.finished_bytes -= bytes;
                 if line.finished.is_empty() {
                     self.keepers.remove(package.queue);
                 }
-                self.finished_bytes -= package.bytes();
             }
             _ => {
                 line.dead.remove(package.seq);
-                line.kept[package.phase as usize] -= 1;
+                line.kept[phase as usize] -= 1;
             }
         }
-        if matches!(package.phase, Phase::Scheduled | Phase::Ready)
+        if matches!(phase, Phase::Scheduled | Phase::Ready)
             && let Some(expire) = package.body.expire()
         {
             self.alarms.remove(&(expire, Alarm::Expire(slot)));
         }
-        self.touch(package.queue);
     }
 
     /// Keeps the byte counts of a package whose bytes changed from `before`.

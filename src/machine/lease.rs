@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::command::Speaker;
 use super::effect::{Delivery, Effect, LeaseRef};
-use super::index::is_attached;
 use super::life::Blame;
 use super::state::{Package, QueueNo, Session, SessionNo, Settlement, Slot};
 use super::tables::ids::Named;
@@ -22,24 +21,29 @@ pub enum Standing {
 
 impl Machine {
     /// Leases a ready package to a session; what goes out is the caller's to tell.
+    #[inline(always)]
     pub(super) fn lease(&mut self, slot: Slot, number: SessionNo) {
-        let revision = self.state.bump();
+        let (revision, now) = (self.state.bump(), self.state.stamps());
         let package = self.state.packages.at_mut(slot);
+        let queue = self.state.queues.at_mut(package.queue);
+        let session = self.state.sessions.at_mut(number);
+        self.state.grants += 1;
+        queue.grants += 1;
+        session.served = self.state.grants;
         self.index.displace(slot, package);
-        package.phase = Phase::Leased;
         package.session = number;
         package.fence = Fence(revision.0);
         package.ticks = Ticks(0);
         package.revision = revision;
+        // While a hand is free, no prefetch waits for it.
+        if self.index.held(number).in_hand < session.hands() {
+            package.take_in_hand(&queue.settings, now.ticks, 1);
+        }
+        package.phase = Phase::Leased;
         self.index.place(slot, package);
         self.index.hold(slot, package);
-        self.state.grants += 1;
-        self.state.queues.at_mut(package.queue).grants += 1;
-        self.promote(number);
-        let grants = self.state.grants;
-        self.state.sessions.at_mut(number).served = grants;
-        self.refresh(number);
-        self.tell(slot, Some(Phase::Ready), number, None);
+        self.index.refresh(self.state.leader_index, number, session);
+        self.now.told.tell((package, &queue.settings, now), Some(Phase::Ready), self.index.holder(number), None);
     }
 
     /// A leased package as its holder gets it.
@@ -58,10 +62,9 @@ impl Machine {
     }
 
     /// Fills a session's free hands with its oldest prefetch, whose time begins now.
-    #[inline]
-    pub(super) fn promote(&mut self, number: SessionNo) {
+    #[inline(never)]
+    fn promote(&mut self, number: SessionNo) {
         while let hold = self.index.held(number)
-            && hold.in_hand < hold.leases.len()
             && hold.in_hand < self.state.sessions.at(number).hands()
             && let Some(slot) = hold.leases.nth(hold.in_hand)
         {
@@ -70,17 +73,11 @@ impl Machine {
         }
     }
 
-    /// Starts a lease's time: a whole one, or half for who returns (`parts` = 2), within the queue's `max_run`.
+    /// See [`Package::take_in_hand`].
+    #[inline]
     pub(super) fn take_in_hand(&mut self, slot: Slot, parts: u64) {
-        let now = self.state.ticks;
         let package = self.state.packages.at_mut(slot);
-        let settings = &self.state.queues.at(package.queue).settings;
-        if package.ticks.0 == 0 && package.rare.is_some() {
-            package.rare().leased = None;
-        }
-        let end = now.plus((settings.first_lease_ms() / parts).max(1));
-        let end = package.capped(settings.max_run_ms, now, end);
-        package.ticks = package.ticks.max(end);
+        package.take_in_hand(&self.state.queues.at(package.queue).settings, self.state.ticks, parts);
         self.index.arm_hand(package.session, package.ticks);
     }
 
@@ -100,11 +97,13 @@ impl Machine {
 
     /// Takes a lease out of its session's hold. The caller then moves the package on, and calls
     /// [`Machine::after_release`].
+    #[inline(always)]
     pub(super) fn unhold(&mut self, slot: Slot) -> SessionNo {
         let package = self.state.packages.at(slot);
         let (number, queue) = (package.session, package.queue);
-        self.index.let_go(package);
-        self.promote(number);
+        if self.index.let_go(package).has_prefetch() {
+            self.promote(number);
+        }
         // The queue's own cap has room again.
         if self.state.queues.at(queue).settings.max_in_flight > 0 {
             self.index.candidates.insert(queue);
@@ -117,7 +116,7 @@ impl Machine {
         let session = self.state.sessions.at(number);
         let empty = self.index.held(number).leases.is_empty();
         // One without a stream hears of it by its next call.
-        let hears = !session.unary || is_attached(&self.state, session);
+        let hears = !session.unary || session.is_attached(self.state.leader_index);
         if session.draining && empty && hears {
             self.remove_session(number, "drained");
             return;
@@ -146,10 +145,11 @@ impl Machine {
     }
 
     pub(super) fn refresh(&mut self, number: SessionNo) {
-        self.index.refresh(&self.state, number, self.state.sessions.at(number));
+        self.index.refresh(self.state.leader_index, number, self.state.sessions.at(number));
     }
 
     /// Which package a settlement means, by the fence alone. `holder`, who speaks, is only where to look first.
+    #[inline(always)]
     pub(super) fn standing(
         &self,
         holder: Option<SessionNo>,
@@ -167,6 +167,11 @@ impl Machine {
                 return Ok(Standing::Current(slot));
             }
         }
+        self.standing_by_id(queue, id, fence, how)
+    }
+
+    /// The same where it is no lease of the speaker's.
+    fn standing_by_id(&self, queue: &str, id: &PackageId, fence: Fence, how: Settlement) -> Result<Standing> {
         let number = self.queue_no(queue)?;
         let named = Named::from(id);
         if let Some(slot) = self.find(number, &named) {
@@ -203,6 +208,7 @@ impl Machine {
     }
 
     /// Records how the holder ended its lease. One that did the work, well or not, did not die of the package.
+    #[inline(always)]
     pub(super) fn settle(&mut self, slot: Slot, how: Settlement) -> &mut Package {
         let package = self.state.packages.at_mut(slot);
         package.settled = package.fence;
@@ -256,7 +262,7 @@ impl Machine {
     /// Tells a live session that leases are gone without its doing.
     pub(super) fn revoke(&mut self, number: SessionNo, leases: Vec<LeaseRef>, reason: &'static str) {
         let session = self.state.sessions.at(number);
-        if !leases.is_empty() && is_attached(&self.state, session) {
+        if !leases.is_empty() && session.is_attached(self.state.leader_index) {
             let (session, epoch) = (session.id.clone(), session.epoch);
             self.now.effects.push(Effect::Revoke { session, epoch, leases, reason });
         }
@@ -363,7 +369,7 @@ impl Machine {
     /// Forgets a session that holds nothing.
     pub(super) fn remove_session(&mut self, number: SessionNo, reason: &'static str) {
         let session = self.state.sessions.at(number).clone();
-        if is_attached(&self.state, &session) {
+        if session.is_attached(self.state.leader_index) {
             let (id, epoch) = (session.id.clone(), session.epoch);
             self.now.effects.push(Effect::SessionClosed { session: id, epoch, reason });
         }

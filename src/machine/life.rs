@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::change::LeaseEnd;
 use super::effect::{Effect, SessionId};
 use super::entry::WrittenPackage;
+use super::settings::Settings;
 use super::state::{NONE, Package, QueueNo, Rare, Settlement, Slot};
 use super::tables::ids::{Known, Named, hash_of};
 use super::tombstones::Tombstone;
@@ -28,8 +29,9 @@ pub struct Blame<'a> {
 impl Machine {
     /// Changes a package: out of its orders, changed, into those of its new state. `end`: how its lease
     /// ended, if it had one.
+    #[inline(always)]
     fn shift(&mut self, slot: Slot, end: Option<LeaseEnd>, change: impl FnOnce(&mut Package)) {
-        let revision = self.state.bump();
+        let (revision, now) = (self.state.bump(), self.state.stamps());
         let package = self.state.packages.at_mut(slot);
         let (queue, from, holder) = (package.queue, package.phase, package.session);
         self.index.displace(slot, package);
@@ -39,16 +41,15 @@ impl Machine {
         self.index.place(slot, package);
         // `place` counted the finished bytes anew; the other sums only know the difference.
         let after = package.bytes();
-        if after != before {
-            let line = self.index.line_mut(queue);
-            line.bytes = line.bytes - before + after;
-            self.index.bytes = self.index.bytes - before + after;
-        }
-        if was_live && self.index.line(queue).live() == 0 {
+        let line = &mut self.index.lines[queue as usize];
+        line.bytes = line.bytes - before + after;
+        self.index.bytes = self.index.bytes - before + after;
+        if was_live && line.live() == 0 {
             self.now.emptied.push(queue);
         }
         self.now.changes += 1;
-        self.tell(slot, Some(from), holder, end);
+        let settings = &self.state.queues.at(queue).settings;
+        self.now.told.tell((package, settings, now), Some(from), self.index.holder(holder), end);
     }
 
     /// A new package, checked before: scheduled or ready. One whose time is over already expires with the end of the
@@ -58,8 +59,10 @@ impl Machine {
     }
 
     /// The same for who has the hash of its id.
+    #[inline(always)]
     pub(super) fn insert_as(&mut self, id_hash: u128, queue: QueueNo, body: PackageBody, content_hash: u64) {
-        let revision = self.state.bump();
+        let (revision, now) = (self.state.bump(), self.state.stamps());
+        let home = self.state.queues.at_mut(queue);
         let seq = if mutant::is(Mutant::NewestFirst) { u64::MAX - self.state.next_seq } else { self.state.next_seq };
         self.state.next_seq += 1;
         let phase = if body.not_before().is_some_and(|due| due > self.state.wall && !mutant::is(Mutant::DeliverEarly)) {
@@ -69,7 +72,7 @@ impl Machine {
         };
         let overdue = body.expire().is_some_and(|expire| expire <= self.state.wall);
         let package = Package {
-            level: self.level(queue, &body),
+            level: level(&home.settings, &body),
             body,
             queue,
             session: NONE,
@@ -87,11 +90,12 @@ impl Machine {
             finish_seq: 0,
             rare: None,
         };
-        let slot = self.state.packages.insert(package);
-        self.index.add(slot, self.state.packages.at(slot), id_hash);
-        self.state.queues.at_mut(queue).submitted += 1;
+        let slot = self.state.packages.vacant();
+        self.index.add(slot, &package, id_hash);
+        self.now.told.tell((&package, &home.settings, now), None, None, None);
+        self.state.packages.insert(package);
+        home.submitted += 1;
         self.now.changes += 1;
-        self.tell(slot, None, NONE, None);
         if overdue {
             self.now.overdue.push(slot);
         }
@@ -104,15 +108,10 @@ impl Machine {
         }
     }
 
-    fn level(&self, queue: QueueNo, body: &PackageBody) -> u8 {
-        let default = self.state.queues.at(queue).settings.default_priority;
-        body.priority().map_or(default, u32::from).min(limits::MAX_PRIORITY) as u8
-    }
-
     /// Back in line, at its old place; or expired, if its time came while it was away.
     pub(super) fn make_ready(&mut self, slot: Slot, end: Option<LeaseEnd>) {
         let package = self.state.packages.at(slot);
-        let level = self.level(package.queue, &package.body);
+        let level = level(&self.state.queues.at(package.queue).settings, &package.body);
         self.shift(slot, end, |package| {
             package.phase = Phase::Ready;
             package.level = level;
@@ -157,6 +156,7 @@ impl Machine {
     }
 
     /// The same, and others stay that the queue would now keep no longer: for who removes it anyway.
+    #[inline(always)]
     pub(super) fn end(&mut self, slot: Slot, phase: Phase, moved_to: Option<Arc<str>>, end: Option<LeaseEnd>) {
         let (ticks, wall) = (self.state.ticks, self.state.wall);
         let finish_seq = self.state.next_finish;
@@ -288,6 +288,7 @@ impl Machine {
     }
 
     /// Takes a package away for good, leaving a tombstone if `mourned`.
+    #[inline(always)]
     pub(super) fn remove(&mut self, slot: Slot, mourned: bool) {
         let package = self.state.packages.remove(slot);
         let number = package.queue;
@@ -305,8 +306,7 @@ impl Machine {
                 until: self.state.ticks.plus(queue.settings.dedup_window_ms),
                 phase: package.phase,
             });
-            let card = self.index.cards.at(slot);
-            self.index.line_mut(number).ids.replace(card, Known::Grave(position as u32));
+            self.index.lines[number as usize].ids.replace(self.index.cards.at(slot), Known::Grave(position as u32));
             self.index.tombstones += 1;
         } else {
             self.index.line_mut(number).ids.remove(id_hash, Known::Package(slot));
@@ -337,7 +337,13 @@ impl Machine {
     }
 
     /// Makes room in the memory budget: results first, then finished packages, queue by queue.
+    #[inline]
     pub(super) fn make_room(&mut self, bytes: u64) -> bool {
+        self.index.bytes.saturating_add(bytes) <= self.state.cluster.memory_budget_bytes || self.evict(bytes)
+    }
+
+    #[cold]
+    fn evict(&mut self, bytes: u64) -> bool {
         let budget = self.state.cluster.memory_budget_bytes;
         let mut left = limits::MAX_CHANGES_A_COMMAND;
         while self.index.bytes.saturating_add(bytes) > budget && left > 0 {
@@ -373,17 +379,19 @@ impl Machine {
     fn attached_to(&self, queue: QueueNo) -> Vec<(SessionId, Epoch)> {
         let sessions = self.index.session_by_id.values().map(|number| self.state.sessions.at(*number));
         sessions
-            .filter(|session| super::index::is_attached(&self.state, session))
+            .filter(|session| session.is_attached(self.state.leader_index))
             .filter(|session| session.queues.binary_search(&queue).is_ok())
             .map(|session| (session.id.clone(), session.epoch))
             .collect()
     }
 
     /// What the package with this id holds, or the last one that had it.
+    #[inline(always)]
     pub(super) fn content_under(&self, queue: QueueNo, named: &Named) -> Option<u64> {
-        if !self.index.line(queue).ids.may_have(named.hash) {
-            return None;
-        }
+        if self.index.line(queue).ids.may_have(named.hash) { self.content_found(queue, named) } else { None }
+    }
+
+    fn content_found(&self, queue: QueueNo, named: &Named) -> Option<u64> {
         let package = self.find(queue, named).map(|slot| self.state.packages.at(slot).content_hash);
         package.or_else(|| self.find_grave(queue, named).map(|grave| grave.content_hash))
     }
@@ -414,7 +422,13 @@ impl Machine {
     }
 }
 
+/// Its priority, if it becomes ready now.
+fn level(settings: &Settings, body: &PackageBody) -> u8 {
+    body.priority().map_or(settings.default_priority, u32::from).min(limits::MAX_PRIORITY) as u8
+}
+
 /// Its submitter set something beside the usual; most set nothing.
+#[inline(always)]
 pub(super) fn has_options(new: &WrittenPackage<'_>) -> bool {
     let more = &new.more;
     let texts = !new.content_type.is_empty() || !more.labels.is_empty();
@@ -467,6 +481,7 @@ fn is_same(one: &str, other: &str) -> bool {
 }
 
 /// What a package has that ends now and had nothing rare before: mostly the same as the `last` such.
+#[inline(always)]
 fn ending(last: &mut Option<triomphe::Arc<Rare>>, finish: Wall, worker: Option<&Arc<str>>) -> triomphe::Arc<Rare> {
     last.take_if(|last| last.finish != finish || last.worker.as_ref().map(Arc::as_ptr) != worker.map(Arc::as_ptr));
     last.get_or_insert_with(|| Rare { finish, worker: worker.cloned(), ..Rare::default() }.into()).clone()

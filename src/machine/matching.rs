@@ -18,8 +18,8 @@ use crate::types::limits;
 
 /// What waits at the front, and whether it is under suspicion.
 #[derive(Clone, Copy)]
-pub(super) struct Choice {
-    pub(super) head: Head,
+struct Choice {
+    head: Head,
     suspect: bool,
 }
 
@@ -35,12 +35,11 @@ impl Machine {
             let turn = self.index.candidates.from(cursor).or_else(|| self.index.candidates.first());
             let Some(queue) = turn else { break };
             match self.choose(queue) {
-                Some((choice, session)) => {
+                Some((Head { slot, .. }, session)) => {
                     if coming.is_over() {
                         coming = self.warm_ready(&mut expected);
                     }
                     self.warm_next(&mut coming);
-                    let slot = choice.head.slot;
                     self.lease(slot, session);
                     if self.delivers {
                         deliveries.entry(session).or_default().push(self.delivery(slot));
@@ -64,7 +63,8 @@ impl Machine {
     }
 
     /// The queue's next package and who takes it, if both are there.
-    pub(super) fn choose(&self, number: QueueNo) -> Option<(Choice, SessionNo)> {
+    #[inline(always)]
+    pub(super) fn choose(&self, number: QueueNo) -> Option<(Head, SessionNo)> {
         let queue = self.state.queues.get(number)?;
         let line = self.index.line(number);
         let cap = queue.settings.max_in_flight;
@@ -72,6 +72,20 @@ impl Machine {
             return None;
         }
         let oldest = (queue.grants + 1) % limits::OLDEST_EVERY == 0;
+        if let [only] = line.classes[..]
+            && let class = &self.index.classes[only as usize]
+            && class.key.1.is_empty()
+            && line.all.suspects.is_empty()
+        {
+            // As mostly: all sessions take anything, and anything may go to any.
+            return Some((line.all.plain.next(oldest)?, class.next(false)?.session));
+        }
+        self.choose_among(number, oldest)
+    }
+
+    /// The same where sessions or packages differ. `oldest`: priorities do not count.
+    fn choose_among(&self, number: QueueNo, oldest: bool) -> Option<(Head, SessionNo)> {
+        let line = self.index.line(number);
         let mut best: Option<Choice> = None;
         for class in self.index.classes_of(number) {
             for suspect in [false, true] {
@@ -79,8 +93,7 @@ impl Machine {
                     continue;
                 }
                 let mut offer = |lane: &Lane| {
-                    let ready = lane.of(suspect);
-                    let Some(head) = (if oldest { ready.oldest() } else { ready.first() }) else { return };
+                    let Some(head) = lane.of(suspect).next(oldest) else { return };
                     let better = best.is_none_or(|best| match oldest {
                         true => head.seq < best.head.seq,
                         false => head.goes_before(&best.head),
@@ -105,6 +118,6 @@ impl Machine {
             let takers = self.index.classes_of(number).filter(|class| class.takes(kind));
             takers.filter_map(|class| class.next(choice.suspect)).min()?
         };
-        Some((choice, place.session))
+        Some((choice.head, place.session))
     }
 }

@@ -7,7 +7,6 @@ use bytes::Bytes;
 
 use super::change::Carried;
 use super::effect::{Delivery, SessionId};
-use super::index::is_attached;
 use super::state::{QueueNo, SessionNo, Slot};
 use super::tombstones::Tombstone;
 use super::view::{PackageView, QueueView, SessionStatus, SessionView, Summary};
@@ -196,7 +195,7 @@ impl Machine {
         let hold = self.index.held(number);
         let status = if session.draining {
             SessionStatus::Draining
-        } else if !is_attached(&self.state, session) {
+        } else if !session.is_attached(self.state.leader_index) {
             SessionStatus::Detached
         } else if session.silent {
             SessionStatus::Silent
@@ -262,7 +261,7 @@ impl Machine {
         for (number, session) in self.state.sessions.iter() {
             let hold = self.index.held(number);
             let prefetched = hold.leases.len() - hold.in_hand;
-            if prefetched == 0 || !is_attached(&self.state, session) {
+            if prefetched == 0 || !session.is_attached(self.state.leader_index) {
                 continue;
             }
             let Some((_, slot)) = hold.leases.last() else { continue };

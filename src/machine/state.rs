@@ -99,10 +99,28 @@ impl State {
         }
     }
 
+    pub fn stamps(&self) -> Stamps {
+        Stamps { ticks: self.ticks, wall: self.wall }
+    }
+
     /// The next revision.
     pub fn bump(&mut self) -> Revision {
         self.revision.0 += 1;
         self.revision
+    }
+}
+
+/// Both clocks of the state, for who changes a part of it meanwhile.
+#[derive(Clone, Copy, Debug)]
+pub struct Stamps {
+    pub ticks: Ticks,
+    pub wall: Wall,
+}
+
+impl Stamps {
+    /// What the calendar will show then, if it goes as ticks do.
+    pub fn wall_of(self, later: Ticks) -> Wall {
+        self.wall.plus(later.since(self.ticks))
     }
 }
 
@@ -186,6 +204,16 @@ impl Package {
     /// LEASED and being worked on.
     pub fn in_hand(&self) -> bool {
         self.phase == Phase::Leased && self.ticks.0 != 0
+    }
+
+    /// Starts its lease's time: a whole one, or half for who returns (`parts` = 2), within the queue's `max_run`.
+    #[inline(always)]
+    pub fn take_in_hand(&mut self, settings: &Settings, now: Ticks, parts: u64) {
+        if self.ticks.0 == 0 && self.rare.is_some() {
+            self.rare().leased = None;
+        }
+        let end = now.plus((settings.first_lease_ms() / parts).max(1));
+        self.ticks = self.ticks.max(self.capped(settings.max_run_ms, now, end));
     }
 
     /// The end of its lease as `max_run` allows it (0: any). A cap that is younger than the lease counts from `now`.
@@ -322,6 +350,11 @@ pub struct Session {
 }
 
 impl Session {
+    /// It has a live stream, as far as the state knows: not broken, and no new leader since its Hello. `leader_index`: see [`State`].
+    pub fn is_attached(&self, leader_index: u64) -> bool {
+        self.detached.is_none() && self.attached >= leader_index
+    }
+
     /// How many packages may be in hand at once.
     pub fn hands(&self) -> usize {
         if self.concurrency == 0 { usize::MAX } else { self.concurrency as usize }

@@ -256,7 +256,7 @@ impl Machine {
             let after = after.clone();
             self.index.join_class(session, &after);
             self.refresh(session);
-            if super::index::is_attached(&self.state, &after) {
+            if after.is_attached(self.state.leader_index) {
                 self.now.effects.push(Effect::EndOfWork { session: id, epoch, queue: name.clone() });
             }
         }

@@ -1,7 +1,7 @@
 //! What time does: leases, backoffs, graces and windows end; schedules and expiries come. Only a
 //! `Tick` lets it act, a bounded number at a time.
 
-use super::index::{Alarm, Timer, is_attached};
+use super::index::{Alarm, Timer};
 use super::state::{QueueNo, SessionNo, Slot};
 use super::tables::ids::Known;
 use super::{Machine, Reply, Result};
@@ -50,7 +50,7 @@ impl Machine {
     fn hand_due(&mut self, due: Ticks, number: SessionNo) {
         self.index.held_mut(number).alarm = None;
         let session = self.state.sessions.at(number);
-        if !session.unary && !is_attached(&self.state, session) {
+        if !session.unary && !session.is_attached(self.state.leader_index) {
             return;
         }
         let hold = self.index.held(number);

@@ -56,7 +56,7 @@ impl Tombstones {
     }
 
     /// Answers its position.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, Tombstone { id_hash, content_hash, fence, until, phase }: Tombstone) -> u64 {
         let position = self.each.push(Own { id_hash, content_hash, fence });
         if self.runs.back().is_none_or(|run| (run.until, run.phase) != (until, phase)) {

@@ -21,8 +21,8 @@ struct BodyHead {
     id: PackageId,
     create: Wall,
     priority: Option<u8>,
-    /// Of its options, which few have and many ask for.
-    options_bytes: u32,
+    /// Of its id and its options: many ask for them.
+    bytes: u32,
 }
 
 /// What packages have in common: those of one queue and kind without options share theirs, and so do those that follow each
@@ -210,9 +210,10 @@ pub struct Summary {
 
 impl PackageBody {
     /// The payload is copied: a slice of a message would keep the whole message in memory.
+    #[inline(always)]
     pub fn new(profile: Arc<Profile>, id: PackageId, priority: Option<u8>, create: Wall, payload: &[u8]) -> Self {
-        let options_bytes = profile.options.bytes() as u32;
-        Self(ThinArc::from_header_and_slice(BodyHead { profile, id, create, priority, options_bytes }, payload))
+        let bytes = (id.len() + profile.options.bytes()) as u32;
+        Self(ThinArc::from_header_and_slice(BodyHead { profile, id, create, priority, bytes }, payload))
     }
 
     fn head(&self) -> &BodyHead {
@@ -252,7 +253,7 @@ impl PackageBody {
 
     /// Payload, id and options.
     pub fn bytes(&self) -> usize {
-        self.payload().len() + self.id().len() + self.head().options_bytes as usize
+        self.payload().len() + self.head().bytes as usize
     }
 
     pub fn create(&self) -> Wall {

@@ -7,7 +7,8 @@
 use super::Machine;
 use super::entry::{WrittenCompletion, WrittenPackage};
 use super::state::{Package, QueueNo, SessionNo, Slot};
-use crate::types::fetch::fetch;
+use super::tables::ordered::Ordered;
+use crate::types::fetch::fetch_line;
 
 /// So many packages are worked on while one wait for memory passes.
 const LEAD: usize = 4;
@@ -31,10 +32,6 @@ pub(super) struct Coming {
 }
 
 impl Coming {
-    fn row(slots: Vec<Slot>, leave: bool) -> Self {
-        Self { turns: slots.len(), slots, leave, turn: 0 }
-    }
-
     /// Nothing is to be asked for during so many turns.
     fn nothing(turns: usize) -> Self {
         Self { turns, ..Self::default() }
@@ -46,23 +43,23 @@ impl Coming {
     }
 }
 
-/// The item that stands so far behind the one whose `turn` it is; at the first turn, all up to that.
-#[inline]
-fn due<T>(items: &[T], turn: usize, lead: usize) -> &[T] {
-    let begin = if turn == 0 { 0 } else { turn + lead };
-    items.get(begin..items.len().min(turn + lead + 1)).unwrap_or_default()
-}
-
 impl Machine {
+    /// Asks for the first of a row, which are not behind anybody.
+    fn warm_row(&self, slots: Vec<Slot>, leave: bool) -> Coming {
+        slots.iter().take(2 * LEAD).for_each(|slot| self.state.packages.fetch(*slot));
+        Coming { turns: slots.len(), slots, leave, turn: 0 }
+    }
+
     /// Before each of them. A slot tells where its body is, which is asked for when the slot has come.
-    #[inline]
+    #[inline(always)]
     pub(super) fn warm_next(&self, coming: &mut Coming) {
         let packages = &self.state.packages;
-        let ahead = |waits: usize| due(&coming.slots, coming.turn, waits * LEAD).iter().copied();
-        ahead(2).for_each(|slot| packages.fetch(slot));
-        ahead(1).filter_map(|slot| packages.get(slot)).for_each(fetch_parts);
-        if coming.leave {
-            ahead(1).for_each(|slot| self.index.cards.fetch(slot));
+        if let Some(&slot) = coming.slots.get(coming.turn + LEAD) {
+            packages.get(slot).into_iter().for_each(fetch_parts);
+            if coming.leave {
+                self.index.cards.fetch(slot);
+            }
+            coming.slots.get(coming.turn + 2 * LEAD).inspect(|slot| packages.fetch(**slot));
         }
         coming.turn += 1;
     }
@@ -71,12 +68,17 @@ impl Machine {
     pub(super) fn warm_completions(&self, holder: Option<SessionNo>, all: &[WrittenCompletion<'_>]) -> Coming {
         let (Some(holder), [first, .., last]) = (holder, all) else { return Coming::default() };
         let leases = &self.index.held(holder).leases;
-        // Mostly they end in the order in which they were granted.
-        let slot = |(fence, (oldest, slot))| if fence == oldest { Some(slot) } else { leases.get(fence) };
-        let slots = listed(all.len(), all.iter().map(|one| one.fence).zip(leases.iter()).filter_map(slot));
         // Rows name a queue once, for as long as it is the same.
-        if all.len() >= MANY && std::ptr::eq(first.queue, last.queue) {
-            return Coming::row(slots, false);
+        let is_row = all.len() >= MANY && std::ptr::eq(first.queue, last.queue);
+        let mut slots = Vec::new();
+        // Mostly they end in the order in which they were granted.
+        if leases.nth(all.len() - 1) == leases.get(last.fence) {
+            leases.list(all.len(), &mut slots);
+        } else {
+            slots.extend(all.iter().filter_map(|one| leases.get(one.fence)));
+        }
+        if is_row {
+            return self.warm_row(slots, false);
         }
         self.warm_all(&slots);
         let mut queues: Vec<QueueNo> = slots.iter().map(|slot| self.state.packages.at(*slot).queue).collect();
@@ -88,9 +90,9 @@ impl Machine {
     }
 
     /// Before each of these packages is submitted into this queue.
-    #[inline]
+    #[inline(always)]
     pub(super) fn warm_submit(&self, queue: QueueNo, packages: &[WrittenPackage<'_>], turn: usize) {
-        due(packages, turn, LEAD).iter().for_each(|new| self.index.line(queue).ids.fetch(new.named.hash));
+        packages.get(turn + LEAD).inspect(|new| self.index.line(queue).ids.fetch(new.named.hash));
     }
 
     /// What removing a tombstone will touch that stands a little behind this one.
@@ -108,11 +110,11 @@ impl Machine {
         if each < 2 {
             return Coming::nothing(usize::MAX);
         }
-        let fronts = self.index.candidates.iter().map(|queue| self.index.line(queue).all.plain.in_order().take(each));
-        let slots = listed(each * queues, fronts.flatten());
+        let mut slots = Vec::with_capacity(each * queues);
+        self.index.candidates.iter().for_each(|queue| self.index.line(queue).all.plain.list(each, &mut slots));
         *count = count.saturating_sub(slots.len().max(1));
         if queues == 1 {
-            return Coming::row(slots, false);
+            return self.warm_row(slots, false);
         }
         self.warm_all(&slots);
         Coming::nothing(slots.len())
@@ -124,11 +126,7 @@ impl Machine {
         let finished = &self.index.line(queue).finished;
         let keeps = self.state.queues.at(queue).settings.keep_finished_count;
         let going = (finished.len() as u64).saturating_sub(keeps).min(LISTED as u64) as usize;
-        if going < MANY {
-            Coming::nothing(going)
-        } else {
-            Coming::row(listed(going, finished.slots().take(going)), true)
-        }
+        if going < MANY { Coming::nothing(going) } else { self.warm_row(first(finished, going), true) }
     }
 
     /// The oldest finished packages of a queue that keeps as many as it may.
@@ -136,7 +134,7 @@ impl Machine {
         let line = self.index.line(queue);
         let full = line.finished.len() as u64 + count as u64 > self.state.queues.at(queue).settings.keep_finished_count;
         if full {
-            let slots = listed(count, line.finished.slots().take(count));
+            let slots = first(&line.finished, count);
             self.warm_all(&slots);
             slots.iter().for_each(|slot| self.index.cards.fetch(*slot));
         }
@@ -150,17 +148,17 @@ impl Machine {
 }
 
 /// What it has beside its slot.
-#[inline]
+#[inline(always)]
 fn fetch_parts(package: &Package) {
     package.body.fetch();
     if let Some(rare) = package.rare.as_deref() {
-        fetch(rare);
+        fetch_line(rare);
     }
 }
 
-/// All of them, with room for `most` at once: these do not tell how many they are, and a list that grows moves often.
-fn listed<T>(most: usize, items: impl Iterator<Item = T>) -> Vec<T> {
-    let mut list = Vec::with_capacity(most);
-    list.extend(items);
-    list
+/// The first so many.
+fn first(all: &Ordered, count: usize) -> Vec<Slot> {
+    let mut slots = Vec::new();
+    all.list(count, &mut slots);
+    slots
 }

@@ -155,7 +155,7 @@ impl ChangeList {
     }
 
     /// Those of this revision and later.
-    pub fn from(&self, revision: Revision) -> impl Iterator<Item = Change<'_>> {
+    pub fn from(&self, revision: Revision) -> impl Iterator<Item = Change<'_>> + Clone {
         let is_whole = revision.0 <= self.first;
         let begin = if is_whole { 0 } else { self.rows.partition_point(|row| self.revision(row) < revision) };
         self.rows[begin..].iter().map(|row| self.change(row))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Index, Timer, reach, rearm};
 use crate::machine::change::Holder;
-use crate::machine::state::{Package, QueueNo, Session, SessionNo, Slot, State};
+use crate::machine::state::{Package, QueueNo, Session, SessionNo, Slot};
 use crate::machine::tables::Sorted;
 use crate::machine::tables::ordered::Ordered;
 use crate::types::Ticks;
@@ -29,6 +29,12 @@ pub struct Hold {
     pub place: Option<Place>,
     /// It stands there among those that hold no suspect.
     pub clean: bool,
+}
+
+impl Hold {
+    pub fn has_prefetch(&self) -> bool {
+        self.in_hand < self.leases.len()
+    }
 }
 
 /// Lowest share in use first (in 65536ths of its credit), then the longest unserved.
@@ -63,6 +69,7 @@ impl Class {
     }
 
     /// Who is next to get something; a suspect, if it is one.
+    #[inline(always)]
     pub fn next(&self, suspect: bool) -> Option<&Place> {
         match (self.clean.first(), self.tainted.first().filter(|_| !suspect)) {
             (Some(clean), Some(tainted)) => Some(clean.min(tainted)),
@@ -92,6 +99,7 @@ impl Index {
     }
 
     /// Enters a lease into its session's hold.
+    #[inline(always)]
     pub fn hold(&mut self, slot: Slot, package: &Package) {
         let hold = self.held_mut(package.session);
         hold.leases.insert(package.fence.0, slot);
@@ -99,7 +107,9 @@ impl Index {
         hold.suspects += u32::from(package.suspect);
         if package.in_hand() {
             hold.in_hand += 1;
-            self.arm_hand(package.session, package.ticks);
+            if hold.alarm.is_none_or(|alarm| package.ticks < alarm) {
+                self.arm_hand(package.session, package.ticks);
+            }
         }
     }
 
@@ -118,13 +128,15 @@ impl Index {
         rearm(&mut self.timers, Timer::Hand(number), alarm, None);
     }
 
-    /// Takes a lease out of its session's hold.
-    pub fn let_go(&mut self, package: &Package) {
-        let hold = self.held_mut(package.session);
+    /// Takes a lease out of its session's hold; answers what is left.
+    #[inline(always)]
+    pub fn let_go(&mut self, package: &Package) -> &Hold {
+        let hold = &mut self.holds[package.session as usize];
         hold.leases.remove(package.fence.0);
         hold.bytes -= package.bytes();
         hold.suspects -= u32::from(package.suspect);
         hold.in_hand -= usize::from(package.in_hand());
+        hold
     }
 
     /// How many classes there would be with this subscription.
@@ -189,12 +201,13 @@ impl Index {
         }
     }
 
-    /// Puts the session where its credit says, after anything about it changed.
-    pub fn refresh(&mut self, state: &State, number: SessionNo, session: &Session) {
-        let hold = self.held(number);
+    /// Puts the session where its credit says, after anything about it changed. `leader_index`: that of the state.
+    #[inline(always)]
+    pub fn refresh(&mut self, leader_index: u64, number: SessionNo, session: &Session) {
+        let hold = &mut self.holds[number as usize];
         // Withheld credit counts as used, or what was just taken back would return to the same hands.
         let used = (hold.leases.len() as u32).saturating_add(session.withheld);
-        let has_credit = is_attached(state, session)
+        let has_credit = session.is_attached(leader_index)
             && !session.draining
             && !session.silent
             && (used < session.max_in_flight || mutant::is(Mutant::CreditWithoutEnd))
@@ -209,14 +222,13 @@ impl Index {
             return;
         }
         let gained = (has_credit && hold.place.is_none()) || (clean && !hold.clean);
-        let hold = self.held_mut(number);
-        let before = (std::mem::replace(&mut hold.place, place), std::mem::replace(&mut hold.clean, clean));
-        let class = hold.class as usize;
-        if let (Some(place), clean) = before {
-            self.classes[class].places(clean).remove(&place);
+        let class = &mut self.classes[hold.class as usize];
+        if let Some(before) = std::mem::replace(&mut hold.place, place) {
+            class.places(hold.clean).remove(&before);
         }
+        hold.clean = clean;
         if let Some(place) = place {
-            self.classes[class].places(clean).insert(place);
+            class.places(clean).insert(place);
         }
         if gained {
             for queue in &session.queues {
@@ -238,9 +250,4 @@ impl Index {
             }
         }
     }
-}
-
-/// It has a live stream, as far as the state knows: not broken, and no new leader since its Hello.
-pub fn is_attached(state: &State, session: &Session) -> bool {
-    session.detached.is_none() && session.attached >= state.leader_index
 }

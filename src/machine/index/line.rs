@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::ClassNo;
+use crate::machine::state::QueueNo;
 use crate::machine::tables::ids::Ids;
 use crate::machine::tables::ordered::Ordered;
 use crate::machine::tables::ready::Ready;
@@ -84,6 +85,15 @@ impl Line {
     /// What counts against `max_packages`.
     pub fn counted(&self) -> u64 {
         self.live() + self.dead.len() as u64
+    }
+
+    /// Its counts change, which some alert may want to know: then its `number` is among the `touched`.
+    #[inline]
+    pub(super) fn touch(&mut self, number: QueueNo, touched: &mut Vec<QueueNo>) {
+        if self.watched && !self.touched {
+            self.touched = true;
+            touched.push(number);
+        }
     }
 
     pub fn count(&mut self, phase: Phase) -> Option<&mut u64> {

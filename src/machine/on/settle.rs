@@ -55,6 +55,7 @@ impl Machine {
     }
 
     /// What follows once for the queue and the session is left to [`Machine::on_complete`].
+    #[inline(always)]
     fn complete(
         &mut self,
         holder: Option<SessionNo>,

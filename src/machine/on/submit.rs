@@ -156,6 +156,7 @@ impl Machine {
     }
 
     /// `queue`: the number of its queue, if that is known already.
+    #[inline(always)]
     fn submit_one(&mut self, door: Door, queue: Option<QueueNo>, new: &WrittenPackage<'_>) -> Result<Submitted> {
         let number = queue.or_else(|| self.index.queue(new.queue));
         let verdict = self.check_new(door, number, new, &NOTHING)?;
@@ -188,6 +189,7 @@ impl Machine {
     }
 
     /// What was checked cannot fail any more.
+    #[inline(always)]
     pub(super) fn obey(&mut self, new: &WrittenPackage<'_>, verdict: Verdict) -> Submitted {
         let Verdict::Take(home) = verdict else { return Submitted { duplicate: true } };
         let queue = match home {
@@ -208,6 +210,7 @@ impl Machine {
 
     /// What the package has in common with others of its queue, shared with them where that is easily seen: it takes
     /// more room than what is left of a package that has ended.
+    #[inline(always)]
     fn profile_of(&self, queue: QueueNo, new: &WrittenPackage<'_>) -> Arc<Profile> {
         let line = self.index.line(queue);
         let plain = line.kinds.get(new.kind).map(|kind| &kind.profile);
@@ -263,8 +266,12 @@ impl Machine {
         if let Some(content_hash) = planned.queues.get(name).and_then(|queue| queue.ids.get(&new.named)) {
             return repeated(new, *content_hash);
         }
-        self.check_reply(door, &new.more.reply_to)?;
-        self.check_forward(door, new)?;
+        if !new.more.reply_to.is_empty() {
+            self.check_reply(door, &new.more.reply_to)?;
+        }
+        if !new.more.forward_to.is_empty() {
+            self.check_forward(door, new)?;
+        }
         match number.map(|number| self.state.queues.at(number)) {
             Some(queue) if queue.sealed && !door.is_within(number) && !mutant::is(Mutant::AcceptIntoSealed) => {
                 return Err(Reject::QueueSealed { queue: name.to_string() });
@@ -288,9 +295,6 @@ impl Machine {
 
     /// Where word of its end is to go must be there.
     fn check_reply(&self, door: Door, name: &str) -> Result<()> {
-        if name.is_empty() {
-            return Ok(());
-        }
         let parsed = QueueName::parse(name)
             .map_err(|error| Reject::BadField { field: format!("{door}.reply_to"), problem: error.to_string() })?;
         let number = self.index.queue_by_name.get(&parsed);
@@ -303,9 +307,6 @@ impl Machine {
 
     /// Somebody must want its result.
     fn check_forward(&self, door: Door, new: &WrittenPackage<'_>) -> Result<()> {
-        if new.more.forward_to.is_empty() {
-            return Ok(());
-        }
         let to = pattern::destination(&new.more.forward_to)
             .map_err(|problem| Reject::BadField { field: format!("{door}.forward_to"), problem })?;
         if new.more.forward_heard || self.leads(&to, &new.bare()) {
@@ -487,6 +488,9 @@ pub(super) fn check_fields(door: Door, new: &WrittenPackage<'_>) -> Result<()> {
     }
     if more.max_attempts == Some(0) {
         return bad("max_attempts", "must be at least 1".to_owned());
+    }
+    if more.labels.is_empty() {
+        return Ok(());
     }
     check_labels(&more.labels).or_else(|problem| bad("labels", problem))
 }

@@ -120,12 +120,14 @@ impl Ids {
     }
 
     /// The entries that have kept this of their hash: where they stand, and their cards.
+    #[inline(always)]
     fn alike(&self, short: u32) -> impl Iterator<Item = (usize, CardNo)> {
         let alike = self.table(short).row(short).filter(move |(_, entry)| short_of(*entry) == short);
         alike.map(|(place, entry)| (place, entry as CardNo))
     }
 
     /// False: nothing is known under this hash.
+    #[inline(always)]
     pub fn may_have(&self, hash: u128) -> bool {
         self.alike(self.short(hash)).next().is_some()
     }
@@ -333,6 +335,7 @@ impl Table {
     }
 
     /// At the end of its row.
+    #[inline(always)]
     fn put(&mut self, entry: Entry) {
         // It was left long before, unless hashes are not what they should be.
         if (self.len + 1) * 8 > self.places.len() * 7 {
@@ -395,6 +398,7 @@ pub struct Named {
 
 impl Named {
     /// The hash alone, without a copy of the id.
+    #[inline(always)]
     pub fn hash_of(id: &PackageId) -> u128 {
         id.show(|form, bytes| xxhash_rust::xxh3::xxh3_128_with_seed(bytes, form))
     }

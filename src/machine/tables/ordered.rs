@@ -167,6 +167,18 @@ impl Ordered {
         self.iter().map(|(_, slot)| slot)
     }
 
+    /// Adds the first so many slots to a list.
+    pub fn list(&self, count: usize, list: &mut Vec<u32>) {
+        let end = list.len() + count.min(self.len);
+        list.reserve(end - list.len());
+        for chunk in &self.chunks {
+            list.extend(chunk.live().iter().take(end - list.len()).map(|(_, slot)| *slot));
+            if list.len() == end {
+                break;
+            }
+        }
+    }
+
     /// From this sequence on, whether it is there or not.
     pub fn from(&self, seq: u64) -> impl Iterator<Item = (u64, u32)> {
         let at = self.chunk_of(seq).min(self.chunks.len());
@@ -343,6 +355,11 @@ mod tests {
             assert_eq!(ordered.get(seq + 1), model.get(&(seq + 1)).copied());
         }
         assert_eq!(ordered.nth(model.len()), None);
+        for count in [0, 1, 100, usize::MAX] {
+            let mut listed = vec![7];
+            ordered.list(count, &mut listed);
+            assert!(listed.iter().eq([&7].into_iter().chain(model.values().take(count))));
+        }
         assert_eq!(model.len().checked_sub(1).and_then(|last| ordered.nth(last)), model.values().next_back().copied());
         let mut last = None;
         for chunk in &ordered.chunks {

@@ -28,11 +28,13 @@ pub struct Ready {
 }
 
 impl Ready {
+    #[inline(always)]
     pub fn insert(&mut self, head: Head) {
         self.levels[head.level as usize].insert(head.seq, head.slot);
         self.mask |= 1 << head.level;
     }
 
+    #[inline(always)]
     pub fn remove(&mut self, level: u8, seq: u64) {
         let line = &mut self.levels[level as usize];
         line.remove(seq);
@@ -56,11 +58,18 @@ impl Ready {
     }
 
     /// The highest level's earliest.
+    #[inline(always)]
     pub fn first(&self) -> Option<Head> {
         if self.is_empty() {
             return None;
         }
         self.head_of((15 - self.mask.leading_zeros()) as u8)
+    }
+
+    /// That, or the `oldest`.
+    #[inline(always)]
+    pub fn next(&self, oldest: bool) -> Option<Head> {
+        if oldest { self.oldest() } else { self.first() }
     }
 
     /// How many go before it: of higher levels, and of its own.
@@ -70,9 +79,12 @@ impl Ready {
         (higher as u64, self.levels[level].count_before(head.seq) as u64)
     }
 
-    /// The slots, the next one first.
-    pub fn in_order(&self) -> impl Iterator<Item = u32> {
-        self.filled().rev().flat_map(move |level| self.levels[level as usize].slots())
+    /// Adds the slots of the next so many to a list, the next one first.
+    pub fn list(&self, count: usize, list: &mut Vec<u32>) {
+        let end = list.len() + count;
+        for level in self.filled().rev() {
+            self.levels[level as usize].list(end - list.len(), list);
+        }
     }
 
     /// What waits at each level, in the order of submit.
@@ -96,7 +108,10 @@ mod tests {
         for (level, seq) in [(4, 1), (9, 7), (9, 5), (0, 0)] {
             ready.insert(Head { level, seq, slot: seq as u32 });
         }
-        assert!(ready.in_order().eq([5, 7, 1, 0]));
+        let mut listed = vec![9];
+        ready.list(3, &mut listed);
+        ready.list(100, &mut listed);
+        assert_eq!(listed, [9, 5, 7, 1, 5, 7, 1, 0]);
         assert_eq!(ready.oldest(), Some(Head { level: 0, seq: 0, slot: 0 }));
         let order: Vec<_> = std::iter::from_fn(|| {
             let head = ready.first()?;

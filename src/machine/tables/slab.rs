@@ -64,7 +64,12 @@ impl<T: Clone, const PAGE: usize> Slab<T, PAGE> {
         number
     }
 
-    #[inline]
+    /// The slot that the next to be inserted gets.
+    pub fn vacant(&self) -> u32 {
+        if self.free == NONE { self.slots } else { self.free }
+    }
+
+    #[inline(always)]
     pub fn insert(&mut self, value: T) -> u32 {
         self.used += 1;
         if self.free == NONE {
@@ -81,7 +86,7 @@ impl<T: Clone, const PAGE: usize> Slab<T, PAGE> {
     }
 
     /// The slot must be used.
-    #[inline]
+    #[inline(always)]
     pub fn remove(&mut self, number: u32) -> T {
         let free = self.free;
         let slot = self.slot_mut(number).expect("the slot exists");
@@ -104,6 +109,7 @@ impl<T: Clone, const PAGE: usize> Slab<T, PAGE> {
     }
 
     /// Asks for the memory of a slot that is wanted soon.
+    #[inline(always)]
     pub fn fetch(&self, number: u32) {
         if let Some(page) = self.pages.get(number as usize / PAGE) {
             // Who writes to it looks at the count of its page's references first.
@@ -211,7 +217,7 @@ mod tests {
             Slab::restore(slab.iter_slots().cloned().collect::<Vec<_>>(), slab.free_head());
         let frozen = slab.clone();
         for n in 100..105 {
-            assert_eq!(slab.insert(n), restored.insert(n));
+            assert_eq!([slab.vacant(); 2], [slab.insert(n), restored.insert(n)]);
         }
         slab.check().expect("sound");
         restored.check().expect("sound");
