@@ -4,29 +4,26 @@
 //! Invariant: the bytes are those of what [`convert::delivery`](super::convert::delivery) makes of each.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use prost_types::Timestamp;
 
 use super::convert::{duration, timestamp};
 use crate::machine::effect::Delivery;
 use crate::proto::v1;
-use crate::proto::write::{COPIED_BYTES, Written, bytes, bytes_len, head, message_len, number, time};
+use crate::proto::write::{COPIED_BYTES, Written, bytes, bytes_len, head, message_len, number, number_len, time};
 use crate::types::{QueueName, State, Wall};
 
 /// The message for a worker's stream.
 pub fn encoded(deliveries: &[Delivery]) -> v1::Deliver {
     let mut all = Written::with_capacity(deliveries.iter().map(copied_bytes).sum());
-    let mut fields = Vec::new();
-    // Packages that follow each other mostly came at one time: it is written once.
-    let (mut wall, mut create) = (None, Vec::new());
+    let mut common = Common::default();
     for (place, delivery) in deliveries.iter().enumerate() {
         deliveries.get(place + 2).inspect(|later| later.body.fetch_payload());
-        if wall != Some(delivery.body.create()) {
-            create.clear();
-            moment(20, delivery.body.create(), &mut create);
-            wall = Some(delivery.body.create());
+        if place == 0 || !is_alike(delivery, &deliveries[place - 1]) {
+            common.write(delivery);
         }
-        encode(delivery, &create, &mut fields, &mut all);
+        common.encode(delivery, &mut all);
     }
     v1::Deliver::written(all)
 }
@@ -37,55 +34,85 @@ fn copied_bytes(delivery: &Delivery) -> usize {
     delivery.weight() - if payload > COPIED_BYTES { payload } else { 0 }
 }
 
-/// Adds one to `all`, with its field `create`. What surrounds its payload is written to `fields` first, since messages
-/// begin with their length.
-fn encode(delivery: &Delivery, create: &[u8], fields: &mut Vec<u8>, all: &mut Written) {
-    let body = &delivery.body;
-    let payload = body.payload();
-    fields.clear();
-    // Of the `Package`, in the order of their numbers.
-    bytes(1, body.queue().as_str().as_bytes(), fields);
-    bytes(2, body.id().text().as_ref(), fields);
-    bytes(3, body.kind().as_bytes(), fields);
-    if !payload.is_empty() {
-        head(4, payload.len(), fields);
-    }
-    let before_payload = fields.len();
-    bytes(5, body.content_type().as_bytes(), fields);
-    labels(body.labels(), fields);
-    number(7, delivery.priority.into(), fields);
-    if let Some(wall) = body.not_before() {
-        moment(9, wall, fields);
-    }
-    if let Some(wall) = body.expire() {
-        moment(10, wall, fields);
-    }
-    number(11, delivery.max_attempts.into(), fields);
-    bytes(12, body.reply_to().map_or("", QueueName::as_str).as_bytes(), fields);
-    bytes(13, body.forward_to().unwrap_or_default().as_bytes(), fields);
-    number(14, State::Leased as u64, fields);
-    number(15, delivery.attempt.saturating_sub(1).into(), fields);
-    number(16, delivery.fence.0, fields);
-    fields.extend_from_slice(create);
-    // Of the `Delivery`, after its package.
-    let after_package = fields.len();
-    number(2, delivery.fence.0, fields);
-    let lease = duration(delivery.lease_ms);
-    time(3, lease.seconds, lease.nanos, fields);
-    number(4, delivery.attempt.into(), fields);
-    bytes(5, &delivery.checkpoint, fields);
+/// The fields that a delivery mostly shares with the one before it, written once: by what they stand before or behind.
+#[derive(Default)]
+struct Common {
+    before_id: Vec<u8>,
+    before_payload: Vec<u8>,
+    behind_payload: Vec<u8>,
+    behind_fence: Vec<u8>,
+    /// Of the `Delivery`; all others are of its `Package`.
+    behind_own_fence: Vec<u8>,
+}
 
-    let package = after_package + payload.len();
-    let to = all.fields();
-    head(1, message_len(package) + fields.len() - after_package, to);
-    head(1, package, to);
-    to.extend_from_slice(&fields[..before_payload]);
-    if payload.len() > COPIED_BYTES {
-        all.share(body.share_payload());
-    } else {
-        to.extend_from_slice(payload);
+/// They have all in [`Common`].
+fn is_alike(one: &Delivery, other: &Delivery) -> bool {
+    let numbers = |delivery: &Delivery| {
+        let Delivery { body, fence: _, lease_ms, attempt, max_attempts, priority, checkpoint: _ } = delivery;
+        (body.create(), *lease_ms, *attempt, *max_attempts, *priority)
+    };
+    Arc::ptr_eq(one.body.profile(), other.body.profile()) && numbers(one) == numbers(other)
+}
+
+impl Common {
+    /// In the order of their numbers.
+    fn write(&mut self, delivery: &Delivery) {
+        let body = &delivery.body;
+        bytes(1, body.queue().as_str().as_bytes(), anew(&mut self.before_id));
+        bytes(3, body.kind().as_bytes(), anew(&mut self.before_payload));
+        let to = anew(&mut self.behind_payload);
+        bytes(5, body.content_type().as_bytes(), to);
+        labels(body.labels(), to);
+        number(7, delivery.priority.into(), to);
+        if let Some(wall) = body.not_before() {
+            moment(9, wall, to);
+        }
+        if let Some(wall) = body.expire() {
+            moment(10, wall, to);
+        }
+        number(11, delivery.max_attempts.into(), to);
+        bytes(12, body.reply_to().map_or("", QueueName::as_str).as_bytes(), to);
+        bytes(13, body.forward_to().unwrap_or_default().as_bytes(), to);
+        number(14, State::Leased as u64, to);
+        number(15, delivery.attempt.saturating_sub(1).into(), to);
+        moment(20, body.create(), anew(&mut self.behind_fence));
+        let (lease, to) = (duration(delivery.lease_ms), anew(&mut self.behind_own_fence));
+        time(3, lease.seconds, lease.nanos, to);
+        number(4, delivery.attempt.into(), to);
     }
-    all.fields().extend_from_slice(&fields[before_payload..]);
+
+    /// Adds one to `all` that has these fields.
+    fn encode(&self, Delivery { body, fence, checkpoint, .. }: &Delivery, all: &mut Written) {
+        let (id, payload) = (body.id().text(), body.payload());
+        let id: &[u8] = id.as_ref();
+        let shared = [&self.before_id, &self.before_payload, &self.behind_payload, &self.behind_fence];
+        // The key of its fence takes a byte more than others.
+        let own = bytes_len(id) + bytes_len(payload) + number_len(fence.0) + usize::from(fence.0 != 0);
+        let package = shared.iter().map(|fields| fields.len()).sum::<usize>() + own;
+        let to = all.fields();
+        head(1, message_len(package) + number_len(fence.0) + self.behind_own_fence.len() + bytes_len(checkpoint), to);
+        head(1, package, to);
+        to.extend_from_slice(&self.before_id);
+        bytes(2, id, to);
+        to.extend_from_slice(&self.before_payload);
+        if payload.len() > COPIED_BYTES {
+            all.payload(4, &body.share_payload());
+        } else {
+            bytes(4, payload, to);
+        }
+        let to = all.fields();
+        to.extend_from_slice(&self.behind_payload);
+        number(16, fence.0, to);
+        to.extend_from_slice(&self.behind_fence);
+        number(2, fence.0, to);
+        to.extend_from_slice(&self.behind_own_fence);
+        bytes(5, checkpoint, to);
+    }
+}
+
+fn anew(fields: &mut Vec<u8>) -> &mut Vec<u8> {
+    fields.clear();
+    fields
 }
 
 /// As a map is written: each key once, in order. So they stand already, nearly always.
@@ -111,8 +138,6 @@ fn moment(tag: u32, wall: Wall, to: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use prost::Message;
 
     use super::super::convert;
@@ -156,14 +181,39 @@ mod tests {
         }
     }
 
+    fn check(deliveries: &[Delivery]) {
+        let made: Vec<_> = deliveries.iter().cloned().map(convert::delivery).collect();
+        let written = encoded(deliveries);
+        assert_eq!(written.encode_to_vec(), v1::Deliver::from(made.clone()).encode_to_vec(), "{deliveries:?}");
+        assert_eq!(v1::Deliver::decode(&*written.encode_to_vec()).unwrap().deliveries, made, "{deliveries:?}");
+    }
+
     #[test]
     fn it_writes_what_the_messages_would() {
         for set in 0..1 << 11 {
-            let deliveries = [delivery(set), delivery(!set), delivery(!set)];
-            let made: Vec<_> = deliveries.iter().cloned().map(convert::delivery).collect();
-            let written = encoded(&deliveries);
-            assert_eq!(written.encode_to_vec(), v1::Deliver::from(made.clone()).encode_to_vec(), "{set:b}");
-            assert_eq!(v1::Deliver::decode(&*written.encode_to_vec()).unwrap().deliveries, made, "{set:b}");
+            check(&[delivery(set), delivery(!set), delivery(!set)]);
+        }
+    }
+
+    #[test]
+    fn neighbours_of_one_profile_may_differ_in_all_else() {
+        let usual = delivery(0x7f);
+        let (profile, create) = (usual.body.profile(), usual.body.create());
+        let body =
+            |id: &str, create, payload: &[u8]| PackageBody::new(profile.clone(), id.into(), None, create, payload);
+        let others = [
+            Delivery { body: body("other", create, &[1; 9_000]), ..usual.clone() },
+            Delivery { body: body("a", Wall(9), &[]), ..usual.clone() },
+            Delivery { fence: Fence(0), ..usual.clone() },
+            Delivery { fence: Fence(1 << 30), ..usual.clone() },
+            Delivery { lease_ms: 9, ..usual.clone() },
+            Delivery { attempt: 9, ..usual.clone() },
+            Delivery { max_attempts: 9, ..usual.clone() },
+            Delivery { priority: 9, ..usual.clone() },
+            Delivery { checkpoint: Blob::copied(b"9"), ..usual.clone() },
+        ];
+        for other in others {
+            check(&[usual.clone(), other, usual.clone()]);
         }
     }
 }

@@ -13,7 +13,7 @@ use super::begins::Begins;
 use super::keeper::Job;
 use crate::machine::Change;
 use crate::machine::view::FailureView;
-use crate::raft::changes::{Changes, Compacted, Reader, Taken};
+use crate::raft::changes::{Changes, Compacted, Reader};
 use crate::storage::history::{Attempt, Failure, Finished, Row};
 use crate::types::{Revision, State, limits};
 
@@ -62,7 +62,7 @@ impl Recorder {
                     continue;
                 }
                 Ok(taken) => {
-                    let rows = self.all_rows(&taken);
+                    let rows = self.rows(taken.batches());
                     let (covered, is_empty) = (taken.upto().0, taken.is_empty());
                     drop(taken);
                     if !rows.is_empty() {
@@ -108,46 +108,55 @@ impl Recorder {
     }
 
     /// What is worth keeping of all these.
-    fn all_rows(&mut self, taken: &Taken) -> Vec<Row> {
-        let mut rows = Vec::new();
-        for batch in taken.batches() {
-            for change in batch {
-                self.record(change, &mut rows);
+    fn rows<'a>(&mut self, batches: impl Iterator<Item = impl Iterator<Item = Change<'a>> + Clone>) -> Vec<Row> {
+        let (mut rows, mut kept) = (Vec::new(), Vec::new());
+        for mut batch in batches {
+            // Most changes leave nothing, and only the few fields that tell so are read of them.
+            for change in batch.clone() {
+                if let Some(worth) = self.judge(&change) {
+                    kept.push((change.revision, worth));
+                }
+            }
+            for (revision, worth) in kept.drain(..) {
+                let change = batch.find(|change| change.revision == revision).expect("it was judged");
+                rows.extend(worth.attempt.then(|| attempt(change, worth.begin_ms)));
+                rows.extend(worth.end.then(|| finished(change)));
             }
         }
         rows
     }
 
-    /// Adds the lease that ended, and the end, as far as they are worth keeping. Most changes leave nothing, and cost
-    /// little as long as what is made of the others stands apart.
+    /// Notes when a lease begins. None: nothing of this change is worth keeping.
     #[inline(always)]
-    fn record(&mut self, change: Change<'_>, rows: &mut Vec<Row>) {
+    fn judge(&mut self, change: &Change<'_>) -> Option<Worth> {
         let leased = change.from == Some(State::Leased);
         // Also where nothing is kept any more: it may have been when the lease began.
-        let begin = if leased { self.begins.remove(&change.fence.0) } else { None };
+        let begin_ms = if leased { self.begins.remove(&change.fence.0) } else { None };
         if change.history == NONE {
-            return;
+            return None;
         }
         if change.to == State::Leased {
             if self.begins.len() < limits::HISTORY_LEASES {
                 self.begins.insert(change.fence.0, change.time.0);
             }
-            return;
+            return None;
         }
         let all = change.history != FAILURES;
-        let failed = change.to != State::Completed || change.failure().is_some();
-        let ends = change.to.is_finished() && (all || failed);
-        let charged = change.lease_end.is_some_and(|end| end.charged);
-        if leased && (all || charged || ends) {
-            rows.push(attempt(change, begin));
-        }
-        if ends {
-            rows.push(finished(change));
-        }
+        let end = change.to.is_finished() && (all || change.to != State::Completed || change.failure().is_some());
+        let attempt = leased && (all || end || change.lease_end.is_some_and(|end| end.charged));
+        (attempt || end).then_some(Worth { attempt, begin_ms, end })
     }
 }
 
-#[inline(never)]
+/// What is kept of a change.
+struct Worth {
+    /// The lease that ended, and when it began.
+    attempt: bool,
+    begin_ms: Option<u64>,
+    /// The package's end.
+    end: bool,
+}
+
 fn attempt(change: Change<'_>, begin_ms: Option<u64>) -> Row {
     let end = change.lease_end;
     let charged = end.is_some_and(|end| end.charged);
@@ -167,7 +176,6 @@ fn attempt(change: Change<'_>, begin_ms: Option<u64>) -> Row {
     }))
 }
 
-#[inline(never)]
 fn finished(change: Change<'_>) -> Row {
     let options = &change.profile.options;
     let carried = change.carried.cloned().unwrap_or_default();

@@ -59,9 +59,7 @@ fn recorder() -> (Recorder, mpsc::Receiver<Job>) {
 
 /// What is kept of a change.
 fn rows(recorder: &mut Recorder, change: &Change<'_>) -> Vec<Row> {
-    let mut rows = Vec::new();
-    recorder.record(*change, &mut rows);
-    rows
+    recorder.rows(std::iter::once(std::iter::once(*change)))
 }
 
 fn failed() -> Option<&'static Arc<Carried>> {

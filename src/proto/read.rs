@@ -70,17 +70,26 @@ pub fn varint(left: &mut &[u8]) -> Option<u64> {
     }
 }
 
-/// Fences and seconds have up to five bytes, for a long time.
+/// Fences and seconds have up to five bytes, for a long time: they are read as one word, where so much is left.
 fn long_varint(left: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for (place, byte) in left.iter().take(5).enumerate() {
-        value |= u64::from(byte & 0x7f) << (7 * place);
-        if *byte < 0x80 {
-            *left = &left[place + 1..];
-            return Some(value);
-        }
+    let word = left.first_chunk().map_or(u64::MAX, |word| u64::from_le_bytes(*word));
+    let ends = !word & 0x8080_8080_8080_8080;
+    if ends == 0 {
+        return decode_varint(left).ok();
     }
-    decode_varint(left).ok()
+    *left = &left[ends.trailing_zeros() as usize / 8 + 1..];
+    // Its own bytes; then the gaps are closed, between pairs, fours and halves.
+    let sevens = word & (ends ^ (ends - 1)) & 0x7f7f_7f7f_7f7f_7f7f;
+    let pairs = (sevens & 0x007f_007f_007f_007f) | (sevens & 0x7f00_7f00_7f00_7f00) >> 1;
+    let fours = (pairs & 0x0000_3fff_0000_3fff) | (pairs & 0x3fff_0000_3fff_0000) >> 2;
+    Some((fours & 0x0fff_ffff) | (fours >> 32) << 28)
+}
+
+/// [`str::from_utf8`], for texts that mostly are ASCII and short, as ids: that takes four times as long with them.
+#[inline]
+#[expect(unsafe_code, reason = "ASCII is UTF-8")]
+pub fn utf8(bytes: &[u8]) -> Option<&str> {
+    if bytes.is_ascii() { Some(unsafe { str::from_utf8_unchecked(bytes) }) } else { str::from_utf8(bytes).ok() }
 }
 
 /// What is left of the fields of one message.
@@ -105,8 +114,13 @@ impl<'a> Fields<'a> {
     /// The next field's number and value, where something is left. No field has the number 0.
     #[inline(always)]
     fn next(&mut self) -> Option<(u32, Value<'a>)> {
-        let key = u32::try_from(varint(&mut self.left)?).ok()?;
-        let value = varint(&mut self.left)?;
+        let (key, value) = match *self.left {
+            [key, value, ref rest @ ..] if key | value < 0x80 => {
+                self.left = rest;
+                (key.into(), value.into())
+            }
+            _ => (u32::try_from(varint(&mut self.left)?).ok()?, varint(&mut self.left)?),
+        };
         let value = match key & 7 {
             0 => Value::Number(value),
             2 => {
@@ -290,12 +304,14 @@ impl<'a> Fields<'a> {
         Some(label)
     }
 
+    #[inline(always)]
     fn timestamp(self, time: &mut Option<Timestamp>) -> Option<()> {
         let Timestamp { seconds, nanos } = time.get_or_insert_default();
         self.time(seconds, nanos)
     }
 
     /// Timestamps and durations are written alike.
+    #[inline(always)]
     fn time(mut self, seconds: &mut i64, nanos: &mut i32) -> Option<()> {
         while !self.left.is_empty() {
             match self.next()? {
@@ -322,14 +338,14 @@ impl<'a> Fields<'a> {
 }
 
 fn text(bytes: &[u8]) -> Option<String> {
-    std::str::from_utf8(bytes).ok().map(str::to_owned)
+    utf8(bytes).map(str::to_owned)
 }
 
 /// A text that mostly is the last one again, which is known to be one.
 #[inline]
 fn text_again<'a>(bytes: &'a [u8], last: &mut &'a str) -> Option<&'a str> {
     if bytes != last.as_bytes() {
-        *last = std::str::from_utf8(bytes).ok()?;
+        *last = utf8(bytes)?;
     }
     Some(last)
 }
@@ -438,9 +454,11 @@ mod tests {
                 let mut written = Vec::new();
                 prost::encoding::encode_varint(value, &mut written);
                 let len = written.len();
-                written.push(7);
-                let mut left = &written[..];
-                assert_eq!((varint(&mut left), left), (Some(value), &[7][..]));
+                for behind in [&[][..], &[7], &[7; 8], &[0xff; 8]] {
+                    let both = [&written, behind].concat();
+                    let mut left = &both[..];
+                    assert_eq!((varint(&mut left), left), (Some(value), behind));
+                }
                 for part in 0..len {
                     assert_eq!(varint(&mut &written[..part]), None, "{part} bytes of {value}");
                 }
@@ -448,6 +466,16 @@ mod tests {
         }
         // Written longer than it need be.
         assert_eq!(varint(&mut &[0x81, 0][..]), Some(1));
+    }
+
+    #[test]
+    fn a_text_is_one_wherever_its_odd_bytes_stand() {
+        for (place, odd) in
+            (0..80).flat_map(|place| [&b"a"[..], "ö".as_bytes(), &[0x80], &[0xc3]].map(|odd| (place, odd)))
+        {
+            let bytes = [&[b'x'; 80][..place], odd, &[b'x'; 80][place..]].concat();
+            assert_eq!(utf8(&bytes), str::from_utf8(&bytes).ok());
+        }
     }
 
     #[test]

@@ -101,13 +101,13 @@ fn copy(bytes: &[u8], to: &mut impl BufMut) {
 }
 
 /// What stands before a text, bytes or a message.
-#[inline]
+#[inline(always)]
 pub fn head(tag: u32, len: usize, to: &mut Vec<u8>) {
     keyed(tag << 3 | 2, len as u64, to);
 }
 
 /// A text or bytes; left out if there are none.
-#[inline]
+#[inline(always)]
 pub fn bytes(tag: u32, value: &[u8], to: &mut Vec<u8>) {
     if !value.is_empty() {
         head(tag, value.len(), to);
@@ -131,7 +131,7 @@ pub fn payload_room(payload: &[u8]) -> usize {
 }
 
 /// A number; left out if it is 0.
-#[inline]
+#[inline(always)]
 pub fn number(tag: u32, value: u64, to: &mut Vec<u8>) {
     if value != 0 {
         keyed(tag << 3, value, to);
@@ -153,7 +153,7 @@ pub fn time(tag: u32, seconds: i64, nanos: i32, to: &mut Vec<u8>) {
 
 /// A key and the number behind it. Keys and most numbers are of one byte, and the length of a package is of two: those go at
 /// once.
-#[inline]
+#[inline(always)]
 fn keyed(key: u32, value: u64, to: &mut Vec<u8>) {
     if key < 0x80 && value < 0x80 {
         to.extend_from_slice(&[key as u8, value as u8]);

@@ -325,7 +325,7 @@ impl Taken {
     }
 
     /// The same, those of each batch together: looked at in two loops they cost less.
-    pub fn batches(&self) -> impl Iterator<Item = impl Iterator<Item = Change<'_>>> {
+    pub fn batches(&self) -> impl Iterator<Item = impl Iterator<Item = Change<'_>> + Clone> {
         self.chunks.iter().map(|chunk| chunk.from(Revision(self.from)))
     }
 

@@ -14,8 +14,10 @@ pub fn fetch<T>(value: &T) {
 /// Asks for so many bytes, whoever has them.
 #[inline]
 pub fn fetch_bytes(begin: *const u8, size: usize) {
-    for offset in (0..size).step_by(LINE) {
+    let mut offset = 0;
+    while offset < size {
         fetch_line(begin.wrapping_add(offset));
+        offset += LINE;
     }
     // It need not begin where a line does.
     fetch_line(begin.wrapping_add(size.saturating_sub(1)));

@@ -14,7 +14,7 @@ use super::super::{Error, NewPackage, Taken, ids};
 use crate::env::Env;
 use crate::proto::codec;
 use crate::proto::incoming::{Pieces, Read};
-use crate::proto::read::varint;
+use crate::proto::read::{utf8, varint};
 use crate::proto::v1::SubmitResult;
 use crate::proto::write::{self, Written};
 use crate::types::limits;
@@ -159,7 +159,7 @@ fn next_text<'a>(message: &mut &'a [u8], field: u32) -> Option<&'a str> {
     let len = usize::try_from(varint(message)?).ok()?;
     let (text, rest) = message.split_at_checked(len).filter(|_| key == u64::from(field << 3 | 2))?;
     *message = rest;
-    std::str::from_utf8(text).ok()
+    utf8(text)
 }
 
 #[cfg(test)]

@@ -32,18 +32,25 @@ impl<V> ByFence<V> {
     }
 
     /// Where it stands, or belongs.
+    #[inline]
     fn find(&self, fence: u64) -> Result<usize, usize> {
         match (self.items.front(), self.items.back()) {
             (Some((first, _)), _) if *first == fence => Ok(0),
             (_, Some((last, _))) if *last < fence => Err(self.items.len()),
-            _ => self.items.binary_search_by_key(&fence, |(at, _)| *at),
+            _ => self.search(fence),
         }
+    }
+
+    #[inline(never)]
+    fn search(&self, fence: u64) -> Result<usize, usize> {
+        self.items.binary_search_by_key(&fence, |(at, _)| *at)
     }
 
     pub fn get(&self, fence: u64) -> Option<&V> {
         self.items.get(self.find(fence).ok()?).map(|(_, value)| value)
     }
 
+    #[inline]
     pub fn get_mut(&mut self, fence: u64) -> Option<&mut V> {
         let is_next = self.items.get(self.next).is_some_and(|(at, _)| *at == fence);
         let at = if is_next { self.next } else { self.find(fence).ok()? };
@@ -52,15 +59,20 @@ impl<V> ByFence<V> {
     }
 
     /// None: there is one already, and it stays.
+    #[inline]
     pub fn add(&mut self, fence: u64, value: V) -> Option<&mut V> {
         let at = self.find(fence).err()?;
-        self.items.insert(at, (fence, value));
+        if at == self.items.len() {
+            self.items.push_back((fence, value));
+        } else {
+            self.items.insert(at, (fence, value));
+        }
         self.items.get_mut(at).map(|(_, value)| value)
     }
 
     pub fn remove(&mut self, fence: u64) -> Option<V> {
         let at = self.find(fence).ok()?;
-        self.items.remove(at).map(|(_, value)| value)
+        (if at == 0 { self.items.pop_front() } else { self.items.remove(at) }).map(|(_, value)| value)
     }
 
     pub fn pop_first(&mut self) -> Option<u64> {

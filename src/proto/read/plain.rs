@@ -1,6 +1,6 @@
 //! Submits and completions without options, looked at where they are written: nothing of them is copied.
 
-use super::{Fields, Value, text_again};
+use super::{Fields, Value, text_again, utf8};
 
 /// A `NewPackage` without options, where it is written.
 #[derive(Clone, Copy, Debug, Default)]
@@ -90,10 +90,10 @@ impl<'a> Fields<'a> {
         while !self.left.is_empty() {
             match self.next()? {
                 (1, Value::Bytes(name)) => package.queue = text_again(name, queue)?,
-                (2, Value::Bytes(id)) => package.id = str::from_utf8(id).ok()?,
-                (3, Value::Bytes(kind)) => package.kind = str::from_utf8(kind).ok()?,
+                (2, Value::Bytes(id)) => package.id = utf8(id)?,
+                (3, Value::Bytes(kind)) => package.kind = utf8(kind)?,
                 (4, Value::Bytes(payload)) => package.payload = payload,
-                (5, Value::Bytes(content_type)) => package.content_type = str::from_utf8(content_type).ok()?,
+                (5, Value::Bytes(content_type)) => package.content_type = utf8(content_type)?,
                 _ => return None,
             }
         }
@@ -105,12 +105,10 @@ impl<'a> Fields<'a> {
         while !self.left.is_empty() {
             match self.next()? {
                 (1, Value::Bytes(name)) => completion.queue = text_again(name, queue)?,
-                (2, Value::Bytes(id)) => completion.id = str::from_utf8(id).ok()?,
+                (2, Value::Bytes(id)) => completion.id = utf8(id)?,
                 (3, Value::Number(fence)) => completion.fence = fence,
                 (4, Value::Bytes(result)) => completion.result = result,
-                (5, Value::Bytes(content_type)) => {
-                    completion.result_content_type = str::from_utf8(content_type).ok()?
-                }
+                (5, Value::Bytes(content_type)) => completion.result_content_type = utf8(content_type)?,
                 _ => return None,
             }
         }
