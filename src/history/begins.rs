@@ -31,6 +31,7 @@ impl Begins {
     }
 
     /// Notes a lease.
+    #[inline]
     pub fn insert(&mut self, fence: u64, begin_ms: u64) {
         if self.latest.is_empty() {
             self.latest = vec![(0, 0); PLACES];
@@ -43,6 +44,7 @@ impl Begins {
     }
 
     /// A lease ended; when it began, if that was noted.
+    #[inline]
     pub fn remove(&mut self, fence: &u64) -> Option<u64> {
         if self.is_empty() {
             return None;

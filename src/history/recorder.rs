@@ -111,12 +111,12 @@ impl Recorder {
     fn rows<'a>(&mut self, batches: impl Iterator<Item = impl Iterator<Item = Change<'a>> + Clone>) -> Vec<Row> {
         let (mut rows, mut kept) = (Vec::new(), Vec::new());
         for mut batch in batches {
-            // Most changes leave nothing, and only the few fields that tell so are read of them.
-            for change in batch.clone() {
+            // Most changes leave nothing, and only the few fields that tell so are read of them: `for` would copy all.
+            batch.clone().for_each(|change| {
                 if let Some(worth) = self.judge(&change) {
                     kept.push((change.revision, worth));
                 }
-            }
+            });
             for (revision, worth) in kept.drain(..) {
                 let change = batch.find(|change| change.revision == revision).expect("it was judged");
                 rows.extend(worth.attempt.then(|| attempt(change, worth.begin_ms)));

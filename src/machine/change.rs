@@ -109,6 +109,7 @@ impl<'a> Change<'a> {
         &self.profile.queue
     }
 
+    #[inline]
     pub fn failure(&self) -> Option<&'a FailureView> {
         self.carried?.failure.as_deref()
     }

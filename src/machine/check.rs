@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::Machine;
 use super::index::{Class, Index, Lane, Line, Timer};
 use super::state::{NONE, QueueNo};
+use super::tables::ids::Known;
 use super::view::Profile;
 use crate::types::{Fence, PackageId, State as Phase};
 
@@ -41,6 +42,8 @@ impl Machine {
             expect(self.find(package.queue, &package.body.id().into()) == Some(slot), &|| {
                 format!("{}: not found by id", name())
             });
+            let noted = self.index.line(package.queue).ids.read(self.index.cards.at(slot));
+            expect(noted == Known::Package(slot), &|| format!("{}: its card tells of {noted:?}", name()));
             let leased = package.phase == Phase::Leased;
             expect(leased == (package.session != NONE), &|| {
                 format!("{}: {:?} with session {}", name(), package.phase, package.session)

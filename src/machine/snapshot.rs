@@ -57,7 +57,12 @@ impl Machine {
     pub fn snapshot_bytes(&self) -> u64 {
         let packages = u64::from(self.state.packages.len());
         let carried = self.index.bytes - packages * OVERHEAD_BYTES as u64 + self.index.attribute_bytes as u64;
-        carried + packages * PACKAGE_BYTES + self.index.tombstones * TOMBSTONE_BYTES as u64
+        carried + packages * PACKAGE_BYTES + self.tombstone_bytes()
+    }
+
+    /// So much of that is of tombstones.
+    pub fn tombstone_bytes(&self) -> u64 {
+        self.index.tombstones * TOMBSTONE_BYTES as u64
     }
 
     /// Builds the state from what [`Frozen::write`] wrote.
@@ -364,10 +369,8 @@ fn store_alert(alert: &Alert) -> SnapshotAlert {
     }
 }
 
-fn pack(grave: Tombstone, to: &mut Vec<u8>) {
-    to.extend_from_slice(&grave.id_hash.to_be_bytes());
-    for number in [grave.content_hash, grave.fence.0, grave.until.0] {
-        to.extend_from_slice(&number.to_be_bytes());
-    }
-    to.push(grave.phase as u8);
+fn pack(Tombstone { id_hash, content_hash, fence, until, phase }: Tombstone, to: &mut Vec<u8>) {
+    let words = [(id_hash >> 64) as u64, id_hash as u64, content_hash, fence.0, until.0];
+    to.extend_from_slice(words.map(u64::to_be_bytes).as_flattened());
+    to.push(phase as u8);
 }

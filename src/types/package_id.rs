@@ -68,7 +68,7 @@ impl PackageId {
     }
 
     /// Shows what tells it from all others: the number of its form, and the bytes of that.
-    #[inline]
+    #[inline(always)]
     pub fn show<R>(&self, look: impl FnOnce(u64, &[u8]) -> R) -> R {
         match self.0 {
             Form::Words(UUID, high, low) => look(1, Uuid::from_u64_pair(high, low).as_bytes()),

@@ -32,7 +32,7 @@ impl<T: Clone> Fifo<T> {
         self.tail - self.head
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, value: T) -> u64 {
         if (self.tail - self.base) as usize == self.pages.len() * PAGE {
             self.pages.push_back(Arc::new(Vec::with_capacity(PAGE.min(16 << self.pages.len().min(6)))));

@@ -193,6 +193,11 @@ impl Ids {
         self.cards.give_back(card);
     }
 
+    /// What is noted on a card that is in use.
+    pub fn read(&self, card: CardNo) -> Known {
+        self.cards.read(card)
+    }
+
     /// What is there changes into something else under the same id.
     #[inline]
     pub fn replace(&mut self, card: CardNo, by: Known) {

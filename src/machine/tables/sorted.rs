@@ -22,7 +22,7 @@ impl<T: Ord> Sorted<T> {
         self.0.iter()
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn insert(&mut self, value: T) {
         if self.0.back().is_none_or(|last| *last < value) {
             self.0.push_back(value);
@@ -31,7 +31,7 @@ impl<T: Ord> Sorted<T> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn remove(&mut self, value: &T) {
         if self.first() == Some(value) {
             self.0.pop_front();
