@@ -7,6 +7,7 @@
 //! - `alerts`: their limits, and that every event is told.
 //! - `fairness`: equal workers end equal.
 //! - `fixtures`: bytes stored once must decode for ever.
+//! - `logs`: a log stored once must give the same states for ever.
 //!
 //! Every step of every script and of every random run is followed by the machine's own `check`,
 //! and every run ends with the law of replay: the log from scratch, and from a snapshot taken at
@@ -19,6 +20,7 @@ mod fairness;
 mod fixtures;
 mod follower;
 mod limits;
+mod logs;
 mod model;
 mod mutants;
 mod random;

@@ -7,12 +7,12 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{Rng as _, SeedableRng as _};
 use wharf::machine::command::{
-    Advance, Attribute, Cancel, CloseSession, ClusterSettings, Complete, Completion, CreateQueue, CreateRoute,
+    Advance, Attribute, Batch, Cancel, CloseSession, ClusterSettings, Complete, Completion, CreateQueue, CreateRoute,
     DeleteAttribute, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Heard, LeaderStarted,
     Lease, Names, NewPackage, Op, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim,
     Release, Retry, Route, SealQueue, SetAttribute, SetCluster, SetCredit, Speaker, Submit, Tick,
 };
-use wharf::machine::{Effect, version};
+use wharf::machine::{Effect, Meta, version};
 use wharf::proto::internal::new_package::{Expiry, Schedule};
 use wharf::proto::internal::route::Pattern;
 use wharf::types::State;
@@ -498,6 +498,11 @@ fn run(seed: u64, steps: usize) -> Run {
 }
 
 /// `WHARF_SEED` runs one; `WHARF_SEEDS` and `WHARF_STEPS` run more.
+/// The entries of a run.
+pub fn log(seed: u64, steps: usize) -> Vec<(Meta, Option<Batch>)> {
+    run(seed, steps).stage.log()
+}
+
 #[test]
 fn random_operations_follow_the_model() {
     let steps = number("WHARF_STEPS").and_then(|steps| usize::try_from(steps).ok()).unwrap_or(STEPS);

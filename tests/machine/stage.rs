@@ -123,6 +123,12 @@ impl Stage {
         self.log.len()
     }
 
+    /// All of them. None: one without commands.
+    pub fn log(&self) -> Vec<(Meta, Option<Batch>)> {
+        let decode = |bytes: &Vec<u8>| Batch::decode(bytes.as_slice()).expect("it was decoded before");
+        self.log.iter().map(|entry| (entry.meta, entry.batch.as_ref().map(decode))).collect()
+    }
+
     /// Where a replay from a snapshot parts from the one from scratch, for the report.
     fn parting(&self, at: usize, snapshot: &[u8]) -> String {
         let mut scratch = Machine::new();
