@@ -49,7 +49,7 @@ pub use effect::Effect;
 pub use letters::{result_of, under};
 pub use list::{Listed, Wanted};
 pub use reject::Reject;
-pub use snapshot::Frozen;
+pub use snapshot::{Frozen, Stretch};
 pub use tables::ids::salt;
 
 use command::{Batch, Op};

@@ -1,10 +1,12 @@
 //! The state as bytes: written from a frozen copy while apply goes on, and read back.
 //!
-//! The form is canonical: equal states give equal bytes, so its hash is the state's hash.
+//! The form is canonical: equal states give equal bytes, so its hash is the state's hash. A node's own files have the same with its
+//! tombstones in other records: cut at the borders of [`Stretch`]es, which it writes only once.
 
 mod load;
 
 use std::io::{self, Read, Write};
+use std::ops::Range;
 
 use prost::Message;
 use prost::encoding::encode_varint;
@@ -12,7 +14,7 @@ use prost::encoding::encode_varint;
 use super::index::Counts;
 use super::state::{Alert, OVERHEAD_BYTES, Package, Queue, QueueNo, Rare, Route, Session, State, Sweep, Work};
 use super::tables::slab::{NONE, Slot};
-use super::tombstones::Tombstone;
+use super::tombstones::{Tombstone, Tombstones};
 use super::view::AttributeView;
 use super::{Broken, Machine};
 use crate::proto::internal::snapshot_free::Table;
@@ -24,6 +26,8 @@ use crate::proto::internal::{
     SnapshotSweep,
 };
 use crate::proto::write;
+use crate::types::Revision;
+use crate::types::limits::TOMBSTONES_A_STRETCH as STRETCH;
 use crate::types::mutant::{self, Mutant};
 
 const FORMAT: u32 = 1;
@@ -42,6 +46,16 @@ pub struct Frozen {
     counts: Option<Counts>,
 }
 
+/// Many tombstones of a queue, in a row. They never change: in all that is frozen of one machine, equal stretches are equal bytes. Not so of
+/// another, for a machine that is restored counts its positions anew.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Stretch {
+    queue: QueueNo,
+    /// Tells the queue from those that had its number before.
+    revision: Revision,
+    first: u64,
+}
+
 impl Machine {
     /// The whole state, frozen in microseconds; writing it out takes as long as it takes.
     pub fn freeze(&self) -> Frozen {
@@ -53,16 +67,12 @@ impl Machine {
         Frozen { state: self.state.clone(), counts: Some(self.index.counts()) }
     }
 
-    /// About how much [`Frozen::write`] would write.
+    /// About how much [`Frozen::write_around`] would write: what each snapshot writes again.
     pub fn snapshot_bytes(&self) -> u64 {
         let packages = u64::from(self.state.packages.len());
         let carried = self.index.bytes - packages * OVERHEAD_BYTES as u64 + self.index.attribute_bytes as u64;
-        carried + packages * PACKAGE_BYTES + self.tombstone_bytes()
-    }
-
-    /// So much of that is of tombstones.
-    pub fn tombstone_bytes(&self) -> u64 {
-        self.index.tombstones * TOMBSTONE_BYTES as u64
+        let stretches = if self.index.tombstones < STRETCH { 0 } else { stretches(&self.state).count() as u64 };
+        carried + packages * PACKAGE_BYTES + (self.index.tombstones - stretches * STRETCH) * TOMBSTONE_BYTES as u64
     }
 
     /// Builds the state from what [`Frozen::write`] wrote.
@@ -79,7 +89,26 @@ impl Machine {
 impl Frozen {
     /// Writes the state in its canonical form.
     pub fn write(&self, to: &mut dyn Write) -> io::Result<()> {
-        let mut out = Records { to, buffer: Vec::new(), records: 0 };
+        self.write_all(to, None)
+    }
+
+    /// In the order of their gaps.
+    pub fn stretches(&self) -> impl Iterator<Item = Stretch> {
+        stretches(&self.state)
+    }
+
+    /// Writes what belongs into the gap of one of its own stretches.
+    pub fn write_stretch(&self, Stretch { queue, first, .. }: Stretch, to: &mut dyn Write) -> io::Result<()> {
+        Records::new(to).put_tombstones(queue, &self.state.queues.at(queue).tombstones, first..first + STRETCH)
+    }
+
+    /// Writes all but the stretches, and calls `gap` where each is missing. With those filled in, it can be restored.
+    pub fn write_around<W: Write>(&self, to: &mut W, gap: Gap<W>) -> io::Result<()> {
+        self.write_all(to, Some(gap))
+    }
+
+    fn write_all<W: Write + ?Sized>(&self, to: &mut W, gap: Option<Gap<W>>) -> io::Result<()> {
+        let mut out = Records::new(to);
         out.put(Record::Globals(globals(&self.state)))?;
         for slot in self.state.queues.iter_slots() {
             out.put(record_of(slot, Table::Queues, |queue| Record::Queue(store_queue(queue))))?;
@@ -94,13 +123,16 @@ impl Frozen {
             }
         }
         for (number, queue) in self.state.queues.iter() {
-            let mut graves = queue.tombstones.iter().map(|(_, grave)| grave);
-            let mut left = if mutant::is(Mutant::ForgetTombstones) { 0 } else { queue.tombstones.len() as usize };
-            while left > 0 {
-                let count = left.min(TOMBSTONES_A_RECORD);
-                out.put_tombstones(number, count, &mut graves)?;
-                left -= count;
+            let Range { mut start, end } = written(queue);
+            if let Some(gap) = gap {
+                for stretch in stretches_of(number, queue) {
+                    out.put_tombstones(number, &queue.tombstones, start..stretch.first)?;
+                    gap(out.to)?;
+                    out.records += STRETCH.div_ceil(TOMBSTONES_A_RECORD as u64);
+                    start = stretch.first + STRETCH;
+                }
             }
+            out.put_tombstones(number, &queue.tombstones, start..end)?;
         }
         for (number, sweep) in &self.state.sweeps {
             out.put(Record::Sweep(store_sweep(*number, sweep)))?;
@@ -142,13 +174,35 @@ impl Frozen {
     }
 }
 
-struct Records<'a> {
-    to: &'a mut dyn Write,
+type Gap<W> = fn(&mut W) -> io::Result<()>;
+
+/// The positions of the tombstones that are written.
+fn written(queue: &Queue) -> Range<u64> {
+    let all = queue.tombstones.positions();
+    if mutant::is(Mutant::ForgetTombstones) { all.start..all.start } else { all }
+}
+
+fn stretches(state: &State) -> impl Iterator<Item = Stretch> {
+    state.queues.iter().flat_map(|(number, queue)| stretches_of(number, queue))
+}
+
+fn stretches_of(number: QueueNo, queue: &Queue) -> impl Iterator<Item = Stretch> {
+    let Range { start, end } = written(queue);
+    let stretch = move |nth| Stretch { queue: number, revision: queue.revision, first: nth * STRETCH };
+    (start.div_ceil(STRETCH)..end / STRETCH).map(stretch)
+}
+
+struct Records<'a, W: ?Sized> {
+    to: &'a mut W,
     buffer: Vec<u8>,
     records: u64,
 }
 
-impl Records<'_> {
+impl<'a, W: Write + ?Sized> Records<'a, W> {
+    fn new(to: &'a mut W) -> Self {
+        Self { to, buffer: Vec::new(), records: 0 }
+    }
+
     fn put(&mut self, record: Record) -> io::Result<()> {
         self.buffer.clear();
         let record = SnapshotRecord { record: Some(record) };
@@ -164,19 +218,19 @@ impl Records<'_> {
         self.to.write_all(&self.buffer)
     }
 
-    /// The same bytes as of `Record::Tombstones` with the next so many, each of which is written where it is to stand.
-    fn put_tombstones(
-        &mut self,
-        queue: QueueNo,
-        count: usize,
-        graves: impl Iterator<Item = Tombstone>,
-    ) -> io::Result<()> {
-        let len = count * TOMBSTONE_BYTES;
-        self.begin(TOMBSTONES, write::number_len(queue.into()) + write::message_len(len));
-        write::number(1, queue.into(), &mut self.buffer);
-        write::head(2, len, &mut self.buffer);
-        graves.take(count).for_each(|grave| pack(grave, &mut self.buffer));
-        self.to.write_all(&self.buffer)
+    /// The same bytes as of a `Record::Tombstones` for every so many, each of which is written where it is to stand.
+    fn put_tombstones(&mut self, queue: QueueNo, all: &Tombstones, positions: Range<u64>) -> io::Result<()> {
+        let mut graves = all.iter_from(positions.start).map(|(_, grave)| grave);
+        for first in positions.clone().step_by(TOMBSTONES_A_RECORD) {
+            let count = TOMBSTONES_A_RECORD.min((positions.end - first) as usize);
+            let len = count * TOMBSTONE_BYTES;
+            self.begin(TOMBSTONES, write::number_len(queue.into()) + write::message_len(len));
+            write::number(1, queue.into(), &mut self.buffer);
+            write::head(2, len, &mut self.buffer);
+            graves.by_ref().take(count).for_each(|grave| pack(grave, &mut self.buffer));
+            self.to.write_all(&self.buffer)?;
+        }
+        Ok(())
     }
 
     /// A record with this field, of this length.

@@ -4,6 +4,8 @@
 //!
 //! Invariant: no run is empty. The first may have begun with tombstones that are gone.
 
+use std::ops::Range;
+
 use super::tables::Fifo;
 use crate::types::{Fence, State as Phase, Ticks};
 
@@ -90,23 +92,37 @@ impl Tombstones {
         self.each.get(position).map(|own| own.id_hash)
     }
 
+    /// Of all that are there.
+    pub fn positions(&self) -> Range<u64> {
+        self.each.positions()
+    }
+
     pub fn get(&self, position: u64) -> Option<Tombstone> {
-        let own = self.each.get(position)?;
-        // Its run is among these, and the first of them does not begin behind it.
+        Some(self.each.get(position)?.in_run(self.runs.get(self.run_of(position))?))
+    }
+
+    /// The position of its run.
+    fn run_of(&self, position: u64) -> u64 {
+        // It is among these, and the first of them does not begin behind it.
         let mut among = self.runs.positions();
         while among.start + 1 < among.end {
             let middle = among.start.midpoint(among.end);
-            let is_reached = self.position(self.runs.get(middle)?.begin) <= position;
+            let is_reached = self.runs.get(middle).is_some_and(|run| self.position(run.begin) <= position);
             among = if is_reached { middle..among.end } else { among.start..middle };
         }
-        Some(own.in_run(self.runs.get(among.start)?))
+        among.start
     }
 
     /// In order, with positions.
     pub fn iter(&self) -> impl Iterator<Item = (u64, Tombstone)> {
-        let mut runs = self.runs.iter().map(|(_, run)| run).peekable();
+        self.iter_from(self.positions().start)
+    }
+
+    /// The same from one of its positions on, or from its end.
+    pub fn iter_from(&self, position: u64) -> impl Iterator<Item = (u64, Tombstone)> {
+        let mut runs = self.runs.iter_from(self.run_of(position)).map(|(_, run)| run).peekable();
         let mut run = runs.next();
-        self.each.iter().map_while(move |(position, own)| {
+        self.each.iter_from(position).map_while(move |(position, own)| {
             run = runs.next_if(|next| next.begin == position as u32).or(run);
             Some((position, own.in_run(run?)))
         })

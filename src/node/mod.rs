@@ -318,6 +318,7 @@ async fn open_home(
         flusher,
         segment_bytes: config.limits.log_segment.as_u64(),
         cache_bytes: config.limits.log_cache.as_u64() as usize,
+        secret: Some(env.random.next()),
         ..wal::Options::default()
     };
     let (dir, node, incarnation) = (config.data_dir.clone(), config.node, env.random.next());

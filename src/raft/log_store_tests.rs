@@ -87,7 +87,13 @@ impl StoreBuilder<TypeConfig, LogStore, LastApplied, Option<tempfile::TempDir>> 
             None => Arc::new(SimDisk::new()),
         };
         let dir = home.as_ref().map_or("/log".into(), |home| home.path().join("log"));
-        let options = Options { flusher: self.0, segment_bytes: 4096, first_segment_bytes: 1024, cache_bytes: 300 };
+        let options = Options {
+            flusher: self.0,
+            segment_bytes: 4096,
+            first_segment_bytes: 1024,
+            cache_bytes: 300,
+            secret: Some(7),
+        };
         Wal::create(&*disk, &dir, 1, &options).expect("created");
         let log = Wal::open(disk, &dir, 1, options).expect("opened");
         Ok((home, LogStore::new(Arc::new(log)), LastApplied::default()))

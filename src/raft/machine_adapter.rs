@@ -24,7 +24,7 @@ use super::clock::AppliedTime;
 use super::counters::Counters;
 use super::handle::{EffectBatch, Feed, FingerprintResult};
 use super::ring::Ring;
-use super::snapshots::{Blocking, Shelf, Snapshot, meta_from_stored, meta_to_stored};
+use super::snapshots::{Blocking, Shelf, Snapshot, Written, meta_from_stored, meta_to_stored};
 use super::types::{GroupReply, TypeConfig};
 use super::yielding::{self, Outlook};
 use super::{Fatal, SkipEntry};
@@ -291,6 +291,7 @@ const TERM_BITS: u64 = STARTED_BIT - 1;
 pub struct Adapter {
     state: Arc<State>,
     shelf: Arc<Shelf>,
+    written: Arc<Written>,
     log: Arc<dyn Log>,
     last: Option<LogIdOf<TypeConfig>>,
     membership: StoredMembershipOf<TypeConfig>,
@@ -298,7 +299,7 @@ pub struct Adapter {
 
 impl Adapter {
     pub fn new(state: Arc<State>, shelf: Arc<Shelf>, log: Arc<dyn Log>) -> Self {
-        Self { state, shelf, log, last: None, membership: StoredMembership::default() }
+        Self { state, shelf, written: Arc::default(), log, last: None, membership: StoredMembership::default() }
     }
 
     /// Before an entry with commands.
@@ -315,6 +316,7 @@ impl Adapter {
         let meta = meta_from_stored(&kept.meta)?;
         self.shelf.use_from_now(kept);
         self.state.replace(machine);
+        self.written = Arc::default();
         (self.last, self.membership) = (meta.last_log_id, meta.last_membership);
         Ok(())
     }
@@ -369,6 +371,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
             meta: SnapshotMeta { last_log_id: self.last, last_membership: self.membership.clone() },
             state: Arc::clone(&self.state),
             shelf: Arc::clone(&self.shelf),
+            written: Arc::clone(&self.written),
         }
     }
 
@@ -407,6 +410,7 @@ pub struct Builder {
     meta: SnapshotMetaOf<TypeConfig>,
     state: Arc<State>,
     shelf: Arc<Shelf>,
+    written: Arc<Written>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
@@ -414,14 +418,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, Snapshot>> {
         let frozen = self.frozen.take().ok_or_else(|| io::Error::other("a builder builds once"))?;
-        let (shelf, meta) = (Arc::clone(&self.shelf), meta_to_stored(&self.meta));
-        let write = move || {
-            let mut file = shelf.files().build(meta)?;
-            frozen.write(&mut file)?;
-            let kept = file.finish()?;
-            shelf.use_from_now(&kept);
-            Ok(kept)
-        };
+        let (shelf, parts, meta) = (Arc::clone(&self.shelf), Arc::clone(&self.written), meta_to_stored(&self.meta));
+        let write = move || shelf.write(meta, &frozen, &parts);
         let written = self.state.blocking.run(write).await.and_then(|kept: io::Result<Kept>| kept);
         let kept = match written {
             Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
@@ -432,7 +430,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             written => written?,
         };
         self.state.counters.snapshots_built.fetch_add(1, Ordering::Relaxed);
-        tracing::info!(index = kept.meta.last.map(|id| id.index), size_bytes = kept.file_bytes, "wrote a snapshot");
+        tracing::info!(index = kept.meta.last.map(|id| id.index), size_bytes = kept.state_bytes, "wrote a snapshot");
         Ok(openraft::Snapshot { meta: self.meta.clone(), snapshot: Snapshot::Kept(kept) })
     }
 }

@@ -29,7 +29,6 @@ use super::peers::{Heard, PeerView, Peers};
 use super::proposer::Proposer;
 use super::reconfig::Reconfig;
 use super::{Fatal, Tuning};
-use crate::machine::Machine;
 use crate::proto::internal as pb;
 use crate::storage::space::Room;
 use crate::types::{NodeId, Wall, limits};
@@ -82,8 +81,8 @@ impl Maintenance {
             let snapshot = view.snapshot.map(|id| id.index);
             let applied = view.last_applied.map(|id| id.index);
             // Once for each snapshot: a build takes as long as it takes.
-            let weight = weight_bytes(&self.state.machine.read());
-            let due_at = snapshot_due_at(self.tuning.snapshot_every_log_bytes, weight, self.peers.node);
+            let state_bytes = self.state.machine.read().snapshot_bytes();
+            let due_at = snapshot_due_at(self.tuning.snapshot_every_log_bytes, state_bytes, self.peers.node);
             let due = self.log.bytes_after(snapshot) >= due_at && applied > snapshot;
             let awaited = asked.is_some_and(|(before, at)| before == snapshot && at.elapsed() < ASK_AGAIN);
             if due && !awaited && self.peers.room() != Room::Full {
@@ -237,12 +236,6 @@ impl Maintenance {
             }
         }
     }
-}
-
-/// How large a snapshot counts as. Tombstones count twice: there are many only after a flood, which has the least time to write them
-/// again and again.
-fn weight_bytes(machine: &Machine) -> u64 {
-    machine.snapshot_bytes() + machine.tombstone_bytes()
 }
 
 /// After so many bytes of log a snapshot is taken. One that is as large as the log which it replaces saves nothing, and all of a

@@ -5,7 +5,9 @@
 //! where it is read; the receiver keeps it in a file of its own.
 //! Reading and writing happen off the apply path.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -17,9 +19,9 @@ use prost::Message;
 use super::convert::{Membership, membership_to_proto};
 use super::log_store::{id_from_openraft, id_to_openraft, membership_from_proto};
 use super::types::TypeConfig;
-use crate::machine::{Broken, Machine};
+use crate::machine::{Broken, Frozen, Machine, Stretch};
 use crate::proto::internal as pb;
-use crate::storage::snapshots::{Complete, Meta, Snapshot as Kept, Snapshots};
+use crate::storage::snapshots::{Builder, Complete, Meta, Part, Snapshot as Kept, Snapshots};
 use crate::types::limits;
 
 /// Where work that blocks goes.
@@ -83,12 +85,45 @@ impl Shelf {
         self.current.lock().clone()
     }
 
+    /// Writes a snapshot, and uses it from now on. `written` is of the machine that was frozen.
+    pub(super) fn write(&self, meta: Meta, frozen: &Frozen, written: &Written) -> io::Result<Kept> {
+        // What a crash or a full disk left may take the room that is needed.
+        self.files.remove_unused_parts();
+        let write = || {
+            let mut file = self.files.build_of(meta, written.parts(frozen, &self.files)?)?;
+            frozen.write_around(&mut file, Builder::put_part)?;
+            file.finish()
+        };
+        write().inspect(|kept| self.use_from_now(kept)).inspect_err(|_| self.files.remove_unused_parts())
+    }
+
     /// A newer one came meanwhile: it stays.
     pub(super) fn use_from_now(&self, kept: &Kept) {
         let mut current = self.current.lock();
         if current.as_ref().is_none_or(|current| current.meta.last <= kept.meta.last) {
             *current = Some(kept.clone());
         }
+    }
+}
+
+/// The stretches of one machine that are on disk. A machine that is restored needs a new one.
+#[derive(Default)]
+pub struct Written(Mutex<BTreeMap<Stretch, Weak<Part>>>);
+
+impl Written {
+    /// One for each stretch; writes those that are not there.
+    fn parts(&self, frozen: &Frozen, files: &Snapshots) -> io::Result<Vec<Arc<Part>>> {
+        let mut known = self.0.lock();
+        known.retain(|_, part| part.strong_count() > 0);
+        let part_of = |stretch| match known.get(&stretch).and_then(Weak::upgrade) {
+            Some(part) if part.is_trusted() => Ok(part),
+            _ => {
+                let part = files.write_part(|to| frozen.write_stretch(stretch, to))?;
+                known.insert(stretch, Arc::downgrade(&part));
+                Ok(part)
+            }
+        };
+        frozen.stretches().map(part_of).collect()
     }
 }
 
@@ -139,3 +174,7 @@ pub fn meta_to_stored(meta: &SnapshotMetaOf<TypeConfig>) -> Meta {
         membership: membership.encode_to_vec().into(),
     }
 }
+
+#[cfg(test)]
+#[path = "snapshots_tests.rs"]
+mod tests;

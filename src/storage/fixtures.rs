@@ -14,6 +14,8 @@ use super::*;
 const FIRST_SEGMENT: &[u8] = include_bytes!("../../tests/fixtures/storage/log-format-1.wal");
 const SEGMENT: &[u8] = include_bytes!("../../tests/fixtures/storage/log-format-1-sized.wal");
 const SNAPSHOT: &[u8] = include_bytes!("../../tests/fixtures/storage/snapshot-format-1.snap");
+const SNAPSHOT_WITH_PART: &[u8] = include_bytes!("../../tests/fixtures/storage/snapshot-format-2.snap");
+const PART: &[u8] = include_bytes!("../../tests/fixtures/storage/snapshot-format-2.part");
 const IDENTITY: &[u8] = include_bytes!("../../tests/fixtures/storage/identity-1");
 const INCARNATION: u64 = 0x0123_4567_89ab_cdef;
 
@@ -31,7 +33,13 @@ fn entry(id: LogId, kind: Kind, payload: &'static [u8]) -> Entry {
 }
 
 fn options() -> Options {
-    Options { flusher: Flusher::Inline, segment_bytes: 4096, first_segment_bytes: 1024, cache_bytes: 4096 }
+    Options {
+        flusher: Flusher::Inline,
+        segment_bytes: 4096,
+        first_segment_bytes: 1024,
+        cache_bytes: 4096,
+        secret: None,
+    }
 }
 
 /// Every type of record that a node writes while it lives.
@@ -72,9 +80,15 @@ fn opens(segment: &[u8]) {
 }
 
 #[test]
-fn the_first_snapshot_opens() {
+fn the_first_snapshots_open() {
+    has_the_state(SNAPSHOT);
+    has_the_state(SNAPSHOT_WITH_PART);
+}
+
+fn has_the_state(snapshot: &[u8]) {
     let disk = SimDisk::new();
-    place(&disk, "/snapshots/00000000000000000002-00000000000000000003.snap", SNAPSHOT);
+    place(&disk, "/snapshots/00000000000000000002-00000000000000000003.snap", snapshot);
+    place(&disk, "/snapshots/0000000001.part", PART);
     let (snapshot, damaged) = Snapshots::open(Arc::new(disk), Path::new("/snapshots")).expect("opened").latest_valid();
     assert!(damaged.is_empty(), "{damaged:?}");
     let snapshot = snapshot.expect("one");
@@ -107,4 +121,10 @@ fn the_formats_are_unchanged() {
     assert_eq!(disk.content(Path::new("/log/0000000001.wal")), SEGMENT);
     assert_eq!(disk.content(snapshot.path()), SNAPSHOT);
     assert_eq!(disk.content(Path::new("/data/identity")), IDENTITY);
+
+    let part = snapshots.write_part(|to| to.write_all(b"the ")).expect("written");
+    let mut builder = snapshots.build_of(meta(), vec![part]).expect("begun");
+    builder.put_part().and_then(|()| std::io::Write::write_all(&mut builder, b"state")).expect("written");
+    assert_eq!(disk.content(builder.finish().expect("durable").path()), SNAPSHOT_WITH_PART);
+    assert_eq!(disk.content(Path::new("/snapshots/0000000001.part")), PART);
 }

@@ -5,7 +5,7 @@
 //! <data>/lock        held by the process that runs the node
 //! <data>/identity    written last when the directory is made
 //! <data>/log/        segments
-//! <data>/snapshots/
+//! <data>/snapshots/  and their parts
 //! ```
 
 use std::io;
@@ -133,7 +133,7 @@ impl Home {
 
     /// What that allows. Ask every so often: to get better takes more than to get worse.
     pub fn room(&self) -> io::Result<Room> {
-        let snapshot_bytes = self.snapshots.latest().map_or(0, |snapshot| snapshot.file_bytes);
+        let snapshot_bytes = self.snapshots.latest().map_or(0, |snapshot| snapshot.state_bytes);
         let mut room = self.room.lock();
         *room = room.next(self.space()?, snapshot_bytes, self.log.is_full());
         Ok(*room)
@@ -170,8 +170,13 @@ mod tests {
     use crate::storage::snapshots::{Builder, Meta};
     use crate::storage::wal::Flusher;
 
-    const SMALL: Options =
-        Options { flusher: Flusher::Inline, segment_bytes: 4096, first_segment_bytes: 4096, cache_bytes: 4096 };
+    const SMALL: Options = Options {
+        flusher: Flusher::Inline,
+        segment_bytes: 4096,
+        first_segment_bytes: 4096,
+        cache_bytes: 4096,
+        secret: None,
+    };
 
     fn open(disk: &SimDisk, incarnation: u64) -> Result<Home, Error> {
         Home::open(Arc::new(disk.clone()), Path::new("/data"), 1, incarnation, SMALL)

@@ -3,19 +3,22 @@
 //! ```text
 //! "WHARFSNP" | format u32 | header length u32 | header | crc32c u32
 //! length u32 | crc32c u32 | bytes          as often as needed
+//! 2^32 - 1   | crc32c u32                  among them: here stands the next of the header's parts
 //! 0 u32      | crc32c u32 | length of the state u64
 //! ```
 //!
 //! Little endian. A frame's checksum begins with the header's and the frame's number, so frames
 //! cannot be swapped, lost or taken from another snapshot; the last one proves that the file ends
-//! where it was meant to.
+//! where it was meant to. What many snapshots have alike may stand in [`Part`]s, which are files of their own.
 //!
 //! Invariants: a snapshot gets its name only when it is synced, and counts only when its name is.
 //! The state is checked at every read, also when it is sent; the follower that takes it in builds
 //! its own file from it. The caller purges the log only after `finish`.
 
 mod ahead;
+mod body;
 mod pace;
+mod parts;
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -27,7 +30,10 @@ use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+pub use self::body::Body;
 use self::pace::{Pace, rest};
+pub use self::parts::Part;
+use self::parts::{Parts, Reference};
 use super::disk::{self, Disk, File, PAGE_BYTES, read_full};
 use super::error::Error;
 use super::log::LogId;
@@ -37,14 +43,18 @@ use crate::types::mutant::{self, Mutant};
 use crate::types::pages::Pages;
 
 const MAGIC: &[u8; 8] = b"WHARFSNP";
-const FORMAT: u32 = 1;
+/// The newest: its header names parts. A file that has none is written as the first was.
+const FORMAT: u32 = 2;
+const FIRST_FORMAT: u32 = 1;
 const SHARD: u32 = 0;
 const SUFFIX: &str = ".snap";
 const TEMPORARY: &str = ".tmp";
-/// Membership is all that grows in a header.
+/// Membership and parts are all that grows in a header.
 const MAX_HEADER_BYTES: u32 = 1 << 20;
 const FRAME_HEAD_BYTES: usize = 8;
 const END_BYTES: usize = 16;
+/// The length of a frame that stands for a part.
+const PART: u32 = u32::MAX;
 
 /// What a snapshot covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,14 +70,15 @@ pub struct Meta {
 #[derive(Clone)]
 pub struct Snapshot {
     pub meta: Meta,
-    /// Of the state in it.
+    /// Of the state in it and its parts.
     pub state_bytes: u64,
-    /// Of the file.
+    /// Of its own file.
     pub file_bytes: u64,
     path: PathBuf,
     file: Arc<dyn File>,
     /// Where the frames begin, and the header's checksum.
     body: (u64, u32),
+    parts: Vec<Arc<Part>>,
 }
 
 /// The snapshots of a node. Cheap to clone.
@@ -86,6 +97,7 @@ struct Inner {
     /// Why a file that was there could not be opened.
     damaged: Vec<String>,
     temporaries: AtomicU64,
+    parts: Parts,
 }
 
 impl Snapshots {
@@ -94,12 +106,13 @@ impl Snapshots {
     pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, Error> {
         disk.create_dir(dir)?;
         let (mut stored, mut damaged) = (Vec::new(), Vec::new());
-        for name in disk.list(dir)? {
-            let path = dir.join(&name);
+        let (names, parts) = (disk.list(dir)?, Parts::new(Arc::clone(&disk), dir));
+        for name in &names {
+            let path = dir.join(name);
             if name.ends_with(TEMPORARY) {
                 disk.remove(&path)?;
             } else if name.ends_with(SUFFIX) {
-                match Snapshot::open(&*disk, path) {
+                match Snapshot::open(&*disk, path, |reference| parts.of(reference)) {
                     Ok(snapshot) => stored.push(snapshot),
                     Err(error @ Error::Damaged { .. }) => damaged.push(error.to_string()),
                     Err(error) => return Err(error),
@@ -109,8 +122,9 @@ impl Snapshots {
         // A name that a dying process gave may not be on disk yet, and is relied on from now on.
         disk.sync_dir(dir)?;
         stored.sort_by_key(|snapshot| snapshot.meta.last);
-        let inner =
-            Inner { disk, dir: dir.to_path_buf(), stored: Mutex::new(stored), damaged, temporaries: AtomicU64::new(0) };
+        parts.note_others(&names);
+        let (stored, temporaries) = (Mutex::new(stored), AtomicU64::new(0));
+        let inner = Inner { disk, dir: dir.to_path_buf(), stored, damaged, temporaries, parts };
         Ok(Self { inner: Arc::new(inner), log: Arc::default() })
     }
 
@@ -136,7 +150,7 @@ impl Snapshots {
         let stored = self.inner.stored.lock().clone();
         for snapshot in stored.into_iter().rev() {
             let mut body = snapshot.body();
-            let is_large = snapshot.file_bytes >= ahead::LARGE_BYTES;
+            let is_large = snapshot.state_bytes >= ahead::LARGE_BYTES;
             let made = if is_large { ahead::read(&mut body, &read) } else { read(&mut body) };
             match body.check_rest() {
                 Ok(()) => return (Some((snapshot, made)), errors),
@@ -166,8 +180,34 @@ impl Snapshots {
 
     /// Begins a snapshot.
     pub fn build(&self, meta: Meta) -> io::Result<Builder> {
-        let temporary = self.temporary()?;
-        let header = encode_header(&meta);
+        self.build_of(meta, Vec::new())
+    }
+
+    /// Begins one that has these parts, each where [`Builder::put_part`] says.
+    pub fn build_of(&self, meta: Meta, parts: Vec<Arc<Part>>) -> io::Result<Builder> {
+        let number = self.inner.temporaries.fetch_add(1, Ordering::Relaxed);
+        self.begin(self.inner.dir.join(format!("{number}{TEMPORARY}")), &meta, parts)
+    }
+
+    /// Writes a part. It stays for as long as it is held, as by a snapshot.
+    pub fn write_part(&self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<Arc<Part>> {
+        let number = self.inner.parts.new_number();
+        let mut builder = self.begin(self.inner.parts.path(number), &Meta::default(), Vec::new())?;
+        write(&mut builder)?;
+        builder.end()?;
+        builder.temporary.named = true;
+        Ok(self.inner.parts.of(Reference { number, state_bytes: builder.state_bytes, digest: builder.digest }))
+    }
+
+    /// Removes the parts that nobody holds. Each snapshot that is kept does so, too.
+    pub fn remove_unused_parts(&self) {
+        self.inner.parts.remove_unused();
+    }
+
+    fn begin(&self, path: PathBuf, meta: &Meta, parts: Vec<Arc<Part>>) -> io::Result<Builder> {
+        let header = encode_header(meta, &parts);
+        let file = self.inner.disk.create(&path)?;
+        let temporary = Temporary { inner: Arc::clone(&self.inner), path, file, parts, named: false };
         let crc = u32::from_le_bytes(header[header.len() - 4..].try_into().expect("four bytes"));
         let mut unwritten = Pages::default();
         unwritten.extend_from_slice(&header);
@@ -179,6 +219,8 @@ impl Snapshots {
             body: header.len() + FRAME_HEAD_BYTES,
             header_crc: crc,
             frames: 0,
+            digest: 0,
+            parts: 0,
             state_bytes: 0,
             pace: Pace::new(Arc::clone(&self.log)),
         })
@@ -186,14 +228,8 @@ impl Snapshots {
 
     /// What the snapshots take on disk.
     pub fn disk_bytes(&self) -> u64 {
-        self.inner.stored.lock().iter().map(|snapshot| snapshot.file_bytes).sum()
-    }
-
-    fn temporary(&self) -> io::Result<Temporary> {
-        let number = self.inner.temporaries.fetch_add(1, Ordering::Relaxed);
-        let path = self.inner.dir.join(format!("{number}{TEMPORARY}"));
-        let file = self.inner.disk.create(&path)?;
-        Ok(Temporary { inner: Arc::clone(&self.inner), path, file, named: false })
+        let own: u64 = self.inner.stored.lock().iter().map(|snapshot| snapshot.file_bytes).sum();
+        own + self.inner.parts.bytes()
     }
 }
 
@@ -219,13 +255,20 @@ struct Temporary {
     inner: Arc<Inner>,
     path: PathBuf,
     file: Arc<dyn File>,
+    /// Those that its header names.
+    parts: Vec<Arc<Part>>,
     named: bool,
 }
 
 impl Temporary {
     /// Names and registers the file.
     fn publish(mut self) -> io::Result<Snapshot> {
-        let mut snapshot = Snapshot::open(&*self.inner.disk, self.path.clone())?;
+        let Inner { disk, dir, parts, .. } = &*self.inner;
+        let mut snapshot = Snapshot::open(&**disk, self.path.clone(), |reference| parts.of(reference))?;
+        if !self.parts.is_empty() {
+            // Their names are durable before its own can be.
+            disk.sync_dir(dir)?;
+        }
         let last = snapshot.meta.last.unwrap_or(LogId { term: 0, index: 0 });
         let name = format!("{:020}-{:020}{SUFFIX}", last.index, last.term);
         snapshot.path = self.inner.dir.join(name);
@@ -248,6 +291,7 @@ impl Temporary {
                 true
             });
         }
+        parts.remove_unused();
         Ok(snapshot)
     }
 }
@@ -273,6 +317,10 @@ pub struct Builder {
     body: usize,
     header_crc: u32,
     frames: u64,
+    /// Of the checksums of those frames.
+    digest: u32,
+    /// So many have their places.
+    parts: usize,
     state_bytes: u64,
     pace: Pace,
 }
@@ -281,7 +329,23 @@ fn frame_crc(header_crc: u32, frame: u64, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(header_crc, &frame.to_le_bytes()), bytes)
 }
 
+fn digest(before: u32, frame_crc: u32) -> u32 {
+    crc32c::crc32c_append(before, &frame_crc.to_le_bytes())
+}
+
 impl Builder {
+    /// Here stands the next of its parts.
+    pub fn put_part(&mut self) -> io::Result<()> {
+        let part = self.temporary.parts.get(self.parts).ok_or_else(|| io::Error::other("it has no more parts"))?;
+        self.state_bytes += part.reference.state_bytes;
+        self.parts += 1;
+        if self.frame_bytes() > 0 {
+            self.write_frame()?;
+        }
+        self.close_frame_as(PART);
+        Ok(())
+    }
+
     /// Makes the snapshot durable; it is the latest from now on if it is the newest.
     pub fn finish(self) -> io::Result<Snapshot> {
         self.complete()?.keep()
@@ -289,6 +353,11 @@ impl Builder {
 
     /// Writes and syncs what is left: to be kept it needs no more room.
     pub fn complete(mut self) -> io::Result<Complete> {
+        self.end()?;
+        Ok(Complete(self.temporary))
+    }
+
+    fn end(&mut self) -> io::Result<()> {
         if self.frame_bytes() > 0 {
             self.close_frame();
         }
@@ -298,7 +367,7 @@ impl Builder {
         if !mutant::is(Mutant::PublishUnsynced) {
             self.temporary.file.sync()?;
         }
-        Ok(Complete(self.temporary))
+        Ok(())
     }
 
     /// Of the state, in the frame that is open.
@@ -311,13 +380,17 @@ impl Builder {
         let mut head = &mut self.unwritten[self.body - FRAME_HEAD_BYTES..];
         head.put_u32_le(len);
         head.put_u32_le(crc);
+        self.digest = digest(self.digest, crc);
     }
 
     /// And opens the next.
     fn close_frame(&mut self) {
-        let len = self.frame_bytes();
-        self.fill_head(len as u32);
-        self.state_bytes += len as u64;
+        self.state_bytes += self.frame_bytes() as u64;
+        self.close_frame_as(self.frame_bytes() as u32);
+    }
+
+    fn close_frame_as(&mut self, len: u32) {
+        self.fill_head(len);
         self.frames += 1;
         self.body = self.unwritten.len() + FRAME_HEAD_BYTES;
         self.unwritten.resize(self.body);
@@ -368,7 +441,7 @@ impl Write for Builder {
     }
 }
 
-fn encode_header(meta: &Meta) -> Vec<u8> {
+fn encode_header(meta: &Meta, parts: &[Arc<Part>]) -> Vec<u8> {
     let put_id = |header: &mut Vec<u8>, id: Option<LogId>| {
         header.put_u8(id.is_some().into());
         let id = id.unwrap_or(LogId { term: 0, index: 0 });
@@ -377,11 +450,15 @@ fn encode_header(meta: &Meta) -> Vec<u8> {
     };
     let mut header = Vec::new();
     header.put_slice(MAGIC);
-    header.put_u32_le(FORMAT);
+    header.put_u32_le(if parts.is_empty() { FIRST_FORMAT } else { FORMAT });
     header.put_u32_le(0);
     header.put_u32_le(SHARD);
     put_id(&mut header, meta.last);
     put_id(&mut header, meta.membership_at);
+    if !parts.is_empty() {
+        header.put_u32_le(parts.len() as u32);
+        parts.iter().for_each(|part| part.reference.put(&mut header));
+    }
     header.put_slice(&meta.membership);
     let len = (header.len() - 16) as u32;
     header[12..16].copy_from_slice(&len.to_le_bytes());
@@ -390,8 +467,8 @@ fn encode_header(meta: &Meta) -> Vec<u8> {
     header
 }
 
-/// The meta in a header's own bytes; None: too short.
-fn decode_header(mut header: Bytes) -> Option<Meta> {
+/// What a header's own bytes say; None: too short.
+fn decode_header(mut header: Bytes, format: u32) -> Option<(Meta, Vec<Reference>)> {
     let take_id = |header: &mut Bytes| {
         let (there, id) = (header.get_u8() == 1, LogId { term: header.get_u64_le(), index: header.get_u64_le() });
         there.then_some(id)
@@ -400,11 +477,14 @@ fn decode_header(mut header: Bytes) -> Option<Meta> {
         return None;
     }
     let _shard = header.get_u32_le();
-    Some(Meta { last: take_id(&mut header), membership_at: take_id(&mut header), membership: header })
+    let (last, membership_at) = (take_id(&mut header), take_id(&mut header));
+    let count = if format > FIRST_FORMAT { header.try_get_u32_le().ok()? } else { 0 };
+    let parts = (0..count).map(|_| Reference::take(&mut header)).collect::<Option<_>>()?;
+    Some((Meta { last, membership_at, membership: header }, parts))
 }
 
 impl Snapshot {
-    fn open(disk: &dyn Disk, path: PathBuf) -> Result<Self, Error> {
+    fn open(disk: &dyn Disk, path: PathBuf, part_of: impl Fn(Reference) -> Arc<Part>) -> Result<Self, Error> {
         let file = disk.open(&path)?;
         let file_bytes = file.size()?;
         let damaged = |what: &str| Error::Damaged { file: path.clone(), offset: 0, what: what.to_owned() };
@@ -429,15 +509,15 @@ impl Snapshot {
             return Err(damaged("its header fails its checksum"));
         }
         let body = (header.len() as u64 + 4, crc);
-        let meta =
-            decode_header(Bytes::from(header).split_off(16)).ok_or_else(|| damaged("its header is too short"))?;
+        let (meta, parts) = decode_header(Bytes::from(header).split_off(16), found)
+            .ok_or_else(|| damaged("its header is too short"))?;
         let mut end = [0; END_BYTES];
         let end_at = file_bytes.saturating_sub(END_BYTES as u64).max(body.0);
         if read_full(&*file, &mut end, end_at)? < end.len() {
             return Err(damaged("its end is cut off"));
         }
         let state_bytes = u64::from_le_bytes(end[FRAME_HEAD_BYTES..].try_into().expect("eight bytes"));
-        Ok(Self { meta, state_bytes, file_bytes, path, file, body })
+        Ok(Self { meta, state_bytes, file_bytes, path, file, body, parts: parts.into_iter().map(part_of).collect() })
     }
 
     /// Where it is, for messages.
@@ -447,95 +527,7 @@ impl Snapshot {
 
     /// The state's bytes, checked as they come.
     pub fn body(&self) -> Body {
-        let (at, header_crc) = self.body;
-        Body {
-            path: self.path.clone(),
-            file: Arc::clone(&self.file),
-            at,
-            header_crc,
-            frames: 0,
-            state_bytes: 0,
-            frame: Bytes::new(),
-            ended: false,
-            failed: None,
-        }
-    }
-}
-
-/// Reads a snapshot's state. Ends only where the snapshot was meant to end.
-pub struct Body {
-    path: PathBuf,
-    file: Arc<dyn File>,
-    at: u64,
-    header_crc: u32,
-    frames: u64,
-    state_bytes: u64,
-    frame: Bytes,
-    ended: bool,
-    /// What a reader was told that went wrong.
-    failed: Option<String>,
-}
-
-impl Body {
-    /// Checks what was not read. Fails, too, if a read did.
-    fn check_rest(&mut self) -> io::Result<()> {
-        if let Some(why) = self.failed.take() {
-            return Err(io::Error::other(why));
-        }
-        while !self.ended {
-            self.next_frame()?;
-        }
-        Ok(())
-    }
-
-    /// Afterwards the frame is empty only at the end.
-    fn fill(&mut self) -> io::Result<()> {
-        if self.frame.is_empty() && !self.ended {
-            self.next_frame().inspect_err(|error| self.failed = Some(error.to_string()))?;
-        }
-        Ok(())
-    }
-
-    /// Moves on only if it checks.
-    fn next_frame(&mut self) -> io::Result<()> {
-        let (file, offset) = (self.path.clone(), self.at);
-        let damaged = |what: &str| io::Error::from(Error::Damaged { file, offset, what: what.to_owned() });
-        let mut head = [0; FRAME_HEAD_BYTES];
-        if read_full(&*self.file, &mut head, self.at)? < head.len() {
-            return Err(damaged("the file ends before the snapshot"));
-        }
-        let len = u32_at(&head, 0) as usize;
-        if len > limits::SNAPSHOT_FRAME_BYTES {
-            return Err(damaged("a frame is too long"));
-        }
-        // The end's frame holds the state's length instead of state.
-        let ends = len == 0;
-        let mut bytes = vec![0; if ends { END_BYTES - FRAME_HEAD_BYTES } else { len }];
-        if read_full(&*self.file, &mut bytes, self.at + FRAME_HEAD_BYTES as u64)? < bytes.len() {
-            return Err(damaged("the file ends inside a frame"));
-        }
-        if frame_crc(self.header_crc, self.frames, &bytes) != u32_at(&head, 4) {
-            return Err(damaged("a frame fails its checksum"));
-        }
-        let behind = self.at + (FRAME_HEAD_BYTES + bytes.len()) as u64;
-        if !ends {
-            self.state_bytes += len as u64;
-            self.frame = bytes.into();
-        } else if self.file.size()? != behind || bytes != self.state_bytes.to_le_bytes() {
-            return Err(damaged("it is not as long as it says"));
-        }
-        (self.at, self.frames, self.ended) = (behind, self.frames + 1, ends);
-        Ok(())
-    }
-}
-
-impl Read for Body {
-    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        if buf.is_empty() {
-            return Ok(0);
-        }
-        self.fill()?;
-        (&mut self.frame).reader().read(buf)
+        Body::new(self.clone())
     }
 }
 

@@ -6,7 +6,7 @@
 //! - A callback fires after the sync of the write that holds its records. A flush is written only
 //!   after the one before it was synced; recovery stands on that (see `recover`).
 //! - Each segment begins with a state record that replaces everything before it, and a segment is
-//!   removed only once a later one with its state record is on disk.
+//!   removed or recycled only once a later one with its state record is on disk.
 //! - After any failed write or sync nothing is accepted any more, and nothing is tried again, but a
 //!   full disk: a segment that could not be made yet is asked for again.
 //!
@@ -38,7 +38,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use self::house::House;
+use self::house::{House, Plot};
 use self::index::{Place, Plan};
 use self::record::{Encoder, Seed, State};
 use self::segment::Segment;
@@ -69,6 +69,8 @@ pub struct Options {
     pub segment_bytes: u64,
     pub first_segment_bytes: u64,
     pub cache_bytes: usize,
+    /// A random number that no client learns, for a log that is made. One that was made without recycles no segments.
+    pub secret: Option<u64>,
 }
 
 impl Default for Options {
@@ -78,6 +80,7 @@ impl Default for Options {
             segment_bytes: limits::SEGMENT_BYTES,
             first_segment_bytes: limits::FIRST_SEGMENT_BYTES,
             cache_bytes: limits::LOG_CACHE_BYTES,
+            secret: None,
         }
     }
 }
@@ -97,7 +100,7 @@ impl Wal {
     /// replace a log that was ever written to: the caller has no identity for it.
     pub fn create(disk: &dyn Disk, dir: &Path, incarnation: u64, options: &Options) -> Result<(), Error> {
         disk.create_dir(dir)?;
-        let mut encoder = Encoder::new(Seed::new(1, incarnation), 1);
+        let mut encoder = Encoder::new(Seed::new(1, incarnation), options.secret.map_or(1, record::first_flush));
         encoder.state(&State { incarnation, size_bytes: options.first_segment_bytes, ..State::default() });
         let head = encoder.finish();
         let mut bytes = Vec::new();
@@ -132,15 +135,15 @@ impl Wal {
         let index = std::mem::take(&mut found.index);
         let segments = std::mem::take(&mut found.segments);
         let shared = Arc::new(Shared::new(index, segments));
-        let ahead = found.ahead.take();
-        let house = House::new(
-            Arc::clone(&disk),
-            dir.to_path_buf(),
+        let plot = Plot {
+            disk: Arc::clone(&disk),
+            dir: dir.to_path_buf(),
             incarnation,
-            options.segment_bytes,
-            Arc::clone(&shared),
-            (&found.active, ahead),
-        );
+            segment_bytes: options.segment_bytes,
+            recycles: record::is_secret(found.flush),
+        };
+        let house = House::new(plot, Arc::clone(&shared), &found.active, found.ahead.take());
+        house.free(std::mem::take(&mut found.retired));
         let house = Arc::new(house);
         let writer = Writer::new(Arc::clone(&shared), Arc::clone(&house), options.cache_bytes, &found, state);
         let writer = Arc::new(Mutex::new(writer));
@@ -257,7 +260,7 @@ impl Wal {
         Arc::clone(&self.shared.stats)
     }
 
-    /// What the segments take on disk, but for one made ahead.
+    /// What the segments take on disk, but for one made ahead and those that were just freed.
     pub fn disk_bytes(&self) -> u64 {
         self.shared.lock().segments.values().map(|known| known.segment.capacity).sum()
     }

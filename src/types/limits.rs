@@ -304,6 +304,9 @@ pub const SEGMENT_BYTES: u64 = 64 << 20;
 pub const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
 /// So many zeros are written ahead of small flushes at a time, and read at a time to see whether a segment is blank.
 pub const SEGMENT_PIECE_BYTES: usize = 128 << 10;
+/// A freed segment waits so long to be written again, unless the disk has less room than this.
+pub const FREED_SEGMENT_KEPT_MS: u64 = 6_000;
+pub const FREED_SEGMENT_ROOM_BYTES: u64 = 4 * DISK_RESERVE_BYTES;
 /// Large files are removed in such pieces; between those of a segment the disk is left to the log for so long.
 pub const REMOVED_AT_ONCE_BYTES: u64 = 4 << 20;
 pub const SEGMENT_REMOVAL_REST_MS: u64 = 12;
@@ -318,6 +321,8 @@ pub const LOG_RETRY_MS: u64 = 1_000;
 /// Snapshots kept on disk, and bytes in a frame of one.
 pub const SNAPSHOTS_KEPT: usize = 2;
 pub const SNAPSHOT_FRAME_BYTES: usize = 256 << 10;
+/// So many tombstones of a queue are written once, for all snapshots that have them.
+pub const TOMBSTONES_A_STRETCH: u64 = 1 << 16;
 /// While a snapshot is written or removed, the disk is left to others for so long at the most, again and again.
 pub const SNAPSHOT_REST_MS: u64 = 8;
 /// Bytes of the log's tail that stay in memory, at the most.

@@ -19,6 +19,7 @@ mod deploy;
 mod ends;
 mod exchange;
 mod failover;
+mod flood;
 mod followers;
 mod full_disk;
 mod harness;

@@ -177,8 +177,7 @@ fn a_leader_crashes_under_load_and_the_same_seed_gives_the_same_bytes() {
 }
 
 /// Where the last flush of a node's log begins. Records say their length at 4 and their flush at 8,
-/// and begin at multiples of 8; their checksum follows from their place, so rubbish is not mistaken
-/// for one here: nothing else was ever written to this disk.
+/// and begin at multiples of 8. They end where the flushes do not go on.
 fn last_flush(disk: &SimDisk) -> (PathBuf, usize) {
     let mut found = None;
     for path in log_files(disk) {
@@ -186,6 +185,9 @@ fn last_flush(disk: &SimDisk) -> (PathBuf, usize) {
         let (mut at, mut flush) = (0, None);
         while let Some(header) = bytes.get(at..at + 20).filter(|header| header.iter().any(|byte| *byte != 0)) {
             let number = u64::from_le_bytes(header[8..16].try_into().expect("8 bytes"));
+            if flush.is_some_and(|flush| !(flush..=flush + 1).contains(&number)) {
+                break;
+            }
             if flush != Some(number) {
                 (flush, found) = (Some(number), Some((path.clone(), at)));
             }

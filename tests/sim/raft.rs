@@ -43,7 +43,13 @@ fn host(node: u64) -> String {
 }
 
 fn wal_options() -> WalOptions {
-    WalOptions { flusher: Flusher::Task, segment_bytes: 256 << 10, first_segment_bytes: 64 << 10, cache_bytes: 8 << 20 }
+    WalOptions {
+        flusher: Flusher::Task,
+        segment_bytes: 256 << 10,
+        first_segment_bytes: 64 << 10,
+        cache_bytes: 8 << 20,
+        secret: Some(7),
+    }
 }
 
 async fn node(node: u64, seed: u64, disk: SimDisk, seen: Seen) -> turmoil::Result {

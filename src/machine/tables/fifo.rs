@@ -82,9 +82,10 @@ impl<T: Clone> Fifo<T> {
         self.pages.get(offset / PAGE)?.get(offset % PAGE)
     }
 
-    /// In order, with positions.
-    pub fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
-        (self.head..).zip(self.pages.iter().flat_map(|page| page.iter()).skip((self.head - self.base) as usize))
+    /// In order, with positions: from one of its positions on, or from its end.
+    pub fn iter_from(&self, position: u64) -> impl Iterator<Item = (u64, &T)> {
+        let offset = (position - self.base) as usize;
+        (position..).zip(self.pages.range(offset / PAGE..).flat_map(|page| page.iter()).skip(offset % PAGE))
     }
 }
 
@@ -105,7 +106,9 @@ mod tests {
         assert_eq!(line.get(head), Some(&head));
         assert_eq!(line.get(head - 1), None);
         assert!([head, 4999].iter().all(|position| line.position(*position as u32 & LOW) == *position));
-        assert_eq!(line.iter().count() as u64, line.len());
+        for from in [head, 2_047, 2_048, 5_000] {
+            assert!(line.iter_from(from).map(|(position, n)| (position, *n)).eq((from..5_000).map(|n| (n, n))));
+        }
         while line.pop().is_some() {}
         assert_eq!(line.len(), 0);
     }

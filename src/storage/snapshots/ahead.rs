@@ -21,10 +21,7 @@ const FRAMES: usize = 16;
 pub fn read<T>(body: &mut Body, read: impl Fn(&mut dyn Read) -> T) -> T {
     let (sender, frames) = sync_channel(FRAMES);
     let made = thread::scope(|scope| {
-        let checked = std::iter::from_fn(|| {
-            body.fill().ok()?;
-            Some(std::mem::take(&mut body.frame)).filter(|frame| !frame.is_empty())
-        });
+        let checked = std::iter::from_fn(|| body.take_frame().ok().filter(|frame| !frame.is_empty()));
         let fetch = move || { checked }.try_for_each(|frame| sender.send(frame));
         thread::Builder::new().name("snapshot-read".into()).spawn_scoped(scope, fetch).ok()?;
         Some(read(&mut Fetched { frames, frame: Bytes::new() }))

@@ -54,7 +54,7 @@ fn what_was_finished_survives_and_the_newest_two_are_kept() {
 fn on_a_real_disk_it_is_whole_wherever_its_frames_end_in_a_page() {
     let home = tempfile::tempdir().expect("a temporary directory");
     let snapshots = Snapshots::open(Arc::new(RealDisk), &home.path().join("snapshots")).expect("opened");
-    let first_frame_ends_a_page = PAGE_BYTES - encode_header(&Meta::default()).len() - FRAME_HEAD_BYTES;
+    let first_frame_ends_a_page = PAGE_BYTES - encode_header(&Meta::default(), &[]).len() - FRAME_HEAD_BYTES;
     for members in (first_frame_ends_a_page - 9..first_frame_ends_a_page + 2).chain([0, 3 * PAGE_BYTES]) {
         let meta = Meta { membership: vec![1; members].into(), ..meta(members as u64 + 1) };
         let state = state(2 * limits::SNAPSHOT_FRAME_BYTES + members % 2);
@@ -212,5 +212,121 @@ fn a_large_one_that_is_read_ahead_is_the_same_and_is_checked_to_its_end() {
             assert!(errors.contains("fails its checksum"), "at {place}, with {most} read: {errors}");
         }
         disk.damage(&path, |bytes| bytes[place] ^= 4);
+    }
+}
+
+fn part(snapshots: &Snapshots, len: usize) -> io::Result<Arc<Part>> {
+    snapshots.write_part(|to| to.write_all(&state(len)))
+}
+
+/// Of `between` bytes of its own before, between and behind its parts.
+fn build_of(snapshots: &Snapshots, index: u64, parts: &[Arc<Part>], between: usize) -> io::Result<Snapshot> {
+    let mut builder = snapshots.build_of(meta(index), parts.to_vec())?;
+    for _ in parts {
+        builder.write_all(&state(between))?;
+        builder.put_part()?;
+    }
+    builder.write_all(&state(between))?;
+    builder.finish()
+}
+
+fn parts_in(disk: &SimDisk) -> Vec<PathBuf> {
+    let names = disk.list(dir()).expect("listed").into_iter();
+    names.filter(|name| name.ends_with(".part")).map(|name| dir().join(name)).collect()
+}
+
+#[test]
+fn parts_are_read_where_they_stand() {
+    const FRAME: usize = limits::SNAPSHOT_FRAME_BYTES;
+    let home = tempfile::tempdir().expect("a temporary directory");
+    let open = || Snapshots::open(Arc::new(RealDisk), &home.path().join("snapshots")).expect("opened");
+    let (snapshots, lens) = (open(), [0, 5, 2 * FRAME + 1]);
+    let parts = lens.map(|len| part(&snapshots, len).expect("written"));
+    for between in [0, 3, FRAME, FRAME + 1] {
+        build_of(&snapshots, between as u64, &parts, between).expect("built");
+        let all = [between, lens[0], between, lens[1], between, lens[2], between].map(state).concat();
+        let found = open().latest().expect("one");
+        assert!(found.state_bytes == all.len() as u64 && body(&found).expect("whole") == all, "{between}");
+    }
+}
+
+#[test]
+fn a_part_stays_while_a_snapshot_or_a_reader_has_it() {
+    let disk = SimDisk::new();
+    let snapshots = open(&disk);
+    let reader = build_of(&snapshots, 1, &[part(&snapshots, 100).expect("written")], 0).expect("built");
+    build(&snapshots, 2, 0).expect("built");
+    build(&snapshots, 3, 0).expect("built");
+    assert_eq!(body(&{ reader }).expect("whole"), state(100));
+    let named = part(&snapshots, 7).expect("written");
+    build_of(&snapshots, 4, &[named], 0).expect("built");
+    assert_eq!(parts_in(&disk).len(), 1);
+
+    let _never_named = part(&snapshots, 9).expect("written");
+    disk.crash(Crash::KeepUnsynced);
+    let snapshots = open(&disk);
+    let new = part(&snapshots, 11).expect("written");
+    assert_eq!(parts_in(&disk).len(), 3, "no number is given again");
+    build_of(&snapshots, 5, &[new], 0).expect("built");
+    assert_eq!(parts_in(&disk).len(), 2);
+    let on_disk: usize =
+        disk.list(dir()).expect("listed").iter().map(|name| disk.content(&dir().join(name)).len()).sum();
+    assert!((on_disk / 2..on_disk).contains(&(snapshots.disk_bytes() as usize)));
+}
+
+#[test]
+fn a_part_that_is_hurt_gone_or_another_is_noticed() {
+    let disk = SimDisk::new();
+    let snapshots = open(&disk);
+    let other = snapshots.write_part(|to| to.write_all(&[1; 20])).expect("written");
+    let path = build_of(&snapshots, 1, &[part(&snapshots, 20).expect("written"), other], 9).expect("built").path;
+    let refusal = |hurt: &dyn Fn(&SimDisk)| {
+        let disk = disk.fork();
+        hurt(&disk);
+        Snapshots::open(Arc::new(disk), dir())
+            .map_or_else(|error| error.to_string(), |found| found.latest_valid().1.concat())
+    };
+    assert_eq!(refusal(&|_| ()), "");
+    let parts = parts_in(&disk);
+    for file in [&path, &parts[0]] {
+        for bit in 0..disk.content(file).len() * 8 {
+            let said = refusal(&|disk| disk.damage(file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8)));
+            assert!(said.contains(&*file.to_string_lossy()), "bit {bit}: {said}");
+        }
+    }
+    assert!(refusal(&|disk| disk.remove(&parts[0]).expect("removed")).contains("0000000001.part"));
+    let second = disk.content(&parts[1]);
+    let swapped = refusal(&|disk| disk.damage(&parts[0], |bytes| bytes.clone_from(&second)));
+    assert!(swapped.contains("it is not the part that its snapshot names"), "{swapped}");
+}
+
+#[test]
+fn a_failure_at_any_operation_leaves_the_parts_of_what_was_finished() {
+    // Each snapshot has a new part, and the one that was new in the snapshot before.
+    let life = |disk: &SimDisk| -> u64 {
+        let Ok(snapshots) = Snapshots::open(Arc::new(disk.clone()), dir()) else { return 0 };
+        let mut parts = Vec::new();
+        let mut next = |index| {
+            parts.drain(..parts.len().saturating_sub(1));
+            parts.push(part(&snapshots, 700 * index as usize)?);
+            build_of(&snapshots, index, &parts, 9)
+        };
+        (1..=5).take_while(|index| next(*index).is_ok()).last().unwrap_or_default()
+    };
+    let disk = SimDisk::new();
+    assert_eq!((life(&disk), parts_in(&disk).len()), (5, 3), "nothing fails");
+    for operation in 0..disk.operations() {
+        for fault in [Fault::Error, Fault::Halt] {
+            for crash in [Crash::KeepUnsynced, Crash::DropUnsynced, Crash::Tear(operation)] {
+                let disk = SimDisk::new();
+                disk.fail(operation, fault);
+                let finished = life(&disk);
+                disk.crash(crash);
+                let stored = open(&disk).inner.stored.lock().clone();
+                let latest = stored.last().and_then(|snapshot| snapshot.meta.last).map_or(0, |last| last.index);
+                let are_whole = stored.iter().all(|snapshot| body(snapshot).is_ok());
+                assert!(latest >= finished && are_whole, "operation {operation}, {fault:?}, {crash:?}");
+            }
+        }
     }
 }

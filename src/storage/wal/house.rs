@@ -1,27 +1,41 @@
 //! The log's housekeeping, off the flush path: the next segment is made ahead, freed ones are
-//! removed. Done by a thread of its own, or by whoever flushes.
+//! recycled or removed. Done by a thread of its own, or by whoever flushes.
 //!
-//! Each segment is twice as large as the one before, up to the limit: a small cluster takes little of the disk.
+//! Each segment is twice as large as the one before, up to the limit: a small cluster takes little of the disk. A freed one is kept
+//! for some seconds, in which a busy log takes it again (`docs/adr/0030`).
+//!
+//! Invariant: a recycled segment gets its name only when the writer goes on in it. So all that is not zeros behind the last
+//! segment with records is one whose first write was torn, or not begun.
 
+use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use tokio::time::Instant;
 
-use super::segment::{self, Segment};
+use super::segment::Segment;
 use super::shared::Shared;
 use crate::storage::disk::{self, Disk};
 use crate::types::limits;
 
+const KEPT: Duration = Duration::from_millis(limits::FREED_SEGMENT_KEPT_MS);
+
+/// Where a log's segments are, and what they are like.
+pub struct Plot {
+    pub disk: Arc<dyn Disk>,
+    pub dir: PathBuf,
+    pub incarnation: u64,
+    pub segment_bytes: u64,
+    pub recycles: bool,
+}
+
 pub struct House {
-    disk: Arc<dyn Disk>,
-    dir: PathBuf,
-    incarnation: u64,
-    segment_bytes: u64,
+    plot: Plot,
     shared: Arc<Shared>,
-    /// Held while a segment is made, so that the writer waits instead of making another.
+    /// Held while a segment is made, so that the writer waits instead of making another. Taken before `chores`.
     ahead: Mutex<Ahead>,
     chores: Mutex<Chores>,
     wake: Condvar,
@@ -38,31 +52,39 @@ struct Ahead {
 #[derive(Default)]
 struct Chores {
     prepare: Option<u32>,
-    /// Oldest first; removed in this order, so that a crash leaves no hole.
-    remove: Vec<Segment>,
+    /// Oldest first; they lose their names in this order, so that a crash leaves no hole.
+    freed: Vec<Segment>,
+    /// Retired ones, each until it is to be removed.
+    kept: VecDeque<(Segment, Instant)>,
     closing: bool,
 }
 
-impl House {
-    pub fn new(
-        disk: Arc<dyn Disk>,
-        dir: PathBuf,
-        incarnation: u64,
-        segment_bytes: u64,
-        shared: Arc<Shared>,
-        (active, ready): (&Segment, Option<Segment>),
-    ) -> Self {
-        let newest_bytes = ready.as_ref().unwrap_or(active).capacity;
-        Self {
-            disk,
-            dir,
-            incarnation,
-            segment_bytes,
-            shared,
-            ahead: Mutex::new(Ahead { ready, taken: active.number, newest_bytes }),
-            chores: Mutex::default(),
-            wake: Condvar::new(),
+impl Chores {
+    /// How long there is nothing to do; None: until somebody asks for something.
+    fn idle_for(&self) -> Option<Duration> {
+        match self.kept.front() {
+            _ if self.closing || !self.freed.is_empty() => Some(Duration::ZERO),
+            Some((_, until)) => Some(until.saturating_duration_since(Instant::now())),
+            None => self.prepare.map(|_| Duration::ZERO),
         }
+    }
+
+    fn next_to_remove(&mut self) -> Option<Segment> {
+        let (closing, now) = (self.closing, Instant::now());
+        self.kept.pop_front_if(|(_, until)| closing || *until <= now).map(|(segment, _)| segment)
+    }
+
+    /// None is made while one is kept, nor for a log that closes.
+    fn next_to_make(&mut self) -> Option<u32> {
+        self.prepare.take_if(|_| self.kept.is_empty() && !self.closing)
+    }
+}
+
+impl House {
+    pub fn new(plot: Plot, shared: Arc<Shared>, active: &Segment, ready: Option<Segment>) -> Self {
+        let newest_bytes = ready.as_ref().unwrap_or(active).capacity;
+        let ahead = Mutex::new(Ahead { ready, taken: active.number, newest_bytes });
+        Self { plot, shared, ahead, chores: Mutex::default(), wake: Condvar::new() }
     }
 
     /// Asks for a segment ahead.
@@ -71,20 +93,25 @@ impl House {
         self.wake.notify_one();
     }
 
-    /// Asks for segments to be removed.
-    pub fn remove(&self, segments: Vec<Segment>) {
+    /// The log needs these no more.
+    pub fn free(&self, segments: Vec<Segment>) {
         if !segments.is_empty() {
-            self.chores.lock().remove.extend(segments);
+            self.chores.lock().freed.extend(segments);
             self.wake.notify_one();
         }
     }
 
-    /// Segment `number` with room for at least `room_bytes`: the one made ahead, or a new one.
+    /// Segment `number` with room for at least `room_bytes`: the one made ahead, a freed one, or a new one.
     pub fn take(&self, number: u32, room_bytes: u64) -> io::Result<Segment> {
+        let Plot { disk, dir, incarnation, .. } = &self.plot;
         let mut ahead = self.ahead.lock();
+        let kept = || self.chores.lock().kept.pop_front_if(|(segment, _)| segment.capacity >= room_bytes);
         let segment = match ahead.ready.take() {
             Some(segment) if segment.number == number && segment.capacity >= room_bytes => segment,
-            _ => self.create(number, ahead.newest_bytes, room_bytes)?,
+            _ => match kept() {
+                Some((segment, _)) => segment.recycle(&**disk, dir, number, *incarnation)?,
+                None => self.create(number, ahead.newest_bytes, room_bytes)?,
+            },
         };
         ahead.taken = number;
         ahead.newest_bytes = segment.capacity;
@@ -92,49 +119,63 @@ impl House {
     }
 
     fn create(&self, number: u32, before_bytes: u64, room_bytes: u64) -> io::Result<Segment> {
-        let grown = before_bytes.saturating_mul(2).min(self.segment_bytes);
+        let Plot { disk, dir, incarnation, segment_bytes, .. } = &self.plot;
+        let grown = before_bytes.saturating_mul(2).min(*segment_bytes);
         let capacity = grown.max(room_bytes.next_multiple_of(4096));
-        Segment::create(&*self.disk, &self.dir, number, capacity, self.incarnation)
+        Segment::create(&**disk, dir, number, capacity, *incarnation)
     }
 
     /// Does what was asked for.
     pub fn work(&self) {
-        self.work_and(|segment| {
-            self.disk.remove(&segment.path)?;
-            self.disk.sync_dir(&self.dir)
-        });
+        self.work_and(|segment| self.plot.disk.remove(&segment.path));
     }
 
     fn work_and(&self, remove: impl Fn(Segment) -> io::Result<()>) {
-        let freed = std::mem::take(&mut self.chores.lock().remove);
-        if let Err(error) = freed.into_iter().try_for_each(remove) {
-            self.shared.fail(&error);
-            return;
+        match self.clear_away(remove) {
+            Ok(()) => self.make_ahead(),
+            Err(error) => self.shared.fail(&error),
         }
-        self.make_ahead();
+    }
+
+    /// Keeps or removes what was freed, and removes what was kept in vain.
+    fn clear_away(&self, remove: impl Fn(Segment) -> io::Result<()>) -> io::Result<()> {
+        let freed = std::mem::take(&mut self.chores.lock().freed);
+        for segment in freed {
+            let segment = segment.retire(&*self.plot.disk, &self.plot.dir)?;
+            match self.may_keep(&segment) {
+                true => self.chores.lock().kept.push_back((segment, Instant::now() + KEPT)),
+                false => remove(segment)?,
+            }
+        }
+        std::iter::from_fn(|| self.chores.lock().next_to_remove()).try_for_each(remove)
+    }
+
+    /// Not one that somebody still reads, nor on a disk that may want its room.
+    fn may_keep(&self, segment: &Segment) -> bool {
+        let Plot { disk, dir, segment_bytes, recycles, .. } = &self.plot;
+        *recycles
+            && segment.capacity == *segment_bytes
+            && Arc::strong_count(&segment.file) == 1
+            && disk.space(dir).is_ok_and(|space| space.free_bytes >= limits::FREED_SEGMENT_ROOM_BYTES)
     }
 
     /// Makes the next segment, if that was asked for. One that cannot be made is no failure yet: the writer tries again when it
     /// needs it, and knows what to say.
     fn make_ahead(&self) {
-        let Some(number) = self.chores.lock().prepare.take() else { return };
+        let Some(number) = self.chores.lock().next_to_make() else { return };
         let mut ahead = self.ahead.lock();
         if ahead.ready.is_none() && number > ahead.taken {
             ahead.ready = self.create(number, ahead.newest_bytes, 0).ok();
         }
     }
 
-    fn remove_slowly(&self, segment: Segment) -> io::Result<()> {
-        // Under its own name it would seem to be cut off, if the node dies meanwhile.
-        let going = segment.path.with_extension(segment::UNFINISHED);
-        self.disk.rename(&segment.path, &going)?;
-        self.disk.sync_dir(&self.dir)?;
-        disk::remove_slowly(&*self.disk, &going, segment.file, || {
+    fn remove_slowly(&self, retired: Segment) -> io::Result<()> {
+        disk::remove_slowly(&*self.plot.disk, &retired.path, retired.file, || {
             // The log may need it before all is gone.
             self.make_ahead();
             let mut chores = self.chores.lock();
             // Once more has been freed, the log grows faster than pieces go: at their pace it would fill the disk.
-            let has_time = chores.remove.is_empty();
+            let has_time = chores.freed.is_empty();
             if has_time {
                 self.rest(&mut chores);
             }
@@ -153,14 +194,14 @@ impl House {
     pub fn run(&self) {
         loop {
             let mut chores = self.chores.lock();
-            while !chores.closing && chores.prepare.is_none() && chores.remove.is_empty() {
-                self.wake.wait(&mut chores);
+            loop {
+                match chores.idle_for() {
+                    Some(Duration::ZERO) => break,
+                    Some(time) => _ = self.wake.wait_for(&mut chores, time),
+                    None => self.wake.wait(&mut chores),
+                }
             }
             let closing = chores.closing;
-            if closing {
-                // A segment ahead is for later; what is freed goes now.
-                chores.prepare = None;
-            }
             drop(chores);
             self.work_and(|segment| self.remove_slowly(segment));
             if closing {
@@ -179,17 +220,60 @@ impl House {
 mod tests {
     use std::collections::BTreeMap;
 
-    use tokio::time::Instant;
-
     use super::*;
     use crate::storage::disk::{RealDisk, SimDisk};
     use crate::storage::wal::index::Index;
+    use crate::storage::wal::segment;
 
     /// With one segment, of this number and size.
     fn house(disk: Arc<dyn Disk>, dir: PathBuf, active: u32, bytes: u64) -> House {
         disk.create_dir(&dir).expect("created");
         let active = Segment::create(&*disk, &dir, active, bytes, 7).expect("created");
-        House::new(disk, dir, 7, bytes, Arc::new(Shared::new(Index::default(), BTreeMap::new())), (&active, None))
+        let plot = Plot { disk, dir, incarnation: 7, segment_bytes: bytes, recycles: false };
+        House::new(plot, Arc::new(Shared::new(Index::default(), BTreeMap::new())), &active, None)
+    }
+
+    /// One that recycles, with segment 9, and what is in its directory.
+    fn thrifty(disk: &SimDisk) -> (House, impl Fn() -> Vec<String>) {
+        let mut house = house(Arc::new(disk.clone()), "/log".into(), 9, 4096);
+        house.plot.recycles = true;
+        let names = || disk.list("/log".as_ref()).expect("listed").into_iter();
+        (house, move || names().map(|name| name.trim_start_matches('0').to_owned()).collect())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_freed_segment_is_the_next_one_unless_it_waits_too_long() {
+        let disk = SimDisk::new();
+        let (house, names) = thrifty(&disk);
+        house.free([1, 2, 3].map(|number| house.create(number, 4096, 0).expect("created")).into());
+        house.prepare(10);
+        house.work();
+        assert_eq!(names(), ["1.new", "2.new", "3.new", "9.wal"], "none is made, and none is named ahead");
+        assert_eq!(house.chores.lock().idle_for(), Some(Duration::from_millis(limits::FREED_SEGMENT_KEPT_MS)));
+        assert!(house.take(10, 4096).expect("taken").is_recycled);
+        assert!(!house.take(11, 4097).expect("taken").is_recycled, "they are too small");
+        house.prepare(12);
+        tokio::time::advance(KEPT).await;
+        house.work();
+        assert_eq!(names(), ["9.wal", "10.wal", "11.wal", "12.wal"]);
+        assert_eq!(house.chores.lock().idle_for(), None);
+    }
+
+    #[test]
+    fn none_is_kept_that_is_read_or_of_another_size_or_in_the_way() {
+        let disk = SimDisk::new();
+        let (house, names) = thrifty(&disk);
+        let make = |number, bytes| house.create(number, 0, bytes).expect("created");
+        let read = make(1, 4096);
+        house.free(vec![read.clone(), make(2, 8192), make(3, 4096)]);
+        house.work();
+        disk.set_capacity(Some(limits::FREED_SEGMENT_ROOM_BYTES));
+        house.free(vec![make(4, 4096)]);
+        house.work();
+        assert_eq!(names(), ["3.new", "9.wal"]);
+        house.close();
+        house.run();
+        assert_eq!(names(), ["9.wal"]);
     }
 
     #[test]
@@ -202,14 +286,14 @@ mod tests {
         let read = make(2);
         let reader = read.file.clone();
         house.prepare(10);
-        house.remove(vec![make(1), read]);
+        house.free(vec![make(1), read]);
         house.work_and(|segment| house.remove_slowly(segment));
         assert_eq!(reader.size().expect("open"), bytes, "somebody reads it");
         assert_eq!(segment::numbers(&*disk, &dir).expect("listed"), [9, 10]);
         house.close();
-        house.remove(vec![make(3)]);
+        house.free(vec![make(3)]);
         house.run();
-        house.remove(vec![make(4)]);
+        house.free(vec![make(4)]);
         house.work();
         assert_eq!(disk.list(&dir).expect("listed").len(), 2);
     }
@@ -227,7 +311,7 @@ mod tests {
             watched.size().expect("open")
         };
         assert_eq!(last_size(make(1)), PIECE);
-        house.remove(vec![make(3)]);
+        house.free(vec![make(3)]);
         assert_eq!(last_size(make(2)), 3 * PIECE);
     }
 

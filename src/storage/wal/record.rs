@@ -8,6 +8,9 @@
 //! everything behind itself up to the payload's end: a record of another segment, of an older log
 //! or at another length does not check. All records of one write share a flush number; the last of
 //! them says so. Zeros where a header would stand mean that nothing was written there.
+//!
+//! Flushes are numbered on from a secret. So what a client puts into a payload cannot pass for a record, though it may stand behind
+//! the end of a recycled segment.
 
 use bytes::Bytes;
 
@@ -218,7 +221,7 @@ impl Encoder {
     }
 
     /// The same as whole pages, and where they go, for a flush at `offset`. Before it stands what earlier flushes left
-    /// in its first page, behind it zeros up to the end of its last (or of the file), where zeros are anyway. A disk
+    /// in its first page, behind it zeros up to the end of its last (or of the file), where nothing counts. A disk
     /// writes no less, and nobody has to read a page to write a part of it.
     pub fn finish_pages(&mut self, offset: u64, capacity: u64) -> (&[u8], u64) {
         self.seal(LAST_OF_FLUSH);
@@ -288,24 +291,28 @@ pub fn all_zero(bytes: &[u8]) -> bool {
 
 static ZEROS: [u8; 4096] = [0; 4096];
 
-/// The lowest flush number past `after` among the valid records behind `from`: what proves that a
-/// bad record before them had been synced. Lengths cannot be trusted there: every place is tried.
+/// The first valid record behind `from` that is of a flush past `after`, and that flush: what proves that a
+/// bad record before it had been synced. Lengths cannot be trusted there: every place is tried.
 pub fn later_flush(bytes: &[u8], from: usize, seed: Seed, after: u64) -> Option<(usize, u64)> {
-    let mut at = from.next_multiple_of(ALIGN);
-    while at < bytes.len() {
-        let window = &bytes[at..bytes.len().min(at + ZEROS.len())];
-        if all_zero(window) {
-            // A record may begin in the window's last bytes: its checksum may be zeros, its type is not.
-            at += ZEROS.len() - HEADER_BYTES.next_multiple_of(ALIGN);
-            continue;
-        }
-        match read(&bytes[at..], seed) {
-            Ok(found) if found.flush > after => return Some((at, found.flush)),
-            _ => at += ALIGN,
-        }
-    }
-    None
+    // No more have room. Only what has such a number is worth a checksum.
+    let later = after + 1..=after + 1 + (bytes.len() / size_of(0)) as u64;
+    let places = (from.next_multiple_of(ALIGN)..=bytes.len().checked_sub(HEADER_BYTES)?).step_by(ALIGN);
+    let mut claims = places.map(|at| (at, u64_at(bytes, at + 8)));
+    claims.find(|(at, flush)| later.contains(flush) && read(&bytes[*at..], seed).is_ok())
 }
+
+/// The number of a new log's first flush, made of a random one that is told to nobody.
+pub fn first_flush(secret: u64) -> u64 {
+    SECRET_FLUSHES + secret % (1 << 63)
+}
+
+/// Whether this is a flush of a log that began so. The first logs began with 1.
+pub fn is_secret(flush: u64) -> bool {
+    flush >= SECRET_FLUSHES
+}
+
+/// No log ever counts so far.
+const SECRET_FLUSHES: u64 = 1 << 56;
 
 fn body(kind: Type, payload: &[u8]) -> Option<Body<'_>> {
     let mut rest = payload;

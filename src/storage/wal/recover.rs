@@ -6,6 +6,8 @@
 //! write, and is dropped. Everything else is damage: nothing is changed, and the error names the
 //! file and the offset. A file shorter than it was made is damage, too: no write of ours, whole or
 //! torn, changes a length.
+//!
+//! What a recycled segment held before is bad records of no later flush: a log that ends in one looks torn there, and loses nothing by it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,6 +17,7 @@ use super::record::{self, Body, Encoder, Seed, State};
 use super::segment::{self, Segment};
 use crate::storage::disk::{Disk, PAGE_BYTES, read_full};
 use crate::storage::error::Error;
+use crate::types::limits;
 
 /// A log as it was found, ready to go on.
 pub struct Recovered {
@@ -29,6 +32,8 @@ pub struct Recovered {
     pub flush: u64,
     /// A segment made ahead that nothing was written to.
     pub ahead: Option<Segment>,
+    /// Segments that were freed, and neither removed nor recycled.
+    pub retired: Vec<Segment>,
 }
 
 /// What is known of a segment that holds records.
@@ -109,11 +114,14 @@ pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64) -> Result<Recovere
     let mut ahead = None;
     if !scan.segments.contains_key(&last) {
         unused.insert(0, open(last)?);
-        scan.active().segment.read_all(&mut bytes)?;
+        let Known { segment, used, .. } = scan.active();
+        segment.read_all(&mut bytes)?;
+        let stop = Stop { file: segment.path.clone(), offset: *used, what: "no valid record begins here" };
+        scan.check_behind(&stop, &bytes, segment.seed)?;
     } else if !unused.is_empty() {
         ahead = Some(unused.remove(0));
     }
-    Ok(Recovered { ahead, ..scan.repair(disk, dir, &bytes, &unused)? })
+    Ok(Recovered { ahead, ..scan.repair(disk, dir, incarnation, &bytes, &unused)? })
 }
 
 fn damaged(file: &Path, offset: u64, what: impl Into<String>) -> Error {
@@ -228,11 +236,15 @@ impl Scan {
 
     /// The rule of the torn tail; `bytes` and `seed` are the last segment's.
     fn check_tail(&self, bytes: &[u8], seed: Seed) -> Result<(), Error> {
-        let Stop { file, offset, what } = &self.stopped;
-        if *offset == 0 && !self.complete {
+        if self.stopped.offset == 0 && !self.complete {
             let before = self.active();
             return Err(damaged(&before.segment.path, before.used, "the flush at its end is not whole"));
         }
+        self.check_behind(&self.stopped, bytes, seed)
+    }
+
+    /// That no later flush follows where the records of a segment end.
+    fn check_behind(&self, Stop { file, offset, what }: &Stop, bytes: &[u8], seed: Seed) -> Result<(), Error> {
         let suspect = self.flush + u64::from(self.complete);
         match record::later_flush(bytes, *offset as usize, seed, suspect) {
             None => Ok(()),
@@ -251,9 +263,18 @@ impl Scan {
 
     /// Clears what is torn, ends its flush, and syncs: what was read may only be in the system's
     /// memory, and from here on it counts as durable. `bytes` are the active segment's; `unused` ones are removed.
-    fn repair(self, disk: &dyn Disk, dir: &Path, bytes: &[u8], unused: &[Segment]) -> Result<Recovered, Error> {
+    fn repair(
+        self,
+        disk: &dyn Disk,
+        dir: &Path,
+        incarnation: u64,
+        bytes: &[u8],
+        unused: &[Segment],
+    ) -> Result<Recovered, Error> {
         let (active, mut offset) = (self.active().segment.clone(), self.active().used);
         let rest = bytes.get(offset as usize..).unwrap_or_default();
+        // No record of a flush begins later.
+        let rest = &rest[..rest.len().min(limits::MAX_FLUSH_BYTES)];
         if !record::all_zero(rest)
             && let Some(dirty) = rest.iter().rposition(|byte| *byte != 0)
         {
@@ -278,13 +299,14 @@ impl Scan {
         for segment in unused.iter().rev() {
             disk.remove(&segment.path)?;
         }
-        Segment::remove_unfinished(disk, dir)?;
+        let first = self.segments.keys().next().copied().unwrap_or(active.number);
+        let retired = Segment::clear_unfinished(disk, dir, first, incarnation)?;
         disk.sync_dir(dir)?;
 
         let mut segments = self.segments;
         if let Some(known) = segments.get_mut(&active.number) {
             known.used = offset;
         }
-        Ok(Recovered { index: self.index, segments, active, offset, page, flush: self.flush + 1, ahead: None })
+        Ok(Recovered { index: self.index, segments, active, offset, page, flush: self.flush + 1, ahead: None, retired })
     }
 }

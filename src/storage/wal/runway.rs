@@ -3,8 +3,9 @@
 //! A new segment has its room on the disk, but nothing is written there: each flush makes the file system note what is written
 //! now, which makes a small one take half as long again. So a flush that runs past what was written takes a piece of zeros along, and those
 //! behind it change nothing but their own bytes. Large flushes do without: the zeros would be as many bytes as the log's own.
+//! A recycled segment needs none.
 //!
-//! Invariant: zeros go only behind the end of the log, where zeros are read anyway. Whatever a crash leaves of them is the same.
+//! Invariant: zeros go only behind the end of the log, where nothing counts. Whatever a crash leaves of them is the same.
 
 use std::io;
 
@@ -34,8 +35,8 @@ impl Runway {
     /// For each flush, before its sync: it has so many bytes, and its last page ends at `flushed`.
     pub fn extend(&mut self, segment: &Segment, flush_bytes: usize, flushed: u64) -> io::Result<()> {
         self.mean_flush_bytes = (self.mean_flush_bytes * (FLUSHES_REMEMBERED - 1) + flush_bytes) / FLUSHES_REMEMBERED;
-        let has_zeros = (segment.number, flushed) <= self.end;
-        if has_zeros || flushed == segment.capacity || self.mean_flush_bytes > SMALL_FLUSH_BYTES {
+        let is_written = segment.is_recycled || (segment.number, flushed) <= self.end;
+        if is_written || flushed == segment.capacity || self.mean_flush_bytes > SMALL_FLUSH_BYTES {
             return Ok(());
         }
         let end = segment.capacity.min(flushed + ZEROS.0.len() as u64);

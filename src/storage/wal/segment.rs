@@ -1,4 +1,4 @@
-//! A segment: one file of the log, of its full length and of zeros before anything is written.
+//! A segment: one file of the log, of its full length before anything is written: zeros, or what a freed one held.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use crate::types::limits;
 
 const SUFFIX: &str = ".wal";
 /// What is not whole yet, or no longer: a segment under its own name is.
-pub const UNFINISHED: &str = "new";
+const UNFINISHED: &str = "new";
 
 /// An open segment.
 #[derive(Clone)]
@@ -20,6 +20,8 @@ pub struct Segment {
     pub file: Arc<dyn File>,
     pub capacity: u64,
     pub seed: Seed,
+    /// It is known to have been another segment before.
+    pub is_recycled: bool,
 }
 
 pub fn path(dir: &Path, number: u32) -> PathBuf {
@@ -48,7 +50,7 @@ impl Segment {
         match created {
             Ok(file) => {
                 let seed = Seed::new(number.into(), incarnation);
-                Ok(Self { number, path, file, capacity, seed })
+                Ok(Self { number, path, file, capacity, seed, is_recycled: false })
             }
             Err(error) => {
                 // The first error is the one to tell; the next attempt truncates the file anyway.
@@ -58,20 +60,48 @@ impl Segment {
         }
     }
 
-    /// Removes what creations and removals left that a crash cut short.
-    pub fn remove_unfinished(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let ends = format!(".{UNFINISHED}");
-        for name in disk.list(dir)?.iter().filter(|name| name.ends_with(&ends)) {
-            disk.remove(&dir.join(name))?;
+    /// Takes a freed segment's name from it, durably: it is no part of the log, whatever is done to it afterwards.
+    pub fn retire(self, disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
+        let path = self.path.with_extension(UNFINISHED);
+        if path != self.path {
+            disk.rename(&self.path, &path)?;
+            disk.sync_dir(dir)?;
         }
-        Ok(())
+        Ok(Self { path, ..self })
+    }
+
+    /// Makes a retired segment the one of a later number, durable with its name. What it holds does not check under that.
+    pub fn recycle(self, disk: &dyn Disk, dir: &Path, number: u32, incarnation: u64) -> io::Result<Self> {
+        let path = path(dir, number);
+        disk.rename(&self.path, &path)?;
+        disk.sync_dir(dir)?;
+        Ok(Self { number, path, seed: Seed::new(number.into(), incarnation), is_recycled: true, ..self })
+    }
+
+    /// Removes what creations left that a crash cut short, and answers the retired segments, which are those before `first`: to
+    /// remove them takes long.
+    pub fn clear_unfinished(disk: &dyn Disk, dir: &Path, first: u32, incarnation: u64) -> io::Result<Vec<Self>> {
+        let (ends, mut retired) = (format!(".{UNFINISHED}"), Vec::new());
+        for name in disk.list(dir)? {
+            match name.strip_suffix(&ends).map(str::parse) {
+                Some(Ok(number)) if number < first => {
+                    retired.push(Self::at(disk, dir.join(name), number, incarnation)?)
+                }
+                Some(_) => disk.remove(&dir.join(name))?,
+                None => {}
+            }
+        }
+        Ok(retired)
     }
 
     pub fn open(disk: &dyn Disk, dir: &Path, number: u32, incarnation: u64) -> io::Result<Self> {
-        let path = path(dir, number);
+        Self::at(disk, path(dir, number), number, incarnation)
+    }
+
+    fn at(disk: &dyn Disk, path: PathBuf, number: u32, incarnation: u64) -> io::Result<Self> {
         let file = disk.open(&path)?;
         let capacity = file.size()?;
-        Ok(Self { number, path, file, capacity, seed: Seed::new(number.into(), incarnation) })
+        Ok(Self { number, path, file, capacity, seed: Seed::new(number.into(), incarnation), is_recycled: false })
     }
 
     /// Whether it holds nothing but zeros. One that was written to is seen by its first piece.

@@ -2,6 +2,7 @@
 
 mod bounds;
 mod damage;
+mod recycling;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use crate::storage::log::Kind;
 use crate::storage::memory::MemoryLog;
 
 const INCARNATION: u64 = 0x5eed;
+const SECRET: u64 = 0x005e_c2e7_005e_c2e7;
 
 fn dir() -> &'static Path {
     Path::new("/log")
@@ -29,6 +31,7 @@ fn inline(segment_bytes: u64) -> Options {
         first_segment_bytes: segment_bytes,
         // Little enough that most reads go to the file.
         cache_bytes: 500,
+        secret: Some(SECRET),
     }
 }
 

@@ -247,7 +247,7 @@ impl Writer {
         if batch.appended_bytes > 0 {
             self.shared.room.notify_waiters();
         }
-        self.house.remove(freed);
+        self.house.free(freed);
     }
 
     /// Goes on in the next segment, which begins with the state so far.

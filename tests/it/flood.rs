@@ -1,0 +1,67 @@
+//! A lasting flood: log segments are written again, and snapshots share their tombstones. Nodes are killed in the midst of it.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use wharf::client::{Completion, Failure, NewPackage, QueueSettings};
+use wharf::testkit::cluster::Options;
+use wharf::testkit::wait;
+use wharf::types::limits::TOMBSTONES_A_STRETCH as STRETCH;
+
+use super::harness::{QUEUE, SOON, Scene, binary, duration};
+
+fn package(id: u64) -> NewPackage {
+    NewPackage::new(QUEUE, vec![b'x'; 256]).with_id(id.to_string())
+}
+
+/// Until all of them are completed.
+async fn flood(scene: &Scene, ids: Range<u64>) {
+    let submitter = scene.client.submitter().timeout(SOON).build();
+    for id in ids.clone() {
+        submitter.submit(package(id)).await.expect("the submitter takes it");
+    }
+    submitter.close().await;
+    let done = || async { (scene.client.get_queue(QUEUE).await.ok()?.stats?.completed == ids.end).then_some(()) };
+    wait::until("all are completed", SOON, done).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_come_back_from_recycled_segments_and_shared_tombstones() {
+    let configure = Arc::new(|config: &mut wharf::config::Config| {
+        config.raft.snapshot_every = ByteSize::mib(8);
+        config.raft.log_keep = ByteSize::mib(1);
+        config.limits.log_segment = ByteSize::mib(4);
+    });
+    let mut scene = Scene::with(Options { configure, ..Options::new(binary()) }).await;
+    let dedup_window = duration(Duration::from_secs(3_600));
+    let settings = QueueSettings { keep_finished_count: Some(0), dedup_window, ..QueueSettings::default() };
+    scene.client.create_queue(QUEUE, settings).await.expect("the queue is made");
+    let worker = scene.client.worker([QUEUE]).max_in_flight(256).build();
+    let worker = tokio::spawn(worker.run_inline(|_| Ok::<_, Failure>(Completion::default())));
+
+    let away = scene.cluster.follower().await.unwrap();
+    for round in 0..4 {
+        flood(&scene, round * STRETCH..(round + 1) * STRETCH).await;
+        for node in scene.cluster.ids().into_iter().filter(|node| (round, *node) != (1, away)) {
+            scene.client.take_snapshot(scene.cluster.addr(node).unwrap()).await.expect("a snapshot is written");
+        }
+        match round {
+            // It needs the leader's snapshot, and then writes its own of another machine than before.
+            0 => scene.cluster.freeze(away).unwrap(),
+            1 => scene.cluster.thaw(away).unwrap(),
+            _ => {
+                scene.cluster.kill_all().await.unwrap();
+                scene.cluster.restart_all().await.unwrap();
+            }
+        }
+        if round > 0 {
+            scene.cluster.check_agreement().await.expect("the nodes agree");
+        }
+    }
+    for id in (0..4 * STRETCH).step_by(9_973) {
+        assert!(scene.client.submit(package(id)).await.expect("it is answered").duplicate, "{id} is forgotten");
+    }
+    worker.abort();
+}
