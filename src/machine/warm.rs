@@ -12,6 +12,8 @@ use crate::types::fetch::fetch_line;
 
 /// So many packages are worked on while one wait for memory passes.
 const LEAD: usize = 4;
+/// Ids that are asked for together, and as many ahead.
+const IDS_AT_ONCE: usize = 8;
 /// Packages that are asked for together: so few that nothing of them has left the caches when the last one has its turn.
 const AT_ONCE: usize = 64;
 /// A row is long from so many on.
@@ -89,10 +91,14 @@ impl Machine {
         Coming::default()
     }
 
-    /// Before each of these packages is submitted into this queue.
+    /// Before each of these packages is submitted into this queue. Among millions of ids even to ask waits, for the page tables:
+    /// several at once wait together.
     #[inline(always)]
     pub(super) fn warm_submit(&self, queue: QueueNo, packages: &[WrittenPackage<'_>], turn: usize) {
-        packages.get(turn + LEAD).inspect(|new| self.index.line(queue).ids.fetch(new.named.hash));
+        if turn.is_multiple_of(IDS_AT_ONCE) {
+            let (ids, asked) = (&self.index.line(queue).ids, if turn == 0 { 0 } else { turn + IDS_AT_ONCE });
+            packages.iter().take(turn + 2 * IDS_AT_ONCE).skip(asked).for_each(|new| ids.fetch(new.named.hash));
+        }
     }
 
     /// What removing a tombstone will touch that stands a little behind this one.

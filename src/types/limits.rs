@@ -447,7 +447,7 @@ pub const SPARE_HEDGE_MS: u64 = 2;
 pub const SPARE_AGAIN_MS: u64 = 100;
 /// Under a load of large entries it gets them so much later, committed or not, and of so many bytes, at most.
 pub const SPARE_HEAVY_HOLD_MS: u64 = 12;
-pub const SPARE_HEAVY_HOLD_BYTES: usize = MAX_APPEND_BYTES as usize;
+pub const SPARE_HEAVY_HOLD_BYTES: usize = 1 << 20;
 /// HTTP/2 between nodes.
 pub const PEER_STREAM_WINDOW_BYTES: u32 = 8 << 20;
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 16 << 20;

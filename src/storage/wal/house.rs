@@ -62,11 +62,10 @@ struct Chores {
 impl Chores {
     /// How long there is nothing to do; None: until somebody asks for something.
     fn idle_for(&self) -> Option<Duration> {
-        match self.kept.front() {
-            _ if self.closing || !self.freed.is_empty() => Some(Duration::ZERO),
-            Some((_, until)) => Some(until.saturating_duration_since(Instant::now())),
-            None => self.prepare.map(|_| Duration::ZERO),
+        if self.closing || self.prepare.is_some() || !self.freed.is_empty() {
+            return Some(Duration::ZERO);
         }
+        self.kept.front().map(|(_, until)| until.saturating_duration_since(Instant::now()))
     }
 
     fn next_to_remove(&mut self) -> Option<Segment> {
@@ -74,9 +73,9 @@ impl Chores {
         self.kept.pop_front_if(|(_, until)| closing || *until <= now).map(|(segment, _)| segment)
     }
 
-    /// None is made while one is kept, nor for a log that closes.
+    /// None is made for a log that closes.
     fn next_to_make(&mut self) -> Option<u32> {
-        self.prepare.take_if(|_| self.kept.is_empty() && !self.closing)
+        self.prepare.take().filter(|_| !self.closing)
     }
 }
 
@@ -103,19 +102,23 @@ impl House {
 
     /// Segment `number` with room for at least `room_bytes`: the one made ahead, a freed one, or a new one.
     pub fn take(&self, number: u32, room_bytes: u64) -> io::Result<Segment> {
-        let Plot { disk, dir, incarnation, .. } = &self.plot;
         let mut ahead = self.ahead.lock();
-        let kept = || self.chores.lock().kept.pop_front_if(|(segment, _)| segment.capacity >= room_bytes);
         let segment = match ahead.ready.take() {
             Some(segment) if segment.number == number && segment.capacity >= room_bytes => segment,
-            _ => match kept() {
-                Some((segment, _)) => segment.recycle(&**disk, dir, number, *incarnation)?,
-                None => self.create(number, ahead.newest_bytes, room_bytes)?,
-            },
+            _ => self.obtain(number, ahead.newest_bytes, room_bytes)?,
         };
+        let segment = segment.name(&*self.plot.disk, &self.plot.dir)?;
         ahead.taken = number;
         ahead.newest_bytes = segment.capacity;
         Ok(segment)
+    }
+
+    fn obtain(&self, number: u32, before_bytes: u64, room_bytes: u64) -> io::Result<Segment> {
+        let kept = self.chores.lock().kept.pop_front_if(|(segment, _)| segment.capacity >= room_bytes);
+        match kept {
+            Some((segment, _)) => segment.recycle(&*self.plot.disk, &self.plot.dir, number, self.plot.incarnation),
+            None => self.create(number, before_bytes, room_bytes),
+        }
     }
 
     fn create(&self, number: u32, before_bytes: u64, room_bytes: u64) -> io::Result<Segment> {
@@ -165,7 +168,7 @@ impl House {
         let Some(number) = self.chores.lock().next_to_make() else { return };
         let mut ahead = self.ahead.lock();
         if ahead.ready.is_none() && number > ahead.taken {
-            ahead.ready = self.create(number, ahead.newest_bytes, 0).ok();
+            ahead.ready = self.obtain(number, ahead.newest_bytes, 0).ok();
         }
     }
 
@@ -248,12 +251,12 @@ mod tests {
         house.free([1, 2, 3].map(|number| house.create(number, 4096, 0).expect("created")).into());
         house.prepare(10);
         house.work();
-        assert_eq!(names(), ["1.new", "2.new", "3.new", "9.wal"], "none is made, and none is named ahead");
+        assert_eq!(names(), ["2.new", "3.new", "9.wal", "10.new"], "none is made, and none is named ahead");
         assert_eq!(house.chores.lock().idle_for(), Some(Duration::from_millis(limits::FREED_SEGMENT_KEPT_MS)));
         assert!(house.take(10, 4096).expect("taken").is_recycled);
         assert!(!house.take(11, 4097).expect("taken").is_recycled, "they are too small");
-        house.prepare(12);
         tokio::time::advance(KEPT).await;
+        house.prepare(12);
         house.work();
         assert_eq!(names(), ["9.wal", "10.wal", "11.wal", "12.wal"]);
         assert_eq!(house.chores.lock().idle_for(), None);

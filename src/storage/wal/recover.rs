@@ -65,7 +65,10 @@ struct Stop {
 /// Reads the log in `dir`, repairs a torn tail, and makes all of it durable.
 pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64) -> Result<Recovered, Error> {
     let mut numbers = segment::numbers(disk, dir)?;
-    if let Some(gap) = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
+    // One that waits to be the next shows, too, that the one before it had its name.
+    let waits = segment::unfinished_numbers(disk, dir)?.pop().filter(|number| Some(number) > numbers.last());
+    let all: Vec<u32> = numbers.iter().copied().chain(waits).collect();
+    if let Some(gap) = all.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
         return Err(damaged(&segment::path(dir, gap[0] + 1), 0, "the segment is missing, later ones are there"));
     }
     let open = |number: u32| -> Result<Segment, Error> {
@@ -296,12 +299,13 @@ impl Scan {
             return Err(damaged(&active.path, offset, "the file ends before what was read of it"));
         }
 
-        for segment in unused.iter().rev() {
-            disk.remove(&segment.path)?;
-        }
+        // From the last on, so that a crash leaves no gap.
         let first = self.segments.keys().next().copied().unwrap_or(active.number);
         let retired = Segment::clear_unfinished(disk, dir, first, incarnation)?;
-        disk.sync_dir(dir)?;
+        for segment in unused.iter().rev() {
+            disk.remove(&segment.path)?;
+            disk.sync_dir(dir)?;
+        }
 
         let mut segments = self.segments;
         if let Some(known) = segments.get_mut(&active.number) {

@@ -10,7 +10,7 @@ use crate::types::limits;
 
 const SUFFIX: &str = ".wal";
 /// What is not whole yet, or no longer: a segment under its own name is.
-const UNFINISHED: &str = "new";
+const UNFINISHED: &str = ".new";
 
 /// An open segment.
 #[derive(Clone)]
@@ -28,10 +28,23 @@ pub fn path(dir: &Path, number: u32) -> PathBuf {
     dir.join(format!("{number:010}{SUFFIX}"))
 }
 
+fn unfinished(dir: &Path, number: u32) -> PathBuf {
+    dir.join(format!("{number:010}{UNFINISHED}"))
+}
+
 /// The numbers of the segments in a directory, ascending. Other names are not ours.
 pub fn numbers(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<u32>> {
+    numbers_with(disk, dir, SUFFIX)
+}
+
+/// The same of what is no segment yet, or no longer.
+pub fn unfinished_numbers(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<u32>> {
+    numbers_with(disk, dir, UNFINISHED)
+}
+
+fn numbers_with(disk: &dyn Disk, dir: &Path, suffix: &str) -> io::Result<Vec<u32>> {
     let names = disk.list(dir)?;
-    let mut numbers: Vec<u32> = names.iter().filter_map(|name| name.strip_suffix(SUFFIX)?.parse().ok()).collect();
+    let mut numbers: Vec<u32> = names.iter().filter_map(|name| name.strip_suffix(suffix)?.parse().ok()).collect();
     numbers.sort_unstable();
     Ok(numbers)
 }
@@ -40,8 +53,7 @@ impl Segment {
     /// Makes a segment of zeros, durable with its name. What a failed attempt left is removed, so
     /// that a full disk is not made fuller.
     pub fn create(disk: &dyn Disk, dir: &Path, number: u32, capacity: u64, incarnation: u64) -> io::Result<Self> {
-        let path = path(dir, number);
-        let unfinished = path.with_extension(UNFINISHED);
+        let (path, unfinished) = (path(dir, number), unfinished(dir, number));
         let created = disk.create_zeroed(&unfinished, capacity).and_then(|file| {
             disk.rename(&unfinished, &path)?;
             disk.sync_dir(dir)?;
@@ -62,7 +74,23 @@ impl Segment {
 
     /// Takes a freed segment's name from it, durably: it is no part of the log, whatever is done to it afterwards.
     pub fn retire(self, disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
-        let path = self.path.with_extension(UNFINISHED);
+        let path = unfinished(dir, self.number);
+        self.rename(disk, dir, path)
+    }
+
+    /// Gives a retired segment a later number, but not its name yet. What it holds does not check under that number.
+    pub fn recycle(self, disk: &dyn Disk, dir: &Path, number: u32, incarnation: u64) -> io::Result<Self> {
+        let seed = Seed::new(number.into(), incarnation);
+        Self { number, seed, is_recycled: true, ..self }.rename(disk, dir, unfinished(dir, number))
+    }
+
+    /// Gives it its name, durably, if it lacks that.
+    pub fn name(self, disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
+        let path = path(dir, self.number);
+        self.rename(disk, dir, path)
+    }
+
+    fn rename(self, disk: &dyn Disk, dir: &Path, path: PathBuf) -> io::Result<Self> {
         if path != self.path {
             disk.rename(&self.path, &path)?;
             disk.sync_dir(dir)?;
@@ -70,27 +98,16 @@ impl Segment {
         Ok(Self { path, ..self })
     }
 
-    /// Makes a retired segment the one of a later number, durable with its name. What it holds does not check under that.
-    pub fn recycle(self, disk: &dyn Disk, dir: &Path, number: u32, incarnation: u64) -> io::Result<Self> {
-        let path = path(dir, number);
-        disk.rename(&self.path, &path)?;
-        disk.sync_dir(dir)?;
-        Ok(Self { number, path, seed: Seed::new(number.into(), incarnation), is_recycled: true, ..self })
-    }
-
-    /// Removes what creations left that a crash cut short, and answers the retired segments, which are those before `first`: to
-    /// remove them takes long.
+    /// Removes what was to become a segment, and answers the retired ones, which are those before `first`: to remove them takes long.
     pub fn clear_unfinished(disk: &dyn Disk, dir: &Path, first: u32, incarnation: u64) -> io::Result<Vec<Self>> {
-        let (ends, mut retired) = (format!(".{UNFINISHED}"), Vec::new());
-        for name in disk.list(dir)? {
-            match name.strip_suffix(&ends).map(str::parse) {
-                Some(Ok(number)) if number < first => {
-                    retired.push(Self::at(disk, dir.join(name), number, incarnation)?)
-                }
-                Some(_) => disk.remove(&dir.join(name))?,
-                None => {}
+        let mut retired = Vec::new();
+        for number in unfinished_numbers(disk, dir)? {
+            match number < first {
+                true => retired.push(Self::at(disk, unfinished(dir, number), number, incarnation)?),
+                false => disk.remove(&unfinished(dir, number))?,
             }
         }
+        disk.sync_dir(dir)?;
         Ok(retired)
     }
 

@@ -108,3 +108,12 @@ fn a_segment_that_was_just_begun_hides_no_damage_in_the_one_before() {
     let refused = open(&disk, inline(SEGMENT)).err().expect("refused").to_string();
     assert!(refused.contains(&format!("0000000001.wal is damaged at offset {second}")), "{refused}");
 }
+
+#[test]
+fn a_last_segment_that_is_gone_is_missed() {
+    let disk = SimDisk::new();
+    drop(worn(&disk, inline(SEGMENT), &[7; 3_000]));
+    disk.remove(&segment::path(dir(), 7)).expect("removed");
+    let refused = open(&disk, inline(SEGMENT)).err().expect("refused").to_string();
+    assert!(refused.contains("0000000007.wal is damaged at offset 0: the segment is missing"), "{refused}");
+}
