@@ -494,6 +494,18 @@ mod tests {
         assert_eq!([3, 10, 11].map(seen), [(true, 7), (true, 0), (true, 0)]);
     }
 
+    /// The same stretch may be other tombstones there.
+    #[test]
+    fn what_was_written_of_one_machine_does_not_count_for_the_next() {
+        use crate::storage::{disk::SimDisk, memory::MemoryLog, snapshots};
+        let files = snapshots::Snapshots::open(Arc::new(SimDisk::new()), "/snapshots".as_ref()).expect("opened");
+        let kept = files.build(snapshots::Meta::default()).and_then(snapshots::Builder::finish).expect("written");
+        let mut adapter = Adapter::new(state(None).0, Arc::new(Shelf::new(files)), Arc::new(MemoryLog::new()));
+        let before = Arc::clone(&adapter.written);
+        adapter.resume(&kept, Machine::new()).expect("resumed");
+        assert!(!Arc::ptr_eq(&before, &adapter.written));
+    }
+
     fn started(term: u64, node: NodeId) -> Batch {
         let op = Some(Op::LeaderStarted(LeaderStarted { term, node }));
         Batch { commands: vec![Command { op }], ..Batch::default() }

@@ -64,4 +64,5 @@ async fn nodes_come_back_from_recycled_segments_and_shared_tombstones() {
         assert!(scene.client.submit(package(id)).await.expect("it is answered").duplicate, "{id} is forgotten");
     }
     worker.abort();
+    assert!(scene.cluster.log(away).unwrap().contains("installed a snapshot from the leader"));
 }

@@ -69,8 +69,17 @@ impl Chores {
     }
 
     fn next_to_remove(&mut self) -> Option<Segment> {
-        let (closing, now) = (self.closing, Instant::now());
-        self.kept.pop_front_if(|(_, until)| closing || *until <= now).map(|(segment, _)| segment)
+        let (_, until) = self.kept.front()?;
+        (self.closing || *until <= Instant::now()).then(|| self.oldest_kept())?
+    }
+
+    fn next_to_recycle(&mut self, room_bytes: u64) -> Option<Segment> {
+        let (segment, _) = self.kept.front()?;
+        (segment.capacity >= room_bytes).then(|| self.oldest_kept())?
+    }
+
+    fn oldest_kept(&mut self) -> Option<Segment> {
+        self.kept.pop_front().map(|(segment, _)| segment)
     }
 
     /// None is made for a log that closes.
@@ -114,9 +123,9 @@ impl House {
     }
 
     fn obtain(&self, number: u32, before_bytes: u64, room_bytes: u64) -> io::Result<Segment> {
-        let kept = self.chores.lock().kept.pop_front_if(|(segment, _)| segment.capacity >= room_bytes);
+        let kept = self.chores.lock().next_to_recycle(room_bytes);
         match kept {
-            Some((segment, _)) => segment.recycle(&*self.plot.disk, &self.plot.dir, number, self.plot.incarnation),
+            Some(segment) => segment.recycle(&*self.plot.disk, &self.plot.dir, number, self.plot.incarnation),
             None => self.create(number, before_bytes, room_bytes),
         }
     }
