@@ -41,7 +41,7 @@ async fn nodes_come_back_from_recycled_segments_and_shared_tombstones() {
     let worker = scene.client.worker([QUEUE]).max_in_flight(256).build();
     let worker = tokio::spawn(worker.run_inline(|_| Ok::<_, Failure>(Completion::default())));
 
-    let away = scene.cluster.follower().await.unwrap();
+    let (away, mut missed) = (scene.cluster.follower().await.unwrap(), 0);
     for round in 0..4 {
         flood(&scene, round * STRETCH..(round + 1) * STRETCH).await;
         for node in scene.cluster.ids().into_iter().filter(|node| (round, *node) != (1, away)) {
@@ -49,8 +49,16 @@ async fn nodes_come_back_from_recycled_segments_and_shared_tombstones() {
         }
         match round {
             // It needs the leader's snapshot, and then writes its own of another machine than before.
-            0 => scene.cluster.freeze(away).unwrap(),
-            1 => scene.cluster.thaw(away).unwrap(),
+            0 => {
+                scene.cluster.kill(away).await.unwrap();
+                missed = scene.client.fingerprint().await.expect("an entry is made");
+            }
+            1 => {
+                let leader = scene.cluster.leader().await.unwrap();
+                let gone = || async { (scene.cluster.status(leader).await.ok()?.purged_index > missed).then_some(()) };
+                wait::until("the leader's log has let go of what it missed", SOON, gone).await.unwrap();
+                scene.cluster.restart(away).await.unwrap();
+            }
             _ => {
                 scene.cluster.kill_all().await.unwrap();
                 scene.cluster.restart_all().await.unwrap();
