@@ -164,7 +164,7 @@ pub fn command() -> clap::Command {
 pub fn obey(matches: &ArgMatches) -> ExitCode {
     let told = Told {
         patient: matches.value_source("timeout") != Some(ValueSource::DefaultValue),
-        addr: matches.value_source("addr") == Some(ValueSource::CommandLine),
+        addr: matches.value_source("addr"),
     };
     let cli = Cli::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
     match run(cli, told) {
@@ -187,8 +187,8 @@ pub fn obey(matches: &ArgMatches) -> ExitCode {
 struct Told {
     /// A `--timeout`: a cluster that is about to start is waited for.
     patient: bool,
-    /// An `--addr`, on the command line itself.
-    addr: bool,
+    /// Where the cluster's address comes from.
+    addr: Option<ValueSource>,
 }
 
 fn run(cli: Cli, told: Told) -> anyhow::Result<Exit> {

@@ -72,6 +72,7 @@ impl Maintenance {
         let metrics = self.raft.metrics();
         let mut asked: Option<(Option<u64>, Instant)> = None;
         let mut purged = None;
+        let mut lost = BTreeSet::new();
         loop {
             sleep(LOOK_EVERY).await;
             let view = metrics.borrow_watched().clone();
@@ -104,6 +105,7 @@ impl Maintenance {
                 }
             }
             self.look_at_peers().await;
+            self.tell_of_lost_peers(&mut lost);
             self.look_at_disk().await;
             self.look_at_clocks();
         }
@@ -156,6 +158,19 @@ impl Maintenance {
             commands.join("; ")
         );
         self.alarm("NODE_WIPED", (!wiped.is_empty()).then_some(message));
+    }
+
+    /// Once when a member that has answered does so no more, and once when it is back.
+    fn tell_of_lost_peers(&self, lost: &mut BTreeSet<NodeId>) {
+        let members = self.peers.members();
+        lost.retain(|node| members.iter().any(|peer| peer.node == *node));
+        for PeerView { node: peer, member, heard, reachable, .. } in members {
+            if reachable && lost.remove(&peer) {
+                tracing::info!(peer, "a member answers again");
+            } else if !reachable && heard.is_some() && lost.insert(peer) {
+                tracing::warn!(peer, addr = member.peer_addr, "a member does not answer");
+            }
+        }
     }
 
     async fn probe(&self, peer: PeerView) -> Option<Word> {

@@ -25,7 +25,9 @@ const FIELDS: &[&str] = &[
 /// Runs it, and checks that all fields are there, and that those and no others are null.
 async fn bench(args: &[&str], nulls: &[&str]) -> Value {
     // Names nobody: the bench has a cluster of its own unless it is told on its command line.
-    let report = wharf("127.0.0.1:9", &[&["bench", "--json"], args].concat()).await.json();
+    let ran = wharf("127.0.0.1:9", &[&["bench", "--json"], args].concat()).await;
+    assert!(ran.err.contains("WHARF_ADDR is left alone"), "{}", ran.err);
+    let report = ran.json();
     let object = report.as_object().expect("an object");
     let mut names: Vec<&str> = object.keys().map(String::as_str).collect();
     let mut fields = FIELDS.to_vec();

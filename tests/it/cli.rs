@@ -22,7 +22,7 @@ pub struct Ran {
     verb: String,
     exit: i32,
     out: String,
-    err: String,
+    pub err: String,
 }
 
 impl Ran {

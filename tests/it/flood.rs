@@ -1,6 +1,10 @@
 //! A lasting flood: log segments are written again, and snapshots share their tombstones. Nodes are killed in the midst of it.
 
+use std::collections::BTreeMap;
+use std::fs::File;
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +31,25 @@ async fn flood(scene: &Scene, ids: Range<u64>) {
     wait::until("all are completed", SOON, done).await.unwrap();
 }
 
+/// The segments that were seen, by inode. They are held open, so that no new file gets the inode of one.
+#[derive(Default)]
+struct Segments {
+    seen: BTreeMap<u64, (PathBuf, File)>,
+    recycled: usize,
+}
+
+impl Segments {
+    fn look(&mut self, log: &Path) {
+        let paths = std::fs::read_dir(log).unwrap().map(|entry| entry.unwrap().path());
+        for path in paths.filter(|path| path.extension() == Some("wal".as_ref())) {
+            // It may have been freed this moment.
+            let Ok(file) = File::open(&path) else { continue };
+            let before = self.seen.insert(file.metadata().unwrap().ino(), (path.clone(), file));
+            self.recycled += usize::from(before.is_some_and(|(before, _)| before != path));
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_come_back_from_recycled_segments_and_shared_tombstones() {
     let configure = Arc::new(|config: &mut wharf::config::Config| {
@@ -42,8 +65,12 @@ async fn nodes_come_back_from_recycled_segments_and_shared_tombstones() {
     let worker = tokio::spawn(worker.run_inline(|_| Ok::<_, Failure>(Completion::default())));
 
     let (away, mut missed) = (scene.cluster.follower().await.unwrap(), 0);
+    let mut segments = Segments::default();
     for round in 0..4 {
         flood(&scene, round * STRETCH..(round + 1) * STRETCH).await;
+        for node in scene.cluster.ids() {
+            segments.look(&scene.cluster.dir().join(format!("node-{node}/data/log")));
+        }
         for node in scene.cluster.ids().into_iter().filter(|node| (round, *node) != (1, away)) {
             scene.client.take_snapshot(scene.cluster.addr(node).unwrap()).await.expect("a snapshot is written");
         }
@@ -72,5 +99,6 @@ async fn nodes_come_back_from_recycled_segments_and_shared_tombstones() {
         assert!(scene.client.submit(package(id)).await.expect("it is answered").duplicate, "{id} is forgotten");
     }
     worker.abort();
+    assert!(segments.recycled > 0, "none of {} segments was written again", segments.seen.len());
     assert!(scene.cluster.log(away).unwrap().contains("installed a snapshot from the leader"));
 }

@@ -88,3 +88,16 @@ async fn submits_through_followers_while_the_leader_dies() {
     worker.finish(SOON).await.expect("the worker ends with the work");
     scene.judge_to_the_end(keys).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_logs_once_that_a_member_is_gone_and_that_it_is_back() {
+    let mut scene = Scene::new().await;
+    let (leader, follower) = (scene.cluster.leader().await.unwrap(), scene.cluster.follower().await.unwrap());
+    let (gone, back) = (format!("does not answer peer={follower}"), format!("answers again peer={follower}"));
+    let told = |scene: &Scene, what: &str| scene.cluster.log(leader).unwrap().matches(what).count();
+    scene.cluster.kill(follower).await.unwrap();
+    wait::until("it is missed", SOON, || async { (told(&scene, &gone) > 0).then_some(()) }).await.unwrap();
+    scene.cluster.restart(follower).await.unwrap();
+    wait::until("it is back", SOON, || async { (told(&scene, &back) > 0).then_some(()) }).await.unwrap();
+    assert_eq!((told(&scene, &gone), told(&scene, &back)), (1, 1));
+}

@@ -24,6 +24,7 @@ use std::time::Duration;
 use anyhow::Context;
 use bytesize::ByteSize;
 use clap::Args;
+use clap::parser::ValueSource;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -179,9 +180,13 @@ pub struct Bench {
 }
 
 impl Bench {
-    /// `named`: an address was given on the command line, so that cluster is measured.
-    pub async fn run(self, target: &Target, named: bool) -> anyhow::Result<Exit> {
+    /// Only a cluster that the command line itself names is measured: a variable that somebody forgot must not flood one.
+    pub async fn run(self, target: &Target, named_by: Option<ValueSource>) -> anyhow::Result<Exit> {
+        let named = named_by == Some(ValueSource::CommandLine);
         let plan = Arc::new(self.plan(named)?);
+        if named_by == Some(ValueSource::EnvVariable) {
+            output::note("the cluster in WHARF_ADDR is left alone; to measure it, add: --addr \"$WHARF_ADDR\"");
+        }
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
         let mut stage = self.stage(target, named).await?;
