@@ -1,6 +1,6 @@
 //! The openraft adapter: one Raft group whose state machine is [`crate::machine`].
 //!
-//! The ways through: a command goes `handle` → `proposer` (group commit, at a `pace`) → Raft → `log_store` and
+//! The ways through: a command goes `handle` → `proposer` (group commit, in `slots`, at a `pace`) → Raft → `log_store` and
 //! `network` (with `thrift`, less needless `notices`) → `machine_adapter` (after `yielding`) → back through the proposer. Beside it stand `leadership` (barrier,
 //! `LeaderStarted`), `ticker` and `clock` (time through the log), `failover`, `bootstrap`,
 //! `membership` and `reconfig` (who takes part), `maintenance` (snapshots, purge, alarms), `reads` (read
@@ -39,6 +39,7 @@ mod reconfig;
 mod refused;
 pub mod ring;
 mod runtime;
+mod slots;
 pub mod snapshots;
 #[cfg(test)]
 pub(crate) mod tests;

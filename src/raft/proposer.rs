@@ -11,8 +11,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
@@ -25,6 +26,7 @@ use super::counters::Counters;
 use super::handle::{Lane, Leader, ProposeError, Responder, Standing};
 use super::pace::Pace;
 use super::peer_server::Raft;
+use super::slots::{Load, Slots, Turn};
 use super::types::{EntryBytes, TypeConfig};
 use crate::machine::command::{Command, Submitted};
 use crate::machine::rows::{self, Framed};
@@ -42,6 +44,9 @@ const SMALL_COMMAND_BYTES: usize = 1 << 10;
 const SMALL_ENTRY_BYTES: usize = 16 << 10;
 /// Who settles so many at once has little left to work on, however few bytes they take.
 const MANY: usize = 64;
+
+/// Submits that their pace holds back are looked at again after so long.
+const HELD_BACK: Duration = Duration::from_millis(1);
 
 /// Who may propose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -414,15 +419,15 @@ impl Proposer {
         queue.settle.len() + queue.submit.len()
     }
 
-    /// How many proposals may be in flight, with that of what waits. Small entries cost the nodes more than what is in them: many
-    /// at once only wait for each other.
-    fn slots(&self) -> usize {
+    /// None: nothing waits.
+    fn load(&self) -> Option<Load> {
         let queue = self.queue.lock();
         let small = queue.bytes <= SMALL_ENTRY_BYTES && queue.settle.iter().all(|waiting| waiting.packages < MANY);
-        // `LeaderStarted` does not wait for what is left of an earlier term.
-        match small && matches!(queue.office, Office::Open(_)) {
-            true => limits::MAX_SMALL_PROPOSALS_IN_FLIGHT,
-            false => limits::MAX_PROPOSALS_IN_FLIGHT,
+        match queue.settle.len() + queue.submit.len() {
+            0 => None,
+            // `LeaderStarted` does not wait for what is left of an earlier term.
+            commands if small && matches!(queue.office, Office::Open(_)) => Some(Load::Small(commands)),
+            _ => Some(Load::Large),
         }
     }
 
@@ -440,11 +445,21 @@ impl Proposer {
 
     /// The proposer's task: until the node stops.
     pub async fn run(self: Arc<Self>, raft: Raft, stamper: Arc<Stamper>) {
-        let mut slots = FuturesUnordered::new();
+        let mut slots = Slots::new(Instant::now());
+        let mut answers = FuturesUnordered::new();
         loop {
-            while slots.len() < self.slots()
-                && let Some((term, mut group)) = self.take()
-            {
+            let look_again = loop {
+                let Some(load) = self.load() else { break None };
+                let now = Instant::now();
+                let (term, mut group) = match slots.turn(load, now) {
+                    Turn::Now => match self.take() {
+                        Some(taken) => taken,
+                        None => break Some(now + HELD_BACK),
+                    },
+                    Turn::At(due) => break Some(due),
+                    Turn::Later => break None,
+                };
+                slots.sent(group.len(), now);
                 self.counters.group(group.len());
                 let entry = encode(&stamper, &mut group);
                 let (responder, answer) =
@@ -454,22 +469,17 @@ impl Proposer {
                 if let Err(fatal) = handed {
                     tracing::debug!(%fatal, "raft takes no more proposals");
                 }
-                slots.push(self.follow(term, group, answer));
-            }
-            self.counters.proposals_in_flight.store(slots.len() as u64, Ordering::Relaxed);
-            let (office, held_back) = {
-                let queue = self.queue.lock();
-                (queue.office, !queue.submit.is_empty())
+                answers.push(self.follow(term, group, answer).map(move |()| now.elapsed()));
             };
-            if office == Office::Stopped && slots.is_empty() {
+            self.counters.proposals_in_flight.store(slots.in_flight() as u64, Ordering::Relaxed);
+            if self.queue.lock().office == Office::Stopped && answers.is_empty() {
                 return;
             }
-            let free = slots.len() < limits::MAX_PROPOSALS_IN_FLIGHT;
             tokio::select! {
                 biased;
-                Some(()) = slots.next(), if !slots.is_empty() => {}
-                () = self.work.notified(), if free => {}
-                () = sleep(Duration::from_millis(1)), if held_back && slots.len() < self.slots() => {}
+                Some(after) = answers.next(), if !answers.is_empty() => slots.answered(after),
+                () = self.work.notified(), if slots.in_flight() < limits::MAX_PROPOSALS_IN_FLIGHT => {}
+                Some(()) = OptionFuture::from(look_again.map(sleep_until)) => {}
             }
             if self.queue.lock().is_trickle() {
                 // What has arrived at this node and is not read yet goes into the same entry. Nothing is waited for.

@@ -326,14 +326,17 @@ fn a_batch_closes_at_its_packages_however_small_they_are() {
 }
 
 #[test]
-fn a_few_small_commands_get_fewer_slots_than_many_or_a_large_one() {
-    let (few, all) = (limits::MAX_SMALL_PROPOSALS_IN_FLIGHT, limits::MAX_PROPOSALS_IN_FLIGHT);
-    for (count, command, slots) in
-        [(10, submit(256), few), (100, submit(256), all), (9, complete(9), few), (1, complete(MANY), all)]
-    {
+fn a_few_small_commands_are_a_small_load_and_many_or_a_large_one_are_not() {
+    for (count, command, load) in [
+        (0, tick(), None),
+        (10, submit(256), Some(Load::Small(10))),
+        (100, submit(256), Some(Load::Large)),
+        (9, complete(9), Some(Load::Small(9))),
+        (1, complete(MANY), Some(Load::Large)),
+    ] {
         let (proposer, _) = proposer();
         proposer.open(1);
         (0..count).for_each(|_| proposer.send(Lane::Settle, &command, Responder::None));
-        assert_eq!(proposer.slots(), slots, "{count} commands");
+        assert_eq!(proposer.load(), load, "{count} commands");
     }
 }

@@ -160,8 +160,10 @@ pub const MAX_BATCH_PACKAGES: usize = 8_192;
 pub const MAX_ENTRIES_BEHIND_TO_YIELD: u64 = 16;
 /// Batches proposed and not yet answered.
 pub const MAX_PROPOSALS_IN_FLIGHT: usize = 6;
-/// The same while only a few small commands wait.
+/// The same of small ones that follow each other closely.
 pub const MAX_SMALL_PROPOSALS_IN_FLIGHT: usize = 2;
+/// So long after the one before, a small one may take any slot.
+pub const SMALL_PROPOSAL_GAP_MS: u64 = 2;
 /// Commands that wait for a batch; more are answered `OVERLOADED`.
 pub const MAX_COMMANDS_WAITING: usize = 16 * 1024;
 /// Bytes of commands that wait for a batch.
