@@ -27,7 +27,6 @@ use crate::proto::internal::{
 };
 use crate::proto::write;
 use crate::types::Revision;
-use crate::types::limits::TOMBSTONES_A_STRETCH as STRETCH;
 use crate::types::mutant::{self, Mutant};
 
 const FORMAT: u32 = 1;
@@ -54,6 +53,7 @@ pub struct Stretch {
     /// Tells the queue from those that had its number before.
     revision: Revision,
     first: u64,
+    end: u64,
 }
 
 impl Machine {
@@ -68,11 +68,14 @@ impl Machine {
     }
 
     /// About how much [`Frozen::write_around`] would write: what each snapshot writes again.
-    pub fn snapshot_bytes(&self) -> u64 {
+    pub fn snapshot_bytes(&self, stretch_len: u64) -> u64 {
         let packages = u64::from(self.state.packages.len());
         let carried = self.index.bytes - packages * OVERHEAD_BYTES as u64 + self.index.attribute_bytes as u64;
-        let stretches = if self.index.tombstones < STRETCH { 0 } else { stretches(&self.state).count() as u64 };
-        carried + packages * PACKAGE_BYTES + (self.index.tombstones - stretches * STRETCH) * TOMBSTONE_BYTES as u64
+        let tombstones = match self.index.tombstones {
+            few if few < stretch_len => few,
+            many => many - stretches(&self.state, stretch_len).count() as u64 * stretch_len,
+        };
+        carried + packages * PACKAGE_BYTES + tombstones * TOMBSTONE_BYTES as u64
     }
 
     /// Builds the state from what [`Frozen::write`] wrote.
@@ -92,22 +95,22 @@ impl Frozen {
         self.write_all(to, None)
     }
 
-    /// In the order of their gaps.
-    pub fn stretches(&self) -> impl Iterator<Item = Stretch> {
-        stretches(&self.state)
+    /// Those of so many tombstones, in the order of their gaps.
+    pub fn stretches(&self, len: u64) -> impl Iterator<Item = Stretch> {
+        stretches(&self.state, len)
     }
 
     /// Writes what belongs into the gap of one of its own stretches.
-    pub fn write_stretch(&self, Stretch { queue, first, .. }: Stretch, to: &mut dyn Write) -> io::Result<()> {
-        Records::new(to).put_tombstones(queue, &self.state.queues.at(queue).tombstones, first..first + STRETCH)
+    pub fn write_stretch(&self, Stretch { queue, first, end, .. }: Stretch, to: &mut dyn Write) -> io::Result<()> {
+        Records::new(to).put_tombstones(queue, &self.state.queues.at(queue).tombstones, first..end)
     }
 
     /// Writes all but the stretches, and calls `gap` where each is missing. With those filled in, it can be restored.
-    pub fn write_around<W: Write>(&self, to: &mut W, gap: Gap<W>) -> io::Result<()> {
-        self.write_all(to, Some(gap))
+    pub fn write_around<W: Write>(&self, to: &mut W, stretch_len: u64, gap: Gap<W>) -> io::Result<()> {
+        self.write_all(to, Some((stretch_len, gap)))
     }
 
-    fn write_all<W: Write + ?Sized>(&self, to: &mut W, gap: Option<Gap<W>>) -> io::Result<()> {
+    fn write_all<W: Write + ?Sized>(&self, to: &mut W, gaps: Option<(u64, Gap<W>)>) -> io::Result<()> {
         let mut out = Records::new(to);
         out.put(Record::Globals(globals(&self.state)))?;
         for slot in self.state.queues.iter_slots() {
@@ -124,12 +127,12 @@ impl Frozen {
         }
         for (number, queue) in self.state.queues.iter() {
             let Range { mut start, end } = written(queue);
-            if let Some(gap) = gap {
-                for stretch in stretches_of(number, queue) {
+            if let Some((len, gap)) = gaps {
+                for stretch in stretches_of(number, queue, len) {
                     out.put_tombstones(number, &queue.tombstones, start..stretch.first)?;
                     gap(out.to)?;
-                    out.records += STRETCH.div_ceil(TOMBSTONES_A_RECORD as u64);
-                    start = stretch.first + STRETCH;
+                    out.records += len.div_ceil(TOMBSTONES_A_RECORD as u64);
+                    start = stretch.end;
                 }
             }
             out.put_tombstones(number, &queue.tombstones, start..end)?;
@@ -182,14 +185,15 @@ fn written(queue: &Queue) -> Range<u64> {
     if mutant::is(Mutant::ForgetTombstones) { all.start..all.start } else { all }
 }
 
-fn stretches(state: &State) -> impl Iterator<Item = Stretch> {
-    state.queues.iter().flat_map(|(number, queue)| stretches_of(number, queue))
+fn stretches(state: &State, len: u64) -> impl Iterator<Item = Stretch> {
+    state.queues.iter().flat_map(move |(number, queue)| stretches_of(number, queue, len))
 }
 
-fn stretches_of(number: QueueNo, queue: &Queue) -> impl Iterator<Item = Stretch> {
+fn stretches_of(number: QueueNo, queue: &Queue, len: u64) -> impl Iterator<Item = Stretch> {
     let Range { start, end } = written(queue);
-    let stretch = move |nth| Stretch { queue: number, revision: queue.revision, first: nth * STRETCH };
-    (start.div_ceil(STRETCH)..end / STRETCH).map(stretch)
+    let stretch =
+        move |nth| Stretch { queue: number, revision: queue.revision, first: nth * len, end: (nth + 1) * len };
+    (start.div_ceil(len)..end / len).map(stretch)
 }
 
 struct Records<'a, W: ?Sized> {

@@ -198,7 +198,7 @@ fn the_size_of_a_snapshot_is_roughly_known_before_it_is_written() {
 
         let mut written = Vec::new();
         run.machine.freeze().write(&mut written).expect("a vector takes everything");
-        let percent = 100 * run.machine.snapshot_bytes() / written.len() as u64;
+        let percent = 100 * run.machine.snapshot_bytes(u64::MAX) / written.len() as u64;
         assert!((70..140).contains(&percent), "{percent} % with {payload_bytes} bytes and {cancelled} gone");
     }
 }

@@ -29,11 +29,11 @@ use crate::config::{self, Config, Face};
 use crate::env::{Env, Listener};
 use crate::notify::Notifier;
 use crate::raft::bootstrap::BootstrapNode;
-use crate::raft::snapshots::{Blocking, Restored};
+use crate::raft::snapshots::Blocking;
 use crate::raft::types::Member;
 use crate::raft::{self, Fatal, Handle, SkipEntry, Tuning};
 use crate::storage::disk::{Disk, RealDisk};
-use crate::storage::home::{Claim, Home};
+use crate::storage::home::Claim;
 use crate::storage::wal::{self, Flusher};
 use crate::telemetry::{self, field};
 use crate::types::limits;
@@ -60,11 +60,19 @@ pub struct Surroundings {
     pub disk: Arc<dyn Disk>,
     pub flusher: Flusher,
     pub blocking: Blocking,
+    /// See [`Tuning::stretch_len`]: a simulation has few tombstones.
+    pub stretch_len: u64,
 }
 
 impl Surroundings {
     pub fn real() -> Self {
-        Self { env: Env::real(), disk: Arc::new(RealDisk), flusher: Flusher::Thread, blocking: Blocking::Threads }
+        Self {
+            env: Env::real(),
+            disk: Arc::new(RealDisk),
+            flusher: Flusher::Thread,
+            blocking: Blocking::Threads,
+            stretch_len: limits::TOMBSTONES_A_STRETCH,
+        }
     }
 }
 
@@ -164,7 +172,7 @@ pub struct Node {
 impl Node {
     /// Binds, recovers, takes part and serves.
     pub async fn start(config: &Config, around: Surroundings) -> Result<Self, Error> {
-        let Surroundings { env, disk, flusher, blocking } = around;
+        let Surroundings { env, disk, flusher, blocking, stretch_len } = around;
         let client = bind(&env, "listen.client", &config.listen.client).await?;
         let peer = bind(&env, "listen.peer", &config.listen.peer).await?;
         let admin = bind(&env, "listen.admin", &config.listen.admin).await?;
@@ -189,18 +197,17 @@ impl Node {
         let admin = Box::new(listen::Limited::new(admin, most));
         let mut listeners = vec![("admin", tokio::spawn(serve_admin(admin, is_ready, ended.clone())))];
 
-        let (home, restored) = open_home(config, &env, disk, flusher, blocking).await?;
+        let claim = claim_home(config, &env, disk, flusher, blocking).await?;
         let options = raft::Options {
             node: config.node,
             bootstrap: bootstrap_list(config, &member),
             member,
             machine_version: machine::version::CURRENT,
             env: env.clone(),
-            home,
-            restored,
+            claim,
             blocking,
             skip_entry: config.recovery.skip_entry.map(|skip| SkipEntry { index: skip.index, crc: skip.crc }),
-            tuning: tuning(config),
+            tuning: tuning(config, stretch_len),
         };
         let started = raft::start(options).await?;
 
@@ -306,14 +313,13 @@ async fn bind(env: &Env, key: &'static str, addr: &str) -> Result<Box<dyn Listen
     env.net.bind(addr).await.map_err(|error| Error::Bind { key, addr: addr.to_owned(), error })
 }
 
-/// Reads the log and the snapshot side by side: one waits for the disk, the other for memory.
-async fn open_home(
+async fn claim_home(
     config: &Config,
     env: &Env,
     disk: Arc<dyn Disk>,
     flusher: Flusher,
     blocking: Blocking,
-) -> Result<(Home, Restored), Error> {
+) -> Result<Claim, Error> {
     let options = wal::Options {
         flusher,
         segment_bytes: config.limits.log_segment.as_u64(),
@@ -322,13 +328,7 @@ async fn open_home(
         ..wal::Options::default()
     };
     let (dir, node, incarnation) = (config.data_dir.clone(), config.node, env.random.next());
-    let claim = blocking.run(move || Claim::take(disk, &dir, node, incarnation, options)).await??;
-    let snapshots = claim.snapshots.clone();
-    let (home, restored) = tokio::try_join!(
-        blocking.run(move || claim.recover()),
-        blocking.run(move || Restored::read(&snapshots, machine::version::CURRENT)),
-    )?;
-    Ok((home?, restored))
+    Ok(blocking.run(move || Claim::take(disk, &dir, node, incarnation, options)).await??)
 }
 
 fn bootstrap_list(config: &Config, member: &Member) -> Vec<BootstrapNode> {
@@ -346,7 +346,7 @@ fn bootstrap_list(config: &Config, member: &Member) -> Vec<BootstrapNode> {
     config.peers().into_iter().map(of).collect()
 }
 
-fn tuning(config: &Config) -> Tuning {
+fn tuning(config: &Config, stretch_len: u64) -> Tuning {
     let millis = |duration: Duration| duration.as_millis() as u64;
     Tuning {
         heartbeat_ms: millis(config.raft.heartbeat),
@@ -354,6 +354,7 @@ fn tuning(config: &Config) -> Tuning {
         election_max_ms: millis(config.raft.election_max),
         snapshot_every_log_bytes: config.raft.snapshot_every.as_u64(),
         log_keep_bytes: config.raft.log_keep.as_u64(),
+        stretch_len,
     }
 }
 

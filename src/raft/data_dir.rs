@@ -62,6 +62,11 @@ impl DataDir {
         metrics.log_bytes_written = io.bytes_written;
     }
 
+    #[cfg(test)]
+    pub fn log_waits_for_room(&self) -> bool {
+        self.log.is_full()
+    }
+
     /// Why the log takes nothing any more.
     pub fn log_error(&self) -> Option<String> {
         self.log.fatal().borrow().as_ref().map(|error| error.to_string())

@@ -426,6 +426,11 @@ impl Handle {
     }
 
     #[cfg(test)]
+    pub(super) fn data_dir(&self) -> &DataDir {
+        &self.inner.disk
+    }
+
+    #[cfg(test)]
     pub(super) fn inner_raft(&self) -> &Raft {
         &self.inner.raft
     }

@@ -100,7 +100,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(start..end, limits::MAX_APPEND_BYTES).await
     }
 
-    /// Reads piece by piece: a restart applies the log since its snapshot, which may be far larger
+    /// Reads piece by piece: a node that catches up may have far more to apply
     /// than what should be in memory at once. Only apply reads so, and it is through with what stands before.
     async fn entries_stream<RB>(
         &mut self,
@@ -220,7 +220,7 @@ fn vote_from_openraft(vote: &VoteOf<TypeConfig>) -> Vote {
     Vote { term: vote.leader_id.term, node: vote.leader_id.voted_for, committed: vote.committed }
 }
 
-fn to_openraft(entry: Entry) -> io::Result<EntryOf<TypeConfig>> {
+pub(super) fn to_openraft(entry: Entry) -> io::Result<EntryOf<TypeConfig>> {
     let payload = match entry.kind {
         Kind::Blank => EntryPayload::Blank,
         Kind::Normal => EntryPayload::Normal(EntryBytes(entry.payload)),

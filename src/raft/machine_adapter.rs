@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use futures::{Stream, StreamExt};
-use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, SnapshotMeta, StoredMembership};
 use parking_lot::RwLock;
@@ -40,7 +40,7 @@ pub struct State {
     pub node: NodeId,
     pub machine: RwLock<Machine>,
     /// The highest machine version that this program applies.
-    machine_version: u32,
+    pub machine_version: u32,
     pub time: Arc<AppliedTime>,
     pub counters: Arc<Counters>,
     pub changes: Arc<Changes>,
@@ -287,37 +287,80 @@ pub fn died_applying() -> Option<Fatal> {
 const STARTED_BIT: u64 = 1 << 63;
 const TERM_BITS: u64 = STARTED_BIT - 1;
 
-/// openraft's side of the machine.
-pub struct Adapter {
+/// The machine, and where it stands in the log.
+pub struct Applier {
     state: Arc<State>,
-    shelf: Arc<Shelf>,
-    written: Arc<Written>,
-    log: Arc<dyn Log>,
     last: Option<LogIdOf<TypeConfig>>,
     membership: StoredMembershipOf<TypeConfig>,
 }
 
-impl Adapter {
-    pub fn new(state: Arc<State>, shelf: Arc<Shelf>, log: Arc<dyn Log>) -> Self {
-        Self { state, shelf, written: Arc::default(), log, last: None, membership: StoredMembership::default() }
+impl Applier {
+    /// Before the first entry.
+    pub fn new(state: Arc<State>) -> Self {
+        Self { state, last: None, membership: StoredMembership::default() }
     }
 
-    /// Before an entry with commands.
-    fn outlook(&self, index: u64) -> Outlook {
-        Outlook {
-            leads: self.state.feed_term.load(Ordering::Acquire) != 0,
-            changes: self.state.last_changes.load(Ordering::Relaxed),
-            behind: self.log.committed().map_or(0, |committed| committed.index.saturating_sub(index)),
-        }
+    pub fn next_index(&self) -> u64 {
+        self.last.map_or(0, |last| last.index + 1)
     }
 
     /// Goes on from this snapshot, of which the machine was made.
     pub fn resume(&mut self, kept: &Kept, machine: Machine) -> io::Result<()> {
         let meta = meta_from_stored(&kept.meta)?;
-        self.shelf.use_from_now(kept);
         self.state.replace(machine);
-        self.written = Arc::default();
         (self.last, self.membership) = (meta.last_log_id, meta.last_membership);
+        Ok(())
+    }
+
+    /// The next entry. After an error the state is of no use.
+    pub fn apply(&mut self, entry: EntryOf<TypeConfig>) -> Result<GroupReply, Fatal> {
+        let id = entry.log_id;
+        let meta = Meta { index: id.index, term: **id.committed_leader_id() };
+        self.last = Some(id);
+        match entry.payload {
+            EntryPayload::Normal(bytes) => {
+                let broken = |broken| Fatal::Broken { index: id.index, crc: crc32c::crc32c(&bytes.0), broken };
+                return self.state.apply(meta, &bytes.0).map_err(broken);
+            }
+            EntryPayload::Membership(membership) => self.membership = StoredMembership::new(Some(id), membership),
+            EntryPayload::Blank => {}
+        }
+        self.state.machine.write().skip(meta);
+        Ok(GroupReply::default())
+    }
+}
+
+/// openraft's side of the machine.
+pub struct Adapter {
+    applier: Applier,
+    shelf: Arc<Shelf>,
+    written: Arc<Written>,
+    log: Arc<dyn Log>,
+}
+
+impl Adapter {
+    pub fn new(applier: Applier, shelf: Arc<Shelf>, log: Arc<dyn Log>) -> Self {
+        Self { applier, shelf, written: Arc::default(), log }
+    }
+
+    fn state(&self) -> &Arc<State> {
+        &self.applier.state
+    }
+
+    /// Before an entry with commands.
+    fn outlook(&self, index: u64) -> Outlook {
+        Outlook {
+            leads: self.state().feed_term.load(Ordering::Acquire) != 0,
+            changes: self.state().last_changes.load(Ordering::Relaxed),
+            behind: self.log.committed().map_or(0, |committed| committed.index.saturating_sub(index)),
+        }
+    }
+
+    /// Goes on from this snapshot, of which the machine was made.
+    fn resume(&mut self, kept: &Kept, machine: Machine) -> io::Result<()> {
+        self.applier.resume(kept, machine)?;
+        self.shelf.use_from_now(kept);
+        self.written = Arc::default();
         Ok(())
     }
 }
@@ -327,7 +370,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<TypeConfig>>, StoredMembershipOf<TypeConfig>)> {
-        Ok((self.last, self.membership.clone()))
+        Ok((self.applier.last, self.applier.membership.clone()))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
@@ -336,40 +379,23 @@ impl RaftStateMachine<TypeConfig> for Adapter {
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let id = entry.log_id;
-            let meta = Meta { index: id.index, term: **id.committed_leader_id() };
             if let EntryPayload::Normal(bytes) = &entry.payload {
-                yielding::give_way(bytes.0.len(), || self.outlook(id.index), std::thread::yield_now).await;
+                yielding::give_way(bytes.0.len(), || self.outlook(entry.log_id.index), std::thread::yield_now).await;
             }
-            let reply = match entry.payload {
-                EntryPayload::Normal(bytes) => self.state.apply(meta, &bytes.0).map_err(|broken| {
-                    let crc = crc32c::crc32c(&bytes.0);
-                    self.state.halt(Fatal::Broken { index: meta.index, crc, broken })
-                })?,
-                EntryPayload::Blank => {
-                    self.state.machine.write().skip(meta);
-                    GroupReply::default()
-                }
-                EntryPayload::Membership(membership) => {
-                    self.state.machine.write().skip(meta);
-                    self.membership = StoredMembership::new(Some(id), membership);
-                    GroupReply::default()
-                }
-            };
-            self.last = Some(id);
+            let reply = self.applier.apply(entry).map_err(|fatal| self.state().halt(fatal))?;
             if let Some(responder) = responder {
                 responder.send(reply);
             }
         }
-        self.state.applied.notify_one();
+        self.state().applied.notify_one();
         Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         Builder {
-            frozen: Some(self.state.machine.read().freeze()),
-            meta: SnapshotMeta { last_log_id: self.last, last_membership: self.membership.clone() },
-            state: Arc::clone(&self.state),
+            frozen: Some(self.state().machine.read().freeze()),
+            meta: SnapshotMeta { last_log_id: self.applier.last, last_membership: self.applier.membership.clone() },
+            state: Arc::clone(self.state()),
             shelf: Arc::clone(&self.shelf),
             written: Arc::clone(&self.written),
         }
@@ -377,7 +403,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<TypeConfig>, snapshot: Snapshot) -> io::Result<()> {
         let received = matches!(snapshot, Snapshot::Received(_));
-        let knows = self.state.machine_version;
+        let knows = self.state().machine_version;
         let restore = move || -> io::Result<(Kept, Machine)> {
             let kept = match snapshot {
                 Snapshot::Kept(kept) => kept,
@@ -387,11 +413,11 @@ impl RaftStateMachine<TypeConfig> for Adapter {
             let machine = Machine::restore_knowing(&mut kept.body(), knows).map_err(io::Error::other)?;
             Ok((kept, machine))
         };
-        let restored = self.state.blocking.run(restore).await.and_then(|restored| restored);
+        let restored = self.state().blocking.run(restore).await.and_then(|restored| restored);
         let resumed = restored.and_then(|(kept, machine)| self.resume(&kept, machine));
-        resumed.map_err(|error| self.state.halt(Fatal::Snapshot(error.to_string())))?;
+        resumed.map_err(|error| self.state().halt(Fatal::Snapshot(error.to_string())))?;
         if received {
-            self.state.counters.snapshots_installed.fetch_add(1, Ordering::Relaxed);
+            self.state().counters.snapshots_installed.fetch_add(1, Ordering::Relaxed);
             tracing::info!(index = meta.last_log_id.map(|id| id.index), "installed a snapshot from the leader");
         }
         Ok(())
@@ -399,7 +425,8 @@ impl RaftStateMachine<TypeConfig> for Adapter {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<TypeConfig, Snapshot>>> {
         let Some(kept) = self.shelf.current() else { return Ok(None) };
-        let meta = meta_from_stored(&kept.meta).map_err(|error| self.state.halt(Fatal::Snapshot(error.to_string())))?;
+        let meta =
+            meta_from_stored(&kept.meta).map_err(|error| self.state().halt(Fatal::Snapshot(error.to_string())))?;
         Ok(Some(openraft::Snapshot { meta, snapshot: Snapshot::Kept(kept) }))
     }
 }
@@ -486,7 +513,7 @@ mod tests {
         use crate::storage::{LogId, disk::SimDisk, memory::MemoryLog, snapshots::Snapshots};
         let files = Snapshots::open(Arc::new(SimDisk::new()), "/snapshots".as_ref()).expect("opened");
         let (state, log) = (state(None).0, Arc::new(MemoryLog::new()));
-        let adapter = Adapter::new(state.clone(), Arc::new(Shelf::new(files)), log.clone());
+        let adapter = Adapter::new(Applier::new(state.clone()), Arc::new(Shelf::new(files, 1)), log.clone());
         let seen = |index| (adapter.outlook(index).leads, adapter.outlook(index).behind);
         assert_eq!(seen(3), (false, 0));
         log.save_committed(Some(LogId { term: 1, index: 10 })).expect("noted");
@@ -500,7 +527,8 @@ mod tests {
         use crate::storage::{disk::SimDisk, memory::MemoryLog, snapshots};
         let files = snapshots::Snapshots::open(Arc::new(SimDisk::new()), "/snapshots".as_ref()).expect("opened");
         let kept = files.build(snapshots::Meta::default()).and_then(snapshots::Builder::finish).expect("written");
-        let mut adapter = Adapter::new(state(None).0, Arc::new(Shelf::new(files)), Arc::new(MemoryLog::new()));
+        let (applier, shelf) = (Applier::new(state(None).0), Arc::new(Shelf::new(files, 1)));
+        let mut adapter = Adapter::new(applier, shelf, Arc::new(MemoryLog::new()));
         let before = Arc::clone(&adapter.written);
         adapter.resume(&kept, Machine::new()).expect("resumed");
         assert!(!Arc::ptr_eq(&before, &adapter.written));

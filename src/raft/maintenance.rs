@@ -2,7 +2,7 @@
 //! room, a word with each silent peer, alarms.
 //!
 //! Invariants: the log is purged only up to a durable snapshot, and keeps `Tuning::log_keep_bytes` behind
-//! it, so that a follower that was away briefly needs no snapshot. A node stops because it was removed
+//! it, so that a follower that was away briefly needs no snapshot. One that fails a read is taken again. A node stops because it was removed
 //! only if its own membership has it, and a committed one that is later has not.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +28,7 @@ use super::peer_server::Raft;
 use super::peers::{Heard, PeerView, Peers};
 use super::proposer::Proposer;
 use super::reconfig::Reconfig;
+use super::snapshots::Shelf;
 use super::{Fatal, Tuning};
 use crate::proto::internal as pb;
 use crate::storage::space::Room;
@@ -46,6 +47,7 @@ pub struct Maintenance {
     pub raft: Raft,
     pub log: LogStore,
     pub state: Arc<State>,
+    pub shelf: Arc<Shelf>,
     pub peers: Arc<Peers>,
     pub channels: Arc<Channels>,
     pub proposer: Arc<Proposer>,
@@ -82,9 +84,9 @@ impl Maintenance {
             let snapshot = view.snapshot.map(|id| id.index);
             let applied = view.last_applied.map(|id| id.index);
             // Once for each snapshot: a build takes as long as it takes.
-            let state_bytes = self.state.machine.read().snapshot_bytes();
+            let state_bytes = self.state.machine.read().snapshot_bytes(self.tuning.stretch_len);
             let due_at = snapshot_due_at(self.tuning.snapshot_every_log_bytes, state_bytes, self.peers.node);
-            let due = self.log.bytes_after(snapshot) >= due_at && applied > snapshot;
+            let due = (self.log.bytes_after(snapshot) >= due_at && applied > snapshot) || self.shelf.is_damaged();
             let awaited = asked.is_some_and(|(before, at)| before == snapshot && at.elapsed() < ASK_AGAIN);
             if due && !awaited && self.peers.room() != Room::Full {
                 asked = Some((snapshot, Instant::now()));

@@ -1,7 +1,7 @@
 //! The openraft adapter: one Raft group whose state machine is [`crate::machine`].
 //!
 //! The ways through: a command goes `handle` → `proposer` (group commit, in `slots`, at a `pace`) → Raft → `log_store` and
-//! `network` (with `thrift`, less needless `notices`) → `machine_adapter` (after `yielding`) → back through the proposer. Beside it stand `leadership` (barrier,
+//! `network` (with `thrift`, less needless `notices`) → `machine_adapter` (after `yielding`) → back through the proposer. Beside it stand `recovery` (a start), `leadership` (barrier,
 //! `LeaderStarted`), `ticker` and `clock` (time through the log), `failover`, `bootstrap`,
 //! `membership` and `reconfig` (who takes part), `maintenance` (snapshots, purge, alarms), `reads` (read
 //! index), `changes` (what happened to packages, for readers) and `peers` (who is who).
@@ -36,6 +36,7 @@ mod peers;
 mod proposer;
 mod reads;
 mod reconfig;
+mod recovery;
 mod refused;
 pub mod ring;
 mod runtime;
@@ -48,7 +49,6 @@ mod ticker;
 pub mod types;
 mod yielding;
 
-use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -66,12 +66,13 @@ use crate::env::Env;
 use crate::machine::Broken;
 use crate::proto::direct::Direct;
 use crate::proto::internal::peer_server::PeerServer;
-use crate::storage::home::Home;
+use crate::storage::home::Claim;
 use crate::types::{NodeId, limits};
 use bootstrap::{Bootstrap, BootstrapNode};
 use log_store::LogStore;
 use peers::Peers;
-use snapshots::{Blocking, Restored, Shelf};
+use recovery::Recovered;
+use snapshots::{Blocking, Shelf};
 use types::Member;
 
 /// What a node's Raft is made of.
@@ -84,10 +85,8 @@ pub struct Options {
     /// The highest machine version that this program applies.
     pub machine_version: u32,
     pub env: Env,
-    /// The data directory, open.
-    pub home: Home,
-    /// From its snapshots.
-    pub restored: Restored,
+    /// The data directory, not read yet.
+    pub claim: Claim,
     pub blocking: Blocking,
     /// `recovery.skip_entry`.
     pub skip_entry: Option<SkipEntry>,
@@ -106,6 +105,8 @@ pub struct Tuning {
     pub snapshot_every_log_bytes: u64,
     /// So many bytes of log stay behind a snapshot, so that a follower that was away briefly needs none.
     pub log_keep_bytes: u64,
+    /// So many tombstones of a queue are written once, for all snapshots that have them. Only tests set it.
+    pub stretch_len: u64,
 }
 
 impl Tuning {
@@ -124,6 +125,7 @@ impl Default for Tuning {
             election_max_ms: limits::ELECTION_MAX_MS,
             snapshot_every_log_bytes: limits::SNAPSHOT_EVERY_LOG_BYTES,
             log_keep_bytes: limits::LOG_KEEP_BYTES,
+            stretch_len: limits::TOMBSTONES_A_STRETCH,
         }
     }
 }
@@ -144,6 +146,9 @@ pub enum Fatal {
          {{ index = {index}, crc = {crc} }} on all of them"
     )]
     Broken { index: u64, crc: u32, broken: Broken },
+    /// It cannot be opened; the text says what to do.
+    #[error("{0}")]
+    Log(String),
     #[error("the snapshot cannot be used: {0}")]
     Snapshot(String),
     #[error(transparent)]
@@ -168,19 +173,19 @@ pub async fn start(options: Options) -> Result<Started, Fatal> {
 }
 
 async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
-    let Options { node, mut member, bootstrap, machine_version, env, home, restored, blocking, skip_entry, tuning } =
-        options;
+    let Options { node, mut member, bootstrap, machine_version, env, claim, blocking, skip_entry, tuning } = options;
     let (fatal, fatal_out) = mpsc::channel(1);
     let counters = Arc::new(counters::Counters::default());
     let (state, effects) =
         machine_adapter::State::new(node, machine_version, Arc::clone(&counters), blocking, skip_entry, fatal.clone());
+    let Recovered { home, applier, snapshot } = recovery::recover(claim, &state).await?;
     member.incarnation = home.identity().incarnation;
     let home = Arc::new(home);
     let disk = Arc::new(data_dir::DataDir::new(Arc::clone(&home)));
     let log = LogStore::new(disk.log());
-    let shelf = Arc::new(Shelf::new(disk.snapshots()));
-    let mut adapter = machine_adapter::Adapter::new(Arc::clone(&state), Arc::clone(&shelf), disk.log());
-    resume(&mut adapter, restored, &home).map_err(|error| Fatal::Snapshot(error.to_string()))?;
+    let shelf = Arc::new(Shelf::new(disk.snapshots(), tuning.stretch_len));
+    snapshot.inspect(|kept| shelf.use_from_now(kept));
+    let adapter = machine_adapter::Adapter::new(applier, Arc::clone(&shelf), disk.log());
     let peers = Arc::new(Peers::new(node, member, home, machine_version, env));
     peers.set_room(disk.look());
     let channels = Arc::new(network::Channels::new(Arc::clone(&peers)));
@@ -234,6 +239,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         raft: raft.clone(),
         log,
         state: Arc::clone(&state),
+        shelf: Arc::clone(&shelf),
         peers: Arc::clone(&peers),
         channels: Arc::clone(&channels),
         proposer: Arc::clone(&proposer),
@@ -292,13 +298,6 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         tuning,
     });
     Ok(Started { handle, peer: service.into_server(), fatal: fatal_out })
-}
-
-/// Puts the state where the snapshot has it, if the log reaches back to there.
-fn resume(adapter: &mut machine_adapter::Adapter, Restored(restored): Restored, home: &Home) -> io::Result<()> {
-    home.check_covers(restored.as_ref().and_then(|(kept, _)| kept.meta.last))?;
-    let Some((kept, machine)) = restored else { return Ok(()) };
-    adapter.resume(&kept, machine.map_err(io::Error::other)?)
 }
 
 /// Raft's own settings; docs/adr/0001 says why.

@@ -19,7 +19,7 @@ use prost::Message;
 use super::convert::{Membership, membership_to_proto};
 use super::log_store::{id_from_openraft, id_to_openraft, membership_from_proto};
 use super::types::TypeConfig;
-use crate::machine::{Broken, Frozen, Machine, Stretch};
+use crate::machine::{Frozen, Stretch};
 use crate::proto::internal as pb;
 use crate::storage::snapshots::{Builder, Complete, Meta, Part, Snapshot as Kept, Snapshots};
 use crate::types::limits;
@@ -51,30 +51,17 @@ pub enum Snapshot {
     Unwritten,
 }
 
-/// What a node starts from: its newest snapshot that is whole, and the state in it. By default, nothing.
-#[derive(Default)]
-pub struct Restored(pub(super) Option<(Kept, Result<Machine, Broken>)>);
-
-impl Restored {
-    /// Slow for a large snapshot. `knows`: the highest machine version that this program applies.
-    pub fn read(files: &Snapshots, knows: u32) -> Self {
-        let (found, errors) = files.read_latest(|body| Machine::restore_knowing(body, knows));
-        for error in errors {
-            tracing::error!(%error, "a snapshot is damaged: using the one before");
-        }
-        Self(found)
-    }
-}
-
 /// A node's snapshots, and the one in use: the newest whose every byte checks.
 pub struct Shelf {
     files: Snapshots,
+    /// So many tombstones make a part.
+    stretch_len: u64,
     current: Mutex<Option<Kept>>,
 }
 
 impl Shelf {
-    pub fn new(files: Snapshots) -> Self {
-        Self { files, current: Mutex::default() }
+    pub fn new(files: Snapshots, stretch_len: u64) -> Self {
+        Self { files, stretch_len, current: Mutex::default() }
     }
 
     pub fn files(&self) -> &Snapshots {
@@ -85,13 +72,18 @@ impl Shelf {
         self.current.lock().clone()
     }
 
+    /// The one in use has failed a read: no follower can have it, and this node could not start from it.
+    pub fn is_damaged(&self) -> bool {
+        self.current.lock().as_ref().is_some_and(|current| !current.is_trusted())
+    }
+
     /// Writes a snapshot, and uses it from now on. `written` is of the machine that was frozen.
     pub(super) fn write(&self, meta: Meta, frozen: &Frozen, written: &Written) -> io::Result<Kept> {
-        // What a crash or a full disk left may take the room that is needed.
+        // What a reader has let go of may take the room that is needed.
         self.files.remove_unused_parts();
         let write = || {
-            let mut file = self.files.build_of(meta, written.parts(frozen, &self.files)?)?;
-            frozen.write_around(&mut file, Builder::put_part)?;
+            let mut file = self.files.build_of(meta, written.parts(frozen, self)?)?;
+            frozen.write_around(&mut file, self.stretch_len, Builder::put_part)?;
             file.finish()
         };
         write().inspect(|kept| self.use_from_now(kept)).inspect_err(|_| self.files.remove_unused_parts())
@@ -112,18 +104,18 @@ pub struct Written(Mutex<BTreeMap<Stretch, Weak<Part>>>);
 
 impl Written {
     /// One for each stretch; writes those that are not there.
-    fn parts(&self, frozen: &Frozen, files: &Snapshots) -> io::Result<Vec<Arc<Part>>> {
+    fn parts(&self, frozen: &Frozen, shelf: &Shelf) -> io::Result<Vec<Arc<Part>>> {
         let mut known = self.0.lock();
         known.retain(|_, part| part.strong_count() > 0);
         let part_of = |stretch| match known.get(&stretch).and_then(Weak::upgrade) {
             Some(part) if part.is_trusted() => Ok(part),
             _ => {
-                let part = files.write_part(|to| frozen.write_stretch(stretch, to))?;
+                let part = shelf.files.write_part(|to| frozen.write_stretch(stretch, to))?;
                 known.insert(stretch, Arc::downgrade(&part));
                 Ok(part)
             }
         };
-        frozen.stretches().map(part_of).collect()
+        frozen.stretches(shelf.stretch_len).map(part_of).collect()
     }
 }
 

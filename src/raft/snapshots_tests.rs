@@ -7,7 +7,7 @@ use super::*;
 use crate::machine::command::{
     Batch, Cancel, Command, CreateQueue, DeleteQueue, NewPackage, Op, QueueSettings, Submit, Tick,
 };
-use crate::machine::{self, version};
+use crate::machine::{self, Machine};
 use crate::storage::LogId;
 use crate::storage::disk::{Disk, SimDisk};
 
@@ -27,7 +27,7 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let disk = SimDisk::new();
-        let shelf = Shelf::new(Snapshots::open(Arc::new(disk.clone()), Path::new(DIR)).unwrap());
+        let shelf = Shelf::new(Snapshots::open(Arc::new(disk.clone()), Path::new(DIR)).unwrap(), STRETCH);
         let mut node = Self { machine: Machine::new(), written: Written::default(), disk, shelf, index: 0, ticks: 0 };
         node.create();
         node
@@ -73,7 +73,7 @@ impl Node {
     fn snapshot(&self) -> Vec<u64> {
         self.write().unwrap();
         let files = Snapshots::open(Arc::new(self.disk.fork()), Path::new(DIR)).unwrap();
-        let (_, restored) = Restored::read(&files, version::CURRENT).0.unwrap();
+        let (_, restored) = files.read_latest(Machine::restore).0.unwrap();
         assert_eq!(restored.unwrap().freeze().hash(), self.machine.freeze().hash());
         self.parts()
     }
@@ -92,7 +92,7 @@ fn a_stretch_is_written_once_and_goes_with_the_last_snapshot_that_has_it() {
     node.pass(2);
     node.bury(1_500..STRETCH + 7);
     assert_eq!(node.snapshot(), [1]);
-    assert!(node.machine.snapshot_bytes() < 1_000, "it is not written again");
+    assert!(node.machine.snapshot_bytes(STRETCH) < 1_000, "it is not written again");
     node.bury(STRETCH + 7..2 * STRETCH);
     assert_eq!(node.snapshot(), [1, 2]);
     node.pass(1);
@@ -104,18 +104,21 @@ fn a_stretch_is_written_once_and_goes_with_the_last_snapshot_that_has_it() {
 #[test]
 fn a_stretch_is_written_again_if_it_is_damaged_or_of_another_queue() {
     let mut node = Node::new();
-    node.bury(0..STRETCH);
+    node.bury(0..2 * STRETCH);
     let kept = node.write().unwrap();
-    node.disk.damage(&Path::new(DIR).join("0000000001.part"), |bytes| bytes[999] ^= 1);
+    // What happened: a read ends at the first, and the second went into the next snapshot.
+    for name in ["0000000001.part", "0000000002.part"] {
+        node.disk.damage(&Path::new(DIR).join(name), |bytes| bytes[999] ^= 1);
+    }
     assert!(io::copy(&mut { kept }.body(), &mut io::sink()).is_err());
     node.pass(1);
-    assert_eq!(node.snapshot(), [1, 2]);
+    assert_eq!(node.snapshot(), [1, 2, 3, 4]);
 
     // It has the same number, and its tombstones the same positions.
     node.apply([Op::DeleteQueue(DeleteQueue { name: "jobs".into(), ..DeleteQueue::default() })]);
     node.create();
     node.bury(1..STRETCH + 1);
-    assert_eq!(node.snapshot(), [2, 3]);
+    assert_eq!(node.snapshot(), [3, 4, 5]);
 }
 
 #[test]

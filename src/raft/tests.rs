@@ -22,8 +22,8 @@ use crate::env::Env;
 use crate::machine::command::{Command, CreateQueue, NewPackage, Op, Outcome, QueueSettings, Submit};
 use crate::node::listen;
 use crate::storage::disk::{Crash, SimDisk};
-use crate::storage::home::Home;
-use crate::storage::wal::{self, Flusher, Wal};
+use crate::storage::home::Claim;
+use crate::storage::wal::{self, Flusher, Replay};
 use crate::storage::{ClusterId, Log, Vote};
 use crate::types::limits;
 
@@ -48,7 +48,7 @@ impl Store {
     /// As the same node has it that voted for this leader, and has no entry yet.
     pub(super) fn with_a_vote_alone(&self, node: u64, leader: &Handle) -> Self {
         let store = Self::new(self.incarnation);
-        let home = store.open(node);
+        let home = store.claim(node).recover(Replay::default()).unwrap();
         home.join(ClusterId::try_from(&leader.cluster_id()[..]).unwrap()).unwrap();
         let vote = Vote { term: 1, node: leader.node(), committed: false };
         home.log.save_vote(vote, Box::new(|saved| saved.unwrap())).unwrap();
@@ -56,17 +56,16 @@ impl Store {
         store
     }
 
-    fn open(&self, node: u64) -> Home {
+    fn claim(&self, node: u64) -> Claim {
         let options =
             wal::Options { flusher: Flusher::Thread, segment_bytes: self.segment_bytes, ..wal::Options::default() };
-        Home::open(Arc::new(self.disk.clone()), Path::new("/data"), node, self.incarnation, options).unwrap()
+        Claim::take(Arc::new(self.disk.clone()), Path::new("/data"), node, self.incarnation, options).unwrap()
     }
 }
 
 pub(super) struct Running {
     pub(super) handle: Handle,
     pub(super) fatal: Arc<Mutex<Option<Fatal>>>,
-    log: Arc<Wal>,
     runtime: Runtime,
 }
 
@@ -133,8 +132,6 @@ impl Cluster {
 
     pub(super) async fn try_start(&mut self, node: u64) -> Result<(), Fatal> {
         let at = node as usize - 1;
-        let home = self.stores[at].open(node);
-        let log = Arc::clone(&home.log);
         let addr = self.addrs[at].to_string();
         let founders = if at < self.founders { self.founders } else { 0 };
         let list = self.addrs.iter().take(founders).enumerate().map(|(at, addr)| BootstrapNode {
@@ -149,15 +146,14 @@ impl Cluster {
             bootstrap: list.collect(),
             machine_version: self.versions[at],
             env: Env::real(),
-            restored: super::Restored::read(&home.snapshots, self.versions[at]),
-            home,
+            claim: self.stores[at].claim(node),
             blocking: Blocking::Threads,
             skip_entry: None,
             tuning: self.tuning,
         };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         match runtime.spawn(serve(options, addr)).await.unwrap() {
-            Ok((handle, fatal)) => self.nodes[at] = Some(Running { handle, fatal, log, runtime }),
+            Ok((handle, fatal)) => self.nodes[at] = Some(Running { handle, fatal, runtime }),
             Err(refused) => {
                 runtime.shutdown_background();
                 return Err(refused);
@@ -261,8 +257,7 @@ pub(crate) async fn alone() -> Handle {
         bootstrap: Vec::new(),
         machine_version: 1,
         env: Env::real(),
-        home: Store::new(1).open(1),
-        restored: Default::default(),
+        claim: Store::new(1).claim(1),
         blocking: Blocking::Threads,
         skip_entry: None,
         tuning: patient(),

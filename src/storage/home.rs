@@ -20,7 +20,7 @@ use super::identity::{ClusterId, Identity};
 use super::log::{Ends, Log, LogId};
 use super::snapshots::Snapshots;
 use super::space::Room;
-use super::wal::{Options, Wal};
+use super::wal::{Options, Replay, Wal};
 
 const LOG: &str = "log";
 
@@ -83,9 +83,9 @@ impl Claim {
     }
 
     /// Reads through the log.
-    pub fn recover(self) -> Result<Home, Error> {
+    pub fn recover(self, replay: Replay) -> Result<Home, Error> {
         let Self { snapshots, is_new, identity, options, disk, dir, lock } = self;
-        let log = Wal::open(Arc::clone(&disk), &dir.join(LOG), identity.incarnation, options)?;
+        let log = Wal::open_with(Arc::clone(&disk), &dir.join(LOG), identity.incarnation, options, replay)?;
         Ok(Home {
             is_new,
             snapshots: snapshots.beside(log.stats()),
@@ -102,7 +102,7 @@ impl Claim {
 impl Home {
     /// [`Claim::take`], then [`Claim::recover`].
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, node: u64, incarnation: u64, options: Options) -> Result<Self, Error> {
-        Claim::take(disk, dir, node, incarnation, options)?.recover()
+        Claim::take(disk, dir, node, incarnation, options)?.recover(Replay::default())
     }
 
     pub fn identity(&self) -> Identity {

@@ -23,7 +23,7 @@ mod parts;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
@@ -79,6 +79,8 @@ pub struct Snapshot {
     /// Where the frames begin, and the header's checksum.
     body: (u64, u32),
     parts: Vec<Arc<Part>>,
+    /// Shared by its clones.
+    failed_a_read: Arc<AtomicBool>,
 }
 
 /// The snapshots of a node. Cheap to clone.
@@ -123,6 +125,10 @@ impl Snapshots {
         disk.sync_dir(dir)?;
         stored.sort_by_key(|snapshot| snapshot.meta.last);
         parts.note_others(&names);
+        // Which parts a damaged one names is not known, and a start that is refused changes nothing.
+        if damaged.is_empty() {
+            parts.remove_unused();
+        }
         let (stored, temporaries) = (Mutex::new(stored), AtomicU64::new(0));
         let inner = Inner { disk, dir: dir.to_path_buf(), stored, damaged, temporaries, parts };
         Ok(Self { inner: Arc::new(inner), log: Arc::default() })
@@ -275,7 +281,7 @@ impl Temporary {
         self.inner.disk.rename(&self.path, &snapshot.path)?;
         self.named = true;
         if !mutant::is(Mutant::PublishUnnamed) {
-            self.inner.disk.sync_dir(&self.inner.dir)?;
+            disk.sync_dir(dir).inspect_err(|_| parts.hold(&self.parts))?;
         }
         let surplus = {
             let mut stored = self.inner.stored.lock();
@@ -517,7 +523,19 @@ impl Snapshot {
             return Err(damaged("its end is cut off"));
         }
         let state_bytes = u64::from_le_bytes(end[FRAME_HEAD_BYTES..].try_into().expect("eight bytes"));
-        Ok(Self { meta, state_bytes, file_bytes, path, file, body, parts: parts.into_iter().map(part_of).collect() })
+        let parts = parts.into_iter().map(part_of).collect();
+        Ok(Self { meta, state_bytes, file_bytes, path, file, body, parts, failed_a_read: Arc::default() })
+    }
+
+    /// False once a read has failed, of this one or of another with which it shares a part: it had better be taken again.
+    pub fn is_trusted(&self) -> bool {
+        !self.failed_a_read.load(Ordering::Relaxed) && self.parts.iter().all(|part| part.is_trusted())
+    }
+
+    /// All of it: a read ends at the first damage, which seldom comes alone.
+    fn distrust(&self) {
+        self.failed_a_read.store(true, Ordering::Relaxed);
+        self.parts.iter().for_each(|part| part.distrust());
     }
 
     /// Where it is, for messages.

@@ -17,6 +17,7 @@ mod house;
 mod index;
 mod record;
 mod recover;
+mod replay;
 mod runway;
 mod segment;
 mod shared;
@@ -41,6 +42,7 @@ use tokio::sync::watch;
 use self::house::{House, Plot};
 use self::index::{Place, Plan};
 use self::record::{Encoder, Seed, State};
+pub use self::replay::Replay;
 use self::segment::Segment;
 use self::shared::{Inner, Op, Shared};
 use self::writer::{Step, Writer};
@@ -120,7 +122,18 @@ impl Wal {
     /// Opens the log of this incarnation: all that was ever reported durable, or an error that says
     /// what is wrong. With [`Flusher::Task`], call it in the runtime that shall flush.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, incarnation: u64, options: Options) -> Result<Self, Error> {
-        let mut found = recover::recover(&*disk, dir, incarnation)?;
+        Self::open_with(disk, dir, incarnation, options, Replay::default())
+    }
+
+    /// The same, for one who wants the committed entries meanwhile.
+    pub fn open_with(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        incarnation: u64,
+        options: Options,
+        replay: Replay,
+    ) -> Result<Self, Error> {
+        let mut found = recover::recover(&*disk, dir, incarnation, replay)?;
         let ends = found.index.ends();
         let state = State {
             incarnation,

@@ -52,6 +52,9 @@ pub struct Report {
     /// How often a node was behind what the others' logs reach back to, and got the leader's snapshot.
     #[serde(default)]
     pub snapshots_installed: u64,
+    /// Parts of snapshots on the disks at the end. Only of a simulation.
+    #[serde(default)]
+    pub snapshot_parts: u64,
     /// How often each kind landed.
     pub faults: BTreeMap<String, u64>,
     /// The longest time without a confirm that began while such a fault was there.
@@ -155,6 +158,7 @@ impl Report {
             undecided,
             missed: left.missed.clone(),
             snapshots_installed: left.snapshots_installed,
+            snapshot_parts: 0,
             faults,
             longest_gap_ms: gaps(left),
             violations,

@@ -318,6 +318,8 @@ pub const LOG_QUEUE_BYTES: usize = 64 << 20;
 pub const MAX_FLUSH_BYTES: usize = 8 << 20;
 /// Bytes read from a segment at once.
 pub const LOG_READ_BYTES: u64 = 1 << 20;
+/// At a start, about so many bytes of entries are read ahead of apply, and at most as many wait to be named as committed.
+pub const REPLAY_AHEAD_BYTES: usize = 32 << 20;
 /// On a full disk the log looks for room for its next segment this often.
 pub const LOG_RETRY_MS: u64 = 1_000;
 /// Snapshots kept on disk, and bytes in a frame of one.

@@ -15,11 +15,11 @@ use wharf::machine::command::{Command, CreateQueue, NewPackage, Op, QueueSetting
 use wharf::node::listen;
 use wharf::raft::bootstrap::BootstrapNode;
 use wharf::raft::handle::Lane;
-use wharf::raft::snapshots::{Blocking, Restored};
+use wharf::raft::snapshots::Blocking;
 use wharf::raft::types::Member;
 use wharf::raft::{Handle, Options, Started, peer_server, start};
 use wharf::storage::disk::{Crash, Disk, SimDisk, read_whole};
-use wharf::storage::home::Home;
+use wharf::storage::home::Claim;
 use wharf::storage::wal::{Flusher, Options as WalOptions};
 use wharf::testkit::dice::mix;
 use wharf::testkit::sim::{entropy, time, world};
@@ -61,7 +61,7 @@ async fn node(node: u64, seed: u64, disk: SimDisk, seen: Seen) -> turmoil::Resul
         admin_addr: String::new(),
     });
     let env = world::env(mix(seed ^ node));
-    let home = Home::open(Arc::new(disk), Path::new(DIR), node, env.random.next(), wal_options())?;
+    let claim = Claim::take(Arc::new(disk), Path::new(DIR), node, env.random.next(), wal_options())?;
     let listener = env.net.bind(&format!("0.0.0.0:{PORT}")).await?;
     let Started { handle, peer, mut fatal } = start(Options {
         node,
@@ -69,8 +69,7 @@ async fn node(node: u64, seed: u64, disk: SimDisk, seen: Seen) -> turmoil::Resul
         bootstrap: list.collect(),
         machine_version: 1,
         env,
-        restored: Restored::read(&home.snapshots, 1),
-        home,
+        claim,
         blocking: Blocking::Inline,
         skip_entry: None,
         tuning: Default::default(),

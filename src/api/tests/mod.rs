@@ -46,7 +46,7 @@ use crate::raft::handle::Feed;
 use crate::raft::snapshots::Blocking;
 use crate::raft::types::Member;
 use crate::storage::disk::SimDisk;
-use crate::storage::home::Home;
+use crate::storage::home::Claim;
 use crate::storage::wal;
 use crate::types::limits;
 
@@ -54,9 +54,9 @@ use crate::types::limits;
 const WAIT: Duration = Duration::from_secs(20);
 
 /// A data directory on a disk in memory.
-fn home(disk: &SimDisk, node: u64) -> Home {
+fn claim(disk: &SimDisk, node: u64) -> Claim {
     let options = wal::Options { flusher: wal::Flusher::Thread, ..wal::Options::default() };
-    Home::open(Arc::new(disk.clone()), Path::new("/data"), node, 100 + node, options).expect("a new disk")
+    Claim::take(Arc::new(disk.clone()), Path::new("/data"), node, 100 + node, options).expect("a new disk")
 }
 
 /// A node, and clients that talk to it.
@@ -131,8 +131,7 @@ async fn start(list: &[BootstrapNode], at: usize, client: TcpListener, peer: Tcp
         bootstrap: list.to_vec(),
         machine_version: 1,
         env: env.clone(),
-        home: home(&disk, this.node),
-        restored: Default::default(),
+        claim: claim(&disk, this.node),
         blocking: Blocking::Threads,
         skip_entry: None,
         tuning: raft::tests::patient(),

@@ -78,9 +78,8 @@ async fn a_node_whose_log_waits_for_room_stops_in_time() {
     let stops = cluster.follower().await;
     let at = stops.node() as usize - 1;
     cluster.stores[at].disk.fill();
-    let log = Arc::clone(&cluster.nodes[at].as_ref().unwrap().log);
     let mut count = 0;
-    while !log.is_full() {
+    while !stops.data_dir().log_waits_for_room() {
         assert!(count < 1_000, "so much has no room");
         propose(&leader, submit(&format!("p{count}"), 100_000)).await.unwrap();
         count += 1;

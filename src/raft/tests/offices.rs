@@ -4,6 +4,7 @@ use openraft::raft::VoteRequest;
 
 use super::*;
 use crate::raft::log_store::{id_to_openraft, vote_to_openraft};
+use crate::storage::disk::Disk as _;
 use crate::storage::{LogId, Vote};
 
 /// Somebody of a later term asks this node's Raft for its vote, so it no longer leads.
@@ -181,4 +182,21 @@ async fn a_follower_that_is_gone_is_dialled_now_and_then() {
         dialled += 1;
     }
     assert!(dialled < 100, "{dialled} times in a second");
+}
+
+/// What happened: the leader sent the same damaged file again and again, until its log had grown enough for the next.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_snapshot_that_fails_a_read_is_taken_again() {
+    let mut cluster = Cluster::started(3).await;
+    let away = cluster.left_behind().await;
+    let leader = cluster.leader().await.node();
+    let (disk, dir) = (cluster.stores[leader as usize - 1].disk.clone(), Path::new("/data/snapshots"));
+    disk.damage(&dir.join(&disk.list(dir).unwrap()[0]), |bytes| bytes[9_999] ^= 1);
+    cluster.start(away).await;
+    cluster.settled().await;
+    assert!(has(&cluster.handle(away), "s19"));
+
+    cluster.kill(leader).await;
+    cluster.start(leader).await;
+    assert!(has(&cluster.handle(leader), "s19"));
 }

@@ -46,7 +46,10 @@ impl Body {
             return Err(io::Error::other(why.clone()));
         }
         while self.frame.is_empty() && !self.ended {
-            self.step().inspect_err(|error| self.failed = Some(error.to_string()))?;
+            self.step().inspect_err(|error| {
+                self.failed = Some(error.to_string());
+                self.own.snapshot.distrust();
+            })?;
         }
         Ok(())
     }
@@ -66,19 +69,16 @@ impl Body {
 
     fn step_in_part(&mut self) -> io::Result<()> {
         let part = &self.own.snapshot.parts[self.parts];
-        let mut step = || {
-            let mut frames = self.part.take().map_or_else(|| part.open().map(Frames::new), Ok)?;
-            match frames.next()? {
-                Frame::State(bytes) => (self.frame, self.part) = (bytes, Some(frames)),
-                Frame::End if frames.digest == part.reference.digest => {
-                    self.own.state_bytes += frames.state_bytes;
-                    self.parts += 1;
-                }
-                Frame::End | Frame::Part => return Err(frames.damaged("it is not the part that its snapshot names")),
+        let mut frames = self.part.take().map_or_else(|| part.open().map(Frames::new), Ok)?;
+        match frames.next()? {
+            Frame::State(bytes) => (self.frame, self.part) = (bytes, Some(frames)),
+            Frame::End if frames.digest == part.reference.digest => {
+                self.own.state_bytes += frames.state_bytes;
+                self.parts += 1;
             }
-            Ok(())
-        };
-        step().inspect_err(|_| part.distrust())
+            Frame::End | Frame::Part => return Err(frames.damaged("it is not the part that its snapshot names")),
+        }
+        Ok(())
     }
 }
 

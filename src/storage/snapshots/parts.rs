@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use super::Snapshot;
 use super::pace::rest;
 use crate::storage::disk::Disk;
+use crate::types::limits;
 
 const SUFFIX: &str = ".part";
 
@@ -51,7 +52,7 @@ pub struct Part {
 }
 
 impl Part {
-    /// False once a read of it has failed: a new snapshot had better write it again.
+    /// False once a read of a snapshot that has it failed: a new snapshot had better write it again.
     pub fn is_trusted(&self) -> bool {
         self.is_trusted.load(Relaxed)
     }
@@ -72,11 +73,14 @@ pub struct Parts {
     dir: PathBuf,
     by_number: Mutex<BTreeMap<u64, Arc<Part>>>,
     next: AtomicU64,
+    /// Of snapshots that failed, and that the next start may find all the same.
+    held: Mutex<Vec<Arc<Part>>>,
 }
 
 impl Parts {
     pub fn new(disk: Arc<dyn Disk>, dir: &Path) -> Self {
-        Self { disk, dir: dir.to_path_buf(), by_number: Mutex::default(), next: AtomicU64::new(1) }
+        let (by_number, next, held) = (Mutex::default(), AtomicU64::new(1), Mutex::default());
+        Self { disk, dir: dir.to_path_buf(), by_number, next, held }
     }
 
     pub fn new_number(&self) -> u64 {
@@ -104,6 +108,11 @@ impl Parts {
         }
     }
 
+    /// These stay until the next start.
+    pub fn hold(&self, parts: &[Arc<Part>]) {
+        self.held.lock().extend_from_slice(parts);
+    }
+
     /// About what they take on disk.
     pub fn bytes(&self) -> u64 {
         self.by_number.lock().values().map(|part| part.reference.state_bytes).sum()
@@ -116,7 +125,7 @@ impl Parts {
         for (number, part) in std::mem::take(&mut *by_number) {
             // In one step, for somebody may have a weak reference.
             match Arc::try_unwrap(part) {
-                Ok(part) => unused.push(part.path),
+                Ok(part) => unused.push(part),
                 Err(held) => drop(by_number.insert(number, held)),
             }
         }
@@ -125,9 +134,10 @@ impl Parts {
         if unused.is_empty() || self.disk.sync_dir(&self.dir).is_err() {
             return;
         }
-        for path in unused {
+        for Part { path, reference, .. } in unused {
             let _ = self.disk.remove(&path);
-            rest(Duration::MAX);
+            let share = reference.state_bytes as f64 / limits::REMOVED_AT_ONCE_BYTES as f64;
+            rest(Duration::from_millis(limits::SNAPSHOT_REST_MS).mul_f64(share));
         }
     }
 }

@@ -264,9 +264,14 @@ fn a_part_stays_while_a_snapshot_or_a_reader_has_it() {
 
     let _never_named = part(&snapshots, 9).expect("written");
     disk.crash(Crash::KeepUnsynced);
+    let hurt = disk.fork();
+    hurt.damage(snapshots.latest().expect("one").path(), |bytes| bytes[0] ^= 1);
+    open(&hurt);
+    assert_eq!(parts_in(&hurt).len(), 2, "a damaged snapshot may name any");
+    // What happened: it stayed until the next snapshot, for which it took the room.
     let snapshots = open(&disk);
+    assert_eq!(parts_in(&disk).len(), 1);
     let new = part(&snapshots, 11).expect("written");
-    assert_eq!(parts_in(&disk).len(), 3, "no number is given again");
     build_of(&snapshots, 5, &[new], 0).expect("built");
     assert_eq!(parts_in(&disk).len(), 2);
     let on_disk: usize =
@@ -311,7 +316,11 @@ fn a_failure_at_any_operation_leaves_the_parts_of_what_was_finished() {
             parts.push(part(&snapshots, 700 * index as usize)?);
             build_of(&snapshots, index, &parts, 9)
         };
-        (1..=5).take_while(|index| next(*index).is_ok()).last().unwrap_or_default()
+        let finished = (1..=5).take_while(|index| next(*index).is_ok()).last().unwrap_or_default();
+        // What happened: this took the parts of a snapshot whose name had failed to sync, and made the name durable.
+        drop(parts);
+        snapshots.remove_unused_parts();
+        finished
     };
     let disk = SimDisk::new();
     assert_eq!((life(&disk), parts_in(&disk).len()), (5, 3), "nothing fails");

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use super::index::{Index, Place};
 use super::record::{self, Body, Encoder, Seed, State};
+use super::replay::Replay;
 use super::segment::{self, Segment};
 use crate::storage::disk::{Disk, PAGE_BYTES, read_full};
 use crate::storage::error::Error;
@@ -53,6 +54,7 @@ struct Scan {
     complete: bool,
     /// What stands behind the last record read.
     stopped: Stop,
+    replay: Replay,
 }
 
 #[derive(Clone)]
@@ -63,7 +65,7 @@ struct Stop {
 }
 
 /// Reads the log in `dir`, repairs a torn tail, and makes all of it durable.
-pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64) -> Result<Recovered, Error> {
+pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64, replay: Replay) -> Result<Recovered, Error> {
     let mut numbers = segment::numbers(disk, dir)?;
     // One that waits to be the next shows, too, that the one before it had its name.
     let waits = segment::unfinished_numbers(disk, dir)?.pop().filter(|number| Some(number) > numbers.last());
@@ -93,7 +95,7 @@ pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64) -> Result<Recovere
     }
     let Some(last) = numbers.last().copied() else { return Err(Error::NoLog { dir: dir.to_path_buf() }) };
 
-    let (mut scan, mut bytes) = (Scan::new(), Vec::new());
+    let (mut scan, mut bytes) = (Scan::new(replay), Vec::new());
     for number in &numbers {
         let segment = open(*number)?;
         segment.read_all(&mut bytes)?;
@@ -106,6 +108,7 @@ pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64) -> Result<Recovere
             return Err(scan.stopped.damage());
         }
     }
+    scan.replay.end();
     scan.check_tail(&bytes, open(last)?.seed)?;
     if !scan.index.is_whole() {
         let first = scan.segments.values().next().map_or(dir, |known| &known.segment.path);
@@ -138,9 +141,9 @@ impl Stop {
 }
 
 impl Scan {
-    fn new() -> Self {
+    fn new(replay: Replay) -> Self {
         let stopped = Stop { file: PathBuf::new(), offset: 0, what: "" };
-        Self { index: Index::default(), segments: BTreeMap::new(), flush: 0, complete: true, stopped }
+        Self { index: Index::default(), segments: BTreeMap::new(), flush: 0, complete: true, stopped, replay }
     }
 
     /// Reads a segment's records as far as they are good. A segment whose first record is bad is
@@ -170,7 +173,8 @@ impl Scan {
             if let Body::Entry { id, .. } = &found.body {
                 known.last_index = known.last_index.max(Some(id.index));
             }
-            self.apply(found.body, place).map_err(|what| damaged(&path, at as u64, what))?;
+            self.apply(&found.body, place).map_err(|what| damaged(&path, at as u64, what))?;
+            self.replay.found(&found.body);
             at += found.size;
         };
         self.stopped = Stop { file: path, offset: at as u64, what };
@@ -220,8 +224,8 @@ impl Scan {
         Ok(())
     }
 
-    fn apply(&mut self, body: Body<'_>, place: Place) -> Result<(), String> {
-        match body {
+    fn apply(&mut self, body: &Body<'_>, place: Place) -> Result<(), String> {
+        match *body {
             Body::State(_) | Body::NewerState(_) if place.offset > 0 => {
                 return Err("a state record inside a segment".to_owned());
             }

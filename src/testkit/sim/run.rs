@@ -180,7 +180,9 @@ impl Run {
         let snapshots_installed = stage.snapshots_installed();
         let mut digest = blake3::Hasher::new();
         digest.update(&text);
-        for (path, hash) in stage.leave() {
+        let files = stage.leave();
+        let snapshot_parts = files.keys().filter(|path| path.ends_with(".part")).count() as u64;
+        for (path, hash) in files {
             digest.update(path.as_bytes()).update(hash.as_bytes());
         }
         let digest = digest.finalize().to_hex().chars().take(16).collect();
@@ -194,7 +196,7 @@ impl Run {
             elapsed,
             digest,
         };
-        Ok(Report::new(&left, &found, broken))
+        Ok(Report { snapshot_parts, ..Report::new(&left, &found, broken) })
     }
 }
 

@@ -33,6 +33,8 @@ pub const LOG_SEGMENT: ByteSize = ByteSize::mib(4);
 /// A run writes a few MiB of log. So nodes take snapshots, and who was away for a moment finds the log gone and gets one.
 const SNAPSHOT_EVERY: ByteSize = ByteSize::mib(1);
 const LOG_KEEP: ByteSize = ByteSize::kib(16);
+/// So few tombstones make a part of a snapshot.
+const STRETCH_LEN: u64 = 4;
 /// What a message takes, at least and at most, when nothing is wrong.
 const LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(2));
 const TICK: Duration = Duration::from_millis(1);
@@ -112,6 +114,7 @@ async fn node(berth: &Berth) -> anyhow::Result<()> {
         disk: Arc::new(berth.disk.clone()),
         flusher: Flusher::Task,
         blocking: Blocking::Inline,
+        stretch_len: STRETCH_LEN,
     };
     let mut running = Node::start(&config, around).await?;
     berth.handles.lock().insert(berth.node, running.handle().clone());
