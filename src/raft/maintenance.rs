@@ -36,7 +36,8 @@ use crate::types::{NodeId, Wall, limits};
 
 pub const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// A snapshot that did not come by then may have found no room: it is asked for again.
+/// A snapshot that did not come by then may have found no room: it is asked for again. And a disk that fails every read is not
+/// given more than one new snapshot in that time.
 const ASK_AGAIN: Duration = Duration::from_secs(60);
 
 /// While a snapshot is sent to another node, the log of so many snapshots stays.
@@ -73,6 +74,7 @@ impl Maintenance {
     pub async fn run(self) {
         let metrics = self.raft.metrics();
         let mut asked: Option<(Option<u64>, Instant)> = None;
+        let mut retaken: Option<Instant> = None;
         let mut purged = None;
         let mut lost = BTreeSet::new();
         loop {
@@ -86,9 +88,14 @@ impl Maintenance {
             // Once for each snapshot: a build takes as long as it takes.
             let state_bytes = self.state.machine.read().snapshot_bytes(self.tuning.stretch_len);
             let due_at = snapshot_due_at(self.tuning.snapshot_every_log_bytes, state_bytes, self.peers.node);
-            let due = (self.log.bytes_after(snapshot) >= due_at && applied > snapshot) || self.shelf.is_damaged();
+            let due = self.log.bytes_after(snapshot) >= due_at && applied > snapshot;
+            let retakes = self.shelf.is_damaged() && retaken.is_none_or(|at| at.elapsed() >= ASK_AGAIN);
             let awaited = asked.is_some_and(|(before, at)| before == snapshot && at.elapsed() < ASK_AGAIN);
-            if due && !awaited && self.peers.room() != Room::Full {
+            if (due || retakes) && !awaited && self.peers.room() != Room::Full {
+                if retakes {
+                    tracing::warn!(index = snapshot, "the snapshot has failed a read: taking another");
+                    retaken = Some(Instant::now());
+                }
                 asked = Some((snapshot, Instant::now()));
                 if self.raft.trigger().snapshot().await.is_err() {
                     return;

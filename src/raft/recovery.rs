@@ -47,6 +47,9 @@ pub async fn recover(claim: Claim, state: &Arc<State>) -> Result<Recovered, Fata
     let home = home.and_then(|home| Ok(home?)).map_err(|error| Fatal::Log(error.to_string()))?;
     let (applier, snapshot) = made?;
     home.check_covers(snapshot.as_ref().and_then(|kept| kept.meta.last)).map_err(unusable)?;
+    // What a crash left may take the room for the next snapshot. Not before now: a start that is refused changes nothing.
+    let files = home.snapshots.clone();
+    blocking.run(move || files.remove_unused_parts()).await.map_err(unusable)?;
     Ok(Recovered { home, applier, snapshot })
 }
 

@@ -78,3 +78,23 @@ async fn an_entry_that_cannot_be_applied_is_named_but_damage_behind_it_comes_fir
     let refused = start(&disk, Blocking::Threads, None).await.unwrap_err().to_string();
     assert!(refused.contains("0000000002.wal is damaged"), "{refused}");
 }
+
+/// What happened: they stayed until the next snapshot, for which they took the room.
+#[tokio::test]
+async fn parts_that_no_snapshot_names_go_unless_the_start_is_refused() {
+    let (disk, dir) = (SimDisk::new(), Path::new(DIR).join("snapshots"));
+    commit(&disk, 0..4, Kind::Blank, Bytes::new());
+    let kept = snapshot(&disk, 2).path().to_owned();
+    let home = claim(&disk).recover(Replay::default()).unwrap();
+    home.log.purge(id(2)).unwrap();
+    home.snapshots.write_part(|to| to.write_all(b"left")).unwrap();
+    drop(home);
+    let has_a_part = || disk.list(&dir).unwrap().iter().any(|name| name.ends_with(".part"));
+
+    disk.rename(&kept, &dir.join("aside")).unwrap();
+    assert!(matches!(start(&disk, Blocking::Threads, None).await, Err(Fatal::Snapshot(_))));
+    assert!(has_a_part());
+    disk.rename(&dir.join("aside"), &kept).unwrap();
+    assert_eq!(start(&disk, Blocking::Threads, None).await, Ok((Some(2), 4)));
+    assert!(!has_a_part());
+}

@@ -86,7 +86,10 @@ impl Shelf {
             frozen.write_around(&mut file, self.stretch_len, Builder::put_part)?;
             file.finish()
         };
-        write().inspect(|kept| self.use_from_now(kept)).inspect_err(|_| self.files.remove_unused_parts())
+        let kept = write().inspect(|kept| self.use_from_now(kept));
+        // Its own if it failed; or those of the one in use until now, if that had the same name.
+        self.files.remove_unused_parts();
+        kept
     }
 
     /// A newer one came meanwhile: it stays.

@@ -111,8 +111,9 @@ fn a_stretch_is_written_again_if_it_is_damaged_or_of_another_queue() {
         node.disk.damage(&Path::new(DIR).join(name), |bytes| bytes[999] ^= 1);
     }
     assert!(io::copy(&mut { kept }.body(), &mut io::sink()).is_err());
-    node.pass(1);
-    assert_eq!(node.snapshot(), [1, 2, 3, 4]);
+    assert!(node.shelf.is_damaged());
+    assert_eq!(node.snapshot(), [3, 4]);
+    assert!(!node.shelf.is_damaged());
 
     // It has the same number, and its tombstones the same positions.
     node.apply([Op::DeleteQueue(DeleteQueue { name: "jobs".into(), ..DeleteQueue::default() })]);

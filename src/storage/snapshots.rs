@@ -125,10 +125,6 @@ impl Snapshots {
         disk.sync_dir(dir)?;
         stored.sort_by_key(|snapshot| snapshot.meta.last);
         parts.note_others(&names);
-        // Which parts a damaged one names is not known, and a start that is refused changes nothing.
-        if damaged.is_empty() {
-            parts.remove_unused();
-        }
         let (stored, temporaries) = (Mutex::new(stored), AtomicU64::new(0));
         let inner = Inner { disk, dir: dir.to_path_buf(), stored, damaged, temporaries, parts };
         Ok(Self { inner: Arc::new(inner), log: Arc::default() })

@@ -264,14 +264,9 @@ fn a_part_stays_while_a_snapshot_or_a_reader_has_it() {
 
     let _never_named = part(&snapshots, 9).expect("written");
     disk.crash(Crash::KeepUnsynced);
-    let hurt = disk.fork();
-    hurt.damage(snapshots.latest().expect("one").path(), |bytes| bytes[0] ^= 1);
-    open(&hurt);
-    assert_eq!(parts_in(&hurt).len(), 2, "a damaged snapshot may name any");
-    // What happened: it stayed until the next snapshot, for which it took the room.
     let snapshots = open(&disk);
-    assert_eq!(parts_in(&disk).len(), 1);
     let new = part(&snapshots, 11).expect("written");
+    assert_eq!(parts_in(&disk).len(), 3, "no number is given again");
     build_of(&snapshots, 5, &[new], 0).expect("built");
     assert_eq!(parts_in(&disk).len(), 2);
     let on_disk: usize =
