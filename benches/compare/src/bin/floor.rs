@@ -4,10 +4,10 @@
 //! the system's cache and sync it, and the answers come back. What has arrived goes together. There is no Raft, no gRPC, no third node, and
 //! no thread beside those that wait for a socket.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow};
 use clap::Parser;
 use comfy_table::{CellAlignment, Table, presets};
-use rustix::fs::OFlags;
+use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Measure the latency of a cycle that does nothing but its hops over loopback and its syncs, and of one that also works for a while.
@@ -167,9 +167,9 @@ struct Page([u8; PAGE_BYTES]);
 
 impl Log {
     fn new(dir: &Path) -> Result<Self> {
-        let flags = (OFlags::DIRECT | OFlags::TMPFILE).bits() as i32;
-        let file = OpenOptions::new().write(true).custom_flags(flags).open(dir);
-        let file = file.with_context(|| format!("making a file in {}", dir.display()))?;
+        let file = tempfile::tempfile_in(dir).with_context(|| format!("making a file in {}", dir.display()))?;
+        // Where that is refused, Wharf writes through the cache too.
+        let _ = fcntl_setfl(&file, OFlags::DIRECT);
         let mut log = Self { file, page: Box::new(Page([7; PAGE_BYTES])), next: 0 };
         (0..LOG_PAGES).try_for_each(|_| log.sync())?;
         Ok(log)
