@@ -69,12 +69,37 @@ enum Word {
     Wiped(NodeId, String),
 }
 
+/// When snapshots were asked for.
+#[derive(Default)]
+struct Asked {
+    /// With the index of the one that was in use then.
+    last: Option<(Option<u64>, Instant)>,
+    for_damage: Option<Instant>,
+}
+
+impl Asked {
+    /// Whether to ask for one after `snapshot` now. Once for each: a build takes as long as it takes.
+    fn asks(&mut self, snapshot: Option<u64>, is_due: bool, is_damaged: bool, now: Instant) -> bool {
+        let lately = |at: Instant| now - at < ASK_AGAIN;
+        let retakes = is_damaged && !self.for_damage.is_some_and(lately);
+        let awaited = self.last.is_some_and(|(before, at)| before == snapshot && lately(at));
+        if awaited || !(is_due || retakes) {
+            return false;
+        }
+        if retakes {
+            tracing::warn!(index = snapshot, "the snapshot has failed a read: taking another");
+            self.for_damage = Some(now);
+        }
+        self.last = Some((snapshot, now));
+        true
+    }
+}
+
 impl Maintenance {
     /// The task: until Raft stops.
     pub async fn run(self) {
         let metrics = self.raft.metrics();
-        let mut asked: Option<(Option<u64>, Instant)> = None;
-        let mut retaken: Option<Instant> = None;
+        let mut asked = Asked::default();
         let mut purged = None;
         let mut lost = BTreeSet::new();
         loop {
@@ -85,21 +110,14 @@ impl Maintenance {
             }
             let snapshot = view.snapshot.map(|id| id.index);
             let applied = view.last_applied.map(|id| id.index);
-            // Once for each snapshot: a build takes as long as it takes.
             let state_bytes = self.state.machine.read().snapshot_bytes(self.tuning.stretch_len);
             let due_at = snapshot_due_at(self.tuning.snapshot_every_log_bytes, state_bytes, self.peers.node);
-            let due = self.log.bytes_after(snapshot) >= due_at && applied > snapshot;
-            let retakes = self.shelf.is_damaged() && retaken.is_none_or(|at| at.elapsed() >= ASK_AGAIN);
-            let awaited = asked.is_some_and(|(before, at)| before == snapshot && at.elapsed() < ASK_AGAIN);
-            if (due || retakes) && !awaited && self.peers.room() != Room::Full {
-                if retakes {
-                    tracing::warn!(index = snapshot, "the snapshot has failed a read: taking another");
-                    retaken = Some(Instant::now());
-                }
-                asked = Some((snapshot, Instant::now()));
-                if self.raft.trigger().snapshot().await.is_err() {
-                    return;
-                }
+            let is_due = self.log.bytes_after(snapshot) >= due_at && applied > snapshot;
+            if self.peers.room() != Room::Full
+                && asked.asks(snapshot, is_due, self.shelf.is_damaged(), Instant::now())
+                && self.raft.trigger().snapshot().await.is_err()
+            {
+                return;
             }
             let keep_bytes = self.keep_bytes();
             if let Some(snapshot) = snapshot
@@ -313,6 +331,28 @@ mod tests {
         assert_eq!(due_at(5_120), [6_400, 6_200, 5_600, 6_400]);
         assert_eq!(due_at(1_000 * EVERY), due_at(0).map(|bytes| bytes * limits::MAX_SNAPSHOT_DEFERRAL));
         assert_eq!(snapshot_due_at(u64::MAX, 0, 1), u64::MAX);
+    }
+
+    #[test]
+    fn a_snapshot_is_asked_for_once_unless_it_does_not_come() {
+        let (mut asked, start) = (Asked::default(), Instant::now());
+        let mut asks = |snapshot, is_due, after| asked.asks(snapshot, is_due, false, start + after);
+        assert!(!asks(None, false, Duration::ZERO));
+        assert!(asks(None, true, Duration::ZERO));
+        assert!(!asks(None, true, ASK_AGAIN - LOOK_EVERY), "it may be under way");
+        assert!(asks(None, true, ASK_AGAIN));
+        assert!(asks(Some(7), true, ASK_AGAIN + LOOK_EVERY), "it came, and the next is due");
+    }
+
+    #[test]
+    fn a_disk_that_damages_every_snapshot_is_not_given_one_after_the_other() {
+        let (mut asked, start) = (Asked::default(), Instant::now());
+        let mut asks = |index, is_due, after| asked.asks(Some(index), is_due, true, start + after);
+        assert!(asks(1, false, Duration::ZERO));
+        assert!(!asks(2, false, LOOK_EVERY));
+        assert!(asks(2, true, 2 * LOOK_EVERY), "the log is still kept short");
+        assert!(!asks(3, false, ASK_AGAIN - LOOK_EVERY));
+        assert!(asks(3, false, ASK_AGAIN));
     }
 
     /// What happened: a node that was down counted as one with room, and the reserve went on submits.
