@@ -5,7 +5,7 @@
 
 use prost::Message;
 
-use super::status::{self, Refusal};
+use super::errors::{self, Refusal};
 use crate::dispatch::Settled;
 use crate::proto::v1;
 use crate::proto::write::{bytes, bytes_len, head, number, number_len};
@@ -35,7 +35,7 @@ pub fn outcomes(settled: Settled) -> v1::Settled {
     }
     let mut told = v1::Settled::decode(&settled.written[..]).expect("it was written here");
     for (place, refusal) in settled.refused {
-        told.outcomes[place].status = Some(status::message(Refusal::from(&*refusal)));
+        told.outcomes[place].status = Some(errors::message(Refusal::from(&*refusal)));
     }
     told
 }
@@ -109,7 +109,7 @@ mod tests {
                 queue: "jobs".into(),
                 id: (*id).into(),
                 fence: 300,
-                status: refused.contains(&place).then(|| status::message(Refusal::from(&*refusal))),
+                status: refused.contains(&place).then(|| errors::message(Refusal::from(&*refusal))),
             });
             let known = v1::Settled::from(known.collect::<Vec<_>>());
             assert_eq!(outcomes(settled).encode_to_vec(), known.encode_to_vec());

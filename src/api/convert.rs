@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use prost_types::{Duration, Timestamp};
 
-use super::hash;
-use super::validate::{At, Problems};
+use super::admission::content_hash;
+use super::admission::validate::{At, Problems};
 use crate::env::Env;
 use crate::machine::command as stored;
 use crate::machine::effect;
@@ -60,7 +60,7 @@ pub fn new_package(
         forward_heard: false,
         content_hash: 0,
     };
-    package.content_hash = hash::content(&package);
+    package.content_hash = content_hash::content(&package);
     if package.id.is_empty() {
         package.id = id();
     }
@@ -435,16 +435,6 @@ pub fn timestamp(wall: Wall) -> Timestamp {
     Timestamp { seconds: (wall.0 / 1000) as i64, nanos: (wall.0 % 1000) as i32 * 1_000_000 }
 }
 
-/// At most `limit` bytes of a text, cut at a character. It keeps no room for the rest.
-pub fn cut(mut text: String, limit: usize) -> String {
-    if text.len() > limit {
-        let end = (0..=limit).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
-        text.truncate(end);
-        text.shrink_to_fit();
-    }
-    text
-}
-
 fn text(text: &Option<std::sync::Arc<str>>) -> String {
     text.as_deref().unwrap_or_default().to_owned()
 }
@@ -577,11 +567,5 @@ mod tests {
     fn minted_ids_are_uuids_of_version_7() {
         let id = uuid::Uuid::parse_str(&mint_id(&Env::real())).unwrap();
         assert_eq!(id.get_version_num(), 7);
-    }
-
-    #[test]
-    fn a_cut_text_stays_text() {
-        assert_eq!(cut("aä".into(), 2), "a");
-        assert_eq!(cut("aä".into(), 3), "aä");
     }
 }

@@ -1,50 +1,25 @@
 //! The gRPC services: authorize, check, convert, call, convert back.
 //!
-//! Invariants: generated API types stop here. Every refusal passes `status`, the one place that knows
+//! A submit goes through `request` (context, authorization, forwarding), `services::package::submit`, `admission`
+//! and `convert`, and is then proposed to Raft.
+//!
+//! Invariants: generated API types stop here. Every refusal passes `errors`, the one place that knows
 //! codes and reasons. No call is unbounded: it has a deadline, or waits in a bounded table; every
 //! stream has a bounded number of requests and answers under way. Nothing here is state that matters.
 //!
 //! Absent on purpose: who gets which package (machine), who is alive (dispatch), TLS and sockets (node).
 
-mod alert;
+mod admission;
 mod answers;
-mod attribute;
-mod authorize;
-mod call;
-mod cluster;
 mod convert;
 mod deliver;
-mod doors;
-mod explain;
-mod forward;
-mod hash;
-mod health;
-mod heard;
-mod history;
-mod inbound;
-mod lease;
-mod list;
-mod members;
-mod oversize;
-mod package;
-mod page;
-mod parting;
+pub mod errors;
 mod plain;
-mod queue;
-mod rates;
-mod refused;
-mod route;
-mod schema;
-mod settle;
-pub mod status;
-mod submit;
-mod subscribe;
+mod request;
+mod services;
 #[cfg(test)]
 mod tests;
-mod topology;
-mod validate;
-mod watch;
-mod worker;
+mod text;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -73,17 +48,21 @@ use crate::raft::handle::{Lane, ProposeError};
 use crate::types::{Revision, limits};
 use crate::{dispatch, raft};
 
-pub use authorize::{Action, Identity};
-pub use call::Mode;
+/// The released name of [`errors`].
+pub use errors as status;
+pub use request::authorize::{Action, Identity};
+pub use request::context::Mode;
 
-use call::Call;
-use doors::Doors;
-use forward::unary_service;
-use package::SUBMIT_STREAM;
-use rates::Rates;
-use refused::Refused;
-use status::Refusal;
-use worker::WORK;
+use admission::payloads::Doors;
+use admission::rejections::Refused;
+use errors::Refusal;
+use request::context::Call;
+use request::forward::unary_service;
+use services::health;
+use services::package::SUBMIT_STREAM;
+use services::queue::rates::{self, Rates};
+use services::route::subscribe;
+use services::worker::WORK;
 
 /// What the streaming calls answer with.
 type BoxStream<T> = Pin<Box<dyn futures::Stream<Item = Result<T, Status>> + Send>>;
@@ -110,7 +89,7 @@ pub(crate) struct Core {
     health: tonic_health::server::HealthReporter,
     /// The node stops: streams end.
     leaving: CancellationToken,
-    /// The node has lost the others: see `parting`.
+    /// The node has lost the others: see `request::shutdown`.
     adrift: Notify,
     began: Instant,
 }
@@ -157,7 +136,7 @@ impl Api {
             .add_service(limited!(TopologyServiceServer))
             .add_service(limited!(AlertServiceServer))
             .add_service(limited!(ClusterServiceServer));
-        let routes = oversize::named(routes);
+        let routes = request::oversize::named(routes);
         match mode {
             Mode::Client => health::mount(routes, &self.core.health),
             Mode::Peer => routes.add_service(limited!(ListeningServer)),
@@ -187,11 +166,11 @@ impl Api {
         let Some(leader) = leader else { return answer };
         match answer {
             Ok(mut response) => {
-                response.metadata_mut().insert(call::LEADER, leader);
+                response.metadata_mut().insert(request::context::LEADER, leader);
                 Ok(response)
             }
             Err(mut status) => {
-                status.metadata_mut().insert(call::LEADER, leader);
+                status.metadata_mut().insert(request::context::LEADER, leader);
                 Err(status)
             }
         }

@@ -4,9 +4,9 @@
 //! Invariant: command and answers are, byte for byte, those of the way that all other requests take (`submit`, `worker::reader`).
 //! Nothing is refused here: what is not plain goes that way.
 
+use super::admission::content_hash;
+use super::admission::validate::{At, Problems};
 use super::answers::{self, Results};
-use super::hash;
-use super::validate::{At, Problems};
 use crate::dispatch::Settled;
 use crate::machine::command::Speaker;
 use crate::machine::rows::{self, Framed};
@@ -34,7 +34,11 @@ impl Submit {
             problems.package(At::Top, package.id, package.kind, package.content_type, package.payload.len());
             results.taken(package.queue, package.id);
         }
-        problems.is_empty().then(|| Self { seq, command: rows::submit(&packages, atomic, hash::plain()), results })
+        problems.is_empty().then(|| Self {
+            seq,
+            command: rows::submit(&packages, atomic, content_hash::plain()),
+            results,
+        })
     }
 }
 

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::Shared;
 use super::waiters::Wake;
 use crate::raft;
-use crate::raft::changes::Reader;
+use crate::raft::apply::changes::Reader;
 use crate::types::{Revision, limits};
 
 const CHECK: Duration = Duration::from_millis(limits::WAIT_CHECK_MS);

@@ -13,7 +13,7 @@ use super::begins::Begins;
 use super::keeper::Job;
 use crate::machine::Change;
 use crate::machine::view::FailureView;
-use crate::raft::changes::{Changes, Compacted, Reader};
+use crate::raft::apply::changes::{Changes, Compacted, Reader};
 use crate::storage::history::{Attempt, Failure, Finished, Row};
 use crate::types::{Revision, State, limits};
 

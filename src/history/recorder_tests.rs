@@ -10,7 +10,7 @@ use crate::env::Env;
 use crate::machine::ChangeList;
 use crate::machine::change::{Carried, LeaseEnd};
 use crate::machine::view::Profile;
-use crate::raft::changes::Bounds;
+use crate::raft::apply::changes::Bounds;
 use crate::storage::history::Keep;
 use crate::types::{Cause, Fence, QueueName, Wall};
 

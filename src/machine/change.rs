@@ -12,9 +12,10 @@ use std::sync::Arc;
 
 use super::command::NewPackage;
 use super::settings::Settings;
+pub use super::state::Carried;
 use super::state::{Package, Stamps};
 use super::view::{AttributeView, FailureView, PackageBody, PackageView, Profile};
-use crate::types::{Blob, Cause, Fence, PackageId, QueueName, Revision, State as Phase, Wall};
+use crate::types::{Cause, Fence, PackageId, QueueName, Revision, State as Phase, Wall};
 pub use list::ChangeList;
 
 /// One change of one package, as it goes into a [`ChangeList`] and is read from there.
@@ -72,16 +73,6 @@ pub struct Publication {
     pub subject: String,
     pub package: NewPackage,
     pub time: Wall,
-}
-
-/// What a package got on its way.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Carried {
-    pub checkpoint: Blob,
-    pub result: Blob,
-    pub result_content_type: Option<Arc<str>>,
-    pub moved_to: Option<Arc<str>>,
-    pub failure: Option<Arc<FailureView>>,
 }
 
 /// How a lease ended.

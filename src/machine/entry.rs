@@ -8,9 +8,8 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use super::command::{Command, Completion, NewPackage, Op, Speaker};
+use super::command::{Completion, NewPackage, Op, Speaker};
 use super::tables::ids::Named;
-use super::{Broken, rows};
 use crate::types::PackageId;
 
 /// One command of an entry.
@@ -86,21 +85,6 @@ impl<'a> Deref for WrittenCompletion<'a> {
 
     fn deref(&self) -> &Self::Target {
         &self.common
-    }
-}
-
-impl<'a> Step<'a> {
-    pub fn read(command: &'a Command) -> Result<Self, Broken> {
-        let malformed = || Broken::Invariant("a command's rows are malformed".to_owned());
-        Ok(match command.op.as_ref().ok_or(Broken::UnknownCommand)? {
-            Op::Submit(op) => Self::Submit { packages: written(&op.packages), atomic: op.atomic },
-            Op::SubmitRows(op) => {
-                Self::Submit { packages: rows::packages(op).ok_or_else(malformed)?, atomic: op.atomic }
-            }
-            Op::Complete(op) => Self::Complete(op.speaker.as_ref(), written(&op.completions)),
-            Op::CompleteRows(op) => Self::Complete(op.speaker.as_ref(), rows::completions(op).ok_or_else(malformed)?),
-            op => Self::Other(op),
-        })
     }
 }
 

@@ -3,12 +3,13 @@
 
 mod hold;
 mod line;
+pub mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
-use super::alerts::Watches;
+use self::watches::Watches;
 use super::pattern::Patterns;
 use super::state::{Package, QueueNo, SessionNo, Slot, State};
 use super::tables::ids::{Known, Named};
@@ -113,7 +114,7 @@ impl Index {
         }
         index.attribute_bytes = state.attributes.values().map(|attribute| attribute.bytes()).sum();
         for alert in state.alerts.values() {
-            super::alerts::targets(&alert.stored).for_each(|queue| index.count_reference(queue));
+            watches::targets(&alert.stored).for_each(|queue| index.count_reference(queue));
         }
         for (number, session) in state.sessions.iter() {
             index.session_by_id.insert(session.id.clone(), number);

@@ -20,10 +20,10 @@ use prost::encoding::{encoded_len_varint, key_len};
 use prost::{DecodeError, Message};
 
 use super::command::{Command, Complete, CompleteRows, Completion, NewPackage, Op, Speaker, Submit, SubmitRows};
-use super::entry::{CompletionCommon, More, PackageCommon, WrittenCompletion, WrittenPackage};
+use super::entry::{CompletionCommon, More, PackageCommon, Step, WrittenCompletion, WrittenPackage, written};
 use super::tables::ids::Named;
-use super::version;
 use super::view::LABEL_BYTES;
+use super::{Broken, version};
 use crate::proto::read::{self, PlainCompletion, PlainPackage};
 use crate::proto::write;
 use crate::types::PackageId;
@@ -270,6 +270,19 @@ fn options(package: &NewPackage) -> impl PartialEq {
 /// Most are empty, and slow to compare as texts: see `tables/words.rs`.
 fn word(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
+}
+
+impl<'a> Step<'a> {
+    pub fn read(command: &'a Command) -> Result<Self, Broken> {
+        let malformed = || Broken::Invariant("a command's rows are malformed".to_owned());
+        Ok(match command.op.as_ref().ok_or(Broken::UnknownCommand)? {
+            Op::Submit(op) => Self::Submit { packages: written(&op.packages), atomic: op.atomic },
+            Op::SubmitRows(op) => Self::Submit { packages: packages(op).ok_or_else(malformed)?, atomic: op.atomic },
+            Op::Complete(op) => Self::Complete(op.speaker.as_ref(), written(&op.completions)),
+            Op::CompleteRows(op) => Self::Complete(op.speaker.as_ref(), completions(op).ok_or_else(malformed)?),
+            op => Self::Other(op),
+        })
+    }
 }
 
 /// The packages, where they stand. None: the rows are malformed.

@@ -6,13 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::change::Carried;
 use super::settings::{Cluster, Settings};
 use super::tables::{Slab, slab};
 use super::tombstones::Tombstones;
-use super::view::{AttributeView, PackageBody};
+use super::view::{AttributeView, FailureView, PackageBody};
 use crate::proto::internal;
-use crate::types::{Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
+use crate::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
 
 /// Numbers of slots in the tables.
 pub type Slot = u32;
@@ -178,6 +177,16 @@ pub enum Settlement {
     Done = 1,
     Failed = 2,
     Released = 3,
+}
+
+/// What a package got on its way.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Carried {
+    pub checkpoint: Blob,
+    pub result: Blob,
+    pub result_content_type: Option<Arc<str>>,
+    pub moved_to: Option<Arc<str>>,
+    pub failure: Option<Arc<FailureView>>,
 }
 
 impl Package {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::peers::{Heard, Peers};
+use super::transport::peers::{Heard, Peers};
 use crate::types::{NodeId, Ticks, Wall, limits};
 
 /// The last stamps that were applied; the adapter notes them, the clock counts on from them.
@@ -142,7 +142,7 @@ fn quorum_wall(clocks: &[(NodeId, Option<Wall>)]) -> Option<Wall> {
 mod tests {
     use super::*;
     use crate::env::Env;
-    use crate::raft::peers::home;
+    use crate::raft::transport::peers::home;
     use crate::raft::types::Member;
 
     fn wall(clocks: &[Option<u64>]) -> Option<u64> {

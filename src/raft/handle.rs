@@ -17,119 +17,31 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::transport::Channel;
 
-use super::Tuning;
-use super::changes::Changes;
-use super::data_dir::DataDir;
-use super::machine_adapter::State;
-use super::membership;
-use super::network::{Channels, Purpose};
-use super::peer_server::Raft;
-use super::peers::Peers;
-use super::proposer::Proposer;
-use super::reads::Reads;
-use super::reconfig::Reconfig;
-use super::ring::Ring;
-use super::types::{Member, TypeConfig};
+use super::apply::changes::Changes;
+use super::apply::machine_adapter::Raft;
+use super::apply::machine_adapter::State;
+use super::apply::ring::Ring;
+use super::membership::reconfig::Reconfig;
+use super::membership::rules;
+use super::proposals::proposer::Proposer;
+use super::proposals::read_index::Reads;
+use super::settings::Tuning;
+use super::store::data_dir::DataDir;
+use super::transport::network::{Channels, Purpose};
+use super::transport::peers::Peers;
+use super::types::TypeConfig;
 use crate::machine::command::Command;
 use crate::machine::rows::Framed;
-use crate::machine::{AttributeChange, Effect, Machine, Outcome, Publication, Reject, version};
+use crate::machine::{AttributeChange, Machine, Outcome, Publication, Reject, version};
 use crate::types::mutant::{self, Mutant};
-use crate::types::{NodeId, Revision, limits};
+use crate::types::{NodeId, limits};
 
-pub use super::refused::Refused;
-pub use status::{Alarm, DiskStatus, MICROS_BUCKETS, MemberStatus, Metrics, Status};
+pub use super::interface::{
+    EffectBatch, Feed, FingerprintResult, Lane, Leader, ProposeError, Responder, Sink, Standing,
+};
+pub use super::status::rejections::Refused;
+pub use super::status::report::{Alarm, DiskStatus, MICROS_BUCKETS, MemberStatus, Metrics, Status};
 pub use transfer::TransferError;
-
-/// Why a proposal has no outcome.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeError {
-    /// Certainly not applied: this node does not lead. `leader`: who does, if known.
-    /// Also said by a leader that no quorum has answered for `election_max`, which may yet stay in office.
-    #[error("not the leader")]
-    NotLeader { leader: Option<Leader> },
-    /// May or may not have been applied. Repeating with the same id is safe.
-    #[error("outcome unknown: {why}")]
-    Unknown { why: &'static str },
-    /// Certainly not applied: too much waits already.
-    #[error("overloaded")]
-    Overloaded,
-    /// Certainly not applied: the disk of a node that a quorum needs is full.
-    #[error("disk full")]
-    DiskFull,
-    /// Certainly not applied: larger than a batch may be.
-    #[error("command of {len} bytes is larger than a batch may be")]
-    TooLarge { len: usize },
-    /// The node stops.
-    #[error("shutting down")]
-    ShuttingDown,
-}
-
-/// Who leads, as this node believes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leader {
-    pub node: NodeId,
-    pub term: u64,
-    pub member: Member,
-}
-
-/// This node's own standing, for whoever must be rebuilt when it leads.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
-    /// Some(term): this node leads, its barrier and `LeaderStarted` are applied, it serves.
-    pub leading: Option<u64>,
-    /// How often this node began to serve. One term may see it more than once: a leader that loses
-    /// its quorum stops, and its sessions are detached when it begins again.
-    pub terms_of_office: u64,
-    /// Who leads, as this node believes.
-    pub leader: Option<Leader>,
-}
-
-impl Standing {
-    /// The number of the office that this node holds now; what lives in one does not live in another.
-    pub fn office(&self) -> Option<u64> {
-        self.leading.map(|_| self.terms_of_office)
-    }
-}
-
-/// The effects of one applied batch, on a node that leads.
-#[derive(Debug)]
-pub struct EffectBatch {
-    pub index: u64,
-    pub term: u64,
-    /// The state's revision after the batch.
-    pub revision: Revision,
-    pub effects: Vec<Effect>,
-}
-
-/// What comes out of the effect feed.
-#[derive(Debug)]
-pub enum Feed {
-    Batch(EffectBatch),
-    /// Some were dropped (the receiver lagged) or the state was replaced by a snapshot:
-    /// rebuild from the state.
-    Gap,
-}
-
-/// How a command is answered. The hot path uses `Sink`, which allocates nothing a command.
-pub enum Responder {
-    Oneshot(oneshot::Sender<Result<Outcome, ProposeError>>),
-    /// Called once, from the proposer's task: must not block.
-    Sink(Arc<dyn Sink>, u64),
-    /// Nobody waits.
-    None,
-}
-
-/// Takes answers of commands; see [`Responder::Sink`].
-pub trait Sink: Send + Sync {
-    fn answer(&self, token: u64, result: Result<Outcome, ProposeError>);
-}
-
-/// Which commands go first when both wait: completions and all else before submits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
-    Settle,
-    Submit,
-}
 
 /// See the module.
 #[derive(Clone)]
@@ -326,16 +238,12 @@ impl Handle {
         replace: bool,
         force: bool,
         deadline: Duration,
-    ) -> Result<bool, membership::Error> {
+    ) -> Result<bool, rules::Error> {
         self.inner.reconfig.add(node, addr, replace, force, deadline).await
     }
 
     /// Makes learners that have caught up voters. False: all are voters already.
-    pub async fn promote_members(
-        &self,
-        nodes: &BTreeSet<NodeId>,
-        deadline: Duration,
-    ) -> Result<bool, membership::Error> {
+    pub async fn promote_members(&self, nodes: &BTreeSet<NodeId>, deadline: Duration) -> Result<bool, rules::Error> {
         self.inner.reconfig.promote(nodes, deadline).await
     }
 
@@ -346,17 +254,17 @@ impl Handle {
         nodes: &BTreeSet<NodeId>,
         force: bool,
         deadline: Duration,
-    ) -> Result<(), membership::Error> {
+    ) -> Result<(), rules::Error> {
         let Some(to) = self.inner.reconfig.remove(nodes, force, deadline).await? else { return Ok(()) };
         match self.transfer_leadership(Some(to), deadline).await {
-            Ok(_) => Err(membership::Error::NotLeader { leader: self.standing().borrow().leader.clone() }),
-            Err(TransferError::NotLeader { leader }) => Err(membership::Error::NotLeader { leader }),
-            Err(_) => Err(membership::Error::NotHandedOver(to)),
+            Ok(_) => Err(rules::Error::NotLeader { leader: self.standing().borrow().leader.clone() }),
+            Err(TransferError::NotLeader { leader }) => Err(rules::Error::NotLeader { leader }),
+            Err(_) => Err(rules::Error::NotHandedOver(to)),
         }
     }
 
     /// Whether the cluster goes on if `node` stops now, and why. Only the leader can tell.
-    pub async fn safe_to_stop(&self, node: NodeId) -> Result<(bool, String), membership::Error> {
+    pub async fn safe_to_stop(&self, node: NodeId) -> Result<(bool, String), rules::Error> {
         self.inner.reconfig.safe_to_stop(node).await
     }
 
@@ -434,12 +342,4 @@ impl Handle {
     pub(super) fn inner_raft(&self) -> &Raft {
         &self.inner.raft
     }
-}
-
-/// A state hash at an index and the invariants found broken there.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FingerprintResult {
-    pub index: u64,
-    pub hash: String,
-    pub violations: Vec<String>,
 }

@@ -1,10 +1,8 @@
 //! The openraft adapter: one Raft group whose state machine is [`crate::machine`].
 //!
-//! The ways through: a command goes `handle` → `proposer` (group commit, in `slots`, at a `pace`) → Raft → `log_store` and
-//! `network` (with `thrift`, less needless `notices`) → `machine_adapter` (after `yielding`) → back through the proposer. Beside it stand `recovery` (a start), `leadership` (barrier,
-//! `LeaderStarted`), `ticker` and `clock` (time through the log), `failover`, `bootstrap`,
-//! `membership` and `reconfig` (who takes part), `maintenance` (snapshots, purge, alarms), `reads` (read
-//! index), `changes` (what happened to packages, for readers) and `peers` (who is who).
+//! A command goes from `handle` to `proposals` (group commit), through openraft to `store` and `transport`, and once
+//! committed to `apply`, whose outcome returns through the proposer. Beside that path are `election`, `membership`,
+//! `clock` (cluster time), `maintenance` (snapshots, log purging, alarms), `status` and `peer_server`.
 //!
 //! Invariants: nothing is confirmed that a quorum has not on disk; "not applied" is said only when
 //! it is certain; every peer call names who is meant, by incarnation. Only `raft` and `storage` name
@@ -13,66 +11,58 @@
 //! Absent on purpose: listeners (the composition root mounts the Peer service), what commands mean,
 //! forwarding of client calls (`api`), leader leases.
 
-pub mod bootstrap;
-pub mod changes;
+pub(crate) mod apply;
 mod clock;
-mod convert;
-mod counters;
-mod data_dir;
-mod failover;
+mod election;
+mod fatal;
 pub mod handle;
-mod leadership;
-pub mod log_store;
-mod machine_adapter;
+mod interface;
 mod maintenance;
 pub mod membership;
-#[cfg(test)]
-mod membership_tests;
-mod network;
-mod notices;
-mod pace;
 pub mod peer_server;
-mod peers;
-mod proposer;
-mod reads;
-mod reconfig;
-mod recovery;
-mod refused;
-pub mod ring;
+mod proposals;
 mod runtime;
-mod slots;
-pub mod snapshots;
+mod settings;
+mod status;
+pub(crate) mod store;
 #[cfg(test)]
 pub(crate) mod tests;
-mod thrift;
-mod ticker;
+mod transport;
 pub mod types;
-mod yielding;
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
+pub use apply::{changes, ring};
+pub use fatal::Fatal;
 pub use handle::Handle;
 pub use machine_adapter::died_applying;
 #[cfg(test)]
 pub(crate) use machine_adapter::naming as applying;
+pub use membership::bootstrap;
+pub use settings::{SkipEntry, Tuning};
+pub use store::{log_store, snapshots};
 
 use crate::env::Env;
-use crate::machine::Broken;
 use crate::proto::direct::Direct;
 use crate::proto::internal::peer_server::PeerServer;
 use crate::storage::home::Claim;
 use crate::types::{NodeId, limits};
-use bootstrap::{Bootstrap, BootstrapNode};
-use log_store::LogStore;
-use peers::Peers;
-use recovery::Recovered;
-use snapshots::{Blocking, Shelf};
+use apply::machine_adapter;
+use apply::recovery::{self, Recovered};
+use election::{failover, leadership};
+use membership::bootstrap::{Bootstrap, BootstrapNode};
+use membership::reconfig;
+use proposals::{proposer, read_index, ticker};
+use status::counters;
+use store::data_dir;
+use store::log_store::LogStore;
+use store::snapshots::{Blocking, Shelf};
+use transport::network;
+use transport::peers::Peers;
 use types::Member;
 
 /// What a node's Raft is made of.
@@ -91,70 +81,6 @@ pub struct Options {
     /// `recovery.skip_entry`.
     pub skip_entry: Option<SkipEntry>,
     pub tuning: Tuning,
-}
-
-/// The paces that an operator may set, the same on all nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tuning {
-    /// How often an idle leader tells that it lives.
-    pub heartbeat_ms: u64,
-    /// A follower that hears nothing elects after a random time between these two.
-    pub election_min_ms: u64,
-    pub election_max_ms: u64,
-    /// A snapshot is due after so many bytes of log.
-    pub snapshot_every_log_bytes: u64,
-    /// So many bytes of log stay behind a snapshot, so that a follower that was away briefly needs none.
-    pub log_keep_bytes: u64,
-    /// So many tombstones of a queue are written once, for all snapshots that have them. Only tests set it.
-    pub stretch_len: u64,
-}
-
-impl Tuning {
-    /// After how long a silence of their leader followers stand for election: its lease, and then their random time.
-    fn patience(&self) -> Range<Duration> {
-        let after = |random_ms| Duration::from_millis(self.election_max_ms + random_ms);
-        after(self.election_min_ms)..after(self.election_max_ms)
-    }
-}
-
-impl Default for Tuning {
-    fn default() -> Self {
-        Self {
-            heartbeat_ms: limits::HEARTBEAT_MS,
-            election_min_ms: limits::ELECTION_MIN_MS,
-            election_max_ms: limits::ELECTION_MAX_MS,
-            snapshot_every_log_bytes: limits::SNAPSHOT_EVERY_LOG_BYTES,
-            log_keep_bytes: limits::LOG_KEEP_BYTES,
-            stretch_len: limits::TOMBSTONES_A_STRETCH,
-        }
-    }
-}
-
-/// A log entry that an operator lets every node pass over.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SkipEntry {
-    pub index: u64,
-    /// CRC32C of its payload, as the halted node printed it.
-    pub crc: u32,
-}
-
-/// Why the node must stop. The process exits with it.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Fatal {
-    #[error(
-        "log entry {index} cannot be applied: {broken}. If every node halts here, set recovery.skip_entry = \
-         {{ index = {index}, crc = {crc} }} on all of them"
-    )]
-    Broken { index: u64, crc: u32, broken: Broken },
-    /// It cannot be opened; the text says what to do.
-    #[error("{0}")]
-    Log(String),
-    #[error("the snapshot cannot be used: {0}")]
-    Snapshot(String),
-    #[error(transparent)]
-    Refused(#[from] bootstrap::Refused),
-    #[error("raft stopped: {0}")]
-    Raft(String),
 }
 
 /// A running Raft node.
@@ -281,7 +207,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         blocking,
         bootstrap_digest: bootstrap::digest(&bootstrap),
     };
-    let reads = reads::Reads::spawn(raft.clone(), standing_out.clone());
+    let reads = read_index::Reads::spawn(raft.clone(), standing_out.clone());
     let handle = Handle::new(handle::Inner {
         raft,
         peers,

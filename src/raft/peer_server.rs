@@ -14,12 +14,12 @@ use openraft::{SnapshotMeta, StoredMembership};
 use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::convert;
-use super::failover::Failover;
-use super::machine_adapter::{Adapter, State};
-use super::network::APPEND_STREAM;
-use super::peers::{Inbound, Peers};
-use super::snapshots::{Blocking, Shelf, Snapshot, meta_to_stored};
+use super::apply::machine_adapter::{Raft, State};
+use super::election::failover::Failover;
+use super::store::snapshots::{Blocking, Shelf, Snapshot, meta_to_stored};
+use super::transport::convert;
+use super::transport::network::APPEND_STREAM;
+use super::transport::peers::{Inbound, Peers};
 use super::types::TypeConfig;
 use crate::proto::codec;
 use crate::proto::direct::Direct;
@@ -27,8 +27,6 @@ use crate::proto::incoming::{Incoming, Pieces, Read};
 use crate::proto::internal as pb;
 use crate::proto::internal::peer_server::{Peer, PeerServer};
 use crate::types::limits;
-
-pub(super) type Raft = openraft::Raft<TypeConfig, Adapter>;
 
 /// How the peer listener's server must be set: as the clients of `network` are.
 pub fn configure(server: tonic::transport::Server) -> tonic::transport::Server {

@@ -13,9 +13,9 @@ use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Server;
 
-use super::bootstrap::BootstrapNode;
 use super::handle::{Lane, ProposeError, Responder, Sink, TransferError};
-use super::snapshots::Blocking;
+use super::membership::bootstrap::BootstrapNode;
+use super::store::snapshots::Blocking;
 use super::types::Member;
 use super::{Fatal, Handle, Options, Started, Tuning, peer_server, start};
 use crate::env::Env;
@@ -537,10 +537,10 @@ async fn a_node_that_shuts_down_hands_over_first() {
 }
 
 /// So many blank entries behind the index `prev`.
-pub(super) fn append(prev: u64, entries: u64, commit: u64) -> super::notices::Append {
-    let log_id = |index| super::convert::log_id(&crate::proto::internal::LogId { term: 1, index });
+pub(super) fn append(prev: u64, entries: u64, commit: u64) -> super::transport::commit_notices::Append {
+    let log_id = |index| super::transport::convert::log_id(&crate::proto::internal::LogId { term: 1, index });
     let entry = |index| openraft::Entry { log_id: log_id(index), payload: openraft::EntryPayload::Blank };
-    super::notices::Append {
+    super::transport::commit_notices::Append {
         vote: openraft::Vote::new(1, 1),
         prev_log_id: Some(log_id(prev)),
         leader_commit: Some(log_id(commit)),

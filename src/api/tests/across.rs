@@ -4,8 +4,8 @@ use tonic::Code;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus};
 
-use super::super::status::reason;
 use super::*;
+use crate::api::errors::reason;
 
 /// Three nodes: the leader and two that follow.
 pub(super) async fn three() -> (Node, Node, Node) {
@@ -32,12 +32,12 @@ async fn followers_serve_calls_and_streams_and_say_who_leads() {
     one.create("jobs", v1::QueueSettings::default()).await.unwrap();
     let request = v1::SubmitRequest { packages: vec![package("jobs", "a")], atomic: false };
     let answer = one.packages.submit(request).await.unwrap();
-    assert_eq!(answer.metadata().get(super::super::call::LEADER).unwrap(), leader.addr.as_str());
+    assert_eq!(answer.metadata().get(crate::api::request::context::LEADER).unwrap(), leader.addr.as_str());
     // Linearizable through any node.
     assert_eq!(other.get("jobs", "a").await.unwrap().state, v1::State::Ready as i32);
     let status = other.get("jobs", "b").await.unwrap_err();
     assert_eq!((status.code(), reason(&status).as_deref()), (Code::NotFound, Some("PACKAGE_NOT_FOUND")));
-    assert_eq!(status.metadata().get(super::super::call::LEADER).unwrap(), leader.addr.as_str());
+    assert_eq!(status.metadata().get(crate::api::request::context::LEADER).unwrap(), leader.addr.as_str());
 
     let mut worker = other.worker(hello("s", "jobs")).await;
     worker.welcome().await;
@@ -54,7 +54,7 @@ async fn followers_serve_calls_and_streams_and_say_who_leads() {
 
     let (requests, outbound) = mpsc::channel(8);
     let answers = one.packages.submit_stream(ReceiverStream::new(outbound)).await.unwrap();
-    assert_eq!(answers.metadata().get(super::super::call::LEADER).unwrap(), leader.addr.as_str());
+    assert_eq!(answers.metadata().get(crate::api::request::context::LEADER).unwrap(), leader.addr.as_str());
     let mut answers = answers.into_inner();
     let stream = v1::SubmitStreamRequest { seq: 5, packages: vec![package("jobs", "b")], atomic: false };
     requests.send(stream).await.unwrap();

@@ -8,9 +8,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 use tonic::Code;
 
-use super::super::status::reason;
 use super::across::three;
 use super::*;
+use crate::api::errors::reason;
 use crate::env::Env;
 use crate::notify::{Counts, Notifier};
 use crate::proto::v1::alert::{NodeAlarm, PackageDied, QueueDepth, SubmitRefused, When};

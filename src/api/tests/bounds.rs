@@ -5,9 +5,9 @@ use prost::Message as _;
 use tonic::Code;
 use tonic_types::StatusExt;
 
-use super::super::status::reason;
 use super::across::three;
 use super::*;
+use crate::api::errors::reason;
 use crate::machine::command::{Command, Op, Submit, Tick};
 use crate::raft::handle::{Lane, Responder};
 use crate::types::{QueueName, limits};

@@ -2,9 +2,9 @@
 
 use tonic::Code;
 
-use super::super::status::reason;
 use super::across::three;
 use super::*;
+use crate::api::errors::reason;
 use crate::types::{QueueName, limits};
 
 fn lease(session: &str, queue: &str, max: u32, received_fence: u64) -> v1::LeasePackagesRequest {

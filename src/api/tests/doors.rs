@@ -3,8 +3,8 @@
 use tonic::Code;
 use tonic_types::StatusExt;
 
-use super::super::status::reason;
 use super::*;
+use crate::api::errors::reason;
 use crate::proto::v1::route::Pattern;
 use crate::proto::v1::route_service_client::RouteServiceClient;
 use crate::types::limits;
@@ -35,7 +35,7 @@ fn with(queue: &str, id: &str, payload: &str) -> v1::NewPackage {
 }
 
 fn status_of(error: Option<tonic_types::pb::Status>) -> Status {
-    super::super::status::of_message(error.expect("refused"))
+    crate::api::errors::of_message(error.expect("refused"))
 }
 
 #[track_caller]

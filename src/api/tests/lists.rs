@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use tonic::Code;
 
-use super::super::list::piece;
-use super::super::status::reason;
 use super::*;
+use crate::api::errors::reason;
+use crate::api::services::package::list::piece;
 use crate::machine::Wanted;
 use crate::types::limits;
 

@@ -41,9 +41,9 @@ use crate::proto::v1::work_request::Request as Ask;
 use crate::proto::v1::work_response::Response as Tell;
 use crate::proto::v1::worker_service_client::WorkerServiceClient;
 use crate::raft;
-use crate::raft::bootstrap::BootstrapNode;
 use crate::raft::handle::Feed;
-use crate::raft::snapshots::Blocking;
+use crate::raft::membership::bootstrap::BootstrapNode;
+use crate::raft::store::snapshots::Blocking;
 use crate::raft::types::Member;
 use crate::storage::disk::SimDisk;
 use crate::storage::home::Claim;
@@ -360,7 +360,7 @@ async fn refused_late<T>(mut ask: impl AsyncFnMut() -> Result<T, Status>) -> Sta
     let until = Instant::now() + WAIT;
     loop {
         let Err(status) = ask().await else { panic!("it must be refused") };
-        if super::status::reason(&status).is_some() || Instant::now() > until {
+        if super::errors::reason(&status).is_some() || Instant::now() > until {
             return status;
         }
     }

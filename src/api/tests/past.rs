@@ -2,8 +2,8 @@
 
 use tonic::Code;
 
-use super::super::status::reason;
 use super::*;
+use crate::api::errors::reason;
 use crate::proto::v1::{Cause, History, State};
 use crate::types::limits;
 
@@ -146,6 +146,6 @@ async fn what_cannot_be_asked_of_history_is_refused() {
     for field in ["queue", "id", "page_size", "page_token"] {
         assert!(status.message().contains(&format!("`{field}`")), "{}", status.message());
     }
-    let status = Status::from(super::super::status::Refusal::from(crate::history::Refused::Disabled));
+    let status = Status::from(crate::api::errors::Refusal::from(crate::history::Refused::Disabled));
     assert_eq!((status.code(), reason(&status).as_deref()), (Code::FailedPrecondition, Some("HISTORY_DISABLED")));
 }

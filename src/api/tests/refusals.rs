@@ -3,8 +3,8 @@
 use tonic::Code;
 use tonic_types::StatusExt;
 
-use super::super::status::reason;
 use super::*;
+use crate::api::errors::reason;
 use crate::types::limits;
 
 #[track_caller]
@@ -323,6 +323,6 @@ async fn a_stream_that_breaks_the_rules_ends_with_the_reason() {
 #[test]
 fn who_retries_a_package_that_moved_is_told_where_it_is() {
     let moved = crate::machine::Reject::NotDead { state: crate::types::State::Dead };
-    let status = Status::from(super::super::status::Refusal::from(moved));
+    let status = Status::from(crate::api::errors::Refusal::from(moved));
     assert!(status.message().contains("moved_to"), "{}", status.message());
 }

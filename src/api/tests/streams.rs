@@ -8,14 +8,14 @@ use bytes::{BufMut, BytesMut};
 use futures::{Stream, StreamExt};
 use tokio::sync::oneshot;
 
-use super::super::inbound::{Brought, FEW};
-use super::super::status::reason;
-use super::super::worker::{HEARD, Live, Writer, serve};
-use super::super::{submit, watch};
 use super::*;
+use crate::api::errors::reason;
+use crate::api::request::coalesce::{Brought, FEW};
+use crate::api::services::package::{submit, watch};
+use crate::api::services::worker::{HEARD, Live, Writer, serve};
 use crate::dispatch::Message;
 use crate::proto::incoming::{Incoming, Read};
-use crate::raft::changes::Bounds;
+use crate::raft::apply::changes::Bounds;
 use crate::raft::handle::{ProposeError, Sink};
 use crate::types::limits;
 

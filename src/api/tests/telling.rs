@@ -2,9 +2,9 @@
 
 use tonic::Code;
 
-use super::super::status::reason;
 use super::across::three;
 use super::*;
+use crate::api::errors::reason;
 use crate::proto::v1::subscribe_request::Pattern;
 use crate::proto::v1::watch_attributes_response::Update;
 

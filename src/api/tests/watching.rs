@@ -3,12 +3,12 @@
 use tonic::Code;
 use tonic_types::StatusExt;
 
-use super::super::status::reason;
 use super::across::three;
 use super::*;
+use crate::api::errors::reason;
 use crate::proto::v1::watch_response::Update;
 use crate::proto::v1::{Cause, State};
-use crate::raft::changes::Bounds;
+use crate::raft::apply::changes::Bounds;
 use crate::types::limits;
 
 struct Watcher(Streaming<v1::WatchResponse>);

@@ -182,7 +182,7 @@ async fn a_worker_that_pings_and_falls_silent_is_cut_off() {
     worker.welcome().await;
     worker.ask(Ask::Ping(v1::Ping {})).await;
     let status = worker.refused().await;
-    assert_eq!(super::super::status::reason(&status).as_deref(), Some("WORKER_SILENT"), "{status:?}");
+    assert_eq!(crate::api::errors::reason(&status).as_deref(), Some("WORKER_SILENT"), "{status:?}");
     eventually("detached", async || {
         node.raft.view(|machine| machine.session("s").map(|s| s.status))
             == Ok(crate::machine::view::SessionStatus::Detached)

@@ -8,10 +8,10 @@ use anyhow::Context;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::super::local::{Cluster, Process};
-use super::super::output::Narrator;
 use super::QUEUE;
 use super::ledger::{Fate, Ledger};
+use crate::cli::local::{Cluster, Process};
+use crate::cli::output::Narrator;
 
 /// When things happen, as shares of the packages confirmed.
 const KILL_WORKER_AT: f64 = 0.15;

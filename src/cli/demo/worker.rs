@@ -9,9 +9,9 @@ use std::time::Duration;
 use clap::Args;
 use parking_lot::Mutex;
 
-use super::super::exit::Exit;
 use super::ledger::{Pen, What};
 use super::stale::{self, Stale};
+use crate::cli::exit::Exit;
 use crate::client::worker::{Event, Kind};
 use crate::client::{Client, Delivery, Failure};
 

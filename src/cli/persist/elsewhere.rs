@@ -7,8 +7,8 @@ use anyhow::Context;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-use super::super::exit::{Exit, Failure as CliFailure};
-use super::super::output;
+use crate::cli::exit::{Exit, Failure as CliFailure};
+use crate::cli::output;
 use crate::client::{Client, Error, Failure, NewPackage, Package, Submitted};
 
 /// What the other cluster cannot take now is tried again after this, unless it names another time.

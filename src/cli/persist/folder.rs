@@ -10,13 +10,13 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use tokio::time::Instant;
 
-use super::super::exit::{Exit, Failure};
-use super::super::output;
 use super::known::Known;
 use super::line::{self, Line};
 use super::name::Name;
 use super::part::Part;
 use super::repair;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output;
 use crate::client::Package;
 use crate::env::Env;
 use crate::types::limits;

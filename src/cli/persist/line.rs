@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::super::{output, rows};
+use crate::cli::{output, rows};
 use crate::client::Package;
 
 /// Where a publish leaves its subject.

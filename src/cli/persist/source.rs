@@ -4,8 +4,8 @@ use std::fmt;
 
 use clap::Args;
 
-use super::super::exit::{Exit, Failure};
-use super::super::{args, routes};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::{args, routes};
 use crate::client::{Client, Error, Pattern, QueueSettings, Route};
 use crate::types::limits;
 

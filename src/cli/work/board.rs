@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::super::output::{self, Row};
-use super::super::rows;
+use crate::cli::output::{self, Row};
+use crate::cli::rows;
 use crate::client::{Attribute, Client, Error};
 
 /// Where attributes of monitors stand.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use tempfile::NamedTempFile;
 
-use super::super::content;
+use crate::cli::content;
 use crate::client::{Failure, NewPackage};
 use crate::types::limits;
 

@@ -8,8 +8,8 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use toml::Spanned;
 
-use super::super::args;
-use super::super::exit::{Exit, Failure};
+use crate::cli::args;
+use crate::cli::exit::{Exit, Failure};
 use crate::types::limits;
 
 /// What a manifest says, checked.

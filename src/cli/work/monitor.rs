@@ -13,8 +13,6 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::super::exit::{Exit, Failure};
-use super::super::output;
 use super::board::Board;
 use super::long::{Ended, Launch, status_text};
 use super::manifest::{Component, Exec, Long, Manifest, Restart, Runs};
@@ -22,6 +20,8 @@ use super::outlet::Outlet;
 use super::program::Program;
 use super::restarts::{Next, Restarts};
 use super::{NOT_RUN, Serving, abandoned, drain_signal, ending};
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output;
 use crate::client::{Client, Error};
 
 /// How long components may take to end.

@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Child;
 
-use super::super::output;
 use super::bound;
 use super::children::{self, Children};
 use super::outlet::{Outlet, Stream};
+use crate::cli::output;
 use crate::client::{Completion, Delivery, Failure};
 use crate::types::limits;
 

@@ -9,8 +9,8 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use prost::{DecodeError, Message};
 use tonic::Status;
 
-use super::super::packages::{malformed, submitted};
-use super::super::{Error, NewPackage, Taken, ids};
+use crate::client::packages::{malformed, submitted};
+use crate::client::{Error, NewPackage, Taken, ids};
 use crate::env::Env;
 use crate::proto::codec;
 use crate::proto::incoming::{Pieces, Read};

@@ -11,11 +11,11 @@ use futures::future::BoxFuture;
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::Code;
 
-use super::super::call::FOREVER;
-use super::super::{Client, Error};
 use super::delivery::{Completion, Delivery, Failure};
 use super::event::{Event, Summary};
 use super::run::{Handle, Runner};
+use crate::client::call::FOREVER;
+use crate::client::{Client, Error};
 use crate::types::limits;
 
 /// A program that works packages. Build one with [`Client::worker`], then [`Worker::run`] it.

@@ -9,9 +9,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-use super::super::package::std_duration;
-use super::super::{Error, NewPackage, Package};
 use super::event::Lease;
+use crate::client::package::std_duration;
+use crate::client::{Error, NewPackage, Package};
 use crate::proto::v1;
 
 /// A package in hand. Dereferences to the [`Package`].

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
-use super::super::Error;
+use crate::client::Error;
 
 /// A lease, as it is named everywhere.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,13 +14,13 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-use super::super::Error;
-use super::super::error::reason;
-use super::super::package::{duration, std_duration};
 use super::by_fence::ByFence;
 use super::delivery::{Completion, Failure};
 use super::event::{Kind, Name};
 use super::settle::{self, Refusal};
+use crate::client::Error;
+use crate::client::error::reason;
+use crate::client::package::{duration, std_duration};
 use crate::proto::v1::verdict::Kind as VerdictKind;
 use crate::proto::v1::work_request::Request;
 use crate::proto::v1::{Delivery, Extend, Extension, Held, Outcome, SetCredit, Verdict, WorkRequest};

@@ -10,9 +10,9 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
-use super::super::doubt::DOUBT;
-use super::super::nodes::Node;
-use super::super::{Client, Error, stream};
+use crate::client::doubt::DOUBT;
+use crate::client::nodes::Node;
+use crate::client::{Client, Error, stream};
 use crate::proto::incoming::{Incoming, Pieces, Read};
 use crate::proto::v1::work_request::Request;
 use crate::proto::v1::work_response::Response;

@@ -3,11 +3,11 @@
 use prost::encoding::message;
 use tonic::Code;
 
-use super::super::Error;
-use super::super::error::reason;
-use super::super::package::duration;
 use super::delivery::{Completion, Failure, Then};
 use super::event::{Kind, Name};
+use crate::client::Error;
+use crate::client::error::reason;
+use crate::client::package::duration;
 use crate::proto::v1;
 use crate::proto::write::{self, Written};
 use crate::types::limits;

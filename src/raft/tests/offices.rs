@@ -3,7 +3,7 @@
 use openraft::raft::VoteRequest;
 
 use super::*;
-use crate::raft::log_store::{id_to_openraft, vote_to_openraft};
+use crate::raft::store::log_store::{id_to_openraft, vote_to_openraft};
 use crate::storage::disk::Disk as _;
 use crate::storage::{LogId, Vote};
 

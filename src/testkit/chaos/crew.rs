@@ -1,10 +1,10 @@
 //! Everybody whom a fault may hit, and who does what an operator would.
 
-use super::super::history::{self, Recorder};
-use super::super::workload::{WorkerProcess, WorkerSpec};
 use super::errands::Nodes;
 use super::ground::Ground;
 use crate::client::Client;
+use crate::testkit::history::{self, Recorder};
+use crate::testkit::workload::{WorkerProcess, WorkerSpec};
 use crate::types::NodeId;
 
 /// See the module.

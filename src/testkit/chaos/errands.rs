@@ -8,7 +8,6 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Endpoint;
 
-use super::super::history::{Fault, Recorder};
 use super::crew::node_name;
 use super::mutations;
 use crate::cli::local;
@@ -16,6 +15,7 @@ use crate::client::Client;
 use crate::env::Env;
 use crate::proto::internal as pb;
 use crate::proto::internal::peer_client::PeerClient;
+use crate::testkit::history::{Fault, Recorder};
 use crate::types::NodeId;
 
 /// What was refused is tried again after this.

@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::super::history;
-use super::super::sim::plan::Target;
 use super::crew::{Crew, node_name};
 use super::errands;
 use super::links::{self, Inbound, Links};
 use super::plan::{Fault, Kind, Plan, Planned};
 use crate::cli::local;
+use crate::testkit::history;
+use crate::testkit::sim::plan::Target;
 use crate::types::NodeId;
 
 /// Who leads is looked for so long.

@@ -8,11 +8,12 @@ use std::time::Duration;
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use super::super::checkers::{self, causes::Cause, causes::Causes};
-use super::super::history::{Event, Fault, History, Key};
-use super::super::report::{Landed, Left, Report};
 use super::faults::Tried;
 use super::plan::{Kind, Plan};
+use crate::testkit::checkers;
+use crate::testkit::checkers::causes::{Cause, Causes};
+use crate::testkit::history::{Event, Fault, History, Key};
+use crate::testkit::report::{Landed, Left, Report};
 
 const PLAN: &str = "plan.json";
 const SEEN: &str = "seen.json";

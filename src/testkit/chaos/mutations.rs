@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use super::super::dice::Dice;
+use crate::testkit::dice::Dice;
 
 /// Log files are zeros from their tail on; changes come mostly within this.
 const USED_BYTES: u64 = 256 << 10;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::dice::Dice;
-use super::super::sim::plan::Target;
+use crate::testkit::dice::Dice;
+use crate::testkit::sim::plan::Target;
 
 /// A run: who takes part, for how long, and what happens to them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,11 +10,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::history::{Event, Fault, Recorder};
-use super::super::kept::Kept;
-use super::super::workload::{ROUTED, component};
 use crate::cli::local::Process;
 use crate::client::Client;
+use crate::testkit::history::{Event, Fault, Recorder};
+use crate::testkit::kept::Kept;
+use crate::testkit::workload::{ROUTED, component};
 
 /// After this a persister is killed.
 const LIVES: Duration = Duration::from_secs(7);

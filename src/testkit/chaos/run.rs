@@ -9,10 +9,6 @@ use bytesize::ByteSize;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::super::dice::Dice;
-use super::super::history::{Key, Recorder};
-use super::super::workload::crowd::{Crowd, Doing, QUEUE, queues};
-use super::super::workload::{Handling, WorkerSpec, compare, explain, read_all};
 use super::crew::Crew;
 use super::faults::Faults;
 use super::ground::Ground;
@@ -23,6 +19,10 @@ use crate::cli::local;
 use crate::client::{Client, QueueSettings};
 use crate::config::Config;
 use crate::env::Env;
+use crate::testkit::dice::Dice;
+use crate::testkit::history::{Key, Recorder};
+use crate::testkit::workload::crowd::{Crowd, Doing, QUEUE, queues};
+use crate::testkit::workload::{Handling, WorkerSpec, compare, explain, read_all};
 
 /// A cluster is up within this.
 const READY_WITHIN: Duration = Duration::from_secs(60);

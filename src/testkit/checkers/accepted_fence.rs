@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use super::super::history::{Event, History, Settlement, Verdict};
 use super::Violation;
+use crate::testkit::history::{Event, History, Settlement, Verdict};
 
 pub const INVARIANT: &str = "accepted fence = current fence";
 

@@ -1,9 +1,9 @@
 //! What an alert told adds up: each package that died since it stands is told of once, over all its firings. Judged by what
 //! watches told. Of no alert a firing is missing.
 
-use super::super::history::{Event, History, Incident};
 use super::Violation;
 use super::watched::watches;
+use crate::testkit::history::{Event, History, Incident};
 
 pub const INVARIANT: &str = "an alert tells every event, once";
 

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::history::{Event, History, Key};
 use super::watched::{Change, watches};
 use super::{Violation, is_terminal};
+use crate::testkit::history::{Event, History, Key};
 use crate::types::QueueName;
 
 pub const INVARIANT: &str = "who is to hear of an end hears of it with the end, once";

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Event, History, Record, Verdict};
 use super::Violation;
 use super::linearizable::MARGIN_US;
 use super::linearizable::search::{Call, Found, Model, search};
+use crate::testkit::history::{Event, History, Record, Verdict};
 
 pub const INVARIANT: &str = "an attribute is linearizable";
 

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Delivery, Event, History, Key};
 use super::Violation;
 use super::causes::{Cause, Causes};
+use crate::testkit::history::{Delivery, Event, History, Key};
 
 pub const INVARIANT: &str = "blame only by cause";
 

@@ -1,9 +1,9 @@
 //! A call is answered with the end of the very package that it submitted: as watches told it, and with the result of
 //! the completion that was accepted. Once its caller waits no more the package is cancelled, unless it had ended before.
 
-use super::super::history::{Answer, Event, History, Record, Settlement, Verdict};
 use super::watched::watches;
 use super::{Violation, is_terminal};
+use crate::testkit::history::{Answer, Event, History, Record, Settlement, Verdict};
 
 pub const INVARIANT: &str = "a call is answered with the end of its package, or ends it";
 

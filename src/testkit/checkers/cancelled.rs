@@ -1,7 +1,7 @@
 //! What was cancelled is over: who was told so will never see it completed, nor begun anew.
 
-use super::super::history::{Event, History, Settlement, Verdict};
 use super::Violation;
+use crate::testkit::history::{Event, History, Settlement, Verdict};
 
 pub const INVARIANT: &str = "what was cancelled is not completed";
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::history::{Delivery, Event, Fault, History, Key, Record, Settlement, Verdict};
+use crate::testkit::history::{Delivery, Event, Fault, History, Key, Record, Settlement, Verdict};
 use crate::types::limits;
 
 /// A link that lost bytes may stay dumb after it heals, until one of its ends gives the connection up.

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Event, History, Key, Settlement};
 use super::Violation;
 use super::watched::watches;
+use crate::testkit::history::{Event, History, Key, Settlement};
 
 pub const INVARIANT: &str = "children come with their parent's completion, all or none";
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use super::super::history::{Event, History, Settlement, Verdict};
 use super::Violation;
+use crate::testkit::history::{Event, History, Settlement, Verdict};
 
 pub const INVARIANT: &str = "at most one accepted completion";
 

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Event, Fault, History};
 use super::Violation;
 use super::linearizable::MARGIN_US;
+use crate::testkit::history::{Event, Fault, History};
 use crate::types::limits;
 
 pub const INVARIANT: &str = "a component that fails is started again, and runs once at a time";

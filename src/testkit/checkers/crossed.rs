@@ -1,9 +1,9 @@
 //! An alert of a threshold tells how its queue stands: that it was crossed and that this is over, in turn, until nothing waits
 //! any more; and each time what watches told of the queue then.
 
-use super::super::history::{Crossing, Event, History};
 use super::Violation;
 use super::watched::{Told, watches};
+use crate::testkit::history::{Crossing, Event, History};
 
 pub const INVARIANT: &str = "an alert of a threshold tells how its queue stands";
 

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::history::{Event, History, Record, Verdict};
 use super::Violation;
 use super::linearizable::MARGIN_US;
+use crate::testkit::history::{Event, History, Record, Verdict};
 
 pub const INVARIANT: &str = "what is declared is there as a whole, or not at all";
 

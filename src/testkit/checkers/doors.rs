@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Event, History, Verdict};
 use super::Violation;
+use crate::testkit::history::{Event, History, Verdict};
 
 pub const INVARIANT: &str = "what breaks a rule at the door is refused";
 

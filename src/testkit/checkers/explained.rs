@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Event, History, Key};
 use super::watched::watches;
 use super::{Violation, is_terminal};
+use crate::testkit::history::{Event, History, Key};
 
 pub const INVARIANT: &str = "an explanation is of the package as it was";
 

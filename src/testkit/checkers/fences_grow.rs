@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Event, History, Key};
 use super::Violation;
+use crate::testkit::history::{Event, History, Key};
 
 pub const INVARIANT: &str = "fences grow";
 

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::history::History;
 use super::Violation;
 use super::watched::watches;
+use crate::testkit::history::History;
 
 pub const INVARIANT: &str = "first in, first out among equals";
 

@@ -1,8 +1,8 @@
 //! Everything confirmed has come to its end: at the last read it is in a terminal state. For tests
 //! that let the work run out.
 
-use super::super::history::{Event, History};
 use super::{Violation, is_terminal};
+use crate::testkit::history::{Event, History};
 
 pub const INVARIANT: &str = "everything confirmed is finished at the end";
 

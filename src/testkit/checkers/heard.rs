@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::history::{Event, History, Record};
 use super::Violation;
 use super::published::{copies, publishes};
 use super::watched::watches;
+use crate::testkit::history::{Event, History, Record};
 
 pub const INVARIANT: &str = "who listens hears what is published once, in order";
 

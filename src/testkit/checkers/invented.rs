@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use super::super::history::{Answer, Event, History};
 use super::Violation;
+use crate::testkit::history::{Answer, Event, History};
 
 pub const INVARIANT: &str = "nothing is invented";
 

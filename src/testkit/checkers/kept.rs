@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Answer, Event, History, Verdict};
 use super::Violation;
 use super::published::publishes;
+use crate::testkit::history::{Answer, Event, History, Verdict};
 
 pub const INVARIANT: &str = "what a persister gets is in its files, once";
 

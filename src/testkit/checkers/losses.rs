@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::history::{Event, Fault, History, Incident};
 use super::Violation;
+use crate::testkit::history::{Event, Fault, History, Incident};
 
 pub const INVARIANT: &str = "an alert tells of every worker that was killed";
 

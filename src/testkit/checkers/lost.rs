@@ -1,8 +1,8 @@
 //! Nothing confirmed is lost: what the cluster took is there at every later read, the last one
 //! included. That there is a last one is demanded too: what nobody looked for is not known to be there.
 
-use super::super::history::{Answer, Event, History};
 use super::Violation;
+use crate::testkit::history::{Answer, Event, History};
 
 pub const INVARIANT: &str = "nothing confirmed is lost";
 /// The test's own duty.

@@ -1,8 +1,8 @@
 //! A package has one terminal state: once seen in one, it is never seen in another, and an accepted
 //! completion ends in COMPLETED. (Nothing in these histories retries DEAD packages.)
 
-use super::super::history::{Event, History, Settlement, Verdict};
 use super::{Violation, is_terminal};
+use crate::testkit::history::{Event, History, Settlement, Verdict};
 
 pub const INVARIANT: &str = "one terminal state";
 

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Event, History, Key, Settlement, Verdict};
 use super::Violation;
 use super::watched::watches;
+use crate::testkit::history::{Event, History, Key, Settlement, Verdict};
 
 pub const INVARIANT: &str = "one lease at a time, in the order of the log";
 

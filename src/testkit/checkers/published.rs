@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Event, History, Verdict};
 use super::Violation;
 use super::watched::{Told, watches};
+use crate::testkit::history::{Event, History, Verdict};
 
 pub const INVARIANT: &str = "what is published is in all its queues, or in none";
 

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Answer, Event, History, Key, Verdict};
 use super::Violation;
+use crate::testkit::history::{Answer, Event, History, Key, Verdict};
 
 pub const INVARIANT: &str = "a purge takes what it means, and nothing else";
 

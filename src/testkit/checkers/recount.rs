@@ -1,8 +1,8 @@
 //! Counters equal a recount: whenever a node counts again what its state holds, it finds what the state says
 //! (`machine/check.rs`). Nodes that agree with each other may all be wrong.
 
-use super::super::history::{Event, History};
 use super::Violation;
+use crate::testkit::history::{Event, History};
 
 pub const INVARIANT: &str = "counters equal a recount";
 

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Delivery, Event, History, Key};
 use super::Violation;
 use super::causes::Causes;
+use crate::testkit::history::{Delivery, Event, History, Key};
 
 pub const INVARIANT: &str = "redelivery only by cause";
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Event, History, Incident, Verdict};
 use super::Violation;
+use crate::testkit::history::{Event, History, Incident, Verdict};
 
 pub const INVARIANT: &str = "an alert tells every refusal that somebody knows of";
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Event, History, Key};
 use super::Violation;
+use crate::testkit::history::{Event, History, Key};
 
 /// From each answer on: when it came, and the highest revision shown by then.
 type Shown = Vec<(u64, u64)>;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Event, History};
 use super::Violation;
+use crate::testkit::history::{Event, History};
 
 pub const INVARIANT: &str = "nodes at one index have one state";
 

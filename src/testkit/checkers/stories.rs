@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Answer, Crossing, Event, Fault, History, Incident, Key, Record, Settlement, Verdict};
+use crate::testkit::history::{Answer, Crossing, Event, Fault, History, Incident, Key, Record, Settlement, Verdict};
 
 /// One event a line, one second apart, of queue `q` unless another is named (`a/1`). `w@2500` sees it after so many
 /// milliseconds.

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Event, History, Record, Verdict};
 use super::Violation;
+use crate::testkit::history::{Event, History, Record, Verdict};
 
 pub const INVARIANT: &str = "a watch of attributes tells every change once, in order";
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Event, History};
 use super::Violation;
+use crate::testkit::history::{Event, History};
 
 pub const INVARIANT: &str = "a private queue stays while it is used";
 

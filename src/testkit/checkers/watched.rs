@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{Event, History, Key, Record};
 use super::{Violation, is_terminal};
+use crate::testkit::history::{Event, History, Key, Record};
 
 pub const INVARIANT: &str = "a watch tells every change once, in order";
 

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::super::dice::mix;
-use super::super::history::{self, Recorder};
-use super::super::report::Landed;
 use super::links::{Link, Links, Pair, between, both};
 use super::plan::{Fault, Plan, Power, Target};
 use super::stage::{Stage, host};
 use crate::storage::disk::{self, Crash};
+use crate::testkit::dice::mix;
+use crate::testkit::history::{self, Recorder};
+use crate::testkit::report::Landed;
 
 /// A fault that had to wait lasts so long at least.
 const LASTS_AT_LEAST: Duration = Duration::from_millis(300);

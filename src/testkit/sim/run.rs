@@ -11,19 +11,19 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::super::checkers;
-use super::super::dice::{Dice, mix};
-use super::super::history::{Key, Recorder};
-use super::super::report::{Left, Report};
-use super::super::wait;
-use super::super::workload::crowd::{Crowd, QUEUE, queues};
-use super::super::workload::{Handling, WorkerSpec, compare, explain, read_all};
 use super::faults::{Done, Faults, OPERATOR, Order, PRODUCER, REORGANIZER, worker_name};
 use super::plan::{Change, Plan};
 use super::stage::{Stage, client_addr, client_addrs, peer_addr};
 use super::world;
 use super::{entropy, stage};
 use crate::client::{Client, Error, QueueSettings};
+use crate::testkit::checkers;
+use crate::testkit::dice::{Dice, mix};
+use crate::testkit::history::{Key, Recorder};
+use crate::testkit::report::{Left, Report};
+use crate::testkit::wait;
+use crate::testkit::workload::crowd::{Crowd, QUEUE, queues};
+use crate::testkit::workload::{Handling, WorkerSpec, compare, explain, read_all};
 
 /// Packages a second of the producer that streams, and of the one that calls.
 const RATES: (u32, u32) = (60, 10);

@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::super::report::{Report, Verdict};
 use super::plan::Plan;
+use crate::testkit::report::{Report, Verdict};
 
 /// A run in another process.
 #[derive(Clone, Debug, PartialEq, Eq)]

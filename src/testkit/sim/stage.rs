@@ -11,8 +11,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytesize::ByteSize;
 use parking_lot::Mutex;
 
-use super::super::dice::mix;
-use super::super::history::History;
 use super::firewall::Firewall;
 use super::world::{self, Skew};
 use super::{kept_back, time};
@@ -20,10 +18,12 @@ use crate::config::{self, Advertise, Cluster, Config, Limits, Listen};
 use crate::env::{Clock, Env};
 use crate::node::{Node, Surroundings};
 use crate::raft::Handle;
-use crate::raft::snapshots::Blocking;
+use crate::raft::store::snapshots::Blocking;
 use crate::storage::disk::{Crash, Disk, SimDisk};
 use crate::storage::space::Room;
 use crate::storage::wal::Flusher;
+use crate::testkit::dice::mix;
+use crate::testkit::history::History;
 use crate::types::Wall;
 
 /// Where a node's files are on its disk.

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use super::super::dice::mix;
 use super::firewall::Firewall;
 use crate::env::{BoxStream, Clock, Env, Listener, Net, Random};
+use crate::testkit::dice::mix;
 use crate::types::Wall;
 
 /// What is wrong with a wall clock, in milliseconds. Clones share it.

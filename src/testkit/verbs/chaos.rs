@@ -8,14 +8,14 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::super::chaos::ground::{self, Ground};
-use super::super::chaos::judge::{self, Outcome};
-use super::super::chaos::plan::{Kind, Plan};
-use super::super::chaos::run::{self, Progress};
-use super::super::history::History;
-use super::super::report::{Report, Verdict};
 use super::duration;
 use crate::cli::exit::Exit;
+use crate::testkit::chaos::ground::{self, Ground};
+use crate::testkit::chaos::judge::{self, Outcome};
+use crate::testkit::chaos::plan::{Kind, Plan};
+use crate::testkit::chaos::run::{self, Progress};
+use crate::testkit::history::History;
+use crate::testkit::report::{Report, Verdict};
 
 /// Let a cluster of real processes suffer, by seed
 ///

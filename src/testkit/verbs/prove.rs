@@ -14,12 +14,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::super::chaos::judge::Outcome;
-use super::super::chaos::plan::Kind;
-use super::super::report::Verdict;
-use super::super::sim::seeds::{self, Seed};
 use super::duration;
 use crate::cli::exit::Exit;
+use crate::testkit::chaos::judge::Outcome;
+use crate::testkit::chaos::plan::Kind;
+use crate::testkit::report::Verdict;
+use crate::testkit::sim::seeds::{self, Seed};
 
 /// Try to break this very program for hours, and keep what was seen
 ///

@@ -12,11 +12,11 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::super::report::{Report, Verdict};
-use super::super::sim::seeds::{self, Seed};
-use super::super::sim::{kept_back, run};
 use super::duration;
 use crate::cli::exit::Exit;
+use crate::testkit::report::{Report, Verdict};
+use crate::testkit::sim::seeds::{self, Seed};
+use crate::testkit::sim::{kept_back, run};
 
 /// Run whole clusters in a simulated world, by seed
 ///

@@ -7,9 +7,9 @@ use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::super::history::{Crossing, Event, Incident, Recorder};
 use crate::client::alert::{PackageDied, QueueAge, QueueDepth, SubmitRefused, When, WorkerLost};
 use crate::client::{Alert, Client, Error};
+use crate::testkit::history::{Crossing, Event, Incident, Recorder};
 
 /// Where they tell. Nobody takes anything from there.
 pub const ALARMS: &str = "alarms";

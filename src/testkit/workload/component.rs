@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::super::history::{Event, Recorder};
 use crate::env::Env;
+use crate::testkit::history::{Event, Recorder};
 
 /// Gives the history to a process that shall be one.
 const VARIABLE: &str = "WHARF_TEST_COMPONENT";

@@ -9,12 +9,12 @@ use futures::future::join_all;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::history::{Key, Recorder};
 use super::exchange::{self, Exchange};
 use super::producer::RESULTS;
 use super::states::compare_often;
 use super::{Liar, Producer, Production, Watcher, twins};
 use crate::client::{Client, Error, Pattern, QueueSettings, Route};
+use crate::testkit::history::{Key, Recorder};
 
 /// The queue of the run's workers.
 pub const QUEUE: &str = "q";

@@ -6,13 +6,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::super::history::{Event, Recorder};
 use super::{reason, verdict};
 use crate::client::alert::{PackageDied, When};
 use crate::client::{
     Alert, ApplyOptions, Client, DeclaredQueue, Difference, DifferenceOf, Names, Pattern, QueueSettings, Route,
     Topology,
 };
+use crate::testkit::history::{Event, Recorder};
 
 /// All that is declared begins so.
 const PREFIX: &str = "declared/";

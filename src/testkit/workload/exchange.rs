@@ -9,12 +9,12 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::history::{Event, Recorder};
 use super::alarm::{ALARMS, Alarm};
 use super::purger::purge;
 use super::requests::{self, UNHEARD};
 use super::{Watcher, declare, reason, verdict};
 use crate::client::{Attribute, Client, Error, Heard, Names, NewPackage, Pattern, QueueSettings, Route};
+use crate::testkit::history::{Event, Recorder};
 
 /// Where everything goes that is published: a route leads to the first queue, the second is named. It takes one kind alone, and
 /// objects, so that some of what is published is refused there, and must not be in the first either.

@@ -9,12 +9,12 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::super::dice::Dice;
-use super::super::history::{Event, Key, Recorder, Settlement, Verdict};
 use super::{reason, verdict};
 use crate::client::{CallLease, CallWorker, Client, Completion, Error, Failure};
 use crate::proto::v1::worker_service_client::WorkerServiceClient;
 use crate::proto::v1::{Hello, Ping, WorkRequest, work_request::Request};
+use crate::testkit::dice::Dice;
+use crate::testkit::history::{Event, Key, Recorder, Settlement, Verdict};
 
 /// It leases so many at once.
 const LEASES: u32 = 4;

@@ -12,11 +12,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::super::history::{Answer, Event, Key, Recorder};
-use super::super::wait::{self, Late};
 use super::worker::{DOOMED, PARENT};
 use super::{reason, verdict};
 use crate::client::{Client, Error, NewPackage, Submitted, Submitter};
+use crate::testkit::history::{Answer, Event, Key, Recorder};
+use crate::testkit::wait::{self, Late};
 
 /// Packages that a producer has on the way at most; past that it is no longer an open loop, and
 /// waits.

@@ -7,9 +7,9 @@ use futures::future::join;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::super::history::{Answer, Event, Key, Recorder, Verdict};
 use super::{read_all, reason, verdict};
 use crate::client::{Client, Error, NewPackage, Package, QueueSettings, State};
+use crate::testkit::history::{Answer, Event, Key, Recorder, Verdict};
 
 /// What is purged, in turn; nothing: whatever there is.
 const MEANT: [&[State]; 3] = [&[State::Ready], &[State::Scheduled], &[]];

@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::super::history::{Answer, Event, Key, Recorder};
 use super::read_all;
 use super::worker::DOOMED;
 use crate::client::{Client, Completion, Error, NewPackage, QueueSettings};
+use crate::testkit::history::{Answer, Event, Key, Recorder};
 
 /// Nobody works there.
 pub const UNHEARD: &str = "unheard";

@@ -6,9 +6,9 @@ use anyhow::Context;
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use super::super::history::{Event, Recorder};
-use super::super::wait;
 use crate::client::Client;
+use crate::testkit::history::{Event, Recorder};
+use crate::testkit::wait;
 
 /// While a run suffers, states are compared this often, and who does not answer within this is left out.
 const EVERY: Duration = Duration::from_secs(4);

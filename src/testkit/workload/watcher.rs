@@ -6,8 +6,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::super::history::{Event, Key, Recorder};
 use crate::client::{Attribute, AttributeEvent, Client, Watch};
+use crate::testkit::history::{Event, Key, Recorder};
 
 /// How often a watch that is told nothing sees whether it may end.
 const LOOK_EVERY: Duration = Duration::from_millis(100);

@@ -12,13 +12,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-use super::super::cluster::tail;
-use super::super::history::{Event, Fault, Key, Recorder, Settlement};
 use super::{reason, verdict};
 use crate::cli::local::{Process, die_with};
 use crate::client::worker::{self, Summary};
 use crate::client::{Client, Completion, Delivery, Error, Failure, NewPackage, Worker};
 use crate::env::Env;
+use crate::testkit::cluster::tail;
+use crate::testkit::history::{Event, Fault, Key, Recorder, Settlement};
 
 /// Gives the specification of a worker to a process that shall be one, and the number of its parent.
 const SPEC_VARIABLE: &str = "WHARF_TEST_WORKER";

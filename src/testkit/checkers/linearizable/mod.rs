@@ -10,8 +10,8 @@
 pub mod search;
 
 use self::search::{Call, Found, Model, search};
-use super::super::history::{Answer, Event, History, Key, Record, Settlement, Verdict};
 use super::Violation;
+use crate::testkit::history::{Answer, Event, History, Key, Record, Settlement, Verdict};
 
 pub const INVARIANT: &str = "a package is linearizable";
 

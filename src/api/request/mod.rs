@@ -1,0 +1,9 @@
+//! What every RPC goes through before its service runs: context, authorization, size limits and forwarding to the leader.
+
+pub mod authorize;
+pub mod coalesce;
+pub mod context;
+pub mod forward;
+pub mod oversize;
+pub mod paging;
+mod shutdown;

@@ -1,0 +1,11 @@
+//! One module for each gRPC service.
+
+pub mod alert;
+pub mod attribute;
+pub mod cluster;
+pub mod health;
+pub mod package;
+pub mod queue;
+pub mod route;
+mod topology;
+pub mod worker;

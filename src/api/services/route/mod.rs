@@ -1,0 +1,227 @@
+//! RouteService.
+
+pub mod subscribe;
+
+use crate::api::admission::content_hash;
+use crate::api::admission::validate::{At, Problems};
+use crate::api::errors::Refusal;
+use crate::api::request::authorize::Action;
+use crate::api::request::context::Call;
+use crate::api::request::forward::{Place, Rpc};
+use crate::api::request::paging::TextPage;
+use crate::api::{Core, convert, unary_service};
+use crate::machine::command::{CreateRoute, DeleteRoute, Op, Publish, Published, Route};
+use crate::machine::view::RouteView;
+use crate::machine::{Machine, Reject, Reply};
+use crate::proto::internal::route::Pattern as Stored;
+use crate::proto::v1;
+use crate::proto::v1::route::Pattern;
+use crate::proto::v1::route_service_server::RouteService;
+use crate::raft::handle::{Lane, ProposeError};
+use crate::types::limits;
+
+unary_service! {
+    RouteService {
+        async fn create_route(CreateRouteRequest) -> CreateRouteResponse;
+        async fn get_route(GetRouteRequest) -> GetRouteResponse;
+        async fn list_routes(ListRoutesRequest) -> ListRoutesResponse;
+        async fn delete_route(DeleteRouteRequest) -> DeleteRouteResponse;
+        async fn publish(PublishRequest) -> PublishResponse;
+        stream SubscribeStream: async fn subscribe(SubscribeRequest) -> SubscribeResponse by subscribe::serve;
+    }
+}
+
+/// About what a route takes in a message.
+fn route_bytes(route: &Route) -> usize {
+    const BESIDE: usize = 64;
+    BESIDE + prost::Message::encoded_len(route)
+}
+
+fn of_view(view: RouteView) -> v1::Route {
+    v1::Route { revision: view.revision.0, ..shown(view.route) }
+}
+
+/// A route for a reader.
+pub fn shown(route: Route) -> v1::Route {
+    v1::Route {
+        name: route.name,
+        pattern: route.pattern.map(|pattern| match pattern {
+            Stored::Exact(text) => Pattern::Exact(text),
+            Stored::Glob(text) => Pattern::Glob(text),
+            Stored::Regex(text) => Pattern::Regex(text),
+        }),
+        queue: route.queue,
+        kinds: route.kinds,
+        labels: route.labels,
+        priority: route.priority,
+        ttl: route.ttl_ms.map(convert::duration),
+        alternate: route.alternate,
+        revision: 0,
+    }
+}
+
+/// A route as a client wants it.
+pub fn stored(route: v1::Route, at: At, problems: &mut Problems) -> Route {
+    let v1::Route { name, pattern, queue, kinds, labels, priority, ttl, alternate, revision: _ } = route;
+    Route {
+        name: problems.queue(at, "name", &name),
+        pattern: pattern.map(|pattern| match pattern {
+            Pattern::Exact(text) => Stored::Exact(text),
+            Pattern::Glob(text) => Stored::Glob(text),
+            Pattern::Regex(text) => Stored::Regex(text),
+        }),
+        queue: problems.queue(at, "queue", &queue),
+        kinds,
+        labels,
+        priority,
+        ttl_ms: ttl.as_ref().map(|ttl| problems.positive_ms(at, "ttl", ttl)),
+        alternate,
+    }
+}
+
+impl Rpc for v1::CreateRouteRequest {
+    type Answer = v1::CreateRouteResponse;
+    const PATH: &'static str = "/wharf.v1.RouteService/CreateRoute";
+    const ACTION: Action = Action::ManageQueues;
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+        let mut problems = Problems::default();
+        let route = stored(self.route.clone().unwrap_or_default(), At::In("route"), &mut problems);
+        problems.check()?;
+        match core.propose(Lane::Settle, Op::CreateRoute(CreateRoute { route: Some(route) }), call).await? {
+            (Reply::Route(view), revision) => {
+                let route = Some(of_view(RouteView::clone(&view)));
+                Ok(v1::CreateRouteResponse { route, revision: revision.0 })
+            }
+            _ => Err(Refusal::Internal("a new route was answered by something else")),
+        }
+    }
+}
+
+impl Rpc for v1::GetRouteRequest {
+    type Answer = v1::GetRouteResponse;
+    const PATH: &'static str = "/wharf.v1.RouteService/GetRoute";
+    const ACTION: Action = Action::Read;
+
+    fn place(&self) -> Place {
+        if self.stale_ok { Place::Anybody } else { Place::LeaderRead }
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+        let (view, revision) = core.read(self.stale_ok, call, |machine| machine.route(&self.name)).await?;
+        Ok(v1::GetRouteResponse { route: Some(of_view(view?)), revision: revision.0 })
+    }
+}
+
+impl Rpc for v1::ListRoutesRequest {
+    type Answer = v1::ListRoutesResponse;
+    const PATH: &'static str = "/wharf.v1.RouteService/ListRoutes";
+    const ACTION: Action = Action::Read;
+
+    fn place(&self) -> Place {
+        if self.stale_ok { Place::Anybody } else { Place::LeaderRead }
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+        // A prefix of a name need not be a name.
+        let prefix = self.prefix.strip_prefix("default/").unwrap_or(&self.prefix);
+        let plain = Self { page_size: 0, page_token: String::new(), stale_ok: false, ..self.clone() };
+        let page = TextPage::of(core, self.page_size, &self.page_token, &plain)?;
+        let look = |machine: &Machine| machine.routes_after(prefix, page.after.as_deref(), page.size + 1);
+        let (mut views, revision) = core.read(self.stale_ok, call, look).await?;
+        let next_page_token = page.cut(&mut views, |view| &view.route.name, |view| route_bytes(&view.route));
+        let routes = views.into_iter().map(of_view).collect();
+        Ok(v1::ListRoutesResponse { routes, next_page_token, revision: revision.0 })
+    }
+}
+
+impl Rpc for v1::DeleteRouteRequest {
+    type Answer = v1::DeleteRouteResponse;
+    const PATH: &'static str = "/wharf.v1.RouteService/DeleteRoute";
+    const ACTION: Action = Action::ManageQueues;
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+        let delete = DeleteRoute { name: self.name.clone(), if_revision: self.if_revision };
+        let (_, revision) = core.propose(Lane::Settle, Op::DeleteRoute(delete), call).await?;
+        Ok(v1::DeleteRouteResponse { revision: revision.0 })
+    }
+}
+
+impl Rpc for v1::PublishRequest {
+    type Answer = v1::PublishResponse;
+    const PATH: &'static str = "/wharf.v1.RouteService/Publish";
+    const ACTION: Action = Action::Submit;
+
+    fn place(&self) -> Place {
+        if self.validate_only { Place::LeaderRead } else { Place::Leader }
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+        let answer = publish(self, core, call).await;
+        match answer {
+            Err(refusal) if !self.validate_only => Err(core.report_unpublished(refusal).await),
+            answer => answer,
+        }
+    }
+}
+
+async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Result<v1::PublishResponse, Refusal> {
+    let mut problems = Problems::default();
+    problems.items("queues", request.queues.len(), limits::MAX_PACKAGES_A_SUBMIT, false);
+    for (index, queue) in request.queues.iter().take(limits::MAX_PACKAGES_A_SUBMIT).enumerate() {
+        problems.queue(At::Top, &format!("queues[{index}]"), queue);
+    }
+    let package = request.package.clone().unwrap_or_default();
+    if !package.queue.is_empty() {
+        problems.bad(At::In("package"), "queue", "must be empty: `queues` and the routes say where it goes");
+    }
+    let mint = || convert::mint_id(&core.env);
+    // It stands for the queues that it will go to.
+    let package = v1::NewPackage { queue: "any".to_owned(), ..package };
+    let mut package = convert::new_package(package, At::In("package"), &mut problems, mint);
+    problems.check()?;
+    // The same under another subject is another.
+    package.content_hash = content_hash::under(&request.subject, package.content_hash);
+    core.vouch(std::slice::from_mut(&mut package)).await;
+    let id = package.id.clone();
+    let mut publish = Publish {
+        subject: request.subject.clone(),
+        package: Some(package),
+        queues: request.queues.clone(),
+        unrouted_ok: request.unrouted_ok,
+    };
+    let result = |Published { queue, duplicate }| v1::PublishResult { queue, id: id.clone(), duplicate };
+    if request.validate_only {
+        let (queues, revision) = core.read(false, call, |machine| machine.destinations(&publish)).await?;
+        let queues = match queues {
+            Err(Reject::Unroutable { .. }) if core.is_heard(&publish).await => Vec::new(),
+            queues => queues?,
+        };
+        let results = queues.into_iter().map(|queue| result(Published { queue, duplicate: false })).collect();
+        return Ok(v1::PublishResponse { results, revision: revision.0 });
+    }
+    if core.raft.knows_schemas() {
+        // By the routes of now. Whatever else is wrong the machine says.
+        let copies = core.raft.view(|machine| machine.copies(&publish)).unwrap_or_default();
+        let cases = core.cases(&copies, |_| "package.payload".to_owned());
+        if let Some((place, cause)) = core.judge(cases).await?.into_iter().next() {
+            let queue = copies[place].queue.clone();
+            return Err(Reject::NotPublished { queue, cause: Box::new(cause) }.into());
+        }
+    }
+    // As with submits: a full queue of them holds callers back.
+    let room = core.raft.ready(Lane::Submit);
+    tokio::time::timeout_at(call.ends(), room).await.map_err(|_| ProposeError::Overloaded)?;
+    let mut answer = core.propose(Lane::Submit, Op::Publish(publish.clone()), call).await;
+    // By the routes of that moment; who listens is no part of the state.
+    if matches!(&answer, Err(Refusal::Reject(Reject::Unroutable { .. }))) && core.is_heard(&publish).await {
+        publish.unrouted_ok = true;
+        answer = core.propose(Lane::Submit, Op::Publish(publish), call).await;
+    }
+    match answer? {
+        (Reply::Published(each), revision) => {
+            Ok(v1::PublishResponse { results: each.into_iter().map(result).collect(), revision: revision.0 })
+        }
+        _ => Err(Refusal::Internal("a publish was answered by something else")),
+    }
+}

@@ -1,0 +1,224 @@
+//! The index of alert rules: which alerts each event concerns, and their timers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Alarm, Index, Timer, rearm};
+use crate::machine::state::{Alert, Happening, State};
+use crate::proto::internal;
+use crate::proto::internal::alert::When;
+use crate::types::mutant::{self, Mutant};
+use crate::types::{QueueName, Ticks, Wall};
+
+/// Where the packages wait whose webhooks are to be called; made with the first such alert.
+pub const WEBHOOKS: &str = "wharf/alerts";
+
+/// What an alert waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Event {
+    PackageDied,
+    QueueDepth,
+    QueueAge,
+    WorkerLost,
+    SubmitRefused,
+    NodeAlarm,
+}
+
+const EVENTS: usize = 6;
+
+/// Packages of each priority among which the oldest of a queue is looked for. Fixed.
+const LOOKS: usize = 1_000;
+
+impl Event {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::PackageDied => "package_died",
+            Self::QueueDepth => "queue_depth",
+            Self::QueueAge => "queue_age",
+            Self::WorkerLost => "worker_lost",
+            Self::SubmitRefused => "submit_refused",
+            Self::NodeAlarm => "node_alarm",
+        }
+    }
+
+    /// With the queue that is meant; empty: any.
+    pub fn of(when: &When) -> (Self, &str) {
+        match when {
+            When::PackageDied(when) => (Self::PackageDied, &when.queue),
+            When::QueueDepth(when) => (Self::QueueDepth, &when.queue),
+            When::QueueAge(when) => (Self::QueueAge, &when.queue),
+            When::WorkerLost(when) => (Self::WorkerLost, &when.queue),
+            When::SubmitRefused(when) => (Self::SubmitRefused, &when.queue),
+            When::NodeAlarm(_) => (Self::NodeAlarm, ""),
+        }
+    }
+}
+
+/// Who wants to hear of what, and the timers of those who wait. Part of the index.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Watches {
+    /// Alerts by number, which is the revision of their creation.
+    names: BTreeMap<u64, QueueName>,
+    /// Alerts by event, then by the queue that they mean; empty: any.
+    rules: [BTreeMap<String, BTreeSet<QueueName>>; EVENTS],
+    /// When they may fire again, of those that have something to tell.
+    pub(crate) pauses: BTreeMap<u64, Ticks>,
+    /// When their queue's oldest package will have waited for too long.
+    pub(crate) ages: BTreeMap<u64, Wall>,
+}
+
+impl Watches {
+    pub(crate) fn insert(&mut self, name: &QueueName, alert: &Alert) {
+        self.names.insert(alert.revision.0, name.clone());
+        if let Some(when) = &alert.stored.when {
+            let (event, queue) = Event::of(when);
+            self.rules[event as usize].entry(queue.to_owned()).or_default().insert(name.clone());
+        }
+    }
+
+    pub(crate) fn remove(&mut self, name: &QueueName, alert: &Alert) {
+        self.names.remove(&alert.revision.0);
+        let Some(when) = &alert.stored.when else { return };
+        let (event, queue) = Event::of(when);
+        let rules = &mut self.rules[event as usize];
+        if let Some(names) = rules.get_mut(queue) {
+            names.remove(name);
+            if names.is_empty() {
+                rules.remove(queue);
+            }
+        }
+    }
+
+    pub(crate) fn wants(&self, event: Event) -> bool {
+        !self.rules[event as usize].is_empty()
+    }
+
+    pub(crate) fn of(&self, event: Event, queue: &str) -> impl Iterator<Item = &QueueName> {
+        self.rules[event as usize].get(queue).into_iter().flatten()
+    }
+
+    /// The queue's depth or age matters to some alert.
+    pub fn watches(&self, queue: &str) -> bool {
+        [Event::QueueDepth, Event::QueueAge].iter().any(|event| self.rules[*event as usize].contains_key(queue))
+    }
+
+    pub(crate) fn named(&self, number: u64) -> Option<&QueueName> {
+        self.names.get(&number)
+    }
+}
+
+impl Index {
+    /// Enters all alerts; queues and packages are there.
+    pub(crate) fn watch_all(&mut self, state: &State) {
+        for (name, alert) in &state.alerts {
+            self.watches.insert(name, alert);
+        }
+        for alert in state.alerts.values() {
+            self.arm_pause(state, alert);
+            self.arm_age(state, alert);
+            if let Some(number) = watched(&alert.stored).and_then(|queue| self.queue_by_name.get(queue).copied()) {
+                self.line_mut(number).watched = true;
+            }
+        }
+    }
+
+    pub(crate) fn arm_pause(&mut self, state: &State, alert: &Alert) {
+        let due = state.unsaid(alert).map(|_| alert.next).filter(|_| !mutant::is(Mutant::ForgetFiring));
+        let number = alert.revision.0;
+        let before = match due {
+            Some(due) => self.watches.pauses.insert(number, due),
+            None => self.watches.pauses.remove(&number),
+        };
+        rearm(&mut self.timers, Timer::Alert(number), before, due);
+    }
+
+    /// While it is not raised, time alone may raise it.
+    pub(crate) fn arm_age(&mut self, state: &State, alert: &Alert) {
+        let Some(When::QueueAge(when)) = &alert.stored.when else { return };
+        let oldest = self.ready_since(state, &when.queue).filter(|_| !alert.raised);
+        let due = oldest.map(|since| since.plus(when.above_ms).plus(1));
+        let number = alert.revision.0;
+        let before = match due {
+            Some(due) => self.watches.ages.insert(number, due),
+            None => self.watches.ages.remove(&number),
+        };
+        rearm(&mut self.alarms, Alarm::Age(number), before, due);
+    }
+
+    pub(crate) fn disarm(&mut self, number: u64) {
+        let (pause, age) = (self.watches.pauses.remove(&number), self.watches.ages.remove(&number));
+        rearm(&mut self.timers, Timer::Alert(number), pause, None);
+        rearm(&mut self.alarms, Alarm::Age(number), age, None);
+    }
+
+    /// Since when the queue's oldest ready package could have been worked on. That need not be the first in line: one
+    /// that was to wait may have become ready after others that were submitted later.
+    pub(crate) fn ready_since(&self, state: &State, queue: &str) -> Option<Wall> {
+        let line = self.line(*self.queue_by_name.get(queue)?);
+        let mut oldest: Option<Wall> = None;
+        for level in line.all.plain.levels().iter().chain(line.all.suspects.levels()) {
+            for slot in level.slots().take(LOOKS) {
+                let body = &state.packages.at(slot).body;
+                if oldest.is_some_and(|oldest| body.create() >= oldest) {
+                    // So is what came after it, but for what was redriven.
+                    break;
+                }
+                let since = body.create().max(body.not_before().unwrap_or_default());
+                oldest = Some(oldest.map_or(since, |oldest| oldest.min(since)));
+            }
+        }
+        oldest
+    }
+}
+
+/// What an alert has to say.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Word {
+    /// So many events; the latest of them.
+    Events(u64, Happening),
+    /// This crossed the threshold, or stands.
+    Raised(String),
+    /// And came back, or is over.
+    Cleared(String),
+    Test,
+}
+
+impl State {
+    /// What the alert has not told yet.
+    pub(crate) fn unsaid(&self, alert: &Alert) -> Option<Word> {
+        let compared = |standing: &mut dyn Iterator<Item = &String>| {
+            let standing: BTreeSet<&String> = standing.collect();
+            let raised = standing.iter().find(|subject| !alert.told.contains(**subject));
+            let raised = raised.map(|subject| Word::Raised((*subject).clone()));
+            let cleared = || alert.told.iter().find(|subject| !standing.contains(subject)).cloned();
+            raised.or_else(|| cleared().map(Word::Cleared))
+        };
+        match alert.stored.when.as_ref()? {
+            When::QueueDepth(internal::alert::QueueDepth { queue, .. })
+            | When::QueueAge(internal::alert::QueueAge { queue, .. }) => {
+                compared(&mut std::iter::once(queue).filter(|_| alert.raised))
+            }
+            When::NodeAlarm(when) => compared(&mut self.node_alarms.keys().filter(|name| means(&when.names, name))),
+            _ => (alert.waiting > 0).then(|| Word::Events(alert.waiting, alert.latest.clone())),
+        }
+    }
+}
+
+/// Is it in the list, or does the list mean everything?
+pub(crate) fn means(list: &[String], name: &str) -> bool {
+    list.is_empty() || list.iter().any(|meant| meant == name)
+}
+
+/// The queue whose threshold it is about.
+pub(crate) fn watched(alert: &internal::Alert) -> Option<&str> {
+    match alert.when.as_ref()? {
+        When::QueueDepth(when) => Some(&when.queue),
+        When::QueueAge(when) => Some(&when.queue),
+        _ => None,
+    }
+}
+
+/// The queues where an alert's firings go.
+pub(crate) fn targets(alert: &internal::Alert) -> impl Iterator<Item = &str> {
+    let webhooks = (!alert.webhook.is_empty()).then_some(WEBHOOKS);
+    Some(alert.queue.as_str()).filter(|queue| !queue.is_empty()).into_iter().chain(webhooks)
+}

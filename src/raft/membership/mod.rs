@@ -1,0 +1,9 @@
+//! Forms a cluster and changes its members.
+
+pub mod bootstrap;
+pub(crate) mod reconfig;
+pub(crate) mod rules;
+#[cfg(test)]
+mod tests;
+
+pub use rules::*;

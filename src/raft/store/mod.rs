@@ -1,0 +1,5 @@
+//! Adapts the storage layer's log, snapshots and data directory to openraft.
+
+pub(crate) mod data_dir;
+pub mod log_store;
+pub mod snapshots;

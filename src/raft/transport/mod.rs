@@ -1,0 +1,7 @@
+//! Connections to the other nodes, and what is sent over them.
+
+mod commit_notices;
+pub(crate) mod convert;
+pub(crate) mod lazy_replication;
+pub(crate) mod network;
+pub(crate) mod peers;
