@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use prost_types::FileDescriptorSet;
+
 const PUBLIC: &[&str] = &[
     "wharf/v1/package.proto",
     "wharf/v1/worker.proto",
@@ -24,6 +26,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let public = protox::compile(PUBLIC, ["proto"])?;
     std::fs::write(out.join("wharf_v1.bin"), prost::Message::encode_to_vec(&public))?;
 
+    std::fs::write(out.join("unary.rs"), unary_impls(&public))?;
+
     let all = protox::compile(PUBLIC.iter().chain(INTERNAL), ["proto"])?;
     tonic_prost_build::configure()
         .bytes(".")
@@ -38,4 +42,19 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .codec_path("crate::proto::codec::Codec")
         .compile_fds(all)?;
     Ok(())
+}
+
+/// Implements `proto::Unary` for the request of each unary RPC.
+fn unary_impls(descriptors: &FileDescriptorSet) -> String {
+    let services = descriptors.file.iter().filter(|file| file.package() == "wharf.v1").flat_map(|file| &file.service);
+    let methods = services.flat_map(|service| service.method.iter().map(move |method| (service, method)));
+    let unary = methods.filter(|(_, method)| !method.client_streaming() && !method.server_streaming());
+    let rust_type = |name: &str| name.replace(".wharf.v1.", "v1::");
+    unary
+        .map(|(service, method)| {
+            let (request, response) = (rust_type(method.input_type()), rust_type(method.output_type()));
+            let path = format!("/wharf.v1.{}/{}", service.name(), method.name());
+            format!("impl Unary for {request} {{ type Response = {response}; const PATH: &str = {path:?}; }}\n")
+        })
+        .collect()
 }

@@ -6,6 +6,7 @@ use serde::Serialize;
 use super::args::{self, Output};
 use super::exit::{Exit, Failure};
 use super::output::{self, Row};
+use super::resource;
 use super::rule::{Above, On, Rule};
 use crate::client::{self, Client};
 
@@ -36,10 +37,14 @@ pub struct AlertVerb {
 #[derive(Subcommand, Debug)]
 enum Verbs {
     Create(Create),
-    List(List),
-    Show(Show),
-    Delete(Delete),
-    Test(Test),
+    /// List alerts.
+    List(resource::List),
+    /// One alert, by its name.
+    Show(resource::Show),
+    /// Delete an alert. What it has told already is still delivered to its queue; a webhook is not called any more.
+    Delete(resource::Delete),
+    /// Fire an alert once by hand, with the event `test`.
+    Test(resource::Show),
 }
 
 /// Create an alert. The same again changes nothing.
@@ -50,44 +55,6 @@ struct Create {
     name: String,
     #[command(flatten)]
     rule: Rule,
-    #[command(flatten)]
-    output: Output,
-}
-
-/// List alerts.
-#[derive(Args, Debug)]
-struct List {
-    /// Only names that begin so.
-    #[arg(default_value = "", hide_default_value = true)]
-    prefix: String,
-    #[command(flatten)]
-    output: Output,
-}
-
-/// One alert, by its name.
-#[derive(Args, Debug)]
-struct Show {
-    #[arg(value_parser = args::queue)]
-    name: String,
-    #[command(flatten)]
-    output: Output,
-}
-
-/// Delete an alert. What it has told already is still delivered to its queue; a webhook is not called any more.
-#[derive(Args, Debug)]
-struct Delete {
-    #[arg(value_parser = args::queue)]
-    name: String,
-    /// Only if it is at this revision.
-    #[arg(long, value_name = "REVISION")]
-    if_revision: Option<u64>,
-}
-
-/// Fire an alert once by hand, with the event `test`.
-#[derive(Args, Debug)]
-struct Test {
-    #[arg(value_parser = args::queue)]
-    name: String,
     #[command(flatten)]
     output: Output,
 }
@@ -162,10 +129,7 @@ impl AlertVerb {
                 let alert = client.create_alert(client::Alert { name: verb.name, ..alert }).await?;
                 output::one(verb.output.output, &Alert::from(alert))?;
             }
-            Verbs::List(verb) => {
-                let rows: Vec<Alert> = client.list_alerts(&verb.prefix).await?.into_iter().map(Into::into).collect();
-                output::list(verb.output.output, &rows)?;
-            }
+            Verbs::List(verb) => verb.print::<Alert>(client.list_alerts(&verb.prefix).await?)?,
             Verbs::Show(verb) => {
                 let alert = client.get_alert(&verb.name).await?;
                 output::one(verb.output.output, &Alert::from(alert))?;

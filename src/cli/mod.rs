@@ -26,6 +26,7 @@ mod output;
 mod packages;
 mod persist;
 mod queues;
+mod resource;
 mod routes;
 mod rows;
 mod rule;

@@ -9,6 +9,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use super::args::{self, Output};
 use super::consent::{self, Consent};
 use super::exit::{Exit, Failure};
+use super::resource;
 use super::{output, packages, rows};
 use crate::client::{self, BackoffSettings, Client, Names, QueueSettings};
 
@@ -22,8 +23,18 @@ pub struct QueueVerb {
 #[derive(Subcommand, Debug)]
 enum Verbs {
     Create(Create),
-    List(List),
-    Show(Show),
+    /// List queues with their depths.
+    #[command(after_help = "\
+Examples:
+  wharf queue list
+  wharf queue list team-a/ -o jsonl | jq -r 'select(.stats.dead > 0).name'")]
+    List(resource::List),
+    /// Show a queue with its settings.
+    #[command(after_help = "\
+Examples:
+  wharf queue show jobs
+  wharf queue show jobs -o json | jq .stats.ready")]
+    Show(resource::Show),
     Update(Update),
     /// Take no new packages from outside; work goes on. `wait` tells when all is done.
     Seal(Named),
@@ -89,34 +100,6 @@ struct Update {
     /// Only if the queue is at this revision.
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
-    #[command(flatten)]
-    output: Output,
-}
-
-/// List queues with their depths.
-#[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  wharf queue list
-  wharf queue list team-a/ -o jsonl | jq -r 'select(.stats.dead > 0).name'")]
-struct List {
-    /// Only names that begin so, as in `team-a/`.
-    #[arg(default_value = "", hide_default_value = true)]
-    prefix: String,
-    #[command(flatten)]
-    output: Output,
-}
-
-/// Show a queue with its settings.
-#[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  wharf queue show jobs
-  wharf queue show jobs -o json | jq .stats.ready")]
-struct Show {
-    /// `name` or `namespace/name`.
-    #[arg(value_parser = args::queue)]
-    name: String,
     #[command(flatten)]
     output: Output,
 }
@@ -287,11 +270,7 @@ impl QueueVerb {
                 show(verb.output, queue)?;
             }
             Verbs::Update(verb) => return verb.run(client).await,
-            Verbs::List(verb) => {
-                let queues = client.list_queues(&verb.prefix).await?;
-                let rows: Vec<rows::Queue> = queues.into_iter().map(Into::into).collect();
-                output::list(verb.output.output, &rows)?;
-            }
+            Verbs::List(verb) => verb.print::<rows::Queue>(client.list_queues(&verb.prefix).await?)?,
             Verbs::Show(verb) => show(verb.output, client.get_queue(&verb.name).await?)?,
             Verbs::Seal(verb) => show(verb.output, client.seal_queue(&verb.name, verb.if_revision).await?)?,
             Verbs::Unseal(verb) => show(verb.output, client.unseal_queue(&verb.name, verb.if_revision).await?)?,

@@ -10,6 +10,7 @@ use super::args::{self, Output};
 use super::content::{self, Content};
 use super::exit::{self, Exit, Failure};
 use super::output::{self, Row};
+use super::resource;
 use crate::client::{self, Client, Pattern};
 
 /// Routes: which queues get what is published under which subjects.
@@ -29,9 +30,12 @@ pub struct RouteVerb {
 #[derive(Subcommand, Debug)]
 enum Verbs {
     Create(Create),
-    List(List),
-    Show(Show),
-    Delete(Delete),
+    /// List routes.
+    List(resource::List),
+    /// One route, by its name.
+    Show(resource::Show),
+    /// Delete a route. What went by it stays where it is.
+    Delete(resource::Delete),
 }
 
 /// Create a route. The same again changes nothing.
@@ -83,35 +87,6 @@ impl PatternArgs {
         let Self { exact, glob, regex } = self;
         exact.map(Pattern::Exact).or(glob.map(Pattern::Glob)).or(regex.map(Pattern::Regex))
     }
-}
-
-/// List routes.
-#[derive(Args, Debug)]
-struct List {
-    /// Only names that begin so.
-    #[arg(default_value = "", hide_default_value = true)]
-    prefix: String,
-    #[command(flatten)]
-    output: Output,
-}
-
-/// One route, by its name.
-#[derive(Args, Debug)]
-struct Show {
-    #[arg(value_parser = args::queue)]
-    name: String,
-    #[command(flatten)]
-    output: Output,
-}
-
-/// Delete a route. What went by it stays where it is.
-#[derive(Args, Debug)]
-struct Delete {
-    #[arg(value_parser = args::queue)]
-    name: String,
-    /// Only if it is at this revision.
-    #[arg(long, value_name = "REVISION")]
-    if_revision: Option<u64>,
 }
 
 /// Submit one package to every queue that wants it.
@@ -252,11 +227,7 @@ impl RouteVerb {
                 let route = client.create_route(verb.route()).await?;
                 output::one(format, &Route::from(route))?;
             }
-            Verbs::List(verb) => {
-                let routes = client.list_routes(&verb.prefix).await?;
-                let rows: Vec<Route> = routes.into_iter().map(Into::into).collect();
-                output::list(verb.output.output, &rows)?;
-            }
+            Verbs::List(verb) => verb.print::<Route>(client.list_routes(&verb.prefix).await?)?,
             Verbs::Show(verb) => {
                 let route = client.get_route(&verb.name).await?;
                 output::one(verb.output.output, &Route::from(route))?;

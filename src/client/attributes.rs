@@ -28,14 +28,12 @@ impl Client {
     pub async fn set_attribute(&self, attribute: Attribute, if_revision: Option<u64>) -> Result<Attribute, Error> {
         let Attribute { name, value, content_type, labels, .. } = attribute;
         let request = SetAttributeRequest { name, value, content_type, labels, if_revision };
-        let rpc = |channel, request| async move { attributes(channel).set_attribute(request).await };
-        some(self.call(unless_conditional(if_revision), request, rpc).await?.attribute)
+        some(self.call(unless_conditional(if_revision), request).await?.attribute)
     }
 
     pub async fn get_attribute(&self, name: &str) -> Result<Attribute, Error> {
         let request = GetAttributeRequest { name: name.to_owned(), stale_ok: false };
-        let rpc = |channel, request| async move { attributes(channel).get_attribute(request).await };
-        some(self.call(Repeat::Read, request, rpc).await?.attribute)
+        some(self.call(Repeat::Read, request).await?.attribute)
     }
 
     /// All whose name begins with `prefix` and that have these labels, by name.
@@ -47,8 +45,7 @@ impl Client {
             async move {
                 let request =
                     ListAttributesRequest { prefix: prefix.to_owned(), labels, page_token, ..Default::default() };
-                let rpc = |channel, request| async move { attributes(channel).list_attributes(request).await };
-                let page = self.call(Repeat::Read, request, rpc).await?;
+                let page = self.call(Repeat::Read, request).await?;
                 Ok((page.attributes, page.next_page_token))
             }
         })
@@ -57,8 +54,7 @@ impl Client {
 
     pub async fn delete_attribute(&self, name: &str, if_revision: Option<u64>) -> Result<(), Error> {
         let request = DeleteAttributeRequest { name: name.to_owned(), if_revision };
-        let rpc = |channel, request| async move { attributes(channel).delete_attribute(request).await };
-        gone(self.call(unless_conditional(if_revision), request, rpc).await)
+        gone(self.call(unless_conditional(if_revision), request).await)
     }
 
     /// Watches attributes whose name begins with `prefix`, from now on.

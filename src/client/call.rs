@@ -3,14 +3,20 @@
 use std::future::Future;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use super::backoff::Backoff;
 use super::error::reason;
 use super::nodes::Node;
+use super::packages::malformed;
 use super::{Client, Error};
+use crate::proto::Unary;
+use crate::proto::codec::Raw;
 use crate::types::limits;
 
 /// The longest that is waited. A clock cannot count as far as a `Duration` may reach.
@@ -63,30 +69,45 @@ pub(super) fn gone<A>(answer: Result<A, Error>) -> Result<(), Error> {
     }
 }
 
+/// A unary request, encoded once for all of its attempts.
+struct Encoded {
+    path: &'static str,
+    message: Bytes,
+}
+
+impl Encoded {
+    fn of<Q: Unary>(request: &Q) -> Result<Self, Error> {
+        fits_a_message(request.encoded_len())?;
+        Ok(Self { path: Q::PATH, message: request.encode_to_vec().into() })
+    }
+
+    async fn send(&self, channel: Channel, within: Duration) -> Result<Response<Bytes>, Status> {
+        let mut request = Request::new(self.message.clone());
+        request.set_timeout(within);
+        let mut grpc = Grpc::new(channel).max_decoding_message_size(limits::MAX_CLIENT_MESSAGE_BYTES);
+        grpc.ready().await.map_err(|error| Status::unknown(format!("Service was not ready: {error}")))?;
+        grpc.unary(request, PathAndQuery::from_static(self.path), Raw).await
+    }
+}
+
+fn decoded<A: prost::Message + Default>(response: Bytes) -> Result<A, Error> {
+    A::decode(response).map_err(|_| malformed("a response that cannot be decoded"))
+}
+
 impl Client {
     /// Calls the leader, or whoever serves for it, until there is an answer or the deadline passed.
-    pub(super) async fn call<Q, A, F, R>(&self, repeat: Repeat, request: Q, rpc: F) -> Result<A, Error>
-    where
-        Q: prost::Message + Clone,
-        F: Fn(Channel, Request<Q>) -> R,
-        R: Future<Output = Result<Response<A>, Status>>,
-    {
+    pub(super) async fn call<Q: Unary>(&self, repeat: Repeat, request: Q) -> Result<Q::Response, Error> {
         let try_for = match repeat {
             Repeat::Read | Repeat::Safe => Duration::from_millis(limits::CLIENT_TRY_MS),
             Repeat::IfNotApplied => self.timeout,
         };
-        self.call_within(repeat, self.timeout, try_for, request, rpc).await
+        self.call_within(repeat, self.timeout, try_for, request).await
     }
 
     /// The same for calls that wait for something: long tries, and a deadline of their own.
-    pub(super) async fn call_long<Q, A, F, R>(&self, within: Duration, request: Q, rpc: F) -> Result<A, Error>
-    where
-        Q: prost::Message + Clone,
-        F: Fn(Channel, Request<Q>) -> R,
-        R: Future<Output = Result<Response<A>, Status>>,
-    {
+    pub(super) async fn call_long<Q: Unary>(&self, within: Duration, request: Q) -> Result<Q::Response, Error> {
         let try_for = Duration::from_millis(limits::CLIENT_WAIT_TRY_MS);
-        let answer = self.call_within(Repeat::Read, within, try_for, request, rpc).await;
+        let answer = self.call_within(Repeat::Read, within, try_for, request).await;
         answer.map_err(|error| match error.is_timeout() {
             true => Error::deadline(format!("still not finished after {within:?}")).certain(),
             false => error,
@@ -94,26 +115,29 @@ impl Client {
     }
 
     /// The same with a deadline and a time for each try.
-    pub(super) async fn call_within<Q, A, F, R>(
+    pub(super) async fn call_within<Q: Unary>(
         &self,
         repeat: Repeat,
         within: Duration,
         try_for: Duration,
         request: Q,
-        rpc: F,
-    ) -> Result<A, Error>
-    where
-        Q: prost::Message + Clone,
-        F: Fn(Channel, Request<Q>) -> R,
-        R: Future<Output = Result<Response<A>, Status>>,
-    {
-        fits_a_message(request.encoded_len())?;
+    ) -> Result<Q::Response, Error> {
+        decoded(self.retry(repeat, within, try_for, &Encoded::of(&request)?).await?)
+    }
+
+    async fn retry(
+        &self,
+        repeat: Repeat,
+        within: Duration,
+        try_for: Duration,
+        request: &Encoded,
+    ) -> Result<Bytes, Error> {
         let deadline = Instant::now() + within.min(FOREVER);
         let mut backoff = Backoff::new(self.nodes.env().random.clone());
         let mut unknown = false;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let error = match self.try_once(repeat, try_for.min(left), request.clone(), &rpc).await {
+            let error = match self.try_once(repeat, try_for.min(left), request).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
@@ -131,39 +155,32 @@ impl Client {
         }
     }
 
-    async fn try_once<Q, A, F, R>(&self, repeat: Repeat, try_for: Duration, request: Q, rpc: &F) -> Result<A, Error>
-    where
-        F: Fn(Channel, Request<Q>) -> R,
-        R: Future<Output = Result<Response<A>, Status>>,
-    {
+    async fn try_once(&self, repeat: Repeat, try_for: Duration, request: &Encoded) -> Result<Bytes, Error> {
         // Many callers may wait for one connection.
         let node = timeout(try_for, self.nodes.pick())
             .await
             .map_err(|_| Error::unreachable(format_args!("no connection within {try_for:?}")))??;
         // Not what waits by its nature, nor what may not be said twice.
         if repeat == Repeat::IfNotApplied || try_for > Duration::from_millis(limits::CLIENT_TRY_MS) {
-            return self.call_node(&node, try_for, request, rpc).await;
+            return self.send(&node, try_for, request).await;
         }
-        self.unless_deposed(&node, self.call_node(&node, try_for, request, rpc)).await?
+        self.unless_deposed(&node, self.send(&node, try_for, request)).await?
     }
 
     /// One try at one node.
-    pub(super) async fn call_node<Q, A, F, R>(
+    pub(super) async fn call_node<Q: Unary>(
         &self,
         node: &Node,
         try_for: Duration,
         request: Q,
-        rpc: &F,
-    ) -> Result<A, Error>
-    where
-        F: Fn(Channel, Request<Q>) -> R,
-        R: Future<Output = Result<Response<A>, Status>>,
-    {
+    ) -> Result<Q::Response, Error> {
+        decoded(self.send(node, try_for, &Encoded::of(&request)?).await?)
+    }
+
+    async fn send(&self, node: &Node, try_for: Duration, request: &Encoded) -> Result<Bytes, Error> {
         let try_for = try_for.min(FOREVER);
-        let mut request = Request::new(request);
-        request.set_timeout(try_for);
         let late = || Error::deadline(format!("{} did not answer within {try_for:?}", node.addr));
-        match timeout(try_for, rpc(node.channel.clone(), request)).await {
+        match timeout(try_for, request.send(node.channel.clone(), try_for)).await {
             Ok(Ok(answer)) => {
                 self.nodes.learn(answer.metadata());
                 Ok(answer.into_inner())

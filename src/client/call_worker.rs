@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tonic::transport::Channel;
 
 use super::call::{FOREVER, Repeat};
 use super::package::{duration, std_duration};
@@ -11,7 +10,6 @@ use super::packages::malformed;
 use super::worker::{Completion, Failure, Settlement};
 use super::{Client, Error, Package};
 use crate::proto::v1;
-use crate::proto::v1::worker_service_client::WorkerServiceClient;
 use crate::types::limits;
 
 /// A worker that works by calls. What it leased is in hand at once and ends by itself: lease what can be
@@ -88,8 +86,7 @@ impl CallWorker {
         let wait = wait.min(FOREVER);
         let within = wait + self.client.timeout;
         let try_for = wait + Duration::from_millis(limits::CLIENT_TRY_MS);
-        let rpc = |channel, request| async move { workers(channel).lease_packages(request).await };
-        let answer = self.client.call_within(Repeat::Safe, within, try_for, request, rpc).await?;
+        let answer = self.client.call_within(Repeat::Safe, within, try_for, request).await?;
         let mut leases = Vec::with_capacity(answer.deliveries.len());
         for delivery in answer.deliveries {
             self.request.received_fence = self.request.received_fence.max(Some(delivery.fence));
@@ -110,18 +107,15 @@ impl CallWorker {
         match Settlement::of(queue, id, lease.fence, result) {
             Settlement::Done(completion) => {
                 let request = v1::CompletePackageRequest { completion: Some(completion) };
-                let rpc = |channel, request| async move { workers(channel).complete_package(request).await };
-                self.client.call(Repeat::Safe, request, rpc).await.map(drop)
+                self.client.call(Repeat::Safe, request).await.map(drop)
             }
             Settlement::Fail(failed) => {
                 let request = v1::FailPackageRequest { failed: Some(failed) };
-                let rpc = |channel, request| async move { workers(channel).fail_package(request).await };
-                self.client.call(Repeat::Safe, request, rpc).await.map(drop)
+                self.client.call(Repeat::Safe, request).await.map(drop)
             }
             Settlement::Release(held) => {
                 let request = v1::ReleasePackageRequest { held: Some(held) };
-                let rpc = |channel, request| async move { workers(channel).release_package(request).await };
-                self.client.call(Repeat::Safe, request, rpc).await.map(drop)
+                self.client.call(Repeat::Safe, request).await.map(drop)
             }
         }
     }
@@ -137,13 +131,6 @@ impl CallWorker {
             checkpoint,
         };
         let request = v1::ExtendPackageRequest { extension: Some(extension) };
-        let rpc = |channel, request| async move { workers(channel).extend_package(request).await };
-        self.client.call(Repeat::Safe, request, rpc).await.map(drop)
+        self.client.call(Repeat::Safe, request).await.map(drop)
     }
-}
-
-fn workers(channel: Channel) -> WorkerServiceClient<Channel> {
-    WorkerServiceClient::new(channel)
-        .max_decoding_message_size(limits::MAX_CLIENT_MESSAGE_BYTES)
-        .max_encoding_message_size(limits::MAX_CLIENT_MESSAGE_BYTES)
 }

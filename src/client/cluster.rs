@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use tonic::transport::Channel;
-
 use super::call::Repeat;
 use super::packages::malformed;
 use super::{Client, ClusterSettings, Error, NodeStatus, StateHash};
-use crate::proto::v1::cluster_service_client::ClusterServiceClient;
 use crate::proto::v1::{
     FingerprintRequest, GetStatusRequest, SetClusterRequest, TakeSnapshotRequest, TransferLeadershipRequest,
 };
@@ -16,8 +13,7 @@ impl Client {
     /// What one node sees, whichever answers.
     pub async fn status(&self) -> Result<NodeStatus, Error> {
         let request = GetStatusRequest::default();
-        self.call(Repeat::Read, request, |channel, request| async move { cluster(channel).get_status(request).await })
-            .await
+        self.call(Repeat::Read, request).await
     }
 
     /// What the node at `addr` sees. One try, at most `within`.
@@ -51,29 +47,20 @@ impl Client {
     pub async fn transfer_leadership(&self, to: u64) -> Result<u64, Error> {
         let request = TransferLeadershipRequest { to };
         let repeat = if to == 0 { Repeat::IfNotApplied } else { Repeat::Safe };
-        let response =
-            self.call(repeat, request, |channel, request| async move {
-                cluster(channel).transfer_leadership(request).await
-            })
-            .await?;
+        let response = self.call(repeat, request).await?;
         Ok(response.leader)
     }
 
     /// Writes a snapshot on the node at `addr`; answers its log index.
     pub async fn take_snapshot(&self, addr: &str) -> Result<u64, Error> {
         let node = self.nodes.node(addr).await?;
-        let rpc = |channel, request| async move { cluster(channel).take_snapshot(request).await };
-        let response = self.call_node(&node, self.timeout, TakeSnapshotRequest {}, &rpc).await?;
+        let response = self.call_node(&node, self.timeout, TakeSnapshotRequest {}).await?;
         Ok(response.snapshot_index)
     }
 
     /// Marks a log index at which every node computes its state hash; see [`Self::state_hash`].
     pub async fn fingerprint(&self) -> Result<u64, Error> {
-        let response = self
-            .call(Repeat::Safe, FingerprintRequest {}, |channel, request| async move {
-                cluster(channel).fingerprint(request).await
-            })
-            .await?;
+        let response = self.call(Repeat::Safe, FingerprintRequest {}).await?;
         Ok(response.index)
     }
 
@@ -87,9 +74,7 @@ impl Client {
     /// Changes the numbers that the machine reads; what is absent stays. Answers with all of them.
     pub async fn set_cluster(&self, settings: ClusterSettings) -> Result<ClusterSettings, Error> {
         let request = SetClusterRequest { settings: Some(settings) };
-        let response = self
-            .call(Repeat::Safe, request, |channel, request| async move { cluster(channel).set_cluster(request).await })
-            .await?;
+        let response = self.call(Repeat::Safe, request).await?;
         response.settings.ok_or_else(|| malformed("an answer without its settings"))
     }
 
@@ -100,11 +85,6 @@ impl Client {
 
     async fn ask_status(&self, addr: &str, within: Duration, request: GetStatusRequest) -> Result<NodeStatus, Error> {
         let node = self.nodes.node(addr).await?;
-        let rpc = |channel, request| async move { cluster(channel).get_status(request).await };
-        self.call_node(&node, within, request, &rpc).await
+        self.call_node(&node, within, request).await
     }
-}
-
-fn cluster(channel: Channel) -> ClusterServiceClient<Channel> {
-    ClusterServiceClient::new(channel)
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::call::Repeat;
-use super::packages::packages;
 use super::{Client, Error, Package, State};
 use crate::proto::v1::ListPackagesRequest;
 use crate::types::limits;
@@ -73,8 +72,7 @@ impl Listing {
     /// matches, so a page is empty only at the end.
     pub async fn page(&mut self) -> Result<Option<Vec<Package>>, Error> {
         while !self.over {
-            let rpc = |channel, request| async move { packages(channel).list_packages(request).await };
-            let page = self.client.call(Repeat::Read, self.request.clone(), rpc).await?;
+            let page = self.client.call(Repeat::Read, self.request.clone()).await?;
             // The node has not seen yet what the list goes on with.
             let stands = page.next_page_token == self.request.page_token;
             self.over = page.next_page_token.is_empty();

@@ -130,8 +130,7 @@ impl Client {
         // It outlives each single try.
         let request = CallPackageRequest { package: Some(package), goes_on: true };
         let try_for = Duration::from_millis(limits::CLIENT_WAIT_TRY_MS);
-        let rpc = |channel, request| async move { packages(channel).call_package(request).await };
-        let response = self.call_within(Repeat::Safe, within, try_for, request, rpc).await;
+        let response = self.call_within(Repeat::Safe, within, try_for, request).await;
         if !matches!(&response, Err(error) if error.is_unknown() || error.is_timeout() || error.is_unavailable()) {
             awaited.keep();
         }
@@ -157,16 +156,13 @@ impl Client {
     /// Why the package is not being worked on, and what would change it.
     pub async fn explain_package(&self, queue: &str, id: &str) -> Result<Explanation, Error> {
         let request = ExplainPackageRequest { queue: queue.to_owned(), id: id.to_owned() };
-        let rpc = |channel, request| async move { packages(channel).explain_package(request).await };
-        self.call(Repeat::Read, request, rpc).await
+        self.call(Repeat::Read, request).await
     }
 
     /// Waits until the package is finished. Survives changes of the leader.
     pub async fn wait_package(&self, queue: &str, id: &str, within: Duration) -> Result<Package, Error> {
         let request = WaitPackageRequest { queue: queue.to_owned(), id: id.to_owned() };
-        let response = self
-            .call_long(within, request, |channel, request| async move { packages(channel).wait_package(request).await })
-            .await?;
+        let response = self.call_long(within, request).await?;
         response.package.ok_or_else(|| malformed("a wait without its package"))
     }
 
@@ -182,9 +178,7 @@ impl Client {
             CancelPackageRequest { queue: queue.to_owned(), id: id.to_owned(), reason: why.to_owned(), if_revision };
         // Only the state can tell whether an unknown try was carried out.
         let repeat = if if_revision.is_none() { Repeat::Safe } else { Repeat::IfNotApplied };
-        let answer = self
-            .call(repeat, request, |channel, request| async move { packages(channel).cancel_package(request).await })
-            .await;
+        let answer = self.call(repeat, request).await;
         match answer {
             Ok(response) => response.package.ok_or_else(|| malformed("a cancel without its package")),
             Err(error) if error.is_unknown() && error.reason() == reason::ALREADY_FINISHED => {
@@ -198,11 +192,7 @@ impl Client {
     /// Puts a DEAD package back to READY with its attempts reset.
     pub async fn retry_package(&self, queue: &str, id: &str, if_revision: Option<u64>) -> Result<Package, Error> {
         let request = RetryPackageRequest { queue: queue.to_owned(), id: id.to_owned(), if_revision };
-        let response = self
-            .call(Repeat::IfNotApplied, request, |channel, request| async move {
-                packages(channel).retry_package(request).await
-            })
-            .await?;
+        let response = self.call(Repeat::IfNotApplied, request).await?;
         response.package.ok_or_else(|| malformed("a retry without its package"))
     }
 
@@ -212,16 +202,13 @@ impl Client {
         let states = states.iter().map(|state| *state as i32).collect();
         let request = PurgePackagesRequest { queue: queue.to_owned(), states, validate_only };
         let repeat = if validate_only { Repeat::Read } else { Repeat::IfNotApplied };
-        let response = self
-            .call(repeat, request, |channel, request| async move { packages(channel).purge_packages(request).await })
-            .await?;
+        let response = self.call(repeat, request).await?;
         Ok(response.purged)
     }
 
     /// A page of what a node remembers of finished packages: the one that is asked, which the page names.
     pub async fn list_history(&self, query: HistoryQuery) -> Result<HistoryPage, Error> {
-        self.call(Repeat::Read, query, |channel, request| async move { packages(channel).list_history(request).await })
-            .await
+        self.call(Repeat::Read, query).await
     }
 
     pub(super) fn mint_missing(&self, packages: &mut [NewPackage]) {
@@ -231,16 +218,13 @@ impl Client {
     }
 
     async fn read_package(&self, request: GetPackageRequest) -> Result<(Package, u64), Error> {
-        let response = self
-            .call(Repeat::Read, request, |channel, request| async move { packages(channel).get_package(request).await })
-            .await?;
+        let response = self.call(Repeat::Read, request).await?;
         let package = response.package.ok_or_else(|| malformed("a read without its package"))?;
         Ok((package, response.revision))
     }
 
     async fn call_submit(&self, request: SubmitRequest) -> Result<SubmitResponse, Error> {
-        self.call(Repeat::Safe, request, |channel, request| async move { packages(channel).submit(request).await })
-            .await
+        self.call(Repeat::Safe, request).await
     }
 
     /// One call; packages that were refused for the moment are sent again until the deadline.

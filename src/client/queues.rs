@@ -2,13 +2,10 @@
 
 use std::time::Duration;
 
-use tonic::transport::Channel;
-
 use super::call::{Repeat, gone, pages};
 use super::package::duration;
 use super::packages::malformed;
 use super::{Client, Error, Queue, QueueSettings, WorkerInfo};
-use crate::proto::v1::queue_service_client::QueueServiceClient;
 use crate::proto::v1::{
     CreateQueueRequest, DeleteQueueRequest, DrainWorkerRequest, GetQueueRequest, ListQueuesRequest, ListWorkersRequest,
     PauseQueueRequest, RedriveQueueRequest, ResumeQueueRequest, SealQueueRequest, UnsealQueueRequest,
@@ -26,9 +23,7 @@ impl Client {
     /// Creates a queue. The same name with the same settings answers as the first time.
     pub async fn create_queue(&self, name: &str, settings: QueueSettings) -> Result<Queue, Error> {
         let request = CreateQueueRequest { name: name.to_owned(), settings: Some(settings) };
-        let response = self
-            .call(Repeat::Safe, request, |channel, request| async move { queues(channel).create_queue(request).await })
-            .await?;
+        let response = self.call(Repeat::Safe, request).await?;
         some(response.queue)
     }
 
@@ -44,9 +39,7 @@ impl Client {
 
     pub async fn get_queue(&self, name: &str) -> Result<Queue, Error> {
         let request = GetQueueRequest { name: name.to_owned(), stale_ok: false };
-        let response = self
-            .call(Repeat::Read, request, |channel, request| async move { queues(channel).get_queue(request).await })
-            .await?;
+        let response = self.call(Repeat::Read, request).await?;
         some(response.queue)
     }
 
@@ -54,8 +47,7 @@ impl Client {
     pub async fn list_queues(&self, prefix: &str) -> Result<Vec<Queue>, Error> {
         pages(|page_token| async move {
             let request = ListQueuesRequest { prefix: prefix.to_owned(), page_token, ..Default::default() };
-            let rpc = |channel, request| async move { queues(channel).list_queues(request).await };
-            let page = self.call(Repeat::Read, request, rpc).await?;
+            let page = self.call(Repeat::Read, request).await?;
             Ok((page.queues, page.next_page_token))
         })
         .await
@@ -74,11 +66,7 @@ impl Client {
         let paths = paths.iter().map(ToString::to_string).collect();
         let update_mask = Some(prost_types::FieldMask { paths });
         let request = UpdateQueueRequest { queue: Some(queue), update_mask, if_revision };
-        let response = self
-            .call(unless_conditional(if_revision), request, |channel, request| async move {
-                queues(channel).update_queue(request).await
-            })
-            .await?;
+        let response = self.call(unless_conditional(if_revision), request).await?;
         some(response.queue)
     }
 
@@ -86,30 +74,20 @@ impl Client {
     /// what was created under the name since.
     pub async fn delete_queue(&self, name: &str, force: bool) -> Result<(), Error> {
         let request = DeleteQueueRequest { name: name.to_owned(), force };
-        let answer = self
-            .call(Repeat::Safe, request, |channel, request| async move { queues(channel).delete_queue(request).await })
-            .await;
+        let answer = self.call(Repeat::Safe, request).await;
         gone(answer)
     }
 
     /// Stops delivery. What is leased goes on. Without `if_revision` a try that was held up may come after the resume.
     pub async fn pause_queue(&self, name: &str, if_revision: Option<u64>) -> Result<Queue, Error> {
         let request = PauseQueueRequest { name: name.to_owned(), if_revision };
-        let response = self
-            .call(unless_conditional(if_revision), request, |channel, request| async move {
-                queues(channel).pause_queue(request).await
-            })
-            .await?;
+        let response = self.call(unless_conditional(if_revision), request).await?;
         some(response.queue)
     }
 
     pub async fn resume_queue(&self, name: &str, if_revision: Option<u64>) -> Result<Queue, Error> {
         let request = ResumeQueueRequest { name: name.to_owned(), if_revision };
-        let response = self
-            .call(unless_conditional(if_revision), request, |channel, request| async move {
-                queues(channel).resume_queue(request).await
-            })
-            .await?;
+        let response = self.call(unless_conditional(if_revision), request).await?;
         some(response.queue)
     }
 
@@ -117,30 +95,20 @@ impl Client {
     /// a try that was held up on its way may come after the unseal.
     pub async fn seal_queue(&self, name: &str, if_revision: Option<u64>) -> Result<Queue, Error> {
         let request = SealQueueRequest { name: name.to_owned(), if_revision };
-        let response = self
-            .call(unless_conditional(if_revision), request, |channel, request| async move {
-                queues(channel).seal_queue(request).await
-            })
-            .await?;
+        let response = self.call(unless_conditional(if_revision), request).await?;
         some(response.queue)
     }
 
     pub async fn unseal_queue(&self, name: &str, if_revision: Option<u64>) -> Result<Queue, Error> {
         let request = UnsealQueueRequest { name: name.to_owned(), if_revision };
-        let response = self
-            .call(unless_conditional(if_revision), request, |channel, request| async move {
-                queues(channel).unseal_queue(request).await
-            })
-            .await?;
+        let response = self.call(unless_conditional(if_revision), request).await?;
         some(response.queue)
     }
 
     /// Waits until the queue has ended; answers with the counts. Survives changes of the leader.
     pub async fn wait_queue(&self, name: &str, within: Duration) -> Result<Queue, Error> {
         let request = WaitQueueRequest { name: name.to_owned() };
-        let response = self
-            .call_long(within, request, |channel, request| async move { queues(channel).wait_queue(request).await })
-            .await?;
+        let response = self.call_long(within, request).await?;
         some(response.queue)
     }
 
@@ -148,11 +116,7 @@ impl Client {
     /// (0: all). Answers how many.
     pub async fn redrive_queue(&self, from: &str, to: &str, max: u64) -> Result<u64, Error> {
         let request = RedriveQueueRequest { from: from.to_owned(), to: to.to_owned(), max };
-        let response = self
-            .call(Repeat::IfNotApplied, request, |channel, request| async move {
-                queues(channel).redrive_queue(request).await
-            })
-            .await?;
+        let response = self.call(Repeat::IfNotApplied, request).await?;
         Ok(response.redriven)
     }
 
@@ -160,8 +124,7 @@ impl Client {
     pub async fn list_workers(&self, queue: &str) -> Result<Vec<WorkerInfo>, Error> {
         pages(|page_token| async move {
             let request = ListWorkersRequest { queue: queue.to_owned(), page_token, ..Default::default() };
-            let rpc = |channel, request| async move { queues(channel).list_workers(request).await };
-            let page = self.call(Repeat::Read, request, rpc).await?;
+            let page = self.call(Repeat::Read, request).await?;
             Ok((page.workers, page.next_page_token))
         })
         .await
@@ -170,19 +133,11 @@ impl Client {
     /// Tells a session to finish what it holds and go.
     pub async fn drain_worker(&self, session: &str) -> Result<WorkerInfo, Error> {
         let request = DrainWorkerRequest { session: session.to_owned() };
-        let response = self
-            .call(Repeat::Safe, request, |channel, request| async move { queues(channel).drain_worker(request).await })
-            .await?;
+        let response = self.call(Repeat::Safe, request).await?;
         response.worker.ok_or_else(|| malformed("an answer without its worker"))
     }
 }
 
 fn some(queue: Option<Queue>) -> Result<Queue, Error> {
     queue.ok_or_else(|| malformed("an answer without its queue"))
-}
-
-fn queues(channel: Channel) -> QueueServiceClient<Channel> {
-    QueueServiceClient::new(channel)
-        .max_decoding_message_size(limits::MAX_CLIENT_MESSAGE_BYTES)
-        .max_encoding_message_size(limits::MAX_CLIENT_MESSAGE_BYTES)
 }

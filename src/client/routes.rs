@@ -19,22 +19,19 @@ impl Client {
     /// Creates a route. The same name with the same content answers as the first time.
     pub async fn create_route(&self, route: Route) -> Result<Route, Error> {
         let request = CreateRouteRequest { route: Some(route) };
-        let rpc = |channel, request| async move { routes(channel).create_route(request).await };
-        self.call(Repeat::Safe, request, rpc).await?.route.ok_or_else(|| malformed("an answer without its route"))
+        self.call(Repeat::Safe, request).await?.route.ok_or_else(|| malformed("an answer without its route"))
     }
 
     pub async fn get_route(&self, name: &str) -> Result<Route, Error> {
         let request = GetRouteRequest { name: name.to_owned(), stale_ok: false };
-        let rpc = |channel, request| async move { routes(channel).get_route(request).await };
-        self.call(Repeat::Read, request, rpc).await?.route.ok_or_else(|| malformed("an answer without its route"))
+        self.call(Repeat::Read, request).await?.route.ok_or_else(|| malformed("an answer without its route"))
     }
 
     /// All routes whose name begins with `prefix`, by name.
     pub async fn list_routes(&self, prefix: &str) -> Result<Vec<Route>, Error> {
         pages(|page_token| async move {
             let request = ListRoutesRequest { prefix: prefix.to_owned(), page_token, ..Default::default() };
-            let rpc = |channel, request| async move { routes(channel).list_routes(request).await };
-            let page = self.call(Repeat::Read, request, rpc).await?;
+            let page = self.call(Repeat::Read, request).await?;
             Ok((page.routes, page.next_page_token))
         })
         .await
@@ -42,8 +39,7 @@ impl Client {
 
     pub async fn delete_route(&self, name: &str, if_revision: Option<u64>) -> Result<(), Error> {
         let request = DeleteRouteRequest { name: name.to_owned(), if_revision };
-        let rpc = |channel, request| async move { routes(channel).delete_route(request).await };
-        gone(self.call(unless_conditional(if_revision), request, rpc).await)
+        gone(self.call(unless_conditional(if_revision), request).await)
     }
 
     /// Submits a package to the queue of every route that matches the subject: to all of them or none. It must
@@ -112,8 +108,7 @@ impl Client {
 
     async fn call_publish(&self, request: PublishRequest) -> Result<Vec<Published>, Error> {
         // The id makes a repeat harmless.
-        let rpc = |channel, request| async move { routes(channel).publish(request).await };
-        Ok(self.call(Repeat::Safe, request, rpc).await?.results)
+        Ok(self.call(Repeat::Safe, request).await?.results)
     }
 }
 

@@ -1,12 +1,8 @@
 //! Declaring a topology.
 
-use tonic::transport::Channel;
-
 use super::call::Repeat;
 use super::{Client, Difference, Error, Topology};
-use crate::proto::v1::topology_service_client::TopologyServiceClient;
 use crate::proto::v1::{ApplyTopologyRequest, ApplyTopologyResponse};
-use crate::types::limits;
 
 /// How a topology is applied.
 #[derive(Clone, Debug, Default)]
@@ -50,13 +46,6 @@ impl Client {
         let ApplyOptions { prune, prefix, dry_run, only_first } = options;
         let request =
             ApplyTopologyRequest { topology: Some(topology), prune, prefix, validate_only: dry_run, only_first };
-        let rpc = |channel, request| async move { service(channel).apply_topology(request).await };
-        self.call(repeat, request, rpc).await
+        self.call(repeat, request).await
     }
-}
-
-fn service(channel: Channel) -> TopologyServiceClient<Channel> {
-    TopologyServiceClient::new(channel)
-        .max_decoding_message_size(limits::MAX_CLIENT_MESSAGE_BYTES)
-        .max_encoding_message_size(limits::MAX_CLIENT_MESSAGE_BYTES)
 }

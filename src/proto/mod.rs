@@ -24,3 +24,12 @@ pub mod internal {
 
 /// The public API's descriptor set, for gRPC reflection.
 pub const DESCRIPTOR_SET: &[u8] = tonic::include_file_descriptor_set!("wharf_v1");
+
+/// The request of a unary RPC in `wharf.v1`. The implementations are generated.
+pub trait Unary: prost::Message + Clone + Default + 'static {
+    type Response: prost::Message + Default + 'static;
+    /// The gRPC method path.
+    const PATH: &'static str;
+}
+
+include!(concat!(env!("OUT_DIR"), "/unary.rs"));

@@ -10,6 +10,7 @@ use std::error::Error as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
 use futures::StreamExt;
 use http::uri::PathAndQuery;
 use parking_lot::Mutex;
@@ -26,6 +27,8 @@ use super::context::{Call, HOP};
 use super::oversize::is_oversize;
 use crate::api::errors::{self, Refusal};
 use crate::api::{Api, BoxStream, Core};
+use crate::proto::Unary;
+use crate::proto::codec::Raw;
 use crate::proto::incoming::{Incoming, Read};
 use crate::raft::handle::{ProposeError, Standing};
 use crate::types::{NodeId, limits};
@@ -49,10 +52,15 @@ pub enum Place {
     Anybody,
 }
 
-/// A unary call: its name, its right, where it is answered, and how.
-pub trait Rpc: Message + Clone + Default + 'static {
-    type Answer: Message + Default + 'static;
-    const PATH: &'static str;
+impl Place {
+    /// Where a read is served: by any node if a stale result is acceptable.
+    pub fn of_read(stale_ok: bool) -> Self {
+        if stale_ok { Self::Anybody } else { Self::LeaderRead }
+    }
+}
+
+/// A unary call: its right, where it is answered, and how.
+pub trait Rpc: Unary {
     const ACTION: Action;
 
     fn place(&self) -> Place {
@@ -63,7 +71,7 @@ pub trait Rpc: Message + Clone + Default + 'static {
     const WAITS: bool = false;
 
     /// Answers it on this node.
-    fn run(&self, core: &Core, call: &Call) -> impl Future<Output = Result<Self::Answer, Refusal>> + Send;
+    fn run(&self, core: &Core, call: &Call) -> impl Future<Output = Result<Self::Response, Refusal>> + Send;
 }
 
 /// Implements a service all of whose rpcs are unary.
@@ -111,7 +119,7 @@ pub struct Way {
 
 impl Api {
     /// Answers a unary call, here or at the leader.
-    pub(crate) async fn unary<R: Rpc>(&self, request: Request<R>) -> Result<Response<R::Answer>, Status> {
+    pub(crate) async fn unary<R: Rpc>(&self, request: Request<R>) -> Result<Response<R::Response>, Status> {
         let call = Call::new(request.metadata(), self.mode);
         authorize(&call.identity, R::ACTION)?;
         self.with_leader(self.route(&call, request.into_inner()).await.map(Response::new))
@@ -128,7 +136,7 @@ impl Api {
         self.with_leader(serve(&self.core, request.into_inner()).map_err(Status::from))
     }
 
-    pub(crate) async fn route<R: Rpc>(&self, call: &Call, request: R) -> Result<R::Answer, Status> {
+    pub(crate) async fn route<R: Rpc>(&self, call: &Call, request: R) -> Result<R::Response, Status> {
         if request.place() == Place::Anybody {
             return Ok(request.run(&self.core, call).await?);
         }
@@ -138,6 +146,7 @@ impl Api {
         loop {
             let now = standing.borrow_and_update().clone();
             let tried = Instant::now();
+            let ends = if R::WAITS { call.waits_until() } else { Some(call.ends()) };
             match self.route_at(&now, call) {
                 Some(Route::Here) => match request.run(&self.core, call).await {
                     Err(Refusal::Propose(ProposeError::NotLeader { .. })) => {}
@@ -145,11 +154,13 @@ impl Api {
                     Err(Refusal::Propose(ProposeError::Unknown { .. })) if read => {}
                     done => return Ok(done?),
                 },
-                Some(Route::There(way)) => match self.hop(way, call, &request).await {
-                    Err(Hop::Again) => {}
-                    Err(Hop::Over(status)) => return Err(*status),
-                    Ok(answer) => return Ok(answer),
-                },
+                Some(Route::There(way)) => {
+                    match self.hop(way, call, R::PATH, request.encode_to_vec().into(), ends, read).await {
+                        Err(Hop::Again) => {}
+                        Err(Hop::Over(status)) => return Err(*status),
+                        Ok(answer) => return R::Response::decode(answer).map_err(|_| Refusal::HopLost.into()),
+                    }
+                }
                 None => {}
             }
             // It waited at a leader that is gone: looking for the next one takes its own time.
@@ -196,19 +207,25 @@ impl Api {
         self.core.raft.peer_channel(leader.node).map(|channel| Route::There(Way { leader: leader.node, channel }))
     }
 
-    async fn hop<R: Rpc>(&self, way: Way, call: &Call, request: &R) -> Result<R::Answer, Hop> {
-        let ends = if R::WAITS { call.waits_until() } else { Some(call.ends()) };
+    /// Forwards an encoded request. `read`: repeating it changes nothing.
+    async fn hop(
+        &self,
+        way: Way,
+        call: &Call,
+        path: &'static str,
+        request: Bytes,
+        ends: Option<Instant>,
+        read: bool,
+    ) -> Result<Bytes, Hop> {
         // Whoever takes it first: the connection, or this when it gives up.
-        let unsent = Arc::new(Mutex::new(Some(request.clone())));
+        let unsent = Arc::new(Mutex::new(Some(request)));
         let taken = Arc::clone(&unsent);
         let mut onward = onward(call, futures::stream::iter(std::iter::from_fn(move || taken.lock().take())));
         if let Some(ends) = ends {
             onward.set_timeout(ends.saturating_duration_since(Instant::now()));
         }
-        let answer = async {
-            let (path, codec) = (PathAndQuery::from_static(R::PATH), ProstCodec::<R, R::Answer>::default());
-            client(way.channel).await?.client_streaming(onward, path, codec).await
-        };
+        let answer =
+            async { client(way.channel).await?.client_streaming(onward, PathAndQuery::from_static(path), Raw).await };
         let answer = unless(self.core.raft.clone().given_up(way.leader), answer);
         let answer = match ends {
             Some(ends) => tokio::time::timeout_at(ends, answer).await,
@@ -217,7 +234,7 @@ impl Api {
         match answer {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) if lost(&status) && unsent.lock().take().is_some() => Err(Hop::Again),
-            Ok(Err(status)) => Err(Hop::judge(status, request.place() == Place::LeaderRead)),
+            Ok(Err(status)) => Err(Hop::judge(status, read)),
             Err(_) => Err(Hop::over(Refusal::Deadline)),
         }
     }

@@ -1,11 +1,11 @@
 //! AlertService.
 
+use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
-use crate::api::request::paging::TextPage;
+use crate::api::request::forward::Rpc;
 use crate::api::{Core, convert, unary_service};
 use crate::machine::command::{Alert, CreateAlert, DeleteAlert, Op, Report};
 use crate::machine::view::AlertView;
@@ -25,18 +25,6 @@ unary_service! {
         async fn delete_alert(DeleteAlertRequest) -> DeleteAlertResponse;
         async fn test_alert(TestAlertRequest) -> TestAlertResponse;
     }
-}
-
-/// About what an alert takes in a message.
-fn alert_bytes(alert: &Alert) -> usize {
-    const BESIDE: usize = 96;
-    BESIDE + prost::Message::encoded_len(alert)
-}
-
-fn of_view(view: &AlertView) -> v1::Alert {
-    let AlertView { alert, revision, raised, fired, last, waiting } = view.clone();
-    let last_fire_time = last.map(convert::timestamp);
-    v1::Alert { raised, fired, last_fire_time, waiting, revision: revision.0, ..shown(alert) }
 }
 
 /// An alert for a reader, without how it stands.
@@ -81,82 +69,63 @@ pub fn stored(alert: v1::Alert, at: At, problems: &mut Problems) -> Alert {
 }
 
 impl Rpc for v1::CreateAlertRequest {
-    type Answer = v1::CreateAlertResponse;
-    const PATH: &'static str = "/wharf.v1.AlertService/CreateAlert";
     const ACTION: Action = Action::ManageQueues;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let alert = stored(self.alert.clone().unwrap_or_default(), At::In("alert"), &mut problems);
         problems.check()?;
         match core.propose(Lane::Settle, Op::CreateAlert(CreateAlert { alert: Some(alert) }), call).await? {
             (Reply::Alert(view), revision) => {
-                Ok(v1::CreateAlertResponse { alert: Some(of_view(&view)), revision: revision.0 })
+                Ok(v1::CreateAlertResponse { alert: Some(view.message(core)), revision: revision.0 })
             }
             _ => Err(Refusal::Internal("a new alert was answered by something else")),
         }
     }
 }
 
-impl Rpc for v1::GetAlertRequest {
-    type Answer = v1::GetAlertResponse;
-    const PATH: &'static str = "/wharf.v1.AlertService/GetAlert";
-    const ACTION: Action = Action::Read;
+impl Resource for AlertView {
+    type Message = v1::Alert;
 
-    fn place(&self) -> Place {
-        if self.stale_ok { Place::Anybody } else { Place::LeaderRead }
+    fn get(machine: &Machine, name: &str) -> Result<Self, Refusal> {
+        Ok(machine.alert_named(name)?)
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
-        let (view, revision) = core.read(self.stale_ok, call, |machine| machine.alert_named(&self.name)).await?;
-        Ok(v1::GetAlertResponse { alert: Some(of_view(&view?)), revision: revision.0 })
-    }
-}
-
-impl Rpc for v1::ListAlertsRequest {
-    type Answer = v1::ListAlertsResponse;
-    const PATH: &'static str = "/wharf.v1.AlertService/ListAlerts";
-    const ACTION: Action = Action::Read;
-
-    fn place(&self) -> Place {
-        if self.stale_ok { Place::Anybody } else { Place::LeaderRead }
+    fn list(machine: &Machine, prefix: &str, after: Option<&str>, count: usize) -> Vec<Self> {
+        machine.alerts_after(prefix, after, count)
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
-        // A prefix of a name need not be a name.
-        let prefix = self.prefix.strip_prefix("default/").unwrap_or(&self.prefix);
-        let plain = Self { page_size: 0, page_token: String::new(), stale_ok: false, ..self.clone() };
-        let page = TextPage::of(core, self.page_size, &self.page_token, &plain)?;
-        let look = |machine: &Machine| machine.alerts_after(prefix, page.after.as_deref(), page.size + 1);
-        let (mut views, revision) = core.read(self.stale_ok, call, look).await?;
-        let next_page_token = page.cut(&mut views, |view| &view.alert.name, |view| alert_bytes(&view.alert));
-        let alerts = views.iter().map(of_view).collect();
-        Ok(v1::ListAlertsResponse { alerts, next_page_token, revision: revision.0 })
+    fn name(&self) -> &str {
+        &self.alert.name
+    }
+
+    fn size_bytes(&self) -> usize {
+        const BESIDE: usize = 96;
+        BESIDE + prost::Message::encoded_len(&self.alert)
+    }
+
+    fn message(&self, _: &Core) -> v1::Alert {
+        let AlertView { alert, revision, raised, fired, last, waiting } = self.clone();
+        let last_fire_time = last.map(convert::timestamp);
+        v1::Alert { raised, fired, last_fire_time, waiting, revision: revision.0, ..shown(alert) }
     }
 }
 
-impl Rpc for v1::DeleteAlertRequest {
-    type Answer = v1::DeleteAlertResponse;
-    const PATH: &'static str = "/wharf.v1.AlertService/DeleteAlert";
-    const ACTION: Action = Action::ManageQueues;
-
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
-        let delete = DeleteAlert { name: self.name.clone(), if_revision: self.if_revision };
-        let (_, revision) = core.propose(Lane::Settle, Op::DeleteAlert(delete), call).await?;
-        Ok(v1::DeleteAlertResponse { revision: revision.0 })
-    }
+resource_rpcs! {
+    AlertView,
+    get GetAlertRequest -> GetAlertResponse { alert },
+    list ListAlertsRequest -> ListAlertsResponse { alerts },
+    delete DeleteAlertRequest -> DeleteAlertResponse by DeleteAlert,
 }
 
 impl Rpc for v1::TestAlertRequest {
-    type Answer = v1::TestAlertResponse;
-    const PATH: &'static str = "/wharf.v1.AlertService/TestAlert";
     const ACTION: Action = Action::ManageQueues;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let report = Report { event: Some(Event::Test(self.name.clone())) };
         match core.propose(Lane::Settle, Op::Report(report), call).await? {
             (Reply::Alert(view), revision) => {
-                Ok(v1::TestAlertResponse { alert: Some(of_view(&view)), revision: revision.0 })
+                Ok(v1::TestAlertResponse { alert: Some(view.message(core)), revision: revision.0 })
             }
             _ => Err(Refusal::Internal("a test of an alert was answered by something else")),
         }

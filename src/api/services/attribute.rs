@@ -57,11 +57,9 @@ fn has(view: &AttributeView, labels: &BTreeMap<String, String>) -> bool {
 }
 
 impl Rpc for v1::SetAttributeRequest {
-    type Answer = v1::SetAttributeResponse;
-    const PATH: &'static str = "/wharf.v1.AttributeService/SetAttribute";
     const ACTION: Action = Action::Submit;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let Self { name, value, content_type, labels, if_revision } = self.clone();
         let attribute = Some(Attribute { name, value, content_type, labels });
         let if_revision = if_revision.filter(|_| !mutant::is(Mutant::IgnoreIfRevision));
@@ -75,30 +73,26 @@ impl Rpc for v1::SetAttributeRequest {
 }
 
 impl Rpc for v1::GetAttributeRequest {
-    type Answer = v1::GetAttributeResponse;
-    const PATH: &'static str = "/wharf.v1.AttributeService/GetAttribute";
     const ACTION: Action = Action::Read;
 
     fn place(&self) -> Place {
-        if self.stale_ok { Place::Anybody } else { Place::LeaderRead }
+        Place::of_read(self.stale_ok)
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let (view, revision) = core.read(self.stale_ok, call, |machine| machine.attribute(&self.name)).await?;
         Ok(v1::GetAttributeResponse { attribute: Some(shown(&*view?)), revision: revision.0 })
     }
 }
 
 impl Rpc for v1::ListAttributesRequest {
-    type Answer = v1::ListAttributesResponse;
-    const PATH: &'static str = "/wharf.v1.AttributeService/ListAttributes";
     const ACTION: Action = Action::Read;
 
     fn place(&self) -> Place {
-        if self.stale_ok { Place::Anybody } else { Place::LeaderRead }
+        Place::of_read(self.stale_ok)
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let plain = Self { page_size: 0, page_token: String::new(), stale_ok: false, ..self.clone() };
         let page = TextPage::of(core, self.page_size, &self.page_token, &plain)?;
         let look = |machine: &Machine| {
@@ -116,11 +110,9 @@ impl Rpc for v1::ListAttributesRequest {
 }
 
 impl Rpc for v1::DeleteAttributeRequest {
-    type Answer = v1::DeleteAttributeResponse;
-    const PATH: &'static str = "/wharf.v1.AttributeService/DeleteAttribute";
     const ACTION: Action = Action::Submit;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let Self { name, if_revision } = self.clone();
         let delete = DeleteAttribute { name, if_revision };
         let (_, revision) = core.propose(Lane::Settle, Op::DeleteAttribute(delete), call).await?;

@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod health;
 pub mod package;
 pub mod queue;
+mod resource;
 pub mod route;
 mod topology;
 pub mod worker;

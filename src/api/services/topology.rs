@@ -22,15 +22,13 @@ unary_service! {
 }
 
 impl Rpc for v1::ApplyTopologyRequest {
-    type Answer = v1::ApplyTopologyResponse;
-    const PATH: &'static str = "/wharf.v1.TopologyService/ApplyTopology";
     const ACTION: Action = Action::ManageQueues;
 
     fn place(&self) -> Place {
         if self.validate_only { Place::LeaderRead } else { Place::Leader }
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let v1::Topology { queues, routes, alerts } = self.topology.clone().unwrap_or_default();
         let mut problems = Problems::default();
         let mut declared = Vec::with_capacity(queues.len());

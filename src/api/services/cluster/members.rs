@@ -33,11 +33,9 @@ pub(crate) fn members(status: &Status) -> Vec<v1::Member> {
 }
 
 impl Rpc for v1::AddMemberRequest {
-    type Answer = v1::AddMemberResponse;
-    const PATH: &'static str = "/wharf.v1.ClusterService/AddMember";
     const ACTION: Action = Action::ManageCluster;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         if self.node == 0 {
             problems.bad(At::Top, "node", "must be 1 or more");
@@ -53,11 +51,9 @@ impl Rpc for v1::AddMemberRequest {
 }
 
 impl Rpc for v1::PromoteMemberRequest {
-    type Answer = v1::PromoteMemberResponse;
-    const PATH: &'static str = "/wharf.v1.ClusterService/PromoteMember";
     const ACTION: Action = Action::ManageCluster;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let changed = core.raft.promote_members(&some_nodes(&self.nodes)?, call.left()).await?;
         let members = members(&core.raft.status());
         Ok(v1::PromoteMemberResponse { members, changed, revision: core.revision() })
@@ -65,11 +61,9 @@ impl Rpc for v1::PromoteMemberRequest {
 }
 
 impl Rpc for v1::RemoveMemberRequest {
-    type Answer = v1::RemoveMemberResponse;
-    const PATH: &'static str = "/wharf.v1.ClusterService/RemoveMember";
     const ACTION: Action = Action::ManageCluster;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         core.raft.remove_members(&some_nodes(&self.nodes)?, self.force, call.left()).await?;
         let members = members(&core.raft.status());
         Ok(v1::RemoveMemberResponse { members, revision: core.revision() })
@@ -77,15 +71,13 @@ impl Rpc for v1::RemoveMemberRequest {
 }
 
 impl Rpc for v1::SafeToStopRequest {
-    type Answer = v1::SafeToStopResponse;
-    const PATH: &'static str = "/wharf.v1.ClusterService/SafeToStop";
     const ACTION: Action = Action::Read;
 
     fn place(&self) -> Place {
         Place::LeaderRead
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         // A leader that is cut off sees a quorum that is none any more.
         core.raft.read_barrier(call.left()).await?;
         let (safe, reason) = core.raft.safe_to_stop(self.node).await?;

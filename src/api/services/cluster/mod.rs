@@ -33,15 +33,13 @@ unary_service! {
 }
 
 impl Rpc for v1::GetStatusRequest {
-    type Answer = v1::GetStatusResponse;
-    const PATH: &'static str = "/wharf.v1.ClusterService/GetStatus";
     const ACTION: Action = Action::Read;
 
     fn place(&self) -> Place {
         Place::Anybody
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         if let Some(index) = self.fingerprint_index {
             core.fingerprinted(call, |found| found.index >= index).await?;
         }
@@ -116,11 +114,9 @@ impl Core {
 }
 
 impl Rpc for v1::TransferLeadershipRequest {
-    type Answer = v1::TransferLeadershipResponse;
-    const PATH: &'static str = "/wharf.v1.ClusterService/TransferLeadership";
     const ACTION: Action = Action::ManageCluster;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let to = Some(self.to).filter(|to| *to != 0);
         let leader = core.raft.transfer_leadership(to, call.left()).await.map_err(|error| match error {
             TransferError::NotLeader { leader } => ProposeError::NotLeader { leader }.into(),
@@ -131,15 +127,13 @@ impl Rpc for v1::TransferLeadershipRequest {
 }
 
 impl Rpc for v1::TakeSnapshotRequest {
-    type Answer = v1::TakeSnapshotResponse;
-    const PATH: &'static str = "/wharf.v1.ClusterService/TakeSnapshot";
     const ACTION: Action = Action::ManageCluster;
 
     fn place(&self) -> Place {
         Place::Anybody
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         // A large state takes longer than an ordinary call may.
         let within = call.waits_until().map_or(Duration::from_millis(limits::SNAPSHOT_TRANSFER_MS), |_| call.left());
         let snapshot_index = core.raft.take_snapshot(within).await?;
@@ -148,11 +142,9 @@ impl Rpc for v1::TakeSnapshotRequest {
 }
 
 impl Rpc for v1::FingerprintRequest {
-    type Answer = v1::FingerprintResponse;
-    const PATH: &'static str = "/wharf.v1.ClusterService/Fingerprint";
     const ACTION: Action = Action::ManageCluster;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let before = core.raft.fingerprint().borrow().as_ref().map_or(0, |found| found.index);
         let (_, revision) = core.propose(Lane::Settle, Op::Fingerprint(Fingerprint {}), call).await?;
         // This one or a later one: every node computes each, and the latest is what they show.
@@ -162,11 +154,9 @@ impl Rpc for v1::FingerprintRequest {
 }
 
 impl Rpc for v1::SetClusterRequest {
-    type Answer = v1::SetClusterResponse;
-    const PATH: &'static str = "/wharf.v1.ClusterService/SetCluster";
     const ACTION: Action = Action::ManageCluster;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let settings = convert::new_cluster(&self.settings.unwrap_or_default(), &mut problems);
         problems.check()?;

@@ -11,15 +11,13 @@ use crate::proto::v1::{self, reason::Code};
 use crate::types::State;
 
 impl Rpc for v1::ExplainPackageRequest {
-    type Answer = v1::ExplainPackageResponse;
-    const PATH: &'static str = "/wharf.v1.PackageService/ExplainPackage";
     const ACTION: Action = Action::Read;
 
     fn place(&self) -> Place {
         Place::LeaderRead
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let queue = problems.queue(At::Top, "queue", &self.queue);
         problems.id(At::Top, &self.id);

@@ -13,15 +13,13 @@ use crate::proto::v1;
 use crate::types::{Wall, limits};
 
 impl Rpc for v1::ListHistoryRequest {
-    type Answer = v1::ListHistoryResponse;
-    const PATH: &'static str = "/wharf.v1.PackageService/ListHistory";
     const ACTION: Action = Action::Read;
 
     fn place(&self) -> Place {
         Place::Anybody
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let query = query(self)?;
         let page = core.history.list(query, call.left()).await?;
         Ok(v1::ListHistoryResponse {

@@ -14,19 +14,17 @@ use crate::api::request::paging::{self, Tokens};
 use crate::api::{Core, convert};
 use crate::machine::view::PackageView;
 use crate::machine::{Listed, Machine, Reject, Wanted};
-use crate::proto::v1;
+use crate::proto::{Unary, v1};
 use crate::types::{State, limits};
 
 impl Rpc for v1::ListPackagesRequest {
-    type Answer = v1::ListPackagesResponse;
-    const PATH: &'static str = "/wharf.v1.PackageService/ListPackages";
     const ACTION: Action = Action::Read;
 
     fn place(&self) -> Place {
-        if self.stale_ok { Place::Anybody } else { Place::LeaderRead }
+        Place::of_read(self.stale_ok)
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let queue = problems.queue(At::Top, "queue", &self.queue);
         let mut wanted = Wanted { states: 0, labels: self.labels.clone(), kind: self.kind.clone() };

@@ -284,12 +284,10 @@ fn of_call(error: pb::Status) -> Status {
 /// Only for calls that cannot be: the leader refuses them, and counts them as it does submits. All others wait at the
 /// node that was asked.
 impl Rpc for v1::CallPackageRequest {
-    type Answer = v1::CallPackageResponse;
-    const PATH: &'static str = "/wharf.v1.PackageService/CallPackage";
     const ACTION: Action = Action::Submit;
     const WAITS: bool = true;
 
-    async fn run(&self, core: &Core, _: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, _: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let queue = asked(self.package.clone().unwrap_or_default(), &mut problems, core).queue;
         let refusal = problems.check().err().unwrap_or(Refusal::Internal("a call was refused without a reason"));
@@ -354,15 +352,13 @@ fn key(queue: &str, id: &str) -> Result<QueueName, Refusal> {
 }
 
 impl Rpc for v1::GetPackageRequest {
-    type Answer = v1::GetPackageResponse;
-    const PATH: &'static str = "/wharf.v1.PackageService/GetPackage";
     const ACTION: Action = Action::Read;
 
     fn place(&self) -> Place {
-        if self.stale_ok { Place::Anybody } else { Place::LeaderRead }
+        Place::of_read(self.stale_ok)
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let queue = key(&self.queue, &self.id)?;
         let (view, revision) =
             core.read(self.stale_ok, call, |machine| machine.package(queue.as_str(), &self.id)).await?;
@@ -384,11 +380,9 @@ pub(crate) async fn wait(mut waiter: Waiter, until: Option<Instant>) -> Result<(
 }
 
 impl Rpc for v1::CancelPackageRequest {
-    type Answer = v1::CancelPackageResponse;
-    const PATH: &'static str = "/wharf.v1.PackageService/CancelPackage";
     const ACTION: Action = Action::Change;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let queue = key(&self.queue, &self.id)?;
         let cancel = Cancel {
             queue: queue.to_string(),
@@ -410,11 +404,9 @@ impl Rpc for v1::CancelPackageRequest {
 }
 
 impl Rpc for v1::RetryPackageRequest {
-    type Answer = v1::RetryPackageResponse;
-    const PATH: &'static str = "/wharf.v1.PackageService/RetryPackage";
     const ACTION: Action = Action::Change;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let queue = key(&self.queue, &self.id)?.as_str().to_owned();
         let retry = Retry { queue, id: self.id.clone(), if_revision: self.if_revision };
         let (package, revision) = changed(core, call, Op::Retry(retry)).await?;
@@ -430,15 +422,13 @@ async fn changed(core: &Core, call: &Call, op: Op) -> Result<(Option<v1::Package
 }
 
 impl Rpc for v1::PurgePackagesRequest {
-    type Answer = v1::PurgePackagesResponse;
-    const PATH: &'static str = "/wharf.v1.PackageService/PurgePackages";
     const ACTION: Action = Action::Change;
 
     fn place(&self) -> Place {
         if self.validate_only { Place::LeaderRead } else { Place::Leader }
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let queue = problems.queue(At::Top, "queue", &self.queue);
         problems.items("states", self.states.len(), State::ALL.len(), false);

@@ -34,8 +34,6 @@ use crate::raft::handle::{Lane, ProposeError, Responder, Sink};
 use crate::types::limits;
 
 impl Rpc for v1::SubmitRequest {
-    type Answer = v1::SubmitResponse;
-    const PATH: &'static str = "/wharf.v1.PackageService/Submit";
     const ACTION: Action = Action::Submit;
 
     async fn run(&self, core: &Core, call: &Call) -> Result<v1::SubmitResponse, Refusal> {

@@ -2,6 +2,7 @@
 
 pub mod rates;
 
+use super::resource::{Resource, resource_rpcs};
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -41,16 +42,6 @@ unary_service! {
     }
 }
 
-/// About what a queue takes in a message.
-fn queue_bytes(view: &QueueView) -> usize {
-    /// At most, without the rules at its door.
-    const BESIDE: usize = 1024;
-    let rules = &view.settings;
-    let lists = [&rules.allowed_kinds, &rules.allowed_content_types, &rules.required_labels];
-    let names = lists.into_iter().flatten().flat_map(|list| &list.names).map(|name| name.len() + 2);
-    BESIDE + rules.payload_schema.as_ref().map_or(0, Bytes::len) + names.sum::<usize>()
-}
-
 /// About what a session takes in a message.
 fn session_bytes(view: &SessionView) -> usize {
     const FIELDS: usize = 128;
@@ -66,26 +57,19 @@ fn named(text: &str) -> Result<QueueName, Refusal> {
 }
 
 impl Core {
-    fn shown(&self, view: &QueueView) -> v1::Queue {
-        let (submitted, completed) = self.rates.of(view, Instant::now());
-        convert::queue(view, submitted, completed)
-    }
-
     /// A queue command, whose answer is the queue.
     async fn queue_changed(&self, call: &Call, op: Op) -> Result<(Option<v1::Queue>, u64), Refusal> {
         match self.propose(Lane::Settle, op, call).await? {
-            (Reply::Queue(view), revision) => Ok((Some(self.shown(&view)), revision.0)),
+            (Reply::Queue(view), revision) => Ok((Some(view.message(self)), revision.0)),
             _ => Err(Refusal::Internal("a queue's change was answered by something else")),
         }
     }
 }
 
 impl Rpc for v1::CreateQueueRequest {
-    type Answer = v1::CreateQueueResponse;
-    const PATH: &'static str = "/wharf.v1.QueueService/CreateQueue";
     const ACTION: Action = Action::ManageQueues;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let mut settings = self.settings.clone().unwrap_or_default();
         let name = match self.name.as_str() {
@@ -105,50 +89,50 @@ impl Rpc for v1::CreateQueueRequest {
     }
 }
 
-impl Rpc for v1::GetQueueRequest {
-    type Answer = v1::GetQueueResponse;
-    const PATH: &'static str = "/wharf.v1.QueueService/GetQueue";
-    const ACTION: Action = Action::Read;
+impl Resource for QueueView {
+    type Message = v1::Queue;
 
-    fn place(&self) -> Place {
-        if self.stale_ok { Place::Anybody } else { Place::LeaderRead }
+    fn get(machine: &Machine, name: &str) -> Result<Self, Refusal> {
+        Ok(machine.queue(named(name)?.as_str())?)
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
-        let name = named(&self.name)?;
-        let (view, revision) = core.read(self.stale_ok, call, |machine| machine.queue(name.as_str())).await?;
-        Ok(v1::GetQueueResponse { queue: Some(core.shown(&view?)), revision: revision.0 })
+    fn list(machine: &Machine, prefix: &str, after: Option<&str>, count: usize) -> Vec<Self> {
+        machine.queues_after(prefix, after, count)
+    }
+
+    fn name(&self) -> &str {
+        self.name.as_str()
+    }
+
+    fn size_bytes(&self) -> usize {
+        /// At most, without the rules at its door.
+        const BESIDE: usize = 1024;
+        let rules = &self.settings;
+        let lists = [&rules.allowed_kinds, &rules.allowed_content_types, &rules.required_labels];
+        let names = lists.into_iter().flatten().flat_map(|list| &list.names).map(|name| name.len() + 2);
+        BESIDE + rules.payload_schema.as_ref().map_or(0, Bytes::len) + names.sum::<usize>()
+    }
+
+    fn message(&self, core: &Core) -> v1::Queue {
+        let (submitted, completed) = core.rates.of(self, Instant::now());
+        convert::queue(self, submitted, completed)
+    }
+
+    fn check_name(name: &str) -> Result<(), Refusal> {
+        named(name).map(drop)
     }
 }
 
-impl Rpc for v1::ListQueuesRequest {
-    type Answer = v1::ListQueuesResponse;
-    const PATH: &'static str = "/wharf.v1.QueueService/ListQueues";
-    const ACTION: Action = Action::Read;
-
-    fn place(&self) -> Place {
-        if self.stale_ok { Place::Anybody } else { Place::LeaderRead }
-    }
-
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
-        // A prefix of a name need not be a name.
-        let prefix = self.prefix.strip_prefix("default/").unwrap_or(&self.prefix);
-        let plain = Self { page_size: 0, page_token: String::new(), stale_ok: false, ..self.clone() };
-        let page = TextPage::of(core, self.page_size, &self.page_token, &plain)?;
-        let look = |machine: &Machine| machine.queues_after(prefix, page.after.as_deref(), page.size + 1);
-        let (mut views, revision) = core.read(self.stale_ok, call, look).await?;
-        let next_page_token = page.cut(&mut views, |view| view.name.as_str(), queue_bytes);
-        let queues = views.iter().map(|view| core.shown(view)).collect();
-        Ok(v1::ListQueuesResponse { queues, revision: revision.0, next_page_token })
-    }
+resource_rpcs! {
+    QueueView,
+    get GetQueueRequest -> GetQueueResponse { queue },
+    list ListQueuesRequest -> ListQueuesResponse { queues },
 }
 
 impl Rpc for v1::UpdateQueueRequest {
-    type Answer = v1::UpdateQueueResponse;
-    const PATH: &'static str = "/wharf.v1.QueueService/UpdateQueue";
     const ACTION: Action = Action::ManageQueues;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let wanted = self.queue.clone().unwrap_or_default();
         let name = problems.queue(At::In("queue"), "name", &wanted.name);
@@ -165,11 +149,9 @@ impl Rpc for v1::UpdateQueueRequest {
 }
 
 impl Rpc for v1::DeleteQueueRequest {
-    type Answer = v1::DeleteQueueResponse;
-    const PATH: &'static str = "/wharf.v1.QueueService/DeleteQueue";
     const ACTION: Action = Action::ManageQueues;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let delete = DeleteQueue { name: named(&self.name)?.as_str().to_owned(), force: self.force };
         let (reply, revision) = core.propose(Lane::Settle, Op::DeleteQueue(delete), call).await?;
         if let Reply::Sweep(sweep) = reply {
@@ -180,13 +162,11 @@ impl Rpc for v1::DeleteQueueRequest {
 }
 
 macro_rules! switch {
-    ($request:ident, $response:ident, $path:literal, $op:ident { $field:ident: $value:literal }) => {
+    ($request:ident, $response:ident, $op:ident { $field:ident: $value:literal }) => {
         impl Rpc for v1::$request {
-            type Answer = v1::$response;
-            const PATH: &'static str = $path;
             const ACTION: Action = Action::ManageQueues;
 
-            async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+            async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
                 let name = named(&self.name)?.as_str().to_owned();
                 let op = Op::$op($op { name, $field: $value, if_revision: self.if_revision });
                 let (queue, revision) = core.queue_changed(call, op).await?;
@@ -196,14 +176,12 @@ macro_rules! switch {
     };
 }
 
-switch!(PauseQueueRequest, PauseQueueResponse, "/wharf.v1.QueueService/PauseQueue", PauseQueue { paused: true });
-switch!(ResumeQueueRequest, ResumeQueueResponse, "/wharf.v1.QueueService/ResumeQueue", PauseQueue { paused: false });
-switch!(SealQueueRequest, SealQueueResponse, "/wharf.v1.QueueService/SealQueue", SealQueue { sealed: true });
-switch!(UnsealQueueRequest, UnsealQueueResponse, "/wharf.v1.QueueService/UnsealQueue", SealQueue { sealed: false });
+switch!(PauseQueueRequest, PauseQueueResponse, PauseQueue { paused: true });
+switch!(ResumeQueueRequest, ResumeQueueResponse, PauseQueue { paused: false });
+switch!(SealQueueRequest, SealQueueResponse, SealQueue { sealed: true });
+switch!(UnsealQueueRequest, UnsealQueueResponse, SealQueue { sealed: false });
 
 impl Rpc for v1::WaitQueueRequest {
-    type Answer = v1::WaitQueueResponse;
-    const PATH: &'static str = "/wharf.v1.QueueService/WaitQueue";
     const ACTION: Action = Action::Read;
     const WAITS: bool = true;
 
@@ -211,7 +189,7 @@ impl Rpc for v1::WaitQueueRequest {
         Place::LeaderRead
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let name = named(&self.name)?;
         loop {
             // Register, then look: an end in between wakes the waiter.
@@ -219,7 +197,7 @@ impl Rpc for v1::WaitQueueRequest {
             let (view, revision) = core.read(false, &call.anew(), |machine| machine.queue(name.as_str())).await?;
             let view = view?;
             if view.ended {
-                return Ok(v1::WaitQueueResponse { queue: Some(core.shown(&view)), revision: revision.0 });
+                return Ok(v1::WaitQueueResponse { queue: Some(view.message(core)), revision: revision.0 });
             }
             wait(waiter, call.waits_until()).await?;
         }
@@ -227,11 +205,9 @@ impl Rpc for v1::WaitQueueRequest {
 }
 
 impl Rpc for v1::RedriveQueueRequest {
-    type Answer = v1::RedriveQueueResponse;
-    const PATH: &'static str = "/wharf.v1.QueueService/RedriveQueue";
     const ACTION: Action = Action::Change;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let from = problems.queue(At::Top, "from", &self.from);
         let to = if self.to.is_empty() { String::new() } else { problems.queue(At::Top, "to", &self.to) };
@@ -247,15 +223,13 @@ impl Rpc for v1::RedriveQueueRequest {
 }
 
 impl Rpc for v1::ListWorkersRequest {
-    type Answer = v1::ListWorkersResponse;
-    const PATH: &'static str = "/wharf.v1.QueueService/ListWorkers";
     const ACTION: Action = Action::Read;
 
     fn place(&self) -> Place {
-        if self.stale_ok { Place::Anybody } else { Place::LeaderRead }
+        Place::of_read(self.stale_ok)
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let queue = (!self.queue.is_empty()).then(|| problems.queue(At::Top, "queue", &self.queue));
         problems.check()?;
@@ -277,11 +251,9 @@ impl Rpc for v1::ListWorkersRequest {
 }
 
 impl Rpc for v1::DrainWorkerRequest {
-    type Answer = v1::DrainWorkerResponse;
-    const PATH: &'static str = "/wharf.v1.QueueService/DrainWorker";
     const ACTION: Action = Action::ManageQueues;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         problems.at_most(At::Top, "session", self.session.len(), limits::MAX_WORD_BYTES);
         if self.session.is_empty() {

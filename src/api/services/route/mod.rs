@@ -2,13 +2,13 @@
 
 pub mod subscribe;
 
+use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::content_hash;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
-use crate::api::request::paging::TextPage;
 use crate::api::{Core, convert, unary_service};
 use crate::machine::command::{CreateRoute, DeleteRoute, Op, Publish, Published, Route};
 use crate::machine::view::RouteView;
@@ -29,16 +29,6 @@ unary_service! {
         async fn publish(PublishRequest) -> PublishResponse;
         stream SubscribeStream: async fn subscribe(SubscribeRequest) -> SubscribeResponse by subscribe::serve;
     }
-}
-
-/// About what a route takes in a message.
-fn route_bytes(route: &Route) -> usize {
-    const BESIDE: usize = 64;
-    BESIDE + prost::Message::encoded_len(route)
-}
-
-fn of_view(view: RouteView) -> v1::Route {
-    v1::Route { revision: view.revision.0, ..shown(view.route) }
 }
 
 /// A route for a reader.
@@ -80,17 +70,15 @@ pub fn stored(route: v1::Route, at: At, problems: &mut Problems) -> Route {
 }
 
 impl Rpc for v1::CreateRouteRequest {
-    type Answer = v1::CreateRouteResponse;
-    const PATH: &'static str = "/wharf.v1.RouteService/CreateRoute";
     const ACTION: Action = Action::ManageQueues;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let route = stored(self.route.clone().unwrap_or_default(), At::In("route"), &mut problems);
         problems.check()?;
         match core.propose(Lane::Settle, Op::CreateRoute(CreateRoute { route: Some(route) }), call).await? {
             (Reply::Route(view), revision) => {
-                let route = Some(of_view(RouteView::clone(&view)));
+                let route = Some(view.message(core));
                 Ok(v1::CreateRouteResponse { route, revision: revision.0 })
             }
             _ => Err(Refusal::Internal("a new route was answered by something else")),
@@ -98,65 +86,46 @@ impl Rpc for v1::CreateRouteRequest {
     }
 }
 
-impl Rpc for v1::GetRouteRequest {
-    type Answer = v1::GetRouteResponse;
-    const PATH: &'static str = "/wharf.v1.RouteService/GetRoute";
-    const ACTION: Action = Action::Read;
+impl Resource for RouteView {
+    type Message = v1::Route;
 
-    fn place(&self) -> Place {
-        if self.stale_ok { Place::Anybody } else { Place::LeaderRead }
+    fn get(machine: &Machine, name: &str) -> Result<Self, Refusal> {
+        Ok(machine.route(name)?)
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
-        let (view, revision) = core.read(self.stale_ok, call, |machine| machine.route(&self.name)).await?;
-        Ok(v1::GetRouteResponse { route: Some(of_view(view?)), revision: revision.0 })
-    }
-}
-
-impl Rpc for v1::ListRoutesRequest {
-    type Answer = v1::ListRoutesResponse;
-    const PATH: &'static str = "/wharf.v1.RouteService/ListRoutes";
-    const ACTION: Action = Action::Read;
-
-    fn place(&self) -> Place {
-        if self.stale_ok { Place::Anybody } else { Place::LeaderRead }
+    fn list(machine: &Machine, prefix: &str, after: Option<&str>, count: usize) -> Vec<Self> {
+        machine.routes_after(prefix, after, count)
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
-        // A prefix of a name need not be a name.
-        let prefix = self.prefix.strip_prefix("default/").unwrap_or(&self.prefix);
-        let plain = Self { page_size: 0, page_token: String::new(), stale_ok: false, ..self.clone() };
-        let page = TextPage::of(core, self.page_size, &self.page_token, &plain)?;
-        let look = |machine: &Machine| machine.routes_after(prefix, page.after.as_deref(), page.size + 1);
-        let (mut views, revision) = core.read(self.stale_ok, call, look).await?;
-        let next_page_token = page.cut(&mut views, |view| &view.route.name, |view| route_bytes(&view.route));
-        let routes = views.into_iter().map(of_view).collect();
-        Ok(v1::ListRoutesResponse { routes, next_page_token, revision: revision.0 })
+    fn name(&self) -> &str {
+        &self.route.name
+    }
+
+    fn size_bytes(&self) -> usize {
+        const BESIDE: usize = 64;
+        BESIDE + prost::Message::encoded_len(&self.route)
+    }
+
+    fn message(&self, _: &Core) -> v1::Route {
+        v1::Route { revision: self.revision.0, ..shown(self.route.clone()) }
     }
 }
 
-impl Rpc for v1::DeleteRouteRequest {
-    type Answer = v1::DeleteRouteResponse;
-    const PATH: &'static str = "/wharf.v1.RouteService/DeleteRoute";
-    const ACTION: Action = Action::ManageQueues;
-
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
-        let delete = DeleteRoute { name: self.name.clone(), if_revision: self.if_revision };
-        let (_, revision) = core.propose(Lane::Settle, Op::DeleteRoute(delete), call).await?;
-        Ok(v1::DeleteRouteResponse { revision: revision.0 })
-    }
+resource_rpcs! {
+    RouteView,
+    get GetRouteRequest -> GetRouteResponse { route },
+    list ListRoutesRequest -> ListRoutesResponse { routes },
+    delete DeleteRouteRequest -> DeleteRouteResponse by DeleteRoute,
 }
 
 impl Rpc for v1::PublishRequest {
-    type Answer = v1::PublishResponse;
-    const PATH: &'static str = "/wharf.v1.RouteService/Publish";
     const ACTION: Action = Action::Submit;
 
     fn place(&self) -> Place {
         if self.validate_only { Place::LeaderRead } else { Place::Leader }
     }
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let answer = publish(self, core, call).await;
         match answer {
             Err(refusal) if !self.validate_only => Err(core.report_unpublished(refusal).await),

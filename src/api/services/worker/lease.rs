@@ -26,12 +26,10 @@ use crate::raft::handle::{Lane, ProposeError};
 use crate::types::{Epoch, limits};
 
 impl Rpc for v1::LeasePackagesRequest {
-    type Answer = v1::LeasePackagesResponse;
-    const PATH: &'static str = "/wharf.v1.WorkerService/LeasePackages";
     const ACTION: Action = Action::Work;
     const WAITS: bool = true;
 
-    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let (hello, wait) = checked(self)?;
         let until = Instant::now() + wait;
         let until = call.waits_until().map_or(until, |ends| ends.min(until));

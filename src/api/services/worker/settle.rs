@@ -86,13 +86,11 @@ pub fn held(item: v1::Held, at: At, problems: &mut Problems) -> Lease {
 
 /// One settlement by a call of its own: its field in the request, and the command that it becomes.
 macro_rules! settle_by_call {
-    ($request:ident, $response:ident, $path:literal, $field:ident, $check:expr, $($judge:ident,)? |$item:ident| $op:expr) => {
+    ($request:ident, $response:ident, $field:ident, $check:expr, $($judge:ident,)? |$item:ident| $op:expr) => {
         impl Rpc for v1::$request {
-            type Answer = v1::$response;
-            const PATH: &'static str = $path;
             const ACTION: Action = Action::Work;
 
-            async fn run(&self, core: &Core, call: &Call) -> Result<Self::Answer, Refusal> {
+            async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
                 let mut problems = Problems::default();
                 let check: fn(_, At, &mut Problems, &Core) -> _ = $check;
                 let item = self.$field.clone().unwrap_or_default();
@@ -113,19 +111,12 @@ macro_rules! settle_by_call {
     };
 }
 
-settle_by_call!(
-    CompletePackageRequest,
-    CompletePackageResponse,
-    "/wharf.v1.WorkerService/CompletePackage",
-    completion,
-    completion,
-    refused_child,
-    |item| Op::Complete(Complete { speaker: None, completions: vec![item] })
-);
+settle_by_call!(CompletePackageRequest, CompletePackageResponse, completion, completion, refused_child, |item| {
+    Op::Complete(Complete { speaker: None, completions: vec![item] })
+});
 settle_by_call!(
     FailPackageRequest,
     FailPackageResponse,
-    "/wharf.v1.WorkerService/FailPackage",
     failed,
     |item, at, problems, _| failed(item, at, problems),
     |item| Op::Fail(Fail { speaker: None, failed: vec![item] })
@@ -133,7 +124,6 @@ settle_by_call!(
 settle_by_call!(
     ExtendPackageRequest,
     ExtendPackageResponse,
-    "/wharf.v1.WorkerService/ExtendPackage",
     extension,
     |item, at, problems, _| extension(item, at, problems),
     |item| Op::Extend(Extend { speaker: None, extensions: vec![item] })
@@ -141,7 +131,6 @@ settle_by_call!(
 settle_by_call!(
     ReleasePackageRequest,
     ReleasePackageResponse,
-    "/wharf.v1.WorkerService/ReleasePackage",
     held,
     |item, at, problems, _| held(item, at, problems),
     |item| Op::Release(Release { speaker: None, leases: vec![item] })

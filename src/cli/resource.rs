@@ -1,0 +1,43 @@
+//! The `list`, `show` and `delete` subcommands that named resources (queues, routes, alerts) share.
+
+use clap::Args;
+use serde::Serialize;
+
+use super::args::{self, Output};
+use super::output::{self, Row};
+
+#[derive(Args, Debug)]
+pub struct List {
+    /// Only names with this prefix, such as `team-a/`.
+    #[arg(default_value = "", hide_default_value = true)]
+    pub prefix: String,
+    #[command(flatten)]
+    output: Output,
+}
+
+impl List {
+    /// Prints the resources as rows of type `R`.
+    pub fn print<R: Row + Serialize>(&self, found: Vec<impl Into<R>>) -> anyhow::Result<()> {
+        let rows: Vec<R> = found.into_iter().map(Into::into).collect();
+        Ok(output::list(self.output.output, &rows)?)
+    }
+}
+
+#[derive(Args, Debug)]
+pub struct Show {
+    /// `name` or `namespace/name`.
+    #[arg(value_parser = args::queue)]
+    pub name: String,
+    #[command(flatten)]
+    pub output: Output,
+}
+
+#[derive(Args, Debug)]
+pub struct Delete {
+    /// `name` or `namespace/name`.
+    #[arg(value_parser = args::queue)]
+    pub name: String,
+    /// Only if it is at this revision.
+    #[arg(long, value_name = "REVISION")]
+    pub if_revision: Option<u64>,
+}
