@@ -9,12 +9,13 @@ use bytes::Bytes;
 use divan::Bencher;
 use divan::counter::ItemsCount;
 use wharf::machine::command::{
-    Batch, Command, Complete, Completion, CreateQueue, CreateRoute, NewPackage, Op, OpenSession, Publish, Route,
-    SetCredit, Speaker, Submit, Tick,
+    ApplyTopology, Batch, Command, Complete, Completion, CreateQueue, CreateRoute, NewPackage, Op, OpenSession,
+    Publish, QueueSettings, Route, SetCredit, Speaker, Submit, Tick,
 };
 use wharf::machine::{Applied, Effect, Machine, Meta, Reply};
 use wharf::proto::internal::new_package::Expiry;
 use wharf::proto::internal::route::Pattern;
+use wharf::types::limits::MAX_DECLARED;
 
 /// As the program has it.
 #[global_allocator]
@@ -102,6 +103,41 @@ fn cycle(bencher: Bencher, waiting: usize) {
         vec![stand.complete_op(), stand.submit_op(None)]
     };
     measure_some(bencher, &stand, (GROUP, 3 * GROUP), prepare);
+}
+
+/// A topology in which each queue is the dead-letter queue of the next. The cycle check must stay linear.
+#[divan::bench(sample_size = 1, sample_count = 10)]
+fn dead_letter_chain(bencher: Bencher) {
+    let queue = |n: usize| {
+        let dead_letter_queue = n.checked_sub(1).map(|previous| format!("d{previous}"));
+        CreateQueue { name: format!("d{n}"), settings: Some(QueueSettings { dead_letter_queue, ..Default::default() }) }
+    };
+    let chain = ApplyTopology { queues: (0..MAX_DECLARED - 1).map(queue).collect(), ..Default::default() };
+    let stand = Stand::new(0);
+    bencher.bench_local(|| stand.machine.compare_topology(&chain).expect("the chain is valid"));
+}
+
+/// Thousands of idle queues expire, each with a route. Finding a queue's routes must not scan all routes.
+#[divan::bench(sample_size = 1, sample_count = 10)]
+fn idle_queues_expire(bencher: Bencher) {
+    let settings = QueueSettings { expire_after_idle_ms: Some(1_000), ..Default::default() };
+    let queue = |n: usize| CreateQueue { name: format!("q{n}"), settings: Some(settings.clone()) };
+    let route = |n: usize| {
+        let pattern = Some(Pattern::Exact(format!("s{n}")));
+        Route { name: format!("r{n}"), queue: format!("q{n}"), pattern, ..Default::default() }
+    };
+    let declared = || {
+        let mut stand = Stand::new(0);
+        let (queues, routes) = (0..MAX_DECLARED / 2 - 1).map(|n| (queue(n), route(n))).unzip();
+        stand.apply(vec![Op::ApplyTopology(ApplyTopology { queues, routes, ..Default::default() })]);
+        stand
+    };
+    bencher.with_inputs(declared).bench_local_refs(|stand| {
+        while stand.machine.summary().queues > 1 {
+            stand.elapsed_ms += 1_000;
+            stand.apply(vec![Op::Tick(Tick {})]);
+        }
+    });
 }
 
 /// One package for many queues.

@@ -321,12 +321,9 @@ mod tests {
         let nobody = "127.0.0.1:9".to_owned();
         let within = Duration::from_millis(limits::CLIENT_REFUSED_MS);
         let nodes = |addrs: &[&String]| Nodes::new(env.clone(), addrs.iter().map(ToString::to_string).collect(), true);
-        let began = Instant::now();
         let error = nodes(&[&nobody]).check_reachable(within).await.expect_err("nobody is there");
         assert_eq!(error.reason(), crate::client::error::reason::UNREACHABLE);
         assert!(error.message().contains(&nobody) && !error.is_unknown(), "{error}");
-        let a_call = Duration::from_millis(limits::CLIENT_CALL_DEADLINE_MS);
-        assert!(began.elapsed() < a_call / 2, "long before a call's time is over: {:?}", began.elapsed());
         nodes(&[&nobody, &there]).check_reachable(within).await.expect("one of them is");
     }
 

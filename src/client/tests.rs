@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::transport::Server;
+use tonic::transport::server::Router;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tonic_types::{ErrorDetails, StatusExt};
 
@@ -34,6 +35,7 @@ use crate::proto::v1::{
 
 mod doubt;
 mod many;
+mod memory;
 mod workers;
 
 const SOON: Duration = Duration::from_secs(20);
@@ -316,6 +318,13 @@ impl Fake {
     async fn start() -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback has ports");
         let addr = listener.local_addr().expect("it is bound").to_string();
+        let (fake, router) = Self::at(addr);
+        tokio::spawn(router.serve_with_incoming(TcpListenerStream::new(listener)));
+        fake
+    }
+
+    /// A node and its services, which the caller starts.
+    fn at(addr: String) -> (Self, Router) {
         let (sender, streams) = mpsc::channel(16);
         let node = FakeNode {
             streams: sender,
@@ -332,8 +341,7 @@ impl Fake {
             .add_service(WorkerServiceServer::new(node.clone()))
             .add_service(PackageServiceServer::new(node.clone()))
             .add_service(ClusterServiceServer::new(node.clone()));
-        tokio::spawn(router.serve_with_incoming(TcpListenerStream::new(listener)));
-        Self { node, streams, addr }
+        (Self { node, streams, addr }, router)
     }
 
     fn client(&self) -> Client {

@@ -394,20 +394,10 @@ async fn load(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_is_replaced_at_once_and_nothing_confirmed_is_lost() {
-    // By timeout alone it takes the lease and an election timeout: two and a half at least (`patient`).
-    const AT_ONCE: Duration = Duration::from_secs(2);
-    // A busy machine only ever adds to it.
-    let mut gaps = Vec::new();
-    while gaps.len() < 3 && gaps.iter().all(|gap| *gap >= AT_ONCE) {
-        gaps.push(without_a_leader().await);
-    }
-    eprintln!("longest time without a confirm: {gaps:?}");
-    assert!(gaps.iter().any(|gap| *gap < AT_ONCE), "{gaps:?}");
-}
-
-/// Kills a leader under load. The longest time without a confirm.
-async fn without_a_leader() -> Duration {
     let mut cluster = Cluster::started(3).await;
+    cluster.leader().await;
+    // From here on no election timeout can replace the leader: only fast failover does.
+    cluster.running().for_each(|node| node.handle.inner_raft().runtime_config().elect(false));
     let leader = cluster.leader().await;
     propose(&leader, create_queue()).await.unwrap();
     let confirmed = Arc::new(Mutex::new(Vec::new()));
@@ -430,7 +420,6 @@ async fn without_a_leader() -> Duration {
     running.await.unwrap();
 
     let confirmed = confirmed.lock().clone();
-    let gap = confirmed.windows(2).map(|two| two[1].1 - two[0].1).max().unwrap();
     let new = cluster.leader().await;
     new.read_barrier(WAIT).await.unwrap();
     cluster.settled().await;
@@ -439,7 +428,6 @@ async fn without_a_leader() -> Duration {
             assert!(has(&survivor, &format!("p{id}")), "p{id} was confirmed and is lost");
         }
     }
-    gap
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use super::history::{Fault, Recorder};
@@ -80,6 +81,13 @@ pub enum Error {
     Disagree { index: u64, hashes: Vec<String> },
 }
 
+/// A loopback address for one cluster. Tests run in parallel, and a stopped node must find its ports still free.
+fn loopback_address() -> String {
+    static STARTED: AtomicU32 = AtomicU32::new(0);
+    let (process, cluster) = (std::process::id(), STARTED.fetch_add(1, Ordering::Relaxed));
+    format!("127.{}.{}.{}", 1 + process % 250, process / 250 % 250, 1 + cluster % 250)
+}
+
 fn process(error: anyhow::Error) -> Error {
     Error::Process(format!("{error:#}"))
 }
@@ -110,7 +118,7 @@ impl Cluster {
             config.advertise.client = advertised.get(&config.node).cloned();
             configure(config);
         };
-        let host = Host { ip: "127.0.0.1".into(), env: options.env, ..Host::default() };
+        let host = Host { ip: loopback_address(), env: options.env, ..Host::default() };
         let nodes = local::Options {
             nodes: options.nodes,
             program: Some(options.binary),

@@ -1,22 +1,14 @@
 //! A worker is cut off from the cluster by a link that carries nothing in one direction, or both.
 
-use std::time::Duration;
-
 use tonic::transport::Channel;
-use wharf::client::{ClusterSettings, QueueSettings};
+use wharf::client::QueueSettings;
 use wharf::proto::v1;
-use wharf::testkit::history::Key;
 use wharf::testkit::proxy::Direction;
 use wharf::testkit::wait;
-use wharf::testkit::workload::WorkerSpec;
 
-use super::harness::{A_MOMENT, QUEUE, SOON, Scene, TURNS, duration};
+use super::harness::{QUEUE, SOON, Scene, submit};
 use super::refusals::{Stream, hello};
-use super::workers::{all_delivered_to, submit};
-
-const SESSION_GRACE: Duration = Duration::from_secs(1);
-/// It takes at most so long to take silence for a break.
-const CUT_OFF: Duration = Duration::from_secs(5);
+use super::scenarios::lost_worker::{cut_off, with_short_grace};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn worker_cannot_be_heard() {
@@ -36,7 +28,7 @@ async fn worker_is_cut_off_both_ways() {
 /// Its silence means nothing: of who never pings only the connection tells, to the leader as to followers that pass its stream on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn worker_that_never_pings_is_missed_too() {
-    let scene = with_short_grace().await;
+    let scene = with_short_grace(Scene::proxied().await).await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let mut workers = Vec::new();
     for addr in scene.cluster.proxied_addrs().split(',') {
@@ -57,59 +49,4 @@ async fn worker_that_never_pings_is_missed_too() {
 /// Packages in workers' hands, if somebody tells.
 async fn leased(scene: &Scene) -> Option<u64> {
     Some(scene.client.get_queue(QUEUE).await.ok()?.stats?.leased)
-}
-
-async fn with_short_grace() -> Scene {
-    let scene = Scene::proxied().await;
-    let settings = ClusterSettings { session_grace: duration(SESSION_GRACE), ..Default::default() };
-    scene.client.set_cluster(settings).await.expect("the grace can be set");
-    scene
-}
-
-async fn cut_off(direction: Direction) {
-    let scene = with_short_grace().await;
-    let (mut least, mut keys) = (Duration::MAX, Vec::new());
-    for turn in 1..=TURNS {
-        let (late, more) = cut_off_once(&scene, direction, turn).await;
-        least = least.min(late);
-        keys.extend(more);
-        // A node that lay still for a moment itself begins to count anew, so that it judges nobody.
-        if least <= A_MOMENT {
-            break;
-        }
-    }
-    scene.judge_to_the_end(keys).await;
-    assert!(least <= A_MOMENT, "{direction:?}: {least:?} too late");
-}
-
-/// How much too late all that the worker held was elsewhere, and what it was.
-async fn cut_off_once(scene: &Scene, direction: Direction, turn: usize) -> (Duration, Vec<Key>) {
-    let (queue, lonely, heir) = (format!("turn-{turn}"), format!("lonely-{turn}"), format!("heir-{turn}"));
-    scene.queue(&queue, QueueSettings::default()).await;
-    let cut = scene.start(WorkerSpec {
-        addrs: scene.cluster.proxied_addrs(),
-        concurrency: 4,
-        max_in_flight: 32,
-        work_ms: 60_000,
-        ..scene.worker_of(&lonely, &queue)
-    });
-    let keys = submit(scene, &queue, 32).await;
-    scene.wait_delivered(&lonely, 32).await;
-
-    let cut_us = scene.recorder.now_us();
-    let due = scene.due_after(SESSION_GRACE + CUT_OFF - A_MOMENT);
-    cut.cut_off();
-    scene.cluster.cut_all(direction);
-    // Not by way of the leader's proxy.
-    let inherits = scene.start(WorkerSpec { follow_leader: false, concurrency: 16, ..scene.worker_of(&heir, &queue) });
-    let delivered_us =
-        scene.wait_history("all elsewhere", SOON, |history| all_delivered_to(history, &keys, &[&*heir])).await;
-    let took = Duration::from_micros(delivered_us - cut_us);
-    println!("{direction:?}: all it held was elsewhere {took:?} after the cut");
-    let late = Duration::from_micros(delivered_us.saturating_sub(due.await.unwrap()));
-
-    scene.cluster.heal_all();
-    scene.wait_ended(&queue, SOON).await;
-    inherits.finish(SOON).await.expect("the heir ends with the work");
-    (late, keys)
 }

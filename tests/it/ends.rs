@@ -8,8 +8,8 @@ use wharf::testkit::wait;
 use wharf::testkit::workload::{Handling, WorkerSpec};
 use wharf::types::limits;
 
+use super::harness::submit;
 use super::harness::{QUEUE, SOON, Scene, count_of, duration};
-use super::workers::submit;
 
 const PACKAGES: usize = 20;
 

@@ -15,8 +15,8 @@ use wharf::testkit::workload::WorkerSpec;
 use wharf::testkit::{skip, wait};
 use wharf::types::limits;
 
+use super::harness::submit;
 use super::harness::{QUEUE, SOON, Scene, binary};
-use super::workers::submit;
 
 /// Room for the reserve and a little more.
 const DISK_BYTES: u64 = limits::DISK_RESERVE_BYTES + (128 << 20);

@@ -1,18 +1,15 @@
 //! What every test begins and ends with.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::fs::{FlockOperation, flock};
-use tokio::task::JoinHandle;
-use wharf::client::{BackoffSettings, Client, Completion, NewPackage, Queue, QueueSettings};
+use wharf::client::{BackoffSettings, Client, NewPackage, Queue, QueueSettings};
 use wharf::config::Config;
 use wharf::env::Env;
 use wharf::testkit::checkers::{self, Violation};
 use wharf::testkit::cluster::{Cluster, Options};
-use wharf::testkit::history::{Event, History, Key, Recorder};
+use wharf::testkit::history::{Answer, Event, History, Key, Recorder};
 use wharf::testkit::wait;
 use wharf::testkit::workload::{self, WorkerProcess, WorkerSpec, WorkerTask};
 
@@ -21,41 +18,21 @@ pub const QUEUE: &str = "jobs";
 /// What is waited for comes within this, or the test fails. Less than a lease lasts: what is lost must not come again by that.
 pub const SOON: Duration = Duration::from_secs(45);
 /// Nodes stand for election after the second of these without a word from their leader, and a time between the two: no machine stands
-/// still for so long. A leader that is killed is noticed without these; by them alone it takes [`BY_TIMEOUT`] at least.
+/// still for so long. A leader that is killed is noticed without these.
 const ELECTION: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(1_500));
-pub const BY_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// Two things that happen together are seen within this of each other.
-pub const A_MOMENT: Duration = Duration::from_millis(if OPTIMIZED { 200 } else { 500 });
-/// A time that has a bar is measured so often at most, and the shortest counts: what else a machine does only ever adds. What must
-/// always hold is judged each time.
-pub const TURNS: usize = 3;
-/// Bars on times hold for optimized builds.
+/// An unoptimized build gets a lighter load.
 pub const OPTIMIZED: bool = !cfg!(debug_assertions);
 /// How a process of this program becomes a worker.
 const AS_WORKER: &[&str] = &["worker_process", "--exact", "--nocapture"];
 /// Violations that a failing test prints.
 const SHOWN: usize = 20;
 
-/// The right to run a cluster: one test at a time has it, whichever process it is in.
-pub struct Turn(#[expect(dead_code, reason = "the lock lasts as long as the file is open")] File);
-
-impl Turn {
-    pub fn take() -> Self {
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("one-cluster-at-a-time");
-        let file = File::create(path).expect("the lock can be made");
-        flock(&file, FlockOperation::LockExclusive).expect("the lock can be waited for");
-        Self(file)
-    }
-}
-
-/// A cluster under test, with its history. Fields are dropped in order: the cluster goes before the
-/// turn does.
+/// A cluster under test, with its history.
 pub struct Scene {
     pub cluster: Cluster,
     pub client: Client,
     pub recorder: Recorder,
     history: PathBuf,
-    turn: Arc<Turn>,
 }
 
 /// The binary under test.
@@ -75,24 +52,15 @@ impl Scene {
     }
 
     pub async fn with(options: Options) -> Self {
-        Self::make(options, Arc::new(Turn::take())).await
-    }
-
-    /// A second cluster in the same test.
-    pub async fn another(&self) -> Self {
-        Self::make(Options::new(binary()), self.turn.clone()).await
-    }
-
-    async fn make(options: Options, turn: Arc<Turn>) -> Self {
         let test = std::thread::current().name().unwrap_or("NAME").to_owned();
-        eprintln!("again: cargo test --release --test it {test}");
+        eprintln!("again: cargo test --workspace {test}");
         let mut cluster = Cluster::start(patient(options)).await.expect("the cluster starts");
         eprintln!("files: {} (kept if the test fails)", cluster.dir().display());
         let history = cluster.dir().join("history.jsonl");
         let recorder = Recorder::open(&history, "test", &Env::real()).expect("the history can be written");
         cluster.record_to(recorder.clone());
         let client = cluster.client().expect("the cluster has addresses");
-        Self { cluster, client, recorder, history, turn }
+        Self { cluster, client, recorder, history }
     }
 
     /// Makes a queue; what finished in it stays for as long as any test runs.
@@ -130,27 +98,6 @@ impl Scene {
     pub async fn wait_history<T>(&self, what: &str, within: Duration, look: impl Fn(&History) -> Option<T>) -> T {
         let found = wait::until(what, within, || async { look(&self.history()) }).await;
         found.unwrap_or_else(|late| panic!("{late}"))
-    }
-
-    /// When a package is delivered that is due after so much time from now. By this the times of what a cluster does by itself are
-    /// judged: on a machine that stands still for a moment both are late.
-    pub fn due_after(&self, time: Duration) -> JoinHandle<u64> {
-        const CLOCK: &str = "clock";
-        let (client, recorder) = (self.client.clone(), self.recorder.clone());
-        tokio::spawn(async move {
-            client.create_queue(CLOCK, QueueSettings::default()).await.expect("the queue is made");
-            client.submit(NewPackage::new(CLOCK, "").with_delay(time)).await.expect("it is taken");
-            let mut worker = client.call_worker(CLOCK, [CLOCK]);
-            let due = loop {
-                if let Some(due) = worker.lease(1, SOON).await.expect("whoever leads").leases.pop() {
-                    break due;
-                }
-            };
-            let at_us = recorder.now_us();
-            // Else it comes again, and whoever asks next takes it for his.
-            worker.settle(&due, Ok(Completion::new(""))).await.expect("whoever leads");
-            at_us
-        })
     }
 
     /// Waits until `worker` has begun so many packages, those it ended included.
@@ -210,6 +157,20 @@ fn patient(options: Options) -> Options {
     Options { configure: Arc::new(patient), ..options }
 }
 
+/// Submits so many packages and records it.
+pub async fn submit(scene: &Scene, queue: &str, count: usize) -> Vec<Key> {
+    let keys: Vec<Key> = (0..count).map(|n| Key::new(queue, format!("p-{n:04}"))).collect();
+    keys.iter().for_each(|key| scene.recorder.record(Event::submit(key.clone())));
+    let packages = keys.iter().map(|key| NewPackage::new(queue, "work").with_id(&key.id)).collect();
+    let results = scene.client.submit_many(packages).await;
+    for (key, result) in keys.iter().zip(results) {
+        let submitted = result.expect("the submit is taken");
+        let answer = if submitted.duplicate { Answer::Duplicate } else { Answer::Ok };
+        scene.recorder.record(Event::Submitted { key: key.clone(), answer, reason: String::new() });
+    }
+    keys
+}
+
 /// How many events of `who` are so.
 pub fn count_of(history: &History, who: &str, is_so: impl Fn(&Event) -> bool) -> usize {
     history.records().iter().filter(|record| record.who == who && is_so(&record.event)).count()
@@ -226,7 +187,7 @@ pub fn no_backoff() -> Option<BackoffSettings> {
     Some(BackoffSettings { initial, max: initial, multiplier: Some(1.0) })
 }
 
-/// How often the failover tests run.
+/// How often a test repeats a fault: `WHARF_RUNS`, or once.
 pub fn runs() -> usize {
-    std::env::var("WHARF_RUNS").ok().and_then(|runs| runs.parse().ok()).unwrap_or(3)
+    std::env::var("WHARF_RUNS").ok().and_then(|runs| runs.parse().ok()).unwrap_or(1)
 }

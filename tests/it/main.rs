@@ -1,10 +1,10 @@
 //! Integration tests: real processes over loopback, with real disks. Each records what clients and
 //! workers saw, and has the testkit's checkers judge it.
 //!
-//! A cluster is heavy, so one test runs at a time, across processes too (`harness::Turn`). A test that
-//! fails leaves its files, prints where they are and how to run it again.
+//! Tests run in parallel, each cluster on its own loopback address, and assert no wall-clock limits. A test that fails
+//! keeps its files and prints their location.
 //!
-//! `WHARF_RUNS=20` repeats the failover tests; they run three times by default.
+//! `WHARF_RUNS=20` repeats the faults of the failover tests.
 
 mod alerts;
 mod background;
@@ -25,7 +25,6 @@ mod full_disk;
 mod harness;
 mod history;
 mod idle_waits;
-mod languages;
 mod membership;
 mod memory;
 mod metrics;
@@ -36,6 +35,7 @@ mod persist;
 mod refusals;
 mod restarts;
 mod retries;
+mod scenarios;
 mod shell;
 mod signals;
 mod watch;

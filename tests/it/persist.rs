@@ -363,7 +363,7 @@ async fn files_are_packed_and_closed_by_age_and_a_run_ends_as_it_is_told() {
 async fn another_cluster_gets_a_copy_under_the_same_ids() {
     const PACKAGES: usize = 1_000;
     let scene = one_node().await;
-    let mut other = scene.another().await;
+    let mut other = Scene::new().await;
     other.queue("archive", QueueSettings::default()).await;
     other.client.submit(NewPackage::new("archive", "another").with_id(id(7))).await.unwrap();
     let addrs = scene.cluster.addrs();
@@ -414,7 +414,7 @@ async fn another_cluster_gets_a_copy_under_the_same_ids() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_waits_for_another_cluster_hears_that_it_is_to_end() {
     let scene = one_node().await;
-    let mut other = scene.another().await;
+    let mut other = Scene::new().await;
     other.queue("archive", QueueSettings::default()).await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let log = scene.cluster.dir().join("persist.log");

@@ -21,8 +21,8 @@ use wharf::testkit::wait;
 use wharf::testkit::workload::WorkerSpec;
 use wharf::types::limits;
 
+use super::harness::submit;
 use super::harness::{QUEUE, SOON, Scene, binary, count_of};
-use super::workers::submit;
 
 /// One node refuses as well as three do.
 async fn scene() -> Scene {

@@ -1,7 +1,10 @@
 //! A node that owes an answer and is silent: the others are asked who leads.
+//!
+//! These tests run on a paused clock, so the durations that they assert do not depend on the machine.
 
 use tokio::time::Instant;
 
+use super::memory::Memory;
 use super::*;
 use crate::proto::v1::cluster_service_server::ClusterService;
 use crate::proto::v1::{
@@ -14,9 +17,6 @@ use crate::types::limits;
 
 /// Less than a silent node is given if nobody replaced it.
 const QUICKLY: Duration = Duration::from_millis(limits::CLIENT_SILENCE_MS - 500);
-/// What must be so quick is done so often at most: a machine that stands still for a moment only ever adds to it.
-const TURNS: usize = 3;
-
 /// What a client asks about leaders, and nothing else.
 #[tonic::async_trait]
 impl ClusterService for FakeNode {
@@ -66,34 +66,27 @@ impl ClusterService for FakeNode {
 }
 
 /// A node that is silent, another one that says who leads, and a client that asks the silent one first.
-async fn silent_and_other() -> (Fake, Fake, Client) {
-    let (silent, other) = (Fake::start().await, Fake::start().await);
+fn silent_and_other() -> (Fake, Fake, Client) {
+    let net = Memory::default();
+    let (silent, other) = (net.node("silent:1"), net.node("other:1"));
     silent.node.mute.send_replace(true);
-    let client = Client::builder(&format!("{},{}", silent.addr, other.addr)).timeout(SOON).build().expect("addresses");
-    (silent, other, client)
+    (silent, other, net.client("silent:1,other:1"))
 }
 
-/// This takes less than [`QUICKLY`], by what it answers itself.
-async fn quickly(what: impl AsyncFnMut() -> Duration) {
+/// Asserts that the duration which `what` returns is less than [`QUICKLY`].
+async fn quickly(what: impl AsyncFnOnce() -> Duration) {
     within(QUICKLY, what).await;
 }
 
-async fn within(bound: Duration, mut what: impl AsyncFnMut() -> Duration) {
-    let mut all = Vec::new();
-    for _ in 0..TURNS {
-        let took = what().await;
-        if took < bound {
-            return;
-        }
-        all.push(took);
-    }
-    panic!("it never took less than {bound:?}: {all:?}");
+async fn within(bound: Duration, what: impl AsyncFnOnce() -> Duration) {
+    let took = what().await;
+    assert!(took < bound, "it took {took:?}, the limit is {bound:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_silent_node_is_left_as_soon_as_another_leads() {
     quickly(async || {
-        let (silent, other, client) = silent_and_other().await;
+        let (silent, other, client) = silent_and_other();
         *other.node.leader.lock() = Some(other.addr.clone());
         let submitter = client.submitter().build();
         let began = Instant::now();
@@ -107,17 +100,17 @@ async fn a_silent_node_is_left_as_soon_as_another_leads() {
 }
 
 /// A node whose system still takes connections, another one that leads, and a client that asks the frozen one first.
-async fn frozen_and_leader() -> (std::net::TcpListener, Fake, Client) {
-    let (frozen, leader) = (std::net::TcpListener::bind("127.0.0.1:0").expect("a port"), Fake::start().await);
+fn frozen_and_leader() -> (impl Sized, Fake, Client) {
+    let net = Memory::default();
+    let (frozen, leader) = (net.listen("frozen:1"), net.node("leader:1"));
     *leader.node.leader.lock() = Some(leader.addr.clone());
-    let addrs = format!("{},{}", frozen.local_addr().expect("it is bound"), leader.addr);
-    (frozen, leader, Client::builder(&addrs).timeout(SOON).build().expect("addresses"))
+    (frozen, leader, net.client("frozen:1,leader:1"))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_submitter_does_not_wait_for_a_frozen_node_to_take_its_stream() {
     within(Duration::from_millis(limits::CLIENT_TRY_MS / 2), async || {
-        let (_frozen, _leader, client) = frozen_and_leader().await;
+        let (_frozen, _leader, client) = frozen_and_leader();
         let (submitter, began) = (client.submitter().build(), Instant::now());
         submitter.submit(NewPackage::new("jobs", "first")).await.expect("taken").await.expect("confirmed");
         assert!(began.elapsed() >= Duration::from_millis(limits::CLIENT_DOUBT_MS), "it asked the frozen one first");
@@ -126,10 +119,10 @@ async fn a_submitter_does_not_wait_for_a_frozen_node_to_take_its_stream() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_worker_does_not_wait_for_the_welcome_of_a_frozen_node() {
     within(Duration::from_millis(limits::CLIENT_WELCOME_MS / 2), async || {
-        let (_frozen, mut leader, client) = frozen_and_leader().await;
+        let (_frozen, mut leader, client) = frozen_and_leader();
         let began = Instant::now();
         let run = tokio::spawn(client.worker(["jobs"]).run(|_| async { Ok::<_, Failure>(()) }));
         let _moved = leader.stream().await;
@@ -140,10 +133,10 @@ async fn a_worker_does_not_wait_for_the_welcome_of_a_frozen_node() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_a_silent_node_has_is_unknown_when_its_time_is_over() {
     quickly(async || {
-        let (_silent, _other, client) = silent_and_other().await;
+        let (_silent, _other, client) = silent_and_other();
         let submitter = client.submitter().timeout(Duration::from_millis(500)).build();
         let began = Instant::now();
         let ticket = submitter.submit(NewPackage::new("jobs", "late")).await.expect("taken");
@@ -153,10 +146,10 @@ async fn what_a_silent_node_has_is_unknown_when_its_time_is_over() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_call_leaves_it_too() {
     quickly(async || {
-        let (_silent, other, client) = silent_and_other().await;
+        let (_silent, other, client) = silent_and_other();
         *other.node.leader.lock() = Some(other.addr.clone());
         let began = Instant::now();
         client.submit(NewPackage::new("jobs", "called")).await.expect("confirmed");
@@ -166,33 +159,31 @@ async fn a_call_leaves_it_too() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_is_only_slow_keeps_its_callers() {
     quickly(async || {
-        let (slow, other, client) = silent_and_other().await;
+        let (slow, other, client) = silent_and_other();
         *other.node.leader.lock() = Some(slow.addr.clone());
         let submitter = client.submitter().build();
         let began = Instant::now();
         let ticket = submitter.submit(NewPackage::new("jobs", "patient")).await.expect("taken");
-        let asked = || async { (other.node.asked.load(Ordering::Relaxed) >= 3).then_some(()) };
-        crate::testkit::wait::until("the other to be asked", SOON, asked).await.expect("it is asked");
+        while other.node.asked.load(Ordering::Relaxed) < 3 && began.elapsed() < QUICKLY {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         let took = began.elapsed();
         slow.node.mute.send_replace(false);
         ticket.await.expect("confirmed");
-        // Who was silent for longer counts as dead.
-        if took < QUICKLY {
-            assert_eq!(other.node.submits.load(Ordering::Relaxed), 0);
-            assert_eq!(slow.node.submits.load(Ordering::Relaxed), 1);
-        }
+        assert_eq!(other.node.submits.load(Ordering::Relaxed), 0);
+        assert_eq!(slow.node.submits.load(Ordering::Relaxed), 1);
         took
     })
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_worker_without_an_answer_to_its_ping_goes_where_another_leads() {
     quickly(async || {
-        let (mut silent, mut other, client) = silent_and_other().await;
+        let (mut silent, mut other, client) = silent_and_other();
         let run = tokio::spawn(client.worker(["jobs"]).run(|_| async { Ok::<_, Failure>(()) }));
         // Its pings stay unread, so unanswered.
         let mut stream = silent.stream().await;
@@ -211,10 +202,10 @@ async fn a_worker_without_an_answer_to_its_ping_goes_where_another_leads() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_worker_whose_work_breaks_off_does_not_wait_for_its_next_ping() {
     within(Duration::from_millis(limits::CLIENT_PING_EVERY_MS + limits::CLIENT_DOUBT_MS), async || {
-        let (mut silent, mut other, client) = silent_and_other().await;
+        let (mut silent, mut other, client) = silent_and_other();
         let run = tokio::spawn(client.worker(["jobs"]).run(|_| async { Ok::<_, Failure>(()) }));
         let mut stream = silent.stream().await;
         let hello = stream.hello().await;

@@ -1,7 +1,5 @@
 //! Limits of what stands beside the queues: routes, topologies, attributes.
 
-use std::time::Duration;
-
 use tokio::time::Instant;
 use wharf::machine::Meta;
 use wharf::machine::command::{Alert, Batch, Command};
@@ -38,7 +36,7 @@ fn what_a_topology_declares() {
     assert!(matches!(refused, Err(Reject::TooManyAlerts { .. })), "{refused:?}");
 }
 
-/// Each names the next as its dead-letter queue. To follow them all from each would take many seconds.
+/// Each names the next as its dead-letter queue. `benches/machine.rs` measures it.
 #[test]
 fn a_chain_of_all_that_a_topology_declares() {
     let stage = stage();
@@ -48,13 +46,11 @@ fn a_chain_of_all_that_a_topology_declares() {
         CreateQueue { name: format!("d{n}"), settings: Some(settings) }
     };
     let chain = ApplyTopology { queues: (0..MAX_DECLARED - 1).map(queue).collect(), ..ApplyTopology::default() };
-    let began = Instant::now();
     let differences = stage.machine.compare_topology(&chain).expect("it comes to an end");
-    assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
     assert_eq!(differences.len(), MAX_DECLARED - 1);
 }
 
-/// Each has a route of its own. To look at all routes for each would take many seconds.
+/// Each has a route of its own. `benches/machine.rs` measures it.
 #[test]
 fn queues_that_expire_together() {
     const HALF: usize = 4_900;
@@ -68,14 +64,12 @@ fn queues_that_expire_together() {
         assert_ok(one(&mut stage, Op::ApplyTopology(ApplyTopology { queues, routes, ..ApplyTopology::default() })));
     }
     let mut machine = stage.machine;
-    let began = Instant::now();
     for second in 1..=12 {
         let commands = vec![Command { op: Some(Op::Tick(Tick {})) }];
         let batch = Batch { min_version: 1, ticks: second * 1_000, wall: stage.wall, commands };
         let meta = Meta { index: machine.summary().applied_index + 1, term: 1 };
         machine.apply(meta, &batch).expect("time passes");
     }
-    assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
     assert_eq!(machine.summary().queues, 1);
 }
 

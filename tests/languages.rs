@@ -4,6 +4,10 @@
 //! Where python3, node or their registries are missing, tests are skipped and say so; with `WHARF_CI=1` that is a
 //! failure.
 
+#[expect(dead_code, reason = "the integration tests use the rest")]
+#[path = "it/harness.rs"]
+mod harness;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -14,7 +18,7 @@ use wharf::cli::local::Process;
 use wharf::client::{NewPackage, QueueSettings, State};
 use wharf::testkit::{skip, wait};
 
-use super::harness::{QUEUE, SOON, Scene, Turn, binary, duration};
+use self::harness::{QUEUE, SOON, Scene, binary, duration};
 
 const PACKAGES: u64 = 1_500;
 /// Long enough for a worker that gets no processor for a moment: it extends after a third.
@@ -248,7 +252,6 @@ async fn run_example(name: &str) -> Option<String> {
     if !has_python().await {
         return None;
     }
-    let _turn = Turn::take();
     let mut command = program("python", name);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let output = tokio::time::timeout(EXAMPLE_WITHIN, command.output()).await.expect("it ends").expect("it starts");

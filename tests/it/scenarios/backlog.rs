@@ -1,0 +1,193 @@
+//! A large backlog of one kind waits while packages of another kind are submitted and worked.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use wharf::client::worker::Summary;
+use wharf::client::{Error, Failure, NewPackage, QueueSettings};
+use wharf::testkit::wait;
+
+use crate::harness::{OPTIMIZED, QUEUE, SOON, Scene};
+
+const PAYLOAD_BYTES: usize = 256;
+/// What the measured workers take, and what waits before it.
+const RARE: &str = "rare";
+const COMMON: &str = "common";
+/// Packages of a measured round; some rounds count together, in turns with those of a cluster where nothing waits, for how
+/// many packages share an entry varies, and so does what else the machine does.
+const ROUND: u64 = if OPTIMIZED { 20_000 } else { 2_000 };
+const ROUNDS: usize = if OPTIMIZED { 9 } else { 1 };
+/// Packages that are timed one by one, in turns as well.
+const TIMED: usize = if OPTIMIZED { 300 } else { 20 };
+
+#[derive(Debug)]
+pub struct Cost {
+    pub submit: Duration,
+    pub complete: Duration,
+    /// From submit to delivery, the median.
+    pub delivery: Duration,
+}
+
+#[derive(Debug)]
+pub struct Measured {
+    /// In a cluster without a backlog.
+    pub alone: Cost,
+    pub behind: Cost,
+    /// The time that a killed follower takes to serve again.
+    pub restart: Duration,
+    /// Resident memory of the largest node.
+    pub memory_bytes: u64,
+}
+
+pub async fn behind_a_backlog(waiting: u64) -> Measured {
+    let empty = Scene::new().await;
+    let mut scene = Scene::new().await;
+    for scene in [&empty, &scene] {
+        // With what a queue keeps of finished packages by default.
+        scene.client.create_queue(QUEUE, QueueSettings::default()).await.expect("the queue is made");
+        // Whatever is measured below also lets go of finished packages: first there must be some.
+        round(scene).await;
+    }
+    submit(&scene, COMMON, waiting).await;
+    // Their log is long: what it brings about is not part of what follows.
+    for node in scene.cluster.ids() {
+        scene.client.take_snapshot(scene.cluster.addr(node).unwrap()).await.expect("a snapshot is written");
+    }
+    let memory = |node| scene.cluster.usage(node).expect("every node runs").memory_bytes;
+    let memory_bytes = scene.cluster.ids().into_iter().map(memory).max().unwrap_or_default();
+    let [alone, behind] = costs([&empty, &scene]).await;
+    drop(empty);
+
+    let follower = scene.cluster.follower().await.unwrap();
+    scene.cluster.kill(follower).await.unwrap();
+    let begin = Instant::now();
+    scene.cluster.restart(follower).await.unwrap();
+    let restart = begin.elapsed();
+    scene.cluster.check_agreement().await.expect("the nodes agree");
+    let stats = scene.client.get_queue(QUEUE).await.expect("the queue is there").stats.unwrap_or_default();
+    assert_eq!(stats.ready, waiting, "the backlog is untouched");
+    Measured { alone, behind, restart, memory_bytes }
+}
+
+/// What packages of the rare kind cost in each: CPU of all nodes for the rounds together, and time.
+async fn costs(scenes: [&Scene; 2]) -> [Cost; 2] {
+    let mut rounds = [Vec::new(), Vec::new()];
+    for _ in 0..ROUNDS {
+        for (scene, rounds) in scenes.iter().zip(&mut rounds) {
+            rounds.push(round(scene).await);
+        }
+    }
+    let [alone, behind] = deliveries(scenes).await;
+    let cost = |rounds: &[(Duration, Duration)], delivered| Cost {
+        submit: together(rounds.iter().map(|(submit, _)| *submit)),
+        complete: together(rounds.iter().map(|(_, complete)| *complete)),
+        delivery: median(delivered),
+    };
+    [cost(&rounds[0], alone), cost(&rounds[1], behind)]
+}
+
+/// The sum, without the dearest third: then the machine was busy with something else, too.
+fn together(costs: impl Iterator<Item = Duration>) -> Duration {
+    let mut costs: Vec<Duration> = costs.collect();
+    costs.sort();
+    costs.truncate(costs.len() - costs.len() / 3);
+    costs.iter().sum()
+}
+
+fn median(mut times: Vec<Duration>) -> Duration {
+    times.sort();
+    times[times.len() / 2]
+}
+
+/// CPU of all nodes for the submits of a round, and for the completions.
+async fn round(scene: &Scene) -> (Duration, Duration) {
+    let cpu = || -> Duration {
+        let ids = scene.cluster.ids().into_iter();
+        ids.map(|node| scene.cluster.usage(node).expect("every node runs").cpu).sum()
+    };
+    let begin = cpu();
+    submit(scene, RARE, ROUND).await;
+    let submitted = cpu();
+    let worker = Rare::start(scene);
+    worker.wait_done(scene, ROUND).await;
+    worker.stop().await;
+    (submitted - begin, cpu() - submitted)
+}
+
+async fn submit(scene: &Scene, kind: &str, count: u64) {
+    let submitter = scene.client.submitter().timeout(Duration::from_secs(120)).build();
+    let mut last = None;
+    for _ in 0..count {
+        let package = NewPackage::new(QUEUE, vec![b'x'; PAYLOAD_BYTES]).with_kind(kind);
+        last = Some(submitter.submit(package).await.expect("the submitter takes it"));
+    }
+    submitter.flush().await;
+    if let Some(last) = last {
+        last.await.expect("the last one is taken");
+    }
+}
+
+/// The times from submit to delivery of packages that come one by one, to one cluster and the other: what slows the machine down
+/// slows both.
+async fn deliveries(scenes: [&Scene; 2]) -> [Vec<Duration>; 2] {
+    let mut workers = scenes.map(Rare::start);
+    let mut times = [Vec::new(), Vec::new()];
+    for _ in 0..TIMED {
+        for ((scene, worker), times) in scenes.iter().zip(&mut workers).zip(&mut times) {
+            let begin = Instant::now();
+            submit(scene, RARE, 1).await;
+            let delivered = tokio::time::timeout(SOON, worker.delivered.recv()).await;
+            times.push(delivered.expect("it is delivered soon").expect("the worker runs") - begin);
+        }
+    }
+    for worker in workers {
+        worker.stop().await;
+    }
+    times
+}
+
+/// A worker that takes the rare kind and does nothing with it.
+struct Rare {
+    completed: Arc<AtomicU64>,
+    delivered: mpsc::Receiver<Instant>,
+    stop: CancellationToken,
+    task: JoinHandle<Result<Summary, Error>>,
+}
+
+impl Rare {
+    fn start(scene: &Scene) -> Self {
+        let stop = CancellationToken::new();
+        let completed = Arc::new(AtomicU64::new(0));
+        let (tell, delivered) = mpsc::channel(1024);
+        let worker = scene.cluster.client().expect("the cluster has addresses").worker([QUEUE]);
+        let worker = worker.kind(RARE).concurrency(256).max_in_flight(1_000).drain_on(stop.clone().cancelled_owned());
+        let count = completed.clone();
+        let task = tokio::spawn(worker.run(move |_| {
+            count.fetch_add(1, Ordering::Relaxed);
+            // Whoever counts does not listen.
+            let _ = tell.try_send(Instant::now());
+            async { Ok::<_, Failure>(Vec::new()) }
+        }));
+        Self { completed, delivered, stop, task }
+    }
+
+    async fn wait_done(&self, scene: &Scene, count: u64) {
+        let handled = || async { (self.completed.load(Ordering::Relaxed) >= count).then_some(()) };
+        wait::until("the last delivery", 4 * SOON, handled).await.unwrap();
+        let settled = || async {
+            let queue = scene.client.get_queue(QUEUE).await.expect("the queue is there");
+            (queue.stats.unwrap_or_default().leased == 0).then_some(())
+        };
+        wait::until("the last completion", SOON, settled).await.unwrap();
+    }
+
+    async fn stop(self) {
+        self.stop.cancel();
+        self.task.await.expect("the worker does not panic").expect("it ends in good order");
+    }
+}
