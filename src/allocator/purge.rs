@@ -22,10 +22,15 @@ const REST: Duration = Duration::from_millis(100);
 const LOOKS_UNDER_LOAD: u32 = 10;
 
 /// For as long as the process lives. `MIMALLOC_PURGE_DELAY` still counts: -1 keeps all memory.
-#[expect(unsafe_code, reason = "they take plain values; the option is set before there are other threads")]
+///
+/// Call it before starting other threads. Otherwise mimalloc keeps its own, shorter delay as well.
+#[expect(unsafe_code, reason = "they take plain values; the option is set only while there is no other thread")]
 #[expect(clippy::disallowed_methods, reason = "nothing tells that a process has come to rest")]
 pub fn start() -> io::Result<()> {
-    unsafe { mi_option_set_default(PURGE_DELAY, OWN_DELAY_MS) };
+    if is_only_thread() {
+        // SAFETY: mimalloc's options are not synchronized. No other thread exists, and only this one could start one.
+        unsafe { mi_option_set_default(PURGE_DELAY, OWN_DELAY_MS) };
+    }
     let purge = || {
         // A thread that mimalloc does not know collects nothing.
         unsafe { mi_thread_init() };
@@ -38,6 +43,10 @@ pub fn start() -> io::Result<()> {
         }
     };
     thread::Builder::new().name("purge".to_owned()).spawn(purge).map(drop)
+}
+
+fn is_only_thread() -> bool {
+    std::fs::read_dir("/proc/self/task").is_ok_and(|threads| threads.count() == 1)
 }
 
 #[derive(Default)]
@@ -69,6 +78,13 @@ mod tests {
             watch.is_due(worked)
         });
         assert_eq!(due.map(|(look, _)| look).collect::<Vec<_>>(), [4, 5, 15, 25, 27]);
+    }
+
+    #[test]
+    #[expect(unsafe_code, reason = "it takes a plain value")]
+    fn the_option_is_left_alone_beside_other_threads() {
+        std::thread::spawn(start).join().expect("no panic").expect("the thread starts");
+        assert_ne!(unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) }, OWN_DELAY_MS);
     }
 
     /// Its neighbours have other values, so another mimalloc that numbers them anew shows here.

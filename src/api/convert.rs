@@ -22,49 +22,64 @@ pub fn new_package(
     package: v1::NewPackage,
     at: At,
     problems: &mut Problems,
-    id: impl FnOnce() -> String,
+    mint: impl FnOnce() -> String,
 ) -> stored::NewPackage {
-    let queue = problems.own_queue(at, "queue", package.queue);
-    problems.package(at, &package.id, &package.kind, &package.content_type, package.payload.len());
-    problems.labels(at, &package.labels);
-    if let Some(priority) = package.priority {
+    let v1::NewPackage {
+        queue,
+        id,
+        kind,
+        payload,
+        content_type,
+        labels,
+        priority,
+        group_key,
+        max_attempts,
+        reply_to,
+        forward_to,
+        schedule,
+        expiry,
+    } = package;
+    let queue = problems.own_queue(at, "queue", queue);
+    problems.package(at, &id, &kind, &content_type, payload.len());
+    problems.labels(at, &labels);
+    if let Some(priority) = priority {
         problems.priority(at, "priority", priority);
     }
-    if package.max_attempts == Some(0) {
+    if max_attempts == Some(0) {
         problems.bad(at, "max_attempts", "must be at least 1");
     }
-    problems.not_yet(at, "group_key", !package.group_key.is_empty());
-    let reply_to = problems.queue_or_none(at, "reply_to", &package.reply_to);
-    let forward_to = problems.destination_or_none(at, "forward_to", &package.forward_to);
-    let schedule = package.schedule.map(|schedule| match schedule {
+    problems.not_yet(at, "group_key", !group_key.is_empty());
+    let reply_to = problems.queue_or_none(at, "reply_to", &reply_to);
+    let forward_to = problems.destination_or_none(at, "forward_to", &forward_to);
+    let schedule = schedule.map(|schedule| match schedule {
         v1::new_package::Schedule::NotBefore(time) => Schedule::NotBeforeWall(problems.wall(at, "not_before", &time).0),
         v1::new_package::Schedule::Delay(delay) => Schedule::DelayMs(problems.duration_ms(at, "delay", &delay)),
     });
-    let expiry = package.expiry.map(|expiry| match expiry {
+    let expiry = expiry.map(|expiry| match expiry {
         v1::new_package::Expiry::ExpireTime(time) => Expiry::ExpireWall(problems.wall(at, "expire_time", &time).0),
         v1::new_package::Expiry::Ttl(ttl) => Expiry::TtlMs(problems.positive_ms(at, "ttl", &ttl)),
     });
-    let mut package = stored::NewPackage {
+    let mut stored = stored::NewPackage {
         queue,
-        id: package.id,
-        kind: package.kind,
-        payload: package.payload,
-        content_type: package.content_type,
-        labels: package.labels,
-        priority: package.priority,
+        id,
+        kind,
+        payload,
+        content_type,
+        labels,
+        priority,
         schedule,
         expiry,
-        max_attempts: package.max_attempts,
+        max_attempts,
         reply_to,
         forward_to,
         forward_heard: false,
         content_hash: 0,
     };
-    package.content_hash = content_hash::content(&package);
-    if package.id.is_empty() {
-        package.id = id();
+    stored.content_hash = content_hash::content(&stored);
+    if stored.id.is_empty() {
+        stored.id = mint();
     }
-    package
+    stored
 }
 
 /// A UUID of version 7 from the injected clock and random source.
@@ -77,18 +92,42 @@ pub fn mint_id(env: &Env) -> String {
 
 /// A package for a reader.
 pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
+    let PackageView {
+        ref body,
+        ref queue,
+        ref id,
+        state,
+        priority,
+        max_attempts,
+        attempts,
+        fence,
+        ref worker,
+        ref session,
+        lease_expire,
+        due,
+        finish,
+        ref checkpoint,
+        ref result,
+        ref result_content_type,
+        result_evicted,
+        ref moved_to,
+        ref last_failure,
+        seq: _,
+        create_revision,
+        revision,
+    } = *view;
     let mut package = v1::Package {
-        queue: view.queue.as_str().to_owned(),
-        id: view.id.to_string(),
-        state: view.state as i32,
-        fence: view.fence.0,
-        create_revision: view.create_revision.0,
-        revision: view.revision.0,
+        queue: queue.as_str().to_owned(),
+        id: id.to_string(),
+        state: state as i32,
+        fence: fence.0,
+        create_revision: create_revision.0,
+        revision: revision.0,
         ..Default::default()
     };
-    let Some(body) = &view.body else {
+    let Some(body) = body else {
         // All that is left of it is its end.
-        package.result_evicted = view.state == State::Completed;
+        package.result_evicted = state == State::Completed;
         return package;
     };
     if with_payload {
@@ -97,44 +136,45 @@ pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
     package.kind = body.kind().to_string();
     package.content_type = body.content_type().to_owned();
     package.labels = body.labels().iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-    package.priority = view.priority;
-    package.not_before = match view.state {
-        State::Scheduled => view.due.or(body.not_before()),
+    package.priority = priority;
+    package.not_before = match state {
+        State::Scheduled => due.or(body.not_before()),
         _ => body.not_before(),
     }
     .map(timestamp);
     package.expire_time = body.expire().map(timestamp);
-    package.max_attempts = view.max_attempts;
+    package.max_attempts = max_attempts;
     package.reply_to = body.reply_to().map(|queue| queue.to_string()).unwrap_or_default();
     package.forward_to = body.forward_to().unwrap_or_default().to_owned();
-    package.attempts = view.attempts;
-    package.worker = text(&view.worker);
-    package.session = text(&view.session);
-    package.lease_expire_time = view.lease_expire.map(timestamp);
+    package.attempts = attempts;
+    package.worker = text(worker);
+    package.session = text(session);
+    package.lease_expire_time = lease_expire.map(timestamp);
     package.create_time = Some(timestamp(body.create()));
-    package.finish_time = view.finish.map(timestamp);
-    package.checkpoint = view.checkpoint.to_bytes();
-    package.result = view.result.to_bytes();
-    package.result_content_type = view.result_content_type.to_string();
-    package.result_evicted = view.result_evicted;
-    package.moved_to = text(&view.moved_to);
-    package.last_failure = view.last_failure.as_ref().map(failure);
+    package.finish_time = finish.map(timestamp);
+    package.checkpoint = checkpoint.to_bytes();
+    package.result = result.to_bytes();
+    package.result_content_type = result_content_type.to_string();
+    package.result_evicted = result_evicted;
+    package.moved_to = text(moved_to);
+    package.last_failure = last_failure.as_ref().map(failure);
     package
 }
 
 fn failure(view: &FailureView) -> v1::Failure {
+    let FailureView { cause, ref message, ref code, time, ref worker } = *view;
     v1::Failure {
-        cause: view.cause as i32,
-        message: view.message.to_string(),
-        code: view.code.to_string(),
-        time: Some(timestamp(view.time)),
-        worker: view.worker.to_string(),
+        cause: cause as i32,
+        message: message.to_string(),
+        code: code.to_string(),
+        time: Some(timestamp(time)),
+        worker: worker.to_string(),
     }
 }
 
 /// A package for its worker. `deliver` writes the same to streams.
 pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
-    let body = &delivery.body;
+    let effect::Delivery { body, fence, lease_ms, attempt, max_attempts, priority, checkpoint } = delivery;
     v1::Delivery {
         package: Some(Box::new(v1::Package {
             queue: body.queue().as_str().to_owned(),
@@ -143,78 +183,123 @@ pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
             payload: body.share_payload(),
             content_type: body.content_type().to_owned(),
             labels: body.labels().iter().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
-            priority: delivery.priority,
+            priority,
             not_before: body.not_before().map(timestamp),
             expire_time: body.expire().map(timestamp),
-            max_attempts: delivery.max_attempts,
+            max_attempts,
             reply_to: body.reply_to().map(|queue| queue.to_string()).unwrap_or_default(),
             forward_to: body.forward_to().unwrap_or_default().to_owned(),
             state: State::Leased as i32,
-            attempts: delivery.attempt.saturating_sub(1),
-            fence: delivery.fence.0,
+            attempts: attempt.saturating_sub(1),
+            fence: fence.0,
             create_time: Some(timestamp(body.create())),
             ..Default::default()
         })),
-        fence: delivery.fence.0,
-        lease: Some(duration(delivery.lease_ms)),
-        attempt: delivery.attempt,
-        checkpoint: delivery.checkpoint.to_bytes(),
+        fence: fence.0,
+        lease: Some(duration(lease_ms)),
+        attempt,
+        checkpoint: checkpoint.to_bytes(),
     }
 }
 
 /// A queue with its counters; the rates are the caller's.
 pub fn queue(view: &QueueView, submit_rate: f64, complete_rate: f64) -> v1::Queue {
+    let QueueView {
+        ref name,
+        ref settings,
+        paused,
+        sealed,
+        ended,
+        revision,
+        scheduled,
+        ready,
+        leased,
+        completed,
+        dead,
+        cancelled,
+        expired,
+        submitted: _,
+        bytes,
+        oldest_ready_age_ms,
+        workers,
+        lease_ends: _,
+    } = *view;
     v1::Queue {
-        name: view.name.as_str().to_owned(),
-        settings: Some(settings(&view.settings)),
-        paused: view.paused,
-        sealed: view.sealed,
-        ended: view.ended,
+        name: name.as_str().to_owned(),
+        settings: Some(self::settings(settings)),
+        paused,
+        sealed,
+        ended,
         stats: Some(v1::QueueStats {
-            scheduled: view.scheduled,
-            ready: view.ready,
-            leased: view.leased,
-            completed: view.completed,
-            dead: view.dead,
-            cancelled: view.cancelled,
-            expired: view.expired,
-            bytes: view.bytes,
-            oldest_ready_age: Some(duration(view.oldest_ready_age_ms)),
-            workers: view.workers,
+            scheduled,
+            ready,
+            leased,
+            completed,
+            dead,
+            cancelled,
+            expired,
+            bytes,
+            oldest_ready_age: Some(duration(oldest_ready_age_ms)),
+            workers,
             submit_rate,
             complete_rate,
         }),
-        revision: view.revision.0,
+        revision: revision.0,
     }
 }
 
 pub fn settings(settings: &stored::QueueSettings) -> v1::QueueSettings {
+    let stored::QueueSettings {
+        lease_ms,
+        max_run_ms,
+        max_attempts,
+        backoff_initial_ms,
+        backoff_max_ms,
+        backoff_multiplier_milli,
+        ref dead_letter_queue,
+        max_packages,
+        max_bytes,
+        max_payload,
+        max_result,
+        max_in_flight,
+        keep_finished_ms,
+        keep_finished_count,
+        keep_finished_bytes,
+        dedup_window_ms,
+        history,
+        default_priority,
+        expire_after_idle_ms,
+        ref payload_schema,
+        ref allowed_kinds,
+        ref allowed_content_types,
+        ref required_labels,
+    } = *settings;
     v1::QueueSettings {
-        lease: settings.lease_ms.map(duration),
-        max_run: settings.max_run_ms.filter(|ms| *ms > 0).map(duration),
-        max_attempts: settings.max_attempts,
+        lease: lease_ms.map(duration),
+        max_run: max_run_ms.filter(|ms| *ms > 0).map(duration),
+        max_attempts,
         backoff: Some(v1::Backoff {
-            initial: settings.backoff_initial_ms.map(duration),
-            max: settings.backoff_max_ms.map(duration),
-            multiplier: settings.backoff_multiplier_milli.map(|milli| f64::from(milli) / 1000.0),
+            initial: backoff_initial_ms.map(duration),
+            max: backoff_max_ms.map(duration),
+            multiplier: backoff_multiplier_milli.map(|milli| f64::from(milli) / 1000.0),
         }),
-        dead_letter_queue: settings.dead_letter_queue.clone().unwrap_or_default(),
-        max_packages: settings.max_packages.filter(limits_it),
-        max_bytes: settings.max_bytes.filter(limits_it),
-        max_payload: settings.max_payload,
-        max_result: settings.max_result,
-        max_in_flight: settings.max_in_flight,
-        keep_finished: settings.keep_finished_ms.map(duration),
-        keep_finished_count: settings.keep_finished_count,
-        keep_finished_bytes: settings.keep_finished_bytes,
-        dedup_window: settings.dedup_window_ms.map(duration),
-        history: settings.history.unwrap_or_default() as i32,
-        default_priority: settings.default_priority,
-        expire_after_idle: settings.expire_after_idle_ms.filter(|ms| *ms > 0).map(duration),
-        payload_schema: settings.payload_schema.as_ref().filter(|schema| !schema.is_empty()).map(schema_text),
-        allowed_kinds: names(&settings.allowed_kinds),
-        allowed_content_types: names(&settings.allowed_content_types),
-        required_labels: names(&settings.required_labels),
+        dead_letter_queue: dead_letter_queue.clone().unwrap_or_default(),
+        max_packages: max_packages.filter(limits_it),
+        max_bytes: max_bytes.filter(limits_it),
+        max_payload,
+        max_result,
+        max_in_flight,
+        keep_finished: keep_finished_ms.map(duration),
+        keep_finished_count,
+        keep_finished_bytes,
+        dedup_window: dedup_window_ms.map(duration),
+        history: history.unwrap_or_default() as i32,
+        default_priority,
+        expire_after_idle: expire_after_idle_ms.filter(|ms| *ms > 0).map(duration),
+        payload_schema: payload_schema.as_ref().filter(|schema| !schema.is_empty()).map(schema_text),
+        allowed_kinds: names(allowed_kinds),
+        allowed_content_types: names(allowed_content_types),
+        required_labels: names(required_labels),
     }
 }
 
@@ -243,19 +328,42 @@ fn limits_it(limit: &u64) -> bool {
 
 /// Settings as a client wants them; what it left out is absent.
 pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problems) -> stored::QueueSettings {
-    let backoff = settings.backoff.unwrap_or_default();
-    if let Some(priority) = settings.default_priority {
+    let v1::QueueSettings {
+        lease,
+        max_run,
+        max_attempts,
+        backoff,
+        ref dead_letter_queue,
+        max_packages,
+        max_bytes,
+        max_payload,
+        max_result,
+        max_in_flight,
+        keep_finished,
+        keep_finished_count,
+        keep_finished_bytes,
+        dedup_window,
+        history,
+        default_priority,
+        expire_after_idle,
+        ref payload_schema,
+        ref allowed_kinds,
+        ref allowed_content_types,
+        ref required_labels,
+    } = *settings;
+    let backoff = backoff.unwrap_or_default();
+    if let Some(priority) = default_priority {
         problems.priority(at, "default_priority", priority);
     }
-    if settings.max_attempts == Some(0) {
+    if max_attempts == Some(0) {
         problems.bad(at, "max_attempts", "must be at least 1");
     }
-    for (field, value) in [("max_payload", settings.max_payload), ("max_result", settings.max_result)] {
+    for (field, value) in [("max_payload", max_payload), ("max_result", max_result)] {
         if value.is_some_and(|bytes| bytes > limits::MAX_PAYLOAD_CEILING_BYTES) {
             problems.bad(at, field, format_args!("must be at most {} bytes", limits::MAX_PAYLOAD_CEILING_BYTES));
         }
     }
-    let history = match v1::History::try_from(settings.history) {
+    let history = match v1::History::try_from(history) {
         Ok(v1::History::Unspecified) => None,
         Ok(known) => Some(known as u32),
         Err(_) => {
@@ -270,40 +378,40 @@ pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problem
         }
         Some((multiplier * 1000.0).round() as u32)
     });
-    let dead_letter_queue = (!settings.dead_letter_queue.is_empty())
-        .then(|| problems.queue(at, "dead_letter_queue", &settings.dead_letter_queue));
+    let dead_letter_queue =
+        (!dead_letter_queue.is_empty()).then(|| problems.queue(at, "dead_letter_queue", dead_letter_queue));
     let mut positive = |field: &str, duration: &Option<Duration>| {
         duration.as_ref().map(|duration| problems.positive_ms(at, field, duration))
     };
-    let (lease_ms, max_run_ms) = (positive("lease", &settings.lease), positive("max_run", &settings.max_run));
-    let expire_after_idle_ms = positive("expire_after_idle", &settings.expire_after_idle);
+    let (lease_ms, max_run_ms) = (positive("lease", &lease), positive("max_run", &max_run));
+    let expire_after_idle_ms = positive("expire_after_idle", &expire_after_idle);
     let mut any = |field: &str, duration: &Option<Duration>| {
         duration.as_ref().map(|duration| problems.duration_ms(at, field, duration))
     };
     stored::QueueSettings {
         lease_ms,
         max_run_ms,
-        max_attempts: settings.max_attempts,
+        max_attempts,
         backoff_initial_ms: any("backoff.initial", &backoff.initial),
         backoff_max_ms: any("backoff.max", &backoff.max),
         backoff_multiplier_milli: multiplier,
         dead_letter_queue,
-        max_packages: settings.max_packages,
-        max_bytes: settings.max_bytes,
-        max_payload: settings.max_payload,
-        max_result: settings.max_result,
-        max_in_flight: settings.max_in_flight,
-        keep_finished_ms: any("keep_finished", &settings.keep_finished),
-        keep_finished_count: settings.keep_finished_count,
-        keep_finished_bytes: settings.keep_finished_bytes,
-        dedup_window_ms: any("dedup_window", &settings.dedup_window),
+        max_packages,
+        max_bytes,
+        max_payload,
+        max_result,
+        max_in_flight,
+        keep_finished_ms: any("keep_finished", &keep_finished),
+        keep_finished_count,
+        keep_finished_bytes,
+        dedup_window_ms: any("dedup_window", &dedup_window),
         history,
-        default_priority: settings.default_priority,
+        default_priority,
         expire_after_idle_ms,
-        payload_schema: settings.payload_schema.clone().map(Bytes::from),
-        allowed_kinds: new_names(&settings.allowed_kinds),
-        allowed_content_types: new_names(&settings.allowed_content_types),
-        required_labels: new_names(&settings.required_labels),
+        payload_schema: payload_schema.clone().map(Bytes::from),
+        allowed_kinds: new_names(allowed_kinds),
+        allowed_content_types: new_names(allowed_content_types),
+        required_labels: new_names(required_labels),
     }
 }
 
@@ -370,55 +478,89 @@ pub fn masked_settings(
 
 /// A session for a reader.
 pub fn worker(view: &SessionView) -> v1::Worker {
-    let status = match view.status {
+    let SessionView {
+        ref session,
+        ref worker,
+        epoch,
+        status,
+        ref queues,
+        ref kinds,
+        ref labels,
+        max_in_flight,
+        max_in_flight_bytes: _,
+        concurrency,
+        leased,
+        leased_bytes,
+        prefetched: _,
+        open,
+    } = *view;
+    let status = match status {
         SessionStatus::Attached => v1::worker::Status::Attached,
         SessionStatus::Detached => v1::worker::Status::Detached,
         SessionStatus::Draining => v1::worker::Status::Draining,
         SessionStatus::Silent => v1::worker::Status::Silent,
     };
     v1::Worker {
-        worker: view.worker.to_string(),
-        session: view.session.to_string(),
+        worker: worker.to_string(),
+        session: session.to_string(),
         status: status as i32,
-        queues: view.queues.iter().map(|queue| queue.as_str().to_owned()).collect(),
-        kinds: view.kinds.iter().map(|kind| kind.to_string()).collect(),
-        labels: view.labels.iter().cloned().collect(),
-        max_in_flight: view.max_in_flight,
-        concurrency: view.concurrency,
-        leased: view.leased,
-        leased_bytes: view.leased_bytes,
-        epoch: view.epoch.0,
-        open_time: Some(timestamp(view.open)),
+        queues: queues.iter().map(|queue| queue.as_str().to_owned()).collect(),
+        kinds: kinds.iter().map(|kind| kind.to_string()).collect(),
+        labels: labels.iter().cloned().collect(),
+        max_in_flight,
+        concurrency,
+        leased,
+        leased_bytes,
+        epoch: epoch.0,
+        open_time: Some(timestamp(open)),
     }
 }
 
 /// The cluster's settings, for a reader.
 pub fn cluster(settings: &stored::ClusterSettings) -> v1::ClusterSettings {
+    let stored::ClusterSettings {
+        session_grace_ms,
+        failover_grace_ms,
+        auto_create_queues,
+        memory_budget_bytes,
+        dedup_budget,
+        max_queues,
+        max_sessions,
+    } = *settings;
     v1::ClusterSettings {
-        session_grace: settings.session_grace_ms.map(duration),
-        failover_grace: settings.failover_grace_ms.map(duration),
-        auto_create_queues: settings.auto_create_queues,
-        memory_budget_bytes: settings.memory_budget_bytes,
-        dedup_budget: settings.dedup_budget,
-        max_queues: settings.max_queues,
-        max_sessions: settings.max_sessions,
+        session_grace: session_grace_ms.map(duration),
+        failover_grace: failover_grace_ms.map(duration),
+        auto_create_queues,
+        memory_budget_bytes,
+        dedup_budget,
+        max_queues,
+        max_sessions,
     }
 }
 
 /// The cluster's settings as an operator wants them.
 pub fn new_cluster(settings: &v1::ClusterSettings, problems: &mut Problems) -> stored::ClusterSettings {
+    let v1::ClusterSettings {
+        session_grace,
+        failover_grace,
+        auto_create_queues,
+        memory_budget_bytes,
+        dedup_budget,
+        max_queues,
+        max_sessions,
+    } = *settings;
     let at = At::In("settings");
     let mut positive = |field: &str, duration: &Option<Duration>| {
         duration.as_ref().map(|duration| problems.positive_ms(at, field, duration))
     };
     stored::ClusterSettings {
-        session_grace_ms: positive("session_grace", &settings.session_grace),
-        failover_grace_ms: positive("failover_grace", &settings.failover_grace),
-        auto_create_queues: settings.auto_create_queues,
-        memory_budget_bytes: settings.memory_budget_bytes,
-        dedup_budget: settings.dedup_budget,
-        max_queues: settings.max_queues,
-        max_sessions: settings.max_sessions,
+        session_grace_ms: positive("session_grace", &session_grace),
+        failover_grace_ms: positive("failover_grace", &failover_grace),
+        auto_create_queues,
+        memory_budget_bytes,
+        dedup_budget,
+        max_queues,
+        max_sessions,
     }
 }
 

@@ -14,7 +14,6 @@ mod answers;
 mod convert;
 mod deliver;
 pub mod errors;
-mod plain;
 mod request;
 mod services;
 #[cfg(test)]

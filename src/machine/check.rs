@@ -145,7 +145,7 @@ impl Machine {
 
     /// No ready package lies beside matching credit, unless match debt says so.
     fn undelivered(&self) -> Option<String> {
-        let idle = self.state.queues.iter().filter(|(number, _)| !self.index.candidates.contains(*number));
+        let idle = self.state.queues.iter().filter(|(number, _)| !self.index.candidates.contains(number));
         let found = idle.filter_map(|(number, queue)| Some((queue, self.choose(number)?))).next();
         let (queue, (head, session)) = found?;
         let id = &self.state.packages.at(head.slot).body.id();
@@ -174,5 +174,5 @@ fn line_eq(live: &Line, fresh: &Line) -> bool {
 
 /// What is known of each kind. Whether one that is alone has a lane of its own depends on what was there before.
 fn kinds(line: &Line) -> impl Iterator<Item = (&str, u64, &Profile, &Lane)> {
-    line.kinds.iter().map(move |(word, kind)| (word, kind.packages, &*kind.profile, line.lane(kind)))
+    line.kinds.iter().map(move |(word, kind)| (&**word, kind.packages, &*kind.profile, line.lane(kind)))
 }

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use self::watches::Watches;
 use super::pattern::Patterns;
 use super::state::{Package, QueueNo, SessionNo, Slot, State};
+use super::tables::Cells;
 use super::tables::ids::{Known, Named};
 use super::tables::ready::Head;
-use super::tables::{Cells, Numbers};
 use crate::types::{QueueName, State as Phase, Ticks, Wall};
 pub use hold::{Class, ClassKey, ClassNo, Hold};
 pub use line::{Lane, Line};
@@ -37,11 +37,11 @@ pub struct Index {
     pub timers: BTreeSet<(Ticks, Timer)>,
     pub alarms: BTreeSet<(Wall, Alarm)>,
     /// Queues where something may be granted: the match debt.
-    pub candidates: Numbers,
+    pub candidates: BTreeSet<QueueNo>,
     /// Queues that keep more finished packages than they should.
-    pub overfull: Numbers,
+    pub overfull: BTreeSet<QueueNo>,
     /// Queues that keep finished packages.
-    pub keepers: Numbers,
+    pub keepers: BTreeSet<QueueNo>,
     pub bytes: u64,
     /// Of them, those of finished packages that would go for new ones.
     pub finished_bytes: u64,
@@ -301,7 +301,7 @@ impl Index {
                 line.finished_bytes -= bytes;
                 self.finished_bytes -= bytes;
                 if line.finished.is_empty() {
-                    self.keepers.remove(package.queue);
+                    self.keepers.remove(&package.queue);
                 }
             }
             _ => {

@@ -331,7 +331,7 @@ impl Machine {
         if self.index.is_overfull(&self.state, queue) {
             self.index.overfull.insert(queue);
         } else {
-            self.index.overfull.remove(queue);
+            self.index.overfull.remove(&queue);
         }
         self.index.arm_queue(&self.state, queue);
     }
@@ -347,7 +347,7 @@ impl Machine {
         let budget = self.state.cluster.memory_budget_bytes;
         let mut left = limits::MAX_CHANGES_A_COMMAND;
         while self.index.bytes.saturating_add(bytes) > budget && left > 0 {
-            let Some(queue) = self.index.keepers.first() else { break };
+            let Some(queue) = self.index.keepers.first().copied() else { break };
             let Some((_, slot)) = self.index.line(queue).finished.first() else { break };
             self.remove(slot, true);
             self.index.arm_queue(&self.state, queue);

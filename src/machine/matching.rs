@@ -32,7 +32,13 @@ impl Machine {
         let mut budget = limits::MAX_GRANTS_A_BATCH;
         while budget > 0 {
             let cursor = self.state.cursor;
-            let turn = self.index.candidates.from(cursor).or_else(|| self.index.candidates.first());
+            let turn = self
+                .index
+                .candidates
+                .range(cursor..)
+                .next()
+                .copied()
+                .or_else(|| self.index.candidates.first().copied());
             let Some(queue) = turn else { break };
             match self.choose(queue) {
                 Some((Head { slot, .. }, session)) => {
@@ -48,11 +54,11 @@ impl Machine {
                     budget -= 1;
                     // Nothing is left to come back for: with many queues this is so after most grants.
                     if self.index.line(queue).ready == 0 {
-                        self.index.candidates.remove(queue);
+                        self.index.candidates.remove(&queue);
                     }
                 }
                 None => {
-                    self.index.candidates.remove(queue);
+                    self.index.candidates.remove(&queue);
                 }
             }
         }

@@ -56,7 +56,6 @@ use command::{Batch, Op};
 use entry::Step;
 use index::Index;
 use state::{QueueNo, State};
-use tables::Numbers;
 
 use std::collections::BTreeSet;
 
@@ -128,10 +127,10 @@ struct Now {
     /// Queues whose last live package went: perhaps ended.
     emptied: Vec<QueueNo>,
     /// Queues of which completions of the command under way ended packages, and sessions that held those.
-    ended_in: Numbers,
-    ended_by: Numbers,
+    ended_in: BTreeSet<QueueNo>,
+    ended_by: BTreeSet<state::SessionNo>,
     /// Those queues, of the whole batch.
-    worked: Numbers,
+    worked: BTreeSet<QueueNo>,
     /// What the last package got that ended with nothing rare of its own.
     ending: Option<triomphe::Arc<state::Rare>>,
     /// Packages changed by the command under way.
@@ -239,7 +238,7 @@ impl Machine {
         self.announce_ends();
         let outcomes = outcomes.into_iter().flatten().collect();
         let now = &mut self.now;
-        let ready = std::iter::from_fn(|| now.worked.pop()).map(|queue| self.index.line(queue).ready);
+        let ready = std::iter::from_fn(|| now.worked.pop_first()).map(|queue| self.index.line(queue).ready);
         Ok(Applied {
             backlog: ready.reduce(|sum, ready| sum + ready),
             outcomes,

@@ -24,8 +24,7 @@ use super::entry::{CompletionCommon, More, PackageCommon, Step, WrittenCompletio
 use super::tables::ids::Named;
 use super::view::LABEL_BYTES;
 use super::{Broken, version};
-use crate::proto::read::{self, PlainCompletion, PlainPackage};
-use crate::proto::write;
+use crate::proto::{read, write};
 use crate::types::PackageId;
 
 const QUEUE: u8 = 1;
@@ -75,23 +74,6 @@ pub fn frame(command: &Command, version: u32) -> Framed {
     let mut bytes = begin(command.encoded_len());
     command.encode_raw(&mut bytes);
     Framed { bytes, packages }
-}
-
-/// The same of a `Submit` of these, for a state that knows rows. `hash` tells the content of each.
-pub(crate) fn submit(
-    packages: &[PlainPackage<'_>],
-    atomic: bool,
-    mut hash: impl FnMut(&PlainPackage<'_>) -> u64,
-) -> Framed {
-    let rows =
-        Writer::all(packages, |writer, package, before| writer.plain_package(package, before, None, hash(package)));
-    submit_rows(rows, atomic, packages.iter().map(|package| package.payload))
-}
-
-/// The same of a `Complete`.
-pub(crate) fn complete(completions: &[PlainCompletion<'_>], speaker: Speaker) -> Framed {
-    let rows = Writer::all(completions, |writer, completion, before| writer.plain_completion(completion, before, &[]));
-    complete_rows(rows, Some(speaker), completions.iter().map(|completion| completion.result))
 }
 
 fn submit_rows<'a>(rows: Bytes, atomic: bool, payloads: impl Bodies<'a>) -> Framed {
@@ -159,54 +141,33 @@ impl Writer {
     fn package(&mut self, package: &NewPackage, before: &NewPackage) {
         let labels_bytes: usize = package.labels.iter().map(|(key, value)| key.len() + value.len() + LABEL_BYTES).sum();
         let tells = labels_bytes > SHARED_LABELS_BYTES || options(package) != options(before);
-        self.plain_package(&package.into(), &before.into(), tells.then_some(package), package.content_hash);
-    }
-
-    /// `options`: of this one, where they are to be told.
-    #[inline(always)]
-    fn plain_package(
-        &mut self,
-        package: &PlainPackage<'_>,
-        before: &PlainPackage<'_>,
-        options: Option<&NewPackage>,
-        hash: u64,
-    ) {
-        self.changed(QUEUE, package.queue, before.queue);
-        self.id(package.id);
-        self.changed(KIND, package.kind, before.kind);
-        self.changed(CONTENT_TYPE, package.content_type, before.content_type);
-        if let Some(options) = options {
+        self.changed(QUEUE, &package.queue, &before.queue);
+        self.id(&package.id);
+        self.changed(KIND, &package.kind, &before.kind);
+        self.changed(CONTENT_TYPE, &package.content_type, &before.content_type);
+        if tells {
             let (queue, id, kind, content_type, payload, content_hash) = Default::default();
-            self.more(&NewPackage { queue, id, kind, content_type, payload, content_hash, ..options.clone() });
+            self.more(&NewPackage { queue, id, kind, content_type, payload, content_hash, ..package.clone() });
         }
-        self.rows.extend_from_slice(&hash.to_le_bytes());
+        self.rows.extend_from_slice(&package.content_hash.to_le_bytes());
         self.length(package.payload.len());
     }
 
     fn completion(&mut self, completion: &Completion, before: &Completion) {
-        self.plain_completion(&completion.into(), &before.into(), &completion.children);
-    }
-
-    #[inline(always)]
-    fn plain_completion(
-        &mut self,
-        completion: &PlainCompletion<'_>,
-        before: &PlainCompletion<'_>,
-        children: &[NewPackage],
-    ) {
-        self.changed(QUEUE, completion.queue, before.queue);
-        self.id(completion.id);
-        self.changed(CONTENT_TYPE, completion.result_content_type, before.result_content_type);
+        let Completion { queue, id, fence, result, result_content_type, children } = completion;
+        self.changed(QUEUE, queue, &before.queue);
+        self.id(id);
+        self.changed(CONTENT_TYPE, result_content_type, &before.result_content_type);
         if !children.is_empty() {
-            self.more(&Completion { children: children.to_vec(), ..Completion::default() });
+            self.more(&Completion { children: children.clone(), ..Completion::default() });
         }
-        write::varint(completion.fence, &mut self.rows);
-        self.length(completion.result.len());
+        write::varint(*fence, &mut self.rows);
+        self.length(result.len());
     }
 
     #[inline]
     fn changed(&mut self, flag: u8, text: &str, before: &str) {
-        if !std::ptr::eq(text, before) && word(text) != word(before) {
+        if word(text) != word(before) {
             self.flags |= flag;
             self.text(text);
         }
@@ -234,18 +195,6 @@ impl Writer {
     }
 }
 
-impl<'a> From<&'a NewPackage> for PlainPackage<'a> {
-    fn from(NewPackage { queue, id, kind, payload, content_type, .. }: &'a NewPackage) -> Self {
-        Self { queue, id, kind, payload, content_type }
-    }
-}
-
-impl<'a> From<&'a Completion> for PlainCompletion<'a> {
-    fn from(Completion { queue, id, fence, result, result_content_type, children: _ }: &'a Completion) -> Self {
-        Self { queue, id, fence: *fence, result, result_content_type }
-    }
-}
-
 /// What has no place of its own in a row. Each field is named, so that none which comes later is forgotten.
 fn options(package: &NewPackage) -> impl PartialEq {
     let NewPackage {
@@ -267,7 +216,7 @@ fn options(package: &NewPackage) -> impl PartialEq {
     (labels, priority, schedule, expiry, max_attempts, word(reply_to), word(forward_to), forward_heard)
 }
 
-/// Most are empty, and slow to compare as texts: see `tables/words.rs`.
+/// Most are empty, and comparing two empty strings through their dangling pointers is slow on some CPUs.
 fn word(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
 }

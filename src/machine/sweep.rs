@@ -107,7 +107,7 @@ impl Machine {
         if let Some(sweep) = self.state.sweeps.keys().next().copied() {
             self.step(sweep);
         }
-        let overfull: Vec<QueueNo> = self.index.overfull.iter().collect();
+        let overfull: Vec<QueueNo> = self.index.overfull.iter().copied().collect();
         for queue in overfull {
             if self.now.changes >= limits::MAX_CHANGES_A_COMMAND {
                 break;
@@ -278,9 +278,9 @@ impl Machine {
                 self.index.timers.remove(&(due, timer));
             }
         }
-        self.index.candidates.remove(number);
-        self.index.overfull.remove(number);
-        self.index.keepers.remove(number);
+        self.index.candidates.remove(&number);
+        self.index.overfull.remove(&number);
+        self.index.keepers.remove(&number);
         self.rewatch(&name);
         self.state.bump();
         // Many may expire at one time.

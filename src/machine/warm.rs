@@ -117,7 +117,7 @@ impl Machine {
             return Coming::nothing(usize::MAX);
         }
         let mut slots = Vec::with_capacity(each * queues);
-        self.index.candidates.iter().for_each(|queue| self.index.line(queue).all.plain.list(each, &mut slots));
+        self.index.candidates.iter().copied().for_each(|queue| self.index.line(queue).all.plain.list(each, &mut slots));
         *count = count.saturating_sub(slots.len().max(1));
         if queues == 1 {
             return self.warm_row(slots, false);

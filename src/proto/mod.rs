@@ -7,6 +7,7 @@ pub(crate) mod incoming;
 mod lists;
 pub(crate) mod outgoing;
 pub(crate) mod read;
+mod streams;
 pub(crate) mod write;
 
 /// The public API, `wharf.v1`.

@@ -1,8 +1,6 @@
 //! Reads what comes by the hundred in a message: submits, completions, deliveries and outcomes with the usual fields. It gives
 //! what prost would, for less. Whatever else there is, prost reads.
 
-mod plain;
-
 use std::any::Any;
 
 use bytes::Bytes;
@@ -10,7 +8,6 @@ use prost::Message;
 use prost::encoding::decode_varint;
 use prost_types::{Duration, Timestamp};
 
-pub use self::plain::{PlainCompletion, PlainDone, PlainPackage, PlainSubmit, plain_done, plain_submit};
 use super::v1;
 use super::v1::work_request::Request;
 use super::v1::work_response::Response;
@@ -31,19 +28,6 @@ pub fn message<U: 'static>(whole: &Bytes) -> Option<U> {
 /// The same of what a worker hears. It knows its leases by their fences: outcomes come without the names of their packages.
 pub fn heard(whole: &Bytes) -> Option<v1::WorkResponse> {
     Fields { whole, left: whole }.response()
-}
-
-/// Whether more than `few` texts, bytes or messages stand at this path of field numbers, along the first message of each.
-pub fn holds_more(message: &[u8], path: &[u32], few: usize) -> bool {
-    let (mut fields, [number, within @ ..]) = (Fields::lent(message), path) else { return false };
-    let mut found = std::iter::from_fn(|| fields.next()).filter_map(|field| match field {
-        (found, Value::Bytes(bytes)) if found == *number => Some(bytes),
-        _ => None,
-    });
-    match within {
-        [] => found.nth(few).is_some(),
-        _ => found.next().is_some_and(|inner| holds_more(inner, within, few)),
-    }
 }
 
 /// The value of a field, as it was written.
@@ -100,12 +84,6 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// For who keeps no slice of them.
-    fn lent(left: &'a [u8]) -> Self {
-        static NOTHING: Bytes = Bytes::new();
-        Self { whole: &NOTHING, left }
-    }
-
     /// The fields of a message within.
     fn within(self, left: &'a [u8]) -> Self {
         Self { left, ..self }

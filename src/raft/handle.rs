@@ -92,7 +92,7 @@ impl Handle {
         self.inner.proposer.send(lane, &command, responder);
     }
 
-    /// Every member knows commands in rows, from now on for ever.
+    /// Every member can apply commands in rows. Once true, it stays true.
     pub fn knows_rows(&self) -> bool {
         self.inner.state.version.load(Ordering::Relaxed) >= version::ROWS
     }

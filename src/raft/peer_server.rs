@@ -11,7 +11,6 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{SnapshotMeta, StoredMembership};
-use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::apply::machine_adapter::{Raft, State};
@@ -21,9 +20,8 @@ use super::transport::convert;
 use super::transport::network::APPEND_STREAM;
 use super::transport::peers::{Inbound, Peers};
 use super::types::TypeConfig;
-use crate::proto::codec;
 use crate::proto::direct::Direct;
-use crate::proto::incoming::{Incoming, Pieces, Read};
+use crate::proto::incoming::Incoming;
 use crate::proto::internal as pb;
 use crate::proto::internal::peer_server::{Peer, PeerServer};
 use crate::types::limits;
@@ -234,15 +232,6 @@ impl Peer for Service {
             known_incarnation: known,
             membership: committed.log_id().as_ref().map(convert::log_id_to_proto),
         }))
-    }
-}
-
-impl Read for pb::AppendRequest {
-    /// Each large entry comes in a frame of its own.
-    const IN_PIECES: bool = true;
-
-    fn read(message: Pieces) -> Result<Self, Status> {
-        Self::decode(message).map_err(codec::malformed)
     }
 }
 

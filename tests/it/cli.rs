@@ -7,7 +7,6 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-use tokio::time::Instant;
 use wharf::client::QueueSettings;
 use wharf::env::Env;
 use wharf::testkit::cluster::Options;

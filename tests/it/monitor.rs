@@ -180,7 +180,7 @@ async fn components_work_on_while_the_leader_is_killed() {
     );
     script(&dir, "run", RUN);
     script(&dir, "frail", FRAIL);
-    let keys = super::workers::submit(&scene, QUEUE, PACKAGES).await;
+    let keys = super::harness::submit(&scene, QUEUE, PACKAGES).await;
     let mut monitor = Background::start(&scene.cluster.addrs(), &["work", "--manifest", &file], dir.join("log"));
     wait_completed(&scene, QUEUE, PACKAGES as u64 / 5).await;
     let leader = scene.cluster.leader().await.unwrap();

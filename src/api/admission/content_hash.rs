@@ -6,48 +6,57 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use crate::machine::command::NewPackage;
 use crate::proto::internal::new_package::{Expiry, Schedule};
-use crate::proto::read::PlainPackage;
 
 /// For submits: over what the client set in a package, but for its queue and id.
 pub fn content(package: &NewPackage) -> u64 {
+    let NewPackage {
+        kind,
+        payload,
+        content_type,
+        labels,
+        priority,
+        schedule,
+        expiry,
+        max_attempts,
+        reply_to,
+        forward_to,
+        // The key, and what the server sets.
+        queue: _,
+        id: _,
+        forward_heard: _,
+        content_hash: _,
+    } = package;
     let mut row = Row::new();
-    row.begin(&package.kind, &package.payload, &package.content_type);
+    row.part(1, kind.as_bytes());
+    row.part(2, payload);
+    row.part(3, content_type.as_bytes());
     // In the order of their keys.
-    for (key, value) in &package.labels {
+    for (key, value) in labels {
         row.part(4, key.as_bytes());
         row.part(5, value.as_bytes());
     }
-    if let Some(priority) = package.priority {
+    if let Some(priority) = priority {
         row.part(6, &priority.to_le_bytes());
     }
-    match package.schedule {
+    match schedule {
         Some(Schedule::NotBeforeWall(wall)) => row.part(7, &wall.to_le_bytes()),
         Some(Schedule::DelayMs(ms)) => row.part(8, &ms.to_le_bytes()),
         None => {}
     }
-    match package.expiry {
+    match expiry {
         Some(Expiry::ExpireWall(wall)) => row.part(9, &wall.to_le_bytes()),
         Some(Expiry::TtlMs(ms)) => row.part(10, &ms.to_le_bytes()),
         None => {}
     }
-    if let Some(attempts) = package.max_attempts {
+    if let Some(attempts) = max_attempts {
         row.part(11, &attempts.to_le_bytes());
     }
-    for (tag, queue) in [(12, &package.reply_to), (13, &package.forward_to)] {
+    for (tag, queue) in [(12, reply_to), (13, forward_to)] {
         if !queue.is_empty() {
             row.part(tag, queue.as_bytes());
         }
     }
     row.digest()
-}
-
-/// The same for one package without options after the other.
-pub fn plain() -> impl FnMut(&PlainPackage<'_>) -> u64 {
-    let mut row = Row::new();
-    move |package| {
-        row.begin(package.kind, package.payload, package.content_type);
-        row.digest()
-    }
 }
 
 /// For publishes: over that, and the subject.
@@ -73,15 +82,6 @@ const LITTLE_BYTES: usize = 512;
 impl Row {
     fn new() -> Self {
         Self { little: [0; LITTLE_BYTES], len: 0, hash: None }
-    }
-
-    /// Anew, with what every package has.
-    fn begin(&mut self, kind: &str, payload: &[u8], content_type: &str) {
-        self.len = 0;
-        self.hash = None;
-        self.part(1, kind.as_bytes());
-        self.part(2, payload);
-        self.part(3, content_type.as_bytes());
     }
 
     /// Adds a part, behind its tag and its length.

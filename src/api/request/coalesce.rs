@@ -4,56 +4,14 @@
 //!
 //! Invariants: requests are given in their order, each once. Nothing is waited for to fill a command: it takes what is there.
 
-use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt};
-use prost::Message;
 use tonic::Status;
 
-use crate::proto::codec::counted;
-use crate::proto::incoming::{Incoming, Pieces, Read};
-use crate::proto::{read, v1};
+use crate::proto::incoming::Incoming;
 use crate::types::limits;
 
 /// A request with more packages gains little by joining others, and is not measured for that.
 pub const FEW: usize = 32;
-
-/// A request as its stream brings it.
-pub enum Brought<R> {
-    Few(R),
-    /// One of more than [`FEW`] packages or completions is not read yet: mostly it is [`plain`](crate::api::plain).
-    Many(Bytes),
-}
-
-impl<R: Message + Default + 'static> Brought<R> {
-    /// `path`: the numbers of the fields where many may stand.
-    fn of(message: Bytes, path: &[u32]) -> Result<Self, Status> {
-        if read::holds_more(&message, path, FEW) { Ok(Self::Many(message)) } else { counted(message).map(Self::Few) }
-    }
-
-    pub fn whole(self) -> Result<R, Status> {
-        match self {
-            Self::Few(request) => Ok(request),
-            Self::Many(message) => counted(message),
-        }
-    }
-
-    /// The same of whatever came next.
-    pub fn whole_of(next: Result<Option<Self>, Status>) -> Result<Option<R>, Status> {
-        next?.map(Self::whole).transpose()
-    }
-}
-
-impl Read for Brought<v1::SubmitStreamRequest> {
-    fn read(message: Pieces) -> Result<Self, Status> {
-        Self::of(message.whole(), &[2])
-    }
-}
-
-impl Read for Brought<v1::WorkRequest> {
-    fn read(message: Pieces) -> Result<Self, Status> {
-        Self::of(message.whole(), &[3, 1])
-    }
-}
 
 /// A request that may share a command with its neighbours.
 pub trait Joinable {
@@ -69,19 +27,19 @@ pub struct Share {
 }
 
 /// See the module.
-pub struct Inbound<R, S = Incoming<Brought<R>>> {
+pub struct Inbound<R, S = Incoming<R>> {
     stream: S,
     /// What was read and did not fit: a request, an error or the end.
-    ahead: Option<Result<Option<Brought<R>>, Status>>,
+    ahead: Option<Result<Option<R>, Status>>,
 }
 
-impl<R: Joinable, S: Stream<Item = Result<Brought<R>, Status>> + Unpin> Inbound<R, S> {
+impl<R: Joinable, S: Stream<Item = Result<R, Status>> + Unpin> Inbound<R, S> {
     pub fn new(stream: S) -> Self {
         Self { stream, ahead: None }
     }
 
     /// Waits for the next request. None: the client has said all. Cancel safe.
-    pub async fn next(&mut self) -> Result<Option<Brought<R>>, Status> {
+    pub async fn next(&mut self) -> Result<Option<R>, Status> {
         match self.ahead.take() {
             Some(ahead) => ahead,
             None => self.stream.next().await.transpose(),
@@ -103,7 +61,7 @@ impl<R: Joinable, S: Stream<Item = Result<Brought<R>, Status>> + Unpin> Inbound<
         }
         loop {
             match self.next().now_or_never() {
-                Some(Ok(Some(Brought::Few(request)))) if fits(&request).is_some() => joining.push(request),
+                Some(Ok(Some(request))) if fits(&request).is_some() => joining.push(request),
                 other => {
                     self.ahead = other;
                     return joining;
@@ -131,10 +89,9 @@ mod tests {
 
     /// How many requests each command gets, of a stream that stays open.
     fn commands(requests: &[Request], most: usize) -> Vec<usize> {
-        let mut inbound =
-            Inbound::new(stream::iter(requests.iter().copied().map(Brought::Few).map(Ok)).chain(stream::pending()));
+        let mut inbound = Inbound::new(stream::iter(requests.iter().copied().map(Ok)).chain(stream::pending()));
         let (mut read, mut sizes) = (Vec::new(), Vec::new());
-        while let Some(Ok(Some(Brought::Few(first)))) = inbound.next().now_or_never() {
+        while let Some(Ok(Some(first))) = inbound.next().now_or_never() {
             let others = inbound.joining(&first, most);
             sizes.push(1 + others.len());
             read.extend([first].into_iter().chain(others));
@@ -155,7 +112,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_error_is_told_after_what_came_before_it() {
-        let mut inbound = Inbound::new(stream::iter([Ok(Brought::Few(SMALL)), Err(Status::out_of_range("too large"))]));
+        let mut inbound = Inbound::new(stream::iter([Ok(SMALL), Err(Status::out_of_range("too large"))]));
         assert_eq!(inbound.joining(&SMALL, usize::MAX), [SMALL]);
         assert!(inbound.next().await.is_err());
     }

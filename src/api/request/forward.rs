@@ -22,7 +22,6 @@ use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use super::authorize::{Action, authorize};
-use super::coalesce::Brought;
 use super::context::{Call, HOP};
 use super::oversize::is_oversize;
 use crate::api::errors::{self, Refusal};
@@ -244,12 +243,12 @@ impl Api {
         &self,
         way: Way,
         call: &Call,
-        inbound: Incoming<Brought<Q>>,
+        inbound: Incoming<Q>,
         path: &'static str,
     ) -> Result<Response<BoxStream<A>>, Status>
     where
         Q: Message + Default + Send + 'static,
-        Brought<Q>: Read,
+        Q: Read,
         A: Message + Default + Send + 'static,
     {
         let mut given_up = Box::pin(self.core.raft.clone().given_up(way.leader));
@@ -259,7 +258,6 @@ impl Api {
         let oversize = Arc::new(AtomicBool::new(false));
         let noted = Arc::clone(&oversize);
         let inbound = inbound
-            .map(|brought| brought?.whole())
             .take_while(move |item| {
                 if item.as_ref().is_err_and(is_oversize) {
                     noted.store(true, Ordering::Relaxed);

@@ -29,11 +29,12 @@ unary_service! {
 
 /// An alert for a reader, without how it stands.
 pub fn shown(alert: Alert) -> v1::Alert {
+    let Alert { name, queue, webhook, when } = alert;
     use public::When as To;
     use stored::When as Of;
     v1::Alert {
-        name: alert.name,
-        when: alert.when.map(|when| match when {
+        name,
+        when: when.map(|when| match when {
             Of::PackageDied(when) => To::PackageDied(public::PackageDied { queue: when.queue, kinds: when.kinds }),
             Of::QueueDepth(when) => To::QueueDepth(public::QueueDepth { queue: when.queue, above: when.above }),
             Of::QueueAge(when) => {
@@ -43,17 +44,19 @@ pub fn shown(alert: Alert) -> v1::Alert {
             Of::SubmitRefused(when) => To::SubmitRefused(public::SubmitRefused { queue: when.queue }),
             Of::NodeAlarm(when) => To::NodeAlarm(public::NodeAlarm { names: when.names }),
         }),
-        queue: alert.queue,
-        webhook: alert.webhook,
+        queue,
+        webhook,
         ..v1::Alert::default()
     }
 }
 
 /// An alert as a client wants it; the machine checks the rest.
 pub fn stored(alert: v1::Alert, at: At, problems: &mut Problems) -> Alert {
+    let v1::Alert { name, queue, webhook, raised: _, fired: _, last_fire_time: _, waiting: _, revision: _, when } =
+        alert;
     use public::When as Of;
     use stored::When as To;
-    let when = alert.when.map(|when| match when {
+    let when = when.map(|when| match when {
         Of::PackageDied(when) => To::PackageDied(stored::PackageDied { queue: when.queue, kinds: when.kinds }),
         Of::QueueDepth(when) => To::QueueDepth(stored::QueueDepth { queue: when.queue, above: when.above }),
         Of::QueueAge(when) => {
@@ -65,7 +68,7 @@ pub fn stored(alert: v1::Alert, at: At, problems: &mut Problems) -> Alert {
         Of::SubmitRefused(when) => To::SubmitRefused(stored::SubmitRefused { queue: when.queue }),
         Of::NodeAlarm(when) => To::NodeAlarm(stored::NodeAlarm { names: when.names }),
     });
-    Alert { name: alert.name, when, queue: alert.queue, webhook: alert.webhook }
+    Alert { name, when, queue, webhook: webhook }
 }
 
 impl Rpc for v1::CreateAlertRequest {

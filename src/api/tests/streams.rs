@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::api::errors::reason;
-use crate::api::request::coalesce::{Brought, FEW};
+use crate::api::request::coalesce::FEW;
 use crate::api::services::package::{submit, watch};
 use crate::api::services::worker::{HEARD, Live, Writer, serve};
 use crate::dispatch::Message;
@@ -20,10 +20,10 @@ use crate::raft::handle::{ProposeError, Sink};
 use crate::types::limits;
 
 /// What a client sends, and how many messages of it were read.
-fn counted<T>(messages: impl Stream<Item = T> + Send + 'static) -> (Incoming<Brought<T>>, Arc<AtomicUsize>)
+fn counted<T>(messages: impl Stream<Item = T> + Send + 'static) -> (Incoming<T>, Arc<AtomicUsize>)
 where
     T: prost::Message,
-    Brought<T>: Read,
+    T: Read,
 {
     let read = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&read);
@@ -136,9 +136,9 @@ async fn completions_that_arrive_together_are_each_refused_by_their_own_place() 
     assert!(why.contains("completions[0].result"), "{why}");
 }
 
-/// Plain ones are judged by the machine alone; one fault that the API finds, or a schema, sends a request the other way.
+/// The state machine, field validation and a schema each name the position of the package that they reject.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn among_many_each_is_refused_by_its_own_place_on_either_way() {
+async fn among_many_each_is_refused_by_its_own_place() {
     const MANY: usize = FEW + 8;
     let mut node = single().await;
     let small = v1::QueueSettings { max_payload: Some(2), max_result: Some(2), ..Default::default() };

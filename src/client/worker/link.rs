@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
@@ -13,12 +12,11 @@ use tonic::Status;
 use crate::client::doubt::DOUBT;
 use crate::client::nodes::Node;
 use crate::client::{Client, Error, stream};
-use crate::proto::incoming::{Incoming, Pieces, Read};
+use crate::proto::incoming::Incoming;
 use crate::proto::v1::work_request::Request;
 use crate::proto::v1::work_response::Response;
 use crate::proto::v1::{Hello, Ping, Welcome, WorkRequest, WorkResponse};
 use crate::proto::write::Written;
-use crate::proto::{codec, read};
 use crate::types::limits;
 
 const METHOD: &str = "/wharf.v1.WorkerService/Work";
@@ -62,13 +60,6 @@ impl Up {
     /// When even the answer to a ping is late.
     pub fn doubted_at(&self) -> Instant {
         self.heard + DOUBT + if self.busy { DOUBT } else { Duration::from_millis(limits::CLIENT_PING_EVERY_MS) }
-    }
-}
-
-impl Read for WorkResponse {
-    fn read(message: Pieces) -> Result<Self, Status> {
-        let message = message.whole();
-        read::heard(&message).map_or_else(|| Self::decode(message).map_err(codec::malformed), Ok)
     }
 }
 

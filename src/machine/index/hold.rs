@@ -1,11 +1,12 @@
 //! What is computed of sessions: the leases that each holds, and whose turn it is among those with one subscription.
 
+use std::collections::BTreeSet;
+
 use std::sync::Arc;
 
 use super::{Index, Timer, reach, rearm};
 use crate::machine::change::Holder;
 use crate::machine::state::{Package, QueueNo, Session, SessionNo, Slot};
-use crate::machine::tables::Sorted;
 use crate::machine::tables::ordered::Ordered;
 use crate::types::Ticks;
 use crate::types::mutant::{self, Mutant};
@@ -54,9 +55,9 @@ pub struct Class {
     pub key: ClassKey,
     pub sessions: u32,
     /// With credit, and no suspect among what they hold: they may take one.
-    pub clean: Sorted<Place>,
+    pub clean: BTreeSet<Place>,
     /// With credit, and a suspect.
-    pub tainted: Sorted<Place>,
+    pub tainted: BTreeSet<Place>,
 }
 
 impl Class {
@@ -64,7 +65,7 @@ impl Class {
         self.key.1.is_empty() || self.key.1.binary_search_by(|known| (**known).cmp(kind)).is_ok()
     }
 
-    fn places(&mut self, clean: bool) -> &mut Sorted<Place> {
+    fn places(&mut self, clean: bool) -> &mut BTreeSet<Place> {
         if clean { &mut self.clean } else { &mut self.tainted }
     }
 

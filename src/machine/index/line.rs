@@ -1,5 +1,6 @@
 //! What is computed of one queue: its orders, its kinds and its counts.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::ClassNo;
@@ -7,7 +8,6 @@ use crate::machine::state::QueueNo;
 use crate::machine::tables::ids::Ids;
 use crate::machine::tables::ordered::Ordered;
 use crate::machine::tables::ready::Ready;
-use crate::machine::tables::words::Words;
 use crate::machine::view::Profile;
 use crate::types::{State as Phase, Ticks};
 
@@ -47,7 +47,7 @@ pub struct Line {
     /// Every package, in the order of submit.
     pub roll: Ordered,
     pub all: Lane,
-    pub kinds: Words<Kind>,
+    pub kinds: BTreeMap<Arc<str>, Kind>,
     /// Each kind has a lane of its own: so from when there are packages of two kinds until there is none at all.
     pub(super) apart: bool,
     /// What leaves by age, count and bytes, first to go first.
@@ -116,7 +116,7 @@ impl Line {
             // At most one, which was alone until now: to copy all at once costs less than a second lane would have by now.
             self.kinds.values_mut().for_each(|kind| kind.lane = self.all.clone());
         }
-        self.apart = self.kinds.len() > 0;
+        self.apart = !self.kinds.is_empty();
         self.kinds.insert(profile.kind.clone(), Kind { packages: 1, lane: Lane::default(), profile });
     }
 }

@@ -44,11 +44,11 @@ impl Machine {
         });
         let settled = settled.collect();
         // Once for all that a worker has done.
-        while let Some(queue) = self.now.ended_in.pop() {
+        while let Some(queue) = self.now.ended_in.pop_first() {
             self.trim(queue);
             self.now.worked.insert(queue);
         }
-        while let Some(session) = self.now.ended_by.pop() {
+        while let Some(session) = self.now.ended_by.pop_first() {
             self.after_release(session);
         }
         Ok(Reply::Settled(settled))

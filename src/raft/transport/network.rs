@@ -22,7 +22,6 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -31,10 +30,10 @@ use super::commit_notices;
 use super::convert::{self, Malformed};
 use super::lazy_replication::{self, Follower, Spares};
 use super::peers::Peers;
-use crate::proto::incoming::{Incoming, Pieces, Read};
+use crate::proto::incoming::Incoming;
 use crate::proto::internal as pb;
 use crate::proto::internal::peer_client::PeerClient;
-use crate::proto::{codec, outgoing};
+use crate::proto::outgoing;
 use crate::raft::store::snapshots::{self, Blocking, Snapshot};
 use crate::raft::types::{Member, TypeConfig};
 use crate::types::{NodeId, limits};
@@ -398,12 +397,6 @@ impl RaftNetworkV2<TypeConfig> for Client {
     fn backoff(&self) -> Option<Backoff> {
         let steps = [10, 20, 40, 80, 160, 320].into_iter().chain(std::iter::repeat(500));
         Some(Backoff::new(steps.map(Duration::from_millis)))
-    }
-}
-
-impl Read for pb::AppendResponse {
-    fn read(message: Pieces) -> Result<Self, Status> {
-        Self::decode(message).map_err(codec::malformed)
     }
 }
 

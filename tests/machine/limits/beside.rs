@@ -1,6 +1,5 @@
 //! Limits of what stands beside the queues: routes, topologies, attributes.
 
-use tokio::time::Instant;
 use wharf::machine::Meta;
 use wharf::machine::command::{Alert, Batch, Command};
 use wharf::proto::internal::alert::{PackageDied, When};

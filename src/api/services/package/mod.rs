@@ -2,9 +2,9 @@
 
 mod explain;
 mod history;
-mod list;
+pub mod list;
 pub mod submit;
-mod watch;
+pub mod watch;
 
 use tokio::time::{Duration, Instant, sleep};
 use tonic::{Code, Request, Response, Status, Streaming};

@@ -20,11 +20,11 @@ use crate::api::admission::validate::{At, Problems};
 use crate::api::answers::Results;
 use crate::api::errors::{self, Refusal};
 use crate::api::request::authorize::Action;
-use crate::api::request::coalesce::{Brought, FEW, Inbound, Joinable, Share};
+use crate::api::request::coalesce::{FEW, Inbound, Joinable, Share};
 use crate::api::request::context::Call;
 use crate::api::request::forward::Rpc;
 use crate::api::request::oversize::is_oversize;
-use crate::api::{BoxStream, Core, convert, plain};
+use crate::api::{BoxStream, Core, convert};
 use crate::env::Env;
 use crate::machine::command::{Command, Op, Submit, Submitted};
 use crate::machine::{Outcome, Reject, Reply};
@@ -197,7 +197,7 @@ impl Iterator for Answers {
 /// Serves a submit stream on the leader.
 pub fn serve(
     core: Arc<Core>,
-    inbound: Incoming<Brought<v1::SubmitStreamRequest>>,
+    inbound: Incoming<v1::SubmitStreamRequest>,
 ) -> Response<BoxStream<v1::SubmitStreamResponse>> {
     const BOUND: usize = limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM;
     // Each answer has a place or more; one more for the last word.
@@ -221,20 +221,7 @@ async fn read(core: Arc<Core>, mut inbound: Inbound<v1::SubmitStreamRequest>, pe
             }
             next = inbound.next() => next,
         };
-        // Payloads are held against schemas on the other way.
-        if let Ok(Some(Brought::Many(message))) = &next
-            && core.raft.knows_rows()
-            && !core.raft.knows_schemas()
-            && let Some(plain::Submit { seq, command, results }) = plain::Submit::of(message)
-        {
-            drop(next);
-            let Ok(place) = places.clone().acquire_many_owned(command.packages as u32).await else { return };
-            let waiting = Waiting { requests: vec![Asked { seq, results, proposed: command.packages }], place };
-            core.raft.ready_for_stream().await;
-            core.raft.send_rows(Lane::Submit, command, pending.responder(&mut token, waiting));
-            continue;
-        }
-        let request = match Brought::whole_of(next) {
+        let request = match next {
             Ok(Some(request)) => request,
             Err(status) if is_oversize(&status) => break Some(Refusal::Oversize),
             // A client that broke and one that has said all are the same: what was read is answered.

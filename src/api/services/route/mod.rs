@@ -33,19 +33,20 @@ unary_service! {
 
 /// A route for a reader.
 pub fn shown(route: Route) -> v1::Route {
+    let Route { name, queue, kinds, labels, priority, ttl_ms, alternate, pattern } = route;
     v1::Route {
-        name: route.name,
-        pattern: route.pattern.map(|pattern| match pattern {
+        name,
+        pattern: pattern.map(|pattern| match pattern {
             Stored::Exact(text) => Pattern::Exact(text),
             Stored::Glob(text) => Pattern::Glob(text),
             Stored::Regex(text) => Pattern::Regex(text),
         }),
-        queue: route.queue,
-        kinds: route.kinds,
-        labels: route.labels,
-        priority: route.priority,
-        ttl: route.ttl_ms.map(convert::duration),
-        alternate: route.alternate,
+        queue,
+        kinds,
+        labels,
+        priority,
+        ttl: ttl_ms.map(convert::duration),
+        alternate,
         revision: 0,
     }
 }

@@ -25,11 +25,11 @@ use super::package::submit::placed;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::{self, Refusal};
 use crate::api::request::authorize::{Action, authorize};
-use crate::api::request::coalesce::{Brought, Inbound};
+use crate::api::request::coalesce::Inbound;
 use crate::api::request::context::Call;
 use crate::api::request::forward::Route;
 use crate::api::request::oversize::is_oversize;
-use crate::api::{Api, BoxStream, Core, answers, convert, deliver, plain};
+use crate::api::{Api, BoxStream, Core, answers, convert, deliver};
 use crate::dispatch::{self, Attachment, End, Message, Settled, Stream, Taken};
 use crate::machine::command::{Command, Op, OpenSession};
 use crate::machine::effect::{Verdict, VerdictKind};
@@ -126,7 +126,7 @@ struct Owed {
 
 pub(crate) async fn serve(
     core: Arc<Core>,
-    mut inbound: Incoming<Brought<v1::WorkRequest>>,
+    mut inbound: Incoming<v1::WorkRequest>,
     opened: oneshot::Sender<Result<Arc<Live>, Status>>,
 ) {
     let hello = match first(&mut inbound).await {
@@ -159,9 +159,9 @@ pub(crate) async fn serve(
 }
 
 /// The Hello, which must come first and soon.
-async fn first(inbound: &mut Incoming<Brought<v1::WorkRequest>>) -> Result<OpenSession, Refusal> {
+async fn first(inbound: &mut Incoming<v1::WorkRequest>) -> Result<OpenSession, Refusal> {
     let until = Instant::now() + Duration::from_millis(limits::WORKER_SILENCE_MS);
-    let request = match timeout_at(until, inbound.message()).await.map(Brought::whole_of) {
+    let request = match timeout_at(until, inbound.message()).await {
         Err(_) => return Err(Refusal::Silent),
         Ok(Err(status)) if is_oversize(&status) => return Err(Refusal::Oversize),
         Ok(Ok(Some(request))) => request,
@@ -264,14 +264,7 @@ async fn work(
             next = inbound.next() => next,
         };
         stream.heard();
-        if let Ok(Some(Brought::Many(message))) = &next
-            && core.raft.knows_rows()
-            && let Some(done) = plain::Done::of(message)
-        {
-            reader.take_plain(done).await;
-            continue;
-        }
-        match Brought::whole_of(next) {
+        match next {
             Ok(Some(request)) => {
                 let others = inbound.joining(&request, reader.room());
                 reader.take(request, others).await?;

@@ -10,7 +10,7 @@ use super::{HEARD, Live, Owed, PLACES, bad};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 use crate::api::request::coalesce::{FEW, Joinable, Share};
-use crate::api::{Core, answers, plain};
+use crate::api::{Core, answers};
 use crate::dispatch::{self, Message, Settled};
 use crate::machine::Reject;
 use crate::machine::command::{Command, Complete, DrainSession, Extend, Fail, Heard, Op, Release, SetCredit};
@@ -77,16 +77,6 @@ impl<'a> Reader<'a> {
             }
             Some(Asked::Hello(_)) => Err(bad("hello", "must come once: open another stream to say it again")),
             None => Err(bad("request", "is empty or of a later version")),
-        }
-    }
-
-    pub async fn take_plain(&mut self, done: plain::Done<'_>) {
-        self.hear(done.received_fence).await;
-        let command = done.command(self.live.stream.speaker());
-        let owed = Owed { indexes: (0..command.packages).collect(), settled: done.settled, joined: 0 };
-        if let Some(responder) = self.owe(owed).await {
-            self.core.raft.ready(Lane::Settle).await;
-            self.core.raft.send_rows(Lane::Settle, command, responder);
         }
     }
 
