@@ -16,8 +16,8 @@ use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use tokio::time::Instant;
 use wharf::client::{NewPackage, NodeStatus};
-use wharf::testkit::proxy::Direction;
-use wharf::testkit::{wait, workload};
+use wharf_testkit::proxy::Direction;
+use wharf_testkit::{wait, workload};
 
 use self::harness::{SOON, Scene};
 use self::scenarios::failover::{self, Followers, Via};

@@ -1,39 +1,16 @@
-//! Wharf: a coordinator cluster for work. `docs/ARCHITECTURE.md` is the map, with its reasons.
+//! Wharf is a Raft-replicated job queue. This package builds the `wharf` binary and re-exports the workspace's crates.
+//!
+//! An application that only submits or works packages should depend on `wharf-client`, which is [`client`] here and
+//! compiles without the server.
 
-/// HTTP for operators: health, metrics, statistics.
-pub mod admin;
-/// Where the program's memory comes from.
-pub mod allocator;
-/// gRPC services: authorize, validate, convert, call.
-pub mod api;
-/// The command line.
-pub mod cli;
-/// The SDK: `Client` and `Worker`.
-pub mod client;
-/// One node's configuration, read once.
-pub mod config;
-/// The leader's live worker streams.
-pub mod dispatch;
-/// The wall clock, sockets and randomness, injected.
-pub mod env;
-/// What became of packages, kept for people to look up.
-pub mod history;
-/// The truth: a pure state machine.
-pub mod machine;
-/// One node, put together.
-pub mod node;
-/// What the leader does for alerts: webhooks and reports.
-pub mod notify;
-/// Generated messages and services.
-pub mod proto;
-/// openraft's adapter.
-pub mod raft;
-/// The log, snapshots and identity, on an injected disk.
-pub mod storage;
-/// Names of fields and metrics; log set-up.
-pub mod telemetry;
-/// For tests: proxies, histories, checkers, process clusters.
+pub use wharf_base::{env, proto, types};
+pub use wharf_cli as cli;
+pub use wharf_client as client;
+#[doc(hidden)]
+pub use wharf_server::{admin, api, dispatch, history, notify, raft, telemetry};
+pub use wharf_server::{config, node};
 #[cfg(feature = "testkit")]
-pub mod testkit;
-/// Ids, times, names, limits.
-pub mod types;
+#[doc(hidden)]
+pub use wharf_testkit as testkit;
+#[doc(hidden)]
+pub use {wharf_cli::allocator, wharf_machine as machine, wharf_storage as storage};

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::process::Command;
 use wharf::cli::local::Process;
 use wharf::client::{NewPackage, QueueSettings, State};
-use wharf::testkit::{skip, wait};
+use wharf_testkit::{skip, wait};
 
 use self::harness::{QUEUE, SOON, Scene, binary, duration};
 

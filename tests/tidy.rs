@@ -1,47 +1,36 @@
-//! The house rules that a program can check: who imports whom, the purity of the machine, file
+//! The project rules that a program can check: who imports whom, the purity of the machine, file
 //! sizes, leftovers, and that every command has its script.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What each module may use of the others. A new edge is a design change: its own commit, with why.
+/// What each module of `wharf-server` may use of the others. The compiler enforces the layers between crates.
 const IMPORTS: &[(&str, &[&str])] = &[
-    ("allocator", &["types"]),
-    ("types", &[]),
-    ("proto", &["types"]),
-    ("env", &["types"]),
-    ("config", &["types"]),
-    ("telemetry", &["types"]),
-    ("machine", &["types", "proto"]),
-    ("storage", &["types", "proto", "env"]),
-    ("raft", &["types", "proto", "env", "machine", "storage"]),
-    ("dispatch", &["types", "env", "machine", "raft"]),
-    ("history", &["types", "env", "machine", "storage", "raft"]),
-    ("api", &["types", "proto", "env", "machine", "raft", "dispatch", "history"]),
-    ("notify", &["types", "proto", "env", "machine", "raft", "dispatch"]),
-    ("admin", &["types", "env", "machine", "raft", "history", "notify", "telemetry"]),
-    ("client", &["types", "proto", "env"]),
-    (
-        "node",
-        &[
-            "types",
-            "env",
-            "machine",
-            "storage",
-            "raft",
-            "dispatch",
-            "history",
-            "api",
-            "admin",
-            "notify",
-            "config",
-            "telemetry",
-            "proto",
-        ],
-    ),
-    ("cli", &["types", "env", "client", "node", "config", "telemetry", "storage", "proto", "allocator"]),
-    ("testkit", &["types", "env", "client", "config", "proto", "storage", "cli", "raft", "node"]),
+    ("config", &[]),
+    ("telemetry", &[]),
+    ("raft", &[]),
+    ("dispatch", &["raft"]),
+    ("history", &["raft"]),
+    ("api", &["raft", "dispatch", "history"]),
+    ("notify", &["raft", "dispatch"]),
+    ("admin", &["raft", "history", "notify", "telemetry"]),
+    ("node", &["raft", "dispatch", "history", "api", "admin", "notify", "config", "telemetry"]),
+];
+
+/// What `wharf-client` must not depend on, directly or not.
+const NOT_IN_THE_CLIENT: &[&str] = &[
+    "wharf-machine",
+    "wharf-storage",
+    "wharf-server",
+    "wharf-cli",
+    "openraft",
+    "sled",
+    "axum",
+    "clap",
+    "mimalloc",
+    "memmap2",
+    "rustix",
 ];
 
 /// Lines past which a file is surely two things.
@@ -146,7 +135,9 @@ struct Source {
 impl Source {
     fn is_test(&self) -> bool {
         let path = relative(&self.path);
-        path.starts_with("tests/") || path.contains("/tests/") || path.ends_with("tests.rs")
+        (path.starts_with("tests/") && !path.starts_with("tests/testkit/"))
+            || path.contains("/tests/")
+            || path.ends_with("tests.rs")
     }
 
     /// What of it is tests.
@@ -181,9 +172,33 @@ fn sources(below: &str) -> Vec<Source> {
     found
 }
 
+/// The text without comments and inline test modules. Lines keep their numbers.
 fn code_of(text: &str) -> String {
-    let body = text.split("#[cfg(test)]\nmod ").next().unwrap_or(text);
-    body.lines().map(|line| line.split("//").next().unwrap_or("")).collect::<Vec<_>>().join("\n")
+    let (mut previous, mut in_tests) = ("", false);
+    let lines = text.lines().map(|line| {
+        in_tests |= previous == "#[cfg(test)]" && line.starts_with("mod ") && line.ends_with('{');
+        let code = if in_tests { "" } else { line.split("//").next().unwrap_or("") };
+        // rustfmt puts the closing brace of a top-level item in the first column.
+        in_tests &= line != "}";
+        previous = line;
+        code
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn code_after_a_test_module_is_checked() {
+    let code = code_of("#[cfg(test)]\nmod tests;\nfirst\n#[cfg(test)]\nmod more {\n    hidden\n}\nlast // comment");
+    assert_eq!(
+        code.lines().collect::<Vec<_>>(),
+        ["#[cfg(test)]", "mod tests;", "first", "#[cfg(test)]", "", "", "", "last "]
+    );
+    assert!(sources("src/machine").iter().any(|source| source.code.contains("pub fn apply(&mut self, meta: Meta")));
+}
+
+/// The product's sources and the test kit.
+fn libraries() -> impl Iterator<Item = Source> {
+    sources("src").into_iter().chain(sources("tests/testkit"))
 }
 
 fn relative(path: &Path) -> String {
@@ -227,10 +242,10 @@ fn crate_imports(code: &str) -> Vec<String> {
 fn modules_import_only_what_the_table_allows() {
     let table: BTreeMap<_, _> = IMPORTS.iter().copied().collect();
     let mut problems = Vec::new();
-    for source in sources("src") {
+    for source in sources("src/server") {
         let path = relative(&source.path);
-        let module = path.trim_start_matches("src/").split(['/', '.']).next().unwrap_or_default().to_owned();
-        if module == "lib" || module == "main" || source.is_test() {
+        let module = path.trim_start_matches("src/server/").split(['/', '.']).next().unwrap_or_default().to_owned();
+        if module == "lib" || source.is_test() {
             continue;
         }
         let Some(allowed) = table.get(module.as_str()) else {
@@ -248,9 +263,22 @@ fn modules_import_only_what_the_table_allows() {
 }
 
 #[test]
+fn the_client_depends_on_no_server_crate() {
+    let mut cargo = std::process::Command::new(env!("CARGO"));
+    cargo.args(["tree", "--offline", "--package=wharf-client", "--edges=normal", "--prefix=none"]).current_dir(root());
+    let output = cargo.output().expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8_lossy(&output.stdout);
+    let crates: BTreeSet<&str> = tree.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert!(crates.contains("tonic"), "{tree}");
+    let found = NOT_IN_THE_CLIENT.iter().filter(|name| crates.contains(*name));
+    report(found.map(|name| format!("wharf-client depends on {name}")).collect());
+}
+
+#[test]
 fn the_machine_is_pure() {
     let mut problems = Vec::new();
-    for source in sources("src/machine") {
+    for source in sources("src/machine").into_iter().filter(|source| !source.is_test()) {
         for (number, line) in source.code.lines().enumerate() {
             for word in IMPURE.iter().filter(|word| line.contains(*word)) {
                 problems.push(format!("{}:{}: `{word}` in the machine", relative(&source.path), number + 1));
@@ -261,12 +289,12 @@ fn the_machine_is_pure() {
 }
 
 #[test]
-fn only_raft_and_storage_name_openraft() {
+fn only_raft_names_openraft() {
     let mut problems = Vec::new();
     for source in sources("src") {
         let path = relative(&source.path);
         // Telemetry names its logs.
-        let allowed = path.starts_with("src/raft/") || path.starts_with("src/storage/") || path == "src/telemetry.rs";
+        let allowed = path.starts_with("src/server/raft/") || path == "src/server/telemetry.rs";
         if !allowed && source.code.contains("openraft::") {
             problems.push(format!("{path} names openraft"));
         }
@@ -289,14 +317,16 @@ fn files_are_of_one_thing() {
 #[test]
 fn folders_open_with_their_purpose() {
     let mut problems = Vec::new();
-    for source in sources("src") {
+    for source in libraries() {
         if !source.text.starts_with("//!") {
             problems.push(format!("{} does not open with what it is", relative(&source.path)));
         }
-        let top =
-            source.path.ends_with("mod.rs") && source.path.components().count() == root().components().count() + 3;
-        let purpose_only = ["src/proto/mod.rs", "src/testkit/mod.rs", "src/cli/mod.rs"];
-        if top && !purpose_only.contains(&relative(&source.path).as_str()) && !source.text.contains("Invariants") {
+        let path = relative(&source.path);
+        let top = matches!(
+            path.split('/').collect::<Vec<_>>()[..],
+            ["src", _, "lib.rs"] | ["src", "server", _, "mod.rs"] | ["src", "base", "types" | "env", "mod.rs"]
+        );
+        if top && !source.text.contains("Invariants") {
             problems.push(format!("{} names no invariants", relative(&source.path)));
         }
     }
@@ -340,7 +370,7 @@ fn a_worker_and_a_client_in_python_are_150_lines_of_code() {
 #[test]
 fn every_channel_is_bounded() {
     let mut problems = Vec::new();
-    for source in sources("src") {
+    for source in libraries() {
         for word in ["unbounded_channel", "UnboundedSender", "unbounded()", "mpsc::channel()"] {
             if source.code.contains(word) {
                 problems.push(format!("{}: `{word}`", relative(&source.path)));
@@ -352,7 +382,7 @@ fn every_channel_is_bounded() {
 
 #[test]
 fn every_limit_is_hit_by_a_test() {
-    let limits = fs::read_to_string(root().join("src/types/limits.rs")).expect("the limits are there");
+    let limits = fs::read_to_string(root().join("src/base/types/limits.rs")).expect("the limits are there");
     let name = |line: &str| Some(line.strip_prefix("pub const ")?.split(':').next()?.to_owned());
     let names: Vec<_> = limits.lines().filter_map(name).collect();
     assert!(names.len() > 100, "the list of limits was not understood");
@@ -395,7 +425,7 @@ fn every_command_has_its_script() {
 fn every_pattern_has_its_tests() {
     let page = fs::read_to_string(root().join("docs/TESTING.md")).expect("the page is there");
     let (_, rows) = page.split_once("| pattern |").expect("the page has the table");
-    let folders = ["tests/machine/scripts", "tests/it", "src/testkit"];
+    let folders = ["tests/machine/scripts", "tests/it", "tests/testkit"];
     let mut missing = Vec::new();
     for row in rows.lines().skip(2).take_while(|row| !row.is_empty()) {
         for (folder, cell) in folders.iter().zip(row.split('|').skip(2)) {
@@ -410,7 +440,7 @@ fn every_pattern_has_its_tests() {
 
 #[test]
 fn every_config_key_is_in_the_example() {
-    let source = fs::read_to_string(root().join("src/config.rs")).expect("the configuration is there");
+    let source = fs::read_to_string(root().join("src/server/config.rs")).expect("the configuration is there");
     let list = source.split("pub const KEYS: &[&str] = &[").nth(1).and_then(|rest| rest.split("];").next());
     let keys: Vec<_> = list.expect("the list of keys").split('"').skip(1).step_by(2).collect();
     assert!(keys.len() > 10, "the list of keys was not understood");

@@ -2,13 +2,13 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
+use wharf_client::{self as client, Client};
 
 use super::args::{self, Output};
 use super::exit::{Exit, Failure};
 use super::output::{self, Row};
 use super::resource;
 use super::rule::{Above, On, Rule};
-use crate::client::{self, Client};
 
 /// Alerts: rules that tell what happens by a package in a queue, or by calling a webhook.
 #[derive(Args, Debug)]

@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::Context;
 use bytesize::ByteSize;
 use clap::{Args, ValueEnum};
+use wharf_base::types::{QueueName, limits};
+use wharf_client::{Client, Error, State};
 
 use super::exit::{Exit, Failure};
 use super::output::Format;
-use crate::client::{Client, Error, State};
-use crate::types::{QueueName, limits};
 
 /// Where the cluster is.
 #[derive(Args, Clone, Debug)]

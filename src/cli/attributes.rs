@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
+use wharf_client::{self as client, Client};
 
 use super::args::{self, Output};
 use super::exit::Exit;
 use super::output::{self, Format, Row};
 use super::rows;
-use crate::client::{self, Client};
 
 /// Small replicated values beside the queues: set, get, query, watch.
 #[derive(Args, Debug)]

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
+use wharf_client::{self as client, Client};
 
 use super::args::{self, Output};
 use super::content::{self, Content};
 use super::exit::{Exit, Failure};
 use super::{output, packages, submit};
-use crate::client::{self, Client};
 
 /// Submit a package and write its result; exit 0 if it was completed, 1 if it ended otherwise.
 #[derive(Args, Debug)]

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use wharf_client::{self as client, Client, NodeStatus, StateHash};
 
 use super::args::{Output, Target};
 use super::exit::{Exit, Failure};
 use super::output::{Format, Row};
 use super::{members, output, rows, settings, work};
-use crate::client::{self, Client, NodeStatus, StateHash};
 
 /// Look at and steer the cluster.
 #[derive(Args, Debug)]

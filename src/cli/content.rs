@@ -8,10 +8,10 @@ use base64::Engine as _;
 use clap::Args;
 use serde::Deserialize;
 use serde_json::Value;
+use wharf_base::proto::v1::new_package::{Expiry, Schedule};
+use wharf_client::NewPackage;
 
 use super::args;
-use crate::client::NewPackage;
-use crate::proto::v1::new_package::{Expiry, Schedule};
 
 /// What `submit` and `publish` say of a package, beside its payload.
 #[derive(Args, Debug)]

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
+use wharf_base::env::Env;
 
 use super::exit::{Exit, Failure};
 use super::local::{self, Cluster, Options};
 use super::output;
-use crate::env::Env;
 
 /// How long the nodes may take to form a cluster.
 const READY_WITHIN: Duration = Duration::from_secs(30);

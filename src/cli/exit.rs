@@ -3,8 +3,7 @@
 use std::process::ExitCode;
 
 use tonic::Code;
-
-use crate::client;
+use wharf_client as client;
 
 /// The SDK's reason when no connection could be made.
 const UNREACHABLE: &str = "UNREACHABLE";
@@ -67,7 +66,7 @@ pub fn next(error: &anyhow::Error) -> Option<String> {
         Exit::Unreachable => Some("wharf dev, or name a running cluster with --addr host:port (WHARF_ADDR)".into()),
         Exit::TryAgain => Some("wharf cluster status, then the same command again: it is safe".into()),
         // A manifest can be wrong, too.
-        Exit::BadConfig if error.chain().any(|cause| cause.is::<crate::config::Error>()) => {
+        Exit::BadConfig if error.chain().any(|cause| cause.is::<wharf_server::config::Error>()) => {
             Some("wharf config check --config FILE".into())
         }
         _ => None,
@@ -78,7 +77,7 @@ fn of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
     if let Some(failure) = cause.downcast_ref::<Failure>() {
         return Some(failure.exit);
     }
-    if cause.is::<crate::config::Error>() {
+    if cause.is::<wharf_server::config::Error>() {
         return Some(Exit::BadConfig);
     }
     if let Some(error) = cause.downcast_ref::<client::Error>() {
@@ -133,14 +132,14 @@ mod tests {
         let error = anyhow::Error::new(Failure::new(Exit::NotReady, "differ").next("wharf check")).context("check");
         assert_eq!(of(&error), Exit::NotReady);
         assert_eq!(next(&error).as_deref(), Some("wharf check"));
-        let config = crate::config::Error { problems: vec![] };
+        let config = wharf_server::config::Error { problems: vec![] };
         assert_eq!(of(&config.into()), Exit::BadConfig);
         assert_eq!(of(&anyhow::anyhow!("else")), Exit::Failed);
     }
 
     #[test]
     fn who_checks_configurations_is_named_for_configurations_alone() {
-        let config = crate::config::Error { problems: vec![] };
+        let config = wharf_server::config::Error { problems: vec![] };
         assert!(next(&config.into()).is_some_and(|next| next.contains("config check")));
         let manifest = Failure::new(Exit::BadConfig, "exchange.toml: unknown field");
         assert_eq!(next(&manifest.into()), None);

@@ -2,12 +2,12 @@
 
 use clap::Args;
 use serde::Serialize;
+use wharf_client::Client;
 
 use super::args::{self, Output};
 use super::exit::Exit;
 use super::output::{self, Format};
 use super::rows;
-use crate::client::Client;
 
 /// Tell why a package is not being worked on, and what would change it.
 #[derive(Args, Debug)]

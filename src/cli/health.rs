@@ -5,12 +5,12 @@ use std::time::Duration;
 use clap::Args;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
+use wharf_base::env::Env;
+use wharf_base::types::limits::MAX_HEALTH_ANSWER_BYTES;
 
 use super::args::{addr, duration};
 use super::exit::{Exit, Failure};
 use super::output;
-use crate::env::Env;
-use crate::types::limits::MAX_HEALTH_ANSWER_BYTES;
 
 /// How long an answer may take.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -91,7 +91,7 @@ pub(super) async fn get(addr: &str, path: &str, most_bytes: u64) -> std::io::Res
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::exit;
+    use crate::exit;
 
     /// What the verb makes of an answer.
     async fn of(answer: Vec<u8>, wait: Duration) -> Result<Exit, Exit> {

@@ -1,13 +1,13 @@
 //! `wharf history`.
 
 use clap::Args;
+use wharf_base::env::Env;
+use wharf_client::{Client, History, HistoryGap, HistoryQuery};
 
 use super::args::{self, Output, Target};
 use super::exit::Exit;
 use super::output::{self, Format};
 use super::rows;
-use crate::client::{Client, History, HistoryGap, HistoryQuery};
-use crate::env::Env;
 
 /// Show what a node remembers of finished packages, newest first.
 #[derive(Args, Debug)]
@@ -88,7 +88,7 @@ impl HistoryVerb {
         let mut entries = Vec::new();
         let last = loop {
             let left = if self.limit == 0 { usize::MAX } else { self.limit - entries.len() };
-            query.page_size = left.min(crate::types::limits::HISTORY_PAGE) as u32;
+            query.page_size = left.min(wharf_base::types::limits::HISTORY_PAGE) as u32;
             let page = client.list_history(query.clone()).await?;
             let more = !page.next_page_token.is_empty();
             query.page_token.clone_from(&page.next_page_token);

@@ -1,13 +1,13 @@
 //! `wharf list`.
 
 use clap::Args;
+use wharf_base::types::limits;
+use wharf_client::Client;
 
 use super::args::{self, AnyState, Output};
 use super::exit::Exit;
 use super::output::Format;
 use super::{output, rows};
-use crate::client::Client;
-use crate::types::limits;
 
 /// List packages of a queue in the order of their submit, without payloads.
 #[derive(Args, Debug)]

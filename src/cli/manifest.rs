@@ -8,15 +8,15 @@ use std::time::Duration;
 use anyhow::Context;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
+use wharf_client::{
+    Alert as ClientAlert, BackoffSettings, DeclaredQueue, History, Names, Pattern, QueueSettings, Route as ClientRoute,
+    Topology,
+};
 
 use super::args;
 use super::exit::{Exit, Failure};
 use super::output;
 use super::rule::Rule;
-use crate::client::{
-    Alert as ClientAlert, BackoffSettings, DeclaredQueue, History, Names, Pattern, QueueSettings, Route as ClientRoute,
-    Topology,
-};
 
 /// A manifest as it stands in its file.
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -350,8 +350,9 @@ impl From<ClientRoute> for Route {
 
 #[cfg(test)]
 mod tests {
+    use wharf_client::alert::{QueueAge, When};
+
     use super::*;
-    use crate::client::alert::{QueueAge, When};
 
     const EXCHANGE: &str = r#"
 [queue]

@@ -10,11 +10,11 @@ use clap::Args;
 use indicatif::ProgressBar;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
+use wharf_client::{self as client, Client, Error};
 
 use super::args::Output;
 use super::exit::{Exit, Failure};
 use super::output::{self, Row};
-use crate::client::{self, Client, Error};
 
 /// How often a learner's progress is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -392,7 +392,7 @@ async fn watch_lag(client: &Client, node: u64, until: Instant, bar: &ProgressBar
 }
 
 /// Well below what a promotion takes.
-const CAUGHT_UP: u64 = crate::types::limits::CAUGHT_UP_ENTRIES / 2;
+const CAUGHT_UP: u64 = wharf_base::types::limits::CAUGHT_UP_ENTRIES / 2;
 
 fn tell_voters(nodes: &[u64], changed: bool) {
     let verb = if nodes.len() == 1 { "votes" } else { "vote" };

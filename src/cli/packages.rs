@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use wharf_client::{self as client, Client, State};
 
 use super::args::{self, Output};
 use super::consent::{self, Consent};
 use super::exit::{self, Exit, Failure};
 use super::output::Format;
 use super::{output, rows};
-use crate::client::{self, Client, State};
 
 /// Names one package.
 #[derive(Args, Debug)]

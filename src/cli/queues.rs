@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand, ValueEnum};
+use wharf_client::{self as client, BackoffSettings, Client, Names, QueueSettings};
 
 use super::args::{self, Output};
 use super::consent::{self, Consent};
 use super::exit::{Exit, Failure};
 use super::resource;
 use super::{output, packages, rows};
-use crate::client::{self, BackoffSettings, Client, Names, QueueSettings};
 
 /// Create, look at and steer queues.
 #[derive(Args, Debug)]

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use wharf_client::{self as client, Client, Pattern};
 
 use super::args::{self, Output};
 use super::content::{self, Content};
 use super::exit::{self, Exit, Failure};
 use super::output::{self, Row};
 use super::resource;
-use crate::client::{self, Client, Pattern};
 
 /// Routes: which queues get what is published under which subjects.
 #[derive(Args, Debug)]

@@ -7,14 +7,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base64::Engine as _;
+pub use history::Ended;
+pub use queue::Queue;
 use serde::Serialize;
+use wharf_client::{self as client, Cause, NodeStatus, State, WorkerStatus};
 
 use super::args;
 use super::output::{self, Row};
-use crate::client::{self, Cause, NodeStatus, State, WorkerStatus};
-
-pub use history::Ended;
-pub use queue::Queue;
 
 /// A package.
 #[derive(Serialize)]

@@ -2,11 +2,11 @@
 
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
+use wharf_client::Alert;
+use wharf_client::alert::{NodeAlarm, PackageDied, QueueAge, QueueDepth, SubmitRefused, When, WorkerLost};
 
 use super::args;
 use super::manifest::Span;
-use crate::client::Alert;
-use crate::client::alert::{NodeAlarm, PackageDied, QueueAge, QueueDepth, SubmitRefused, When, WorkerLost};
 
 /// What an alert waits for, and where it tells it.
 #[derive(Args, Clone, Debug, Default, Deserialize, Serialize)]

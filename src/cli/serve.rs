@@ -4,17 +4,17 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
 use figment::value::Value;
+use wharf_client::Client;
+use wharf_server::config::{Config, Flags};
+use wharf_storage::Identity;
+use wharf_storage::disk::RealDisk;
 
 use super::args::Output;
 use super::exit::{Exit, Failure};
 use super::manifest::Manifest;
 use super::output::Format;
 use super::{output, topology};
-use crate::client::Client;
-use crate::config::{Config, Flags};
-use crate::storage::Identity;
-use crate::storage::disk::RealDisk;
-use crate::{node, telemetry};
+use wharf_server::{node, telemetry};
 
 /// Run one node of a cluster.
 #[derive(Args, Debug)]
@@ -123,7 +123,7 @@ enum LogFormat {
 impl Serve {
     pub async fn run(self) -> anyhow::Result<Exit> {
         let config = self.node.load()?;
-        let level = telemetry::init(&config.log.level, config.log.format == crate::config::LogFormat::Json)?;
+        let level = telemetry::init(&config.log.level, config.log.format == wharf_server::config::LogFormat::Json)?;
         match self.bootstrap.as_deref().map(Manifest::read).transpose() {
             Ok(None) => {}
             Ok(Some(manifest)) => {
@@ -184,7 +184,7 @@ impl ConfigVerb {
 }
 
 impl NodeFlags {
-    fn load(&self) -> Result<Config, crate::config::Error> {
+    fn load(&self) -> Result<Config, wharf_server::config::Error> {
         Config::load(self.config.as_deref(), self.clone().flags())
     }
 

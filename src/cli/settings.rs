@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
+use wharf_client::{Client, ClusterSettings};
 
 use super::args::{self, Output};
 use super::exit::Exit;
 use super::output::{self, Row};
-use crate::client::{Client, ClusterSettings};
 
 /// Change settings of the whole cluster; what is not named stays. Prints all of them.
 #[derive(Args, Debug)]

@@ -11,14 +11,14 @@ use indicatif::ProgressBar;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use wharf_base::types::limits;
+use wharf_client::{self as client, Client, Ticket};
 
 use super::args::{self, Output};
 use super::content::{self, Content};
 use super::exit::{self, Exit, Failure};
 use super::output::Format;
 use super::{output, packages, rows, work};
-use crate::client::{self, Client, Ticket};
-use crate::types::limits;
 
 /// How many refusals of a pipeline are told one by one.
 const REFUSALS_TOLD: u64 = 5;

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
+use wharf_client::{Client, Heard, Package, Pattern};
 
 use super::args::{self, Output};
 use super::exit::Exit;
 use super::output::{self, Format};
 use super::rows;
-use crate::client::{Client, Heard, Package, Pattern};
 
 /// Listen to what is published, until Ctrl-C. Goes on by itself over failures of nodes.
 #[derive(Args, Debug)]

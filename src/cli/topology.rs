@@ -7,14 +7,16 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Map, Value};
+use wharf_base::types::QueueName;
+use wharf_client::{
+    self as client, ApplyOptions, Client, DeclaredQueue, Difference, DifferenceOf, QueueSettings, Topology,
+};
 
 use super::args::Output;
 use super::exit::{Exit, Failure};
 use super::manifest::{self, Manifest};
 use super::output::{self, Format};
 use super::rule::Rule;
-use crate::client::{self, ApplyOptions, Client, DeclaredQueue, Difference, DifferenceOf, QueueSettings, Topology};
-use crate::types::QueueName;
 
 /// Make queues, routes and alerts as a file declares them, in one step or not at all.
 #[derive(Args, Debug)]

@@ -2,12 +2,12 @@
 
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
+use wharf_client::{self as client, Client, State, Watch};
 
 use super::args::{self, AnyState, Output};
 use super::exit::{Exit, Failure};
 use super::output::{self, Format};
 use super::rows;
-use crate::client::{self, Client, State, Watch};
 
 /// Tell what happens to packages, until Ctrl-C. Goes on by itself over failures of nodes.
 #[derive(Args, Debug)]

@@ -1,10 +1,13 @@
 //! Calls about alerts.
 
+use wharf_base::proto::v1::{
+    CreateAlertRequest, DeleteAlertRequest, GetAlertRequest, ListAlertsRequest, TestAlertRequest,
+};
+
 use super::call::{Repeat, gone, pages};
 use super::packages::malformed;
 use super::queues::unless_conditional;
 use super::{Alert, Client, Error};
-use crate::proto::v1::{CreateAlertRequest, DeleteAlertRequest, GetAlertRequest, ListAlertsRequest, TestAlertRequest};
 
 impl Client {
     /// Creates an alert. The same name with the same content answers as the first time.

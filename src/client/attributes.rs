@@ -2,25 +2,19 @@
 
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
+use wharf_base::proto::v1::attribute_service_client::AttributeServiceClient;
+use wharf_base::proto::v1::watch_attributes_response::Update;
+use wharf_base::proto::v1::{
+    DeleteAttributeRequest, GetAttributeRequest, ListAttributesRequest, SetAttributeRequest, WatchAttributesRequest,
+    WatchAttributesResponse,
+};
+use wharf_base::types::limits;
 
 use super::call::{Repeat, gone, pages};
 use super::follow::{Feed, Follow};
 use super::packages::malformed;
 use super::queues::unless_conditional;
 use super::{Attribute, AttributeEvent, Client, Error};
-use crate::proto::v1::attribute_service_client::AttributeServiceClient;
-use crate::proto::v1::watch_attributes_response::Update;
-use crate::proto::v1::{
-    DeleteAttributeRequest, GetAttributeRequest, ListAttributesRequest, SetAttributeRequest, WatchAttributesRequest,
-    WatchAttributesResponse,
-};
-use crate::types::limits;
-
-impl Attribute {
-    pub fn new(name: impl Into<String>, value: impl Into<bytes::Bytes>) -> Self {
-        Self { name: name.into(), value: value.into(), ..Self::default() }
-    }
-}
 
 impl Client {
     /// Sets an attribute as a whole: name, value, content type and labels. With `if_revision` only if it is at that

@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-
-use crate::env::Random;
-use crate::types::limits;
+use wharf_base::env::Random;
+use wharf_base::types::limits;
 
 /// The pauses of one row of tries.
 pub(super) struct Backoff {
@@ -39,8 +38,9 @@ impl Backoff {
 
 #[cfg(test)]
 mod tests {
+    use wharf_base::env::Env;
+
     use super::*;
-    use crate::env::Env;
 
     #[tokio::test(start_paused = true)]
     async fn pauses_grow_within_their_bounds() {

@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::Code;
-#[cfg(feature = "testkit")]
 use tonic::transport::Channel;
+use wharf_base::env::Env;
+use wharf_base::types::limits;
 
 use super::call::FOREVER;
 use super::nodes::{self, Nodes};
 use super::worker::{self, Worker};
 use super::{Error, SubmitterBuilder, ids};
-use crate::env::Env;
-use crate::types::limits;
 
 /// Talks to a cluster. Cheap to clone; clones share connections.
 #[derive(Clone)]
@@ -54,8 +53,8 @@ impl Client {
     }
 
     /// A connection to whom this client would ask now, for who speaks another way.
-    #[cfg(feature = "testkit")]
-    pub(crate) async fn channel(&self) -> Result<Channel, Error> {
+    #[doc(hidden)]
+    pub async fn channel(&self) -> Result<Channel, Error> {
         Ok(self.nodes.pick().await?.channel)
     }
 

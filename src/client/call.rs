@@ -9,15 +9,15 @@ use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
+use wharf_base::proto::Unary;
+use wharf_base::proto::codec::Raw;
+use wharf_base::types::limits;
 
 use super::backoff::Backoff;
 use super::error::reason;
 use super::nodes::Node;
 use super::packages::malformed;
 use super::{Client, Error};
-use crate::proto::Unary;
-use crate::proto::codec::Raw;
-use crate::types::limits;
 
 /// The longest that is waited. A clock cannot count as far as a `Duration` may reach.
 pub(super) const FOREVER: Duration = Duration::from_millis(limits::CLIENT_FOREVER_MS);

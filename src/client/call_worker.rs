@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use wharf_base::proto::durations::{duration, std_duration};
+use wharf_base::proto::v1;
+use wharf_base::types::limits;
 
 use super::call::{FOREVER, Repeat};
-use super::package::{duration, std_duration};
 use super::packages::malformed;
 use super::worker::{Completion, Failure, Settlement};
 use super::{Client, Error, Package};
-use crate::proto::v1;
-use crate::types::limits;
 
 /// A worker that works by calls. What it leased is in hand at once and ends by itself: lease what can be
 /// begun now, and extend what takes long. [`super::Worker`] does all that by itself, and is heard to die.

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use wharf_base::proto::v1::{
+    FingerprintRequest, GetStatusRequest, SetClusterRequest, TakeSnapshotRequest, TransferLeadershipRequest,
+};
+
 use super::call::Repeat;
 use super::packages::malformed;
 use super::{Client, ClusterSettings, Error, NodeStatus, StateHash};
-use crate::proto::v1::{
-    FingerprintRequest, GetStatusRequest, SetClusterRequest, TakeSnapshotRequest, TransferLeadershipRequest,
-};
 
 impl Client {
     /// What one node sees, whichever answers.

@@ -10,10 +10,10 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
+use wharf_base::types::limits;
 
 use super::nodes::Node;
 use super::{Client, Error};
-use crate::types::limits;
 
 /// Who owes an answer and is silent for so long is doubted.
 pub(super) const DOUBT: Duration = Duration::from_millis(limits::CLIENT_DOUBT_MS);

@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
+use wharf_base::types::limits;
 
 use super::backoff::Backoff;
 use super::error::reason;
 use super::nodes::Node;
 use super::{Client, Error};
-use crate::types::limits;
 
 /// A node that says nothing, not even how far it is, for so long is dead.
 const SILENCE: Duration = Duration::from_millis(limits::CLIENT_WATCH_SILENCE_MS);

@@ -1,8 +1,7 @@
 //! Ids that the SDK mints: UUIDs of version 7, from the injected clock and random source.
 
 use uuid::fmt::Hyphenated;
-
-use crate::env::Env;
+use wharf_base::env::Env;
 
 /// Bytes of an id's text.
 pub(super) const BYTES: usize = Hyphenated::LENGTH;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
+use wharf_base::proto::v1::ListPackagesRequest;
+use wharf_base::types::limits;
 
 use super::call::Repeat;
 use super::{Client, Error, Package, State};
-use crate::proto::v1::ListPackagesRequest;
-use crate::types::limits;
 
 /// A list of one queue's packages in the order of their submit, without payloads. What was there, and
 /// matched, from the first page to the last is seen once; nothing is seen twice.

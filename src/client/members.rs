@@ -1,8 +1,9 @@
 //! Calls about who takes part in the cluster.
 
+use wharf_base::proto::v1::{AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest, SafeToStopRequest};
+
 use super::call::Repeat;
 use super::{Client, Error, Member};
-use crate::proto::v1::{AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest, SafeToStopRequest};
 
 /// What a change of members came to.
 #[derive(Clone, Debug, Default, PartialEq)]

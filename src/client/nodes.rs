@@ -14,10 +14,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint, Uri};
+use wharf_base::env::Env;
+use wharf_base::types::limits;
 
 use super::Error;
-use crate::env::Env;
-use crate::types::limits;
 
 /// Response metadata that names the leader's client address.
 pub(super) const LEADER_KEY: &str = "wharf-leader";
@@ -322,7 +322,7 @@ mod tests {
         let within = Duration::from_millis(limits::CLIENT_REFUSED_MS);
         let nodes = |addrs: &[&String]| Nodes::new(env.clone(), addrs.iter().map(ToString::to_string).collect(), true);
         let error = nodes(&[&nobody]).check_reachable(within).await.expect_err("nobody is there");
-        assert_eq!(error.reason(), crate::client::error::reason::UNREACHABLE);
+        assert_eq!(error.reason(), crate::error::reason::UNREACHABLE);
         assert!(error.message().contains(&nobody) && !error.is_unknown(), "{error}");
         nodes(&[&nobody, &there]).check_reachable(within).await.expect("one of them is");
     }

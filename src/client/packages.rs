@@ -7,17 +7,17 @@ use prost::Message;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 use tonic::transport::Channel;
+use wharf_base::proto::v1::package_service_client::PackageServiceClient;
+use wharf_base::proto::v1::{
+    CallPackageRequest, CancelPackageRequest, ExplainPackageRequest, GetPackageRequest, PurgePackagesRequest,
+    RetryPackageRequest, SubmitRequest, SubmitResponse, SubmitResult, WaitPackageRequest,
+};
+use wharf_base::types::limits;
 
 use super::backoff::Backoff;
 use super::call::Repeat;
 use super::error::reason;
 use super::{Client, Error, Explanation, HistoryPage, HistoryQuery, NewPackage, Package, State, ids};
-use crate::proto::v1::package_service_client::PackageServiceClient;
-use crate::proto::v1::{
-    CallPackageRequest, CancelPackageRequest, ExplainPackageRequest, GetPackageRequest, PurgePackagesRequest,
-    RetryPackageRequest, SubmitRequest, SubmitResponse, SubmitResult, WaitPackageRequest,
-};
-use crate::types::limits;
 
 /// A package that a quorum has on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,8 +143,8 @@ impl Client {
     }
 
     /// The same, with the revision of the state that it was read from.
-    #[cfg(feature = "testkit")]
-    pub(crate) async fn get_package_as_of(&self, queue: &str, id: &str) -> Result<(Package, u64), Error> {
+    #[doc(hidden)]
+    pub async fn get_package_as_of(&self, queue: &str, id: &str) -> Result<(Package, u64), Error> {
         self.read_package(GetPackageRequest { with_payload: true, ..request(queue, id) }).await
     }
 

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use super::call::{Repeat, gone, pages};
-use super::package::duration;
-use super::packages::malformed;
-use super::{Client, Error, Queue, QueueSettings, WorkerInfo};
-use crate::proto::v1::{
+use wharf_base::proto::durations::duration;
+use wharf_base::proto::v1::{
     CreateQueueRequest, DeleteQueueRequest, DrainWorkerRequest, GetQueueRequest, ListQueuesRequest, ListWorkersRequest,
     PauseQueueRequest, RedriveQueueRequest, ResumeQueueRequest, SealQueueRequest, UnsealQueueRequest,
     UpdateQueueRequest, WaitQueueRequest,
 };
-use crate::types::{QueueName, limits};
+use wharf_base::types::{QueueName, limits};
+
+use super::call::{Repeat, gone, pages};
+use super::packages::malformed;
+use super::{Client, Error, Queue, QueueSettings, WorkerInfo};
 
 /// What may be sent again when its outcome is not known: with a revision to match, the second try
 /// would be refused for the first one's change.

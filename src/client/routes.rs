@@ -1,16 +1,16 @@
 //! Calls about routes, and publishing.
 
 use tonic::transport::Channel;
+use wharf_base::proto::v1::route_service_client::RouteServiceClient;
+use wharf_base::proto::v1::{
+    CreateRouteRequest, DeleteRouteRequest, GetRouteRequest, ListRoutesRequest, PublishRequest, PublishResult,
+};
+use wharf_base::types::limits;
 
 use super::call::{Repeat, gone, pages};
 use super::packages::malformed;
 use super::queues::unless_conditional;
 use super::{Client, Error, NewPackage, Route};
-use crate::proto::v1::route_service_client::RouteServiceClient;
-use crate::proto::v1::{
-    CreateRouteRequest, DeleteRouteRequest, GetRouteRequest, ListRoutesRequest, PublishRequest, PublishResult,
-};
-use crate::types::limits;
 
 /// What a queue got of a package that was published: on a quorum's disks, there and in all the others.
 pub type Published = PublishResult;

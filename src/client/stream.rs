@@ -4,11 +4,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
-
-use crate::proto::incoming::{Incoming, Read};
-use crate::proto::outgoing;
-use crate::proto::write::Written;
-use crate::types::limits;
+use wharf_base::proto::incoming::{Incoming, Read};
+use wharf_base::proto::outgoing;
+use wharf_base::proto::write::Written;
+use wharf_base::types::limits;
 
 /// Where messages of at most `batch` packages wait for the network. Small ones leave together only if many have room.
 pub(super) fn queue(batch: usize) -> (mpsc::Sender<Written>, mpsc::Receiver<Written>) {

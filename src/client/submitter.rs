@@ -20,22 +20,22 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
+use inbox::{Inbox, Outlet};
+use silence::{Silence, Verdict};
 use tokio::sync::{SemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Code, Status};
+use waiting::{Answer, Arrived, Waiting};
+use wharf_base::proto::incoming::Incoming;
+use wharf_base::proto::write::Written;
+use wharf_base::types::limits;
+use wire::Kept;
 
 use super::backoff::Backoff;
 use super::call::{FOREVER, fits_a_message};
 use super::nodes::Node;
 use super::packages::malformed;
 use super::{Client, Error, NewPackage, Submitted, Taken, stream};
-use crate::proto::incoming::Incoming;
-use crate::proto::write::Written;
-use crate::types::limits;
-use inbox::{Inbox, Outlet};
-use silence::{Silence, Verdict};
-use waiting::{Answer, Arrived, Waiting};
-use wire::Kept;
 
 /// Tokio has a task give way after 128 waits, though none took any time, and what it has handed in by then leaves as one message.
 /// So many packages that find room count as one wait: then that message is full.
@@ -88,7 +88,8 @@ impl SubmitterBuilder {
     }
 
     /// Called when answers arrived, before each of them is told: so whoever measures reads the clock once for all.
-    pub(crate) fn on_answers(mut self, observer: impl Fn() + Send + 'static) -> Self {
+    #[doc(hidden)]
+    pub fn on_answers(mut self, observer: impl Fn() + Send + 'static) -> Self {
         self.on_answers = Some(Box::new(observer));
         self
     }

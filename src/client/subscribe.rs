@@ -2,12 +2,12 @@
 
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
+use wharf_base::proto::v1::subscribe_request::Pattern as Asked;
+use wharf_base::proto::v1::{SubscribeRequest, SubscribeResponse};
 
 use super::follow::{Feed, Follow};
 use super::routes::routes;
 use super::{Client, Error, Package, Pattern};
-use crate::proto::v1::subscribe_request::Pattern as Asked;
-use crate::proto::v1::{SubscribeRequest, SubscribeResponse};
 
 /// What a listener hears.
 #[derive(Clone, Debug, PartialEq)]

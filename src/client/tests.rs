@@ -14,14 +14,12 @@ use tonic::transport::Server;
 use tonic::transport::server::Router;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tonic_types::{ErrorDetails, StatusExt};
-
-use super::*;
-use crate::proto::v1::cluster_service_server::ClusterServiceServer;
-use crate::proto::v1::package_service_server::{PackageService, PackageServiceServer};
-use crate::proto::v1::work_request::Request as Ask;
-use crate::proto::v1::work_response::Response as Tell;
-use crate::proto::v1::worker_service_server::{WorkerService, WorkerServiceServer};
-use crate::proto::v1::{
+use wharf_base::proto::v1::cluster_service_server::ClusterServiceServer;
+use wharf_base::proto::v1::package_service_server::{PackageService, PackageServiceServer};
+use wharf_base::proto::v1::work_request::Request as Ask;
+use wharf_base::proto::v1::work_response::Response as Tell;
+use wharf_base::proto::v1::worker_service_server::{WorkerService, WorkerServiceServer};
+use wharf_base::proto::v1::{
     Bookmark, CallPackageRequest, CallPackageResponse, CancelPackageRequest, CancelPackageResponse,
     CompletePackageRequest, CompletePackageResponse, Deliver, EndOfWork, ExplainPackageRequest,
     ExplainPackageResponse as Explanation, ExtendPackageRequest, ExtendPackageResponse, FailPackageRequest,
@@ -32,6 +30,8 @@ use crate::proto::v1::{
     WaitPackageRequest, WaitPackageResponse, WatchRequest, WatchResponse, Welcome, WorkRequest, WorkResponse, verdict,
     watch_response,
 };
+
+use super::*;
 
 mod doubt;
 mod many;
@@ -130,10 +130,10 @@ impl WorkerStream {
     }
 
     async fn deliver(&self, fences: &[u64]) {
-        let deliveries = fences.iter().map(|&fence| crate::proto::v1::Delivery {
+        let deliveries = fences.iter().map(|&fence| wharf_base::proto::v1::Delivery {
             package: Some(Box::new(Package { queue: "jobs".into(), id: format!("p{fence}"), ..Default::default() })),
             fence,
-            lease: Some(package::duration(Duration::from_secs(60))),
+            lease: Some(wharf_base::proto::durations::duration(Duration::from_secs(60))),
             attempt: 1,
             ..Default::default()
         });

@@ -1,8 +1,9 @@
 //! Declaring a topology.
 
+use wharf_base::proto::v1::{ApplyTopologyRequest, ApplyTopologyResponse};
+
 use super::call::Repeat;
 use super::{Client, Difference, Error, Topology};
-use crate::proto::v1::{ApplyTopologyRequest, ApplyTopologyResponse};
 
 /// How a topology is applied.
 #[derive(Clone, Debug, Default)]
@@ -27,8 +28,8 @@ impl Client {
 
     /// The same with its revision, and never said again once it may have been carried out: for who must know what came of
     /// each.
-    #[cfg(feature = "testkit")]
-    pub(crate) async fn apply_topology_once(
+    #[doc(hidden)]
+    pub async fn apply_topology_once(
         &self,
         topology: Topology,
         options: ApplyOptions,

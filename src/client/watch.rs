@@ -2,12 +2,12 @@
 
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
+use wharf_base::proto::v1::watch_response::Update;
+use wharf_base::proto::v1::{WatchRequest, WatchResponse};
 
 use super::follow::{Feed, Follow};
 use super::packages::packages;
 use super::{Client, Error, Event, State};
-use crate::proto::v1::watch_response::Update;
-use crate::proto::v1::{WatchRequest, WatchResponse};
 
 /// The watch goes on at the revision after the last that it knows, on whichever node can be reached: each event comes once, in
 /// order. Only if no node knows any more what happened since then does it end, with `REVISION_COMPACTED`. Nothing is asked

@@ -10,6 +10,10 @@ mod firing;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use wharf_base::proto::internal;
+use wharf_base::proto::internal::alert::When;
+use wharf_base::types::{QueueName, limits};
+
 use super::Machine;
 pub(super) use super::index::watches::targets;
 pub use super::index::watches::{Event, WEBHOOKS, Watches, Word};
@@ -18,10 +22,7 @@ use super::life::cut;
 use super::settings::Settings;
 use super::state::{Alert, Happening, QueueNo, SessionNo, Slot};
 use super::view::AlertView;
-use crate::machine::{Reject, Result};
-use crate::proto::internal;
-use crate::proto::internal::alert::When;
-use crate::types::{QueueName, limits};
+use crate::{Reject, Result};
 
 /// The kind of the packages that alerts make.
 pub const KIND: &str = "wharf.alert";

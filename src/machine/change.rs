@@ -10,13 +10,14 @@ mod list;
 use std::mem::size_of;
 use std::sync::Arc;
 
+pub use list::ChangeList;
+use wharf_base::types::{Cause, Fence, PackageId, QueueName, Revision, State as Phase, Wall};
+
 use super::command::NewPackage;
 use super::settings::Settings;
 pub use super::state::Carried;
 use super::state::{Package, Stamps};
 use super::view::{AttributeView, FailureView, PackageBody, PackageView, Profile};
-use crate::types::{Cause, Fence, PackageId, QueueName, Revision, State as Phase, Wall};
-pub use list::ChangeList;
 
 /// One change of one package, as it goes into a [`ChangeList`] and is read from there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use wharf_base::types::{Fence, PackageId, State as Phase};
+
 use super::Machine;
 use super::index::{Class, Index, Lane, Line, Timer};
 use super::state::{NONE, QueueNo};
 use super::tables::ids::Known;
 use super::view::Profile;
-use crate::types::{Fence, PackageId, State as Phase};
 
 impl Machine {
     /// Recounts every invariant; empty if all hold.

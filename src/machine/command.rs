@@ -3,12 +3,8 @@
 
 use std::sync::Arc;
 
-use super::reject::Reject;
-use super::view::{AlertView, AttributeView, Difference, PackageView, QueueView, RouteView, SessionView};
-use crate::types::Revision;
-
-pub use crate::proto::internal::command::Op;
-pub use crate::proto::internal::{
+pub use wharf_base::proto::internal::command::Op;
+pub use wharf_base::proto::internal::{
     Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, CloseSession, ClusterSettings, Command, Complete,
     CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
     DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted,
@@ -16,6 +12,10 @@ pub use crate::proto::internal::{
     Release, Report, Retry, Route, SealQueue, SetAttribute, SetCluster, SetCredit, Speaker, Submit, SubmitRows, Tick,
     UpdateQueue,
 };
+use wharf_base::types::Revision;
+
+use super::reject::Reject;
+use super::view::{AlertView, AttributeView, Difference, PackageView, QueueView, RouteView, SessionView};
 
 /// A command's answer and the state's revision after it.
 #[derive(Clone, Debug)]

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use wharf_base::types::{Blob, Epoch, Fence, PackageId, QueueName};
+
 use super::reject::Reject;
 use super::view::PackageBody;
-use crate::types::{Blob, Epoch, Fence, PackageId, QueueName};
 
 /// A session's own id, as its client minted it.
 pub type SessionId = Arc<str>;

@@ -7,10 +7,10 @@ use std::rc::Rc;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use wharf_base::types::PackageId;
 
 use super::command::{Completion, NewPackage, Op, Speaker};
 use super::tables::ids::Named;
-use crate::types::PackageId;
 
 /// One command of an entry.
 #[derive(Debug)]

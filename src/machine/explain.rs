@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use wharf_base::types::{State as Phase, Wall};
+
 use super::state::{Package, QueueNo, SessionNo, Slot};
 use super::tables::ready::Head;
 use super::{Machine, Reject, Result};
-use crate::types::{State as Phase, Wall};
 
 /// A package's state, and what stands in its way, the hardest first.
 #[derive(Clone, Debug, PartialEq, Eq)]

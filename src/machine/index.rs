@@ -9,15 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
+pub use hold::{Class, ClassKey, ClassNo, Hold};
+pub use line::{Lane, Line};
+use wharf_base::types::{QueueName, State as Phase, Ticks, Wall};
+
 use self::watches::Watches;
 use super::pattern::Patterns;
 use super::state::{Package, QueueNo, SessionNo, Slot, State};
 use super::tables::Cells;
 use super::tables::ids::{Known, Named};
 use super::tables::ready::Head;
-use crate::types::{QueueName, State as Phase, Ticks, Wall};
-pub use hold::{Class, ClassKey, ClassNo, Hold};
-pub use line::{Lane, Line};
 
 /// A rebuild asks for the memory of what it enters so many steps later.
 const AHEAD: u32 = 8;

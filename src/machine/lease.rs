@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::{Cause, Epoch, Fence, PackageId, State as Phase, Ticks};
+
 use super::command::Speaker;
 use super::effect::{Delivery, Effect, LeaseRef};
 use super::life::Blame;
 use super::state::{Package, QueueNo, Session, SessionNo, Settlement, Slot};
 use super::tables::ids::Named;
 use super::{Machine, Reject, Result};
-use crate::types::mutant::{self, Mutant};
-use crate::types::{Cause, Epoch, Fence, PackageId, State as Phase, Ticks};
 
 /// What a settlement found.
 pub enum Standing {

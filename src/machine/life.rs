@@ -3,6 +3,9 @@
 
 use std::sync::Arc;
 
+use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::{Cause, Epoch, Fence, QueueName, State as Phase, Ticks, Wall, limits};
+
 use super::change::LeaseEnd;
 use super::effect::{Effect, SessionId};
 use super::entry::WrittenPackage;
@@ -13,8 +16,6 @@ use super::tombstones::Tombstone;
 use super::view::{BodyOptions, FailureView, PackageBody, Profile};
 use super::warm::Coming;
 use super::{Machine, pattern};
-use crate::types::mutant::{self, Mutant};
-use crate::types::{Cause, Epoch, Fence, QueueName, State as Phase, Ticks, Wall, limits};
 
 /// What a failed lease tells.
 pub struct Blame<'a> {
@@ -438,7 +439,7 @@ pub(super) fn has_options(new: &WrittenPackage<'_>) -> bool {
 
 /// What a new package's submitter set.
 pub(super) fn options_of(new: &WrittenPackage<'_>, now: Wall) -> BodyOptions {
-    use crate::proto::internal::new_package::{Expiry, Schedule};
+    use wharf_base::proto::internal::new_package::{Expiry, Schedule};
     let more = &new.more;
     let forward_to = Some(&more.forward_to).filter(|to| !to.is_empty());
     BodyOptions {

@@ -8,13 +8,14 @@
 
 use std::collections::BTreeMap;
 
+use wharf_base::types::limits;
+
 use super::Machine;
 use super::effect::{Delivery, Effect};
 use super::index::Lane;
 use super::state::{QueueNo, SessionNo};
 use super::tables::ready::Head;
 use super::warm::Coming;
-use crate::types::limits;
 
 /// What waits at the front, and whether it is under suspicion.
 #[derive(Clone, Copy)]

@@ -11,9 +11,8 @@ use std::str::Split;
 use std::sync::{Arc, OnceLock};
 
 use expressions::{Expression, Finder};
-
-use crate::proto::internal::route::Pattern;
-use crate::types::{QueueName, limits};
+use wharf_base::proto::internal::route::Pattern;
+use wharf_base::types::{QueueName, limits};
 
 /// Why a text is no subject or pattern; for people.
 pub type Problem = String;

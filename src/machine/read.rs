@@ -4,6 +4,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use wharf_base::proto::internal::{ClusterSettings, NewPackage};
+use wharf_base::types::{Blob, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
 
 use super::change::Carried;
 use super::effect::{Delivery, SessionId};
@@ -11,8 +13,6 @@ use super::state::{QueueNo, SessionNo, Slot};
 use super::tombstones::Tombstone;
 use super::view::{PackageView, QueueView, SessionStatus, SessionView, Summary};
 use super::{Machine, Reject, Result, sweep};
-use crate::proto::internal::{ClusterSettings, NewPackage};
-use crate::types::{Blob, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
 
 /// So many idle sessions of a class are counted when prefetch is shared out anew.
 const MOST_IDLE: usize = 64;

@@ -1,7 +1,7 @@
 //! Every refusal of the machine, named for what is wrong. Data, not failures: a refusal counts
 //! as applied. `api::status` is the one place that maps them to gRPC codes, reasons and details.
 
-use crate::types::{Fence, Revision, State};
+use wharf_base::types::{Fence, Revision, State};
 
 /// Why a command, or one part of it, was not taken. Nothing was changed by it.
 #[derive(Clone, Debug, PartialEq, Eq)]

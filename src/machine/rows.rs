@@ -18,14 +18,14 @@ use std::rc::Rc;
 use bytes::Bytes;
 use prost::encoding::{encoded_len_varint, key_len};
 use prost::{DecodeError, Message};
+use wharf_base::proto::{read, write};
+use wharf_base::types::PackageId;
 
 use super::command::{Command, Complete, CompleteRows, Completion, NewPackage, Op, Speaker, Submit, SubmitRows};
 use super::entry::{CompletionCommon, More, PackageCommon, Step, WrittenCompletion, WrittenPackage, written};
 use super::tables::ids::Named;
 use super::view::LABEL_BYTES;
 use super::{Broken, version};
-use crate::proto::{read, write};
-use crate::types::PackageId;
 
 const QUEUE: u8 = 1;
 const UUID: u8 = 2;
@@ -357,9 +357,10 @@ impl<'a> Reader<'a> {
 
 #[cfg(test)]
 mod tests {
+    use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+
     use super::*;
-    use crate::machine::command::Batch;
-    use crate::proto::internal::new_package::{Expiry, Schedule};
+    use crate::command::Batch;
 
     const ID: &str = "01890a5d-ac96-774b-bcce-b302099a8057";
     const SORTS: usize = 16;

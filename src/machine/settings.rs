@@ -1,10 +1,10 @@
 //! Settings of queues and of the cluster: what is in force, how a change is checked and merged.
 
 use bytes::Bytes;
+use wharf_base::proto::internal::{self, Names};
+use wharf_base::types::limits;
 
 use super::reject::Reject;
-use crate::proto::internal::{self, Names};
-use crate::types::limits;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// No duration in a setting is longer. Fixed.

@@ -10,6 +10,17 @@ use std::ops::Range;
 
 use prost::Message;
 use prost::encoding::encode_varint;
+use wharf_base::proto::internal::snapshot_free::Table;
+use wharf_base::proto::internal::snapshot_record::Record;
+use wharf_base::proto::internal::snapshot_sweep::Work as StoredWork;
+use wharf_base::proto::internal::{
+    SnapshotAlert, SnapshotAttribute, SnapshotEnd, SnapshotFailure, SnapshotFree, SnapshotGlobals, SnapshotNodeAlarm,
+    SnapshotPackage, SnapshotQueue, SnapshotRare, SnapshotRecord, SnapshotRedrive, SnapshotRoute, SnapshotSession,
+    SnapshotSweep,
+};
+use wharf_base::proto::write;
+use wharf_base::types::Revision;
+use wharf_base::types::mutant::{self, Mutant};
 
 use super::index::Counts;
 use super::state::{Alert, OVERHEAD_BYTES, Package, Queue, QueueNo, Rare, Route, Session, State, Sweep, Work};
@@ -17,17 +28,6 @@ use super::tables::slab::{NONE, Slot};
 use super::tombstones::{Tombstone, Tombstones};
 use super::view::AttributeView;
 use super::{Broken, Machine};
-use crate::proto::internal::snapshot_free::Table;
-use crate::proto::internal::snapshot_record::Record;
-use crate::proto::internal::snapshot_sweep::Work as StoredWork;
-use crate::proto::internal::{
-    SnapshotAlert, SnapshotAttribute, SnapshotEnd, SnapshotFailure, SnapshotFree, SnapshotGlobals, SnapshotNodeAlarm,
-    SnapshotPackage, SnapshotQueue, SnapshotRare, SnapshotRecord, SnapshotRedrive, SnapshotRoute, SnapshotSession,
-    SnapshotSweep,
-};
-use crate::proto::write;
-use crate::types::Revision;
-use crate::types::mutant::{self, Mutant};
 
 const FORMAT: u32 = 1;
 /// Fields of `SnapshotRecord`.

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use wharf_base::proto::internal;
+use wharf_base::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
+
 use super::settings::{Cluster, Settings};
 use super::tables::{Slab, slab};
 use super::tombstones::Tombstones;
 use super::view::{AttributeView, FailureView, PackageBody};
-use crate::proto::internal;
-use crate::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
 
 /// Numbers of slots in the tables.
 pub type Slot = u32;

@@ -1,13 +1,14 @@
 //! Work too large for one command: done in bounded steps, the first at once, the others by
 //! `Advance`. A sweep touches only what existed when it began.
 
+use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::{QueueName, State as Phase, limits};
+
 use super::command::{DeleteQueue, Purge, Redrive};
 use super::effect::Effect;
 use super::state::{QueueNo, Slot, Sweep, Work};
 use super::view::Profile;
 use super::{Machine, Reject, Reply, Result, alerts, letters};
-use crate::types::mutant::{self, Mutant};
-use crate::types::{QueueName, State as Phase, limits};
 
 /// Slots that one step looks at. Fixed.
 const LOOKS_A_STEP: u32 = 20_000;

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
+use wharf_base::proto::internal::CreateQueue;
+use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+use wharf_base::proto::internal::route::Pattern;
 
 use super::command::*;
 use super::life::{is_profile_of, options_of};
 use super::view::Profile;
 use super::*;
-use crate::proto::internal::CreateQueue;
-use crate::proto::internal::new_package::{Expiry, Schedule};
-use crate::proto::internal::route::Pattern;
 
 struct Run {
     machine: Machine,
@@ -105,7 +105,7 @@ fn a_package_goes_in_out_and_home() {
     let (reply, effects) = run.one(done);
     assert!(matches!(reply, Ok(Reply::Settled(each)) if each == [Ok(())]));
     assert!(effects.is_empty());
-    assert_eq!(run.machine.package("jobs", "a").expect("kept").state, crate::types::State::Completed);
+    assert_eq!(run.machine.package("jobs", "a").expect("kept").state, wharf_base::types::State::Completed);
 
     // The worker dies: what it had in hand becomes suspect and nobody pays.
     let speaker = Speaker { session: "s".into(), epoch: 1, received_fence: 1_000 };
@@ -179,7 +179,7 @@ fn of_two_packages_with_one_id_the_last_is_remembered() {
     run.one(Op::Fail(Fail { speaker: None, failed: vec![failed] })).0.expect("failed");
     let redrive = Redrive { from: "dead".into(), to: "jobs".into(), max: 0 };
     let second = fences(&run.one(Op::Redrive(redrive)).1)[0].1;
-    assert_eq!(run.machine.package("jobs", "a").expect("there").state, crate::types::State::Leased);
+    assert_eq!(run.machine.package("jobs", "a").expect("there").state, wharf_base::types::State::Leased);
     run.one(complete(second)).0.expect("completed");
     assert_eq!(run.machine.package("jobs", "a").expect("remembered").fence.0, second);
 }

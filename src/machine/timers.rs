@@ -1,12 +1,13 @@
 //! What time does: leases, backoffs, graces and windows end; schedules and expiries come. Only a
 //! `Tick` lets it act, a bounded number at a time.
 
+use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::{Cause, State as Phase, Ticks, limits};
+
 use super::index::{Alarm, Timer};
 use super::state::{QueueNo, SessionNo, Slot};
 use super::tables::ids::Known;
 use super::{Machine, Reply, Result};
-use crate::types::mutant::{self, Mutant};
-use crate::types::{Cause, State as Phase, Ticks, limits};
 
 impl Machine {
     pub(super) fn on_tick(&mut self) -> Result<Reply> {

@@ -6,8 +6,9 @@
 
 use std::ops::Range;
 
+use wharf_base::types::{Fence, State as Phase, Ticks};
+
 use super::tables::Fifo;
-use crate::types::{Fence, State as Phase, Ticks};
 
 /// What is left of a package once it is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use triomphe::ThinArc;
-
-use crate::proto::internal::{Alert, Attribute, QueueSettings, Route};
-use crate::types::fetch::fetch_bytes;
-use crate::types::{Blob, Cause, Epoch, Fence, PackageId, QueueName, Revision, State, Wall};
+use wharf_base::proto::internal::{Alert, Attribute, QueueSettings, Route};
+use wharf_base::types::fetch::fetch_bytes;
+use wharf_base::types::{Blob, Cause, Epoch, Fence, PackageId, QueueName, Revision, State, Wall};
 
 /// What a package's submitter set; shared by reference between state, views and deliveries. There are
 /// millions of them, so each is one allocation, and what many have in common stands apart.
@@ -189,7 +188,7 @@ pub enum SessionStatus {
 pub struct Summary {
     pub revision: Revision,
     pub applied_index: u64,
-    pub ticks: crate::types::Ticks,
+    pub ticks: wharf_base::types::Ticks,
     pub wall: Wall,
     pub machine_version: u32,
     pub queues: u64,

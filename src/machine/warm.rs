@@ -4,11 +4,12 @@
 //! memory comes while those before are worked on. Short rows of many queues ask for all at once: their waits at least overlap.
 //! Nothing here changes or decides anything.
 
+use wharf_base::types::fetch::fetch_line;
+
 use super::Machine;
 use super::entry::{WrittenCompletion, WrittenPackage};
 use super::state::{Package, QueueNo, SessionNo, Slot};
 use super::tables::ordered::Ordered;
-use crate::types::fetch::fetch_line;
 
 /// So many packages are worked on while one wait for memory passes.
 const LEAD: usize = 4;

@@ -4,7 +4,6 @@
 //! Invariants: nothing is durable before [`File::sync`], no name before [`Disk::sync_dir`].
 //! Directories are 0700 and files 0600; wider ones are refused, not repaired.
 
-#[cfg(feature = "testkit")]
 pub mod failing;
 mod real;
 mod sim;
@@ -14,10 +13,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::types::limits;
-
 pub use real::RealDisk;
 pub use sim::{Crash, Fault, SimDisk};
+use wharf_base::types::limits;
 
 /// A write goes past the system's cache if its memory, its place and its length are multiples of this.
 pub const PAGE_BYTES: usize = 4096;

@@ -8,17 +8,17 @@
 //!
 //! Absent on purpose: what is worth keeping (`history`), and any promise about a power cut (docs/adr/0003).
 
+#[cfg(feature = "test-util")]
+mod failing;
 mod kv;
 mod rows;
 
 use std::path::Path;
 
-use crate::types::{Wall, limits};
-
-pub use rows::{Attempt, Failure, Finished, Gap, Row};
-
 use kv::{Kv, Memory, Sled, Writes};
+pub use rows::{Attempt, Failure, Finished, Gap, Row};
 use rows::{Bounds, Key};
+use wharf_base::types::{Wall, limits};
 
 /// Why history cannot be written or read.
 #[derive(Debug, thiserror::Error)]

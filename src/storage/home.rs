@@ -165,10 +165,10 @@ impl Home {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::disk::{Crash, Fault, SimDisk};
-    use crate::storage::log::Vote;
-    use crate::storage::snapshots::{Builder, Meta};
-    use crate::storage::wal::Flusher;
+    use crate::disk::{Crash, Fault, SimDisk};
+    use crate::log::Vote;
+    use crate::snapshots::{Builder, Meta};
+    use crate::wal::Flusher;
 
     const SMALL: Options = Options {
         flusher: Flusher::Inline,

@@ -89,7 +89,7 @@ impl Identity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::disk::{Crash, Fault, SimDisk};
+    use crate::disk::{Crash, Fault, SimDisk};
 
     #[test]
     fn it_is_the_old_or_the_new_one_whatever_fails() {

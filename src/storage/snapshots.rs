@@ -29,6 +29,9 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use wharf_base::types::limits;
+use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::pages::Pages;
 
 pub use self::body::Body;
 use self::pace::{Pace, rest};
@@ -38,9 +41,6 @@ use super::disk::{self, Disk, File, PAGE_BYTES, read_full};
 use super::error::Error;
 use super::log::LogId;
 use super::stats::IoStats;
-use crate::types::limits;
-use crate::types::mutant::{self, Mutant};
-use crate::types::pages::Pages;
 
 const MAGIC: &[u8; 8] = b"WHARFSNP";
 /// The newest: its header names parts. A file that has none is written as the first was.

@@ -1,8 +1,9 @@
 //! How much room is left, and what that allows. A reserve is set aside for completions, ticks and
 //! snapshots; submits stop when it is touched, the node steps down when it is gone.
 
+use wharf_base::types::limits;
+
 use super::disk::Space;
-use crate::types::limits;
 
 /// The disk's standing. The numbers travel in peer acks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -38,6 +38,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use wharf_base::types::limits;
 
 use self::house::{House, Plot};
 use self::index::{Place, Plan};
@@ -50,7 +51,6 @@ use super::disk::{Disk, read_full};
 use super::error::Error;
 use super::log::{Done, Ends, Entry, Log, LogId, Read, Vote};
 use super::stats::{IoCounts, IoStats};
-use crate::types::limits;
 
 /// Who writes and syncs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,9 +6,9 @@ use std::process::Command;
 
 use parking_lot::Mutex;
 use tempfile::TempDir;
-use wharf::testkit::chaos::judge::Outcome;
-use wharf::testkit::report::Verdict;
-use wharf::testkit::skip;
+use wharf_testkit::chaos::judge::Outcome;
+use wharf_testkit::report::Verdict;
+use wharf_testkit::skip;
 
 /// One run at a time: each takes the whole machine.
 static TURN: Mutex<()> = Mutex::new(());
@@ -20,7 +20,7 @@ struct Run {
 }
 
 fn wharf(args: &[&str]) -> (Option<i32>, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_wharf")).arg("chaos").args(args).output().expect("it runs");
+    let output = Command::new(env!("CARGO_BIN_EXE_wharf-testkit")).arg("chaos").args(args).output().expect("it runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (output.status.code(), text(&output.stdout), text(&output.stderr))
 }

@@ -15,9 +15,9 @@ use tonic::Code;
 use wharf::client::alert::{PackageDied, SubmitRefused, When};
 use wharf::client::{Alert, BackoffSettings, Client, Completion, Delivery, Failure, NewPackage, QueueSettings, State};
 use wharf::env::{BoxStream, Env};
-use wharf::testkit::cluster::Options;
-use wharf::testkit::wait;
 use wharf::types::limits;
+use wharf_testkit::cluster::Options;
+use wharf_testkit::wait;
 
 use super::harness::{QUEUE, SOON, Scene, binary, duration};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
-use wharf::testkit::wait;
+use wharf_testkit::wait;
 
 use super::harness::{SOON, binary};
 

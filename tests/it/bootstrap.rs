@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use wharf::client::alert::{QueueDepth, When};
 use wharf::client::{Alert, ApplyOptions, Client, DeclaredQueue, NewPackage, QueueSettings, Topology};
-use wharf::testkit::cluster::Options;
-use wharf::testkit::wait::until;
+use wharf_testkit::cluster::Options;
+use wharf_testkit::wait::until;
 
 use super::cli::wharf;
 use super::harness::{SOON, Scene, binary};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use wharf::client::{CallLease, CallWorker, Completion, Failure, NewPackage, QueueSettings, State};
-use wharf::testkit::history::{Event, Key, Recorder, Settlement, Verdict};
+use wharf_testkit::history::{Event, Key, Recorder, Settlement, Verdict};
 
 use super::harness::submit;
 use super::harness::{QUEUE, SOON, Scene, binary};
@@ -74,7 +74,7 @@ async fn work_by_calls_while_the_leader_is_killed() {
     let crew = crew(&scene, &given);
     let keys = submit(&scene, QUEUE, PACKAGES).await;
     let half = || async { (given.lock().len() > PACKAGES / 4).then_some(()) };
-    wharf::testkit::wait::until("a part of the work", SOON, half).await.unwrap();
+    wharf_testkit::wait::until("a part of the work", SOON, half).await.unwrap();
     let leader = scene.cluster.leader().await.unwrap();
     scene.cluster.kill(leader).await.unwrap();
     scene.wait_ended(QUEUE, WITHIN).await;
@@ -117,7 +117,7 @@ async fn calls_over_a_queue_while_the_leader_is_killed() {
         let stats = scene.client.get_queue(QUEUE).await.ok()?.stats?;
         (stats.ready == CALLS as u64).then_some(())
     };
-    wharf::testkit::wait::until("all calls in the queue", SOON, waiting).await.unwrap();
+    wharf_testkit::wait::until("all calls in the queue", SOON, waiting).await.unwrap();
 
     let leader = scene.cluster.leader().await.unwrap();
     scene.cluster.kill(leader).await.unwrap();
@@ -157,7 +157,7 @@ async fn a_call_that_nobody_waits_for_is_cancelled() {
     let dropped = NewPackage::new(QUEUE, "").with_id("dropped");
     let call = tokio::spawn(async move { client.call_package(dropped, WITHIN).await });
     let there = || async { scene.client.get_package(QUEUE, "dropped").await.ok() };
-    wharf::testkit::wait::until("the call's package", SOON, there).await.unwrap();
+    wharf_testkit::wait::until("the call's package", SOON, there).await.unwrap();
     call.abort();
     for id in ["late", "dropped"] {
         let package = scene.client.wait_package(QUEUE, id, SOON).await.unwrap();
@@ -174,7 +174,7 @@ async fn the_package_of_a_killed_caller_expires() {
     command.args(["call", QUEUE, "--within", "3s"]).env("WHARF_ADDR", scene.cluster.addrs()).kill_on_drop(true);
     let mut caller = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
     let there = || async { scene.client.list_packages(QUEUE).page().await.ok()??.pop() };
-    let package = wharf::testkit::wait::until("the call's package", SOON, there).await.unwrap();
+    let package = wharf_testkit::wait::until("the call's package", SOON, there).await.unwrap();
     caller.kill().await.expect("it can be killed");
     let package = scene.client.wait_package(QUEUE, &package.id, SOON).await.unwrap();
     assert_eq!(package.state(), State::Expired, "{package:?}");

@@ -9,7 +9,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use wharf::client::QueueSettings;
 use wharf::env::Env;
-use wharf::testkit::cluster::Options;
+use wharf_testkit::cluster::Options;
 
 use super::harness::{QUEUE, Scene, binary};
 

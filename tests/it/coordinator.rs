@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use tokio::process::Command;
 use wharf::cli::local::Process;
-use wharf::testkit::skip;
+use wharf_testkit::skip;
 
 use super::harness::{SOON, Scene, binary};
 
@@ -28,7 +28,7 @@ async fn the_coordinator_of_the_examples_outlives_a_leader() {
         let stats = scene.client.get_queue("parcels").await.ok()?.stats?;
         (stats.completed > 20).then_some(())
     };
-    wharf::testkit::wait::until("a part of the day's work", SOON, half).await.unwrap();
+    wharf_testkit::wait::until("a part of the day's work", SOON, half).await.unwrap();
     let leader = scene.cluster.leader().await.unwrap();
     scene.cluster.kill(leader).await.unwrap();
     let report = day.await.unwrap().expect("the day ends well");

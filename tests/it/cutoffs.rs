@@ -3,8 +3,8 @@
 use tonic::transport::Channel;
 use wharf::client::QueueSettings;
 use wharf::proto::v1;
-use wharf::testkit::proxy::Direction;
-use wharf::testkit::wait;
+use wharf_testkit::proxy::Direction;
+use wharf_testkit::wait;
 
 use super::harness::{QUEUE, SOON, Scene, submit};
 use super::refusals::{Stream, hello};

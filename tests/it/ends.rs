@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use wharf::client::{ClusterSettings, NewPackage, QueueSettings, State};
-use wharf::testkit::history::{Event, History, Settlement, Verdict};
-use wharf::testkit::wait;
-use wharf::testkit::workload::{Handling, WorkerSpec};
 use wharf::types::limits;
+use wharf_testkit::history::{Event, History, Settlement, Verdict};
+use wharf_testkit::wait;
+use wharf_testkit::workload::{Handling, WorkerSpec};
 
 use super::harness::submit;
 use super::harness::{QUEUE, SOON, Scene, count_of, duration};
@@ -94,7 +94,7 @@ async fn worker_drained_by_an_operator_goes_in_good_order() {
     scene.wait_begun("leaver", 2).await;
     let workers = scene.client.list_workers(QUEUE).await.unwrap();
     assert_eq!(workers.len(), 1, "{workers:?}");
-    scene.recorder.fault("leaver", wharf::testkit::history::Fault::Drained);
+    scene.recorder.fault("leaver", wharf_testkit::history::Fault::Drained);
     scene.client.drain_worker(&workers[0].session).await.unwrap();
     let summary = leaver.finish(SOON).await.expect("it goes");
     assert!(!summary.end_of_work && summary.abandoned == 0, "{summary:?}");

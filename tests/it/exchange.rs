@@ -7,9 +7,9 @@ use std::time::Duration;
 use serde_json::Value;
 use wharf::client::{Attribute, Client, Heard, Names, NewPackage, Pattern, QueueSettings};
 use wharf::proto::v1::reason::Code;
-use wharf::testkit::history::{Event, History, Verdict};
-use wharf::testkit::wait::until;
-use wharf::testkit::workload::declare;
+use wharf_testkit::history::{Event, History, Verdict};
+use wharf_testkit::wait::until;
+use wharf_testkit::workload::declare;
 
 use super::cli::wharf;
 use super::harness::{QUEUE, SOON, Scene, duration};

@@ -1,7 +1,7 @@
 //! The leader dies, or freezes, under load.
 
 use wharf::client::QueueSettings;
-use wharf::testkit::workload::Producer;
+use wharf_testkit::workload::Producer;
 
 use super::harness::{QUEUE, SOON, Scene, runs};
 use super::scenarios::failover::{Followers, RATE, Via, freeze_leader, isolate_leader, kill_leader, reattached, team};

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use wharf::client::{Completion, Failure, NewPackage, QueueSettings};
-use wharf::testkit::cluster::Options;
-use wharf::testkit::wait;
 use wharf::types::limits::TOMBSTONES_A_STRETCH as STRETCH;
+use wharf_testkit::cluster::Options;
+use wharf_testkit::wait;
 
 use super::harness::{QUEUE, SOON, Scene, binary, duration};
 

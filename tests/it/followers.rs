@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use wharf::client::QueueSettings;
-use wharf::testkit::workload::Producer;
-use wharf::testkit::{wait, workload};
+use wharf_testkit::workload::Producer;
+use wharf_testkit::{wait, workload};
 
 use super::harness::{QUEUE, SOON, Scene};
 

@@ -10,10 +10,10 @@ use rustix::fs::statvfs;
 use tempfile::TempDir;
 use tonic::Code;
 use wharf::client::{Error, NewPackage, QueueSettings};
-use wharf::testkit::cluster::Options;
-use wharf::testkit::workload::WorkerSpec;
-use wharf::testkit::{skip, wait};
 use wharf::types::limits;
+use wharf_testkit::cluster::Options;
+use wharf_testkit::workload::WorkerSpec;
+use wharf_testkit::{skip, wait};
 
 use super::harness::submit;
 use super::harness::{QUEUE, SOON, Scene, binary};

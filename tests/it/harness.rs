@@ -7,11 +7,11 @@ use std::time::Duration;
 use wharf::client::{BackoffSettings, Client, NewPackage, Queue, QueueSettings};
 use wharf::config::Config;
 use wharf::env::Env;
-use wharf::testkit::checkers::{self, Violation};
-use wharf::testkit::cluster::{Cluster, Options};
-use wharf::testkit::history::{Answer, Event, History, Key, Recorder};
-use wharf::testkit::wait;
-use wharf::testkit::workload::{self, WorkerProcess, WorkerSpec, WorkerTask};
+use wharf_testkit::checkers::{self, Violation};
+use wharf_testkit::cluster::{Cluster, Options};
+use wharf_testkit::history::{Answer, Event, History, Key, Recorder};
+use wharf_testkit::wait;
+use wharf_testkit::workload::{self, WorkerProcess, WorkerSpec, WorkerTask};
 
 /// The one queue that most tests use.
 pub const QUEUE: &str = "jobs";

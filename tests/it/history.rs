@@ -5,9 +5,9 @@ use std::fs;
 use std::path::PathBuf;
 
 use wharf::client::{History, HistoryPage, HistoryQuery, NewPackage, QueueSettings};
-use wharf::testkit::cluster::Options;
-use wharf::testkit::wait;
-use wharf::testkit::workload::{Producer, WorkerSpec};
+use wharf_testkit::cluster::Options;
+use wharf_testkit::wait;
+use wharf_testkit::workload::{Producer, WorkerSpec};
 
 use super::harness::{QUEUE, SOON, Scene, binary, runs};
 

@@ -45,7 +45,7 @@ mod workers;
 /// a specification in their environment.
 #[test]
 fn worker_process() {
-    if let Some(exit) = wharf::testkit::workload::run_if_worker_process() {
+    if let Some(exit) = wharf_testkit::workload::run_if_worker_process() {
         assert_eq!(format!("{exit:?}"), format!("{:?}", std::process::ExitCode::SUCCESS));
     }
 }

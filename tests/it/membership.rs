@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use wharf::client::{Client, Error, QueueSettings};
-use wharf::testkit::cluster::Options;
-use wharf::testkit::wait;
-use wharf::testkit::workload::{Producer, Production, WorkerSpec, WorkerTask};
+use wharf_testkit::cluster::Options;
+use wharf_testkit::wait;
+use wharf_testkit::workload::{Producer, Production, WorkerSpec, WorkerTask};
 
 use super::cli::wharf;
 use super::harness::{OPTIMIZED, QUEUE, SOON, Scene, binary};

@@ -1,7 +1,7 @@
 //! What a node takes of its machine's memory.
 
-use wharf::testkit::cluster::Options;
-use wharf::testkit::wait;
+use wharf_testkit::cluster::Options;
+use wharf_testkit::wait;
 
 use super::cli::wharf;
 use super::harness::{SOON, Scene, binary};

@@ -11,7 +11,7 @@ use tokio::process::Command;
 use wharf::cli::local::free_ports;
 use wharf::client::{NewPackage, QueueSettings};
 use wharf::env::Env;
-use wharf::testkit::{skip, wait};
+use wharf_testkit::{skip, wait};
 
 use super::harness::{QUEUE, SOON, Scene};
 
@@ -121,7 +121,7 @@ async fn every_metric_is_documented_as_it_is() {
 /// No alarm stands on a healthy node, so the source is asked which there are.
 #[test]
 fn every_alarm_is_documented() {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/raft/maintenance.rs");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/server/raft/maintenance.rs");
     let source = std::fs::read_to_string(source).unwrap();
     let raised = source.split(".alarm(\"").skip(1).filter_map(|rest| Some(rest.split_once('"')?.0));
     let raised: BTreeSet<String> = raised.map(str::to_owned).collect();

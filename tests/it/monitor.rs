@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use wharf::client::{ClusterSettings, NewPackage, QueueSettings};
-use wharf::testkit::cluster::Options;
-use wharf::testkit::history::Event;
-use wharf::testkit::wait;
+use wharf_testkit::cluster::Options;
+use wharf_testkit::history::Event;
+use wharf_testkit::wait;
 
 use super::background::{Background, gone, line_of};
 use super::cli::wharf;

@@ -15,11 +15,11 @@ use wharf::proto::v1;
 use wharf::proto::v1::work_request::Request;
 use wharf::proto::v1::work_response::Response;
 use wharf::proto::v1::worker_service_client::WorkerServiceClient;
-use wharf::testkit::cluster::Options;
-use wharf::testkit::history::Event;
-use wharf::testkit::wait;
-use wharf::testkit::workload::WorkerSpec;
 use wharf::types::limits;
+use wharf_testkit::cluster::Options;
+use wharf_testkit::history::Event;
+use wharf_testkit::wait;
+use wharf_testkit::workload::WorkerSpec;
 
 use super::harness::submit;
 use super::harness::{QUEUE, SOON, Scene, binary, count_of};

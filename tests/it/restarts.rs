@@ -1,7 +1,7 @@
 //! Every node at once: the whole cluster loses power under load.
 
 use wharf::client::QueueSettings;
-use wharf::testkit::workload::{Producer, WorkerSpec};
+use wharf_testkit::workload::{Producer, WorkerSpec};
 
 use super::harness::{QUEUE, SOON, Scene};
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use wharf::client::{Client, NewPackage, QueueSettings};
-use wharf::testkit::history::{Answer, Event, Key};
-use wharf::testkit::proxy::Direction;
-use wharf::testkit::workload::Producer;
+use wharf_testkit::history::{Answer, Event, Key};
+use wharf_testkit::proxy::Direction;
+use wharf_testkit::workload::Producer;
 
 use super::harness::{QUEUE, SOON, Scene};
 

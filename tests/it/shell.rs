@@ -9,8 +9,8 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 use wharf::client::{NewPackage, QueueSettings};
 use wharf::env::Env;
-use wharf::testkit::cluster::Options;
-use wharf::testkit::wait;
+use wharf_testkit::cluster::Options;
+use wharf_testkit::wait;
 
 use super::cli::wharf;
 use super::harness::{QUEUE, SOON, Scene, binary};

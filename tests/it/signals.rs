@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use wharf::client::Client;
-use wharf::testkit::wait;
+use wharf_testkit::wait;
 
 use super::harness::{SOON, binary};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use wharf::client::{Cause, Client, Error, Event, QueueSettings, State};
-use wharf::testkit::workload::{Handling, Producer, WorkerSpec};
+use wharf_testkit::workload::{Handling, Producer, WorkerSpec};
 
 use super::harness::{QUEUE, SOON, Scene, no_backoff, runs};
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use wharf::client::QueueSettings;
-use wharf::testkit::history::{Event, History, Verdict};
-use wharf::testkit::workload::WorkerSpec;
+use wharf_testkit::history::{Event, History, Verdict};
+use wharf_testkit::workload::WorkerSpec;
 
 use super::harness::{QUEUE, SOON, Scene, count_of, duration, no_backoff, submit};
 use super::scenarios::lost_worker::{all_delivered_to, kill_worker};

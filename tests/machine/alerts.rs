@@ -7,19 +7,21 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;
-use wharf::machine::alerts::WEBHOOKS;
-use wharf::machine::command::{
-    Advance, Alert, Cancel, CreateAlert, CreateQueue, DeleteAlert, DeleteQueue, DetachSession, Fail, Failed,
-    LeaderStarted, NewPackage, Op, OpenSession, QueueSettings, Reply, Report, Speaker, Submit, Tick,
+use wharf_base::proto::internal::alert::{
+    NodeAlarm, PackageDied, QueueAge, QueueDepth, SubmitRefused, When, WorkerLost,
 };
-use wharf::machine::{Effect, Reject, Wanted};
-use wharf::proto::internal::alert::{NodeAlarm, PackageDied, QueueAge, QueueDepth, SubmitRefused, When, WorkerLost};
-use wharf::proto::internal::new_package::Schedule;
-use wharf::proto::internal::report::{self, Event, SubmitsRefused};
-use wharf::types::limits::{
+use wharf_base::proto::internal::new_package::Schedule;
+use wharf_base::proto::internal::report::{self, Event, SubmitsRefused};
+use wharf_base::types::limits::{
     ALERT_PAUSE_MS, DEFAULT_FAILOVER_GRACE_MS, MAX_ALERT_DETAIL_BYTES, MAX_ALERTS, MAX_NAMES_AN_ALERT, MAX_NODE_ALARMS,
     MAX_WEBHOOK_BYTES, MAX_WORD_BYTES, WEBHOOK_ATTEMPTS, WEBHOOK_LEASE_MS, WEBHOOKS_KEPT, WEBHOOKS_WAITING,
 };
+use wharf_machine::alerts::WEBHOOKS;
+use wharf_machine::command::{
+    Advance, Alert, Cancel, CreateAlert, CreateQueue, DeleteAlert, DeleteQueue, DetachSession, Fail, Failed,
+    LeaderStarted, NewPackage, Op, OpenSession, QueueSettings, Reply, Report, Speaker, Submit, Tick,
+};
+use wharf_machine::{Effect, Reject, Wanted};
 
 use crate::stage::Stage;
 
@@ -262,7 +264,7 @@ impl Run {
     fn apply(&mut self, ops: Vec<Op>) -> Result<(), String> {
         let applied = self.stage.apply(ops)?;
         for change in applied.changes.iter() {
-            let died = change.to == wharf::types::State::Dead && change.from != Some(change.to);
+            let died = change.to == wharf_base::types::State::Dead && change.from != Some(change.to);
             if died && *change.profile.kind != *"wharf.alert" {
                 *self.due.entry("died").or_default() += 1;
                 *self.due.entry("died-jobs").or_default() += u64::from(change.queue().as_str() == "jobs");
@@ -270,7 +272,7 @@ impl Run {
         }
         for effect in &applied.effects {
             let Effect::Deliver { deliveries, .. } = effect else { continue };
-            let lease = |delivery: &wharf::machine::effect::Delivery| {
+            let lease = |delivery: &wharf_machine::effect::Delivery| {
                 (delivery.body.queue().to_string(), delivery.body.id().to_string(), delivery.fence.0)
             };
             self.leases.extend(deliveries.iter().map(lease));

@@ -5,10 +5,12 @@ use std::error::Error;
 
 use bytes::Bytes;
 use prost::Message as _;
-use wharf::machine::command::{Alert, ClusterSettings, Names, NewPackage, QueueSettings, Route};
-use wharf::proto::internal::alert::{NodeAlarm, PackageDied, QueueAge, QueueDepth, SubmitRefused, When, WorkerLost};
-use wharf::proto::internal::new_package::{Expiry, Schedule};
-use wharf::proto::internal::route::Pattern;
+use wharf_base::proto::internal::alert::{
+    NodeAlarm, PackageDied, QueueAge, QueueDepth, SubmitRefused, When, WorkerLost,
+};
+use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+use wharf_base::proto::internal::route::Pattern;
+use wharf_machine::command::{Alert, ClusterSettings, Names, NewPackage, QueueSettings, Route};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -271,7 +273,7 @@ pub fn states(words: Vec<String>) -> Result<Vec<u32>> {
     words
         .iter()
         .map(|word| {
-            wharf::types::State::ALL
+            wharf_base::types::State::ALL
                 .iter()
                 .find(|state| state.as_str().eq_ignore_ascii_case(word))
                 .map(|state| *state as u32)

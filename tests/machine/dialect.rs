@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt::Write as _;
 
-use wharf::machine::command::{ApplyTopology, Lease, Op, OpenSession, Reply};
-use wharf::machine::effect::VerdictKind;
-use wharf::machine::{Applied, Effect};
+use wharf_machine::command::{ApplyTopology, Lease, Op, OpenSession, Reply};
+use wharf_machine::effect::VerdictKind;
+use wharf_machine::{Applied, Effect};
 
 use crate::build::Args;
 use crate::render;

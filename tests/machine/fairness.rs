@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use wharf::machine::Effect;
-use wharf::machine::command::{
+use wharf_machine::Effect;
+use wharf_machine::command::{
     Advance, Complete, Completion, CreateQueue, NewPackage, Op, OpenSession, Speaker, Submit,
 };
 
@@ -18,7 +18,7 @@ fn share_out(credits: &[u32], packages: usize) -> Vec<usize> {
         let applied = stage.apply(ops).unwrap_or_else(|why| panic!("{why}"));
         for effect in applied.effects {
             let Effect::Deliver { session, deliveries, .. } = effect else { continue };
-            let part = |delivery: wharf::machine::effect::Delivery| Completion {
+            let part = |delivery: wharf_machine::effect::Delivery| Completion {
                 queue: delivery.body.queue().to_string(),
                 id: delivery.body.id().to_string(),
                 fence: delivery.fence.0,

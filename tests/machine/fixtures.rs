@@ -10,21 +10,21 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use prost::Message as _;
-use wharf::machine::command::{
+use wharf_base::proto::internal::alert::When;
+use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+use wharf_base::proto::internal::route::Pattern;
+use wharf_base::proto::internal::{alert, report};
+use wharf_machine::command::{
     Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, CloseSession, ClusterSettings, Command, Complete,
     Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute,
     DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted, Lease, Names,
     NewPackage, Op, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim, Redrive, Release,
     Report, Retry, Route, SealQueue, SetAttribute, SetCluster, SetCredit, Speaker, Submit, Tick, UpdateQueue,
 };
-use wharf::machine::{rows, version};
-use wharf::proto::internal::alert::When;
-use wharf::proto::internal::new_package::{Expiry, Schedule};
-use wharf::proto::internal::route::Pattern;
-use wharf::proto::internal::{alert, report};
+use wharf_machine::{rows, version};
 
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/stored")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/stored")
 }
 
 /// A new command does not compile before it has a name here, and no name passes without a fixture.
@@ -420,7 +420,7 @@ fn stored_batches_decode_for_ever() {
 /// Bytes of a later version halt the node before anything is applied.
 #[test]
 fn a_later_version_halts() {
-    use wharf::machine::{Machine, Meta};
+    use wharf_machine::{Machine, Meta};
     let meta = Meta { index: 1, term: 1 };
     let mut machine = Machine::new();
     let empty = machine.freeze().hash();

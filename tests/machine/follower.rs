@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use wharf::machine::{Applied, Change, Machine};
-use wharf::proto::internal::SnapshotRecord;
-use wharf::proto::internal::snapshot_free::Table;
-use wharf::proto::internal::snapshot_record::Record;
-use wharf::types::State;
+use wharf_base::proto::internal::SnapshotRecord;
+use wharf_base::proto::internal::snapshot_free::Table;
+use wharf_base::proto::internal::snapshot_record::Record;
+use wharf_base::types::State;
+use wharf_machine::{Applied, Change, Machine};
 
 type Key = (String, String);
 

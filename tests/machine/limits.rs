@@ -4,14 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use wharf::machine::command::{
-    ApplyTopology, Attribute, ClusterSettings, Complete, Completion, CreateQueue, CreateRoute, DeleteAttribute,
-    DeleteQueue, DeleteRoute, Extend, Extension, Fail, Failed, Lease, Names, NewPackage, Op, OpenSession, Publish,
-    QueueSettings, Release, Reply, Route, SetAttribute, SetCluster, SetCredit, Speaker, Submit, Tick,
-};
-use wharf::machine::{Effect, Reject};
-use wharf::proto::internal::route::Pattern;
-use wharf::types::limits::{
+use wharf_base::proto::internal::route::Pattern;
+use wharf_base::types::limits::{
     DEFAULT_DEDUP_BUDGET, DEFAULT_FAILOVER_GRACE_MS, DEFAULT_MAX_IN_FLIGHT, DEFAULT_MAX_IN_FLIGHT_BYTES,
     DEFAULT_MAX_QUEUES, DEFAULT_MAX_SESSIONS, DEFAULT_MEMORY_BUDGET_BYTES, DEFAULT_SESSION_GRACE_MS,
     MAX_ATTRIBUTE_BYTES, MAX_ATTRIBUTE_NAME_BYTES, MAX_ATTRIBUTES, MAX_ATTRIBUTES_BYTES, MAX_CHECKPOINT_BYTES,
@@ -22,6 +16,12 @@ use wharf::types::limits::{
     MAX_SCHEMA_BYTES, MAX_SETTLEMENTS_A_MESSAGE, MAX_SUBJECT_BYTES, MAX_TICK_STEP_MS, MAX_VIOLATIONS, MAX_WORD_BYTES,
     OLDEST_EVERY,
 };
+use wharf_machine::command::{
+    ApplyTopology, Attribute, ClusterSettings, Complete, Completion, CreateQueue, CreateRoute, DeleteAttribute,
+    DeleteQueue, DeleteRoute, Extend, Extension, Fail, Failed, Lease, Names, NewPackage, Op, OpenSession, Publish,
+    QueueSettings, Release, Reply, Route, SetAttribute, SetCluster, SetCredit, Speaker, Submit, Tick,
+};
+use wharf_machine::{Effect, Reject};
 
 use crate::stage::Stage;
 
@@ -480,7 +480,7 @@ fn a_step_of_the_ticks() {
 /// Closing a session is one command, so no session may hold more than a command may change.
 #[test]
 fn no_session_holds_more_than_a_command_may_change() {
-    assert!(MAX_IN_FLIGHT_CEILING as usize <= wharf::types::limits::MAX_CHANGES_A_COMMAND);
+    assert!(MAX_IN_FLIGHT_CEILING as usize <= wharf_base::types::limits::MAX_CHANGES_A_COMMAND);
 }
 
 #[test]

@@ -6,8 +6,8 @@
 use std::path::{Path, PathBuf};
 
 use prost::Message;
-use wharf::machine::command::Batch;
-use wharf::machine::{Machine, Meta, version};
+use wharf_machine::command::Batch;
+use wharf_machine::{Machine, Meta, version};
 
 use crate::random;
 
@@ -53,7 +53,7 @@ impl Entry {
 }
 
 fn path(version: u32) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/logs/v{version}.zst"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../tests/fixtures/logs/v{version}.zst"))
 }
 
 fn record() -> Vec<u8> {

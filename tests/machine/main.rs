@@ -22,7 +22,6 @@ mod follower;
 mod limits;
 mod logs;
 mod model;
-mod mutants;
 mod random;
 mod render;
 mod scripts;

@@ -6,16 +6,16 @@ use std::collections::{BTreeMap, VecDeque};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{Rng as _, SeedableRng as _};
-use wharf::machine::command::{
+use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+use wharf_base::proto::internal::route::Pattern;
+use wharf_base::types::State;
+use wharf_machine::command::{
     Advance, Attribute, Batch, Cancel, CloseSession, ClusterSettings, Complete, Completion, CreateQueue, CreateRoute,
     DeleteAttribute, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Heard, LeaderStarted,
     Lease, Names, NewPackage, Op, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim,
     Release, Retry, Route, SealQueue, SetAttribute, SetCluster, SetCredit, Speaker, Submit, Tick,
 };
-use wharf::machine::{Effect, Meta, version};
-use wharf::proto::internal::new_package::{Expiry, Schedule};
-use wharf::proto::internal::route::Pattern;
-use wharf::types::State;
+use wharf_machine::{Effect, Meta, version};
 
 use crate::build;
 use crate::model::{Key, Model};
@@ -549,8 +549,8 @@ fn random_operations_reach_every_state_and_cause() {
     }
     assert_eq!(states.len(), State::ALL.len(), "{states:?}");
     assert!(published > 0 && attributes > 0, "{published} packages were published, {attributes} attributes are there");
-    for cause in wharf::types::Cause::ALL {
-        use wharf::types::Cause::Drained;
+    for cause in wharf_base::types::Cause::ALL {
+        use wharf_base::types::Cause::Drained;
         assert!(ends[cause as usize] > 0 || cause == Drained, "no lease ended by {}", cause.as_str());
     }
 }

@@ -2,15 +2,15 @@
 
 use std::fmt::Write as _;
 
-use wharf::machine::command::{ClusterSettings, Published, QueueSettings, Reply, Route};
-use wharf::machine::effect::{Delivery, LeaseRef, VerdictKind};
-use wharf::machine::explain::Why;
-use wharf::machine::view::{
+use wharf_base::proto::internal::route::Pattern;
+use wharf_base::types::{Cause, State, Wall};
+use wharf_machine::command::{ClusterSettings, Published, QueueSettings, Reply, Route};
+use wharf_machine::effect::{Delivery, LeaseRef, VerdictKind};
+use wharf_machine::explain::Why;
+use wharf_machine::view::{
     AlertView, AttributeView, Difference, PackageView, QueueView, RouteView, SessionView, Summary,
 };
-use wharf::machine::{Effect, Outcome, Reject};
-use wharf::proto::internal::route::Pattern;
-use wharf::types::{Cause, State, Wall};
+use wharf_machine::{Effect, Outcome, Reject};
 
 use crate::stage::WALL_BEGIN;
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::dialect::Runner;
 
 fn folder(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/machine/scripts").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/machine/scripts").join(name)
 }
 
 fn run(kind: &str, name: &str) {

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use prost::Message as _;
-use wharf::machine::command::{Batch, Command, Op};
-use wharf::machine::{Applied, Effect, Machine, Meta};
-use wharf::proto::internal::SnapshotRecord;
+use wharf_base::proto::internal::SnapshotRecord;
+use wharf_machine::command::{Batch, Command, Op};
+use wharf_machine::{Applied, Effect, Machine, Meta};
 
 use crate::fixtures::in_rows;
 use crate::follower::Follower;

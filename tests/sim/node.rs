@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use wharf::client::{Client, QueueSettings};
-use wharf::storage::disk::{Crash, SimDisk};
-use wharf::storage::home::Home;
-use wharf::storage::log::{Entry, Log};
-use wharf::storage::wal::{Flusher, Options as WalOptions};
-use wharf::testkit::checkers;
-use wharf::testkit::dice::mix;
-use wharf::testkit::history::{Event, Recorder};
-use wharf::testkit::sim::entropy;
-use wharf::testkit::sim::stage::{DIR, LOG_SEGMENT, Stage, client_addr, client_addrs, log_files};
-use wharf::testkit::sim::world;
-use wharf::testkit::wait;
-use wharf::testkit::workload::{Producer, WorkerSpec, read_all};
+use wharf_client::{Client, QueueSettings};
+use wharf_storage::disk::{Crash, SimDisk};
+use wharf_storage::home::Home;
+use wharf_storage::log::{Entry, Log};
+use wharf_storage::wal::{Flusher, Options as WalOptions};
+use wharf_testkit::checkers;
+use wharf_testkit::dice::mix;
+use wharf_testkit::history::{Event, Recorder};
+use wharf_testkit::sim::entropy;
+use wharf_testkit::sim::stage::{DIR, LOG_SEGMENT, Stage, client_addr, client_addrs, log_files};
+use wharf_testkit::sim::world;
+use wharf_testkit::wait;
+use wharf_testkit::workload::{Producer, WorkerSpec, read_all};
 
 use crate::elsewhere;
 

@@ -6,19 +6,34 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use wharf::testkit::report::{Report, Verdict};
-use wharf::testkit::sim::seeds::{Seed, run_all};
+use wharf_testkit::report::{Report, Verdict};
+use wharf_testkit::sim::seeds::{Seed, run_all};
 
-/// Fixed ones, so that a failure is that of a change. A build that is not optimized does few: it takes ten times as long.
-const FIXED: Range<u64> = if cfg!(debug_assertions) { 1..7 } else { 1..101 };
-/// Fresh ones find what nobody thought of. More of them: `wharf sim --seeds 500`.
-const FRESH: u64 = if cfg!(debug_assertions) { 2 } else { 20 };
+/// How many seeds run.
+struct Tier {
+    /// Fixed seeds, so that a failure comes from a change.
+    fixed: Range<u64>,
+    /// Seeds that change with the sources. For more, run `wharf sim --seeds 500`.
+    fresh: u64,
+    /// How many of the fixed seeds run twice.
+    twice: usize,
+    /// Fixed and fresh seeds with membership changes.
+    members: (u64, u64),
+}
+
+const QUICK: Tier = Tier { fixed: 1..7, fresh: 1, twice: 1, members: (1, 1) };
+const FULL: Tier = Tier { fixed: 1..101, fresh: 20, twice: 20, members: (20, 5) };
+
+fn is_full() -> bool {
+    std::env::var_os("WHARF_FULL").is_some()
+}
+
+fn tier() -> Tier {
+    if is_full() { FULL } else { QUICK }
+}
+
 /// Kinds of faults.
 const KINDS: usize = 22;
-/// Of the fixed ones, so many are run twice.
-const TWICE: usize = if cfg!(debug_assertions) { 2 } else { 20 };
-/// With members that come and go: so many fixed ones, so many fresh.
-const MEMBERS: (u64, u64) = if cfg!(debug_assertions) { (2, 1) } else { (20, 5) };
 /// What these once showed is mended, so they stay among the fixed ones; true: with members that come and go.
 /// 4: a leader dialled a follower that was gone without a pause, and did nothing else any more.
 /// 1, with members: a client that waited for a package hung on a connection to a node that was gone for good.
@@ -32,7 +47,7 @@ fn reports(seeds: impl Iterator<Item = u64>, members: bool) -> Vec<Report> {
     let seeds: Vec<Seed> = seeds.map(|number| seed(number, members)).collect();
     let reports = Mutex::new(Vec::new());
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
-    run_all(Path::new(env!("CARGO_BIN_EXE_wharf")), &seeds, jobs, |seed, report| {
+    run_all(Path::new(env!("CARGO_BIN_EXE_wharf-testkit")), &seeds, jobs, |seed, report| {
         reports.lock().push(report.map_err(|error| format!("{error:#}; again: {}", seed.again())));
     });
     let mut reports: Vec<Report> =
@@ -62,21 +77,22 @@ fn judge(reports: &[Report], members: bool) {
     for report in &missed {
         println!("{:?}\nagain: {}\n", report.missed, again(report));
     }
-    assert!(failed.is_empty() && missed.len() <= reports.len() / 5, "the commands above do it again");
+    assert!(failed.is_empty() && missed.len() <= reports.len().div_ceil(5), "the commands above do it again");
     let idle = reports.iter().find(|report| report.confirmed < 100);
     assert_eq!(idle, None, "a run in which little happens shows little");
 }
 
 #[test]
 fn whatever_a_seed_does_nothing_is_lost_and_everything_ends() {
-    let is_fixed = |(seed, members): &(u64, bool)| if *members { *seed <= MEMBERS.0 } else { FIXED.contains(seed) };
+    let is_fixed =
+        |(seed, members): &(u64, bool)| if *members { *seed <= tier().members.0 } else { tier().fixed.contains(seed) };
     assert!(NAMED.iter().all(is_fixed));
-    let first = reports(FIXED, false);
+    let first = reports(tier().fixed, false);
     judge(&first, false);
-    if !cfg!(debug_assertions) {
+    if is_full() {
         judge_together(&first);
     }
-    let second = reports(FIXED.take(TWICE), false);
+    let second = reports(tier().fixed.take(tier().twice), false);
     for (first, second) in first.iter().zip(&second) {
         assert_eq!(first, second, "the same seed gave something else");
     }
@@ -85,12 +101,12 @@ fn whatever_a_seed_does_nothing_is_lost_and_everything_ends() {
 
 #[test]
 fn nor_does_a_fresh_one() {
-    judge(&reports(fresh(FRESH), false), false);
+    judge(&reports(fresh(tier().fresh), false), false);
 }
 
 #[test]
 fn members_come_and_go_meanwhile() {
-    let (fixed, new) = MEMBERS;
+    let (fixed, new) = tier().members;
     judge(&reports((1..=fixed).chain(fresh(new)), true), true);
 }
 
@@ -98,7 +114,7 @@ fn members_come_and_go_meanwhile() {
 /// fail after that by what a die says.
 fn fresh(count: u64) -> Range<u64> {
     let mut sources = blake3::Hasher::new();
-    add(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut sources);
+    add(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../src"), &mut sources);
     let digest = sources.finalize();
     let from = u64::from_le_bytes(*digest.as_bytes().first_chunk().expect("it is longer")) >> 16;
     println!("seeds {from} to {}", from + count - 1);

@@ -8,8 +8,7 @@ use anyhow::Context;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::interval;
-
-use crate::client::{Client, Heard, NewPackage, Pattern};
+use wharf_client::{Client, Heard, NewPackage, Pattern};
 
 const NEWS_EVERY: Duration = Duration::from_secs(1);
 const NEWS: &[u8] = &[b'x'; 256];

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tokio::time::{MissedTickBehavior, interval};
+use wharf_client::{Client, History, Member, NewPackage, QueueSettings, State};
 
 use super::workload::Crew;
-use crate::cli::health;
-use crate::client::{Client, History, Member, NewPackage, QueueSettings, State};
+use crate::health;
 
 /// So many packages are purged in each round, and become history on every node.
 const PURGED: usize = 100;

@@ -6,10 +6,10 @@ use anyhow::Context;
 use clap::ValueEnum;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
+use wharf_base::types::NodeId;
 
 use super::READY_WITHIN;
-use crate::cli::local::Cluster;
-use crate::types::NodeId;
+use crate::local::Cluster;
 
 /// How often a node that starts is asked how far it is, and how long it may take.
 const ASK_EVERY: Duration = Duration::from_millis(10);

@@ -27,6 +27,9 @@ use clap::Args;
 use clap::parser::ValueSource;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until};
+use wharf_base::env::Env;
+use wharf_base::types::limits;
+use wharf_client::{Client, Pattern, QueueSettings, Route};
 
 use self::audience::Audience;
 use self::chores::Chores;
@@ -40,9 +43,6 @@ use super::args::{self, Target};
 use super::exit::{Exit, Failure};
 use super::local::{Cluster, Options};
 use super::output;
-use crate::client::{Client, Pattern, QueueSettings, Route};
-use crate::env::Env;
-use crate::types::limits;
 
 const READY_WITHIN: Duration = Duration::from_secs(30);
 /// New nodes still prepare their files for a moment.

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-
-use crate::client::{NewPackage, Package};
+use wharf_client::{NewPackage, Package};
 
 /// A package's number and due time, at the beginning of its payload.
 const STAMP_BYTES: usize = 16;

@@ -2,8 +2,7 @@
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
-
-use crate::client::Error;
+use wharf_client::Error;
 
 /// The outcome of a run. What its mode does not measure is null.
 #[derive(Debug, Serialize)]

@@ -4,11 +4,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
+use wharf_base::types::NodeId;
+use wharf_client::Client;
+
 use super::report::Cpu;
-use crate::cli::local::{Cluster, Usage};
-use crate::cli::output;
-use crate::client::Client;
-use crate::types::NodeId;
+use crate::local::{Cluster, Usage};
+use crate::output;
 
 /// How long leaders may be looked for.
 const LEADER_WITHIN: Duration = Duration::from_secs(20);

@@ -12,9 +12,9 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use wharf_client::Error;
 
 use super::plan::Stamp;
-use crate::client::Error;
 
 /// Latencies from a microsecond to ten minutes, to three digits.
 const LONGEST_US: u64 = 600_000_000;
@@ -359,7 +359,7 @@ mod tests {
     async fn a_refusal_for_good_ends_the_run_and_one_for_the_moment_is_counted() {
         let tally = Tally::new(1, false);
         let lane = tally.producer();
-        let error = crate::client::Client::new("nowhere").err().expect("no address");
+        let error = wharf_client::Client::new("nowhere").err().expect("no address");
         tally.retried(3, &error);
         tally.retried(4, &error);
         let retries = tally.retries();

@@ -10,12 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use tokio::task::JoinSet;
+use wharf_base::types::limits;
+use wharf_client::{Client, Completion, Error, Failure};
 
 use super::pacer::Pacer;
 use super::plan::{Mode, Plan, Stamp};
 use super::tally::Tally;
-use crate::client::{Client, Completion, Error, Failure};
-use crate::types::limits;
 
 /// A package that is not confirmed by then ends the run.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(60);

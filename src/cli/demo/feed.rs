@@ -9,9 +9,9 @@ use indicatif::ProgressBar;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::task::AbortOnDropHandle;
+use wharf_client::{Client, Error, NewPackage, Submitted, Submitter, Ticket};
 
 use super::QUEUE;
-use crate::client::{Client, Error, NewPackage, Submitted, Submitter, Ticket};
 
 /// How often a few packages are submitted.
 const BEAT: Duration = Duration::from_millis(5);

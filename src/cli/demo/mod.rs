@@ -22,6 +22,7 @@ use anyhow::Context;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
+use wharf_client::{Client, ClusterSettings, QueueSettings};
 
 use self::story::{Crew, Plot};
 use self::verdict::Report;
@@ -30,7 +31,6 @@ use super::args;
 use super::exit::{Exit, Failure};
 use super::local::{Cluster, Options};
 use super::{cluster, output};
-use crate::client::{Client, ClusterSettings, QueueSettings};
 
 const QUEUE: &str = "demo";
 /// Short, so that a frozen worker loses what it holds while one watches.

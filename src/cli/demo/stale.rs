@@ -11,14 +11,14 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
+use wharf_base::proto::v1::work_request::Request;
+use wharf_base::proto::v1::work_response::Response;
+use wharf_base::proto::v1::worker_service_client::WorkerServiceClient;
+use wharf_base::proto::v1::{Completion, Done, Drain, Hello, Outcome, WorkRequest};
+use wharf_client::Client;
+use wharf_client::worker::Lease;
 
 use super::ledger::{Pen, What};
-use crate::client::Client;
-use crate::client::worker::Lease;
-use crate::proto::v1::work_request::Request;
-use crate::proto::v1::work_response::Response;
-use crate::proto::v1::worker_service_client::WorkerServiceClient;
-use crate::proto::v1::{Completion, Done, Drain, Hello, Outcome, WorkRequest};
 
 /// Lost leases that wait for their completion; more than a worker has in hand.
 const WAITING: usize = 64;

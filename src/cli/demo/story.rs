@@ -10,8 +10,8 @@ use tokio::time::sleep;
 
 use super::QUEUE;
 use super::ledger::{Fate, Ledger};
-use crate::cli::local::{Cluster, Process};
-use crate::cli::output::Narrator;
+use crate::local::{Cluster, Process};
+use crate::output::Narrator;
 
 /// When things happen, as shares of the packages confirmed.
 const KILL_WORKER_AT: f64 = 0.15;

@@ -7,11 +7,11 @@ use anyhow::Context;
 use futures::StreamExt;
 use indicatif::ProgressBar;
 use serde::Serialize;
+use wharf_client::{Client, State};
 
 use super::QUEUE;
 use super::feed::Fed;
 use super::ledger::{Lease, Ledger};
-use crate::client::{Client, State};
 
 /// Look-ups under way at once.
 const LOOK_UPS: usize = 256;

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use clap::Args;
 use parking_lot::Mutex;
+use wharf_client::worker::{Event, Kind};
+use wharf_client::{Client, Delivery, Failure};
 
 use super::ledger::{Pen, What};
 use super::stale::{self, Stale};
-use crate::cli::exit::Exit;
-use crate::client::worker::{Event, Kind};
-use crate::client::{Client, Delivery, Failure};
+use crate::exit::Exit;
 
 /// How a package is worked: most take a few milliseconds, some long enough to be in hand when
 /// their worker freezes.

@@ -21,14 +21,14 @@ use anyhow::Context;
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
+use wharf_base::env::Env;
+use wharf_base::types::NodeId;
+use wharf_client::{Client, NodeStatus};
+use wharf_server::config::{self, Config};
 
 pub use self::ports::{fixed as fixed_ports, free as free_ports, taken as taken_port};
 pub use self::process::{Process, Usage, die_with};
 use super::exit::{Exit, Failure};
-use crate::client::{Client, NodeStatus};
-use crate::config::{self, Config};
-use crate::env::Env;
-use crate::types::NodeId;
 
 /// How often a condition is looked at while waiting for it.
 const LOOK_EVERY: Duration = Duration::from_millis(25);

@@ -1,8 +1,7 @@
 //! Ports for nodes on loopback: [client, peer, admin] of each.
 
 use anyhow::Context;
-
-use crate::env::Env;
+use wharf_base::env::Env;
 
 /// Outside the range from which the kernel takes ports for outgoing connections: the port of a node
 /// that is down for a moment is still its own.

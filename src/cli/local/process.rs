@@ -9,8 +9,7 @@ use std::time::Duration;
 use anyhow::Context;
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 use tokio::process::{Child, Command};
-
-use crate::config;
+use wharf_server::config;
 
 /// A running child. Killed when dropped.
 pub struct Process {

@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
+use wharf_client::{Client, Error, Failure, NewPackage, Package, Submitted};
 
-use crate::cli::exit::{Exit, Failure as CliFailure};
-use crate::cli::output;
-use crate::client::{Client, Error, Failure, NewPackage, Package, Submitted};
+use crate::exit::{Exit, Failure as CliFailure};
+use crate::output;
 
 /// What the other cluster cannot take now is tried again after this, unless it names another time.
 const PAUSE: Duration = Duration::from_secs(1);

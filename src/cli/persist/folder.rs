@@ -9,18 +9,18 @@ use bytesize::ByteSize;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use tokio::time::Instant;
+use wharf_base::env::Env;
+use wharf_base::types::limits;
+use wharf_base::types::mutant::{self, Mutant};
+use wharf_client::Package;
 
 use super::known::Known;
 use super::line::{self, Line};
 use super::name::Name;
 use super::part::Part;
 use super::repair;
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::output;
-use crate::client::Package;
-use crate::env::Env;
-use crate::types::limits;
-use crate::types::mutant::{self, Mutant};
+use crate::exit::{Exit, Failure};
+use crate::output;
 
 /// When a file is closed.
 #[derive(Clone, Copy, Debug)]

@@ -5,10 +5,10 @@ use std::fmt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
+use wharf_client::{Failure, Package};
 
 use super::elsewhere::Elsewhere;
 use super::folder::Folder;
-use crate::client::{Failure, Package};
 
 /// Where packages are kept.
 pub enum Keeper {
@@ -130,9 +130,10 @@ impl fmt::Display for Keeper {
 mod tests {
     use std::time::Duration;
 
+    use wharf_base::env::Env;
+
     use super::super::folder::Rotation;
     use super::*;
-    use crate::env::Env;
 
     fn package(n: u64) -> Package {
         Package { queue: "q".into(), id: format!("p{n}"), ..Package::default() }

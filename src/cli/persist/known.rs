@@ -2,7 +2,7 @@
 
 use std::collections::{HashSet, VecDeque};
 
-use crate::types::limits;
+use wharf_base::types::limits;
 
 /// The keys of the latest lines; the oldest go first.
 #[derive(Default)]

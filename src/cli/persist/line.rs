@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use wharf_client::Package;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::cli::{output, rows};
-use crate::client::Package;
+use crate::{output, rows};
 
 /// Where a publish leaves its subject.
 const SUBJECT: &str = "wharf.subject";

@@ -24,6 +24,10 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use tokio_util::sync::CancellationToken;
+use wharf_base::env::Env;
+use wharf_base::types::limits;
+use wharf_client::worker::Summary;
+use wharf_client::{self as client, Client, Completion};
 
 use self::elsewhere::Elsewhere;
 use self::folder::{Folder, Rotation};
@@ -31,10 +35,6 @@ use self::gather::{Inbox, Keeper};
 use self::source::Source;
 use super::exit::{Exit, Failure};
 use super::{args, output, work};
-use crate::client::worker::Summary;
-use crate::client::{self, Client, Completion};
-use crate::env::Env;
-use crate::types::limits;
 
 /// How often the queue is asked whether it is idle.
 const LOOK_EVERY: Duration = Duration::from_millis(100);

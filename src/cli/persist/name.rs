@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::types::Wall;
+use wharf_base::types::Wall;
 
 /// `wharf-20261201T031500.123Z-000001.jsonl`, with `.zst` if compressed, and `.part` while it is written.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,11 +3,11 @@
 use std::fmt;
 
 use clap::Args;
+use wharf_base::types::limits;
+use wharf_client::{Client, Error, Pattern, QueueSettings, Route};
 
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::{args, routes};
-use crate::client::{Client, Error, Pattern, QueueSettings, Route};
-use crate::types::limits;
+use crate::exit::{Exit, Failure};
+use crate::{args, routes};
 
 /// Bytes of a name that is made of a pattern.
 const NAME_BYTES: usize = 64;
@@ -140,8 +140,9 @@ fn default_name(pattern: &Pattern) -> String {
 
 #[cfg(test)]
 mod tests {
+    use wharf_base::types::QueueName;
+
     use super::*;
-    use crate::types::QueueName;
 
     #[test]
     fn a_route_that_leaves_something_out_is_not_ours() {

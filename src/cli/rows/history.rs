@@ -1,10 +1,10 @@
 //! What became of a package, as it is printed.
 
 use serde::Serialize;
+use wharf_client::{self as client, Cause};
 
 use super::{Package, cause, one_line, state};
-use crate::cli::output::{self, Row};
-use crate::client::{self, Cause};
+use crate::output::{self, Row};
 
 /// A package after its end, with its attempts.
 #[derive(Serialize)]

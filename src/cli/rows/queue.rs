@@ -1,10 +1,10 @@
 //! A queue as it is printed, with its settings and counts.
 
 use serde::Serialize;
+use wharf_client::{self as client, History};
 
 use super::json_duration;
-use crate::cli::output::Row;
-use crate::client::{self, History};
+use crate::output::Row;
 
 /// A queue.
 #[derive(Serialize)]

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
+use wharf_client::{Attribute, Client, Error};
 
-use crate::cli::output::{self, Row};
-use crate::cli::rows;
-use crate::client::{Attribute, Client, Error};
+use crate::output::{self, Row};
+use crate::rows;
 
 /// Where attributes of monitors stand.
 const MONITORS: &str = "wharf/monitors/";
@@ -138,8 +138,9 @@ pub async fn components(client: &Client) -> Result<Vec<Component>, Error> {
 
 #[cfg(test)]
 mod tests {
+    use wharf_base::types::limits;
+
     use super::*;
-    use crate::types::limits;
 
     #[test]
     fn all_instances_are_told_of_and_fit() {

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use tempfile::NamedTempFile;
+use wharf_base::types::limits;
+use wharf_client::{Failure, NewPackage};
 
-use crate::cli::content;
-use crate::client::{Failure, NewPackage};
-use crate::types::limits;
+use crate::content;
 
 /// Names the file to the program.
 pub const VARIABLE: &str = "WHARF_CHILDREN";

@@ -10,11 +10,11 @@ use tokio::io::AsyncRead;
 use tokio::process::Command;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use wharf_base::types::limits;
 
 use super::bound;
 use super::outlet::{Outlet, Stream};
 use super::program::Group;
-use crate::types::limits;
 
 /// How to start it.
 pub struct Launch {

@@ -7,10 +7,10 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use toml::Spanned;
+use wharf_base::types::limits;
 
-use crate::cli::args;
-use crate::cli::exit::{Exit, Failure};
-use crate::types::limits;
+use crate::args;
+use crate::exit::{Exit, Failure};
 
 /// What a manifest says, checked.
 #[derive(Debug)]

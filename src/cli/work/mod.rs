@@ -17,6 +17,9 @@ use std::time::Duration;
 
 use clap::Args;
 use tokio::process::Command;
+use wharf_base::types::limits;
+use wharf_client::worker::{Event, Summary};
+use wharf_client::{Client, Error};
 
 pub use self::board::{Component, components};
 use self::manifest::Manifest;
@@ -26,9 +29,6 @@ use self::program::Program;
 use super::args;
 use super::exit::Exit;
 use super::output;
-use crate::client::worker::{Event, Summary};
-use crate::client::{Client, Error};
-use crate::types::limits;
 
 /// What a shell answers for a program that cannot be run, and for one that is not there.
 const NOT_RUN: [i32; 2] = [126, 127];

@@ -12,6 +12,7 @@ use anyhow::Context;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use wharf_client::{Client, Error};
 
 use super::board::Board;
 use super::long::{Ended, Launch, status_text};
@@ -20,9 +21,8 @@ use super::outlet::Outlet;
 use super::program::Program;
 use super::restarts::{Next, Restarts};
 use super::{NOT_RUN, Serving, abandoned, drain_signal, ending};
-use crate::cli::exit::{Exit, Failure};
-use crate::cli::output;
-use crate::client::{Client, Error};
+use crate::exit::{Exit, Failure};
+use crate::output;
 
 /// How long components may take to end.
 pub const GRACE: Duration = Duration::from_secs(30);

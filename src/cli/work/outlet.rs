@@ -6,8 +6,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-
-use crate::types::limits;
+use wharf_base::types::limits;
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]

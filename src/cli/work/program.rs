@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Child;
+use wharf_base::types::limits;
+use wharf_client::{Completion, Delivery, Failure};
 
 use super::bound;
 use super::children::{self, Children};
 use super::outlet::{Outlet, Stream};
-use crate::cli::output;
-use crate::client::{Completion, Delivery, Failure};
-use crate::types::limits;
+use crate::output;
 
 /// Bytes of a result that are read before the program counts as out of bounds.
 const MAX_OUTPUT: u64 = limits::MAX_PAYLOAD_CEILING_BYTES;
@@ -226,7 +226,7 @@ mod tests {
     /// A payload has no end of line, which some programs want.
     #[tokio::test]
     async fn the_worker_of_the_guide_to_patterns_does_sums() {
-        let guide = include_str!("../../../docs/patterns.md");
+        let guide = include_str!("../../../docs/guides/request-reply.md");
         let typed = guide.lines().filter_map(|line| line.strip_prefix("wharf work --queue sums --exec '"));
         let programs: Vec<&str> = typed.filter_map(|rest| Some(rest.split_once('\'')?.0)).collect();
         assert!(!programs.is_empty(), "the guide has changed");

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use wharf_base::types::limits;
+
 use super::manifest::Restart;
-use crate::types::limits;
 
 /// What comes after the end of a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

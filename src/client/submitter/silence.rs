@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use wharf_base::types::limits;
 
-use crate::client::doubt::{DOUBT, LOOK_AGAIN};
-use crate::types::limits;
+use crate::doubt::{DOUBT, LOOK_AGAIN};
 
 const LEAST: Duration = Duration::from_millis(limits::CLIENT_SILENCE_MS);
 const MOST: Duration = LEAST.saturating_mul(8);

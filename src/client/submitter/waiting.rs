@@ -4,10 +4,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use wharf_base::types::fetch::fetch_line;
 
 use super::wire::Kept;
-use crate::client::{Error, Submitted, Taken};
-use crate::types::fetch::fetch_line;
+use crate::{Error, Submitted, Taken};
 
 /// Told of an answer where it arrives.
 pub(super) type Then = Box<dyn FnOnce(Result<Taken<'_>, Error>) + Send>;

@@ -8,16 +8,16 @@ use bytes::Bytes;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost::{DecodeError, Message};
 use tonic::Status;
+use wharf_base::env::Env;
+use wharf_base::proto::codec;
+use wharf_base::proto::incoming::{Pieces, Read};
+use wharf_base::proto::read::{utf8, varint};
+use wharf_base::proto::v1::SubmitResult;
+use wharf_base::proto::write::{self, Written};
+use wharf_base::types::limits;
 
-use crate::client::packages::{malformed, submitted};
-use crate::client::{Error, NewPackage, Taken, ids};
-use crate::env::Env;
-use crate::proto::codec;
-use crate::proto::incoming::{Pieces, Read};
-use crate::proto::read::{utf8, varint};
-use crate::proto::v1::SubmitResult;
-use crate::proto::write::{self, Written};
-use crate::types::limits;
+use crate::packages::{malformed, submitted};
+use crate::{Error, NewPackage, Taken, ids};
 
 pub const METHOD: &str = "/wharf.v1.PackageService/SubmitStream";
 
@@ -166,9 +166,10 @@ fn next_text<'a>(message: &mut &'a [u8], field: u32) -> Option<&'a str> {
 mod tests {
     use std::time::Duration;
 
+    use wharf_base::proto::v1::{SubmitStreamRequest, SubmitStreamResponse};
+
     use super::super::Submitted;
     use super::*;
-    use crate::proto::v1::{SubmitStreamRequest, SubmitStreamResponse};
 
     #[test]
     fn a_node_reads_what_it_knows_also_when_it_is_sent_again() {

@@ -3,17 +3,17 @@
 //! These tests run on a paused clock, so the durations that they assert do not depend on the machine.
 
 use tokio::time::Instant;
-
-use super::memory::Memory;
-use super::*;
-use crate::proto::v1::cluster_service_server::ClusterService;
-use crate::proto::v1::{
+use wharf_base::proto::v1::cluster_service_server::ClusterService;
+use wharf_base::proto::v1::{
     AddMemberRequest, AddMemberResponse, FingerprintRequest, FingerprintResponse, GetStatusRequest, GetStatusResponse,
     PromoteMemberRequest, PromoteMemberResponse, RemoveMemberRequest, RemoveMemberResponse, SafeToStopRequest,
     SafeToStopResponse, SetClusterRequest, SetClusterResponse, TakeSnapshotRequest, TakeSnapshotResponse,
     TransferLeadershipRequest, TransferLeadershipResponse,
 };
-use crate::types::limits;
+use wharf_base::types::limits;
+
+use super::memory::Memory;
+use super::*;
 
 /// Less than a silent node is given if nobody replaced it.
 const QUICKLY: Duration = Duration::from_millis(limits::CLIENT_SILENCE_MS - 500);

@@ -144,7 +144,7 @@ async fn a_timeout_is_kept_while_answers_to_others_keep_arriving() {
 async fn a_package_that_fits_no_message_is_refused_at_once_and_holds_up_no_other() {
     let fake = Fake::start().await;
     let client = fake.client();
-    let large = || NewPackage::new("jobs", vec![0; crate::types::limits::MAX_CLIENT_MESSAGE_BYTES]);
+    let large = || NewPackage::new("jobs", vec![0; wharf_base::types::limits::MAX_CLIENT_MESSAGE_BYTES]);
     let submitter = client.submitter().build();
     let refused = submitter.submit(large()).await.expect("there is room");
     let taken = submitter.submit(NewPackage::new("jobs", "x")).await.expect("there is room");
@@ -159,7 +159,7 @@ async fn a_package_that_fits_no_message_is_refused_at_once_and_holds_up_no_other
 async fn all_the_time_there_is_may_be_given() {
     let fake = Fake::start().await;
     let client = Client::builder(&fake.addr).timeout(Duration::MAX).build().expect("the address is good");
-    assert_eq!(client.timeout(), Duration::from_millis(crate::types::limits::CLIENT_FOREVER_MS));
+    assert_eq!(client.timeout(), Duration::from_millis(wharf_base::types::limits::CLIENT_FOREVER_MS));
     client.submit(NewPackage::new("jobs", "x")).await.expect("taken");
     let submitter = client.submitter().timeout(Duration::MAX).build();
     submitter.submit(NewPackage::new("jobs", "x")).await.expect("there is room").await.expect("taken");

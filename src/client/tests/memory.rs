@@ -6,9 +6,9 @@ use std::io;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use tokio::io::DuplexStream;
+use wharf_base::env::{BoxStream, Env, Listener, Net};
 
 use super::*;
-use crate::env::{BoxStream, Env, Listener, Net};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -52,7 +52,7 @@ impl Net for Memory {
 
 #[tokio::test(start_paused = true)]
 async fn refused_connections_are_reported_long_before_the_call_deadline() {
-    let within = Duration::from_millis(crate::types::limits::CLIENT_REFUSED_MS);
+    let within = Duration::from_millis(wharf_base::types::limits::CLIENT_REFUSED_MS);
     let began = tokio::time::Instant::now();
     Memory::default().client("nobody:1").check_reachable(within).await.expect_err("nobody listens");
     assert!(began.elapsed() <= within * 2, "{:?}", began.elapsed());

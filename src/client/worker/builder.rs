@@ -8,15 +8,14 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::signal::unix::{SignalKind, signal};
 use tonic::Code;
+use wharf_base::types::limits;
 
 use super::delivery::{Completion, Delivery, Failure};
 use super::event::{Event, Summary};
 use super::run::{Handle, Runner};
-use crate::client::call::FOREVER;
-use crate::client::{Client, Error};
-use crate::types::limits;
+use crate::call::FOREVER;
+use crate::{Client, Error};
 
 /// A program that works packages. Build one with [`Client::worker`], then [`Worker::run`] it.
 pub struct Worker {
@@ -58,7 +57,7 @@ impl Options {
 }
 
 impl Worker {
-    pub(in crate::client) fn builder<S: Into<String>>(client: Client, queues: impl IntoIterator<Item = S>) -> Builder {
+    pub(crate) fn builder<S: Into<String>>(client: Client, queues: impl IntoIterator<Item = S>) -> Builder {
         let options = Options {
             name: String::new(),
             session: client.mint_id(),
@@ -85,7 +84,8 @@ impl Worker {
     }
 
     /// How many completions were accepted, told while it runs.
-    pub(crate) fn completed(&self) -> Arc<AtomicU64> {
+    #[doc(hidden)]
+    pub fn completed(&self) -> Arc<AtomicU64> {
         self.options.completed.clone()
     }
 
@@ -222,16 +222,7 @@ impl Builder {
 
     /// Drains on SIGTERM and on Ctrl-C.
     pub fn drain_on_signals(self) -> Self {
-        self.drain_on(async {
-            let Ok(mut terminate) = signal(SignalKind::terminate()) else {
-                tracing::warn!("no handler for SIGTERM can be set, so it ends the worker at once");
-                return futures::future::pending().await;
-            };
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = tokio::signal::ctrl_c() => {}
-            }
-        })
+        self.drain_on(termination())
     }
 
     /// Called with everything that happens. It runs in the worker's loop: it must not block.
@@ -249,5 +240,20 @@ impl Builder {
         F: Into<Failure>,
     {
         self.build().run(handler).await
+    }
+}
+
+/// Resolves on Ctrl-C, or on SIGTERM where the platform has it.
+async fn termination() {
+    #[cfg(unix)]
+    match tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate()) {
+        Ok(mut terminate) => tokio::select! {
+            _ = terminate.recv() => return,
+            _ = tokio::signal::ctrl_c() => return,
+        },
+        Err(error) => tracing::warn!(%error, "cannot handle SIGTERM; it will end the worker without draining"),
+    }
+    if tokio::signal::ctrl_c().await.is_err() {
+        futures::future::pending().await
     }
 }

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
+use wharf_base::proto::durations::std_duration;
+use wharf_base::proto::v1;
 
 use super::event::Lease;
-use crate::client::package::std_duration;
-use crate::client::{Error, NewPackage, Package};
-use crate::proto::v1;
+use crate::{Error, NewPackage, Package};
 
 /// A package in hand. Dereferences to the [`Package`].
 #[derive(Debug)]

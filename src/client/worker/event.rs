@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::client::Error;
+use crate::Error;
 
 /// A lease, as it is named everywhere.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,19 +13,19 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
+use wharf_base::proto::durations::{duration, std_duration};
+use wharf_base::proto::v1::verdict::Kind as VerdictKind;
+use wharf_base::proto::v1::work_request::Request;
+use wharf_base::proto::v1::{Delivery, Extend, Extension, Held, Outcome, SetCredit, Verdict, WorkRequest};
+use wharf_base::proto::write::{self, Written};
+use wharf_base::types::limits;
 
 use super::by_fence::ByFence;
 use super::delivery::{Completion, Failure};
 use super::event::{Kind, Name};
 use super::settle::{self, Refusal};
-use crate::client::Error;
-use crate::client::error::reason;
-use crate::client::package::{duration, std_duration};
-use crate::proto::v1::verdict::Kind as VerdictKind;
-use crate::proto::v1::work_request::Request;
-use crate::proto::v1::{Delivery, Extend, Extension, Held, Outcome, SetCredit, Verdict, WorkRequest};
-use crate::proto::write::{self, Written};
-use crate::types::limits;
+use crate::Error;
+use crate::error::reason;
 
 /// See the module.
 #[derive(Default)]

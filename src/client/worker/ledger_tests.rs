@@ -2,10 +2,10 @@
 
 use prost::Message;
 use tonic_types::{ErrorDetails, StatusExt};
+use wharf_base::proto::v1::Package;
 
 use super::super::super::NewPackage;
 use super::*;
-use crate::proto::v1::Package;
 
 fn delivery(fence: u64) -> Delivery {
     let package = Package { queue: "jobs".into(), id: format!("p{fence}"), ..Default::default() };

@@ -8,16 +8,16 @@ use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
+use wharf_base::proto::incoming::Incoming;
+use wharf_base::proto::v1::work_request::Request;
+use wharf_base::proto::v1::work_response::Response;
+use wharf_base::proto::v1::{Hello, Ping, Welcome, WorkRequest, WorkResponse};
+use wharf_base::proto::write::Written;
+use wharf_base::types::limits;
 
-use crate::client::doubt::DOUBT;
-use crate::client::nodes::Node;
-use crate::client::{Client, Error, stream};
-use crate::proto::incoming::Incoming;
-use crate::proto::v1::work_request::Request;
-use crate::proto::v1::work_response::Response;
-use crate::proto::v1::{Hello, Ping, Welcome, WorkRequest, WorkResponse};
-use crate::proto::write::Written;
-use crate::types::limits;
+use crate::doubt::DOUBT;
+use crate::nodes::Node;
+use crate::{Client, Error, stream};
 
 const METHOD: &str = "/wharf.v1.WorkerService/Work";
 

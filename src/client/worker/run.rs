@@ -13,20 +13,20 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
+use wharf_base::proto::v1::work_request::Request;
+use wharf_base::proto::v1::work_response::Response;
+use wharf_base::proto::v1::{self, Drain, Hello, Ping, Welcome};
+use wharf_base::types::limits;
 
 use super::builder::{Options, Worker};
 use super::delivery::{Ask, Completion, Delivery, Failure};
 use super::event::{Event, Kind, Summary};
 use super::ledger::{Change, Ledger, Wish};
 use super::link::{Greeting, Link, News, Up};
-use crate::client::backoff::Backoff;
-use crate::client::doubt::LOOK_AGAIN;
-use crate::client::error::reason;
-use crate::client::{Client, Error};
-use crate::proto::v1::work_request::Request;
-use crate::proto::v1::work_response::Response;
-use crate::proto::v1::{self, Drain, Hello, Ping, Welcome};
-use crate::types::limits;
+use crate::backoff::Backoff;
+use crate::doubt::LOOK_AGAIN;
+use crate::error::reason;
+use crate::{Client, Error};
 
 /// What works a package.
 pub(super) enum Handle {

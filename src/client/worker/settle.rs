@@ -2,19 +2,19 @@
 
 use prost::encoding::message;
 use tonic::Code;
+use wharf_base::proto::durations::duration;
+use wharf_base::proto::v1;
+use wharf_base::proto::write::{self, Written};
+use wharf_base::types::limits;
 
 use super::delivery::{Completion, Failure, Then};
 use super::event::{Kind, Name};
-use crate::client::Error;
-use crate::client::error::reason;
-use crate::client::package::duration;
-use crate::proto::v1;
-use crate::proto::write::{self, Written};
-use crate::types::limits;
+use crate::Error;
+use crate::error::reason;
 
 /// A handler's answer, as it travels.
 #[derive(Clone, Debug)]
-pub(in crate::client) enum Settlement {
+pub(crate) enum Settlement {
     Done(v1::Completion),
     Fail(v1::Failed),
     Release(v1::Held),

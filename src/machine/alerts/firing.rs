@@ -3,18 +3,19 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use wharf_base::types::{QueueName, limits};
+
 use super::{ALERT, EVENT, Event, KIND, Word, targets};
-use crate::machine::Machine;
-use crate::machine::life::cut;
-use crate::machine::state::{Alert, Happening, OVERHEAD_BYTES, QueueNo};
-use crate::machine::tables::ids::hash_of;
-use crate::machine::view::{BodyOptions, PackageBody, Profile};
-use crate::machine::{Reject, Result};
-use crate::types::{QueueName, limits};
+use crate::Machine;
+use crate::life::cut;
+use crate::state::{Alert, Happening, OVERHEAD_BYTES, QueueNo};
+use crate::tables::ids::hash_of;
+use crate::view::{BodyOptions, PackageBody, Profile};
+use crate::{Reject, Result};
 
 impl Machine {
     /// Tells it by packages: one for each place where the alert tells. Refused if one of the places has no room.
-    pub(in crate::machine) fn fire(&mut self, name: &QueueName, word: Word) -> Result<()> {
+    pub(crate) fn fire(&mut self, name: &QueueName, word: Word) -> Result<()> {
         let Some(alert) = self.state.alerts.get(name).cloned() else { return Ok(()) };
         let number = alert.fired + 1;
         let payload = self.payload(&alert, number, &word);

@@ -4,10 +4,11 @@
 use std::fmt;
 use std::sync::Arc;
 
+use wharf_base::types::fetch::fetch_line;
+use wharf_base::types::{Fence, PackageId, Revision, State as Phase, Wall};
+
 use super::{Carried, Change, Holder, LeaseEnd};
-use crate::machine::view::Profile;
-use crate::types::fetch::fetch_line;
-use crate::types::{Fence, PackageId, Revision, State as Phase, Wall};
+use crate::view::Profile;
 
 /// What a change takes that has nothing in common with the one before it.
 pub(super) const ALONE_BYTES: usize = size_of::<Row>() + size_of::<Common>();
@@ -224,10 +225,11 @@ impl fmt::Debug for ChangeList {
 
 #[cfg(test)]
 mod tests {
+    use wharf_base::types::{Blob, Cause, QueueName};
+
     use super::*;
-    use crate::machine::tables::ids::hash_of;
-    use crate::machine::view::BodyOptions;
-    use crate::types::{Blob, Cause, QueueName};
+    use crate::tables::ids::hash_of;
+    use crate::view::BodyOptions;
 
     #[test]
     fn it_gives_what_it_was_given_whatever_neighbours_share() {

@@ -1,15 +1,15 @@
 //! What is computed of sessions: the leases that each holds, and whose turn it is among those with one subscription.
 
 use std::collections::BTreeSet;
-
 use std::sync::Arc;
 
+use wharf_base::types::Ticks;
+use wharf_base::types::mutant::{self, Mutant};
+
 use super::{Index, Timer, reach, rearm};
-use crate::machine::change::Holder;
-use crate::machine::state::{Package, QueueNo, Session, SessionNo, Slot};
-use crate::machine::tables::ordered::Ordered;
-use crate::types::Ticks;
-use crate::types::mutant::{self, Mutant};
+use crate::change::Holder;
+use crate::state::{Package, QueueNo, Session, SessionNo, Slot};
+use crate::tables::ordered::Ordered;
 
 pub type ClassNo = u32;
 

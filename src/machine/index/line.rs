@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use wharf_base::types::{State as Phase, Ticks};
+
 use super::ClassNo;
-use crate::machine::state::QueueNo;
-use crate::machine::tables::ids::Ids;
-use crate::machine::tables::ordered::Ordered;
-use crate::machine::tables::ready::Ready;
-use crate::machine::view::Profile;
-use crate::types::{State as Phase, Ticks};
+use crate::state::QueueNo;
+use crate::tables::ids::Ids;
+use crate::tables::ordered::Ordered;
+use crate::tables::ready::Ready;
+use crate::view::Profile;
 
 /// Two ready orders: packages, and packages under suspicion.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wharf_base::proto::internal;
+use wharf_base::proto::internal::alert::When;
+use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::{QueueName, Ticks, Wall};
+
 use super::{Alarm, Index, Timer, rearm};
-use crate::machine::state::{Alert, Happening, State};
-use crate::proto::internal;
-use crate::proto::internal::alert::When;
-use crate::types::mutant::{self, Mutant};
-use crate::types::{QueueName, Ticks, Wall};
+use crate::state::{Alert, Happening, State};
 
 /// Where the packages wait whose webhooks are to be called; made with the first such alert.
 pub const WEBHOOKS: &str = "wharf/alerts";

@@ -3,19 +3,20 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::machine::alerts::{self, Event, WEBHOOKS, Word};
-use crate::machine::command::{Alert as Stored, CreateAlert, DeleteAlert, Report};
-use crate::machine::on::expect;
-use crate::machine::settings::Settings;
-use crate::machine::state::{Alert, Happening};
-use crate::machine::view::AlertView;
-use crate::machine::{Machine, Reject, Reply, Result, version};
-use crate::proto::internal::alert::When;
-use crate::proto::internal::report::Event as Reported;
-use crate::types::{QueueName, Ticks, Webhook, limits};
+use wharf_base::proto::internal::alert::When;
+use wharf_base::proto::internal::report::Event as Reported;
+use wharf_base::types::{QueueName, Ticks, Webhook, limits};
+
+use crate::alerts::{self, Event, WEBHOOKS, Word};
+use crate::command::{Alert as Stored, CreateAlert, DeleteAlert, Report};
+use crate::on::expect;
+use crate::settings::Settings;
+use crate::state::{Alert, Happening};
+use crate::view::AlertView;
+use crate::{Machine, Reject, Reply, Result, version};
 
 impl Machine {
-    pub(in crate::machine) fn on_create_alert(&mut self, op: &CreateAlert) -> Result<Reply> {
+    pub(crate) fn on_create_alert(&mut self, op: &CreateAlert) -> Result<Reply> {
         let mut stored = op.alert.clone().unwrap_or_default();
         let name = check_alert(&mut stored)?;
         self.check_version(&stored)?;
@@ -40,14 +41,14 @@ impl Machine {
     }
 
     /// Every member takes what is taken here.
-    pub(in crate::machine) fn check_version(&self, alert: &Stored) -> Result<()> {
+    pub(crate) fn check_version(&self, alert: &Stored) -> Result<()> {
         let (needs, in_force) = (version::SECURE_WEBHOOKS, self.state.version);
         let is_secure = Webhook::parse(&alert.webhook).is_ok_and(|hook| hook.is_secure());
         if is_secure && in_force < needs { Err(Reject::VersionTooLow { needs, in_force }) } else { Ok(()) }
     }
 
     /// The queue of webhooks, if the alert calls one and it is still to be made.
-    pub(in crate::machine) fn lacking_queue(&self, alert: &Stored) -> Result<Option<(QueueName, Settings)>> {
+    pub(crate) fn lacking_queue(&self, alert: &Stored) -> Result<Option<(QueueName, Settings)>> {
         if alert.webhook.is_empty() {
             return Ok(None);
         }
@@ -65,7 +66,7 @@ impl Machine {
 
     /// A new alert, or one that takes another's place, checked. The other's count goes on, for it numbers what is told; if both
     /// watch the same, so does how it stands.
-    pub(in crate::machine) fn insert_alert(&mut self, name: QueueName, stored: Stored) -> AlertView {
+    pub(crate) fn insert_alert(&mut self, name: QueueName, stored: Stored) -> AlertView {
         let before = self.forget_alert(&name);
         for target in alerts::targets(&stored) {
             self.refer(target, true);
@@ -93,7 +94,7 @@ impl Machine {
         view
     }
 
-    pub(in crate::machine) fn on_delete_alert(&mut self, op: &DeleteAlert) -> Result<Reply> {
+    pub(crate) fn on_delete_alert(&mut self, op: &DeleteAlert) -> Result<Reply> {
         let not_found = || Reject::AlertNotFound { alert: op.name.clone() };
         let name = QueueName::parse(&op.name).map_err(|_| not_found())?;
         let alert = self.state.alerts.get(&name).ok_or_else(not_found)?;
@@ -104,7 +105,7 @@ impl Machine {
     }
 
     /// Takes it away, if it is there.
-    pub(in crate::machine) fn forget_alert(&mut self, name: &QueueName) -> Option<Arc<Alert>> {
+    pub(crate) fn forget_alert(&mut self, name: &QueueName) -> Option<Arc<Alert>> {
         let alert = self.unwatch(name)?;
         for target in alerts::targets(&alert.stored) {
             self.refer(target, false);
@@ -113,7 +114,7 @@ impl Machine {
     }
 
     /// Nobody who wants to know: nothing happens.
-    pub(in crate::machine) fn on_report(&mut self, op: &Report) -> Result<Reply> {
+    pub(crate) fn on_report(&mut self, op: &Report) -> Result<Reply> {
         match &op.event {
             Some(Reported::SubmitsRefused(report)) => {
                 let queue =

@@ -4,17 +4,17 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use wharf_base::types::{Revision, limits};
 
-use crate::machine::change::AttributeChange;
-use crate::machine::command::{Attribute, DeleteAttribute, SetAttribute};
-use crate::machine::on::expect;
-use crate::machine::on::submit::check_labels;
-use crate::machine::view::AttributeView;
-use crate::machine::{Machine, Reject, Reply, Result};
-use crate::types::{Revision, limits};
+use crate::change::AttributeChange;
+use crate::command::{Attribute, DeleteAttribute, SetAttribute};
+use crate::on::expect;
+use crate::on::submit::check_labels;
+use crate::view::AttributeView;
+use crate::{Machine, Reject, Reply, Result};
 
 impl Machine {
-    pub(in crate::machine) fn on_set_attribute(&mut self, op: &SetAttribute) -> Result<Reply> {
+    pub(crate) fn on_set_attribute(&mut self, op: &SetAttribute) -> Result<Reply> {
         let wanted = op.attribute.clone().unwrap_or_default();
         check(&wanted)?;
         let before = self.state.attributes.get(wanted.name.as_str()).cloned();
@@ -42,7 +42,7 @@ impl Machine {
         Ok(Reply::Attribute(view))
     }
 
-    pub(in crate::machine) fn on_delete_attribute(&mut self, op: &DeleteAttribute) -> Result<Reply> {
+    pub(crate) fn on_delete_attribute(&mut self, op: &DeleteAttribute) -> Result<Reply> {
         expect(self.attribute(&op.name)?.revision, op.if_revision)?;
         if let Some(attribute) = self.state.attributes.remove(op.name.as_str()) {
             self.index.attribute_bytes -= attribute.bytes();

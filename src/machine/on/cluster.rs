@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::machine::command::{LeaderStarted, RaiseVersion, SetCluster};
-use crate::machine::index::Timer;
-use crate::machine::{Machine, Meta, Reply, Result};
+use crate::command::{LeaderStarted, RaiseVersion, SetCluster};
+use crate::index::Timer;
+use crate::{Machine, Meta, Reply, Result};
 
 impl Machine {
-    pub(in crate::machine) fn on_set_cluster(&mut self, op: &SetCluster) -> Result<Reply> {
+    pub(crate) fn on_set_cluster(&mut self, op: &SetCluster) -> Result<Reply> {
         let merged = self.state.cluster.merged(&op.settings.unwrap_or_default())?;
         let before = std::mem::replace(&mut self.state.cluster, merged);
         let after = &self.state.cluster;
@@ -28,7 +28,7 @@ impl Machine {
     }
 
     /// `version::check` has refused what this program does not know.
-    pub(in crate::machine) fn on_raise_version(&mut self, op: &RaiseVersion) -> Result<Reply> {
+    pub(crate) fn on_raise_version(&mut self, op: &RaiseVersion) -> Result<Reply> {
         self.state.version = self.state.version.max(op.version);
         self.state.bump();
         Ok(Reply::Done)
@@ -36,7 +36,7 @@ impl Machine {
 
     /// Every stream is gone with the old leader: sessions attached before this entry are detached,
     /// which is compared lazily, and have `failover_grace` to come back.
-    pub(in crate::machine) fn on_leader_started(&mut self, meta: Meta, _op: &LeaderStarted) -> Result<Reply> {
+    pub(crate) fn on_leader_started(&mut self, meta: Meta, _op: &LeaderStarted) -> Result<Reply> {
         let grace = self.state.cluster.failover_grace_ms;
         if self.state.failover_armed {
             self.index.timers.remove(&(self.state.leader_ticks.plus(grace), Timer::Failover));

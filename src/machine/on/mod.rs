@@ -12,8 +12,9 @@ mod settle;
 mod submit;
 mod topology;
 
+use wharf_base::types::Revision;
+
 use super::{Reject, Result};
-use crate::types::Revision;
 
 /// Refuses who believes that something stands at another revision.
 fn expect(actual: Revision, expected: Option<u64>) -> Result<()> {

@@ -4,15 +4,16 @@
 //! Invariants: which of the two a name means is decided when the package is completed. Its package has paid for one copy of a result, so
 //! nothing refuses that; further ones must find room in memory and in their command, or the completion is refused, to be sent again.
 
-use crate::machine::command::{NewPackage, Publish};
-use crate::machine::entry::{WrittenCompletion, WrittenPackage};
-use crate::machine::letters::{Label, STATE, letter_labels, result_of, under};
-use crate::machine::on::settle::Room;
-use crate::machine::on::submit::{Home, Verdict, cost};
-use crate::machine::state::Slot;
-use crate::machine::tables::ids::Named;
-use crate::machine::{Machine, Reject, Result, pattern};
-use crate::types::{QueueName, State as Phase};
+use wharf_base::types::{QueueName, State as Phase};
+
+use crate::command::{NewPackage, Publish};
+use crate::entry::{WrittenCompletion, WrittenPackage};
+use crate::letters::{Label, STATE, letter_labels, result_of, under};
+use crate::on::settle::Room;
+use crate::on::submit::{Home, Verdict, cost};
+use crate::state::Slot;
+use crate::tables::ids::Named;
+use crate::{Machine, Reject, Result, pattern};
 
 /// What a completion sends on, checked: nothing can refuse it any more.
 #[derive(Default)]

@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use crate::machine::command::{Cancel, Retry};
-use crate::machine::life::cut;
-use crate::machine::on::expect;
-use crate::machine::state::Slot;
-use crate::machine::view::{FailureView, PackageView};
-use crate::machine::{Machine, Reject, Reply, Result};
-use crate::types::{Cause, State as Phase, limits};
+use wharf_base::types::{Cause, State as Phase, limits};
+
+use crate::command::{Cancel, Retry};
+use crate::life::cut;
+use crate::on::expect;
+use crate::state::Slot;
+use crate::view::{FailureView, PackageView};
+use crate::{Machine, Reject, Reply, Result};
 
 impl Machine {
-    pub(in crate::machine) fn on_cancel(&mut self, op: &Cancel) -> Result<Reply> {
+    pub(crate) fn on_cancel(&mut self, op: &Cancel) -> Result<Reply> {
         let slot = self.package_slot(&op.queue, &op.id)?;
         self.check_revision(slot, op.if_revision)?;
         let package = self.state.packages.at(slot);
@@ -49,7 +50,7 @@ impl Machine {
         self.note_failure(slot, failure);
     }
 
-    pub(in crate::machine) fn on_retry(&mut self, op: &Retry) -> Result<Reply> {
+    pub(crate) fn on_retry(&mut self, op: &Retry) -> Result<Reply> {
         let slot = self.package_slot(&op.queue, &op.id)?;
         self.check_revision(slot, op.if_revision)?;
         let package = self.state.packages.at(slot);

@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use crate::machine::command::{CreateQueue, PauseQueue, SealQueue, UpdateQueue};
-use crate::machine::on::expect;
-use crate::machine::settings::Settings;
-use crate::machine::state::{Queue, QueueNo};
-use crate::machine::tombstones::Tombstones;
-use crate::machine::{Machine, Reject, Reply, Result};
-use crate::types::{QueueName, Ticks, limits};
+use wharf_base::types::{QueueName, Ticks, limits};
+
+use crate::command::{CreateQueue, PauseQueue, SealQueue, UpdateQueue};
+use crate::on::expect;
+use crate::settings::Settings;
+use crate::state::{Queue, QueueNo};
+use crate::tombstones::Tombstones;
+use crate::{Machine, Reject, Reply, Result};
 
 impl Machine {
-    pub(in crate::machine) fn on_create_queue(&mut self, op: &CreateQueue) -> Result<Reply> {
+    pub(crate) fn on_create_queue(&mut self, op: &CreateQueue) -> Result<Reply> {
         let name = QueueName::parse(&op.name)
             .map_err(|error| Reject::BadField { field: "name".to_owned(), problem: error.to_string() })?;
         let wanted = op.settings.clone().unwrap_or_default();
@@ -33,7 +34,7 @@ impl Machine {
         Ok(self.reply_queue(number))
     }
 
-    pub(in crate::machine) fn check_queue_count(&self, planned: u64) -> Result<()> {
+    pub(crate) fn check_queue_count(&self, planned: u64) -> Result<()> {
         let limit = u64::from(self.state.cluster.max_queues);
         if u64::from(self.state.queues.len()) + planned >= limit {
             Err(Reject::TooManyQueues { limit })
@@ -42,7 +43,7 @@ impl Machine {
         }
     }
 
-    pub(in crate::machine) fn make_queue(&mut self, name: QueueName, settings: Settings) -> QueueNo {
+    pub(crate) fn make_queue(&mut self, name: QueueName, settings: Settings) -> QueueNo {
         let revision = self.state.bump();
         let target = settings.dead_letter_queue.clone();
         self.index.schemas += u64::from(settings.has_schema());
@@ -73,19 +74,19 @@ impl Machine {
     }
 
     /// A queue that is made as it is named. One whose name nobody chose goes by itself, as the one before it did.
-    pub(in crate::machine) fn make_named_queue(&mut self, name: QueueName) -> QueueNo {
+    pub(crate) fn make_named_queue(&mut self, name: QueueName) -> QueueNo {
         let expire_after_idle_ms = if name.is_private() { limits::PRIVATE_QUEUE_IDLE_MS } else { 0 };
         self.make_queue(name, Settings { expire_after_idle_ms, ..Settings::default() })
     }
 
     /// The time that the queue may be without a worker begins anew.
-    pub(in crate::machine) fn touch(&mut self, number: QueueNo) {
+    pub(crate) fn touch(&mut self, number: QueueNo) {
         self.state.queues.at_mut(number).idle_since = self.state.ticks;
         self.index.arm_queue(&self.state, number);
     }
 
     /// Counts who refers to a queue, and keeps it from being deleted.
-    pub(in crate::machine) fn refer(&mut self, target: &str, more: bool) {
+    pub(crate) fn refer(&mut self, target: &str, more: bool) {
         let target = QueueName::parse(target).ok().and_then(|name| self.index.queue_by_name.get(&name).copied());
         if let Some(target) = target {
             let referred = &mut self.index.line_mut(target).referred;
@@ -109,7 +110,7 @@ impl Machine {
         Ok(())
     }
 
-    pub(in crate::machine) fn on_update_queue(&mut self, op: &UpdateQueue) -> Result<Reply> {
+    pub(crate) fn on_update_queue(&mut self, op: &UpdateQueue) -> Result<Reply> {
         let number = self.queue_no(&op.name)?;
         self.check_queue_revision(number, op.if_revision)?;
         let queue = self.state.queues.at(number);
@@ -120,7 +121,7 @@ impl Machine {
     }
 
     /// From now on these, which were checked, hold.
-    pub(in crate::machine) fn set_settings(&mut self, number: QueueNo, settings: Settings) {
+    pub(crate) fn set_settings(&mut self, number: QueueNo, settings: Settings) {
         let after = settings.dead_letter_queue.clone();
         let has_schema = settings.has_schema();
         let revision = self.state.bump();
@@ -142,7 +143,7 @@ impl Machine {
         self.offer(number);
     }
 
-    pub(in crate::machine) fn on_pause_queue(&mut self, op: &PauseQueue) -> Result<Reply> {
+    pub(crate) fn on_pause_queue(&mut self, op: &PauseQueue) -> Result<Reply> {
         let number = self.queue_no(&op.name)?;
         self.check_queue_revision(number, op.if_revision)?;
         if self.state.queues.at(number).paused != op.paused {
@@ -155,7 +156,7 @@ impl Machine {
         Ok(self.reply_queue(number))
     }
 
-    pub(in crate::machine) fn on_seal_queue(&mut self, op: &SealQueue) -> Result<Reply> {
+    pub(crate) fn on_seal_queue(&mut self, op: &SealQueue) -> Result<Reply> {
         let number = self.queue_no(&op.name)?;
         self.check_queue_revision(number, op.if_revision)?;
         if self.state.queues.at(number).sealed != op.sealed {

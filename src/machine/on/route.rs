@@ -4,25 +4,25 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use wharf_base::proto::internal::new_package::Expiry;
+use wharf_base::proto::internal::route::Pattern;
+use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::{QueueName, limits};
 
-use crate::machine::change::Publication;
-use crate::machine::command::{CreateRoute, DeleteRoute, NewPackage, Publish, Published, Route as Stored};
-use crate::machine::entry::WrittenPackage;
-use crate::machine::letters::under;
-use crate::machine::on::expect;
-use crate::machine::on::submit::{Door, Planned, Verdict, check_fields, check_labels};
-use crate::machine::pattern;
-use crate::machine::state::Route;
-use crate::machine::tables::ids::Named;
-use crate::machine::view::RouteView;
-use crate::machine::{Machine, Reject, Reply, Result};
-use crate::proto::internal::new_package::Expiry;
-use crate::proto::internal::route::Pattern;
-use crate::types::mutant::{self, Mutant};
-use crate::types::{QueueName, limits};
+use crate::change::Publication;
+use crate::command::{CreateRoute, DeleteRoute, NewPackage, Publish, Published, Route as Stored};
+use crate::entry::WrittenPackage;
+use crate::letters::under;
+use crate::on::expect;
+use crate::on::submit::{Door, Planned, Verdict, check_fields, check_labels};
+use crate::pattern;
+use crate::state::Route;
+use crate::tables::ids::Named;
+use crate::view::RouteView;
+use crate::{Machine, Reject, Reply, Result};
 
 impl Machine {
-    pub(in crate::machine) fn on_create_route(&mut self, op: &CreateRoute) -> Result<Reply> {
+    pub(crate) fn on_create_route(&mut self, op: &CreateRoute) -> Result<Reply> {
         let mut stored = op.route.clone().unwrap_or_default();
         let name = check_route(&stored)?;
         let queue = self.queue_no(&stored.queue)?;
@@ -48,7 +48,7 @@ impl Machine {
     }
 
     /// A new route, checked.
-    pub(in crate::machine) fn insert_route(&mut self, name: QueueName, stored: Stored) -> Arc<Route> {
+    pub(crate) fn insert_route(&mut self, name: QueueName, stored: Stored) -> Arc<Route> {
         if let Some(pattern) = &stored.pattern {
             self.index.patterns.insert(&name, pattern);
         }
@@ -58,7 +58,7 @@ impl Machine {
         route
     }
 
-    pub(in crate::machine) fn on_delete_route(&mut self, op: &DeleteRoute) -> Result<Reply> {
+    pub(crate) fn on_delete_route(&mut self, op: &DeleteRoute) -> Result<Reply> {
         let not_found = || Reject::RouteNotFound { route: op.name.clone() };
         let name = QueueName::parse(&op.name).map_err(|_| not_found())?;
         let route = self.state.routes.get(&name).ok_or_else(not_found)?;
@@ -68,7 +68,7 @@ impl Machine {
     }
 
     /// Nothing happens if it is not there.
-    pub(in crate::machine) fn forget_route(&mut self, name: &QueueName) {
+    pub(crate) fn forget_route(&mut self, name: &QueueName) {
         let Some(route) = self.state.routes.remove(name) else { return };
         if let Some(pattern) = &route.stored.pattern {
             self.index.patterns.remove(name, pattern);
@@ -77,7 +77,7 @@ impl Machine {
         self.state.bump();
     }
 
-    pub(in crate::machine) fn on_publish(&mut self, op: &Publish) -> Result<Reply> {
+    pub(crate) fn on_publish(&mut self, op: &Publish) -> Result<Reply> {
         // One package, addressed to each queue in turn: there may be many.
         let mut package = op.package.clone().unwrap_or_default();
         let mut copies = self.addresses(&package, op)?;

@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
-use crate::machine::command::{CloseSession, DetachSession, DrainSession, Heard, OpenSession, Reclaim, SetCredit};
-use crate::machine::effect::{Delivery, Effect, Verdict, VerdictKind};
-use crate::machine::index::ClassKey;
-use crate::machine::lease::Standing;
-use crate::machine::state::{QueueNo, Session, SessionNo, Settlement, Slot};
-use crate::machine::{Machine, Meta, Reject, Reply, Result, version};
-use crate::types::mutant::{self, Mutant};
-use crate::types::{Cause, Epoch, Fence, limits};
+use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::{Cause, Epoch, Fence, limits};
+
+use crate::command::{CloseSession, DetachSession, DrainSession, Heard, OpenSession, Reclaim, SetCredit};
+use crate::effect::{Delivery, Effect, Verdict, VerdictKind};
+use crate::index::ClassKey;
+use crate::lease::Standing;
+use crate::state::{QueueNo, Session, SessionNo, Settlement, Slot};
+use crate::{Machine, Meta, Reject, Reply, Result, version};
 
 impl Machine {
-    pub(in crate::machine) fn on_open_session(&mut self, meta: Meta, op: &OpenSession) -> Result<Reply> {
+    pub(crate) fn on_open_session(&mut self, meta: Meta, op: &OpenSession) -> Result<Reply> {
         let key = self.check_hello(op)?;
         let known = self.index.session_by_id.get(op.session.as_str()).copied();
         let ran_on = known.is_some_and(|number| self.state.sessions.at(number).unary);
@@ -140,7 +141,7 @@ impl Machine {
     }
 
     /// Its queues have one worker less.
-    pub(in crate::machine) fn leave(&mut self, number: SessionNo, session: &Session) {
+    pub(crate) fn leave(&mut self, number: SessionNo, session: &Session) {
         self.index.leave_class(number, session);
         for queue in &session.queues {
             if self.index.line(*queue).sessions == 0 {
@@ -151,7 +152,7 @@ impl Machine {
 
     /// One verdict for each lease that the worker says it holds.
     fn judge(&self, number: SessionNo, op: &OpenSession) -> Vec<Verdict> {
-        let judge_one = |lease: &crate::machine::command::Lease| {
+        let judge_one = |lease: &crate::command::Lease| {
             let standing = |how| self.standing(None, &lease.queue, &lease.id.as_str().into(), lease.fence, how);
             let settled = [Settlement::Done, Settlement::Failed, Settlement::Released]
                 .into_iter()
@@ -236,7 +237,7 @@ impl Machine {
         }
     }
 
-    pub(in crate::machine) fn on_detach_session(&mut self, op: &DetachSession) -> Result<Reply> {
+    pub(crate) fn on_detach_session(&mut self, op: &DetachSession) -> Result<Reply> {
         let number = self.hear(op.speaker.as_ref())?;
         if self.state.sessions.at(number).detached.is_none() {
             self.detach(number);
@@ -247,7 +248,7 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    pub(in crate::machine) fn on_drain_session(&mut self, op: &DrainSession) -> Result<Reply> {
+    pub(crate) fn on_drain_session(&mut self, op: &DrainSession) -> Result<Reply> {
         let number = self.session_of_epoch(&op.session, op.epoch)?;
         self.state.bump();
         let session = self.state.sessions.at_mut(number);
@@ -261,7 +262,7 @@ impl Machine {
         Ok(Reply::Session(Arc::new(view)))
     }
 
-    pub(in crate::machine) fn on_close_session(&mut self, op: &CloseSession) -> Result<Reply> {
+    pub(crate) fn on_close_session(&mut self, op: &CloseSession) -> Result<Reply> {
         let number = self.session_of_epoch(&op.session, op.epoch)?;
         self.close(number, false, Cause::Released, "closed");
         Ok(Reply::Done)
@@ -274,7 +275,7 @@ impl Machine {
         if epoch != 0 && epoch != current { Err(Reject::EpochOver { current }) } else { Ok(number) }
     }
 
-    pub(in crate::machine) fn on_set_credit(&mut self, op: &SetCredit) -> Result<Reply> {
+    pub(crate) fn on_set_credit(&mut self, op: &SetCredit) -> Result<Reply> {
         if op.max_in_flight > limits::MAX_IN_FLIGHT_CEILING {
             return Err(Reject::BadField {
                 field: "set_credit.max_in_flight".to_owned(),
@@ -290,7 +291,7 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    pub(in crate::machine) fn on_reclaim(&mut self, op: &Reclaim) -> Result<Reply> {
+    pub(crate) fn on_reclaim(&mut self, op: &Reclaim) -> Result<Reply> {
         let number = self.session_of_epoch(&op.session, op.epoch)?;
         let count = if mutant::is(Mutant::KeepPrefetch) { 0 } else { op.count as usize };
         let taken = self.take_back(number, count, "reclaimed: others are idle");
@@ -299,7 +300,7 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    pub(in crate::machine) fn on_heard(&mut self, op: &Heard) -> Result<Reply> {
+    pub(crate) fn on_heard(&mut self, op: &Heard) -> Result<Reply> {
         self.hear(op.speaker.as_ref())?;
         Ok(Reply::Done)
     }

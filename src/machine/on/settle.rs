@@ -4,14 +4,15 @@
 
 use std::sync::Arc;
 
-use crate::machine::command::{Extend, Extension, Fail, Failed, Lease, NewPackage, Release, Speaker};
-use crate::machine::entry::{WrittenCompletion, WrittenPackage, written};
-use crate::machine::lease::Standing;
-use crate::machine::life::Blame;
-use crate::machine::state::{QueueNo, SessionNo, Settlement, Slot};
-use crate::machine::{Machine, Reject, Reply, Result};
-use crate::types::mutant::{self, Mutant};
-use crate::types::{Blob, Cause, Fence, State as Phase, limits};
+use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::{Blob, Cause, Fence, State as Phase, limits};
+
+use crate::command::{Extend, Extension, Fail, Failed, Lease, NewPackage, Release, Speaker};
+use crate::entry::{WrittenCompletion, WrittenPackage, written};
+use crate::lease::Standing;
+use crate::life::Blame;
+use crate::state::{QueueNo, SessionNo, Settlement, Slot};
+use crate::{Machine, Reject, Reply, Result};
 
 /// What the completions of one command may still make, so that it comes to an end.
 pub(super) struct Room {
@@ -29,7 +30,7 @@ impl Default for Room {
 }
 
 impl Machine {
-    pub(in crate::machine) fn on_complete(
+    pub(crate) fn on_complete(
         &mut self,
         speaker: Option<&Speaker>,
         completions: &[WrittenCompletion<'_>],
@@ -119,7 +120,7 @@ impl Machine {
         Ok(())
     }
 
-    pub(in crate::machine) fn on_fail(&mut self, op: &Fail) -> Result<Reply> {
+    pub(crate) fn on_fail(&mut self, op: &Fail) -> Result<Reply> {
         check_count("failed", op.failed.len())?;
         let holder = self.hear_settler(op.speaker.as_ref());
         Ok(Reply::Settled(op.failed.iter().map(|failed| self.fail(holder, failed)).collect()))
@@ -156,7 +157,7 @@ impl Machine {
         Some(number)
     }
 
-    pub(in crate::machine) fn on_extend(&mut self, op: &Extend) -> Result<Reply> {
+    pub(crate) fn on_extend(&mut self, op: &Extend) -> Result<Reply> {
         check_count("extensions", op.extensions.len())?;
         let speaker = op.speaker.as_ref().map(|speaker| self.hear(Some(speaker))).transpose()?;
         let each = op.extensions.iter().enumerate();
@@ -184,7 +185,7 @@ impl Machine {
         Ok(())
     }
 
-    pub(in crate::machine) fn on_release(&mut self, op: &Release) -> Result<Reply> {
+    pub(crate) fn on_release(&mut self, op: &Release) -> Result<Reply> {
         check_count("held", op.leases.len())?;
         if let Some(speaker) = &op.speaker {
             self.hear(Some(speaker))?;

@@ -4,18 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use crate::machine::command::Submitted;
-use crate::machine::entry::WrittenPackage;
-use crate::machine::letters::SUBJECT;
-use crate::machine::life::{has_options, is_profile_of, options_of};
-use crate::machine::reject::{Rule, Violation};
-use crate::machine::settings::Settings;
-use crate::machine::state::{OVERHEAD_BYTES, QueueNo};
-use crate::machine::tables::ids::Named;
-use crate::machine::view::{LABEL_BYTES, PackageBody, Profile};
-use crate::machine::{Machine, Reject, Reply, Result, pattern};
-use crate::types::mutant::{self, Mutant};
-use crate::types::{QueueName, limits};
+use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::{QueueName, limits};
+
+use crate::command::Submitted;
+use crate::entry::WrittenPackage;
+use crate::letters::SUBJECT;
+use crate::life::{has_options, is_profile_of, options_of};
+use crate::reject::{Rule, Violation};
+use crate::settings::Settings;
+use crate::state::{OVERHEAD_BYTES, QueueNo};
+use crate::tables::ids::Named;
+use crate::view::{LABEL_BYTES, PackageBody, Profile};
+use crate::{Machine, Reject, Reply, Result, pattern};
 
 /// What an atomic submit would take so far.
 #[derive(Default)]
@@ -64,7 +65,7 @@ pub(super) enum Home {
 }
 
 impl Machine {
-    pub(in crate::machine) fn on_submit(&mut self, packages: &[WrittenPackage<'_>], atomic: bool) -> Result<Reply> {
+    pub(crate) fn on_submit(&mut self, packages: &[WrittenPackage<'_>], atomic: bool) -> Result<Reply> {
         if packages.len() > limits::MAX_PACKAGES_A_SUBMIT {
             let (most, count) = (limits::MAX_PACKAGES_A_SUBMIT, packages.len());
             return Err(Reject::BadField {
@@ -496,7 +497,7 @@ pub(super) fn check_fields(door: Door, new: &WrittenPackage<'_>) -> Result<()> {
 }
 
 /// Labels of a package or a worker; the error is the problem.
-pub(in crate::machine) fn check_labels(labels: &BTreeMap<String, String>) -> std::result::Result<(), String> {
+pub(crate) fn check_labels(labels: &BTreeMap<String, String>) -> std::result::Result<(), String> {
     if labels.len() > limits::MAX_LABELS {
         return Err(format!("at most {}, there are {}", limits::MAX_LABELS, labels.len()));
     }

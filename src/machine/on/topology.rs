@@ -3,17 +3,18 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::machine::alerts;
-use crate::machine::command::{Alert, ApplyTopology, Route};
-use crate::machine::on::alert::{check_alert, subject};
-use crate::machine::on::route::check_route;
-use crate::machine::settings::Settings;
-use crate::machine::state::{Queue, QueueNo, Work};
-use crate::machine::view::Difference;
-use crate::machine::{Machine, Reject, Reply, Result};
-use crate::proto::internal::route::Pattern;
-use crate::types::mutant::{self, Mutant};
-use crate::types::{QueueName, limits};
+use wharf_base::proto::internal::route::Pattern;
+use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::{QueueName, limits};
+
+use crate::alerts;
+use crate::command::{Alert, ApplyTopology, Route};
+use crate::on::alert::{check_alert, subject};
+use crate::on::route::check_route;
+use crate::settings::Settings;
+use crate::state::{Queue, QueueNo, Work};
+use crate::view::Difference;
+use crate::{Machine, Reject, Reply, Result};
 
 /// What is to be done, checked: nothing can refuse it any more.
 #[derive(Default)]
@@ -31,7 +32,7 @@ struct Plan {
 type Future = BTreeMap<QueueName, Settings>;
 
 impl Machine {
-    pub(in crate::machine) fn on_apply_topology(&mut self, op: &ApplyTopology) -> Result<Reply> {
+    pub(crate) fn on_apply_topology(&mut self, op: &ApplyTopology) -> Result<Reply> {
         if op.only_first && self.state.declared.0 != 0 {
             return Ok(Reply::Topology(Vec::new()));
         }

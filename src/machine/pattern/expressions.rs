@@ -15,8 +15,7 @@ use regex::bytes::{RegexSet, RegexSetBuilder};
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::literal::Extractor;
 use regex_syntax::hir::{Hir, HirKind};
-
-use crate::types::{QueueName, limits};
+use wharf_base::types::{QueueName, limits};
 
 /// An expression alone may take twice what it was checked against: later versions of the library may build larger ones.
 const ROOM: usize = 2 * limits::MAX_REGEX_PROGRAM_BYTES;

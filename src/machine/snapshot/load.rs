@@ -8,25 +8,23 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint};
-
-use super::{FORMAT, PACKAGE, TOMBSTONE_BYTES};
-use crate::machine::Broken;
-use crate::machine::change::Carried;
-use crate::machine::settings::{Cluster, Settings};
-use crate::machine::state::{
-    Alert, Happening, Package, Queue, QueueNo, Rare, Route, Session, Settlement, State, Sweep, Work,
-};
-use crate::machine::tables::slab::{NONE, Slab, Slot};
-use crate::machine::tombstones::{Tombstone, Tombstones};
-use crate::machine::view::{AttributeView, BodyOptions, FailureView, PackageBody, Profile};
-use crate::proto::internal::snapshot_free::Table;
-use crate::proto::internal::snapshot_record::Record;
-use crate::proto::internal::snapshot_sweep::Work as StoredWork;
-use crate::proto::internal::{
+use wharf_base::proto::internal::snapshot_free::Table;
+use wharf_base::proto::internal::snapshot_record::Record;
+use wharf_base::proto::internal::snapshot_sweep::Work as StoredWork;
+use wharf_base::proto::internal::{
     Attribute, SnapshotAlert, SnapshotAttribute, SnapshotNodeAlarm, SnapshotPackage, SnapshotQueue, SnapshotRare,
     SnapshotRecord, SnapshotRoute, SnapshotSession, SnapshotSweep,
 };
-use crate::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
+use wharf_base::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
+
+use super::{FORMAT, PACKAGE, TOMBSTONE_BYTES};
+use crate::Broken;
+use crate::change::Carried;
+use crate::settings::{Cluster, Settings};
+use crate::state::{Alert, Happening, Package, Queue, QueueNo, Rare, Route, Session, Settlement, State, Sweep, Work};
+use crate::tables::slab::{NONE, Slab, Slot};
+use crate::tombstones::{Tombstone, Tombstones};
+use crate::view::{AttributeView, BodyOptions, FailureView, PackageBody, Profile};
 
 /// No record is larger: a package at its ceilings and then some.
 const MAX_RECORD_BYTES: usize = 64 << 20;
@@ -250,7 +248,7 @@ fn load_package(
         other => return Err(broken(format!("unknown settlement {other}"))),
     };
     let profile = load_profile(stored, queue, profiles)?;
-    let priority = stored.priority.map(|priority| priority.min(crate::types::limits::MAX_PRIORITY) as u8);
+    let priority = stored.priority.map(|priority| priority.min(wharf_base::types::limits::MAX_PRIORITY) as u8);
     let body = PackageBody::new(profile, stored.id.as_str().into(), priority, Wall(stored.create), payload);
     Ok(Package {
         body,
@@ -258,7 +256,7 @@ fn load_package(
         session: stored.session.unwrap_or(NONE),
         attempts: stored.attempts,
         phase,
-        level: stored.level.min(crate::types::limits::MAX_PRIORITY) as u8,
+        level: stored.level.min(wharf_base::types::limits::MAX_PRIORITY) as u8,
         suspect: stored.suspect,
         settlement,
         seq: stored.seq,

@@ -1,6 +1,6 @@
 //! Numbers by number, from 0 on. There are millions, so they stand in pages: growing moves none but those of the last.
 
-use crate::types::fetch::fetch_line;
+use wharf_base::types::fetch::fetch_line;
 
 /// 16 KiB.
 const PAGE: usize = 1 << 12;

@@ -5,8 +5,7 @@ use std::ops::Range;
 
 // Without weak references: whether a page is shared is one look, not an exchange.
 use triomphe::Arc;
-
-use crate::types::fetch::fetch_line;
+use wharf_base::types::fetch::fetch_line;
 
 const PAGE: usize = 1024;
 const LOW: u32 = u32::MAX >> 1;

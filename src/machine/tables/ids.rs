@@ -3,10 +3,11 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::OnceLock;
 
+use wharf_base::types::PackageId;
+use wharf_base::types::fetch::fetch_bytes;
+use wharf_base::types::pages::{HUGE_PAGE_BYTES, Pages};
+
 use super::Cells;
-use crate::types::PackageId;
-use crate::types::fetch::fetch_bytes;
-use crate::types::pages::{HUGE_PAGE_BYTES, Pages};
 
 static SALT: OnceLock<[u64; 2]> = OnceLock::new();
 

@@ -1,7 +1,8 @@
 //! What waits, by priority and, within it, by the sequence given at submit.
 
+use wharf_base::types::limits::MAX_PRIORITY;
+
 use super::ordered::Ordered;
-use crate::types::limits::MAX_PRIORITY;
 
 const LEVELS: usize = MAX_PRIORITY as usize + 1;
 

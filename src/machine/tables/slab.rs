@@ -6,8 +6,7 @@
 
 // Without weak references: whether a page is shared is one look, not an exchange.
 use triomphe::Arc;
-
-use crate::types::fetch::{fetch, fetch_line};
+use wharf_base::types::fetch::{fetch, fetch_line};
 
 /// No slot.
 pub const NONE: u32 = u32::MAX;

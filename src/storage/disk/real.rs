@@ -99,9 +99,7 @@ impl RealFile {
 
 /// To be asked before a sync: a test may have it fail.
 fn may_sync() -> io::Result<()> {
-    #[cfg(feature = "testkit")]
-    super::failing::check()?;
-    Ok(())
+    if wharf_base::types::mutant::PLANTED { super::failing::check() } else { Ok(()) }
 }
 
 /// Whole pages from whole pages of memory: what may go past the cache.
@@ -292,7 +290,7 @@ mod tests {
         file.write_at(&content, 0).expect("written");
         for left in [0, 9, SHARED_READ_BYTES / 2, SHARED_READ_BYTES / 2 + 9, content.len()] {
             let (mut found, from) = (vec![0; SHARED_READ_BYTES + 1], content.len() - left);
-            let read = crate::storage::disk::read_full(&*file, &mut found, from as u64).expect("read");
+            let read = crate::disk::read_full(&*file, &mut found, from as u64).expect("read");
             assert!(read == left.min(found.len()) && found[..read] == content[from..][..read], "{left} bytes left");
         }
     }

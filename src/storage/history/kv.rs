@@ -8,9 +8,10 @@ use std::ops::{Bound, Range};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
+use wharf_base::types::limits;
+
 use super::Error;
 use super::rows::Bounds;
-use crate::types::limits;
 
 /// Changes to make at once: a value, or none for a key that goes.
 pub type Writes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;

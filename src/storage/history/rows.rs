@@ -15,9 +15,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use wharf_base::types::Wall;
 
 use super::{Error, Place};
-use crate::types::Wall;
 
 /// One end of one package.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -26,44 +26,6 @@ fn reopened(path: &Path) -> History {
     }
 }
 
-/// A store that holds nothing.
-struct Broken;
-
-impl Kv for Broken {
-    fn get(&self, _: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        Ok(None)
-    }
-
-    fn apply(&mut self, _: Writes) -> Result<(), Error> {
-        Ok(())
-    }
-
-    fn scan(&self, _: &Bounds, _: bool, _: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Error> {
-        Ok(())
-    }
-
-    fn flush(&mut self) -> Result<(), Error> {
-        Ok(())
-    }
-
-    fn disk_bytes(&self) -> u64 {
-        0
-    }
-}
-
-impl Drop for Broken {
-    fn drop(&mut self) {
-        panic!("the last sync failed");
-    }
-}
-
-impl History {
-    /// For whoever must survive it.
-    pub(crate) fn that_panics_at_its_end() -> Self {
-        Self::of(Box::new(Broken), KEEP).expect("it holds nothing")
-    }
-}
-
 fn finished(queue: &str, id: &str, revision: u64) -> Row {
     Row::Finished(Box::new(Finished {
         queue: queue.into(),

@@ -5,11 +5,11 @@
 use std::io::{self, Read};
 
 use bytes::{Buf, Bytes};
+use wharf_base::types::limits;
 
 use super::{END_BYTES, FRAME_HEAD_BYTES, PART, Snapshot, digest, frame_crc, u32_at};
-use crate::storage::disk::read_full;
-use crate::storage::error::Error;
-use crate::types::limits;
+use crate::disk::read_full;
+use crate::error::Error;
 
 /// See the module.
 pub struct Body {

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use wharf_base::types::limits;
 
-use crate::storage::stats::IoStats;
-use crate::types::limits;
+use crate::stats::IoStats;
 
 /// A log that writes no more from frame to frame writes little.
 const LITTLE_BYTES: u64 = limits::SNAPSHOT_FRAME_BYTES as u64 / 4;

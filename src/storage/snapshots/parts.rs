@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
+use wharf_base::types::limits;
 
 use super::Snapshot;
 use super::pace::rest;
-use crate::storage::disk::Disk;
-use crate::types::limits;
+use crate::disk::Disk;
 
 const SUFFIX: &str = ".part";
 

@@ -1,7 +1,7 @@
 //! Snapshots are whole or not there, whatever happens to their files.
 
 use super::*;
-use crate::storage::disk::{Crash, Fault, RealDisk, SimDisk};
+use crate::disk::{Crash, Fault, RealDisk, SimDisk};
 
 fn dir() -> &'static Path {
     Path::new("/snapshots")

@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::time::Instant;
+use wharf_base::types::limits;
 
 use super::segment::Segment;
 use super::shared::Shared;
-use crate::storage::disk::{self, Disk};
-use crate::types::limits;
+use crate::disk::{self, Disk};
 
 const KEPT: Duration = Duration::from_millis(limits::FREED_SEGMENT_KEPT_MS);
 
@@ -233,9 +233,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::storage::disk::{RealDisk, SimDisk};
-    use crate::storage::wal::index::Index;
-    use crate::storage::wal::segment;
+    use crate::disk::{RealDisk, SimDisk};
+    use crate::wal::index::Index;
+    use crate::wal::segment;
 
     /// With one segment, of this number and size.
     fn house(disk: Arc<dyn Disk>, dir: PathBuf, active: u32, bytes: u64) -> House {

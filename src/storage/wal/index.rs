@@ -4,8 +4,9 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use crate::storage::log::{Ends, Entry, LogId, Vote};
-use crate::types::limits;
+use wharf_base::types::limits;
+
+use crate::log::{Ends, Entry, LogId, Vote};
 
 /// Where a record stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

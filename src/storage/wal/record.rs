@@ -13,11 +13,11 @@
 //! the end of a recycled segment.
 
 use bytes::Bytes;
+use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::pages::Pages;
 
-use crate::storage::disk::PAGE_BYTES;
-use crate::storage::log::{Entry, Kind, LogId, Vote};
-use crate::types::mutant::{self, Mutant};
-use crate::types::pages::Pages;
+use crate::disk::PAGE_BYTES;
+use crate::log::{Entry, Kind, LogId, Vote};
 
 pub const HEADER_BYTES: usize = 20;
 /// Records begin at multiples of this.

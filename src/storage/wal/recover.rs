@@ -12,13 +12,14 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use wharf_base::types::limits;
+
 use super::index::{Index, Place};
 use super::record::{self, Body, Encoder, Seed, State};
 use super::replay::Replay;
 use super::segment::{self, Segment};
-use crate::storage::disk::{Disk, PAGE_BYTES, read_full};
-use crate::storage::error::Error;
-use crate::types::limits;
+use crate::disk::{Disk, PAGE_BYTES, read_full};
+use crate::error::Error;
 
 /// A log as it was found, ready to go on.
 pub struct Recovered {

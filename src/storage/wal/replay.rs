@@ -9,10 +9,10 @@ use std::mem::take;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use wharf_base::types::limits;
 
 use super::record::Body;
-use crate::storage::log::{Entry, LogId};
-use crate::types::limits;
+use crate::log::{Entry, LogId};
 
 /// Takes the next entries, and says whether it wants more.
 type Taker = Box<dyn FnMut(Vec<Entry>) -> ControlFlow<()> + Send>;

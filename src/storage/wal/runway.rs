@@ -9,8 +9,9 @@
 
 use std::io;
 
+use wharf_base::types::limits;
+
 use super::segment::Segment;
-use crate::types::limits;
 
 /// Zeros pay while flushes are no larger than this, on average: a piece of them takes what eight flushes gain.
 const SMALL_FLUSH_BYTES: usize = limits::SEGMENT_PIECE_BYTES / 8;
@@ -50,7 +51,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::storage::disk::{Disk, SimDisk};
+    use crate::disk::{Disk, SimDisk};
 
     const PIECE: usize = limits::SEGMENT_PIECE_BYTES;
     const PAGE: usize = 4096;

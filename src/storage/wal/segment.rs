@@ -4,9 +4,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use wharf_base::types::limits;
+
 use super::record::{Seed, all_zero};
-use crate::storage::disk::{Disk, File, read_full};
-use crate::types::limits;
+use crate::disk::{Disk, File, read_full};
 
 const SUFFIX: &str = ".wal";
 /// What is not whole yet, or no longer: a segment under its own name is.

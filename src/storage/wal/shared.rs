@@ -11,8 +11,8 @@ use tokio::sync::{Notify, watch};
 use super::index::Index;
 use super::record;
 use super::recover::Known;
-use crate::storage::log::{Done, Entry, LogId, Vote};
-use crate::storage::stats::IoStats;
+use crate::log::{Done, Entry, LogId, Vote};
+use crate::stats::IoStats;
 
 /// An operation that waits for the writer. A `Done` is taken when it is called.
 pub enum Op {

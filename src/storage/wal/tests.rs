@@ -14,9 +14,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::*;
-use crate::storage::disk::{Crash, Fault, RealDisk, SimDisk};
-use crate::storage::log::Kind;
-use crate::storage::memory::MemoryLog;
+use crate::disk::{Crash, Fault, RealDisk, SimDisk};
+use crate::log::Kind;
+use crate::memory::MemoryLog;
 
 const INCARNATION: u64 = 0x5eed;
 const SECRET: u64 = 0x005e_c2e7_005e_c2e7;

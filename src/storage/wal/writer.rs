@@ -8,6 +8,8 @@ use std::io;
 use std::sync::Arc;
 
 use tokio::time::Instant;
+use wharf_base::types::limits;
+use wharf_base::types::mutant::{self, Mutant};
 
 use super::house::House;
 use super::index::Place;
@@ -16,9 +18,7 @@ use super::recover::{Known, Recovered};
 use super::runway::Runway;
 use super::segment::Segment;
 use super::shared::{Op, Shared};
-use crate::storage::log::{Done, LogId};
-use crate::types::limits;
-use crate::types::mutant::{self, Mutant};
+use crate::log::{Done, LogId};
 
 /// What a step found to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

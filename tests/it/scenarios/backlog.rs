@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wharf::client::worker::Summary;
 use wharf::client::{Error, Failure, NewPackage, QueueSettings};
-use wharf::testkit::wait;
+use wharf_testkit::wait;
 
 use crate::harness::{OPTIMIZED, QUEUE, SOON, Scene};
 

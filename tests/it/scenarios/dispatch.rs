@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use wharf::client::QueueSettings;
-use wharf::testkit::history::{Event, History, Key};
-use wharf::testkit::workload::{Producer, WorkerSpec};
+use wharf_testkit::history::{Event, History, Key};
+use wharf_testkit::workload::{Producer, WorkerSpec};
 
 use crate::harness::{QUEUE, SOON, Scene, count_of, submit};
 

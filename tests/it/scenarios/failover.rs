@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use wharf::client::QueueSettings;
 use wharf::config::Config;
-use wharf::testkit::cluster::Options;
-use wharf::testkit::history::{Event, History};
-use wharf::testkit::wait;
-use wharf::testkit::workload::{Producer, WorkerSpec};
+use wharf_testkit::cluster::Options;
+use wharf_testkit::history::{Event, History};
+use wharf_testkit::wait;
+use wharf_testkit::workload::{Producer, WorkerSpec};
 
 use crate::harness::{QUEUE, SOON, Scene, binary};
 

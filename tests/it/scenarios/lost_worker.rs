@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use wharf::client::{ClusterSettings, QueueSettings};
-use wharf::testkit::history::{Event, History, Key, Record};
-use wharf::testkit::proxy::Direction;
-use wharf::testkit::workload::WorkerSpec;
+use wharf_testkit::history::{Event, History, Key, Record};
+use wharf_testkit::proxy::Direction;
+use wharf_testkit::workload::WorkerSpec;
 
 use crate::harness::{QUEUE, SOON, Scene, duration, submit};
 

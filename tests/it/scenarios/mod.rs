@@ -3,6 +3,7 @@
 //! The tests in this directory's parent run each once and ignore the measurement. `benches/timing.rs` repeats them
 //! and compares the measurements with their targets.
 
+#[allow(dead_code, reason = "only the benchmark reads the times")]
 pub mod backlog;
 pub mod dispatch;
 pub mod failover;

@@ -1,15 +1,14 @@
 //! Lines that are commands of the machine.
 
 use bytes::Bytes;
-use wharf::machine::command::{
+use wharf_base::proto::internal::report::{Event, NodeAlarm, SubmitsRefused};
+use wharf_machine::command::{
     Advance, ApplyTopology, Attribute, Cancel, CloseSession, Complete, Completion, CreateAlert, CreateQueue,
     CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend,
     Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted, Lease, NewPackage, Op, OpenSession, PauseQueue,
     Publish, Purge, RaiseVersion, Reclaim, Redrive, Release, Report, Retry, SealQueue, SetAttribute, SetCluster,
     SetCredit, Speaker, Submit, Tick, UpdateQueue,
 };
-
-use wharf::proto::internal::report::{Event, NodeAlarm, SubmitsRefused};
 
 use super::{Pending, Result, Runner};
 use crate::build::{self, Args};
@@ -281,7 +280,7 @@ impl Runner {
     /// `children=a,queue/b`, alike but for their names: `child_payload`, `child_ttl`,
     /// `child_reply`.
     fn children(&self, args: &mut Args) -> Result<Vec<NewPackage>> {
-        use wharf::proto::internal::new_package::Expiry;
+        use wharf_base::proto::internal::new_package::Expiry;
         let template = NewPackage {
             payload: Bytes::from(args.text("child_payload").unwrap_or_default()),
             reply_to: args.text("child_reply").unwrap_or_default(),

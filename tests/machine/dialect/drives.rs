@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use wharf::machine::command::{Advance, Complete, Completion, DetachSession, Lease, Op, OpenSession, Speaker, Tick};
-use wharf::types::limits;
+use wharf_base::types::limits;
+use wharf_machine::command::{Advance, Complete, Completion, DetachSession, Lease, Op, OpenSession, Speaker, Tick};
 
 use super::{Pending, Result, Runner};
 use crate::build::{self, Args};

@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use wharf::machine::Wanted;
-use wharf::machine::command::{ApplyTopology, CreateQueue};
+use wharf_machine::Wanted;
+use wharf_machine::command::{ApplyTopology, CreateQueue};
 
 use super::{Result, Runner};
 use crate::build::{self, Args};
@@ -44,7 +44,7 @@ impl Runner {
                 for word in args.rest() {
                     let (queue, id) = self.split(&word);
                     let Ok(view) = machine.package(&queue, &id) else { continue };
-                    let free = u32::from(view.state == wharf::types::State::Completed);
+                    let free = u32::from(view.state == wharf_base::types::State::Completed);
                     if view.attempts > free {
                         writeln!(out, "{queue}/{id} {} attempts, {}", view.attempts, view.state.as_str())?;
                     }

@@ -1,9 +1,9 @@
 //! Limits of what stands beside the queues: routes, topologies, attributes.
 
-use wharf::machine::Meta;
-use wharf::machine::command::{Alert, Batch, Command};
-use wharf::proto::internal::alert::{PackageDied, When};
-use wharf::types::limits::MAX_ALERTS;
+use wharf_base::proto::internal::alert::{PackageDied, When};
+use wharf_base::types::limits::MAX_ALERTS;
+use wharf_machine::Meta;
+use wharf_machine::command::{Alert, Batch, Command};
 
 use super::*;
 

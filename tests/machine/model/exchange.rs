@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use wharf::machine::command::{CreateRoute, DeleteAttribute, NewPackage, Publish, Reply, Route, SetAttribute};
-use wharf::machine::{Machine, Outcome, Reject};
-use wharf::proto::internal::new_package::Expiry;
-use wharf::proto::internal::route::Pattern;
+use wharf_base::proto::internal::new_package::Expiry;
+use wharf_base::proto::internal::route::Pattern;
+use wharf_machine::command::{CreateRoute, DeleteAttribute, NewPackage, Publish, Reply, Route, SetAttribute};
+use wharf_machine::{Machine, Outcome, Reject};
 
 use super::{Check, Model, ensure, expect_one};
 

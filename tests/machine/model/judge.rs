@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use wharf::machine::view::SessionStatus;
-use wharf::machine::{Applied, Effect, Machine};
-use wharf::types::{Cause, State};
+use wharf_base::types::{Cause, State};
+use wharf_machine::view::SessionStatus;
+use wharf_machine::{Applied, Effect, Machine};
 
 use super::{Check, Key, Model, Package, Session, ensure};
 

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use wharf::machine::Change;
-use wharf::machine::command::Route;
-use wharf::machine::view::Profile;
-use wharf::proto::internal::route::Pattern;
-use wharf::types::State;
+use wharf_base::proto::internal::route::Pattern;
+use wharf_base::types::State;
+use wharf_machine::Change;
+use wharf_machine::command::Route;
+use wharf_machine::view::Profile;
 
 use super::{Check, Key, Model, Package, ensure};
 

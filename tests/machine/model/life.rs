@@ -1,7 +1,7 @@
 //! What time does, and how a package moves from state to state.
 
-use wharf::machine::Machine;
-use wharf::types::{Cause, State};
+use wharf_base::types::{Cause, State};
+use wharf_machine::Machine;
 
 use super::{Check, Due, Key, Model, Package, ensure};
 

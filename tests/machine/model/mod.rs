@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf::machine::command::{Op, QueueSettings, Reply, Route, Speaker};
-use wharf::machine::{Applied, Machine, Outcome, Reject};
-use wharf::types::{State, limits};
+use wharf_base::types::{State, limits};
+use wharf_machine::command::{Op, QueueSettings, Reply, Route, Speaker};
+use wharf_machine::{Applied, Machine, Outcome, Reject};
 
 /// Queue and id.
 pub type Key = (String, String);

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use wharf::machine::command::{NewPackage, OpenSession, Reply};
-use wharf::machine::{Machine, Reject};
-use wharf::proto::internal::new_package::{Expiry, Schedule};
-use wharf::types::{Cause, State};
+use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+use wharf_base::types::{Cause, State};
+use wharf_machine::command::{NewPackage, OpenSession, Reply};
+use wharf_machine::{Machine, Reject};
 
 use super::{Check, Due, How, Key, Model, Package, Session, ensure};
 

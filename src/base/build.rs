@@ -1,0 +1,62 @@
+//! Generates the gRPC code and descriptor set from `proto/`, without protoc.
+
+use std::path::PathBuf;
+
+use prost_types::FileDescriptorSet;
+
+const PROTO: &str = "../../proto";
+const PUBLIC: &[&str] = &[
+    "wharf/v1/package.proto",
+    "wharf/v1/worker.proto",
+    "wharf/v1/queue.proto",
+    "wharf/v1/route.proto",
+    "wharf/v1/attribute.proto",
+    "wharf/v1/topology.proto",
+    "wharf/v1/alert.proto",
+    "wharf/v1/cluster.proto",
+];
+const INTERNAL: &[&str] =
+    &["wharf/internal/v1/stored.proto", "wharf/internal/v1/snapshot.proto", "wharf/internal/v1/peer.proto"];
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    println!("cargo:rerun-if-changed={PROTO}");
+    println!("cargo:rerun-if-changed=build.rs");
+    let out = PathBuf::from(std::env::var("OUT_DIR")?);
+
+    // Reflection shows the public API only.
+    let public = protox::compile(PUBLIC, [PROTO])?;
+    std::fs::write(out.join("wharf_v1.bin"), prost::Message::encode_to_vec(&public))?;
+
+    std::fs::write(out.join("unary.rs"), unary_impls(&public))?;
+
+    let internal = if cfg!(feature = "server") { INTERNAL } else { &[] };
+    let all = protox::compile(PUBLIC.iter().chain(internal), [PROTO])?;
+    tonic_prost_build::configure()
+        .bytes(".")
+        .btree_map(".")
+        // It is large, and deliveries are moved from hand to hand.
+        .boxed(".wharf.v1.Delivery.package")
+        .extern_path(".google.rpc", "::tonic_types::pb")
+        // `proto/lists.rs`
+        .extern_path(".wharf.v1.Deliver", "crate::proto::v1::Deliver")
+        .extern_path(".wharf.v1.Settled", "crate::proto::v1::Settled")
+        .extern_path(".wharf.v1.SubmitStreamResponse", "crate::proto::v1::SubmitStreamResponse")
+        .codec_path("crate::proto::codec::Codec")
+        .compile_fds(all)?;
+    Ok(())
+}
+
+/// Implements `proto::Unary` for the request of each unary RPC.
+fn unary_impls(descriptors: &FileDescriptorSet) -> String {
+    let services = descriptors.file.iter().filter(|file| file.package() == "wharf.v1").flat_map(|file| &file.service);
+    let methods = services.flat_map(|service| service.method.iter().map(move |method| (service, method)));
+    let unary = methods.filter(|(_, method)| !method.client_streaming() && !method.server_streaming());
+    let rust_type = |name: &str| name.replace(".wharf.v1.", "v1::");
+    unary
+        .map(|(service, method)| {
+            let (request, response) = (rust_type(method.input_type()), rust_type(method.output_type()));
+            let path = format!("/wharf.v1.{}/{}", service.name(), method.name());
+            format!("impl Unary for {request} {{ type Response = {response}; const PATH: &str = {path:?}; }}\n")
+        })
+        .collect()
+}

@@ -1,0 +1,10 @@
+//! What all of Wharf's crates share. Applications use it through `wharf-client`.
+//!
+//! Invariants: it builds on every platform that tokio supports. What only a node needs is behind the `server` feature.
+
+/// The wall clock, sockets and randomness, injected.
+pub mod env;
+/// Generated messages and services.
+pub mod proto;
+/// Ids, times, names and limits.
+pub mod types;

@@ -1,0 +1,44 @@
+//! How the messages of each high-volume stream are decoded.
+
+use prost::Message;
+use tonic::Status;
+
+use super::codec::{counted, malformed};
+use super::incoming::{Pieces, Read};
+use super::{read, v1};
+
+impl Read for v1::SubmitStreamRequest {
+    fn read(message: Pieces) -> Result<Self, Status> {
+        counted(message.whole())
+    }
+}
+
+impl Read for v1::WorkRequest {
+    fn read(message: Pieces) -> Result<Self, Status> {
+        counted(message.whole())
+    }
+}
+
+impl Read for v1::WorkResponse {
+    fn read(message: Pieces) -> Result<Self, Status> {
+        let message = message.whole();
+        read::heard(&message).map_or_else(|| Self::decode(message).map_err(malformed), Ok)
+    }
+}
+
+#[cfg(feature = "server")]
+impl Read for super::internal::AppendRequest {
+    /// Each large entry comes in a frame of its own.
+    const IN_PIECES: bool = true;
+
+    fn read(message: Pieces) -> Result<Self, Status> {
+        Self::decode(message).map_err(malformed)
+    }
+}
+
+#[cfg(feature = "server")]
+impl Read for super::internal::AppendResponse {
+    fn read(message: Pieces) -> Result<Self, Status> {
+        Self::decode(message).map_err(malformed)
+    }
+}

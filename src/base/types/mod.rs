@@ -1,0 +1,30 @@
+//! The words everybody shares: ids, times, names, settings, limits. Pure data.
+//!
+//! Invariants: nothing here does IO or reads a clock. A value of one of these types is valid:
+//! what came from outside was checked when it was made.
+
+pub mod blob;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod fetch;
+pub mod ids;
+pub mod limits;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod mutant;
+pub mod name;
+pub mod package_id;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod pages;
+pub mod state;
+pub mod time;
+pub mod webhook;
+
+pub use blob::Blob;
+pub use ids::{Epoch, Fence, NodeId, Revision};
+pub use name::QueueName;
+pub use package_id::PackageId;
+pub use state::{Cause, State};
+pub use time::{Ticks, Wall};
+pub use webhook::Webhook;

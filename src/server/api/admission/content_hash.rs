@@ -1,0 +1,201 @@
+//! What makes two submits or two publishes of one id the same.
+//!
+//! Invariant: the form of these hashes is a promise, since they are stored.
+
+use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+use wharf_machine::command::NewPackage;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
+
+/// For submits: over what the client set in a package, but for its queue and id.
+pub fn content(package: &NewPackage) -> u64 {
+    let NewPackage {
+        kind,
+        payload,
+        content_type,
+        labels,
+        priority,
+        schedule,
+        expiry,
+        max_attempts,
+        reply_to,
+        forward_to,
+        // The key, and what the server sets.
+        queue: _,
+        id: _,
+        forward_heard: _,
+        content_hash: _,
+    } = package;
+    let mut row = Row::new();
+    row.part(1, kind.as_bytes());
+    row.part(2, payload);
+    row.part(3, content_type.as_bytes());
+    // In the order of their keys.
+    for (key, value) in labels {
+        row.part(4, key.as_bytes());
+        row.part(5, value.as_bytes());
+    }
+    if let Some(priority) = priority {
+        row.part(6, &priority.to_le_bytes());
+    }
+    match schedule {
+        Some(Schedule::NotBeforeWall(wall)) => row.part(7, &wall.to_le_bytes()),
+        Some(Schedule::DelayMs(ms)) => row.part(8, &ms.to_le_bytes()),
+        None => {}
+    }
+    match expiry {
+        Some(Expiry::ExpireWall(wall)) => row.part(9, &wall.to_le_bytes()),
+        Some(Expiry::TtlMs(ms)) => row.part(10, &ms.to_le_bytes()),
+        None => {}
+    }
+    if let Some(attempts) = max_attempts {
+        row.part(11, &attempts.to_le_bytes());
+    }
+    for (tag, queue) in [(12, reply_to), (13, forward_to)] {
+        if !queue.is_empty() {
+            row.part(tag, queue.as_bytes());
+        }
+    }
+    row.digest()
+}
+
+/// For publishes: over that, and the subject.
+pub fn under(subject: &str, content: u64) -> u64 {
+    let mut row = Row::new();
+    row.add(&content.to_le_bytes());
+    row.add(subject.as_bytes());
+    row.digest()
+}
+
+/// What is hashed as if it stood in a row. Mostly it is little, and then it does: one hash of all costs less than one
+/// that goes on from part to part.
+struct Row {
+    little: [u8; LITTLE_BYTES],
+    /// So much of that is taken: all, once there was more.
+    len: usize,
+    /// There was more.
+    hash: Option<Xxh3Default>,
+}
+
+const LITTLE_BYTES: usize = 512;
+
+impl Row {
+    fn new() -> Self {
+        Self { little: [0; LITTLE_BYTES], len: 0, hash: None }
+    }
+
+    /// Adds a part, behind its tag and its length.
+    fn part(&mut self, tag: u8, bytes: &[u8]) {
+        let len = (bytes.len() as u64).to_le_bytes();
+        if let Some([first, rest @ ..]) = self.little[self.len..].first_chunk_mut::<9>() {
+            *first = tag;
+            *rest = len;
+            self.len += 9;
+        } else {
+            self.add(&[tag]);
+            self.add(&len);
+        }
+        // Kinds and content types mostly are empty.
+        if !bytes.is_empty() {
+            self.add(bytes);
+        }
+    }
+
+    fn add(&mut self, bytes: &[u8]) {
+        if let Some(hash) = &mut self.hash {
+            return hash.update(bytes);
+        }
+        if let Some(place) = self.little.get_mut(self.len..self.len + bytes.len()) {
+            place.copy_from_slice(bytes);
+            self.len += bytes.len();
+        } else {
+            let hash = self.hash.insert(Xxh3Default::new());
+            hash.update(&self.little[..self.len]);
+            hash.update(bytes);
+            self.len = LITTLE_BYTES;
+        }
+    }
+
+    fn digest(&self) -> u64 {
+        match &self.hash {
+            Some(hash) => hash.digest(),
+            None => xxh3_64(&self.little[..self.len]),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn part(tag: u8, bytes: &[u8]) -> Vec<u8> {
+        [&[tag][..], &(bytes.len() as u64).to_le_bytes(), bytes].concat()
+    }
+
+    /// However it comes to them, whatever their length.
+    #[test]
+    fn the_content_hash_is_that_of_all_parts_in_a_row() {
+        for len in 0..1_000 {
+            let payload: Vec<u8> = (0..len).map(|place| place as u8).collect();
+            let row = [part(1, b"mail"), part(2, &payload), part(3, b"")].concat();
+            let package = NewPackage { kind: "mail".into(), payload: payload.into(), ..Default::default() };
+            assert_eq!(content(&package), xxh3_64(&row), "{len} bytes");
+        }
+    }
+
+    /// Whichever of them is the first that no longer fits in the row.
+    #[test]
+    fn every_field_that_is_set_has_its_part() {
+        let mut package = NewPackage {
+            kind: "mail".into(),
+            content_type: "text/plain".into(),
+            labels: [("size", "small"), ("colour", "red")]
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .into(),
+            priority: Some(3),
+            max_attempts: Some(5),
+            reply_to: "ends".into(),
+            forward_to: "results".into(),
+            // These are no content.
+            queue: "jobs".into(),
+            id: "a".into(),
+            content_hash: 7,
+            forward_heard: true,
+            ..Default::default()
+        };
+        let times = [
+            (Schedule::NotBeforeWall(1_000), 7, Expiry::TtlMs(2_000), 10),
+            (Schedule::DelayMs(1_000), 8, Expiry::ExpireWall(2_000), 9),
+        ];
+        for (schedule, schedule_tag, expiry, expiry_tag) in times {
+            (package.schedule, package.expiry) = (Some(schedule), Some(expiry));
+            for len in 0..=LITTLE_BYTES + 1 {
+                package.payload = vec![b'x'; len].into();
+                let row = [
+                    part(1, b"mail"),
+                    part(2, &package.payload),
+                    part(3, b"text/plain"),
+                    part(4, b"colour"),
+                    part(5, b"red"),
+                    part(4, b"size"),
+                    part(5, b"small"),
+                    part(6, &3_u32.to_le_bytes()),
+                    part(schedule_tag, &1_000_u64.to_le_bytes()),
+                    part(expiry_tag, &2_000_u64.to_le_bytes()),
+                    part(11, &5_u32.to_le_bytes()),
+                    part(12, b"ends"),
+                    part(13, b"results"),
+                ];
+                assert_eq!(content(&package), xxh3_64(&row.concat()), "{len} bytes, {schedule:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_publish_adds_its_subject_to_the_content() {
+        for len in 0..1_000 {
+            let subject = "x".repeat(len);
+            let row = [&7_u64.to_le_bytes()[..], subject.as_bytes()].concat();
+            assert_eq!(under(&subject, 7), xxh3_64(&row), "{len} bytes");
+        }
+    }
+}

@@ -1,0 +1,713 @@
+//! Between the public messages and what the state stores and shows. Generated API types stop here.
+//!
+//! Invariants: a package's content hash is over what its client set, in canonical form, before
+//! defaults, clocks and minted ids: the same call again has the same hash in every version. Payloads
+//! are shared, never copied here.
+
+use bytes::Bytes;
+use prost_types::{Duration, Timestamp};
+use wharf_base::env::Env;
+use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+use wharf_base::proto::v1;
+use wharf_base::types::{State, Wall, limits};
+use wharf_machine::command as stored;
+use wharf_machine::effect;
+use wharf_machine::view::{FailureView, PackageView, QueueView, SessionStatus, SessionView};
+
+use super::admission::content_hash;
+use super::admission::validate::{At, Problems};
+
+/// A package as its client wants it, with this id if it gave none.
+pub fn new_package(
+    package: v1::NewPackage,
+    at: At,
+    problems: &mut Problems,
+    mint: impl FnOnce() -> String,
+) -> stored::NewPackage {
+    let v1::NewPackage {
+        queue,
+        id,
+        kind,
+        payload,
+        content_type,
+        labels,
+        priority,
+        group_key,
+        max_attempts,
+        reply_to,
+        forward_to,
+        schedule,
+        expiry,
+    } = package;
+    let queue = problems.own_queue(at, "queue", queue);
+    problems.package(at, &id, &kind, &content_type, payload.len());
+    problems.labels(at, &labels);
+    if let Some(priority) = priority {
+        problems.priority(at, "priority", priority);
+    }
+    if max_attempts == Some(0) {
+        problems.bad(at, "max_attempts", "must be at least 1");
+    }
+    problems.not_yet(at, "group_key", !group_key.is_empty());
+    let reply_to = problems.queue_or_none(at, "reply_to", &reply_to);
+    let forward_to = problems.destination_or_none(at, "forward_to", &forward_to);
+    let schedule = schedule.map(|schedule| match schedule {
+        v1::new_package::Schedule::NotBefore(time) => Schedule::NotBeforeWall(problems.wall(at, "not_before", &time).0),
+        v1::new_package::Schedule::Delay(delay) => Schedule::DelayMs(problems.duration_ms(at, "delay", &delay)),
+    });
+    let expiry = expiry.map(|expiry| match expiry {
+        v1::new_package::Expiry::ExpireTime(time) => Expiry::ExpireWall(problems.wall(at, "expire_time", &time).0),
+        v1::new_package::Expiry::Ttl(ttl) => Expiry::TtlMs(problems.positive_ms(at, "ttl", &ttl)),
+    });
+    let mut stored = stored::NewPackage {
+        queue,
+        id,
+        kind,
+        payload,
+        content_type,
+        labels,
+        priority,
+        schedule,
+        expiry,
+        max_attempts,
+        reply_to,
+        forward_to,
+        forward_heard: false,
+        content_hash: 0,
+    };
+    stored.content_hash = content_hash::content(&stored);
+    if stored.id.is_empty() {
+        stored.id = mint();
+    }
+    stored
+}
+
+/// A UUID of version 7 from the injected clock and random source.
+pub fn mint_id(env: &Env) -> String {
+    let mut random = [0; 10];
+    random[..8].copy_from_slice(&env.random.next().to_le_bytes());
+    random[8..].copy_from_slice(&env.random.next().to_le_bytes()[..2]);
+    uuid::Builder::from_unix_timestamp_millis(env.clock.wall().0, &random).into_uuid().to_string()
+}
+
+/// A package for a reader.
+pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
+    let PackageView {
+        ref body,
+        ref queue,
+        ref id,
+        state,
+        priority,
+        max_attempts,
+        attempts,
+        fence,
+        ref worker,
+        ref session,
+        lease_expire,
+        due,
+        finish,
+        ref checkpoint,
+        ref result,
+        ref result_content_type,
+        result_evicted,
+        ref moved_to,
+        ref last_failure,
+        seq: _,
+        create_revision,
+        revision,
+    } = *view;
+    let mut package = v1::Package {
+        queue: queue.as_str().to_owned(),
+        id: id.to_string(),
+        state: state as i32,
+        fence: fence.0,
+        create_revision: create_revision.0,
+        revision: revision.0,
+        ..Default::default()
+    };
+    let Some(body) = body else {
+        // All that is left of it is its end.
+        package.result_evicted = state == State::Completed;
+        return package;
+    };
+    if with_payload {
+        package.payload = body.share_payload();
+    }
+    package.kind = body.kind().to_string();
+    package.content_type = body.content_type().to_owned();
+    package.labels = body.labels().iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
+    package.priority = priority;
+    package.not_before = match state {
+        State::Scheduled => due.or(body.not_before()),
+        _ => body.not_before(),
+    }
+    .map(timestamp);
+    package.expire_time = body.expire().map(timestamp);
+    package.max_attempts = max_attempts;
+    package.reply_to = body.reply_to().map(|queue| queue.to_string()).unwrap_or_default();
+    package.forward_to = body.forward_to().unwrap_or_default().to_owned();
+    package.attempts = attempts;
+    package.worker = text(worker);
+    package.session = text(session);
+    package.lease_expire_time = lease_expire.map(timestamp);
+    package.create_time = Some(timestamp(body.create()));
+    package.finish_time = finish.map(timestamp);
+    package.checkpoint = checkpoint.to_bytes();
+    package.result = result.to_bytes();
+    package.result_content_type = result_content_type.to_string();
+    package.result_evicted = result_evicted;
+    package.moved_to = text(moved_to);
+    package.last_failure = last_failure.as_ref().map(failure);
+    package
+}
+
+fn failure(view: &FailureView) -> v1::Failure {
+    let FailureView { cause, ref message, ref code, time, ref worker } = *view;
+    v1::Failure {
+        cause: cause as i32,
+        message: message.to_string(),
+        code: code.to_string(),
+        time: Some(timestamp(time)),
+        worker: worker.to_string(),
+    }
+}
+
+/// A package for its worker. `deliver` writes the same to streams.
+pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
+    let effect::Delivery { body, fence, lease_ms, attempt, max_attempts, priority, checkpoint } = delivery;
+    v1::Delivery {
+        package: Some(Box::new(v1::Package {
+            queue: body.queue().as_str().to_owned(),
+            id: body.id().to_string(),
+            kind: body.kind().to_string(),
+            payload: body.share_payload(),
+            content_type: body.content_type().to_owned(),
+            labels: body.labels().iter().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
+            priority,
+            not_before: body.not_before().map(timestamp),
+            expire_time: body.expire().map(timestamp),
+            max_attempts,
+            reply_to: body.reply_to().map(|queue| queue.to_string()).unwrap_or_default(),
+            forward_to: body.forward_to().unwrap_or_default().to_owned(),
+            state: State::Leased as i32,
+            attempts: attempt.saturating_sub(1),
+            fence: fence.0,
+            create_time: Some(timestamp(body.create())),
+            ..Default::default()
+        })),
+        fence: fence.0,
+        lease: Some(duration(lease_ms)),
+        attempt,
+        checkpoint: checkpoint.to_bytes(),
+    }
+}
+
+/// A queue with its counters; the rates are the caller's.
+pub fn queue(view: &QueueView, submit_rate: f64, complete_rate: f64) -> v1::Queue {
+    let QueueView {
+        ref name,
+        ref settings,
+        paused,
+        sealed,
+        ended,
+        revision,
+        scheduled,
+        ready,
+        leased,
+        completed,
+        dead,
+        cancelled,
+        expired,
+        submitted: _,
+        bytes,
+        oldest_ready_age_ms,
+        workers,
+        lease_ends: _,
+    } = *view;
+    v1::Queue {
+        name: name.as_str().to_owned(),
+        settings: Some(self::settings(settings)),
+        paused,
+        sealed,
+        ended,
+        stats: Some(v1::QueueStats {
+            scheduled,
+            ready,
+            leased,
+            completed,
+            dead,
+            cancelled,
+            expired,
+            bytes,
+            oldest_ready_age: Some(duration(oldest_ready_age_ms)),
+            workers,
+            submit_rate,
+            complete_rate,
+        }),
+        revision: revision.0,
+    }
+}
+
+pub fn settings(settings: &stored::QueueSettings) -> v1::QueueSettings {
+    let stored::QueueSettings {
+        lease_ms,
+        max_run_ms,
+        max_attempts,
+        backoff_initial_ms,
+        backoff_max_ms,
+        backoff_multiplier_milli,
+        ref dead_letter_queue,
+        max_packages,
+        max_bytes,
+        max_payload,
+        max_result,
+        max_in_flight,
+        keep_finished_ms,
+        keep_finished_count,
+        keep_finished_bytes,
+        dedup_window_ms,
+        history,
+        default_priority,
+        expire_after_idle_ms,
+        ref payload_schema,
+        ref allowed_kinds,
+        ref allowed_content_types,
+        ref required_labels,
+    } = *settings;
+    v1::QueueSettings {
+        lease: lease_ms.map(duration),
+        max_run: max_run_ms.filter(|ms| *ms > 0).map(duration),
+        max_attempts,
+        backoff: Some(v1::Backoff {
+            initial: backoff_initial_ms.map(duration),
+            max: backoff_max_ms.map(duration),
+            multiplier: backoff_multiplier_milli.map(|milli| f64::from(milli) / 1000.0),
+        }),
+        dead_letter_queue: dead_letter_queue.clone().unwrap_or_default(),
+        max_packages: max_packages.filter(limits_it),
+        max_bytes: max_bytes.filter(limits_it),
+        max_payload,
+        max_result,
+        max_in_flight,
+        keep_finished: keep_finished_ms.map(duration),
+        keep_finished_count,
+        keep_finished_bytes,
+        dedup_window: dedup_window_ms.map(duration),
+        history: history.unwrap_or_default() as i32,
+        default_priority,
+        expire_after_idle: expire_after_idle_ms.filter(|ms| *ms > 0).map(duration),
+        payload_schema: payload_schema.as_ref().filter(|schema| !schema.is_empty()).map(schema_text),
+        allowed_kinds: names(allowed_kinds),
+        allowed_content_types: names(allowed_content_types),
+        required_labels: names(required_labels),
+    }
+}
+
+fn schema_text(schema: &Bytes) -> String {
+    String::from_utf8_lossy(schema).into_owned()
+}
+
+/// No names are nothing to tell.
+fn names(names: &Option<stored::Names>) -> Option<v1::Names> {
+    let names = names.as_ref().map(|names| names.names.clone()).unwrap_or_default();
+    (!names.is_empty()).then_some(v1::Names { names })
+}
+
+/// In one form, so that the same rules are the same settings.
+fn new_names(names: &Option<v1::Names>) -> Option<stored::Names> {
+    let v1::Names { mut names } = names.clone()?;
+    names.sort_unstable();
+    names.dedup();
+    Some(stored::Names { names })
+}
+
+/// The state's way to say "no limit" is the highest number; the API's is silence.
+fn limits_it(limit: &u64) -> bool {
+    *limit != u64::MAX
+}
+
+/// Settings as a client wants them; what it left out is absent.
+pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problems) -> stored::QueueSettings {
+    let v1::QueueSettings {
+        lease,
+        max_run,
+        max_attempts,
+        backoff,
+        ref dead_letter_queue,
+        max_packages,
+        max_bytes,
+        max_payload,
+        max_result,
+        max_in_flight,
+        keep_finished,
+        keep_finished_count,
+        keep_finished_bytes,
+        dedup_window,
+        history,
+        default_priority,
+        expire_after_idle,
+        ref payload_schema,
+        ref allowed_kinds,
+        ref allowed_content_types,
+        ref required_labels,
+    } = *settings;
+    let backoff = backoff.unwrap_or_default();
+    if let Some(priority) = default_priority {
+        problems.priority(at, "default_priority", priority);
+    }
+    if max_attempts == Some(0) {
+        problems.bad(at, "max_attempts", "must be at least 1");
+    }
+    for (field, value) in [("max_payload", max_payload), ("max_result", max_result)] {
+        if value.is_some_and(|bytes| bytes > limits::MAX_PAYLOAD_CEILING_BYTES) {
+            problems.bad(at, field, format_args!("must be at most {} bytes", limits::MAX_PAYLOAD_CEILING_BYTES));
+        }
+    }
+    let history = match v1::History::try_from(history) {
+        Ok(v1::History::Unspecified) => None,
+        Ok(known) => Some(known as u32),
+        Err(_) => {
+            problems.bad(at, "history", "must be NONE, FAILURES or ALL");
+            None
+        }
+    };
+    let multiplier = backoff.multiplier.and_then(|multiplier| {
+        if !(1.0..=16.0).contains(&multiplier) {
+            problems.bad(at, "backoff.multiplier", "must be 1 to 16");
+            return None;
+        }
+        Some((multiplier * 1000.0).round() as u32)
+    });
+    let dead_letter_queue =
+        (!dead_letter_queue.is_empty()).then(|| problems.queue(at, "dead_letter_queue", dead_letter_queue));
+    let mut positive = |field: &str, duration: &Option<Duration>| {
+        duration.as_ref().map(|duration| problems.positive_ms(at, field, duration))
+    };
+    let (lease_ms, max_run_ms) = (positive("lease", &lease), positive("max_run", &max_run));
+    let expire_after_idle_ms = positive("expire_after_idle", &expire_after_idle);
+    let mut any = |field: &str, duration: &Option<Duration>| {
+        duration.as_ref().map(|duration| problems.duration_ms(at, field, duration))
+    };
+    stored::QueueSettings {
+        lease_ms,
+        max_run_ms,
+        max_attempts,
+        backoff_initial_ms: any("backoff.initial", &backoff.initial),
+        backoff_max_ms: any("backoff.max", &backoff.max),
+        backoff_multiplier_milli: multiplier,
+        dead_letter_queue,
+        max_packages,
+        max_bytes,
+        max_payload,
+        max_result,
+        max_in_flight,
+        keep_finished_ms: any("keep_finished", &keep_finished),
+        keep_finished_count,
+        keep_finished_bytes,
+        dedup_window_ms: any("dedup_window", &dedup_window),
+        history,
+        default_priority,
+        expire_after_idle_ms,
+        payload_schema: payload_schema.clone().map(Bytes::from),
+        allowed_kinds: new_names(allowed_kinds),
+        allowed_content_types: new_names(allowed_content_types),
+        required_labels: new_names(required_labels),
+    }
+}
+
+/// Only the settings that the mask names; all that are set if it names none, or `settings` as a whole. A
+/// masked field that is not set goes back to "none" where there is such a thing; elsewhere a value must be given.
+pub fn masked_settings(
+    settings: stored::QueueSettings,
+    paths: &[String],
+    problems: &mut Problems,
+) -> stored::QueueSettings {
+    let whole = |path: &String| path == "settings";
+    let mut masked = match paths.is_empty() || paths.iter().any(whole) {
+        true => settings.clone(),
+        false => stored::QueueSettings::default(),
+    };
+    for path in paths.iter().filter(|path| !whole(path)) {
+        let field = path.strip_prefix("settings.").unwrap_or(path);
+        macro_rules! take {
+            ($field:ident) => {{
+                masked.$field = settings.$field.clone();
+                masked.$field.is_some()
+            }};
+            ($field:ident or $none:expr) => {{
+                masked.$field = settings.$field.clone().or(Some($none));
+                true
+            }};
+        }
+        let given = match field {
+            "lease" => take!(lease_ms),
+            "max_run" => take!(max_run_ms or 0),
+            "max_attempts" => take!(max_attempts),
+            "backoff" => take!(backoff_initial_ms) | take!(backoff_max_ms) | take!(backoff_multiplier_milli),
+            "backoff.initial" => take!(backoff_initial_ms),
+            "backoff.max" => take!(backoff_max_ms),
+            "backoff.multiplier" => take!(backoff_multiplier_milli),
+            "dead_letter_queue" => take!(dead_letter_queue or String::new()),
+            "max_packages" => take!(max_packages or u64::MAX),
+            "max_bytes" => take!(max_bytes or u64::MAX),
+            "max_payload" => take!(max_payload),
+            "max_result" => take!(max_result),
+            "max_in_flight" => take!(max_in_flight or 0),
+            "keep_finished" => take!(keep_finished_ms),
+            "keep_finished_count" => take!(keep_finished_count),
+            "keep_finished_bytes" => take!(keep_finished_bytes),
+            "dedup_window" => take!(dedup_window_ms),
+            "history" => take!(history),
+            "default_priority" => take!(default_priority),
+            "expire_after_idle" => take!(expire_after_idle_ms or 0),
+            "payload_schema" => take!(payload_schema or Bytes::new()),
+            "allowed_kinds" => take!(allowed_kinds or stored::Names::default()),
+            "allowed_content_types" => take!(allowed_content_types or stored::Names::default()),
+            "required_labels" => take!(required_labels or stored::Names::default()),
+            _ => {
+                problems.bad(At::Top, "update_mask", format_args!("knows no path `{path}` below `settings`"));
+                continue;
+            }
+        };
+        if !given {
+            problems.bad(At::In("queue"), format_args!("settings.{field}"), "is named by the mask and has no value");
+        }
+    }
+    masked
+}
+
+/// A session for a reader.
+pub fn worker(view: &SessionView) -> v1::Worker {
+    let SessionView {
+        ref session,
+        ref worker,
+        epoch,
+        status,
+        ref queues,
+        ref kinds,
+        ref labels,
+        max_in_flight,
+        max_in_flight_bytes: _,
+        concurrency,
+        leased,
+        leased_bytes,
+        prefetched: _,
+        open,
+    } = *view;
+    let status = match status {
+        SessionStatus::Attached => v1::worker::Status::Attached,
+        SessionStatus::Detached => v1::worker::Status::Detached,
+        SessionStatus::Draining => v1::worker::Status::Draining,
+        SessionStatus::Silent => v1::worker::Status::Silent,
+    };
+    v1::Worker {
+        worker: worker.to_string(),
+        session: session.to_string(),
+        status: status as i32,
+        queues: queues.iter().map(|queue| queue.as_str().to_owned()).collect(),
+        kinds: kinds.iter().map(|kind| kind.to_string()).collect(),
+        labels: labels.iter().cloned().collect(),
+        max_in_flight,
+        concurrency,
+        leased,
+        leased_bytes,
+        epoch: epoch.0,
+        open_time: Some(timestamp(open)),
+    }
+}
+
+/// The cluster's settings, for a reader.
+pub fn cluster(settings: &stored::ClusterSettings) -> v1::ClusterSettings {
+    let stored::ClusterSettings {
+        session_grace_ms,
+        failover_grace_ms,
+        auto_create_queues,
+        memory_budget_bytes,
+        dedup_budget,
+        max_queues,
+        max_sessions,
+    } = *settings;
+    v1::ClusterSettings {
+        session_grace: session_grace_ms.map(duration),
+        failover_grace: failover_grace_ms.map(duration),
+        auto_create_queues,
+        memory_budget_bytes,
+        dedup_budget,
+        max_queues,
+        max_sessions,
+    }
+}
+
+/// The cluster's settings as an operator wants them.
+pub fn new_cluster(settings: &v1::ClusterSettings, problems: &mut Problems) -> stored::ClusterSettings {
+    let v1::ClusterSettings {
+        session_grace,
+        failover_grace,
+        auto_create_queues,
+        memory_budget_bytes,
+        dedup_budget,
+        max_queues,
+        max_sessions,
+    } = *settings;
+    let at = At::In("settings");
+    let mut positive = |field: &str, duration: &Option<Duration>| {
+        duration.as_ref().map(|duration| problems.positive_ms(at, field, duration))
+    };
+    stored::ClusterSettings {
+        session_grace_ms: positive("session_grace", &session_grace),
+        failover_grace_ms: positive("failover_grace", &failover_grace),
+        auto_create_queues,
+        memory_budget_bytes,
+        dedup_budget,
+        max_queues,
+        max_sessions,
+    }
+}
+
+/// A lease as messages name it.
+pub fn held(lease: &effect::LeaseRef) -> v1::Held {
+    v1::Held { queue: lease.queue.as_str().to_owned(), id: lease.id.to_string(), fence: lease.fence.0 }
+}
+
+pub fn duration(ms: u64) -> Duration {
+    Duration { seconds: (ms / 1000) as i64, nanos: (ms % 1000) as i32 * 1_000_000 }
+}
+
+pub fn timestamp(wall: Wall) -> Timestamp {
+    Timestamp { seconds: (wall.0 / 1000) as i64, nanos: (wall.0 % 1000) as i32 * 1_000_000 }
+}
+
+fn text(text: &Option<std::sync::Arc<str>>) -> String {
+    text.as_deref().unwrap_or_default().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn public() -> v1::NewPackage {
+        v1::NewPackage {
+            queue: "default/jobs".into(),
+            id: "a".into(),
+            kind: "mail".into(),
+            payload: Bytes::from_static(b"hello"),
+            labels: [("b".to_owned(), "2".to_owned()), ("a".to_owned(), "1".to_owned())].into(),
+            schedule: Some(v1::new_package::Schedule::Delay(Duration { seconds: 1, nanos: 0 })),
+            ..Default::default()
+        }
+    }
+
+    fn converted(package: v1::NewPackage) -> stored::NewPackage {
+        let mut problems = Problems::default();
+        let converted = new_package(package, At::Top, &mut problems, || mint_id(&Env::real()));
+        problems.check().expect("nothing is wrong with it");
+        converted
+    }
+
+    #[test]
+    fn the_content_hash_is_a_promise() {
+        const PROMISED: u64 = 3_940_237_685_667_861_643;
+        let first = converted(public());
+        assert_eq!(first.queue, "jobs");
+        assert_eq!(first.content_hash, PROMISED, "stored hashes would no longer match");
+        assert_eq!(converted(public()).content_hash, first.content_hash);
+        let elsewhere = converted(v1::NewPackage { queue: "other".into(), id: String::new(), ..public() });
+        assert_eq!(elsewhere.content_hash, first.content_hash, "queue and id are the key, not the content");
+        assert!(!elsewhere.id.is_empty());
+    }
+
+    #[test]
+    fn each_field_that_the_client_sets_changes_the_hash() {
+        use v1::new_package::{Expiry, Schedule};
+        let second = || Duration { seconds: 1, nanos: 0 };
+        let at = || Timestamp { seconds: 1, nanos: 0 };
+        let variants = [
+            public(),
+            v1::NewPackage { kind: "post".into(), ..public() },
+            v1::NewPackage { payload: Bytes::from_static(b"hallo"), ..public() },
+            v1::NewPackage { content_type: "text/plain".into(), ..public() },
+            v1::NewPackage { labels: [("ab".to_owned(), "12".to_owned())].into(), ..public() },
+            v1::NewPackage { labels: Default::default(), ..public() },
+            v1::NewPackage { priority: Some(4), ..public() },
+            v1::NewPackage { schedule: None, ..public() },
+            v1::NewPackage { schedule: Some(Schedule::NotBefore(at())), ..public() },
+            v1::NewPackage { expiry: Some(Expiry::ExpireTime(at())), ..public() },
+            v1::NewPackage { expiry: Some(Expiry::Ttl(second())), ..public() },
+            v1::NewPackage { max_attempts: Some(5), ..public() },
+            v1::NewPackage { reply_to: "r".into(), ..public() },
+            v1::NewPackage { forward_to: "r".into(), ..public() },
+        ];
+        let mut hashes: Vec<_> = variants.into_iter().map(|p| converted(p).content_hash).collect();
+        let all = hashes.len();
+        hashes.sort_unstable();
+        hashes.dedup();
+        assert_eq!(hashes.len(), all);
+    }
+
+    #[test]
+    fn a_mask_takes_what_it_names() {
+        let wanted = v1::QueueSettings {
+            lease: Some(Duration { seconds: 5, nanos: 0 }),
+            max_attempts: Some(3),
+            ..Default::default()
+        };
+        let masked = |paths: &[&str]| {
+            let mut problems = Problems::default();
+            let settings = new_settings(&wanted, At::In("settings"), &mut problems);
+            let paths: Vec<_> = paths.iter().map(|path| path.to_string()).collect();
+            let masked = masked_settings(settings, &paths, &mut problems);
+            problems.check().map(|()| masked)
+        };
+        let all = masked(&[]).unwrap();
+        assert_eq!((all.lease_ms, all.max_attempts), (Some(5000), Some(3)));
+        let one = masked(&["lease", "settings.dead_letter_queue", "max_run"]).unwrap();
+        assert_eq!((one.lease_ms, one.max_attempts), (Some(5000), None));
+        assert_eq!((one.dead_letter_queue.as_deref(), one.max_run_ms), (Some(""), Some(0)));
+        assert_eq!(masked(&["max_bytes"]).unwrap().max_bytes, Some(u64::MAX));
+        assert_eq!(masked(&["settings"]).unwrap(), all);
+        let whole = masked(&["max_run", "settings"]).unwrap();
+        assert_eq!((whole.max_attempts, whole.max_run_ms), (Some(3), Some(0)));
+        let none = masked(&["payload_schema", "allowed_kinds"]).unwrap();
+        assert_eq!((none.payload_schema, none.allowed_kinds), (Some(Bytes::new()), Some(stored::Names::default())));
+        assert_eq!(none.required_labels, None);
+        assert!(masked(&["history"]).is_err());
+        assert!(masked(&["no_such_thing"]).is_err());
+    }
+
+    #[test]
+    fn settings_come_back_as_they_went_in() {
+        let wanted = v1::QueueSettings {
+            lease: Some(duration(1_500)),
+            max_run: Some(duration(60_000)),
+            max_attempts: Some(7),
+            backoff: Some(v1::Backoff { initial: Some(duration(10)), max: Some(duration(20)), multiplier: Some(1.5) }),
+            dead_letter_queue: "team/dead".into(),
+            max_packages: Some(1),
+            max_bytes: Some(2),
+            max_payload: Some(3),
+            max_result: Some(4),
+            max_in_flight: Some(5),
+            keep_finished: Some(duration(6)),
+            keep_finished_count: Some(7),
+            keep_finished_bytes: Some(8),
+            dedup_window: Some(duration(9)),
+            history: v1::History::All as i32,
+            default_priority: Some(9),
+            expire_after_idle: Some(duration(10)),
+            payload_schema: Some("true".into()),
+            allowed_kinds: Some(v1::Names { names: vec!["".into(), "mail".into()] }),
+            allowed_content_types: Some(v1::Names { names: vec!["application/json".into()] }),
+            required_labels: Some(v1::Names { names: vec!["team".into()] }),
+        };
+        let mut problems = Problems::default();
+        let stored = new_settings(&wanted, At::Top, &mut problems);
+        problems.check().unwrap();
+        assert_eq!(settings(&stored), wanted);
+    }
+
+    #[test]
+    fn minted_ids_are_uuids_of_version_7() {
+        let id = uuid::Uuid::parse_str(&mint_id(&Env::real())).unwrap();
+        assert_eq!(id.get_version_num(), 7);
+    }
+}

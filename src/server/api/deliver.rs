@@ -1,0 +1,219 @@
+//! Packages on their way to workers, encoded as they leave: a leader says nothing as often, so it makes no messages of them
+//! first.
+//!
+//! Invariant: the bytes are those of what [`convert::delivery`](super::convert::delivery) makes of each.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use prost_types::Timestamp;
+use wharf_base::proto::v1;
+use wharf_base::proto::write::{COPIED_BYTES, Written, bytes, bytes_len, head, message_len, number, number_len, time};
+use wharf_base::types::{QueueName, State, Wall};
+use wharf_machine::effect::Delivery;
+
+use super::convert::{duration, timestamp};
+
+/// The message for a worker's stream.
+pub fn encoded(deliveries: &[Delivery]) -> v1::Deliver {
+    let mut all = Written::with_capacity(deliveries.iter().map(copied_bytes).sum());
+    let mut common = Common::default();
+    for (place, delivery) in deliveries.iter().enumerate() {
+        deliveries.get(place + 2).inspect(|later| later.body.fetch_payload());
+        if place == 0 || !is_alike(delivery, &deliveries[place - 1]) {
+            common.write(delivery);
+        }
+        common.encode(delivery, &mut all);
+    }
+    v1::Deliver::written(all)
+}
+
+/// About what is copied of it at once.
+fn copied_bytes(delivery: &Delivery) -> usize {
+    let payload = delivery.body.payload().len();
+    delivery.weight() - if payload > COPIED_BYTES { payload } else { 0 }
+}
+
+/// The fields that a delivery mostly shares with the one before it, written once: by what they stand before or behind.
+#[derive(Default)]
+struct Common {
+    before_id: Vec<u8>,
+    before_payload: Vec<u8>,
+    behind_payload: Vec<u8>,
+    behind_fence: Vec<u8>,
+    /// Of the `Delivery`; all others are of its `Package`.
+    behind_own_fence: Vec<u8>,
+}
+
+/// They have all in [`Common`].
+fn is_alike(one: &Delivery, other: &Delivery) -> bool {
+    let numbers = |delivery: &Delivery| {
+        let Delivery { body, fence: _, lease_ms, attempt, max_attempts, priority, checkpoint: _ } = delivery;
+        (body.create(), *lease_ms, *attempt, *max_attempts, *priority)
+    };
+    Arc::ptr_eq(one.body.profile(), other.body.profile()) && numbers(one) == numbers(other)
+}
+
+impl Common {
+    /// In the order of their numbers.
+    fn write(&mut self, delivery: &Delivery) {
+        let body = &delivery.body;
+        bytes(1, body.queue().as_str().as_bytes(), anew(&mut self.before_id));
+        bytes(3, body.kind().as_bytes(), anew(&mut self.before_payload));
+        let to = anew(&mut self.behind_payload);
+        bytes(5, body.content_type().as_bytes(), to);
+        labels(body.labels(), to);
+        number(7, delivery.priority.into(), to);
+        if let Some(wall) = body.not_before() {
+            moment(9, wall, to);
+        }
+        if let Some(wall) = body.expire() {
+            moment(10, wall, to);
+        }
+        number(11, delivery.max_attempts.into(), to);
+        bytes(12, body.reply_to().map_or("", QueueName::as_str).as_bytes(), to);
+        bytes(13, body.forward_to().unwrap_or_default().as_bytes(), to);
+        number(14, State::Leased as u64, to);
+        number(15, delivery.attempt.saturating_sub(1).into(), to);
+        moment(20, body.create(), anew(&mut self.behind_fence));
+        let (lease, to) = (duration(delivery.lease_ms), anew(&mut self.behind_own_fence));
+        time(3, lease.seconds, lease.nanos, to);
+        number(4, delivery.attempt.into(), to);
+    }
+
+    /// Adds one to `all` that has these fields.
+    fn encode(&self, Delivery { body, fence, checkpoint, .. }: &Delivery, all: &mut Written) {
+        let (id, payload) = (body.id().text(), body.payload());
+        let id: &[u8] = id.as_ref();
+        let shared = [&self.before_id, &self.before_payload, &self.behind_payload, &self.behind_fence];
+        // The key of its fence takes a byte more than others.
+        let own = bytes_len(id) + bytes_len(payload) + number_len(fence.0) + usize::from(fence.0 != 0);
+        let package = shared.iter().map(|fields| fields.len()).sum::<usize>() + own;
+        let to = all.fields();
+        head(1, message_len(package) + number_len(fence.0) + self.behind_own_fence.len() + bytes_len(checkpoint), to);
+        head(1, package, to);
+        to.extend_from_slice(&self.before_id);
+        bytes(2, id, to);
+        to.extend_from_slice(&self.before_payload);
+        if payload.len() > COPIED_BYTES {
+            all.payload(4, &body.share_payload());
+        } else {
+            bytes(4, payload, to);
+        }
+        let to = all.fields();
+        to.extend_from_slice(&self.behind_payload);
+        number(16, fence.0, to);
+        to.extend_from_slice(&self.behind_fence);
+        number(2, fence.0, to);
+        to.extend_from_slice(&self.behind_own_fence);
+        bytes(5, checkpoint, to);
+    }
+}
+
+fn anew(fields: &mut Vec<u8>) -> &mut Vec<u8> {
+    fields.clear();
+    fields
+}
+
+/// As a map is written: each key once, in order. So they stand already, nearly always.
+fn labels(labels: &[(Box<str>, Box<str>)], to: &mut Vec<u8>) {
+    if labels.is_sorted_by(|one, other| one.0 < other.0) {
+        return labels.iter().for_each(|(key, value)| label(key, value, to));
+    }
+    let map: BTreeMap<&str, &str> = labels.iter().map(|(key, value)| (&**key, &**value)).collect();
+    map.into_iter().for_each(|(key, value)| label(key, value, to));
+}
+
+fn label(key: &str, value: &str, to: &mut Vec<u8>) {
+    let (key, value) = (key.as_bytes(), value.as_bytes());
+    head(6, bytes_len(key) + bytes_len(value), to);
+    bytes(1, key, to);
+    bytes(2, value, to);
+}
+
+fn moment(tag: u32, wall: Wall, to: &mut Vec<u8>) {
+    let Timestamp { seconds, nanos } = timestamp(wall);
+    time(tag, seconds, nanos, to);
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use wharf_base::types::{Blob, Fence};
+    use wharf_machine::view::{BodyOptions, PackageBody, Profile};
+
+    use super::super::convert;
+    use super::*;
+
+    /// With those things set whose bits are.
+    fn delivery(set: u32) -> Delivery {
+        let is = |bit: u32| set & (1 << bit) != 0;
+        let label = |key: &str, value: &str| -> (Box<str>, Box<str>) { (key.into(), value.into()) };
+        let mut labels = if is(0) { vec![label("b", "2"), label("a", ""), label("", "1")] } else { Vec::new() };
+        match set % 3 {
+            0 => labels.sort(),
+            // One key twice: the last counts.
+            1 if is(0) => labels.push(label("a", "3")),
+            _ => {}
+        }
+        let options = BodyOptions {
+            content_type: if is(1) { "text/plain".into() } else { "".into() },
+            labels: labels.into(),
+            not_before: is(2).then_some(Wall(1_767_225_600_001)),
+            expire: is(3).then_some(Wall(0)),
+            max_attempts: is(4).then_some(300),
+            reply_to: is(4).then(|| QueueName::parse("team/answers").unwrap()),
+            forward_to: is(5).then(|| "news.eu".into()),
+        };
+        let queue = QueueName::parse(if is(5) { "team/jobs" } else { "q" }).unwrap();
+        let kind = if is(6) { "größe".into() } else { "".into() };
+        let id = if is(7) { "0198c9a4-7d1e-7000-8000-0123456789ab" } else { "a" };
+        let create = if is(8) { Wall(1_767_225_600_000) } else { Wall(7) };
+        let payload = vec![b'x'; [0, 1, 80, 300, 20_000][set as usize % 5]];
+        Delivery {
+            body: PackageBody::new(Arc::new(Profile { queue, kind, options }), id.into(), None, create, &payload),
+            fence: Fence(if is(9) { u64::MAX } else { 1 }),
+            lease_ms: if is(10) { 60_001 } else { 0 },
+            attempt: set % 3,
+            max_attempts: set % 300,
+            priority: set % 10,
+            checkpoint: Blob::copied(&vec![1; set as usize % 7 * 50]),
+        }
+    }
+
+    fn check(deliveries: &[Delivery]) {
+        let made: Vec<_> = deliveries.iter().cloned().map(convert::delivery).collect();
+        let written = encoded(deliveries);
+        assert_eq!(written.encode_to_vec(), v1::Deliver::from(made.clone()).encode_to_vec(), "{deliveries:?}");
+        assert_eq!(v1::Deliver::decode(&*written.encode_to_vec()).unwrap().deliveries, made, "{deliveries:?}");
+    }
+
+    #[test]
+    fn it_writes_what_the_messages_would() {
+        for set in 0..1 << 11 {
+            check(&[delivery(set), delivery(!set), delivery(!set)]);
+        }
+    }
+
+    #[test]
+    fn neighbours_of_one_profile_may_differ_in_all_else() {
+        let usual = delivery(0x7f);
+        let (profile, create) = (usual.body.profile(), usual.body.create());
+        let body =
+            |id: &str, create, payload: &[u8]| PackageBody::new(profile.clone(), id.into(), None, create, payload);
+        let others = [
+            Delivery { body: body("other", create, &[1; 9_000]), ..usual.clone() },
+            Delivery { body: body("a", Wall(9), &[]), ..usual.clone() },
+            Delivery { fence: Fence(0), ..usual.clone() },
+            Delivery { fence: Fence(1 << 30), ..usual.clone() },
+            Delivery { lease_ms: 9, ..usual.clone() },
+            Delivery { attempt: 9, ..usual.clone() },
+            Delivery { max_attempts: 9, ..usual.clone() },
+            Delivery { priority: 9, ..usual.clone() },
+            Delivery { checkpoint: Blob::copied(b"9"), ..usual.clone() },
+        ];
+        for other in others {
+            check(&[usual.clone(), other, usual.clone()]);
+        }
+    }
+}

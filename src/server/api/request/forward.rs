@@ -1,0 +1,363 @@
+//! Any node serves any call: what only the leader can do goes there, over the peer listener, one hop
+//! at most, with the caller's identity.
+//!
+//! Invariants: a call is tried again only when it was certainly not applied (NO_LEADER, or no
+//! connection ever took it) or when repeating it changes nothing (reads). A hop that died with the
+//! call is `OUTCOME_UNKNOWN`, and so is one to a leader that fell silent and was replaced. A forwarded call goes no
+//! further. While no leader is known, a call waits for one within its deadline, but not on a node that belongs to no cluster.
+
+use std::error::Error as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use http::uri::PathAndQuery;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::time::{Duration, Instant};
+use tonic::client::Grpc;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Response, Status};
+use tonic_prost::ProstCodec;
+use wharf_base::proto::Unary;
+use wharf_base::proto::codec::Raw;
+use wharf_base::proto::incoming::{Incoming, Read};
+use wharf_base::types::{NodeId, limits};
+
+use super::authorize::{Action, authorize};
+use super::context::{Call, HOP};
+use super::oversize::is_oversize;
+use crate::api::errors::{self, Refusal};
+use crate::api::{Api, BoxStream, Core};
+use crate::raft::handle::{ProposeError, Standing};
+
+/// While nothing is heard of a change, the leader is asked again after this.
+const TRY_AGAIN: Duration = Duration::from_millis(100);
+
+/// A call that was away for longer than this waited at a leader: a connection that leads nowhere is given up sooner.
+const WAITED: Duration = Duration::from_millis(
+    limits::PEER_CONNECT_MS + limits::PEER_KEEPALIVE_MS + limits::PEER_KEEPALIVE_TIMEOUT_MS + 1_000,
+);
+
+/// Where a call may be answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// By the leader; it changes something.
+    Leader,
+    /// By the leader; it changes nothing.
+    LeaderRead,
+    /// By whoever is asked.
+    Anybody,
+}
+
+impl Place {
+    /// Where a read is served: by any node if a stale result is acceptable.
+    pub fn of_read(stale_ok: bool) -> Self {
+        if stale_ok { Self::Anybody } else { Self::LeaderRead }
+    }
+}
+
+/// A unary call: its right, where it is answered, and how.
+pub trait Rpc: Unary {
+    const ACTION: Action;
+
+    fn place(&self) -> Place {
+        Place::Leader
+    }
+
+    /// It ends only by the caller's deadline.
+    const WAITS: bool = false;
+
+    /// Answers it on this node.
+    fn run(&self, core: &Core, call: &Call) -> impl Future<Output = Result<Self::Response, Refusal>> + Send;
+}
+
+/// Implements a service all of whose rpcs are unary.
+macro_rules! unary_service {
+    ($service:ident {
+        $(async fn $name:ident($request:ident) -> $response:ident;)+
+        $(stream $stream:ident: async fn $told:ident($asked:ident) -> $item:ident by $serve:path;)*
+    }) => {
+        #[tonic::async_trait]
+        impl $service for $crate::api::Api {
+            $(
+                async fn $name(
+                    &self,
+                    request: tonic::Request<v1::$request>,
+                ) -> Result<tonic::Response<v1::$response>, tonic::Status> {
+                    self.unary(request).await
+                }
+            )+
+            $(
+                type $stream = $crate::api::BoxStream<v1::$item>;
+
+                async fn $told(
+                    &self,
+                    request: tonic::Request<v1::$asked>,
+                ) -> Result<tonic::Response<Self::$stream>, tonic::Status> {
+                    self.told_here(request, $serve)
+                }
+            )*
+        }
+    };
+}
+pub(crate) use unary_service;
+
+/// Where a stream goes.
+pub enum Route {
+    Here,
+    There(Way),
+}
+
+/// The way to a leader.
+pub struct Way {
+    leader: NodeId,
+    channel: Channel,
+}
+
+impl Api {
+    /// Answers a unary call, here or at the leader.
+    pub(crate) async fn unary<R: Rpc>(&self, request: Request<R>) -> Result<Response<R::Response>, Status> {
+        let call = Call::new(request.metadata(), self.mode);
+        authorize(&call.identity, R::ACTION)?;
+        self.with_leader(self.route(&call, request.into_inner()).await.map(Response::new))
+    }
+
+    /// Answers with a stream of what this node learns, wherever it is asked for.
+    pub(crate) fn told_here<Q, A>(
+        &self,
+        request: Request<Q>,
+        serve: impl FnOnce(&Arc<Core>, Q) -> Result<Response<A>, Refusal>,
+    ) -> Result<Response<A>, Status> {
+        let call = Call::new(request.metadata(), self.mode);
+        authorize(&call.identity, Action::Read)?;
+        self.with_leader(serve(&self.core, request.into_inner()).map_err(Status::from))
+    }
+
+    pub(crate) async fn route<R: Rpc>(&self, call: &Call, request: R) -> Result<R::Response, Status> {
+        if request.place() == Place::Anybody {
+            return Ok(request.run(&self.core, call).await?);
+        }
+        let mut standing = self.core.raft.standing();
+        let read = request.place() == Place::LeaderRead;
+        let mut until = call.leader_wait_ends();
+        loop {
+            let now = standing.borrow_and_update().clone();
+            let tried = Instant::now();
+            let ends = if R::WAITS { call.waits_until() } else { Some(call.ends()) };
+            match self.route_at(&now, call) {
+                Some(Route::Here) => match request.run(&self.core, call).await {
+                    Err(Refusal::Propose(ProposeError::NotLeader { .. })) => {}
+                    // A read that was not confirmed read nothing.
+                    Err(Refusal::Propose(ProposeError::Unknown { .. })) if read => {}
+                    done => return Ok(done?),
+                },
+                Some(Route::There(way)) => {
+                    match self.hop(way, call, R::PATH, request.encode_to_vec().into(), ends, read).await {
+                        Err(Hop::Again) => {}
+                        Err(Hop::Over(status)) => return Err(*status),
+                        Ok(answer) => return R::Response::decode(answer).map_err(|_| Refusal::HopLost.into()),
+                    }
+                }
+                None => {}
+            }
+            // It waited at a leader that is gone: looking for the next one takes its own time.
+            if R::WAITS && tried.elapsed() > WAITED {
+                until = call.anew().leader_wait_ends();
+            }
+            let mut over = call.forwarded || Instant::now() >= until || self.core.raft.stands_apart();
+            if !over {
+                // A change or the time: either way it is tried again, unless Raft has stopped and nothing changes any more.
+                let changed = tokio::time::timeout_at(until.min(Instant::now() + TRY_AGAIN), standing.changed()).await;
+                over = matches!(changed, Ok(Err(_)));
+            }
+            if over {
+                let leader = standing.borrow().leader.clone();
+                return Err(Refusal::from(ProposeError::NotLeader { leader }).into());
+            }
+        }
+    }
+
+    /// Where a stream goes, waiting for a leader if none is known.
+    pub(crate) async fn place(&self, call: &Call) -> Result<Route, Refusal> {
+        let mut standing = self.core.raft.standing();
+        loop {
+            let now = standing.borrow_and_update().clone();
+            if let Some(route) = self.route_at(&now, call) {
+                return Ok(route);
+            }
+            let until = call.leader_wait_ends();
+            let changed = tokio::time::timeout_at(until, standing.changed());
+            if call.forwarded || self.core.raft.stands_apart() || !matches!(changed.await, Ok(Ok(()))) {
+                return Err(ProposeError::NotLeader { leader: now.leader }.into());
+            }
+        }
+    }
+
+    fn route_at(&self, standing: &Standing, call: &Call) -> Option<Route> {
+        if standing.leading.is_some() {
+            return Some(Route::Here);
+        }
+        let leader = standing.leader.as_ref()?;
+        if call.forwarded || leader.node == self.core.raft.node() {
+            return None;
+        }
+        self.core.raft.peer_channel(leader.node).map(|channel| Route::There(Way { leader: leader.node, channel }))
+    }
+
+    /// Forwards an encoded request. `read`: repeating it changes nothing.
+    async fn hop(
+        &self,
+        way: Way,
+        call: &Call,
+        path: &'static str,
+        request: Bytes,
+        ends: Option<Instant>,
+        read: bool,
+    ) -> Result<Bytes, Hop> {
+        // Whoever takes it first: the connection, or this when it gives up.
+        let unsent = Arc::new(Mutex::new(Some(request)));
+        let taken = Arc::clone(&unsent);
+        let mut onward = onward(call, futures::stream::iter(std::iter::from_fn(move || taken.lock().take())));
+        if let Some(ends) = ends {
+            onward.set_timeout(ends.saturating_duration_since(Instant::now()));
+        }
+        let answer =
+            async { client(way.channel).await?.client_streaming(onward, PathAndQuery::from_static(path), Raw).await };
+        let answer = unless(self.core.raft.clone().given_up(way.leader), answer);
+        let answer = match ends {
+            Some(ends) => tokio::time::timeout_at(ends, answer).await,
+            None => Ok(answer.await),
+        };
+        match answer {
+            Ok(Ok(answer)) => Ok(answer.into_inner()),
+            Ok(Err(status)) if lost(&status) && unsent.lock().take().is_some() => Err(Hop::Again),
+            Ok(Err(status)) => Err(Hop::judge(status, read)),
+            Err(_) => Err(Hop::over(Refusal::Deadline)),
+        }
+    }
+
+    /// Joins a client's stream with the leader's.
+    pub(crate) async fn hop_stream<Q, A>(
+        &self,
+        way: Way,
+        call: &Call,
+        inbound: Incoming<Q>,
+        path: &'static str,
+    ) -> Result<Response<BoxStream<A>>, Status>
+    where
+        Q: Message + Default + Send + 'static,
+        Q: Read,
+        A: Message + Default + Send + 'static,
+    {
+        let mut given_up = Box::pin(self.core.raft.clone().given_up(way.leader));
+        let grpc = unless(&mut given_up, client(way.channel)).await;
+        let mut grpc = grpc.map_err(|_| Refusal::from(ProposeError::NotLeader { leader: None }))?;
+        // A client that broke ends the leader's stream too. What it sent too large it is told here.
+        let oversize = Arc::new(AtomicBool::new(false));
+        let noted = Arc::clone(&oversize);
+        let inbound = inbound
+            .take_while(move |item| {
+                if item.as_ref().is_err_and(is_oversize) {
+                    noted.store(true, Ordering::Relaxed);
+                }
+                futures::future::ready(item.is_ok())
+            })
+            .filter_map(|item| futures::future::ready(item.ok()));
+        let opened =
+            grpc.streaming(onward(call, inbound), PathAndQuery::from_static(path), ProstCodec::<Q, A>::default());
+        let answers = unless(&mut given_up, opened).await.map_err(stream_status)?.into_inner();
+        let answers = futures::stream::try_unfold(Box::new((answers, given_up)), async |mut hop| {
+            let (answers, given_up) = &mut *hop;
+            let answer = unless(given_up, answers.message()).await.map_err(stream_status)?;
+            Ok(answer.map(|answer| (answer, hop)))
+        });
+        let last = async move { oversize.load(Ordering::Relaxed).then(|| Err(Refusal::Oversize.into())) };
+        let last = futures::stream::once(last).filter_map(futures::future::ready);
+        Ok(Response::new(Box::pin(answers.chain(last))))
+    }
+}
+
+/// A leader that is given up is like one whose connection broke, which that of a silent one does only after seconds.
+async fn unless<T>(given_up: impl Future, answer: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    tokio::select! {
+        biased;
+        answer = answer => answer,
+        _ = given_up => Err(Status::unavailable("the leader fell silent")),
+    }
+}
+
+/// With room for a call, which it waits for while many stand before a connection that is not made.
+async fn client(channel: Channel) -> Result<Grpc<Channel>, Status> {
+    let mut grpc = Grpc::new(channel)
+        .max_decoding_message_size(limits::MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(limits::MAX_PEER_MESSAGE_BYTES);
+    grpc.ready().await.map_err(|_| Status::unavailable("there is no connection to the leader"))?;
+    Ok(grpc)
+}
+
+fn onward<T>(call: &Call, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert(HOP, tonic::metadata::MetadataValue::from_static("1"));
+    call.identity.onto_hop(request.metadata_mut());
+    request
+}
+
+/// A forwarded call that brought no answer.
+enum Hop {
+    /// It was certainly not applied, or repeating it changes nothing.
+    Again,
+    Over(Box<Status>),
+}
+
+impl Hop {
+    fn over(refusal: Refusal) -> Self {
+        Self::Over(Box::new(refusal.into()))
+    }
+
+    fn judge(status: Status, read: bool) -> Self {
+        if errors::is_no_leader(&status) || never_sent(&status) {
+            return Self::Again;
+        }
+        match lost(&status) {
+            true if read => Self::Again,
+            true => Self::over(Refusal::HopLost),
+            false => Self::Over(Box::new(bare(status))),
+        }
+    }
+}
+
+/// The leader's own statuses carry a reason; what the transport says of a broken hop does not.
+fn lost(status: &Status) -> bool {
+    let transport = matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled);
+    transport && errors::reason(status).is_none()
+}
+
+/// The connection could not be made.
+fn never_sent(status: &Status) -> bool {
+    let mut source = status.source();
+    while let Some(error) = source {
+        if error.is::<tonic::ConnectError>() {
+            return true;
+        }
+        source = error.source();
+    }
+    false
+}
+
+/// What a stream's client is told of the hop's end.
+fn stream_status(status: Status) -> Status {
+    if never_sent(&status) {
+        Refusal::from(ProposeError::NotLeader { leader: None }).into()
+    } else if lost(&status) {
+        Refusal::HopLost.into()
+    } else {
+        bare(status)
+    }
+}
+
+/// Without the hop's own headers.
+fn bare(status: Status) -> Status {
+    Status::with_details(status.code(), status.message(), status.details().to_vec().into())
+}

@@ -1,0 +1,197 @@
+//! AttributeService.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use futures::stream;
+use tokio::time::{Duration, Instant, sleep_until};
+use tonic::{Response, Status};
+use wharf_base::proto::v1;
+use wharf_base::proto::v1::attribute_service_server::AttributeService;
+use wharf_base::proto::v1::watch_attributes_response::Update;
+use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::{Revision, limits};
+use wharf_machine::command::{Attribute, DeleteAttribute, Op, SetAttribute};
+use wharf_machine::view::AttributeView;
+use wharf_machine::{AttributeChange, Machine, Reply};
+
+use crate::api::errors::Refusal;
+use crate::api::request::authorize::Action;
+use crate::api::request::context::Call;
+use crate::api::request::forward::{Place, Rpc};
+use crate::api::request::paging::TextPage;
+use crate::api::{BoxStream, Core, convert, unary_service};
+use crate::raft::apply::ring::Reader;
+use crate::raft::handle::Lane;
+
+const BOOKMARK_EVERY: Duration = Duration::from_millis(limits::WATCH_BOOKMARK_MS);
+
+unary_service! {
+    AttributeService {
+        async fn set_attribute(SetAttributeRequest) -> SetAttributeResponse;
+        async fn get_attribute(GetAttributeRequest) -> GetAttributeResponse;
+        async fn list_attributes(ListAttributesRequest) -> ListAttributesResponse;
+        async fn delete_attribute(DeleteAttributeRequest) -> DeleteAttributeResponse;
+        stream WatchAttributesStream: async fn watch_attributes(WatchAttributesRequest) -> WatchAttributesResponse
+            by watch;
+    }
+}
+
+fn shown(view: &AttributeView) -> v1::Attribute {
+    let AttributeView { attribute, create_revision, revision, update } = view;
+    let Attribute { name, value, content_type, labels } = attribute.clone();
+    v1::Attribute {
+        name,
+        value,
+        content_type,
+        labels,
+        create_revision: create_revision.0,
+        revision: revision.0,
+        update_time: Some(convert::timestamp(*update)),
+    }
+}
+
+/// It has all of these labels.
+fn has(view: &AttributeView, labels: &BTreeMap<String, String>) -> bool {
+    labels.iter().all(|(key, value)| view.attribute.labels.get(key) == Some(value))
+}
+
+impl Rpc for v1::SetAttributeRequest {
+    const ACTION: Action = Action::Submit;
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let Self { name, value, content_type, labels, if_revision } = self.clone();
+        let attribute = Some(Attribute { name, value, content_type, labels });
+        let if_revision = if_revision.filter(|_| !mutant::is(Mutant::IgnoreIfRevision));
+        match core.propose(Lane::Settle, Op::SetAttribute(SetAttribute { attribute, if_revision }), call).await? {
+            (Reply::Attribute(view), revision) => {
+                Ok(v1::SetAttributeResponse { attribute: Some(shown(&view)), revision: revision.0 })
+            }
+            _ => Err(Refusal::Internal("an attribute was answered by something else")),
+        }
+    }
+}
+
+impl Rpc for v1::GetAttributeRequest {
+    const ACTION: Action = Action::Read;
+
+    fn place(&self) -> Place {
+        Place::of_read(self.stale_ok)
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let (view, revision) = core.read(self.stale_ok, call, |machine| machine.attribute(&self.name)).await?;
+        Ok(v1::GetAttributeResponse { attribute: Some(shown(&*view?)), revision: revision.0 })
+    }
+}
+
+impl Rpc for v1::ListAttributesRequest {
+    const ACTION: Action = Action::Read;
+
+    fn place(&self) -> Place {
+        Place::of_read(self.stale_ok)
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let plain = Self { page_size: 0, page_token: String::new(), stale_ok: false, ..self.clone() };
+        let page = TextPage::of(core, self.page_size, &self.page_token, &plain)?;
+        let look = |machine: &Machine| {
+            // All that there may be is not too many to look at.
+            let mut views = machine.attributes_after(&self.prefix, page.after.as_deref(), limits::MAX_ATTRIBUTES);
+            views.retain(|view| has(view, &self.labels));
+            views.truncate(page.size + 1);
+            views
+        };
+        let (mut views, revision) = core.read(self.stale_ok, call, look).await?;
+        let next_page_token = page.cut(&mut views, |view| &view.attribute.name, |view| view.bytes());
+        let attributes = views.iter().map(|view| shown(view)).collect();
+        Ok(v1::ListAttributesResponse { attributes, next_page_token, revision: revision.0 })
+    }
+}
+
+impl Rpc for v1::DeleteAttributeRequest {
+    const ACTION: Action = Action::Submit;
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let Self { name, if_revision } = self.clone();
+        let delete = DeleteAttribute { name, if_revision };
+        let (_, revision) = core.propose(Lane::Settle, Op::DeleteAttribute(delete), call).await?;
+        Ok(v1::DeleteAttributeResponse { revision: revision.0 })
+    }
+}
+
+/// Serves a watch, wherever it is asked for.
+fn watch(
+    core: &Arc<Core>,
+    request: v1::WatchAttributesRequest,
+) -> Result<Response<BoxStream<v1::WatchAttributesResponse>>, Refusal> {
+    let start = match request.start_revision {
+        0 => core.raft.changes().latest().0 + 1,
+        start => start,
+    };
+    let ring = core.raft.attribute_changes();
+    let mut reader = ring.read(Revision(start)).map_err(|full| Refusal::TooManyWatchers(full.limit))?;
+    let found = reader.take()?.into();
+    let told = start - 1;
+    let watch = Watch { core: core.clone(), request, reader, found, told, next_bookmark: Instant::now(), over: false };
+    Ok(Response::new(Box::pin(stream::unfold(watch, Watch::next))))
+}
+
+struct Watch {
+    core: Arc<Core>,
+    request: v1::WatchAttributesRequest,
+    reader: Reader<AttributeChange>,
+    /// Read and not told yet.
+    found: VecDeque<Arc<AttributeChange>>,
+    /// The revision up to which the client knows all.
+    told: u64,
+    next_bookmark: Instant,
+    over: bool,
+}
+
+impl Watch {
+    async fn next(mut self) -> Option<(Result<v1::WatchAttributesResponse, Status>, Self)> {
+        if self.over {
+            return None;
+        }
+        let next = self.find().await;
+        self.over = next.is_err();
+        Some((next.map_err(Into::into), self))
+    }
+
+    async fn find(&mut self) -> Result<v1::WatchAttributesResponse, Refusal> {
+        loop {
+            while let Some(change) = self.found.pop_front() {
+                if change.attribute.attribute.name.starts_with(&self.request.prefix)
+                    && has(&change.attribute, &self.request.labels)
+                {
+                    self.told = change.revision.0;
+                    return Ok(event(&change));
+                }
+            }
+            // Before the ring: what is not in it then is not later than this.
+            let latest = self.core.raft.changes().latest().0;
+            self.found = self.reader.take()?.into();
+            if !self.found.is_empty() {
+                continue;
+            }
+            if self.next_bookmark <= Instant::now() {
+                self.next_bookmark = Instant::now() + BOOKMARK_EVERY;
+                self.told = self.told.max(latest);
+                let bookmark = Update::Bookmark(v1::Bookmark { revision: self.told });
+                return Ok(v1::WatchAttributesResponse { update: Some(bookmark), revision: self.told });
+            }
+            tokio::select! {
+                why = self.core.parting() => return Err(why.into()),
+                () = self.reader.changed() => {}
+                () = sleep_until(self.next_bookmark) => {}
+            }
+        }
+    }
+}
+
+fn event(change: &AttributeChange) -> v1::WatchAttributesResponse {
+    let revision = change.revision.0;
+    let event = v1::AttributeEvent { revision, attribute: Some(shown(&change.attribute)), deleted: change.deleted };
+    v1::WatchAttributesResponse { update: Some(Update::Event(event)), revision }
+}

@@ -1,0 +1,458 @@
+//! PackageService, but for submits.
+
+mod explain;
+mod history;
+pub mod list;
+pub mod submit;
+pub mod watch;
+
+use tokio::time::{Duration, Instant, sleep};
+use tonic::{Code, Request, Response, Status, Streaming};
+use tonic_types::{StatusExt, pb};
+use wharf_base::proto::incoming::Incoming;
+use wharf_base::proto::v1;
+use wharf_base::proto::v1::package_service_server::PackageService;
+use wharf_base::types::{QueueName, State, limits};
+use wharf_machine::command::{Cancel, NewPackage, Op, Purge, Retry};
+use wharf_machine::{Machine, Reject, Reply};
+
+use crate::api::admission::validate::{At, Problems};
+use crate::api::errors::{self, Refusal};
+use crate::api::request::authorize::{Action, authorize};
+use crate::api::request::context::Call;
+use crate::api::request::forward::{Place, Route, Rpc};
+use crate::api::text::cut;
+use crate::api::{Api, BoxStream, Core, convert};
+use crate::dispatch::{Waiter, Wake};
+use crate::raft::handle::{Lane, ProposeError};
+
+pub const SUBMIT_STREAM: &str = "/wharf.v1.PackageService/SubmitStream";
+
+#[tonic::async_trait]
+impl PackageService for Api {
+    type SubmitStreamStream = BoxStream<v1::SubmitStreamResponse>;
+    type WatchStream = BoxStream<v1::WatchResponse>;
+
+    async fn submit(&self, request: Request<v1::SubmitRequest>) -> Result<Response<v1::SubmitResponse>, Status> {
+        self.unary(request).await
+    }
+
+    async fn submit_stream(
+        &self,
+        request: Request<Streaming<v1::SubmitStreamRequest>>,
+    ) -> Result<Response<Self::SubmitStreamStream>, Status> {
+        let call = Call::new(request.metadata(), self.mode);
+        authorize(&call.identity, Action::Submit)?;
+        let requests = Incoming::requests(request)?;
+        let stream = match self.place(&call).await {
+            Ok(Route::Here) => Ok(submit::serve(self.core.clone(), requests)),
+            Ok(Route::There(way)) => self.hop_stream(way, &call, requests, SUBMIT_STREAM).await,
+            Err(refusal) => Err(refusal.into()),
+        };
+        self.with_leader(stream)
+    }
+
+    async fn get_package(
+        &self,
+        request: Request<v1::GetPackageRequest>,
+    ) -> Result<Response<v1::GetPackageResponse>, Status> {
+        self.unary(request).await
+    }
+
+    async fn wait_package(
+        &self,
+        request: Request<v1::WaitPackageRequest>,
+    ) -> Result<Response<v1::WaitPackageResponse>, Status> {
+        let call = Call::new(request.metadata(), self.mode);
+        authorize(&call.identity, Action::Read)?;
+        self.with_leader(self.wait_here(&call, request.into_inner()).await.map(Response::new))
+    }
+
+    async fn list_packages(
+        &self,
+        request: Request<v1::ListPackagesRequest>,
+    ) -> Result<Response<v1::ListPackagesResponse>, Status> {
+        self.unary(request).await
+    }
+
+    async fn call_package(
+        &self,
+        request: Request<v1::CallPackageRequest>,
+    ) -> Result<Response<v1::CallPackageResponse>, Status> {
+        let call = Call::new(request.metadata(), self.mode);
+        authorize(&call.identity, Action::Submit)?;
+        authorize(&call.identity, Action::Read)?;
+        self.with_leader(self.submit_and_wait(&call, request.into_inner()).await.map(Response::new))
+    }
+
+    async fn cancel_package(
+        &self,
+        request: Request<v1::CancelPackageRequest>,
+    ) -> Result<Response<v1::CancelPackageResponse>, Status> {
+        self.unary(request).await
+    }
+
+    async fn retry_package(
+        &self,
+        request: Request<v1::RetryPackageRequest>,
+    ) -> Result<Response<v1::RetryPackageResponse>, Status> {
+        self.unary(request).await
+    }
+
+    async fn purge_packages(
+        &self,
+        request: Request<v1::PurgePackagesRequest>,
+    ) -> Result<Response<v1::PurgePackagesResponse>, Status> {
+        self.unary(request).await
+    }
+
+    async fn list_history(
+        &self,
+        request: Request<v1::ListHistoryRequest>,
+    ) -> Result<Response<v1::ListHistoryResponse>, Status> {
+        self.unary(request).await
+    }
+
+    async fn explain_package(
+        &self,
+        request: Request<v1::ExplainPackageRequest>,
+    ) -> Result<Response<v1::ExplainPackageResponse>, Status> {
+        self.unary(request).await
+    }
+
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let call = Call::new(request.metadata(), self.mode);
+        authorize(&call.identity, Action::Read)?;
+        self.with_leader(watch::serve(&self.core, request.into_inner()).map_err(Status::from))
+    }
+}
+
+impl Api {
+    /// Waits on this node, whether it leads or not; only looks go to the leader. While it waits it keeps
+    /// little: there may be many.
+    async fn wait_here(&self, call: &Call, request: v1::WaitPackageRequest) -> Result<v1::WaitPackageResponse, Status> {
+        let v1::WaitPackageRequest { queue, id } = request;
+        let name = key(&queue, &id)?;
+        let waiter = self.register(call, &name, &id).await?;
+        self.wait_on(call, &name, &id, waiter, None).await
+    }
+
+    /// Once this is there, no end that this node applies is missed.
+    async fn register(&self, call: &Call, name: &QueueName, id: &str) -> Result<Waiter, Refusal> {
+        let waiter = self.core.dispatch.wait_package(name.clone(), id)?;
+        let following = tokio::time::timeout_at(call.anew().ends(), self.core.dispatch.following());
+        following.await.map_err(|_| Refusal::Deadline)?;
+        Ok(waiter)
+    }
+
+    /// Goes on with a waiter. `open`: a revision at which a quorum knew the package, and it was not finished.
+    async fn wait_on(
+        &self,
+        call: &Call,
+        name: &QueueName,
+        id: &str,
+        mut waiter: Waiter,
+        mut open: Option<u64>,
+    ) -> Result<v1::WaitPackageResponse, Status> {
+        loop {
+            let since = match open.take() {
+                Some(revision) => revision,
+                None => {
+                    let v1::GetPackageResponse { package, revision } = Box::pin(self.look(call, name, id)).await?;
+                    let state = package.as_ref().map(|package| package.state as u32).and_then(State::from_number);
+                    if state.is_some_and(State::is_finished) {
+                        return Ok(v1::WaitPackageResponse { package, revision });
+                    }
+                    revision
+                }
+            };
+            match wait(waiter, call.waits_until()).await {
+                Ok(()) => {
+                    if let Some(end) = self.end_here(name, id, since) {
+                        return Ok(end);
+                    }
+                }
+                // The next look finds who leads now.
+                Err(Refusal::Propose(ProposeError::NotLeader { .. })) => {}
+                Err(refusal) => return Err(refusal.into()),
+            }
+            // Register, then look: an end in between wakes the waiter.
+            waiter = self.register(call, name, id).await?;
+        }
+    }
+
+    async fn look(&self, call: &Call, name: &QueueName, id: &str) -> Result<v1::GetPackageResponse, Status> {
+        let now = call.anew();
+        // Many may come, or wake, at once: what their looks take, they take in turns.
+        let turn = tokio::time::timeout_at(now.ends(), self.core.looks.acquire());
+        let _turn = turn.await.map_err(|_| Refusal::Deadline)?;
+        let (queue, id) = (name.to_string(), id.to_owned());
+        self.route(&now, v1::GetPackageRequest { queue, id, ..Default::default() }).await
+    }
+
+    /// The package's end, if this node has applied it since.
+    ///
+    /// No quorum is asked, and none need be: what a node applies is committed, and an end of a later revision than one at which
+    /// the package was open came while its caller waited, so it is a true answer, whatever follows it. An end of an earlier
+    /// revision is none: on a node that lags it may be that of a package which was retried since, or of another with this id.
+    pub(crate) fn end_here(&self, name: &QueueName, id: &str, since: u64) -> Option<v1::WaitPackageResponse> {
+        let look = |machine: &Machine| (machine.package(name.as_str(), id), machine.revision());
+        let (package, revision) = self.core.raft.view(look);
+        let end = package.ok().filter(|package| package.state.is_finished() && package.revision.0 > since)?;
+        Some(v1::WaitPackageResponse { package: Some(convert::package(&end, false)), revision: revision.0 })
+    }
+
+    /// A submit and then a wait, which follows a change of the leader.
+    async fn submit_and_wait(
+        &self,
+        call: &Call,
+        request: v1::CallPackageRequest,
+    ) -> Result<v1::CallPackageResponse, Status> {
+        let v1::CallPackageRequest { package, goes_on } = request;
+        let mut package = package.unwrap_or_default();
+        let mut problems = Problems::default();
+        let checked = asked(package.clone(), &mut problems, &self.core);
+        if !problems.is_empty() {
+            let request = v1::CallPackageRequest { package: Some(package), goes_on };
+            return Box::pin(self.route(call, request)).await;
+        }
+        package.id.clone_from(&checked.id);
+        let awaited = Awaited::new(self, call, &checked.queue, &checked.id, goes_on);
+        let answer = self.take_and_wait(call, package, checked.queue).await;
+        // Its time may have been over before anybody knew whether the package was taken.
+        let is_over = call.waits_until().is_some_and(|until| until <= Instant::now());
+        let answer = answer.map_err(|status| match status.code() {
+            Code::Unavailable if is_over => Refusal::Deadline.into(),
+            _ => status,
+        });
+        // After any other answer its caller may come back.
+        if !matches!(&answer, Err(status) if status.code() == Code::DeadlineExceeded) {
+            awaited.keep();
+        }
+        answer
+    }
+
+    async fn take_and_wait(
+        &self,
+        call: &Call,
+        package: v1::NewPackage,
+        queue: String,
+    ) -> Result<v1::CallPackageResponse, Status> {
+        let (name, id) = (key(&queue, &package.id)?, package.id.clone());
+        // Before the package is there, so that its end needs no look beforehand.
+        let waiter = self.register(call, &name, &id).await?;
+        let submit = v1::SubmitRequest { packages: vec![package], atomic: false };
+        let v1::SubmitResponse { mut results, revision } = Box::pin(self.route(call, submit)).await?;
+        let taken = results.pop().unwrap_or_default();
+        if let Some(error) = taken.error {
+            return Err(of_call(error));
+        }
+        // One that was there before may have ended before.
+        let open = (!taken.duplicate).then_some(revision);
+        match self.wait_on(call, &name, &id, waiter, open).await {
+            Ok(v1::WaitPackageResponse { package, revision }) => Ok(v1::CallPackageResponse { package, revision }),
+            // The package was taken, so nothing may say that nothing was done.
+            Err(lost) if errors::is_no_leader(&lost) => {
+                let why = "the package was taken, but the leader that waited for its end is gone";
+                Err(Refusal::from(ProposeError::Unknown { why }).into())
+            }
+            Err(status) => Err(status),
+        }
+    }
+}
+
+/// A call's package, checked.
+fn asked(package: v1::NewPackage, problems: &mut Problems, core: &Core) -> NewPackage {
+    convert::new_package(package, At::In("package"), problems, || convert::mint_id(&core.env))
+}
+
+/// Why a call's package was not taken: with its fields as they are in the call, not in the submit that was made of it.
+fn of_call(error: pb::Status) -> Status {
+    const SUBMITTED: &str = "packages[0].";
+    const CALLED: &str = "package.";
+    let status = errors::of_message(error);
+    let mut details = status.get_error_details();
+    let Some(bad_request) = details.bad_request() else { return status };
+    let mut fields = bad_request.field_violations.clone();
+    for violation in &mut fields {
+        violation.field = violation.field.replacen(SUBMITTED, CALLED, 1);
+    }
+    details.set_bad_request(fields);
+    Status::with_error_details(status.code(), status.message().replace(SUBMITTED, CALLED), details)
+}
+
+/// Only for calls that cannot be: the leader refuses them, and counts them as it does submits. All others wait at the
+/// node that was asked.
+impl Rpc for v1::CallPackageRequest {
+    const ACTION: Action = Action::Submit;
+    const WAITS: bool = true;
+
+    async fn run(&self, core: &Core, _: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let queue = asked(self.package.clone().unwrap_or_default(), &mut problems, core).queue;
+        let refusal = problems.check().err().unwrap_or(Refusal::Internal("a call was refused without a reason"));
+        Err(core.report_refusal(&[v1::SubmitResult { queue, ..Default::default() }], refusal).await)
+    }
+}
+
+/// The package of a call, which is cancelled when the call ends before it does, unless it goes on.
+struct Awaited {
+    api: Api,
+    call: Call,
+    cancel: Option<v1::CancelPackageRequest>,
+}
+
+impl Awaited {
+    fn new(api: &Api, call: &Call, queue: &str, id: &str, goes_on: bool) -> Self {
+        let (queue, id) = (queue.to_owned(), id.to_owned());
+        let reason = "its caller waits no more".to_owned();
+        let cancel = (!goes_on).then_some(v1::CancelPackageRequest { queue, id, reason, if_revision: None });
+        Self { api: api.clone(), call: call.clone(), cancel }
+    }
+
+    fn keep(mut self) {
+        self.cancel = None;
+    }
+}
+
+/// The caller is gone, or its time is over.
+impl Drop for Awaited {
+    fn drop(&mut self) {
+        let Some(cancel) = self.cancel.take() else { return };
+        // A node that stops ends calls which their callers repeat at another.
+        if self.api.core.leaving.is_cancelled() {
+            return;
+        }
+        let (api, call) = (self.api.clone(), self.call.afterwards());
+        tokio::spawn(async move {
+            let mut answer = api.route(&call, cancel.clone()).await;
+            if matches!(&answer, Err(status) if status.code() == Code::NotFound) {
+                // Its submit may be under way still; by then it has come, or never will.
+                sleep(Duration::from_millis(limits::PROPOSAL_DEADLINE_MS)).await;
+                answer = api.route(&call.anew(), cancel.clone()).await;
+            }
+            if let Err(status) = answer {
+                let v1::CancelPackageRequest { queue, id, .. } = cancel;
+                tracing::debug!(queue, id, why = status.message(), "the package of a call that ended is not cancelled");
+            }
+        });
+    }
+}
+
+/// A package's key, checked.
+fn key(queue: &str, id: &str) -> Result<QueueName, Refusal> {
+    let mut problems = Problems::default();
+    let name = QueueName::parse(queue);
+    if let Err(error) = &name {
+        problems.bad(At::Top, "queue", error);
+    }
+    problems.id(At::Top, id);
+    problems.check()?;
+    name.map_err(|_| Refusal::Internal("a bad queue name passed its check"))
+}
+
+impl Rpc for v1::GetPackageRequest {
+    const ACTION: Action = Action::Read;
+
+    fn place(&self) -> Place {
+        Place::of_read(self.stale_ok)
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let queue = key(&self.queue, &self.id)?;
+        let (view, revision) =
+            core.read(self.stale_ok, call, |machine| machine.package(queue.as_str(), &self.id)).await?;
+        let package = Some(convert::package(&view?, self.with_payload));
+        Ok(v1::GetPackageResponse { package, revision: revision.0 })
+    }
+}
+
+/// Waits for the wake-up; says that it is time to look again.
+pub(crate) async fn wait(mut waiter: Waiter, until: Option<Instant>) -> Result<(), Refusal> {
+    let wake = match until {
+        Some(until) => tokio::time::timeout_at(until, waiter.woken()).await.map_err(|_| Refusal::Deadline)?,
+        None => waiter.woken().await,
+    };
+    match wake {
+        Wake::Look | Wake::Swept(_) => Ok(()),
+        Wake::LeaderLost => Err(ProposeError::NotLeader { leader: None }.into()),
+    }
+}
+
+impl Rpc for v1::CancelPackageRequest {
+    const ACTION: Action = Action::Change;
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let queue = key(&self.queue, &self.id)?;
+        let cancel = Cancel {
+            queue: queue.to_string(),
+            id: self.id.clone(),
+            reason: cut(self.reason.clone(), limits::MAX_MESSAGE_BYTES),
+            if_revision: self.if_revision,
+        };
+        let (package, revision) = match changed(core, call, Op::Cancel(cancel)).await {
+            // A repeat, after which only its end is left.
+            Err(Refusal::Reject(Reject::AlreadyFinished { state: State::Cancelled })) if self.if_revision.is_none() => {
+                let look = |machine: &Machine| machine.package(queue.as_str(), &self.id);
+                let (view, revision) = core.read(true, call, look).await?;
+                (Some(convert::package(&view?, false)), revision.0)
+            }
+            answer => answer?,
+        };
+        Ok(v1::CancelPackageResponse { package, revision })
+    }
+}
+
+impl Rpc for v1::RetryPackageRequest {
+    const ACTION: Action = Action::Change;
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let queue = key(&self.queue, &self.id)?.as_str().to_owned();
+        let retry = Retry { queue, id: self.id.clone(), if_revision: self.if_revision };
+        let (package, revision) = changed(core, call, Op::Retry(retry)).await?;
+        Ok(v1::RetryPackageResponse { package, revision })
+    }
+}
+
+async fn changed(core: &Core, call: &Call, op: Op) -> Result<(Option<v1::Package>, u64), Refusal> {
+    match core.propose(Lane::Settle, op, call).await? {
+        (Reply::Package(view), revision) => Ok((Some(convert::package(&view, false)), revision.0)),
+        _ => Err(Refusal::Internal("a package's change was answered by something else")),
+    }
+}
+
+impl Rpc for v1::PurgePackagesRequest {
+    const ACTION: Action = Action::Change;
+
+    fn place(&self) -> Place {
+        if self.validate_only { Place::LeaderRead } else { Place::Leader }
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let queue = problems.queue(At::Top, "queue", &self.queue);
+        problems.items("states", self.states.len(), State::ALL.len(), false);
+        let mut states = Vec::with_capacity(self.states.len());
+        for (index, number) in self.states.iter().enumerate() {
+            match u32::try_from(*number).ok().and_then(State::from_number) {
+                Some(State::Leased) => {
+                    problems.bad(At::Top, format_args!("states[{index}]"), "LEASED packages are never purged")
+                }
+                Some(state) => states.push(state as u32),
+                None => problems.bad(At::Top, format_args!("states[{index}]"), "is no state"),
+            }
+        }
+        problems.check()?;
+        if self.validate_only {
+            let (count, revision) = core.read(false, call, |machine| machine.count_purgeable(&queue, &states)).await?;
+            return Ok(v1::PurgePackagesResponse { purged: count?, revision: revision.0 });
+        }
+        match core.propose(Lane::Settle, Op::Purge(Purge { queue, states }), call).await? {
+            (Reply::Sweep(sweep), revision) => {
+                let purged = core.swept(sweep, call).await?;
+                Ok(v1::PurgePackagesResponse { purged, revision: revision.0 })
+            }
+            _ => Err(Refusal::Internal("a purge was answered by something else")),
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! QueueService.
+
+pub mod rates;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use wharf_base::proto::v1;
+use wharf_base::proto::v1::queue_service_server::QueueService;
+use wharf_base::types::{QueueName, limits};
+use wharf_machine::command::{CreateQueue, DeleteQueue, DrainSession, Op, PauseQueue, Redrive, SealQueue, UpdateQueue};
+use wharf_machine::view::{QueueView, SessionView};
+use wharf_machine::{Machine, Reply};
+
+use super::package::wait;
+use super::resource::{Resource, resource_rpcs};
+use crate::api::admission::validate::{At, Problems};
+use crate::api::errors::Refusal;
+use crate::api::request::authorize::Action;
+use crate::api::request::context::Call;
+use crate::api::request::forward::{Place, Rpc};
+use crate::api::request::paging::TextPage;
+use crate::api::{Core, convert, unary_service};
+use crate::raft::handle::Lane;
+
+unary_service! {
+    QueueService {
+        async fn create_queue(CreateQueueRequest) -> CreateQueueResponse;
+        async fn get_queue(GetQueueRequest) -> GetQueueResponse;
+        async fn list_queues(ListQueuesRequest) -> ListQueuesResponse;
+        async fn update_queue(UpdateQueueRequest) -> UpdateQueueResponse;
+        async fn delete_queue(DeleteQueueRequest) -> DeleteQueueResponse;
+        async fn pause_queue(PauseQueueRequest) -> PauseQueueResponse;
+        async fn resume_queue(ResumeQueueRequest) -> ResumeQueueResponse;
+        async fn seal_queue(SealQueueRequest) -> SealQueueResponse;
+        async fn unseal_queue(UnsealQueueRequest) -> UnsealQueueResponse;
+        async fn wait_queue(WaitQueueRequest) -> WaitQueueResponse;
+        async fn redrive_queue(RedriveQueueRequest) -> RedriveQueueResponse;
+        async fn list_workers(ListWorkersRequest) -> ListWorkersResponse;
+        async fn drain_worker(DrainWorkerRequest) -> DrainWorkerResponse;
+    }
+}
+
+/// About what a session takes in a message.
+fn session_bytes(view: &SessionView) -> usize {
+    const FIELDS: usize = 128;
+    let labels: usize = view.labels.iter().map(|(key, value)| key.len() + value.len() + 8).sum();
+    let queues: usize = view.queues.iter().map(|queue| queue.as_str().len() + 2).sum();
+    let kinds: usize = view.kinds.iter().map(|kind| kind.len() + 2).sum();
+    FIELDS + view.session.len() + view.worker.len() + labels + queues + kinds
+}
+
+/// A queue's canonical name.
+fn named(text: &str) -> Result<QueueName, Refusal> {
+    QueueName::parse(text).map_err(|error| Refusal::BadFields(vec![("name".to_owned(), error.to_string())]))
+}
+
+impl Core {
+    /// A queue command, whose answer is the queue.
+    async fn queue_changed(&self, call: &Call, op: Op) -> Result<(Option<v1::Queue>, u64), Refusal> {
+        match self.propose(Lane::Settle, op, call).await? {
+            (Reply::Queue(view), revision) => Ok((Some(view.message(self)), revision.0)),
+            _ => Err(Refusal::Internal("a queue's change was answered by something else")),
+        }
+    }
+}
+
+impl Rpc for v1::CreateQueueRequest {
+    const ACTION: Action = Action::ManageQueues;
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let mut settings = self.settings.clone().unwrap_or_default();
+        let name = match self.name.as_str() {
+            "" => {
+                let idle = || convert::duration(limits::PRIVATE_QUEUE_IDLE_MS);
+                settings.expire_after_idle.get_or_insert_with(idle);
+                QueueName::private(&convert::mint_id(&core.env))
+            }
+            name => problems.queue(At::Top, "name", name),
+        };
+        let settings = convert::new_settings(&settings, At::In("settings"), &mut problems);
+        core.check_schema(settings.payload_schema.as_ref(), At::In("settings"), &mut problems).await?;
+        problems.check()?;
+        let create = CreateQueue { name, settings: Some(settings) };
+        let (queue, revision) = core.queue_changed(call, Op::CreateQueue(create)).await?;
+        Ok(v1::CreateQueueResponse { queue, revision })
+    }
+}
+
+impl Resource for QueueView {
+    type Message = v1::Queue;
+
+    fn get(machine: &Machine, name: &str) -> Result<Self, Refusal> {
+        Ok(machine.queue(named(name)?.as_str())?)
+    }
+
+    fn list(machine: &Machine, prefix: &str, after: Option<&str>, count: usize) -> Vec<Self> {
+        machine.queues_after(prefix, after, count)
+    }
+
+    fn name(&self) -> &str {
+        self.name.as_str()
+    }
+
+    fn size_bytes(&self) -> usize {
+        /// At most, without the rules at its door.
+        const BESIDE: usize = 1024;
+        let rules = &self.settings;
+        let lists = [&rules.allowed_kinds, &rules.allowed_content_types, &rules.required_labels];
+        let names = lists.into_iter().flatten().flat_map(|list| &list.names).map(|name| name.len() + 2);
+        BESIDE + rules.payload_schema.as_ref().map_or(0, Bytes::len) + names.sum::<usize>()
+    }
+
+    fn message(&self, core: &Core) -> v1::Queue {
+        let (submitted, completed) = core.rates.of(self, Instant::now());
+        convert::queue(self, submitted, completed)
+    }
+
+    fn check_name(name: &str) -> Result<(), Refusal> {
+        named(name).map(drop)
+    }
+}
+
+resource_rpcs! {
+    QueueView,
+    get GetQueueRequest -> GetQueueResponse { queue },
+    list ListQueuesRequest -> ListQueuesResponse { queues },
+}
+
+impl Rpc for v1::UpdateQueueRequest {
+    const ACTION: Action = Action::ManageQueues;
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let wanted = self.queue.clone().unwrap_or_default();
+        let name = problems.queue(At::In("queue"), "name", &wanted.name);
+        let settings = wanted.settings.unwrap_or_default();
+        let settings = convert::new_settings(&settings, At::In("queue.settings"), &mut problems);
+        let paths = self.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
+        let settings = convert::masked_settings(settings, paths, &mut problems);
+        core.check_schema(settings.payload_schema.as_ref(), At::In("queue.settings"), &mut problems).await?;
+        problems.check()?;
+        let update = UpdateQueue { name, settings: Some(settings), if_revision: self.if_revision };
+        let (queue, revision) = core.queue_changed(call, Op::UpdateQueue(update)).await?;
+        Ok(v1::UpdateQueueResponse { queue, revision })
+    }
+}
+
+impl Rpc for v1::DeleteQueueRequest {
+    const ACTION: Action = Action::ManageQueues;
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let delete = DeleteQueue { name: named(&self.name)?.as_str().to_owned(), force: self.force };
+        let (reply, revision) = core.propose(Lane::Settle, Op::DeleteQueue(delete), call).await?;
+        if let Reply::Sweep(sweep) = reply {
+            core.swept(sweep, call).await?;
+        }
+        Ok(v1::DeleteQueueResponse { revision: revision.0 })
+    }
+}
+
+macro_rules! switch {
+    ($request:ident, $response:ident, $op:ident { $field:ident: $value:literal }) => {
+        impl Rpc for v1::$request {
+            const ACTION: Action = Action::ManageQueues;
+
+            async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+                let name = named(&self.name)?.as_str().to_owned();
+                let op = Op::$op($op { name, $field: $value, if_revision: self.if_revision });
+                let (queue, revision) = core.queue_changed(call, op).await?;
+                Ok(v1::$response { queue, revision })
+            }
+        }
+    };
+}
+
+switch!(PauseQueueRequest, PauseQueueResponse, PauseQueue { paused: true });
+switch!(ResumeQueueRequest, ResumeQueueResponse, PauseQueue { paused: false });
+switch!(SealQueueRequest, SealQueueResponse, SealQueue { sealed: true });
+switch!(UnsealQueueRequest, UnsealQueueResponse, SealQueue { sealed: false });
+
+impl Rpc for v1::WaitQueueRequest {
+    const ACTION: Action = Action::Read;
+    const WAITS: bool = true;
+
+    fn place(&self) -> Place {
+        Place::LeaderRead
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let name = named(&self.name)?;
+        loop {
+            // Register, then look: an end in between wakes the waiter.
+            let waiter = core.dispatch.wait_queue(name.clone())?;
+            let (view, revision) = core.read(false, &call.anew(), |machine| machine.queue(name.as_str())).await?;
+            let view = view?;
+            if view.ended {
+                return Ok(v1::WaitQueueResponse { queue: Some(view.message(core)), revision: revision.0 });
+            }
+            wait(waiter, call.waits_until()).await?;
+        }
+    }
+}
+
+impl Rpc for v1::RedriveQueueRequest {
+    const ACTION: Action = Action::Change;
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let from = problems.queue(At::Top, "from", &self.from);
+        let to = if self.to.is_empty() { String::new() } else { problems.queue(At::Top, "to", &self.to) };
+        problems.check()?;
+        match core.propose(Lane::Settle, Op::Redrive(Redrive { from, to, max: self.max }), call).await? {
+            (Reply::Sweep(sweep), revision) => {
+                let redriven = core.swept(sweep, call).await?;
+                Ok(v1::RedriveQueueResponse { redriven, revision: revision.0 })
+            }
+            _ => Err(Refusal::Internal("a redrive was answered by something else")),
+        }
+    }
+}
+
+impl Rpc for v1::ListWorkersRequest {
+    const ACTION: Action = Action::Read;
+
+    fn place(&self) -> Place {
+        Place::of_read(self.stale_ok)
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let queue = (!self.queue.is_empty()).then(|| problems.queue(At::Top, "queue", &self.queue));
+        problems.check()?;
+        let plain = Self { page_size: 0, page_token: String::new(), stale_ok: false, ..self.clone() };
+        let page = TextPage::of(core, self.page_size, &self.page_token, &plain)?;
+        let (found, revision) = core
+            .read(self.stale_ok, call, |machine| {
+                if let Some(queue) = &queue {
+                    machine.queue(queue)?;
+                }
+                Ok::<_, Refusal>(machine.sessions_after(queue.as_deref(), page.after.as_deref(), page.size + 1))
+            })
+            .await?;
+        let mut views = found?;
+        let next_page_token = page.cut(&mut views, |view| &view.session, session_bytes);
+        let workers = views.iter().map(convert::worker).collect();
+        Ok(v1::ListWorkersResponse { workers, revision: revision.0, next_page_token })
+    }
+}
+
+impl Rpc for v1::DrainWorkerRequest {
+    const ACTION: Action = Action::ManageQueues;
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        problems.at_most(At::Top, "session", self.session.len(), limits::MAX_WORD_BYTES);
+        if self.session.is_empty() {
+            problems.bad(At::Top, "session", "must not be empty");
+        }
+        problems.check()?;
+        // Epoch 0: an operator's wish, whatever stream the session is on.
+        let drain = DrainSession { session: self.session.clone(), epoch: 0 };
+        match core.propose(Lane::Settle, Op::DrainSession(drain), call).await? {
+            (Reply::Session(view), revision) => {
+                Ok(v1::DrainWorkerResponse { worker: Some(convert::worker(&view)), revision: revision.0 })
+            }
+            _ => Err(Refusal::Internal("a drain was answered by something else")),
+        }
+    }
+}

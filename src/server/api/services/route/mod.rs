@@ -1,0 +1,198 @@
+//! RouteService.
+
+pub mod subscribe;
+
+use wharf_base::proto::internal::route::Pattern as Stored;
+use wharf_base::proto::v1;
+use wharf_base::proto::v1::route::Pattern;
+use wharf_base::proto::v1::route_service_server::RouteService;
+use wharf_base::types::limits;
+use wharf_machine::command::{CreateRoute, DeleteRoute, Op, Publish, Published, Route};
+use wharf_machine::view::RouteView;
+use wharf_machine::{Machine, Reject, Reply};
+
+use super::resource::{Resource, resource_rpcs};
+use crate::api::admission::content_hash;
+use crate::api::admission::validate::{At, Problems};
+use crate::api::errors::Refusal;
+use crate::api::request::authorize::Action;
+use crate::api::request::context::Call;
+use crate::api::request::forward::{Place, Rpc};
+use crate::api::{Core, convert, unary_service};
+use crate::raft::handle::{Lane, ProposeError};
+
+unary_service! {
+    RouteService {
+        async fn create_route(CreateRouteRequest) -> CreateRouteResponse;
+        async fn get_route(GetRouteRequest) -> GetRouteResponse;
+        async fn list_routes(ListRoutesRequest) -> ListRoutesResponse;
+        async fn delete_route(DeleteRouteRequest) -> DeleteRouteResponse;
+        async fn publish(PublishRequest) -> PublishResponse;
+        stream SubscribeStream: async fn subscribe(SubscribeRequest) -> SubscribeResponse by subscribe::serve;
+    }
+}
+
+/// A route for a reader.
+pub fn shown(route: Route) -> v1::Route {
+    let Route { name, queue, kinds, labels, priority, ttl_ms, alternate, pattern } = route;
+    v1::Route {
+        name,
+        pattern: pattern.map(|pattern| match pattern {
+            Stored::Exact(text) => Pattern::Exact(text),
+            Stored::Glob(text) => Pattern::Glob(text),
+            Stored::Regex(text) => Pattern::Regex(text),
+        }),
+        queue,
+        kinds,
+        labels,
+        priority,
+        ttl: ttl_ms.map(convert::duration),
+        alternate,
+        revision: 0,
+    }
+}
+
+/// A route as a client wants it.
+pub fn stored(route: v1::Route, at: At, problems: &mut Problems) -> Route {
+    let v1::Route { name, pattern, queue, kinds, labels, priority, ttl, alternate, revision: _ } = route;
+    Route {
+        name: problems.queue(at, "name", &name),
+        pattern: pattern.map(|pattern| match pattern {
+            Pattern::Exact(text) => Stored::Exact(text),
+            Pattern::Glob(text) => Stored::Glob(text),
+            Pattern::Regex(text) => Stored::Regex(text),
+        }),
+        queue: problems.queue(at, "queue", &queue),
+        kinds,
+        labels,
+        priority,
+        ttl_ms: ttl.as_ref().map(|ttl| problems.positive_ms(at, "ttl", ttl)),
+        alternate,
+    }
+}
+
+impl Rpc for v1::CreateRouteRequest {
+    const ACTION: Action = Action::ManageQueues;
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let route = stored(self.route.clone().unwrap_or_default(), At::In("route"), &mut problems);
+        problems.check()?;
+        match core.propose(Lane::Settle, Op::CreateRoute(CreateRoute { route: Some(route) }), call).await? {
+            (Reply::Route(view), revision) => {
+                let route = Some(view.message(core));
+                Ok(v1::CreateRouteResponse { route, revision: revision.0 })
+            }
+            _ => Err(Refusal::Internal("a new route was answered by something else")),
+        }
+    }
+}
+
+impl Resource for RouteView {
+    type Message = v1::Route;
+
+    fn get(machine: &Machine, name: &str) -> Result<Self, Refusal> {
+        Ok(machine.route(name)?)
+    }
+
+    fn list(machine: &Machine, prefix: &str, after: Option<&str>, count: usize) -> Vec<Self> {
+        machine.routes_after(prefix, after, count)
+    }
+
+    fn name(&self) -> &str {
+        &self.route.name
+    }
+
+    fn size_bytes(&self) -> usize {
+        const BESIDE: usize = 64;
+        BESIDE + prost::Message::encoded_len(&self.route)
+    }
+
+    fn message(&self, _: &Core) -> v1::Route {
+        v1::Route { revision: self.revision.0, ..shown(self.route.clone()) }
+    }
+}
+
+resource_rpcs! {
+    RouteView,
+    get GetRouteRequest -> GetRouteResponse { route },
+    list ListRoutesRequest -> ListRoutesResponse { routes },
+    delete DeleteRouteRequest -> DeleteRouteResponse by DeleteRoute,
+}
+
+impl Rpc for v1::PublishRequest {
+    const ACTION: Action = Action::Submit;
+
+    fn place(&self) -> Place {
+        if self.validate_only { Place::LeaderRead } else { Place::Leader }
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let answer = publish(self, core, call).await;
+        match answer {
+            Err(refusal) if !self.validate_only => Err(core.report_unpublished(refusal).await),
+            answer => answer,
+        }
+    }
+}
+
+async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Result<v1::PublishResponse, Refusal> {
+    let mut problems = Problems::default();
+    problems.items("queues", request.queues.len(), limits::MAX_PACKAGES_A_SUBMIT, false);
+    for (index, queue) in request.queues.iter().take(limits::MAX_PACKAGES_A_SUBMIT).enumerate() {
+        problems.queue(At::Top, &format!("queues[{index}]"), queue);
+    }
+    let package = request.package.clone().unwrap_or_default();
+    if !package.queue.is_empty() {
+        problems.bad(At::In("package"), "queue", "must be empty: `queues` and the routes say where it goes");
+    }
+    let mint = || convert::mint_id(&core.env);
+    // It stands for the queues that it will go to.
+    let package = v1::NewPackage { queue: "any".to_owned(), ..package };
+    let mut package = convert::new_package(package, At::In("package"), &mut problems, mint);
+    problems.check()?;
+    // The same under another subject is another.
+    package.content_hash = content_hash::under(&request.subject, package.content_hash);
+    core.vouch(std::slice::from_mut(&mut package)).await;
+    let id = package.id.clone();
+    let mut publish = Publish {
+        subject: request.subject.clone(),
+        package: Some(package),
+        queues: request.queues.clone(),
+        unrouted_ok: request.unrouted_ok,
+    };
+    let result = |Published { queue, duplicate }| v1::PublishResult { queue, id: id.clone(), duplicate };
+    if request.validate_only {
+        let (queues, revision) = core.read(false, call, |machine| machine.destinations(&publish)).await?;
+        let queues = match queues {
+            Err(Reject::Unroutable { .. }) if core.is_heard(&publish).await => Vec::new(),
+            queues => queues?,
+        };
+        let results = queues.into_iter().map(|queue| result(Published { queue, duplicate: false })).collect();
+        return Ok(v1::PublishResponse { results, revision: revision.0 });
+    }
+    if core.raft.knows_schemas() {
+        // By the routes of now. Whatever else is wrong the machine says.
+        let copies = core.raft.view(|machine| machine.copies(&publish)).unwrap_or_default();
+        let cases = core.cases(&copies, |_| "package.payload".to_owned());
+        if let Some((place, cause)) = core.judge(cases).await?.into_iter().next() {
+            let queue = copies[place].queue.clone();
+            return Err(Reject::NotPublished { queue, cause: Box::new(cause) }.into());
+        }
+    }
+    // As with submits: a full queue of them holds callers back.
+    let room = core.raft.ready(Lane::Submit);
+    tokio::time::timeout_at(call.ends(), room).await.map_err(|_| ProposeError::Overloaded)?;
+    let mut answer = core.propose(Lane::Submit, Op::Publish(publish.clone()), call).await;
+    // By the routes of that moment; who listens is no part of the state.
+    if matches!(&answer, Err(Refusal::Reject(Reject::Unroutable { .. }))) && core.is_heard(&publish).await {
+        publish.unrouted_ok = true;
+        answer = core.propose(Lane::Submit, Op::Publish(publish), call).await;
+    }
+    match answer? {
+        (Reply::Published(each), revision) => {
+            Ok(v1::PublishResponse { results: each.into_iter().map(result).collect(), revision: revision.0 })
+        }
+        _ => Err(Refusal::Internal("a publish was answered by something else")),
+    }
+}

@@ -1,0 +1,138 @@
+//! Settlements: how a worker ends or keeps a lease. What the stream and the single calls share, and the
+//! single calls themselves, which stand on the fence alone.
+
+use wharf_base::proto::v1;
+use wharf_base::types::limits;
+use wharf_machine::command::{Complete, Completion, Extend, Extension, Fail, Failed, Lease, Op, Release};
+use wharf_machine::{Reject, Reply};
+
+use crate::api::admission::validate::{At, Problems};
+use crate::api::errors::Refusal;
+use crate::api::request::authorize::Action;
+use crate::api::request::context::Call;
+use crate::api::request::forward::Rpc;
+use crate::api::text::cut;
+use crate::api::{Core, convert};
+use crate::raft::handle::{Lane, ProposeError};
+
+/// The lease that a settlement means, checked.
+fn lease(queue: String, id: String, fence: u64, at: At, problems: &mut Problems) -> Lease {
+    let queue = problems.own_queue(at, "queue", queue);
+    problems.id(at, &id);
+    Lease { queue, id, fence }
+}
+
+/// Children are new packages: like those of a submit they are refused while disks are full.
+pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &Core) -> Completion {
+    if !item.children.is_empty() && core.raft.is_disk_full() {
+        problems.disk_full();
+    }
+    problems.result(at, item.result.len(), &item.result_content_type);
+    let Lease { queue, id, fence } = lease(item.queue, item.id, item.fence, at, problems);
+    if item.children.len() > limits::MAX_PACKAGES_A_SUBMIT {
+        let (len, limit) = (item.children.len(), limits::MAX_PACKAGES_A_SUBMIT);
+        problems.bad(at, "children", format_args!("has {len} items, at most {limit} are allowed"));
+    }
+    let mut children = Vec::new();
+    // Few have any.
+    if !item.children.is_empty() {
+        let each = item.children.into_iter().take(limits::MAX_PACKAGES_A_SUBMIT).enumerate();
+        children.extend(each.map(|(index, child)| {
+            convert::new_package(child, at.child(index), problems, || child_id(&id, fence, index))
+        }));
+    }
+    Completion { queue, id, fence, result: item.result, result_content_type: item.result_content_type, children }
+}
+
+/// Payloads of children must satisfy the schemas of their queues, or the completion is refused as the machine does.
+pub async fn refused_child(core: &Core, item: &mut Completion, at: At) -> Result<Option<Reject>, ProposeError> {
+    core.vouch(&mut item.children).await;
+    let cases = core.cases(&item.children, |index| format!("{}payload", at.child(index)));
+    let first = core.judge(cases).await?.into_iter().next();
+    Ok(first.map(|(index, cause)| Reject::ChildRejected { index: index as u32, cause: Box::new(cause) }))
+}
+
+/// The same for a repeat, and nobody else's: a fence is given once.
+fn child_id(parent: &str, fence: u64, index: usize) -> String {
+    let tail = format!("#{fence}.{index}");
+    let stem = cut(parent.to_owned(), limits::MAX_ID_BYTES - tail.len());
+    stem + &tail
+}
+
+pub fn failed(item: v1::Failed, at: At, problems: &mut Problems) -> Failed {
+    let delay = item.retry_delay.as_ref();
+    let retry_delay_ms = delay.map(|delay| problems.duration_ms(at, "retry_delay", delay));
+    let Lease { queue, id, fence } = lease(item.queue, item.id, item.fence, at, problems);
+    Failed {
+        queue,
+        id,
+        fence,
+        message: cut(item.message, limits::MAX_MESSAGE_BYTES),
+        code: cut(item.code, limits::MAX_CODE_BYTES),
+        permanent: item.permanent,
+        retry_delay_ms,
+    }
+}
+
+pub fn extension(item: v1::Extension, at: At, problems: &mut Problems) -> Extension {
+    let by_ms = item.by.as_ref().map(|by| problems.positive_ms(at, "by", by));
+    problems.at_most(at, "checkpoint", item.checkpoint.len(), limits::MAX_CHECKPOINT_BYTES);
+    let Lease { queue, id, fence } = lease(item.queue, item.id, item.fence, at, problems);
+    Extension { queue, id, fence, by_ms, checkpoint: item.checkpoint }
+}
+
+pub fn held(item: v1::Held, at: At, problems: &mut Problems) -> Lease {
+    lease(item.queue, item.id, item.fence, at, problems)
+}
+
+/// One settlement by a call of its own: its field in the request, and the command that it becomes.
+macro_rules! settle_by_call {
+    ($request:ident, $response:ident, $field:ident, $check:expr, $($judge:ident,)? |$item:ident| $op:expr) => {
+        impl Rpc for v1::$request {
+            const ACTION: Action = Action::Work;
+
+            async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+                let mut problems = Problems::default();
+                let check: fn(_, At, &mut Problems, &Core) -> _ = $check;
+                let item = self.$field.clone().unwrap_or_default();
+                let $item = check(item, At::In(stringify!($field)), &mut problems, core);
+                problems.check()?;
+                $(let mut $item = $item;
+                if let Some(reject) = $judge(core, &mut $item, At::In(stringify!($field))).await? {
+                    return Err(reject.into());
+                })?
+                let (reply, revision) = core.propose(Lane::Settle, $op, call).await?;
+                match reply {
+                    Reply::Settled(mut each) => each.pop().unwrap_or(Ok(()))?,
+                    _ => return Err(Refusal::Internal("a settlement was answered by something else")),
+                }
+                Ok(v1::$response { revision: revision.0 })
+            }
+        }
+    };
+}
+
+settle_by_call!(CompletePackageRequest, CompletePackageResponse, completion, completion, refused_child, |item| {
+    Op::Complete(Complete { speaker: None, completions: vec![item] })
+});
+settle_by_call!(
+    FailPackageRequest,
+    FailPackageResponse,
+    failed,
+    |item, at, problems, _| failed(item, at, problems),
+    |item| Op::Fail(Fail { speaker: None, failed: vec![item] })
+);
+settle_by_call!(
+    ExtendPackageRequest,
+    ExtendPackageResponse,
+    extension,
+    |item, at, problems, _| extension(item, at, problems),
+    |item| Op::Extend(Extend { speaker: None, extensions: vec![item] })
+);
+settle_by_call!(
+    ReleasePackageRequest,
+    ReleasePackageResponse,
+    held,
+    |item, at, problems, _| held(item, at, problems),
+    |item| Op::Release(Release { speaker: None, leases: vec![item] })
+);

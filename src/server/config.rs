@@ -1,0 +1,458 @@
+//! A node's configuration: read once, checked whole, then shared unchanged.
+//!
+//! Precedence: command-line flag, environment (`WHARF_LISTEN_CLIENT` for `listen.client`), file,
+//! default. A `WHARF_*` variable that names no key is ignored: Kubernetes sets such variables for
+//! a service called wharf, and the command line has its own (`WHARF_ADDR`).
+//!
+//! Invariants: no other module reads the environment for a node. A [`Config`] that came from
+//! [`Config::load`] passed [`Config::validate`]: its addresses parse, its timings agree, it listens
+//! beyond loopback only if that was asked for.
+
+mod check;
+mod layers;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use figment::Figment;
+use figment::providers::{Format, Toml};
+use figment::value::Value;
+pub use layers::env_name;
+use layers::{Layer, read_file, read_problems};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use wharf_base::types::{NodeId, limits};
+
+/// Where `serve` looks when no file is named.
+pub const DEFAULT_FILE: &str = "/etc/wharf/wharf.toml";
+
+/// Every key, as in the file. The environment's names are made from these.
+pub const KEYS: &[&str] = &[
+    "node",
+    "data_dir",
+    "insecure",
+    "listen.client",
+    "listen.peer",
+    "listen.admin",
+    "advertise.client",
+    "advertise.peer",
+    "advertise.admin",
+    "cluster.nodes",
+    "cluster.join",
+    "raft.heartbeat",
+    "raft.election_min",
+    "raft.election_max",
+    "raft.snapshot_every",
+    "raft.log_keep",
+    "limits.connections",
+    "limits.log_segment",
+    "limits.log_cache",
+    "history.enabled",
+    "history.keep",
+    "history.max_size",
+    "log.level",
+    "log.format",
+    "recovery.skip_entry",
+];
+
+/// See the module.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Config {
+    /// This node's number in the cluster, 1 or more. Never changes for a data directory.
+    pub node: NodeId,
+    /// Log, snapshots and identity. One node a directory.
+    pub data_dir: PathBuf,
+    /// Allows listeners beyond loopback without TLS.
+    pub insecure: bool,
+    pub listen: Listen,
+    pub advertise: Advertise,
+    pub cluster: Cluster,
+    pub raft: Raft,
+    pub limits: Limits,
+    pub history: History,
+    pub log: Log,
+    pub recovery: Recovery,
+}
+
+/// Addresses to bind, `host:port`. Port 0 takes a free one.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Listen {
+    /// gRPC for clients and workers.
+    pub client: String,
+    /// Traffic between nodes.
+    pub peer: String,
+    /// HTTP: health and metrics.
+    pub admin: String,
+}
+
+/// Addresses under which others reach this node, where they differ from what it binds. Names are
+/// resolved anew at each connect.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Advertise {
+    pub client: Option<String>,
+    pub peer: Option<String>,
+    pub admin: Option<String>,
+}
+
+/// Which nodes form the cluster, the first time.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Cluster {
+    /// `"1=host:7412"`: node and peer address, the same list on every node. Empty: this node alone.
+    #[serde(deserialize_with = "list_or_commas")]
+    pub nodes: Vec<String>,
+    /// Forms no cluster, and waits to be added to one.
+    pub join: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Raft {
+    /// How often a leader that is idle tells so.
+    #[serde(with = "jiff::fmt::serde::unsigned_duration::friendly::compact::required")]
+    pub heartbeat: Duration,
+    /// A follower that hears nothing for `election_max`, and then for a random time between these two,
+    /// stands for election.
+    #[serde(with = "jiff::fmt::serde::unsigned_duration::friendly::compact::required")]
+    pub election_min: Duration,
+    #[serde(with = "jiff::fmt::serde::unsigned_duration::friendly::compact::required")]
+    pub election_max: Duration,
+    /// Log bytes after which a snapshot is taken; up to four times as many beside a large state.
+    #[serde(serialize_with = "exact")]
+    pub snapshot_every: ByteSize,
+    /// Log bytes that stay behind a snapshot. A node that was away for longer gets the snapshot.
+    #[serde(serialize_with = "exact")]
+    pub log_keep: ByteSize,
+}
+
+/// Bounds of one node. What the replicated state is bounded by is changed with `SetCluster`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Limits {
+    /// Connections a listener.
+    pub connections: usize,
+    /// Bytes of a log file.
+    #[serde(serialize_with = "exact")]
+    pub log_segment: ByteSize,
+    /// Bytes of the log's tail that stay in memory while a follower is behind. While all keep up, 1 MiB of what is applied stays.
+    #[serde(serialize_with = "exact")]
+    pub log_cache: ByteSize,
+}
+
+/// What this node remembers of finished packages. Queues say which (`history` in their settings).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct History {
+    pub enabled: bool,
+    /// How long after its end.
+    #[serde(with = "jiff::fmt::serde::unsigned_duration::friendly::compact::required")]
+    pub keep: Duration,
+    /// Bytes of rows; past that the oldest go. On disk they take about five times as much.
+    #[serde(serialize_with = "exact")]
+    pub max_size: ByteSize,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Log {
+    /// `error`, `warn`, `info`, `debug` or `trace`, or by module: `info,wharf::raft=debug`.
+    pub level: String,
+    pub format: LogFormat,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    /// Lines for people.
+    Text,
+    /// One JSON object a line.
+    Json,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Recovery {
+    /// The way out of a log entry that halts every node: skip it, on all nodes alike.
+    pub skip_entry: Option<SkipEntry>,
+}
+
+/// Names one log entry by its index and its checksum, as the halted node printed them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SkipEntry {
+    pub index: u64,
+    pub crc: u32,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            node: 1,
+            data_dir: "/var/lib/wharf".into(),
+            insecure: false,
+            listen: Listen::default(),
+            advertise: Advertise::default(),
+            cluster: Cluster::default(),
+            raft: Raft::default(),
+            limits: Limits::default(),
+            history: History::default(),
+            log: Log::default(),
+            recovery: Recovery::default(),
+        }
+    }
+}
+
+impl Default for Listen {
+    fn default() -> Self {
+        Self { client: "127.0.0.1:7411".into(), peer: "127.0.0.1:7412".into(), admin: "127.0.0.1:7413".into() }
+    }
+}
+
+impl Default for Raft {
+    fn default() -> Self {
+        Self {
+            heartbeat: Duration::from_millis(limits::HEARTBEAT_MS),
+            election_min: Duration::from_millis(limits::ELECTION_MIN_MS),
+            election_max: Duration::from_millis(limits::ELECTION_MAX_MS),
+            snapshot_every: ByteSize::b(limits::SNAPSHOT_EVERY_LOG_BYTES),
+            log_keep: ByteSize::b(limits::LOG_KEEP_BYTES),
+        }
+    }
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            connections: limits::MAX_CONNECTIONS,
+            log_segment: ByteSize::b(limits::SEGMENT_BYTES),
+            log_cache: ByteSize::b(limits::LOG_CACHE_BYTES as u64),
+        }
+    }
+}
+
+impl Default for History {
+    fn default() -> Self {
+        Self {
+            enabled: true,
+            keep: Duration::from_millis(limits::HISTORY_KEEP_MS),
+            max_size: ByteSize::b(limits::HISTORY_MAX_BYTES),
+        }
+    }
+}
+
+impl Default for Log {
+    fn default() -> Self {
+        Self { level: "info".into(), format: LogFormat::Text }
+    }
+}
+
+/// One thing wrong, with the key and what to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    pub key: String,
+    pub message: String,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.key, self.message)
+    }
+}
+
+/// The configuration cannot be used. Lists everything wrong with it at once.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub struct Error {
+    pub problems: Vec<Problem>,
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "bad configuration")?;
+        self.problems.iter().try_for_each(|problem| write!(f, "\n  {problem}"))
+    }
+}
+
+/// Values given on the command line, by key.
+pub type Flags = Vec<(&'static str, Value)>;
+
+impl Config {
+    /// Reads file, environment and flags, and checks the whole. Without `file`, [`DEFAULT_FILE`]
+    /// is read if it is there.
+    pub fn load(file: Option<&Path>, flags: Flags) -> Result<Self, Error> {
+        let text = read_file(file)?;
+        let vars = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
+        Self::layer(text, vars, flags)
+    }
+
+    fn layer(
+        file: Option<(PathBuf, String)>,
+        vars: impl IntoIterator<Item = (String, String)>,
+        flags: Flags,
+    ) -> Result<Self, Error> {
+        let mut figment = Figment::new();
+        let mut file_name = "the file".to_owned();
+        if let Some((path, text)) = file {
+            figment = figment.merge(Toml::string(&text));
+            file_name = path.display().to_string();
+        }
+        figment = figment.merge(Layer::of_environment(vars)).merge(Layer { name: "the command line", values: flags });
+        let config: Self = figment.extract().map_err(|error| read_problems(error, &file_name))?;
+        config.validate()?;
+        Ok(config)
+    }
+
+    /// The nodes that form the cluster, by number, with their peer addresses. A node without a list
+    /// is a cluster of itself; empty for one that joins.
+    pub fn peers(&self) -> BTreeMap<NodeId, String> {
+        if self.cluster.join {
+            return BTreeMap::new();
+        }
+        if self.cluster.nodes.is_empty() {
+            return BTreeMap::from([(self.node, self.advertised(Face::Peer))]);
+        }
+        self.cluster.nodes.iter().filter_map(|entry| parse_node(entry).ok()).collect()
+    }
+
+    /// Under which address others reach this node: as told, else its entry in the list of nodes,
+    /// else what it binds; on a wildcard, the host of its entry in the list.
+    pub fn advertised(&self, face: Face) -> String {
+        let (told, listen) = self.face(face);
+        if let Some(told) = told {
+            return told.clone();
+        }
+        let listed = self.cluster.nodes.iter().filter_map(|entry| parse_node(entry).ok());
+        let own = listed.into_iter().find(|(node, _)| *node == self.node).map(|(_, addr)| addr);
+        match (own, face) {
+            (Some(own), Face::Peer) => own,
+            (Some(own), _) if is_wildcard(listen) => match (split_addr(&own), split_addr(listen)) {
+                (Some((host, _)), Some((_, port))) => format!("{host}:{port}"),
+                _ => listen.to_owned(),
+            },
+            _ => listen.to_owned(),
+        }
+    }
+
+    /// The same once the listener is bound: fills in a port that was 0.
+    pub fn advertised_at(&self, face: Face, bound: SocketAddr) -> String {
+        let addr = self.advertised(face);
+        match split_addr(&addr) {
+            Some((host, 0)) => format!("{host}:{}", bound.port()),
+            _ => addr,
+        }
+    }
+
+    /// Every key with its value in force, as lines of a configuration file.
+    pub fn render(&self) -> String {
+        let root = serde_json::to_value(self).unwrap_or_default();
+        let line = |key: &str| {
+            let value = root.pointer(&format!("/{}", key.replace('.', "/")))?;
+            let value = match value {
+                serde_json::Value::Null => return None,
+                serde_json::Value::Object(fields) => {
+                    let fields: Vec<String> = fields.iter().map(|(name, value)| format!("{name} = {value}")).collect();
+                    format!("{{ {} }}", fields.join(", "))
+                }
+                value => value.to_string(),
+            };
+            Some(format!("{key} = {value}\n"))
+        };
+        KEYS.iter().filter_map(|key| line(key)).collect()
+    }
+
+    fn face(&self, face: Face) -> (Option<&String>, &str) {
+        match face {
+            Face::Client => (self.advertise.client.as_ref(), &self.listen.client),
+            Face::Peer => (self.advertise.peer.as_ref(), &self.listen.peer),
+            Face::Admin => (self.advertise.admin.as_ref(), &self.listen.admin),
+        }
+    }
+}
+
+/// Who a listener is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Face {
+    Client,
+    Peer,
+    Admin,
+}
+
+impl Face {
+    pub const ALL: [Face; 3] = [Face::Client, Face::Peer, Face::Admin];
+
+    /// As in the keys below `listen` and `advertise`.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Face::Client => "client",
+            Face::Peer => "peer",
+            Face::Admin => "admin",
+        }
+    }
+}
+
+/// `"1=host:7412"`.
+fn parse_node(entry: &str) -> Result<(NodeId, String), String> {
+    let what = || format!("`{entry}` is no node: write its number and peer address, as in `1=host:7412`");
+    let (node, addr) = entry.split_once('=').ok_or_else(what)?;
+    let node = node.trim().parse::<NodeId>().ok().filter(|node| *node > 0).ok_or_else(what)?;
+    let addr = addr.trim();
+    match split_addr(addr) {
+        Some((host, port)) if port != 0 && !is_wildcard_host(host) => Ok((node, addr.to_owned())),
+        _ => Err(what()),
+    }
+}
+
+/// `host:port`; an IPv6 host stands in brackets.
+fn split_addr(addr: &str) -> Option<(&str, u16)> {
+    let (host, port) = addr.rsplit_once(':')?;
+    let bracketed = host.starts_with('[') && host.ends_with(']');
+    let host_ok = if bracketed { ip(host).is_some() } else { !host.contains([':', '/', ' ']) };
+    if host.is_empty() || !host_ok {
+        return None;
+    }
+    Some((host, port.parse().ok()?))
+}
+
+fn ip(host: &str) -> Option<IpAddr> {
+    host.trim_start_matches('[').trim_end_matches(']').parse().ok()
+}
+
+fn is_wildcard_host(host: &str) -> bool {
+    ip(host).is_some_and(|ip| ip.is_unspecified())
+}
+
+fn is_wildcard(addr: &str) -> bool {
+    split_addr(addr).is_some_and(|(host, _)| is_wildcard_host(host))
+}
+
+/// A size without rounding: `256MiB`, or `1000B`.
+fn exact<S: Serializer>(size: &ByteSize, to: S) -> Result<S::Ok, S::Error> {
+    const MIB: u64 = 1 << 20;
+    let bytes = size.as_u64();
+    if bytes > 0 && bytes.is_multiple_of(MIB) {
+        to.collect_str(&format_args!("{}MiB", bytes / MIB))
+    } else {
+        to.collect_str(&format_args!("{bytes}B"))
+    }
+}
+
+/// A list, or one text with commas, as the environment gives it.
+fn list_or_commas<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Either {
+        List(Vec<String>),
+        Text(String),
+    }
+    Ok(match Either::deserialize(from)? {
+        Either::List(list) => list,
+        Either::Text(text) => text.split(',').map(str::trim).filter(|s| !s.is_empty()).map(str::to_owned).collect(),
+    })
+}

@@ -1,0 +1,22 @@
+//! A Wharf node: Raft, the gRPC API, dispatch, history, alerts and the admin listener. `node` assembles them.
+//!
+//! Invariants: the modules import each other only as the table in `tests/tidy.rs` allows, and only `raft` uses openraft.
+
+/// HTTP for operators: health, metrics, statistics.
+pub mod admin;
+/// gRPC services: authorize, validate, convert, call.
+pub mod api;
+/// One node's configuration, read once.
+pub mod config;
+/// The leader's live worker streams.
+pub mod dispatch;
+/// What became of packages, kept for people to look up.
+pub mod history;
+/// One node, put together.
+pub mod node;
+/// What the leader does for alerts: webhooks and reports.
+pub mod notify;
+/// openraft's adapter.
+pub mod raft;
+/// Names of fields and metrics; log set-up.
+pub mod telemetry;

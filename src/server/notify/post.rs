@@ -1,0 +1,156 @@
+//! One call of a webhook.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, header};
+use http_body_util::Full;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use tokio::time::timeout;
+use wharf_base::env::Env;
+use wharf_base::types::{Webhook, limits};
+
+use super::tls::{self, Trust};
+
+/// What is told.
+pub struct Firing<'a> {
+    /// The same each time that it is called, and no other's ever, so that a receiver knows a repeat.
+    pub id: &'a str,
+    /// 1 for the first.
+    pub attempt: u32,
+    pub payload: Bytes,
+}
+
+/// Why a call did not count. Shows no more of the URL than its host.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    #[error("the alert is gone, or has no webhook any more")]
+    NoWebhook,
+    #[error("cannot connect to {addr}: {error}")]
+    Connect { addr: String, error: io::Error },
+    #[error("no TLS with {addr}: {error}")]
+    Tls { addr: String, error: tls::Error },
+    #[error("{addr} broke the call off: {error}")]
+    Broken { addr: String, error: hyper::Error },
+    #[error("{addr} did not answer within {ms} ms")]
+    Late { addr: String, ms: u64 },
+    #[error("{addr} answered HTTP {code}{}", redirect(*code))]
+    Refused { addr: String, code: u16 },
+    #[error("what is to be sent is no HTTP: {0}")]
+    Malformed(#[from] http::Error),
+}
+
+fn redirect(code: u16) -> &'static str {
+    if (300..400).contains(&code) { ": redirects are not followed" } else { "" }
+}
+
+/// POSTs it; gives the code of an answer that is 2xx. The answer's body is not read.
+pub async fn post(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) -> Result<u16, Failure> {
+    let ms = limits::NOTIFY_ANSWER_MS;
+    let answer = timeout(Duration::from_millis(ms), exchange(env, trust, hook, firing)).await;
+    let code = answer.map_err(|_| Failure::Late { addr: hook.addr(), ms })??;
+    match code {
+        200..300 => Ok(code),
+        code => Err(Failure::Refused { addr: hook.addr(), code }),
+    }
+}
+
+async fn exchange(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) -> Result<u16, Failure> {
+    let addr = hook.addr();
+    let request = Request::post(hook.target())
+        .header(header::HOST, hook.host())
+        .header(header::USER_AGENT, concat!("wharf/", env!("CARGO_PKG_VERSION")))
+        .header(header::CONTENT_TYPE, "application/json")
+        .header(header::CONNECTION, "close")
+        .header("wharf-firing", firing.id)
+        .header("wharf-attempt", firing.attempt)
+        .body(Full::new(firing.payload))?;
+    let mut stream = env.net.connect(&addr).await.map_err(|error| Failure::Connect { addr: addr.clone(), error })?;
+    if hook.is_secure() {
+        let secure = trust.secure(hook.name(), stream).await;
+        stream = secure.map_err(|error| Failure::Tls { addr: addr.clone(), error })?;
+    }
+    let broken = |error| Failure::Broken { addr: addr.clone(), error };
+    let mut builder = http1::Builder::new();
+    builder.max_buf_size(limits::NOTIFY_HEAD_BYTES);
+    let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(broken)?;
+    let answer = sender.send_request(request);
+    tokio::pin!(answer, connection);
+    // The connection moves only while it is polled; it may end when the answer is there already.
+    let answer = tokio::select! {
+        biased;
+        answer = &mut answer => answer,
+        _ = &mut connection => answer.await,
+    };
+    Ok(answer.map_err(broken)?.status().as_u16())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    /// Takes one call, answers with this, and gives what it was asked.
+    async fn answer(with: impl Into<Vec<u8>>) -> (Result<u16, Failure>, String) {
+        let env = Env::real();
+        let mut listener = env.net.bind("127.0.0.1:0").await.unwrap();
+        let hook = Webhook::parse(&format!("http://{}/hook?key=secret", listener.local_addr().unwrap())).unwrap();
+        let with = with.into();
+        let serving = tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut asked = vec![0; 4096];
+            let mut len = 0;
+            while !asked[..len].ends_with(b"{}") {
+                len += stream.read(&mut asked[len..]).await.unwrap();
+            }
+            // Whoever has read enough may have gone.
+            let _ = stream.write_all(&with).await;
+            String::from_utf8_lossy(&asked[..len]).into_owned()
+        });
+        let firing = Firing { id: "a#1", attempt: 2, payload: Bytes::from_static(b"{}") };
+        let answer = post(&env, &Trust::default(), &hook, firing).await;
+        (answer, serving.await.unwrap())
+    }
+
+    #[tokio::test]
+    async fn a_webhook_gets_a_post_and_its_code_counts() {
+        let (code, asked) = answer("HTTP/1.1 204 No Content\r\n\r\n").await;
+        assert_eq!(code.unwrap(), 204);
+        assert!(asked.starts_with("POST /hook?key=secret HTTP/1.1\r\n"), "{asked}");
+        for line in ["content-type: application/json", "wharf-firing: a#1", "wharf-attempt: 2", "content-length: 2"] {
+            assert!(asked.contains(line), "{asked}");
+        }
+        for (answered, says) in [
+            ("HTTP/1.1 500 Oh\r\ncontent-length: 3\r\n\r\noh!", "answered HTTP 500"),
+            ("HTTP/1.1 302 Found\r\nlocation: http://elsewhere/\r\n\r\n", "redirects are not followed"),
+            ("nonsense\r\n\r\n", "broke the call off"),
+            ("", "broke the call off"),
+        ] {
+            let told = answer(answered).await.0.unwrap_err().to_string();
+            assert!(told.contains(says) && !told.contains("secret"), "{told}");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_answer_has_bounds() {
+        // A body without end is not read.
+        let endless = [b"HTTP/1.1 200 OK\r\n\r\n".to_vec(), vec![b'x'; 1 << 20]].concat();
+        assert_eq!(answer(endless).await.0.unwrap(), 200);
+        let head = format!("HTTP/1.1 200 OK\r\nx: {}\r\n\r\n", "x".repeat(2 * limits::NOTIFY_HEAD_BYTES));
+        assert!(matches!(answer(head).await.0, Err(Failure::Broken { .. })));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_does_not_answer_is_late() {
+        let env = Env::real();
+        let listener = env.net.bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let hook = Webhook::parse(&url).unwrap();
+        let firing = Firing { id: "a#1", attempt: 1, payload: Bytes::new() };
+        let late = post(&env, &Trust::default(), &hook, firing).await;
+        assert!(matches!(late, Err(Failure::Late { ms: limits::NOTIFY_ANSWER_MS, .. })), "{late:?}");
+    }
+}

@@ -1,0 +1,31 @@
+//! Errors that stop a node.
+
+use wharf_machine::Broken;
+
+/// Why the node must stop. The process exits with it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Fatal {
+    #[error(
+        "log entry {index} cannot be applied: {broken}. If every node halts here, set recovery.skip_entry = \
+         {{ index = {index}, crc = {crc} }} on all of them"
+    )]
+    Broken { index: u64, crc: u32, broken: Broken },
+    /// It cannot be opened; the text says what to do.
+    #[error("{0}")]
+    Log(String),
+    #[error("the snapshot cannot be used: {0}")]
+    Snapshot(String),
+    #[error(transparent)]
+    Refused(#[from] Refused),
+    #[error("raft stopped: {0}")]
+    Raft(String),
+}
+
+/// Why the node cannot take part.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refused {
+    #[error("{0}")]
+    Removed(String),
+    #[error("{0}")]
+    Failed(String),
+}

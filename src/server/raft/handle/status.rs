@@ -1,0 +1,57 @@
+//! What a node tells of its Raft and its log, for status and metrics.
+
+use std::collections::BTreeMap;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use wharf_base::types::NodeId;
+
+use super::{Handle, MemberStatus, Status};
+use crate::raft::transport::peers::PeerView;
+use crate::raft::types::TypeConfig;
+
+impl Handle {
+    /// How far each member's log is known to agree; empty on followers.
+    pub(super) fn matched(&self) -> BTreeMap<NodeId, u64> {
+        let replication = self.inner.raft.metrics().borrow_watched().replication.clone();
+        let matched = replication.into_iter().flatten();
+        matched.filter_map(|(node, id)| Some((node, id?.index))).collect()
+    }
+
+    /// Raft's and the log's standing, for status and metrics.
+    pub fn status(&self) -> Status {
+        let inner = &self.inner;
+        let view = inner.raft.metrics().borrow_watched().clone();
+        let index = |id: &Option<openraft::alias::LogIdOf<TypeConfig>>| id.as_ref().map_or(0, |id| id.index);
+        let matched = self.matched();
+        let member = |peer: PeerView| MemberStatus {
+            node: peer.node,
+            voter: peer.voter,
+            reachable: peer.reachable,
+            machine_version: match peer.node == inner.peers.node {
+                true => Some(inner.peers.machine_version()),
+                false => peer.heard.map(|heard| heard.machine_version),
+            },
+            matched_index: matched.get(&peer.node).copied(),
+            member: peer.member,
+        };
+        let mut metrics = inner.state.counters.metrics();
+        metrics.commands_waiting = inner.proposer.waiting() as u64;
+        inner.disk.fill_metrics(&mut metrics);
+        Status {
+            cluster_id: inner.peers.cluster_id().iter().map(|byte| format!("{byte:02x}")).collect(),
+            node: self.node(),
+            leader: inner.standing.borrow().leader.clone(),
+            term: view.current_term,
+            last_log_index: view.last_log_index.unwrap_or(0),
+            committed_index: index(&view.local_committed),
+            applied_index: index(&view.last_applied),
+            snapshot_index: index(&view.snapshot),
+            purged_index: index(&view.purged),
+            members: inner.peers.members().into_iter().map(member).collect(),
+            change_under_way: inner.reconfig.under_way(),
+            disk: inner.disk.status(),
+            alarms: inner.alarms.lock().values().cloned().collect(),
+            metrics,
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! The openraft adapter: one Raft group whose state machine is [`wharf_machine`].
+//!
+//! A command goes from `handle` to `proposals` (group commit), through openraft to `store` and `transport`, and once
+//! committed to `apply`, whose outcome returns through the proposer. Beside that path are `election`, `membership`,
+//! `clock` (cluster time), `maintenance` (snapshots, log purging, alarms), `status` and `peer_server`.
+//!
+//! Invariants: nothing is confirmed that a quorum has not on disk; "not applied" is said only when
+//! it is certain; every peer call names who is meant, by incarnation. Only `raft` and `storage` name
+//! openraft's types; nobody outside holds more than a [`Handle`].
+//!
+//! Absent on purpose: listeners (the composition root mounts the Peer service), what commands mean,
+//! forwarding of client calls (`api`), leader leases.
+
+pub(crate) mod apply;
+mod clock;
+mod election;
+mod fatal;
+pub mod handle;
+mod interface;
+mod maintenance;
+pub mod membership;
+pub mod peer_server;
+mod proposals;
+mod runtime;
+mod settings;
+mod status;
+pub(crate) mod store;
+#[cfg(test)]
+pub(crate) mod tests;
+mod transport;
+pub mod types;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use apply::machine_adapter;
+use apply::recovery::{self, Recovered};
+pub use apply::{changes, ring};
+use election::{failover, leadership};
+pub use fatal::Fatal;
+pub use handle::Handle;
+pub use machine_adapter::died_applying;
+#[cfg(test)]
+pub(crate) use machine_adapter::naming as applying;
+pub use membership::bootstrap;
+use membership::bootstrap::{Bootstrap, BootstrapNode};
+use membership::reconfig;
+use parking_lot::Mutex;
+use proposals::{proposer, read_index, ticker};
+pub use settings::{SkipEntry, Tuning};
+use status::counters;
+use store::data_dir;
+use store::log_store::LogStore;
+use store::snapshots::{Blocking, Shelf};
+pub use store::{log_store, snapshots};
+use tokio::sync::{mpsc, watch};
+use transport::network;
+use transport::peers::Peers;
+use types::Member;
+use wharf_base::env::Env;
+use wharf_base::proto::direct::Direct;
+use wharf_base::proto::internal::peer_server::PeerServer;
+use wharf_base::types::{NodeId, limits};
+use wharf_storage::home::Claim;
+
+/// What a node's Raft is made of.
+pub struct Options {
+    pub node: NodeId,
+    /// This node's addresses as its membership will know them; the incarnation is the directory's.
+    pub member: Member,
+    /// The nodes that form the cluster, this one among them. Empty: wait to be added to one.
+    pub bootstrap: Vec<BootstrapNode>,
+    /// The highest machine version that this program applies.
+    pub machine_version: u32,
+    pub env: Env,
+    /// The data directory, not read yet.
+    pub claim: Claim,
+    pub blocking: Blocking,
+    /// `recovery.skip_entry`.
+    pub skip_entry: Option<SkipEntry>,
+    pub tuning: Tuning,
+}
+
+/// A running Raft node.
+pub struct Started {
+    pub handle: Handle,
+    /// To be mounted on the peer listener.
+    pub peer: Direct<PeerServer<peer_server::Service>>,
+    /// One message, the first reason, when the node cannot go on.
+    pub fatal: mpsc::Receiver<Fatal>,
+}
+
+/// Starts Raft: recovers the state from snapshot and log, then takes part.
+pub async fn start(options: Options) -> Result<Started, Fatal> {
+    let random = Arc::clone(&options.env.random);
+    runtime::scope(random, start_in_scope(options)).await
+}
+
+async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
+    let Options { node, mut member, bootstrap, machine_version, env, claim, blocking, skip_entry, tuning } = options;
+    let (fatal, fatal_out) = mpsc::channel(1);
+    let counters = Arc::new(counters::Counters::default());
+    let (state, effects) =
+        machine_adapter::State::new(node, machine_version, Arc::clone(&counters), blocking, skip_entry, fatal.clone());
+    let Recovered { home, applier, snapshot } = recovery::recover(claim, &state).await?;
+    member.incarnation = home.identity().incarnation;
+    let home = Arc::new(home);
+    let disk = Arc::new(data_dir::DataDir::new(Arc::clone(&home)));
+    let log = LogStore::new(disk.log());
+    let shelf = Arc::new(Shelf::new(disk.snapshots(), tuning.stretch_len));
+    snapshot.inspect(|kept| shelf.use_from_now(kept));
+    let adapter = machine_adapter::Adapter::new(applier, Arc::clone(&shelf), disk.log());
+    let peers = Arc::new(Peers::new(node, member, home, machine_version, env));
+    peers.set_room(disk.look());
+    let channels = Arc::new(network::Channels::new(Arc::clone(&peers)));
+    let gone_vote = Arc::new(network::GoneVote::default());
+    let network = network::Network {
+        peers: Arc::clone(&peers),
+        channels: Arc::clone(&channels),
+        gone_vote: Arc::clone(&gone_vote),
+        spares: Arc::default(),
+        blocking,
+    };
+    let stopped = |error: &dyn std::fmt::Display| Fatal::Raft(error.to_string());
+    let config = Arc::new(config(tuning).validate().map_err(|error| stopped(&error))?);
+    let raft =
+        openraft::Raft::new(node, config, network, log.clone(), adapter).await.map_err(|error| stopped(&error))?;
+
+    let stamper = Arc::new(clock::Stamper::new(Arc::clone(&state.time), Arc::clone(&peers)));
+    let (standing, standing_out) = watch::channel(handle::Standing::default());
+    let proposer =
+        Arc::new(proposer::Proposer::new(standing_out.clone(), Arc::clone(&state.version), Arc::clone(&counters)));
+    let stopping = Arc::new(AtomicBool::new(false));
+    let alarms = Arc::new(Mutex::default());
+    let failover = Arc::new(failover::Failover {
+        peers: Arc::clone(&peers),
+        channels: Arc::clone(&channels),
+        gone_vote,
+        last: Mutex::new(None),
+    });
+    let leadership = leadership::Leadership {
+        raft: raft.clone(),
+        peers: Arc::clone(&peers),
+        proposer: Arc::clone(&proposer),
+        state: Arc::clone(&state),
+        stamper: Arc::clone(&stamper),
+        standing,
+        disk: Arc::clone(&disk),
+        stopping: Arc::clone(&stopping),
+        tuning,
+        fatal: fatal.clone(),
+    };
+    let reconfig = Arc::new(reconfig::Reconfig {
+        raft: raft.clone(),
+        peers: Arc::clone(&peers),
+        channels: Arc::clone(&channels),
+        proposer: Arc::clone(&proposer),
+        state: Arc::clone(&state),
+        standing: standing_out.clone(),
+        one: Arc::default(),
+    });
+    let maintenance = maintenance::Maintenance {
+        raft: raft.clone(),
+        log,
+        state: Arc::clone(&state),
+        shelf: Arc::clone(&shelf),
+        peers: Arc::clone(&peers),
+        channels: Arc::clone(&channels),
+        proposer: Arc::clone(&proposer),
+        stamper: Arc::clone(&stamper),
+        reconfig: Arc::clone(&reconfig),
+        disk: Arc::clone(&disk),
+        standing: standing_out.clone(),
+        alarms: Arc::clone(&alarms),
+        tuning,
+        fatal: fatal.clone(),
+    };
+    let former = Bootstrap {
+        raft: raft.clone(),
+        peers: Arc::clone(&peers),
+        channels: Arc::clone(&channels),
+        nodes: bootstrap.clone(),
+    };
+
+    tokio::spawn(leadership.run());
+    tokio::spawn(Arc::clone(&proposer).run(raft.clone(), Arc::clone(&stamper)));
+    tokio::spawn(ticker::run(Arc::clone(&state), stamper, Arc::clone(&proposer), standing_out.clone()));
+    tokio::spawn(Arc::clone(&failover).run(raft.clone()));
+    tokio::spawn(maintenance.run());
+    tokio::spawn(Arc::clone(&state.changes).route());
+    tokio::spawn(Arc::clone(&reconfig).run());
+    tokio::spawn(async move {
+        if let Err(refused) = former.run().await {
+            // A reason that is already there counts more.
+            let _ = fatal.try_send(refused.into());
+        }
+    });
+
+    let service = peer_server::Service {
+        raft: raft.clone(),
+        peers: Arc::clone(&peers),
+        failover,
+        state: Arc::clone(&state),
+        shelf,
+        blocking,
+        bootstrap_digest: bootstrap::digest(&bootstrap),
+    };
+    let reads = read_index::Reads::spawn(raft.clone(), standing_out.clone());
+    let handle = Handle::new(handle::Inner {
+        raft,
+        peers,
+        channels,
+        proposer,
+        state,
+        reads,
+        standing: standing_out,
+        effects: Mutex::new(Some(effects)),
+        disk,
+        alarms,
+        stopping,
+        reconfig,
+        tuning,
+    });
+    Ok(Started { handle, peer: service.into_server(), fatal: fatal_out })
+}
+
+/// Raft's own settings; docs/adr/0001 says why.
+fn config(tuning: Tuning) -> openraft::Config {
+    openraft::Config {
+        cluster_name: "wharf".to_owned(),
+        heartbeat_interval: tuning.heartbeat_ms,
+        election_timeout_min: tuning.election_min_ms,
+        election_timeout_max: tuning.election_max_ms,
+        install_snapshot_timeout: limits::SNAPSHOT_TRANSFER_MS,
+        // Snapshots and purging go by bytes: see `maintenance`.
+        snapshot_policy: openraft::SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        enable_pre_vote: Some(true),
+        // A wiped node is another node (see `bootstrap`), so what falls back is a follower whose disk
+        // damaged its very last flush: to it that was a torn write. It gets those entries again.
+        allow_log_reversion: Some(true),
+        enable_leader_restore: Some(false),
+        ..openraft::Config::default()
+    }
+}

@@ -1,0 +1,136 @@
+//! A machine's stretches of tombstones are written once, and each snapshot is all of its state.
+
+use std::ops::Range;
+use std::path::Path;
+
+use wharf_machine::command::{
+    Batch, Cancel, Command, CreateQueue, DeleteQueue, NewPackage, Op, QueueSettings, Submit, Tick,
+};
+use wharf_machine::{self as machine, Machine};
+use wharf_storage::LogId;
+use wharf_storage::disk::{Disk, SimDisk};
+
+use super::*;
+
+const STRETCH: u64 = limits::TOMBSTONES_A_STRETCH;
+const DIR: &str = "/snapshots";
+const WINDOW_MS: u64 = 3_000;
+
+struct Node {
+    machine: Machine,
+    written: Written,
+    disk: SimDisk,
+    shelf: Shelf,
+    index: u64,
+    ticks: u64,
+}
+
+impl Node {
+    fn new() -> Self {
+        let disk = SimDisk::new();
+        let shelf = Shelf::new(Snapshots::open(Arc::new(disk.clone()), Path::new(DIR)).unwrap(), STRETCH);
+        let mut node = Self { machine: Machine::new(), written: Written::default(), disk, shelf, index: 0, ticks: 0 };
+        node.create();
+        node
+    }
+
+    fn apply(&mut self, ops: impl IntoIterator<Item = Op>) {
+        self.index += 1;
+        let commands = ops.into_iter().map(|op| Command { op: Some(op) }).collect();
+        let batch = Batch { min_version: 1, ticks: self.ticks, wall: 1_000_000 + self.ticks, commands };
+        let applied = self.machine.apply(machine::Meta { index: self.index, term: 1 }, &batch).unwrap();
+        assert!(applied.outcomes.iter().all(|outcome| outcome.result.is_ok()));
+    }
+
+    fn create(&mut self) {
+        let (keep_finished_count, dedup_window_ms) = (Some(0), Some(WINDOW_MS));
+        let settings = Some(QueueSettings { keep_finished_count, dedup_window_ms, ..QueueSettings::default() });
+        self.apply([Op::CreateQueue(CreateQueue { name: "jobs".into(), settings })]);
+    }
+
+    /// Leaves a tombstone for each of these ids.
+    fn bury(&mut self, ids: Range<u64>) {
+        for first in ids.clone().step_by(500) {
+            let ids = (first..ids.end.min(first + 500)).map(|id| id.to_string());
+            let packages = ids.clone().map(|id| NewPackage { queue: "jobs".into(), id, ..NewPackage::default() });
+            self.apply([Op::Submit(Submit { packages: packages.collect(), atomic: true })]);
+            self.apply(ids.map(|id| Op::Cancel(Cancel { queue: "jobs".into(), id, ..Cancel::default() })));
+        }
+    }
+
+    fn pass(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.ticks += 1_000;
+            self.apply((0..9).map(|_| Op::Tick(Tick {})));
+        }
+    }
+
+    fn write(&self) -> io::Result<Kept> {
+        let meta = Meta { last: Some(LogId { term: 1, index: self.index }), ..Meta::default() };
+        self.shelf.write(meta, &self.machine.freeze(), &self.written)
+    }
+
+    /// Takes one, sees that a start would find the state in it, and answers the numbers of all parts on the disk.
+    fn snapshot(&self) -> Vec<u64> {
+        self.write().unwrap();
+        let files = Snapshots::open(Arc::new(self.disk.fork()), Path::new(DIR)).unwrap();
+        let (_, restored) = files.read_latest(Machine::restore).0.unwrap();
+        assert_eq!(restored.unwrap().freeze().hash(), self.machine.freeze().hash());
+        self.parts()
+    }
+
+    fn parts(&self) -> Vec<u64> {
+        let names = self.disk.list(Path::new(DIR)).unwrap();
+        names.iter().filter_map(|name| name.strip_suffix(".part")?.parse().ok()).collect()
+    }
+}
+
+#[test]
+fn a_stretch_is_written_once_and_goes_with_the_last_snapshot_that_has_it() {
+    let mut node = Node::new();
+    node.bury(0..1_500);
+    assert!(node.snapshot().is_empty());
+    node.pass(2);
+    node.bury(1_500..STRETCH + 7);
+    assert_eq!(node.snapshot(), [1]);
+    assert!(node.machine.snapshot_bytes(STRETCH) < 1_000, "it is not written again");
+    node.bury(STRETCH + 7..2 * STRETCH);
+    assert_eq!(node.snapshot(), [1, 2]);
+    node.pass(1);
+    assert_eq!(node.snapshot(), [1, 2], "the first has begun to go, but the snapshot before has it");
+    node.pass(1);
+    assert_eq!(node.snapshot(), [2]);
+}
+
+#[test]
+fn a_stretch_is_written_again_if_it_is_damaged_or_of_another_queue() {
+    let mut node = Node::new();
+    node.bury(0..2 * STRETCH);
+    let kept = node.write().unwrap();
+    // What happened: a read ends at the first, and the second went into the next snapshot.
+    for name in ["0000000001.part", "0000000002.part"] {
+        node.disk.damage(&Path::new(DIR).join(name), |bytes| bytes[999] ^= 1);
+    }
+    assert!(io::copy(&mut { kept }.body(), &mut io::sink()).is_err());
+    assert!(node.shelf.is_damaged());
+    assert_eq!(node.snapshot(), [3, 4]);
+    assert!(!node.shelf.is_damaged());
+
+    // It has the same number, and its tombstones the same positions.
+    node.apply([Op::DeleteQueue(DeleteQueue { name: "jobs".into(), ..DeleteQueue::default() })]);
+    node.create();
+    node.bury(1..STRETCH + 1);
+    assert_eq!(node.snapshot(), [3, 4, 5]);
+}
+
+#[test]
+fn a_snapshot_without_room_leaves_no_parts() {
+    let mut node = Node::new();
+    node.bury(0..2 * STRETCH - 1);
+    // For one of them, and not for the rest.
+    node.disk.set_capacity(Some(60 * STRETCH));
+    assert_eq!(node.write().err().map(|error| error.kind()), Some(io::ErrorKind::StorageFull));
+    assert!(node.disk.is_blank());
+    node.disk.set_capacity(None);
+    assert_eq!(node.snapshot(), [2]);
+}

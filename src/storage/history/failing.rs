@@ -1,0 +1,43 @@
+//! A failing history store, for the tests of its callers.
+
+use super::kv::{Kv, Writes};
+use super::rows::Bounds;
+use super::{Error, History, Keep};
+
+/// A store that holds nothing.
+struct Broken;
+
+impl Kv for Broken {
+    fn get(&self, _: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        Ok(None)
+    }
+
+    fn apply(&mut self, _: Writes) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn scan(&self, _: &Bounds, _: bool, _: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        0
+    }
+}
+
+impl Drop for Broken {
+    fn drop(&mut self) {
+        panic!("the last sync failed");
+    }
+}
+
+impl History {
+    /// A history that panics when it is dropped, as sled can on a damaged disk.
+    pub fn that_panics_at_its_end() -> Self {
+        Self::of(Box::new(Broken), Keep { age_ms: 1_000_000, bytes: u64::MAX }).expect("it holds nothing")
+    }
+}

@@ -1,0 +1,140 @@
+//! What is declared is there as a whole or not at all: at each revision it is one topology, with all of its parts and none of
+//! another, and the latest that was applied by then. Of what was refused nothing is ever there, and revisions grow.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Violation;
+use super::linearizable::MARGIN_US;
+use crate::history::{Event, History, Record, Verdict};
+
+pub const INVARIANT: &str = "what is declared is there as a whole, or not at all";
+
+/// What is known of one apply.
+struct Apply<'a> {
+    parts: &'a BTreeSet<String>,
+    asked_us: u64,
+    refused: bool,
+    /// From when on it was there. 0: nobody knows.
+    revision: u64,
+}
+
+/// By the topology's id.
+type Applies<'a> = BTreeMap<&'a str, Apply<'a>>;
+
+pub fn check(history: &History) -> Vec<Violation> {
+    let applies = applies(history);
+    let mut violations = Vec::new();
+    let mut violation =
+        |who: &str, problem| violations.push(Violation { invariant: INVARIANT, about: who.to_owned(), problem });
+    // When somebody was told of a revision, and the latest of which anybody was by then.
+    let mut told: Vec<(u64, u64)> = Vec::new();
+    for record in history.records() {
+        let (asked_us, revision, least) = match &record.event {
+            Event::Applied { id, revision: revision @ 1.., .. } => {
+                let Some(apply) = applies.get(id.as_str()) else { continue };
+                (apply.asked_us, *revision, revision - 1)
+            }
+            Event::Declared { parts, revision, .. } => {
+                if let Some(problem) = judge(&applies, parts, *revision) {
+                    violation(&record.who, problem);
+                }
+                (record.tells_of_us(), *revision, *revision)
+            }
+            _ => continue,
+        };
+        let before = told[..told.partition_point(|(at_us, _)| at_us + MARGIN_US < asked_us)].last();
+        if let Some((_, before)) = before.filter(|(_, before)| *before > least) {
+            violation(&record.who, format!("was told revision {revision}, when revision {before} was known"));
+        }
+        let latest = told.last().map_or(revision, |(_, latest)| revision.max(*latest));
+        told.push((record.at_us, latest));
+    }
+    violations
+}
+
+fn applies(history: &History) -> Applies<'_> {
+    let mut applies = Applies::new();
+    for Record { at_us, event, .. } in history.records() {
+        match event {
+            Event::Apply { id, parts } => {
+                applies.insert(id, Apply { parts, asked_us: *at_us, refused: false, revision: 0 });
+            }
+            Event::Applied { id, verdict, revision, .. } => {
+                if let Some(apply) = applies.get_mut(id.as_str()) {
+                    apply.refused = *verdict == Verdict::Refused;
+                    apply.revision = *revision;
+                }
+            }
+            _ => {}
+        }
+    }
+    applies
+}
+
+/// What is wrong with what was there at this revision.
+fn judge(applies: &Applies<'_>, parts: &BTreeMap<String, String>, revision: u64) -> Option<String> {
+    let by_then = applies.iter().filter(|(_, apply)| (1..=revision).contains(&apply.revision));
+    let latest = by_then.max_by_key(|(_, apply)| apply.revision);
+    let Some(id) = parts.values().next() else {
+        return latest.map(|(latest, _)| format!("nothing was there at revision {revision}, after {latest}"));
+    };
+    let Some(apply) = applies.get(id.as_str()) else {
+        return Some(format!("{id} was there at revision {revision}, and nobody applied it"));
+    };
+    if parts.values().any(|other| other != id) || !parts.keys().eq(apply.parts) {
+        return Some(format!("{id} was there in part at revision {revision}: {parts:?}"));
+    }
+    if apply.refused || apply.revision > revision {
+        return Some(format!("{id} was there at revision {revision}, and was refused or came later"));
+    }
+    // Of one whose answer was lost nobody knows when it came.
+    let (latest, _) = latest.filter(|(_, latest)| (1..latest.revision).contains(&apply.revision))?;
+    Some(format!("{id} was there at revision {revision}, after {latest}"))
+}
+
+/// Histories that it must reject; see `super::story`.
+#[cfg(test)]
+pub(super) const BAD: &[&str] = &[
+    // A part, a part of each of two, and what should have gone.
+    "d apply m one,two\nd declared one=m rev=3",
+    "d apply m one,two\nd apply n one,two\nd declared one=m,two=n rev=4",
+    "d apply m one,two\nd applied m accepted rev=3\nd apply n one\nd applied n accepted rev=5\nd declared one=n,two=m rev=5",
+    // Refused, from nowhere, and before its time.
+    "d apply m one\nd applied m refused\nd declared one=m rev=3",
+    "d declared one=m rev=3",
+    "d apply m one\ne declared one=m rev=3\nd applied m accepted rev=4",
+    // It is gone, or back.
+    "d apply m one\nd applied m accepted rev=3\nd declared NONE rev=4",
+    "d apply m one\nd applied m accepted rev=3\nd apply n one\nd applied n accepted rev=5\nd declared one=m rev=6",
+    // A revision of the past.
+    "d apply m one\nd applied m accepted rev=5\ne apply n one\ne applied n accepted rev=4",
+    "d apply m one\nd applied m accepted rev=5\ne declared NONE rev=4",
+];
+
+#[cfg(test)]
+mod tests {
+    use super::super::{accepts, judge};
+    use super::check;
+
+    #[test]
+    fn parts_and_what_was_replaced_are_found() {
+        assert_eq!(judge(check, super::BAD[0]), [r#"m was there in part at revision 3: {"one": "m"}"#]);
+        assert_eq!(judge(check, super::BAD[7]), ["m was there at revision 6, after n"]);
+        assert_eq!(judge(check, super::BAD[9]), ["was told revision 4, when revision 5 was known"]);
+    }
+
+    #[test]
+    fn whole_topologies_are_accepted() {
+        accepts(
+            check,
+            &[
+                "d declared NONE rev=1\nd apply m one,two\nd applied m accepted rev=3\nd declared one=m,two=m rev=3\ne apply n one\ne applied n accepted rev=6\nd declared one=n rev=9",
+                // Its answer was lost, and it came after the other.
+                "d apply m one\nd applied m unknown\nd apply n one\nd applied n accepted rev=5\nd declared one=m rev=6",
+                // Asked before the answer.
+                "d apply m one\nd applied m accepted rev=5\ne declared NONE rev=4 asked=1500000",
+                "d apply m one\nd applied m refused\nd declared NONE rev=4",
+            ],
+        );
+    }
+}

@@ -1,0 +1,92 @@
+//! A program's surroundings inside turmoil.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use wharf_base::env::{BoxStream, Clock, Env, Listener, Net, Random};
+use wharf_base::types::Wall;
+
+use super::firewall::Firewall;
+use crate::dice::mix;
+
+/// What is wrong with a wall clock, in milliseconds. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Skew(Arc<AtomicI64>);
+
+impl Skew {
+    /// Steps the clock.
+    pub fn step(&self, by_ms: i64) {
+        self.0.fetch_add(by_ms, Ordering::Relaxed);
+    }
+}
+
+/// A program's surroundings with a right clock; `seed` decides what it draws.
+pub fn env(seed: u64) -> Env {
+    of_node(seed, Skew::default(), Firewall::default())
+}
+
+/// The same with a clock that may be wrong, behind a firewall.
+pub(super) fn of_node(seed: u64, skew: Skew, firewall: Firewall) -> Env {
+    let random = Arc::new(SimRandom(AtomicU64::new(seed)));
+    Env { clock: Arc::new(SimClock(skew)), net: Arc::new(SimNet(firewall)), random }
+}
+
+struct SimClock(Skew);
+
+impl Clock for SimClock {
+    fn wall(&self) -> Wall {
+        Wall(self.micros() / 1_000)
+    }
+
+    fn micros(&self) -> u64 {
+        // None outside of a step: while a host is torn down.
+        let right = turmoil::since_epoch().unwrap_or_default().as_micros() as u64;
+        right.saturating_add_signed(self.0.0.load(Ordering::Relaxed) * 1_000)
+    }
+}
+
+/// SplitMix64.
+struct SimRandom(AtomicU64);
+
+impl Random for SimRandom {
+    fn next(&self) -> u64 {
+        let state = self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
+        mix(state)
+    }
+}
+
+struct SimNet(Firewall);
+
+impl Net for SimNet {
+    fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        async move {
+            let listener = turmoil::net::TcpListener::bind(addr).await?;
+            Ok(Box::new(SimListener(listener, self.0.clone())) as Box<dyn Listener>)
+        }
+        .boxed()
+    }
+
+    fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
+        async move { self.0.connected(turmoil::net::TcpStream::connect(addr).await?) }.boxed()
+    }
+}
+
+struct SimListener(turmoil::net::TcpListener, Firewall);
+
+impl Listener for SimListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
+        async move {
+            let (stream, peer) = self.0.accept().await?;
+            Ok((self.1.accepted(stream)?, peer))
+        }
+        .boxed()
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+}
