@@ -1,0 +1,21 @@
+//! Programs written against a release keep working, and its data opens whole.
+//!
+//! `0.1.0/` holds what that release (commit 81a5aad) had. Its files are never edited; a new release adds a directory.
+
+mod data_dir;
+mod proto;
+
+/// Compiling these is the test.
+#[expect(dead_code, unused_imports, reason = "they are compiled and not run")]
+#[path = "0.1.0"]
+mod released_rust {
+    #[path = "examples/coordinator/main.rs"]
+    mod coordinator;
+    mod paths;
+    #[path = "examples/request_and_wait.rs"]
+    mod request_and_wait;
+    #[path = "examples/submit.rs"]
+    mod submit;
+    #[path = "examples/worker.rs"]
+    mod worker;
+}
