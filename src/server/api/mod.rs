@@ -181,6 +181,8 @@ pub fn server() -> Server {
     const FRAME: u32 = 1 << 20;
     Server::builder()
         .max_concurrent_streams(limits::MAX_STREAMS_A_CONNECTION)
+        // Calls that expire while this node is stalled must not make it close the connection. The default is 20.
+        .http2_max_pending_accept_reset_streams(Some(limits::MAX_STREAMS_A_CONNECTION as usize))
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(FRAME)

@@ -33,6 +33,8 @@ pub fn configure(server: tonic::transport::Server) -> tonic::transport::Server {
         .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
         .max_frame_size(limits::PEER_FRAME_BYTES)
         .max_concurrent_streams(limits::MAX_STREAMS_A_CONNECTION)
+        // Calls that expire while this node is stalled must not make it close the connection. The default is 20.
+        .http2_max_pending_accept_reset_streams(Some(limits::MAX_STREAMS_A_CONNECTION as usize))
         .http2_keepalive_interval(Some(Duration::from_millis(limits::PEER_KEEPALIVE_MS)))
         .http2_keepalive_timeout(Some(Duration::from_millis(limits::PEER_KEEPALIVE_TIMEOUT_MS)))
 }

@@ -330,7 +330,11 @@ impl Hop {
 
 /// The leader's own statuses carry a reason; what the transport says of a broken hop does not.
 fn lost(status: &Status) -> bool {
-    let transport = matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled);
+    // HTTP/2's ENHANCE_YOUR_CALM, which closes the connection, arrives as RESOURCE_EXHAUSTED.
+    let transport = matches!(
+        status.code(),
+        Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled | Code::ResourceExhausted
+    );
     transport && errors::reason(status).is_none()
 }
 
@@ -360,4 +364,21 @@ fn stream_status(status: Status) -> Status {
 /// Without the hop's own headers.
 fn bare(status: Status) -> Status {
     Status::with_details(status.code(), status.message(), status.details().to_vec().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_that_the_leader_closed_leaves_the_outcome_unknown() {
+        let closed = || Status::resource_exhausted("h2 protocol error");
+        let reason = |status| match Hop::judge(status, false) {
+            Hop::Over(status) => errors::reason(&status),
+            Hop::Again => None,
+        };
+        assert_eq!(reason(closed()).as_deref(), Some("OUTCOME_UNKNOWN"));
+        assert_eq!(reason(Refusal::from(ProposeError::Overloaded).into()).as_deref(), Some("OVERLOADED"));
+        assert!(matches!(Hop::judge(closed(), true), Hop::Again));
+    }
 }
