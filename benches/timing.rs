@@ -38,7 +38,7 @@ const SCENARIOS: &[Scenario] = scenarios! {
     "leader-frozen" => confirm_gap(failover::freeze_leader(Via::Leader).await, 2_500.0),
     "leader-frozen-stream" => confirm_gap(failover::freeze_leader(Via::StreamAtFollower).await, 2_500.0),
     "leader-frozen-calls" => confirm_gap(failover::freeze_leader(Via::CallsAtFollower).await, 2_500.0),
-    "leader-isolated" => vec![("until it steps down, ms", ms(failover::isolate_leader().await), 1_800.0)],
+    "leader-isolated" => vec![("until it steps down, ms", ms(failover::isolate_leader().await), 1_500.0)],
     "worker-killed" => redelivery(lost_worker::kill_worker().await, 500.0),
     "worker-unheard" => redelivery(lost_worker::cut_off(Direction::ToServer).await, 5_000.0),
     "worker-deaf" => redelivery(lost_worker::cut_off(Direction::ToClient).await, 5_000.0),
@@ -99,7 +99,7 @@ async fn one_round() -> Figures {
 
 async fn behind_a_backlog() -> Figures {
     let backlog::Measured { alone, behind, restart, memory_bytes } =
-        backlog::behind_a_backlog(setting("WHARF_WAITING", 1_000_000)).await;
+        backlog::behind_a_backlog(setting("WHARF_WAITING", 1_000_000), 9).await;
     vec![
         ("submit CPU / without a backlog", behind.submit.div_duration_f64(alone.submit), 2.0),
         ("completion CPU / without a backlog", behind.complete.div_duration_f64(alone.complete), 2.0),

@@ -75,6 +75,7 @@ const PACES: &[(&str, &[&str])] = &[
             "NOTIFY_LOOK_MS",
             "NOTIFY_TRUST_MS",
             "NOTIFY_RESEND_MS",
+            "WATCH_BOOKMARK_MS",
         ],
     ),
     (
@@ -388,7 +389,11 @@ fn every_limit_is_hit_by_a_test() {
     assert!(names.len() > 100, "the list of limits was not understood");
     let paces: Vec<_> = PACES.iter().flat_map(|(_, names)| names.iter().copied()).collect();
     let sources: Vec<_> = sources("src").into_iter().chain(sources("tests")).collect();
-    let tests: Vec<_> = sources.iter().filter(|source| !source.path.ends_with("tidy.rs")).map(Source::tests).collect();
+    let tests: Vec<_> = sources
+        .iter()
+        .filter(|source| !source.path.ends_with("tidy.rs") && !source.path.ends_with("paths.rs"))
+        .map(Source::tests)
+        .collect();
     let word = |c: char| c.is_alphanumeric() || c == '_';
     let named: BTreeSet<&str> = tests.iter().flat_map(|text| text.split(|c| !word(c))).collect();
     let mut problems = Vec::new();

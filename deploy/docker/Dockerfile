@@ -5,12 +5,13 @@
 
 FROM rust:1.88-bookworm AS build
 WORKDIR /wharf
-COPY Cargo.toml Cargo.lock build.rs ./
+COPY Cargo.toml Cargo.lock ./
 COPY .cargo .cargo
 COPY proto proto
 COPY src src
-# The manifest names a test and benches outside of src: they are not built here, but must be there.
-RUN mkdir -p tests/machine benches && touch tests/machine/main.rs benches/machine.rs benches/log.rs benches/encoding.rs \
+COPY tests/testkit tests/testkit
+# The manifests name tests and benches. They are not built here, but their files must exist.
+RUN mkdir -p tests/it tests/compat benches && touch tests/it/main.rs tests/compat/main.rs tests/tidy.rs tests/languages.rs benches/machine.rs benches/log.rs benches/encoding.rs benches/timing.rs \
  && cargo build --profile dist --locked --bin wharf \
  && mkdir /data
 

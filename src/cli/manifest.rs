@@ -13,10 +13,9 @@ use wharf_client::{
     Topology,
 };
 
-use super::args;
 use super::exit::{Exit, Failure};
-use super::output;
 use super::rule::Rule;
+use super::{args, output};
 
 /// A manifest as it stands in its file.
 #[derive(Debug, Default, Deserialize, Serialize)]

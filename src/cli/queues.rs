@@ -10,8 +10,7 @@ use wharf_client::{self as client, BackoffSettings, Client, Names, QueueSettings
 use super::args::{self, Output};
 use super::consent::{self, Consent};
 use super::exit::{Exit, Failure};
-use super::resource;
-use super::{output, packages, rows};
+use super::{output, packages, resource, rows};
 
 /// Create, look at and steer queues.
 #[derive(Args, Debug)]

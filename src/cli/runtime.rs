@@ -1,4 +1,4 @@
-//! The threads that a verb runs on. `docs/adr/0018` has the reasons.
+//! The threads that a verb runs on. `docs/adr/performance.md#batching` has the reasons.
 
 use std::io;
 use std::num::NonZero;

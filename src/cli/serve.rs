@@ -6,6 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use figment::value::Value;
 use wharf_client::Client;
 use wharf_server::config::{Config, Flags};
+use wharf_server::{node, telemetry};
 use wharf_storage::Identity;
 use wharf_storage::disk::RealDisk;
 
@@ -14,7 +15,6 @@ use super::exit::{Exit, Failure};
 use super::manifest::Manifest;
 use super::output::Format;
 use super::{output, topology};
-use wharf_server::{node, telemetry};
 
 /// Run one node of a cluster.
 #[derive(Args, Debug)]

@@ -5,7 +5,7 @@ use wharf_base::proto::v1::{
 };
 
 use super::call::{Repeat, gone, pages};
-use super::packages::malformed;
+use super::error::malformed;
 use super::queues::unless_conditional;
 use super::{Alert, Client, Error};
 

@@ -11,8 +11,8 @@ use wharf_base::proto::v1::{
 use wharf_base::types::limits;
 
 use super::call::{Repeat, gone, pages};
+use super::error::malformed;
 use super::follow::{Feed, Follow};
-use super::packages::malformed;
 use super::queues::unless_conditional;
 use super::{Attribute, AttributeEvent, Client, Error};
 

@@ -14,9 +14,8 @@ use wharf_base::proto::codec::Raw;
 use wharf_base::types::limits;
 
 use super::backoff::Backoff;
-use super::error::reason;
+use super::error::{malformed, reason};
 use super::nodes::Node;
-use super::packages::malformed;
 use super::{Client, Error};
 
 /// The longest that is waited. A clock cannot count as far as a `Duration` may reach.

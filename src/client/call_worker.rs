@@ -8,7 +8,7 @@ use wharf_base::proto::v1;
 use wharf_base::types::limits;
 
 use super::call::{FOREVER, Repeat};
-use super::packages::malformed;
+use super::error::malformed;
 use super::worker::{Completion, Failure, Settlement};
 use super::{Client, Error, Package};
 

@@ -7,7 +7,7 @@ use wharf_base::proto::v1::{
 };
 
 use super::call::Repeat;
-use super::packages::malformed;
+use super::error::malformed;
 use super::{Client, ClusterSettings, Error, NodeStatus, StateHash};
 
 impl Client {

@@ -233,6 +233,11 @@ fn caused_by<E: std::error::Error + 'static>(status: &Status) -> bool {
     false
 }
 
+/// A server that breaks the contract. What it did is not known.
+pub(super) fn malformed(what: &str) -> Error {
+    Error::refused(Code::Internal, format!("the node's answer is malformed: {what}")).or_unknown(true)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

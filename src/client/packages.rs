@@ -16,7 +16,7 @@ use wharf_base::types::limits;
 
 use super::backoff::Backoff;
 use super::call::Repeat;
-use super::error::reason;
+use super::error::{malformed, reason};
 use super::{Client, Error, Explanation, HistoryPage, HistoryQuery, NewPackage, Package, State, ids};
 
 /// A package that a quorum has on disk.
@@ -303,11 +303,6 @@ pub(super) fn submitted(result: SubmitResult) -> Result<Submitted, Error> {
         Some(error) => Err(Error::from_rpc(&error)),
         None => Ok(Submitted { queue: result.queue, id: result.id, duplicate: result.duplicate }),
     }
-}
-
-/// A server that breaks the contract. What it did is not known.
-pub(super) fn malformed(what: &str) -> Error {
-    Error::refused(Code::Internal, format!("the node's answer is malformed: {what}")).or_unknown(true)
 }
 
 fn request(queue: &str, id: &str) -> GetPackageRequest {

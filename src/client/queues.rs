@@ -11,7 +11,7 @@ use wharf_base::proto::v1::{
 use wharf_base::types::{QueueName, limits};
 
 use super::call::{Repeat, gone, pages};
-use super::packages::malformed;
+use super::error::malformed;
 use super::{Client, Error, Queue, QueueSettings, WorkerInfo};
 
 /// What may be sent again when its outcome is not known: with a revision to match, the second try

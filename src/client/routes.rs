@@ -8,7 +8,7 @@ use wharf_base::proto::v1::{
 use wharf_base::types::limits;
 
 use super::call::{Repeat, gone, pages};
-use super::packages::malformed;
+use super::error::malformed;
 use super::queues::unless_conditional;
 use super::{Client, Error, NewPackage, Route};
 

@@ -33,8 +33,8 @@ use wire::Kept;
 
 use super::backoff::Backoff;
 use super::call::{FOREVER, fits_a_message};
+use super::error::malformed;
 use super::nodes::Node;
-use super::packages::malformed;
 use super::{Client, Error, NewPackage, Submitted, Taken, stream};
 
 /// Tokio has a task give way after 128 waits, though none took any time, and what it has handed in by then leaves as one message.

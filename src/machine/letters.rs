@@ -9,12 +9,11 @@ use std::sync::Arc;
 use wharf_base::types::mutant::{self, Mutant};
 use wharf_base::types::{PackageId, QueueName, State as Phase, Wall, limits};
 
-use super::Machine;
 use super::command::NewPackage;
 use super::life::cut;
-use super::pattern;
 use super::state::{Package, QueueNo, Slot};
 use super::view::{BodyOptions, PackageBody, Profile};
+use super::{Machine, pattern};
 
 /// Says under which subject a package was published.
 pub(super) const SUBJECT: &str = "wharf.subject";

@@ -5,9 +5,8 @@
 
 use std::io::IsTerminal;
 
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::FmtSpan;
-use tracing_subscriber::reload;
+use tracing_subscriber::{EnvFilter, reload};
 
 /// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]

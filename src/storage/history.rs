@@ -8,7 +8,6 @@
 //!
 //! Absent on purpose: what is worth keeping (`history`), and any promise about a power cut (docs/adr/0003).
 
-#[cfg(feature = "test-util")]
 mod failing;
 mod kv;
 mod rows;

@@ -1,9 +1,8 @@
 //! Who a data directory belongs to. One small file, the last thing that a new directory gets: a
 //! directory without it was never in use, one with it must have its log.
 
-use std::fmt;
-use std::io;
 use std::path::Path;
+use std::{fmt, io};
 
 use super::disk::{Disk, read_whole, write_whole};
 use super::error::Error;

@@ -1,6 +1,7 @@
 //! What the log did to the disk, counted as it goes and read by whoever asks.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Upper bounds of the buckets, in microseconds; the last bucket has none.

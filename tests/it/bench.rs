@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::cli::wharf;
-use super::harness::Scene;
+use super::harness::{Claim, Scene};
 
 const FIELDS: &[&str] = &[
     "count",
@@ -52,6 +52,7 @@ fn number(value: &Value) -> f64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn throughput_in_each_mode() {
+    let _claim = Claim::exclusive();
     let report = bench(&["--count", "2000", "--queues", "2"], &["rate", "drain_per_s", "kill"]).await;
     assert_eq!((&report["count"], &report["queues"], &report["payload"]), (&2000.into(), &2.into(), &256.into()));
     assert!(number(&report["cycle_per_s"]) > 10.0 && number(&report["publish_per_s"]) > 10.0, "{report}");
@@ -86,6 +87,7 @@ async fn throughput_in_each_mode() {
 /// What the object has beside the usual fields, when it is asked for.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_copies_and_listeners() {
+    let _claim = Claim::exclusive();
     let bench = async |args: &[&str]| wharf("127.0.0.1:9", &[&["bench", "--json"], args].concat()).await.json();
     let report = bench(&["--calls", "4", "--count", "300"]).await;
     assert!(report["confirm_ms"].is_null() && number(&report["e2e_ms"]["p50"]) > 0.0, "{report}");
@@ -100,6 +102,7 @@ async fn calls_copies_and_listeners() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chores_a_restart_and_a_follower_that_lags() {
+    let _claim = Claim::exclusive();
     let steady = ["bench", "--json", "--rate", "100", "--duration", "6s"];
     let bench = async |args: &[&str]| wharf("127.0.0.1:9", &[&steady, args].concat()).await;
     let report = bench(&["--chores", "1s", "--restart"]).await.json();
@@ -113,6 +116,7 @@ async fn chores_a_restart_and_a_follower_that_lags() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_loss_of_the_leader_at_a_steady_rate() {
+    let _claim = Claim::exclusive();
     let args = ["--kill-leader", "--rate", "100", "--duration", "6s"];
     let report = bench(&args, &["drain_per_s"]).await;
     assert_eq!((&report["count"], &report["rate"]), (&600.into(), &100.into()));
@@ -131,6 +135,7 @@ async fn the_loss_of_the_leader_at_a_steady_rate() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_cluster_is_left_as_it_was() {
+    let _claim = Claim::exclusive();
     let scene = Scene::new().await;
     let addrs = scene.cluster.addrs();
     let args = ["--addr", addrs.as_str(), "--count", "1000", "--rate", "2000"];

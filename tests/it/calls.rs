@@ -10,8 +10,7 @@ use tokio::task::JoinHandle;
 use wharf::client::{CallLease, CallWorker, Completion, Failure, NewPackage, QueueSettings, State};
 use wharf_testkit::history::{Event, Key, Recorder, Settlement, Verdict};
 
-use super::harness::submit;
-use super::harness::{QUEUE, SOON, Scene, binary};
+use super::harness::{QUEUE, SOON, Scene, binary, submit};
 
 /// A call may wait this long for its answer.
 const WITHIN: Duration = Duration::from_secs(60);

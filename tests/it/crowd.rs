@@ -1,10 +1,12 @@
 //! Many packages wait.
 
+use super::harness::Claim;
 use super::scenarios::backlog::behind_a_backlog;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_kinds_are_worked_behind_a_backlog() {
     const MEMORY_BYTES: u64 = 700_000_000;
-    let measured = behind_a_backlog(50_000).await;
+    let _claim = Claim::exclusive();
+    let measured = behind_a_backlog(50_000, 1).await;
     assert!(measured.memory_bytes <= MEMORY_BYTES, "{measured:?}");
 }

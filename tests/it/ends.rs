@@ -8,8 +8,7 @@ use wharf_testkit::history::{Event, History, Settlement, Verdict};
 use wharf_testkit::wait;
 use wharf_testkit::workload::{Handling, WorkerSpec};
 
-use super::harness::submit;
-use super::harness::{QUEUE, SOON, Scene, count_of, duration};
+use super::harness::{QUEUE, SOON, Scene, count_of, duration, submit};
 
 const PACKAGES: usize = 20;
 

@@ -3,7 +3,7 @@
 use wharf::client::QueueSettings;
 use wharf_testkit::workload::Producer;
 
-use super::harness::{QUEUE, SOON, Scene, runs};
+use super::harness::{Claim, QUEUE, SOON, Scene, runs};
 use super::scenarios::failover::{Followers, RATE, Via, freeze_leader, isolate_leader, kill_leader, reattached, team};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -24,11 +24,13 @@ async fn leader_killed_while_a_follower_lags() {
 /// The frozen leader wakes with completions that workers have already sent to its successor.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_frozen_and_continued() {
+    let _claim = Claim::exclusive();
     freeze_leader(Via::Leader).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_frozen_behind_a_follower() {
+    let _claim = Claim::exclusive();
     for via in [Via::StreamAtFollower, Via::CallsAtFollower] {
         freeze_leader(via).await;
     }
@@ -37,6 +39,7 @@ async fn leader_frozen_behind_a_follower() {
 /// Its workers still get pongs, so they stay until it steps down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_no_quorum_answers_steps_down() {
+    let _claim = Claim::exclusive();
     isolate_leader().await;
 }
 
@@ -52,7 +55,7 @@ async fn leadership_transferred_under_load() {
     let leader = scene.cluster.leader().await.unwrap();
     let successor = scene.client.transfer_leadership(0).await.unwrap();
     assert_ne!(successor, leader);
-    production.wait_confirmed(500, SOON).await.unwrap();
+    production.wait_confirmed(u64::from(RATE) / 2, SOON).await.unwrap();
 
     let produced = production.stop().await;
     scene.wait_ended(QUEUE, SOON).await;

@@ -14,7 +14,7 @@ use wharf::types::limits::TOMBSTONES_A_STRETCH as STRETCH;
 use wharf_testkit::cluster::Options;
 use wharf_testkit::wait;
 
-use super::harness::{QUEUE, SOON, Scene, binary, duration};
+use super::harness::{Claim, QUEUE, SOON, Scene, binary, duration};
 
 fn package(id: u64) -> NewPackage {
     NewPackage::new(QUEUE, vec![b'x'; 256]).with_id(id.to_string())
@@ -52,6 +52,7 @@ impl Segments {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_come_back_from_recycled_segments_and_shared_tombstones() {
+    let _claim = Claim::exclusive();
     let configure = Arc::new(|config: &mut wharf::config::Config| {
         config.raft.snapshot_every = ByteSize::mib(8);
         config.raft.log_keep = ByteSize::mib(1);

@@ -15,8 +15,7 @@ use wharf_testkit::cluster::Options;
 use wharf_testkit::workload::WorkerSpec;
 use wharf_testkit::{skip, wait};
 
-use super::harness::submit;
-use super::harness::{QUEUE, SOON, Scene, binary};
+use super::harness::{QUEUE, SOON, Scene, binary, submit};
 
 /// Room for the reserve and a little more.
 const DISK_BYTES: u64 = limits::DISK_RESERVE_BYTES + (128 << 20);

@@ -1,9 +1,12 @@
 //! What every test begins and ends with.
 
+use std::cell::Cell;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::fs::{FlockOperation, flock};
 use wharf::client::{BackoffSettings, Client, NewPackage, Queue, QueueSettings};
 use wharf::config::Config;
 use wharf::env::Env;
@@ -27,12 +30,50 @@ const AS_WORKER: &[&str] = &["worker_process", "--exact", "--nocapture"];
 /// Violations that a failing test prints.
 const SHOWN: usize = 20;
 
+thread_local! {
+    /// The test on this thread has the machine to itself.
+    static ALONE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// A test's claim on the machine. Every [`Scene`] holds a shared one.
+pub struct Claim {
+    _lock: Option<File>,
+    exclusive: bool,
+}
+
+impl Claim {
+    /// Waits until no other test runs a cluster. For tests that saturate the CPUs, which would starve other nodes.
+    pub fn exclusive() -> Self {
+        let claim = Self { _lock: Some(Self::lock(FlockOperation::LockExclusive)), exclusive: true };
+        ALONE.set(true);
+        claim
+    }
+
+    pub fn shared() -> Self {
+        Self { _lock: (!ALONE.get()).then(|| Self::lock(FlockOperation::LockShared)), exclusive: false }
+    }
+
+    fn lock(operation: FlockOperation) -> File {
+        let file = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("machine.lock")).expect("the lock opens");
+        flock(&file, operation).expect("the lock can be waited for");
+        file
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        ALONE.set(ALONE.get() && !self.exclusive);
+    }
+}
+
 /// A cluster under test, with its history.
 pub struct Scene {
     pub cluster: Cluster,
     pub client: Client,
     pub recorder: Recorder,
     history: PathBuf,
+    /// Last, so that it outlives the cluster.
+    _claim: Claim,
 }
 
 /// The binary under test.
@@ -52,15 +93,16 @@ impl Scene {
     }
 
     pub async fn with(options: Options) -> Self {
+        let _claim = Claim::shared();
         let test = std::thread::current().name().unwrap_or("NAME").to_owned();
-        eprintln!("again: cargo test --workspace {test}");
+        eprintln!("again: cargo test --release --workspace --test it {test}");
         let mut cluster = Cluster::start(patient(options)).await.expect("the cluster starts");
         eprintln!("files: {} (kept if the test fails)", cluster.dir().display());
         let history = cluster.dir().join("history.jsonl");
         let recorder = Recorder::open(&history, "test", &Env::real()).expect("the history can be written");
         cluster.record_to(recorder.clone());
         let client = cluster.client().expect("the cluster has addresses");
-        Self { cluster, client, recorder, history }
+        Self { cluster, client, recorder, history, _claim }
     }
 
     /// Makes a queue; what finished in it stays for as long as any test runs.

@@ -304,7 +304,12 @@ async fn change_does_not_count_on_who_just_died() {
     let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
     wait_safe_to_stop(&client, others[1]).await;
     scene.cluster.kill(others[0]).await.unwrap();
-    let refused = client.remove_members(&[others[1]], false).await.expect_err("one of two would be dead");
+    // A new cluster's leader may still be recording its members' addresses.
+    let remove_other = || async {
+        let refused = client.remove_members(&[others[1]], false).await.expect_err("one of two would be dead");
+        (refused.reason() != "CHANGE_UNDER_WAY").then_some(refused)
+    };
+    let refused = wait::until("a decision", SOON, remove_other).await.unwrap();
     assert_eq!(refused.reason(), "WOULD_LOSE_QUORUM", "{refused}");
     let told = client.safe_to_stop(others[1]).await.unwrap();
     assert!(!told.safe, "{}", told.reason);

@@ -21,8 +21,7 @@ use wharf_testkit::history::Event;
 use wharf_testkit::wait;
 use wharf_testkit::workload::WorkerSpec;
 
-use super::harness::submit;
-use super::harness::{QUEUE, SOON, Scene, binary, count_of};
+use super::harness::{QUEUE, SOON, Scene, binary, count_of, submit};
 
 /// One node refuses as well as three do.
 async fn scene() -> Scene {

@@ -14,8 +14,8 @@ use wharf_testkit::mutants::{Layer, survivors_of};
 static TESTS: LazyLock<BTreeMap<String, (PathBuf, PathBuf)>> = LazyLock::new(|| {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["test", "--no-run", "--message-format=json-render-diagnostics", "--features=wharf-testkit/faults"]);
-    // Without the root package, so that no `wharf` binary is built with the faults.
-    cargo.args(["--workspace", "--exclude=wharf", "--lib", "--test=machine"]);
+    // None of these targets needs the `wharf` binary, which must not be built with the faults.
+    cargo.args(["--workspace", "--lib", "--test=machine"]).args((!cfg!(debug_assertions)).then_some("--release"));
     let output = cargo.stderr(Stdio::inherit()).output().expect("cargo runs");
     assert!(output.status.success(), "the tests do not build");
     let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>().flatten();

@@ -1,6 +1,6 @@
 //! Whole nodes in a simulated world: network, disk, clock and randomness come from a seed.
 //!
-//! A failure prints its seed; `WHARF_SEED=… cargo test --workspace --test sim` runs it again.
+//! A failure prints its seed; `WHARF_SEED=… cargo test --release --workspace --test sim` runs it again.
 
 mod elsewhere;
 mod node;

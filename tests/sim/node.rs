@@ -16,14 +16,12 @@ use wharf_storage::disk::{Crash, SimDisk};
 use wharf_storage::home::Home;
 use wharf_storage::log::{Entry, Log};
 use wharf_storage::wal::{Flusher, Options as WalOptions};
-use wharf_testkit::checkers;
 use wharf_testkit::dice::mix;
 use wharf_testkit::history::{Event, Recorder};
-use wharf_testkit::sim::entropy;
 use wharf_testkit::sim::stage::{DIR, LOG_SEGMENT, Stage, client_addr, client_addrs, log_files};
-use wharf_testkit::sim::world;
-use wharf_testkit::wait;
+use wharf_testkit::sim::{entropy, world};
 use wharf_testkit::workload::{Producer, WorkerSpec, read_all};
+use wharf_testkit::{checkers, wait};
 
 use crate::elsewhere;
 

@@ -1,5 +1,5 @@
 //! Reads the files of `wharf persist`, for the history, and judges what histories do not tell: that each line has what was
-//! published, and that whatever is completed has it already (`docs/persist.md`).
+//! published, and that whatever is completed has it already (`docs/guides/persist.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -292,8 +292,7 @@ fn abort(sockets: &[&TcpStream], counters: &Counters) {
 mod tests {
     use std::future::Future;
 
-    use tokio::io::BufReader;
-    use tokio::io::{AsyncBufReadExt, BufStream};
+    use tokio::io::{AsyncBufReadExt, BufReader, BufStream};
     use tokio::time::timeout;
 
     use super::*;

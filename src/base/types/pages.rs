@@ -2,7 +2,7 @@
 //!
 //! A write past the system's cache goes to the disk as a list of the pieces of physical memory that hold it. Ordinary memory lies
 //! in pieces of 4 KiB, each of which is pinned, listed and fetched by itself; a huge page is one piece (`docs/adr/0002`). And who
-//! looks into a large table at random waits for the processor to find the page, before it waits for what is there (`docs/adr/0023`).
+//! looks into a large table at random waits for the processor to find the page, before it waits for what is there (`docs/adr/performance.md#id-table-and-prefetching`).
 //!
 //! Invariant: the bytes begin at a page.
 

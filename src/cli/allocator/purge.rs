@@ -1,7 +1,7 @@
 //! Free memory goes back to the system, from a thread of its own.
 //!
 //! mimalloc leaves that to whoever asks it for a block. Under load that is the thread that carries it, each second; at rest it may
-//! be nobody. Here memory goes back at rest, and under load now and then. `docs/adr/0028` has the figures.
+//! be nobody. Here memory goes back at rest, and under load now and then. `docs/adr/performance.md#releasing-free-memory` has the reasons.
 
 use std::ffi::c_long;
 use std::time::Duration;

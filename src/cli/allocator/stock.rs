@@ -2,7 +2,7 @@
 //!
 //! Blocks come and go by the hundred, a round of Raft apart, and have left the caches by then. mimalloc notes each free block in the
 //! one before it: to hand one out is to wait for memory, and then to wait again for each of its lines. Here their addresses stand
-//! side by side, so a block is asked for before its turn, and is not touched when it is freed. `docs/adr/0022` has the figures.
+//! side by side, so a block is asked for before its turn, and is not touched when it is freed. `docs/adr/performance.md#allocator-cache` has the reasons.
 //!
 //! Invariants: a block on a shelf is mimalloc's, of that shelf's size, and nobody uses it. A stock is seen by one thread only.
 

@@ -27,10 +27,9 @@ use wharf_client::{Client, ClusterSettings, QueueSettings};
 use self::story::{Crew, Plot};
 use self::verdict::Report;
 pub use self::worker::DemoWorker;
-use super::args;
 use super::exit::{Exit, Failure};
 use super::local::{Cluster, Options};
-use super::{cluster, output};
+use super::{args, cluster, output};
 
 const QUEUE: &str = "demo";
 /// Short, so that a frozen worker loses what it holds while one watches.

@@ -26,9 +26,8 @@ use self::manifest::Manifest;
 use self::monitor::Monitor;
 use self::outlet::Outlet;
 use self::program::Program;
-use super::args;
 use super::exit::Exit;
-use super::output;
+use super::{args, output};
 
 /// What a shell answers for a program that cannot be run, and for one that is not there.
 const NOT_RUN: [i32; 2] = [126, 127];

@@ -16,7 +16,8 @@ use wharf_base::proto::v1::SubmitResult;
 use wharf_base::proto::write::{self, Written};
 use wharf_base::types::limits;
 
-use crate::packages::{malformed, submitted};
+use crate::error::malformed;
+use crate::packages::submitted;
 use crate::{Error, NewPackage, Taken, ids};
 
 pub const METHOD: &str = "/wharf.v1.PackageService/SubmitStream";

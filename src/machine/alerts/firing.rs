@@ -6,12 +6,11 @@ use std::sync::Arc;
 use wharf_base::types::{QueueName, limits};
 
 use super::{ALERT, EVENT, Event, KIND, Word, targets};
-use crate::Machine;
 use crate::life::cut;
 use crate::state::{Alert, Happening, OVERHEAD_BYTES, QueueNo};
 use crate::tables::ids::hash_of;
 use crate::view::{BodyOptions, PackageBody, Profile};
-use crate::{Reject, Result};
+use crate::{Machine, Reject, Result};
 
 impl Machine {
     /// Tells it by packages: one for each place where the alert tells. Refused if one of the places has no room.

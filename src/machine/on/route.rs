@@ -15,11 +15,10 @@ use crate::entry::WrittenPackage;
 use crate::letters::under;
 use crate::on::expect;
 use crate::on::submit::{Door, Planned, Verdict, check_fields, check_labels};
-use crate::pattern;
 use crate::state::Route;
 use crate::tables::ids::Named;
 use crate::view::RouteView;
-use crate::{Machine, Reject, Reply, Result};
+use crate::{Machine, Reject, Reply, Result, pattern};
 
 impl Machine {
     pub(crate) fn on_create_route(&mut self, op: &CreateRoute) -> Result<Reply> {

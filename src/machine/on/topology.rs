@@ -7,14 +7,13 @@ use wharf_base::proto::internal::route::Pattern;
 use wharf_base::types::mutant::{self, Mutant};
 use wharf_base::types::{QueueName, limits};
 
-use crate::alerts;
 use crate::command::{Alert, ApplyTopology, Route};
 use crate::on::alert::{check_alert, subject};
 use crate::on::route::check_route;
 use crate::settings::Settings;
 use crate::state::{Queue, QueueNo, Work};
 use crate::view::Difference;
-use crate::{Machine, Reject, Reply, Result};
+use crate::{Machine, Reject, Reply, Result, alerts};
 
 /// What is to be done, checked: nothing can refuse it any more.
 #[derive(Default)]

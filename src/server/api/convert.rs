@@ -10,9 +10,8 @@ use wharf_base::env::Env;
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::v1;
 use wharf_base::types::{State, Wall, limits};
-use wharf_machine::command as stored;
-use wharf_machine::effect;
 use wharf_machine::view::{FailureView, PackageView, QueueView, SessionStatus, SessionView};
+use wharf_machine::{command as stored, effect};
 
 use super::admission::content_hash;
 use super::admission::validate::{At, Problems};

@@ -5,12 +5,11 @@
 //! a warning and a metric. A process that dies while it opens the directory, twice, sets it aside at the
 //! third try: so a damage that cannot be caught stops a node no more than that.
 
-use std::fs;
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::{fs, io};
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Duration, Instant};

@@ -25,6 +25,7 @@ use tonic::transport::Server;
 use tonic::transport::server::Router;
 use wharf_base::env::{Env, Listener};
 use wharf_base::types::limits;
+use wharf_machine as machine;
 use wharf_storage::disk::{Disk, RealDisk};
 use wharf_storage::home::Claim;
 use wharf_storage::wal::{self, Flusher};
@@ -38,7 +39,6 @@ use crate::raft::types::Member;
 use crate::raft::{self, Fatal, Handle, SkipEntry, Tuning};
 use crate::telemetry::{self, field};
 use crate::{admin, dispatch, history, notify};
-use wharf_machine as machine;
 
 /// Why a node did not start, or stopped by itself.
 #[derive(Debug, thiserror::Error)]

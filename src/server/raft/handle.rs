@@ -24,8 +24,7 @@ use wharf_machine::rows::Framed;
 use wharf_machine::{AttributeChange, Machine, Outcome, Publication, Reject, version};
 
 use super::apply::changes::Changes;
-use super::apply::machine_adapter::Raft;
-use super::apply::machine_adapter::State;
+use super::apply::machine_adapter::{Raft, State};
 use super::apply::ring::Ring;
 pub use super::interface::{
     EffectBatch, Feed, FingerprintResult, Lane, Leader, ProposeError, Responder, Sink, Standing,

@@ -19,11 +19,9 @@ use wharf_base::proto::internal as pb;
 use wharf_base::types::{NodeId, Wall, limits};
 use wharf_storage::space::Room;
 
-use super::apply::machine_adapter::Raft;
-use super::apply::machine_adapter::State;
+use super::apply::machine_adapter::{Raft, State};
 use super::clock::Stamper;
-use super::fatal::Fatal;
-use super::fatal::Refused;
+use super::fatal::{Fatal, Refused};
 use super::interface::Standing;
 use super::membership::reconfig::Reconfig;
 use super::proposals::proposer::Proposer;
@@ -283,7 +281,7 @@ impl Maintenance {
 }
 
 /// After so many bytes of log a snapshot is taken. One that is as large as the log which it replaces saves nothing, and all of a
-/// large state would be written again and again: then the log may grow a quarter beyond it, within a bound (`docs/adr/0027`).
+/// large state would be written again and again: then the log may grow a quarter beyond it, within a bound (`docs/adr/performance.md#snapshot-scheduling`).
 ///
 /// A little less on each node than on its neighbour: while one writes a snapshot, the others make the quorum.
 fn snapshot_due_at(every_bytes: u64, state_bytes: u64, node: NodeId) -> u64 {

@@ -8,8 +8,9 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::OptionalSend;
 use openraft::async_runtime::AsyncRuntime;
-use openraft::{OptionalSend, impls::TokioRuntime};
+use openraft::impls::TokioRuntime;
 use rand10::SeedableRng;
 use rand10::rngs::SmallRng;
 use wharf_base::env::Random;

@@ -37,6 +37,7 @@ impl Drop for Broken {
 
 impl History {
     /// A history that panics when it is dropped, as sled can on a damaged disk.
+    #[doc(hidden)]
     pub fn that_panics_at_its_end() -> Self {
         Self::of(Box::new(Broken), Keep { age_ms: 1_000_000, bytes: u64::MAX }).expect("it holds nothing")
     }

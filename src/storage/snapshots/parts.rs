@@ -1,4 +1,4 @@
-//! Parts: what snapshots have alike, written once. Each is a file in the form of a snapshot that covers nothing (`docs/adr/0031`).
+//! Parts: what snapshots have alike, written once. Each is a file in the form of a snapshot that covers nothing (`docs/adr/performance.md#shared-tombstone-files`).
 //!
 //! Invariants: a part never changes, and its number is given once. It is removed only when nobody holds it, and no snapshot that names it can
 //! come back in a crash.

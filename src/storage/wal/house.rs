@@ -2,7 +2,7 @@
 //! recycled or removed. Done by a thread of its own, or by whoever flushes.
 //!
 //! Each segment is twice as large as the one before, up to the limit: a small cluster takes little of the disk. A freed one is kept
-//! for some seconds, in which a busy log takes it again (`docs/adr/0030`).
+//! for some seconds, in which a busy log takes it again (`docs/adr/performance.md#segment-recycling`).
 //!
 //! Invariant: a recycled segment gets its name only when the writer goes on in it. So all that is not zeros behind the last
 //! segment with records is one whose first write was torn, or not begun.

@@ -21,7 +21,6 @@ const COMMON: &str = "common";
 /// Packages of a measured round; some rounds count together, in turns with those of a cluster where nothing waits, for how
 /// many packages share an entry varies, and so does what else the machine does.
 const ROUND: u64 = if OPTIMIZED { 20_000 } else { 2_000 };
-const ROUNDS: usize = if OPTIMIZED { 9 } else { 1 };
 /// Packages that are timed one by one, in turns as well.
 const TIMED: usize = if OPTIMIZED { 300 } else { 20 };
 
@@ -44,7 +43,7 @@ pub struct Measured {
     pub memory_bytes: u64,
 }
 
-pub async fn behind_a_backlog(waiting: u64) -> Measured {
+pub async fn behind_a_backlog(waiting: u64, rounds: usize) -> Measured {
     let empty = Scene::new().await;
     let mut scene = Scene::new().await;
     for scene in [&empty, &scene] {
@@ -60,7 +59,7 @@ pub async fn behind_a_backlog(waiting: u64) -> Measured {
     }
     let memory = |node| scene.cluster.usage(node).expect("every node runs").memory_bytes;
     let memory_bytes = scene.cluster.ids().into_iter().map(memory).max().unwrap_or_default();
-    let [alone, behind] = costs([&empty, &scene]).await;
+    let [alone, behind] = costs([&empty, &scene], rounds).await;
     drop(empty);
 
     let follower = scene.cluster.follower().await.unwrap();
@@ -75,9 +74,9 @@ pub async fn behind_a_backlog(waiting: u64) -> Measured {
 }
 
 /// What packages of the rare kind cost in each: CPU of all nodes for the rounds together, and time.
-async fn costs(scenes: [&Scene; 2]) -> [Cost; 2] {
+async fn costs(scenes: [&Scene; 2], count: usize) -> [Cost; 2] {
     let mut rounds = [Vec::new(), Vec::new()];
-    for _ in 0..ROUNDS {
+    for _ in 0..count {
         for (scene, rounds) in scenes.iter().zip(&mut rounds) {
             rounds.push(round(scene).await);
         }

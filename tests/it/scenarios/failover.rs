@@ -11,9 +11,9 @@ use wharf_testkit::history::{Event, History};
 use wharf_testkit::wait;
 use wharf_testkit::workload::{Producer, WorkerSpec};
 
-use crate::harness::{QUEUE, SOON, Scene, binary};
+use crate::harness::{OPTIMIZED, QUEUE, SOON, Scene, binary};
 
-pub const RATE: u32 = 1_000;
+pub const RATE: u32 = if OPTIMIZED { 1_000 } else { 300 };
 
 /// Four workers that keep a few packages in hand and some in prefetch.
 pub fn team(scene: &Scene) -> Vec<WorkerSpec> {
@@ -96,16 +96,16 @@ pub async fn freeze_leader(via: Via) -> Duration {
     let client = if via == Via::Leader { scene.cluster.client() } else { scene.cluster.client_of(&[follower]) };
     let producer = Producer { pipelined: via != Via::CallsAtFollower, ..Producer::new(QUEUE, RATE / 2) };
     let production = producer.start(client.unwrap(), scene.recorder.named("load"));
-    production.wait_confirmed(500, SOON).await.unwrap();
+    production.wait_confirmed(u64::from(RATE) / 2, SOON).await.unwrap();
 
     let leader = scene.cluster.leader().await.unwrap();
     let frozen_us = scene.recorder.now_us();
     scene.cluster.freeze(leader).unwrap();
     scene.cluster.successor(leader).await.unwrap();
-    production.wait_confirmed(500, SOON).await.unwrap();
+    production.wait_confirmed(u64::from(RATE) / 2, SOON).await.unwrap();
     scene.wait_history("a worker at the new leader", SOON, |history| (reattached(history) > 0).then_some(())).await;
     scene.cluster.thaw(leader).unwrap();
-    production.wait_confirmed(500, SOON).await.unwrap();
+    production.wait_confirmed(u64::from(RATE) / 2, SOON).await.unwrap();
 
     let produced = production.stop().await;
     scene.wait_ended(QUEUE, SOON).await;

@@ -15,15 +15,13 @@ use wharf_client::{Client, Error, QueueSettings};
 use super::faults::{Done, Faults, OPERATOR, Order, PRODUCER, REORGANIZER, worker_name};
 use super::plan::{Change, Plan};
 use super::stage::{Stage, client_addr, client_addrs, peer_addr};
-use super::world;
-use super::{entropy, stage};
-use crate::checkers;
+use super::{entropy, stage, world};
 use crate::dice::{Dice, mix};
 use crate::history::{Key, Recorder};
 use crate::report::{Left, Report};
-use crate::wait;
 use crate::workload::crowd::{Crowd, QUEUE, queues};
 use crate::workload::{Handling, WorkerSpec, compare, explain, read_all};
+use crate::{checkers, wait};
 
 /// Packages a second of the producer that streams, and of the one that calls.
 const RATES: (u32, u32) = (60, 10);

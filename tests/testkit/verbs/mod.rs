@@ -8,7 +8,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{FromArgMatches, Subcommand};
-use wharf_cli::{self as cli, exit::Exit};
+use wharf_cli::exit::Exit;
+use wharf_cli::{self as cli};
 
 use super::report::{Report, Verdict};
 use super::workload::component::run_if_component;

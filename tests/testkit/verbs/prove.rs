@@ -32,7 +32,7 @@ Examples:
   sudo wharf prove                                about half an hour
   sudo wharf prove --seeds 10000 --chaos 60       a night
   wharf prove --cuts 0 --damages 0 --chaos 0      the simulation alone, without root
-  sudo wharf prove --summary docs/proof.md        and a record that can be committed
+  sudo wharf prove --summary proof.md        and a record that can be committed
 
 Exit codes: 0 all of it passed, 1 something failed, 3 not all of it was done: what was inconclusive does not count.")]
 pub struct Prove {

@@ -8,8 +8,9 @@ use futures::future::join_all;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
+use wharf_base::proto::v1::work_request::Request;
 use wharf_base::proto::v1::worker_service_client::WorkerServiceClient;
-use wharf_base::proto::v1::{Hello, Ping, WorkRequest, work_request::Request};
+use wharf_base::proto::v1::{Hello, Ping, WorkRequest};
 use wharf_client::{CallLease, CallWorker, Client, Completion, Error, Failure};
 
 use super::{reason, verdict};

@@ -7,8 +7,10 @@ use futures::future::join;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
+use wharf_base::proto::v1::work_request::Request;
+use wharf_base::proto::v1::work_response::Response;
 use wharf_base::proto::v1::worker_service_client::WorkerServiceClient;
-use wharf_base::proto::v1::{Held, Hello, Release, WorkRequest, work_request::Request, work_response::Response};
+use wharf_base::proto::v1::{Held, Hello, Release, WorkRequest};
 use wharf_client::Client;
 
 const LEASES: u32 = 4;

@@ -356,8 +356,7 @@ fn listed(fields: &[(String, String)]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use wharf_base::types::Fence;
-    use wharf_base::types::State;
+    use wharf_base::types::{Fence, State};
     use wharf_machine::reject::{Rule, Violation};
 
     use super::*;

@@ -1,8 +1,9 @@
 //! Any node serves any call; leadership moves and nobody loses anything by it.
 
 use tonic::Code;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
-use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus};
 
 use super::*;
 use crate::api::errors::reason;

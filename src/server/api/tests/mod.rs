@@ -42,12 +42,11 @@ use wharf_storage::home::Claim;
 use wharf_storage::wal;
 
 use super::{Api, Mode, server};
-use crate::dispatch;
-use crate::raft;
 use crate::raft::handle::Feed;
 use crate::raft::membership::bootstrap::BootstrapNode;
 use crate::raft::store::snapshots::Blocking;
 use crate::raft::types::Member;
+use crate::{dispatch, raft};
 
 /// Nothing here takes longer unless it is broken.
 const WAIT: Duration = Duration::from_secs(20);

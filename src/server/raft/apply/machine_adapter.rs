@@ -515,7 +515,10 @@ mod tests {
 
     #[test]
     fn the_outlook_tells_who_leads_and_how_much_is_committed_beyond_an_entry() {
-        use wharf_storage::{LogId, disk::SimDisk, memory::MemoryLog, snapshots::Snapshots};
+        use wharf_storage::LogId;
+        use wharf_storage::disk::SimDisk;
+        use wharf_storage::memory::MemoryLog;
+        use wharf_storage::snapshots::Snapshots;
         let files = Snapshots::open(Arc::new(SimDisk::new()), "/snapshots".as_ref()).expect("opened");
         let (state, log) = (state(None).0, Arc::new(MemoryLog::new()));
         let adapter = Adapter::new(Applier::new(state.clone()), Arc::new(Shelf::new(files, 1)), log.clone());
@@ -529,7 +532,9 @@ mod tests {
     /// The same stretch may be other tombstones there.
     #[test]
     fn what_was_written_of_one_machine_does_not_count_for_the_next() {
-        use wharf_storage::{disk::SimDisk, memory::MemoryLog, snapshots};
+        use wharf_storage::disk::SimDisk;
+        use wharf_storage::memory::MemoryLog;
+        use wharf_storage::snapshots;
         let files = snapshots::Snapshots::open(Arc::new(SimDisk::new()), "/snapshots".as_ref()).expect("opened");
         let kept = files.build(snapshots::Meta::default()).and_then(snapshots::Builder::finish).expect("written");
         let (applier, shelf) = (Applier::new(state(None).0), Arc::new(Shelf::new(files, 1)));

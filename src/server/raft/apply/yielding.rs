@@ -2,7 +2,7 @@
 //!
 //! Apply cannot be interrupted, and shares its thread with the sockets. So before a large entry the other tasks have their turn. A
 //! follower under a flood lets other threads go first too: everybody waits for its log and for the leader, and nobody for what it
-//! applies. `docs/adr/0025` has the reasons.
+//! applies. `docs/adr/performance.md#yielding-the-cpu` has the reasons.
 //!
 //! Invariants: nothing is waited for that is not ready to run. A follower that is `MAX_ENTRIES_BEHIND_TO_YIELD` behind yields to
 //! no thread, so yielding leaves it no further behind than that.

@@ -20,8 +20,7 @@ use tokio::time::sleep;
 use wharf_base::types::{NodeId, limits};
 use wharf_machine::command::{Command, LeaderStarted, Op};
 
-use crate::raft::apply::machine_adapter::Raft;
-use crate::raft::apply::machine_adapter::State;
+use crate::raft::apply::machine_adapter::{Raft, State};
 use crate::raft::clock::Stamper;
 use crate::raft::fatal::Fatal;
 use crate::raft::interface::{Leader, ProposeError, Responder, Standing};

@@ -27,8 +27,7 @@ use wharf_machine::command::{Command, Op, RaiseVersion};
 
 use super::bootstrap;
 use super::rules::{Add, Error, Newcomer, Remove, Seen, View};
-use crate::raft::apply::machine_adapter::Raft;
-use crate::raft::apply::machine_adapter::State;
+use crate::raft::apply::machine_adapter::{Raft, State};
 use crate::raft::interface::{Lane, Responder, Standing};
 use crate::raft::proposals::proposer::Proposer;
 use crate::raft::transport::network::{Channels, Purpose};

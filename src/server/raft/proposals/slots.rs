@@ -2,7 +2,7 @@
 //!
 //! A small entry costs the nodes far more than what is in it. One that closely follows a fuller one takes that time from it, and is
 //! answered hardly sooner than if its commands had gone with the next. But where a round takes long, nobody should wait for all
-//! of it. `docs/adr/0018` has the reasons.
+//! of it. `docs/adr/performance.md#batching` has the reasons.
 //!
 //! Invariants: with nothing in flight, nothing waits. No more than `MAX_PROPOSALS_IN_FLIGHT` are in flight.
 

@@ -2,7 +2,8 @@
 //!
 //! Invariants: counters only grow (gauges aside) and never order anything.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::rejections;

@@ -20,8 +20,7 @@ use prost::Message;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use wharf_base::proto::internal;
-use wharf_base::types::NodeId;
-use wharf_base::types::limits;
+use wharf_base::types::{NodeId, limits};
 use wharf_storage::memory::MemoryLog;
 use wharf_storage::{Entry, Kind, Log, LogId, Vote, log};
 

@@ -2,7 +2,7 @@
 //!
 //! An append costs a follower a write, a sync and four wake-ups, whatever is in it. While entries follow each other
 //! closely and are committed before a follower has answered them, that one is *spare*: its appends are joined for some
-//! milliseconds. `docs/adr/0019` has the reasons.
+//! milliseconds. `docs/adr/performance.md#lazy-replication` has the reasons.
 //!
 //! Invariants: all that Raft sends is sent, in its order; to Raft this is a slower link. No more followers are spare than a
 //! quorum can do without, and none at which a client waits. Nothing is held beyond the [`Bounds`] of the load at the

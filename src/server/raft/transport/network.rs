@@ -26,9 +26,8 @@ use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use wharf_base::proto::incoming::Incoming;
-use wharf_base::proto::internal as pb;
 use wharf_base::proto::internal::peer_client::PeerClient;
-use wharf_base::proto::outgoing;
+use wharf_base::proto::{internal as pb, outgoing};
 use wharf_base::types::{NodeId, limits};
 
 use super::commit_notices;

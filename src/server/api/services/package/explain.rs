@@ -1,6 +1,7 @@
 //! Why a package is not being worked on, in plain words, and what would change it.
 
-use wharf_base::proto::v1::{self, reason::Code};
+use wharf_base::proto::v1::reason::Code;
+use wharf_base::proto::v1::{self};
 use wharf_base::types::State;
 use wharf_machine::explain::Why;
 

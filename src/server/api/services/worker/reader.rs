@@ -10,8 +10,7 @@ use wharf_base::types::limits;
 use wharf_machine::Reject;
 use wharf_machine::command::{Command, Complete, DrainSession, Extend, Fail, Heard, Op, Release, SetCredit};
 
-use super::settle;
-use super::{HEARD, Live, Owed, PLACES, bad};
+use super::{HEARD, Live, Owed, PLACES, bad, settle};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 use crate::api::request::coalesce::{FEW, Joinable, Share};
