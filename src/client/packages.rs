@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use prost::Message;
 use tokio::time::{Instant, sleep};
-use tonic::Code;
 use tonic::transport::Channel;
 use wharf_base::proto::v1::package_service_client::PackageServiceClient;
 use wharf_base::proto::v1::{

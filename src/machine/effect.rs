@@ -59,6 +59,7 @@ pub struct Delivery {
 
 impl Delivery {
     /// About what it takes in a message.
+    #[inline]
     pub fn weight(&self) -> usize {
         const FIELDS: usize = 128;
         let body = &self.body;

@@ -215,37 +215,45 @@ impl PackageBody {
         Self(ThinArc::from_header_and_slice(BodyHead { profile, id, create, priority, bytes }, payload))
     }
 
+    #[inline]
     fn head(&self) -> &BodyHead {
         &self.0.header.header
     }
 
     /// Asks for the memory of all but its payload, which is wanted soon.
+    #[inline]
     pub fn fetch(&self) {
         // With the count of references before it, and the payload's length behind.
         fetch_bytes(self.0.heap_ptr().cast(), size_of::<(usize, BodyHead, usize)>());
     }
 
     /// The same of its payload's beginning: what follows, the processor asks for by itself.
+    #[inline]
     pub fn fetch_payload(&self) {
         fetch_bytes(self.payload().as_ptr(), self.payload().len().min(512));
     }
 
+    #[inline]
     pub fn profile(&self) -> &Arc<Profile> {
         &self.head().profile
     }
 
+    #[inline]
     pub fn queue(&self) -> &QueueName {
         &self.profile().queue
     }
 
+    #[inline]
     pub fn id(&self) -> &PackageId {
         &self.head().id
     }
 
+    #[inline]
     pub fn kind(&self) -> &Arc<str> {
         &self.profile().kind
     }
 
+    #[inline]
     pub fn payload(&self) -> &[u8] {
         &self.0.slice
     }
@@ -255,6 +263,7 @@ impl PackageBody {
         self.payload().len() + self.head().bytes as usize
     }
 
+    #[inline]
     pub fn create(&self) -> Wall {
         self.head().create
     }

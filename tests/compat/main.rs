@@ -10,7 +10,7 @@ mod proto;
 #[path = "0.1.0"]
 mod released_rust {
     #[path = "examples/coordinator/main.rs"]
-    mod coordinator;
+    mod coordinator_example;
     mod paths;
     #[path = "examples/request_and_wait.rs"]
     mod request_and_wait;

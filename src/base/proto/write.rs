@@ -17,6 +17,7 @@ pub struct Written {
 }
 
 impl Written {
+    #[inline]
     pub fn with_capacity(bytes: usize) -> Self {
         Self { copied: Vec::with_capacity(bytes), shared: Vec::new() }
     }
@@ -27,11 +28,13 @@ impl Written {
     }
 
     /// Where the next fields go.
+    #[inline]
     pub fn fields(&mut self) -> &mut Vec<u8> {
         &mut self.copied
     }
 
     /// Adds a payload; left out if it is empty.
+    #[inline]
     pub fn payload(&mut self, tag: u32, payload: &Bytes) {
         if payload.len() <= COPIED_BYTES {
             return bytes(tag, payload, &mut self.copied);
@@ -54,6 +57,7 @@ impl Written {
         self.shared.extend(message.shared.iter().map(|(place, bytes)| (before + place, bytes.clone())));
     }
 
+    #[inline]
     pub fn size_bytes(&self) -> usize {
         self.copied.len() + self.shared.iter().map(|(_, bytes)| bytes.len()).sum::<usize>()
     }
@@ -115,16 +119,19 @@ pub fn bytes(tag: u32, value: &[u8], to: &mut Vec<u8>) {
 }
 
 /// What [`bytes`] takes.
+#[inline]
 pub fn bytes_len(value: &[u8]) -> usize {
     if value.is_empty() { 0 } else { message_len(value.len()) }
 }
 
 /// What a message of this length takes in another, with its [`head`].
+#[inline]
 pub fn message_len(len: usize) -> usize {
     1 + encoded_len_varint(len as u64) + len
 }
 
 /// How much of that [`Written::payload`] copies at once.
+#[inline]
 pub fn payload_room(payload: &[u8]) -> usize {
     if payload.len() <= COPIED_BYTES { bytes_len(payload) } else { bytes_len(payload) - payload.len() }
 }
@@ -138,6 +145,7 @@ pub fn number(tag: u32, value: u64, to: &mut Vec<u8>) {
 }
 
 /// What [`number`] takes.
+#[inline]
 pub fn number_len(value: u64) -> usize {
     if value == 0 { 0 } else { 1 + encoded_len_varint(value) }
 }

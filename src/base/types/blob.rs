@@ -13,11 +13,13 @@ pub struct Blob(Option<Arc<[u8]>>);
 
 impl Blob {
     /// A copy: a slice of a message would keep the whole message in memory.
+    #[inline]
     pub fn copied(bytes: &[u8]) -> Self {
         Self((!bytes.is_empty()).then(|| Arc::from(bytes)))
     }
 
     /// The same bytes, for a message.
+    #[inline]
     pub fn to_bytes(&self) -> Bytes {
         match &self.0 {
             Some(bytes) => Bytes::from_owner(bytes.clone()),
@@ -29,6 +31,7 @@ impl Blob {
 impl Deref for Blob {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         self.0.as_deref().unwrap_or_default()
     }

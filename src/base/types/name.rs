@@ -76,6 +76,7 @@ impl QueueName {
     }
 
     /// The canonical text.
+    #[inline]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -101,6 +102,7 @@ static IN_NAMES: [bool; 256] = {
 
 /// Names compare as their texts do.
 impl Borrow<str> for QueueName {
+    #[inline]
     fn borrow(&self) -> &str {
         &self.0
     }

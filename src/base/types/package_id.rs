@@ -35,12 +35,14 @@ impl PackageId {
     }
 
     /// Of what [`Self::uuid_of`] gave.
+    #[inline]
     pub fn uuid(bytes: [u8; 16]) -> Self {
         let uuid = u128::from_be_bytes(bytes);
         Self(Form::Words(UUID, (uuid >> 64) as u64, uuid as u64))
     }
 
     /// Of a text that is no canonical UUID.
+    #[inline]
     fn other(text: &str) -> Self {
         let mut words = [[0; 8]; 3];
         let Some(place) = words.as_flattened_mut()[1..].get_mut(..text.len()) else {
@@ -52,6 +54,7 @@ impl PackageId {
         Self(Form::Words(NonZero::<u64>::MIN.saturating_add(first), second, third))
     }
 
+    #[inline]
     pub fn text(&self) -> Text<'_> {
         let mut bytes = [0; Hyphenated::LENGTH];
         match self.0 {
@@ -77,6 +80,7 @@ impl PackageId {
     }
 
     /// Bytes of its text.
+    #[inline]
     pub fn len(&self) -> usize {
         match &self.0 {
             Form::Words(UUID, ..) => Hyphenated::LENGTH,
@@ -86,16 +90,19 @@ impl PackageId {
     }
 
     /// It has no memory but its own.
+    #[inline]
     pub fn is_in_place(&self) -> bool {
         !matches!(self.0, Form::Long(_))
     }
 
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
 impl From<&str> for PackageId {
+    #[inline]
     fn from(text: &str) -> Self {
         match canonical_uuid(text.as_bytes()) {
             Some((high, low)) => Self(Form::Words(UUID, high, low)),
@@ -105,6 +112,7 @@ impl From<&str> for PackageId {
 }
 
 /// Only the text that the UUID itself would give: with hyphens, and in lower case.
+#[inline]
 fn canonical_uuid(text: &[u8]) -> Option<(u64, u64)> {
     let text: &[u8; Hyphenated::LENGTH] = text.try_into().ok()?;
     let four = |at: usize| u64::from(u32::from_be_bytes([text[at], text[at + 1], text[at + 2], text[at + 3]]));
@@ -118,6 +126,7 @@ fn canonical_uuid(text: &[u8]) -> Option<(u64, u64)> {
 }
 
 /// The number that eight digits make, all read at once; and 0, or else they are no digits of lower case.
+#[inline]
 fn hexadecimal(digits: u64) -> (u64, u64) {
     const EACH: u64 = 0x0101_0101_0101_0101;
     // Letters have this bit. The first, 0x61, ends in 1 and means 10.
@@ -141,6 +150,7 @@ pub enum Text<'a> {
 impl Deref for Text<'_> {
     type Target = str;
 
+    #[inline]
     fn deref(&self) -> &str {
         match self {
             Self::Made { .. } => std::str::from_utf8(self.as_ref()).expect("it was made of a text"),
@@ -151,6 +161,7 @@ impl Deref for Text<'_> {
 
 /// Without a look at whether it is UTF-8, which it is.
 impl AsRef<[u8]> for Text<'_> {
+    #[inline]
     fn as_ref(&self) -> &[u8] {
         match self {
             Self::Made { bytes, len } => &bytes[..*len],
@@ -161,12 +172,14 @@ impl AsRef<[u8]> for Text<'_> {
 
 /// As their texts do.
 impl Ord for PackageId {
+    #[inline]
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         self.text().cmp(&*other.text())
     }
 }
 
 impl PartialOrd for PackageId {
+    #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }

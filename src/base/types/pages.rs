@@ -55,6 +55,7 @@ impl Pages {
         Self { begin: map.as_ptr().align_offset(HUGE_PAGE_BYTES), map, len: 0 }
     }
 
+    #[inline]
     fn room(&self) -> usize {
         self.map.len() - self.begin
     }
@@ -65,6 +66,7 @@ impl Pages {
     }
 
     /// So many more, of any content.
+    #[inline]
     fn grow(&mut self, bytes: usize) -> &mut [u8] {
         let (from, to) = (self.len, self.len + bytes);
         if to > self.room() {
@@ -74,6 +76,7 @@ impl Pages {
         &mut self[from..]
     }
 
+    #[inline]
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
         self.grow(bytes.len()).copy_from_slice(bytes);
     }
@@ -103,12 +106,14 @@ fn map(bytes: usize) -> MmapMut {
 impl Deref for Pages {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         &self.map[self.begin..self.begin + self.len]
     }
 }
 
 impl DerefMut for Pages {
+    #[inline]
     fn deref_mut(&mut self) -> &mut [u8] {
         &mut self.map[self.begin..self.begin + self.len]
     }

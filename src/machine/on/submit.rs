@@ -179,7 +179,7 @@ impl Machine {
         if number.is_none() && !planned.queues.contains_key(name) {
             planned.new_queues += 1;
         }
-        let known = number.is_some_and(|number| self.index.line(*number).kinds.get(new.kind).is_some());
+        let known = number.is_some_and(|number| self.index.line(*number).kinds.contains_key(new.kind));
         let queue = planned.queues.entry(name.clone()).or_default();
         queue.ids.insert(&new.named, new.content_hash);
         queue.bytes += cost(new);
@@ -343,7 +343,7 @@ impl Machine {
             count = line.counted();
             bytes = line.bytes;
             kinds = line.kinds.len();
-            known = line.kinds.get(new.kind).is_some();
+            known = line.kinds.contains_key(new.kind);
         }
         if let Some(planned) = planned.queues.get(name) {
             count += planned.ids.len() as u64;

@@ -69,7 +69,7 @@ pub fn stored(alert: v1::Alert, at: At, problems: &mut Problems) -> Alert {
         Of::SubmitRefused(when) => To::SubmitRefused(stored::SubmitRefused { queue: when.queue }),
         Of::NodeAlarm(when) => To::NodeAlarm(stored::NodeAlarm { names: when.names }),
     });
-    Alert { name, when, queue, webhook: webhook }
+    Alert { name, when, queue, webhook }
 }
 
 impl Rpc for v1::CreateAlertRequest {
