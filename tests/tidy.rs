@@ -102,6 +102,7 @@ const PACES: &[(&str, &[&str])] = &[
             "FAILOVER_ASK_MS",
             "FAILOVER_TRY_MS",
             "FAILOVER_VOTE_MS",
+            "PROBE_MS",
         ],
     ),
     (
