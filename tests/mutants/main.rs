@@ -13,6 +13,12 @@ use wharf_testkit::mutants::{Layer, survivors_of};
 /// The binary and package directory of each test target, built with planted faults.
 static TESTS: LazyLock<BTreeMap<String, (PathBuf, PathBuf)>> = LazyLock::new(|| {
     let mut cargo = Command::new(env!("CARGO"));
+    // Build scripts watch the variables that Cargo set for this test, and would make everything rebuild.
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+            cargo.env_remove(name);
+        }
+    }
     cargo.args(["test", "--no-run", "--message-format=json-render-diagnostics", "--features=wharf-testkit/faults"]);
     // None of these targets needs the `wharf` binary, which must not be built with the faults.
     cargo.args(["--workspace", "--lib", "--test=machine"]).args((!cfg!(debug_assertions)).then_some("--release"));
