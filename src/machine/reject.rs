@@ -1,5 +1,5 @@
 //! Every refusal of the machine, named for what is wrong. Data, not failures: a refusal counts
-//! as applied. `api::status` is the one place that maps them to gRPC codes, reasons and details.
+//! as applied. `api::errors` is the one place that maps them to gRPC codes, reasons and details.
 
 use wharf_base::types::{Fence, Revision, State};
 

@@ -4,7 +4,6 @@
 //! what came from outside was checked when it was made.
 
 pub mod blob;
-#[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod fetch;
 pub mod ids;

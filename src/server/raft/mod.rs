@@ -5,7 +5,7 @@
 //! `clock` (cluster time), `maintenance` (snapshots, log purging, alarms), `status` and `peer_server`.
 //!
 //! Invariants: nothing is confirmed that a quorum has not on disk; "not applied" is said only when
-//! it is certain; every peer call names who is meant, by incarnation. Only `raft` and `storage` name
+//! it is certain; every peer call names who is meant, by incarnation. Only `raft` names
 //! openraft's types; nobody outside holds more than a [`Handle`].
 //!
 //! Absent on purpose: listeners (the composition root mounts the Peer service), what commands mean,

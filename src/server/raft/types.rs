@@ -1,4 +1,4 @@
-//! The openraft type configuration. Only `raft` and `storage` name openraft types.
+//! The openraft type configuration. Only `raft` names openraft types.
 
 use std::fmt;
 use std::sync::Arc;
