@@ -247,6 +247,112 @@ async fn node_worker_survives_leaders() {
     judge(&scene, &(told + &told_by_leaver)).await;
 }
 
+/// A worker whose handler ends in the way that the package id names.
+const PYTHON_FAILURES: &str = r#"
+import asyncio, sys
+from wharf_worker import Worker
+
+class Odd(Exception):
+    def __repr__(self):
+        return self.args[0]
+
+async def handle(delivery):
+    match delivery.package.id:
+        case "huge": raise ValueError("head" + "\u20ac" * (6 << 20) + "tail")
+        case "surrogate": raise Odd("half \ud83d")
+        case "empty": raise Odd("")
+        case "unprintable": raise Odd()
+        case "exit": sys.exit(3)
+        case "cancelled": raise asyncio.CancelledError()
+        case "nothing": return None
+        case "wrong-type": return "text"
+        case "too-large": return bytes(17 << 20)
+    return b"ok"
+
+asyncio.run(Worker(sys.argv[2].split(","), sys.argv[4], handle).run())
+"#;
+
+/// The same in Node. Its first argument is the path of `worker.js`.
+const NODE_FAILURES: &str = r#"
+const [, file, , addrs, , queue] = process.argv;
+const { Worker } = await import(file);
+await new Worker(addrs.split(","), queue, async ({ package: { id } }) => {
+  switch (id) {
+    case "huge": throw new Error("head" + "\u20ac".repeat(6 << 20) + "tail");
+    case "surrogate": throw new Error("half \ud83d");
+    case "empty": throw new RangeError();
+    case "unprintable": throw Object.assign(new Error("odd"), { toString: null });
+    case "null": throw null;
+    case "symbol": throw Symbol("odd");
+    case "object": throw Object.assign(Object.create(null), { status: 503 });
+    case "nothing": return undefined;
+    case "wrong-type": return ["text"];
+    case "too-large": return Buffer.alloc(17 << 20);
+  }
+  return "ok";
+}).run();
+"#;
+
+/// Each package in `failures` must fail with a message that contains the given text, and the worker must go on.
+async fn check_failures(command: Command, failures: &[(&str, &str)]) {
+    let scene = Scene::new().await;
+    scene.queue(QUEUE, QueueSettings { max_attempts: Some(1), ..Default::default() }).await;
+    for id in failures.iter().map(|failure| failure.0).chain(["huge", "good"]) {
+        scene.client.submit(NewPackage::new(QUEUE, id.to_owned()).with_id(id.to_owned())).await.unwrap();
+    }
+    let worker = Program::start(&scene, "worker", command, &[]);
+    scene.wait_ended(QUEUE, 4 * SOON).await;
+    worker.end(SOON).await;
+
+    assert_eq!(scene.client.get_package(QUEUE, "good").await.unwrap().state(), State::Completed);
+    for &(id, text) in failures.iter().chain(&[("huge", "head€"), ("huge", "€ ... €"), ("huge", "€tail")]) {
+        let package = scene.client.get_package(QUEUE, id).await.unwrap();
+        let message = package.last_failure.expect("it failed").message;
+        assert!(message.contains(text), "{id}: `{text}` is missing: {message}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn python_handler_failures_fail_one_package() {
+    if !has_python().await {
+        return;
+    }
+    let mut command = Command::new(examples().join("python/run"));
+    command.args(["-c", PYTHON_FAILURES]);
+    let failures = [
+        ("surrogate", "half \\ud83d"),
+        ("empty", "Odd"),
+        ("unprintable", "Odd"),
+        ("exit", "SystemExit(3)"),
+        ("cancelled", "CancelledError"),
+        ("nothing", "must return bytes, not NoneType"),
+        ("wrong-type", "must return bytes, not str"),
+        ("too-large", "the result is too large"),
+    ];
+    check_failures(command, &failures).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_handler_failures_fail_one_package() {
+    if !has_node().await {
+        return;
+    }
+    let mut command = Command::new(examples().join("node/run"));
+    command.args(["--input-type=module", "-e", NODE_FAILURES]).arg(examples().join("node/worker.js"));
+    let failures = [
+        ("surrogate", "half \u{fffd}"),
+        ("empty", "RangeError"),
+        ("unprintable", "Error: odd"),
+        ("null", "null"),
+        ("symbol", "Symbol(odd)"),
+        ("object", "status: 503"),
+        ("nothing", "must return bytes or text, not undefined"),
+        ("wrong-type", "must return bytes or text"),
+        ("too-large", "the result is too large"),
+    ];
+    check_failures(command, &failures).await;
+}
+
 /// Runs a whole example, which starts and kills a cluster of its own and judges itself.
 async fn run_example(name: &str) -> Option<String> {
     if !has_python().await {

@@ -3,6 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
+import { inspect } from "node:util";
 import grpc from "@grpc/grpc-js";
 import { loadSync } from "@grpc/proto-loader";
 
@@ -13,12 +14,28 @@ const { INVALID_ARGUMENT, NOT_FOUND, PERMISSION_DENIED, UNAUTHENTICATED } = grpc
 const FOR_GOOD = [INVALID_ARGUMENT, NOT_FOUND, PERMISSION_DENIED, UNAUTHENTICATED];
 const NOT_NOW = [grpc.status.UNAVAILABLE, grpc.status.DEADLINE_EXCEEDED, grpc.status.RESOURCE_EXHAUSTED];
 const OPTIONS = { "grpc.max_receive_message_length": 16 << 20 }; // a payload may have 8 MiB, gRPC takes 4 by itself
+const MAX_MESSAGE_BYTES = 4_096; // the server truncates longer error messages
 
 const protos = fileURLToPath(new URL("../../proto", import.meta.url));
 const loaded = loadSync("wharf/v1/worker.proto", {
   includeDirs: [protos], longs: String, enums: String, defaults: true, oneofs: true,
 });
 const { WorkerService } = grpc.loadPackageDefinition(loaded).wharf.v1;
+
+/** Describes any thrown value in valid UTF-8. A long message keeps its head and tail. */
+function errorMessage(error) {
+  let text = "the handler threw a value that cannot be printed";
+  try {
+    text = inspect(error, { maxStringLength: null }); // String() would give "[object Object]" for a plain object
+    if (error instanceof Error || typeof error === "string") text = String(error) || text;
+  } catch {} // toString() or a getter threw: keep the previous text
+  const bytes = Buffer.from(text); // replaces lone surrogates
+  if (bytes.length <= MAX_MESSAGE_BYTES) return bytes.toString();
+  const half = MAX_MESSAGE_BYTES / 2 - 3;
+  const head = bytes.subarray(0, half).toString().replace(/\uFFFD$/, ""); // drop a character that was split
+  const tail = bytes.subarray(-half).toString().replace(/^\uFFFD+/, "");
+  return `${head} ... ${tail}`;
+}
 
 /**
  * Holds up to `maxInFlight` packages and works on `concurrency` of them. What the handler's promise brings is the
@@ -190,11 +207,15 @@ export class Worker {
 
   async #work(lease) {
     try {
-      const result = Buffer.from((await this.#handler(lease.delivery, lease.gone.signal)) ?? "");
+      const value = await this.#handler(lease.delivery, lease.gone.signal);
+      if (typeof value !== "string" && !(value instanceof Uint8Array || value instanceof ArrayBuffer)) {
+        throw new TypeError(`the handler must return bytes or text, not ${inspect(value)}`);
+      }
+      const result = Buffer.from(value);
       if (result.length > 8 << 20) throw new Error("the result is too large"); // no queue can take more
       return { done: { completions: [{ ...lease.name, result }] } };
     } catch (error) {
-      return { fail: { failed: [{ ...lease.name, message: String(error) }] } };
+      return { fail: { failed: [{ ...lease.name, message: errorMessage(error) }] } };
     }
   }
 

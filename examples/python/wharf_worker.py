@@ -41,10 +41,9 @@ class Worker:
 
     def __init__(self, addrs: Iterable[str], queue: str, handler: Callable[[pb.Delivery], Awaitable[bytes]],
                  name: str = "python", concurrency: int = 1, max_in_flight: int = 64) -> None:
-        self._addrs, self._handler = itertools.cycle(addrs), handler
+        self._addrs, self._handler, self._hands = itertools.cycle(addrs), handler, asyncio.Semaphore(concurrency)
         self._hello = {"worker": name, "session": str(uuid.uuid4()), "queues": [queue],
                        "concurrency": concurrency, "max_in_flight": max_in_flight}
-        self._hands = asyncio.Semaphore(concurrency)
         self._leases: dict[int, Lease] = {}  # by fence
         self._outbox: asyncio.Queue[pb.WorkRequest] | None = None  # of the stream, once we are welcome
         self._received_fence, self._leaving = 0, False
@@ -96,8 +95,7 @@ class Worker:
                     raise ConnectionResetError(response.goaway.reason)
 
     async def _requests(self, outbox: asyncio.Queue[pb.WorkRequest]) -> AsyncIterator[pb.WorkRequest]:
-        held = [pb.Held(**lease.name) for lease in self._leases.values()]
-        request = pb.WorkRequest(hello=pb.Hello(**self._hello, held=held))
+        request = pb.WorkRequest(hello=pb.Hello(**self._hello, held=[lease.name for lease in self._leases.values()]))
         while True:
             request.received_fence = self._received_fence
             yield request
@@ -123,9 +121,8 @@ class Worker:
                 self._answered(verdict.fence, verdict.outcome)
             elif verdict.kind == pb.Verdict.GONE:
                 self._lose(verdict.fence)
-        for lease in self._leases.values():
-            if lease.request:
-                self._say(lease.request)
+        for request in [lease.request for lease in self._leases.values() if lease.request]:
+            self._say(request)
         if self._leaving:
             self.drain()
 
@@ -152,30 +149,36 @@ class Worker:
 
     def _give_back(self, count: int) -> None:
         """Releases the youngest of the packages that were not started."""
-        waiting = [lease for _, lease in sorted(self._leases.items()) if not lease.started]
-        for lease in waiting[-count:]:
+        for lease in [lease for _, lease in sorted(self._leases.items()) if not lease.started][-count:]:
             lease.started = True
             lease.task.cancel()
-            release = pb.Release(held=[pb.Held(**lease.name)])
-            lease.task = asyncio.create_task(self.settle(lease, release=release))
+            lease.task = asyncio.create_task(self.settle(lease, release=pb.Release(held=[pb.Held(**lease.name)])))
 
     async def _carry(self, lease: Lease) -> None:
         """Waits for its turn, works while it extends the lease, and settles."""
         async with self._hands:
             lease.started = True
             third = lease.delivery.lease.ToTimedelta().total_seconds() / 3
-            work = asyncio.ensure_future(self._handler(lease.delivery))
+            work = asyncio.ensure_future(self._work(lease, settlement := {}))
             try:
                 while not (await asyncio.wait([work], timeout=third))[0]:
                     await self._ask(lease, extend=pb.Extend(extensions=[pb.Extension(**lease.name)]))
-                if len(work.result()) > 8 << 20:  # the most that any queue can take
-                    raise ValueError("the result is too large")
-                settlement = {"done": pb.Done(completions=[pb.Completion(**lease.name, result=work.result())])}
-            except Exception as error:
-                settlement = {"fail": pb.Fail(failed=[pb.Failed(**lease.name, message=repr(error))])}
             finally:
                 work.cancel()
         await self.settle(lease, **settlement)
+
+    async def _work(self, lease: Lease, settlement: dict) -> None:
+        """Runs the handler and fills in `settlement`, which stays valid even if this task is cancelled or raises."""
+        try:
+            if not isinstance(result := await self._handler(lease.delivery), bytes) or len(result) > 8 << 20:
+                raise ValueError("the result is too large: over 8 MiB" if isinstance(result, bytes)
+                                 else f"the handler must return bytes, not {type(result).__name__}")
+            settlement["done"] = pb.Done(completions=[pb.Completion(**lease.name, result=result)])
+        except BaseException as error:  # includes SystemExit, which would stop the event loop, and CancelledError
+            # Record the type first, because repr() can raise. The server stores 4,096 bytes: keep the head and tail.
+            failed = settlement.setdefault("fail", pb.Fail()).failed.add(**lease.name, message=type(error).__name__)
+            text = (repr(error) or type(error).__name__).encode(errors="backslashreplace")
+            failed.message = (text[:2045] + b" ... " + text[-2045:] if text[4096:] else text).decode(errors="ignore")
 
     async def settle(self, lease: Lease, **settlement) -> Status:
         """Ends a lease. The answer says whether that counted; override this to hear it."""
