@@ -32,17 +32,26 @@ fn at<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> io::E
     move |error| io::Error::new(error.kind(), format!("cannot {what} {}: {error}", path.display()))
 }
 
-/// Refuses what others may read or write.
-fn check_private(path: &Path, metadata: &fs::Metadata) -> io::Result<()> {
+/// The permission bits of the group and of other users.
+const SHARED: u32 = 0o077;
+
+/// Warns about a directory that other users can access. It may be a mount point or hold other data, so its mode stays.
+fn warn_if_shared(dir: &Path, metadata: &fs::Metadata) {
     let mode = metadata.permissions().mode() & 0o777;
-    if mode & 0o077 == 0 {
-        return Ok(());
+    if mode & SHARED != 0 {
+        tracing::warn!(?dir, "other users can access this directory (mode {mode:03o}); restrict it with chmod 700");
     }
-    let (path, wanted) = (path.display(), if metadata.is_dir() { "700" } else { "600" });
-    Err(io::Error::new(
-        io::ErrorKind::PermissionDenied,
-        format!("{path} has mode {mode:03o}, open to other users: chmod {wanted} {path}"),
-    ))
+}
+
+/// Removes the access that Kubernetes (`fsGroup`) adds to every file at each mount.
+fn make_private(path: &Path, file: &fs::File) -> io::Result<()> {
+    let mode = file.metadata().map_err(at("stat", path))?.permissions().mode() & 0o777;
+    if mode & SHARED != 0
+        && let Err(error) = file.set_permissions(fs::Permissions::from_mode(mode & !SHARED))
+    {
+        tracing::warn!(?path, %error, "other users can access this file (mode {mode:03o}), and chmod failed");
+    }
+    Ok(())
 }
 
 impl RealFile {
@@ -54,7 +63,7 @@ impl RealFile {
 
     fn open_raw(path: &Path, options: &OpenOptions) -> io::Result<Self> {
         let file = options.open(path).map_err(at("open", path))?;
-        check_private(path, &file.metadata().map_err(at("stat", path))?)?;
+        make_private(path, &file)?;
         Ok(Self { file, direct: None, path: path.to_path_buf() })
     }
 
@@ -122,7 +131,10 @@ fn options() -> OpenOptions {
 impl Disk for RealDisk {
     fn create_dir(&self, path: &Path) -> io::Result<()> {
         match fs::metadata(path) {
-            Ok(metadata) if metadata.is_dir() => return check_private(path, &metadata),
+            Ok(metadata) if metadata.is_dir() => {
+                warn_if_shared(path, &metadata);
+                return Ok(());
+            }
             Ok(_) => return Err(io::Error::other(format!("{} is no directory", path.display()))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(at("stat", path)(error)),
@@ -226,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directories_and_files_are_private_and_wider_ones_are_refused() {
+    fn files_are_kept_private_and_a_shared_directory_is_accepted() {
         let home = tempfile::tempdir().expect("a temporary directory");
         let dir = home.path().join("data");
         RealDisk.create_dir(&dir).expect("created");
@@ -236,11 +248,11 @@ mod tests {
         assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
 
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).expect("changed");
-        let refused = RealDisk.open(&path).err().expect("refused");
-        assert!(refused.to_string().contains("chmod 600"), "{refused}");
-        fs::set_permissions(&dir, fs::Permissions::from_mode(0o750)).expect("changed");
-        let refused = RealDisk.create_dir(&dir).expect_err("refused");
-        assert!(refused.to_string().contains("chmod 700"), "{refused}");
+        RealDisk.open(&path).expect("opened");
+        assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).expect("changed");
+        RealDisk.create_dir(&dir).expect("accepted");
+        assert_eq!(fs::metadata(&dir).expect("there").permissions().mode() & 0o777, 0o755);
     }
 
     #[test]
