@@ -8,6 +8,8 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::process::Command;
 use wharf::cli::local::Process;
+use wharf::client::Client;
+use wharf_testkit::wait;
 
 const DATA: &[u8] = include_bytes!("0.1.0/data.tar.zst");
 const READS: &str = include_str!("0.1.0/reads.jsonl");
@@ -62,6 +64,10 @@ async fn assert_reads_match(dir: &Path) {
         let actual = serde_json::from_str(&run(dir, &format!("{args} -o json")).await).expect("it prints JSON");
         assert_contains(&actual, &read["output"], args);
     }
+    // `check` calls the address in the membership, which the leader replaces with ADDR in the background.
+    let client = Client::builder(ADDR).follow_leader(false).build().unwrap();
+    let moved = || async { (client.status().await.ok()?.members[0].client_addr == ADDR).then_some(()) };
+    wait::until("the node's new address", Duration::from_secs(60), moved).await.unwrap();
     run(dir, "check").await;
 }
 
@@ -71,8 +77,6 @@ async fn snapshot_log_tail_and_history_open_whole() {
     let dir = dir.path();
     let mut archive = tar::Archive::new(zstd::Decoder::new(DATA).unwrap());
     archive.unpack(dir.join("data")).unwrap();
-    // Unpacking leaves the mode of the top directory alone.
-    std::fs::set_permissions(dir.join("data"), std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
 
     let mut node = serve(dir);
     assert_reads_match(dir).await;
