@@ -100,6 +100,8 @@ pub const MAX_NODE_ALARMS: usize = 64;
 pub const WEBHOOK_LEASE_MS: u64 = 30_000;
 pub const WEBHOOK_ATTEMPTS: u32 = 300;
 pub const WEBHOOKS_WAITING: u64 = 10_000;
+/// The longest delay that a webhook's `Retry-After` header can request. Fixed.
+pub const WEBHOOK_RETRY_AFTER_MS: u64 = 3_600_000;
 pub const WEBHOOKS_KEPT: u64 = 1_000;
 /// Packages in one submit call.
 pub const MAX_PACKAGES_A_SUBMIT: usize = 1000;

@@ -182,7 +182,12 @@ impl Notifier {
             }
             Err(failure) => {
                 self.counts.0.failed.fetch_add(1, Ordering::Relaxed);
-                let failed = Failed { queue, id, fence, message: failure.to_string(), ..Failed::default() };
+                let retry_delay_ms = match failure {
+                    post::Failure::Refused { retry_after_ms, .. } => *retry_after_ms,
+                    _ => None,
+                };
+                let failed =
+                    Failed { queue, id, fence, message: failure.to_string(), retry_delay_ms, ..Failed::default() };
                 Op::Fail(Fail { speaker: speaker(), failed: vec![failed] })
             }
         };

@@ -4,13 +4,14 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::response::Parts;
 use http::{Request, header};
 use http_body_util::Full;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 use wharf_base::env::Env;
-use wharf_base::types::{Webhook, limits};
+use wharf_base::types::{Wall, Webhook, limits};
 
 use super::tls::{self, Trust};
 
@@ -37,7 +38,7 @@ pub enum Failure {
     #[error("{addr} did not answer within {ms} ms")]
     Late { addr: String, ms: u64 },
     #[error("{addr} answered HTTP {code}{}", redirect(*code))]
-    Refused { addr: String, code: u16 },
+    Refused { addr: String, code: u16, retry_after_ms: Option<u64> },
     #[error("what is to be sent is no HTTP: {0}")]
     Malformed(#[from] http::Error),
 }
@@ -48,16 +49,31 @@ fn redirect(code: u16) -> &'static str {
 
 /// POSTs it; gives the code of an answer that is 2xx. The answer's body is not read.
 pub async fn post(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) -> Result<u16, Failure> {
-    let ms = limits::NOTIFY_ANSWER_MS;
+    let (ms, attempt) = (limits::NOTIFY_ANSWER_MS, u64::from(firing.attempt));
     let answer = timeout(Duration::from_millis(ms), exchange(env, trust, hook, firing)).await;
-    let code = answer.map_err(|_| Failure::Late { addr: hook.addr(), ms })??;
-    match code {
-        200..300 => Ok(code),
-        code => Err(Failure::Refused { addr: hook.addr(), code }),
+    let answer = answer.map_err(|_| Failure::Late { addr: hook.addr(), ms })??;
+    match answer.status.as_u16() {
+        code @ 200..300 => Ok(code),
+        code => {
+            let header = answer.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
+            let requested = header.and_then(|value| retry_after_ms(value, env.clock.wall()));
+            // At least a second per attempt so far: `Retry-After: 0` must not use up all attempts at once.
+            let retry_after_ms = requested.map(|ms| ms.max(attempt * 1_000).min(limits::WEBHOOK_RETRY_AFTER_MS));
+            Err(Failure::Refused { addr: hook.addr(), code, retry_after_ms })
+        }
     }
 }
 
-async fn exchange(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) -> Result<u16, Failure> {
+/// Parses a `Retry-After` header: a number of seconds or an HTTP date.
+fn retry_after_ms(value: &str, now: Wall) -> Option<u64> {
+    if let Ok(seconds) = value.parse::<u64>() {
+        return Some(seconds.saturating_mul(1_000));
+    }
+    let at = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(value).ok()?;
+    Some(u64::try_from(at.as_millisecond()).ok()?.saturating_sub(now.0))
+}
+
+async fn exchange(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) -> Result<Parts, Failure> {
     let addr = hook.addr();
     let request = Request::post(hook.target())
         .header(header::HOST, hook.host())
@@ -84,7 +100,7 @@ async fn exchange(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) 
         answer = &mut answer => answer,
         _ = &mut connection => answer.await,
     };
-    Ok(answer.map_err(broken)?.status().as_u16())
+    Ok(answer.map_err(broken)?.into_parts().0)
 }
 
 #[cfg(test)]
@@ -131,6 +147,25 @@ mod tests {
         ] {
             let told = answer(answered).await.0.unwrap_err().to_string();
             assert!(told.contains(says) && !told.contains("secret"), "{told}");
+        }
+    }
+
+    #[tokio::test]
+    async fn retry_after_sets_the_delay_within_bounds() {
+        let most = Some(limits::WEBHOOK_RETRY_AFTER_MS);
+        for (value, expected) in [
+            ("60", Some(60_000)),
+            ("0", Some(2_000)),
+            ("18446744073709551615", most),
+            ("Sun, 06 Nov 1994 08:49:37 GMT", Some(2_000)),
+            ("Thu, 01 Jan 2099 00:00:00 GMT", most),
+            ("soon", None),
+        ] {
+            let failure = answer(format!("HTTP/1.1 429 Busy\r\nRetry-After: {value}\r\n\r\n")).await.0.unwrap_err();
+            assert!(
+                matches!(failure, Failure::Refused { retry_after_ms, .. } if retry_after_ms == expected),
+                "{value}"
+            );
         }
     }
 
