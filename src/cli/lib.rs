@@ -103,6 +103,8 @@ enum Verb {
     Work(work::Work),
     #[command(hide = true)]
     Become(work::Become),
+    #[command(hide = true)]
+    Watchdog,
     Queue(queues::QueueVerb),
     Route(routes::RouteVerb),
     Publish(routes::Publish),
@@ -130,7 +132,7 @@ impl Verb {
         match self {
             Verb::Serve(_) | Verb::Dev(_) | Verb::Demo(_) | Verb::Bench(_) | Verb::Config(_) => None,
             // A worker may be started before it.
-            Verb::Work(_) | Verb::DemoWorker(_) => None,
+            Verb::Work(_) | Verb::DemoWorker(_) | Verb::Watchdog => None,
             // An admin port is no client port.
             Verb::Health(_) | Verb::Completion { .. } => None,
             Verb::History(verb) => Some(verb.target(target)),
@@ -238,6 +240,7 @@ async fn dispatch(verb: Verb, target: &Target, told: Told) -> anyhow::Result<Exi
         Verb::Watch(verb) => verb.run(&client()?).await,
         Verb::Work(verb) => verb.run(&client()?).await,
         Verb::Become(verb) => verb.run(),
+        Verb::Watchdog => work::watchdog().await,
         Verb::Queue(verb) => verb.run(&client()?).await,
         Verb::Route(verb) => verb.run(&client()?).await,
         Verb::Publish(verb) => verb.run(&client()?).await,

@@ -248,11 +248,11 @@ async fn components_die_with_their_monitor() {
         r#"
         [[worker]]
         name = "a"
-        command = ["sh", "-c", "echo pid $$ > long; exec sleep 600"]
+        command = ["sh", "-c", "sleep 600 & echo pid $! > long; wait"]
         [[worker]]
         name = "b"
         queues = ["jobs"]
-        exec = 'echo pid $$ > short; exec sleep 600'
+        exec = 'sleep 600 & echo pid $! > short; wait'
         "#,
     );
     submit(&scene, QUEUE, 1).await;
@@ -272,7 +272,7 @@ async fn a_program_dies_with_its_worker() {
     scene.queue(QUEUE, QueueSettings::default()).await;
     submit(&scene, QUEUE, 1).await;
     let file = scene.cluster.dir().join("program");
-    let exec = format!("echo pid $$ > {}; exec sleep 600", file.display());
+    let exec = format!("sleep 600 & echo pid $! > {}; wait", file.display());
     let args = ["work", "--queue", QUEUE, "--exec", &exec];
     let mut worker = Background::start(&scene.cluster.addrs(), &args, scene.cluster.dir().join("work.log"));
     let pid = line_of(&file, "pid ").await;
@@ -281,6 +281,17 @@ async fn a_program_dies_with_its_worker() {
     worker.terminate();
     assert_eq!(worker.ended().await, 1, "{}", worker.log());
     gone(&pid).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sigterm_to_the_worker_and_its_program_releases_the_package() {
+    let scene = one_node().await;
+    scene.queue(QUEUE, QueueSettings::default()).await;
+    submit(&scene, QUEUE, 1).await;
+    let args = ["work", "--queue", QUEUE, "--exec", "kill -TERM $PPID $$"];
+    let mut worker = Background::start(&scene.cluster.addrs(), &args, scene.cluster.dir().join("work.log"));
+    assert_eq!(worker.ended().await, 0, "{}", worker.log());
+    assert!(worker.log().contains("0 completed, 0 failed, 1 given back"), "{}", worker.log());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -43,7 +43,7 @@ impl Launch {
     /// group have to end, and have `grace` for it.
     pub async fn run(&self, stop: &CancellationToken) -> std::io::Result<Ended> {
         let mut child = self.command()?.spawn()?;
-        let group = Group(child.id());
+        let group = Group::new(child.id());
         let output = child.stdout.take().map(|from| self.pass_on(Stream::Output, from));
         let error = child.stderr.take().map(|from| self.pass_on(Stream::Error, from));
         let ended = tokio::select! {

@@ -8,6 +8,7 @@ mod monitor;
 mod outlet;
 mod program;
 mod restarts;
+mod tree;
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -17,6 +18,7 @@ use std::time::Duration;
 
 use clap::Args;
 use tokio::process::Command;
+use tokio_util::sync::CancellationToken;
 use wharf_base::types::limits;
 use wharf_client::worker::{Event, Summary};
 use wharf_client::{Client, Error};
@@ -26,6 +28,7 @@ use self::manifest::Manifest;
 use self::monitor::Monitor;
 use self::outlet::Outlet;
 use self::program::Program;
+pub use self::tree::watchdog;
 use super::exit::Exit;
 use super::{args, output};
 
@@ -111,6 +114,10 @@ pub struct Work {
 
 impl Work {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
+        if std::process::id() == 1 {
+            std::process::exit(tree::run_as_init().await?);
+        }
+        tree::start_watchdog()?;
         tokio::spawn(tell_if_alone(client.clone()));
         if let Some(file) = &self.manifest {
             let monitor = Monitor { manifest: Manifest::read(file)?, logs: self.logs, verbose: self.verbose };
@@ -166,6 +173,12 @@ impl Serving {
     /// Until the end of work, or until `drain` is done and what runs has ended.
     async fn run(&self, client: &Client, drain: impl Future<Output = ()> + Send + 'static) -> Result<Summary, Error> {
         let max_in_flight = self.max_in_flight.unwrap_or(self.concurrency.saturating_mul(2));
+        let draining = CancellationToken::new();
+        let started = draining.clone();
+        let drain = async move {
+            drain.await;
+            started.cancel();
+        };
         let mut worker = client
             .worker(self.queues.clone())
             .name(&self.name)
@@ -186,14 +199,14 @@ impl Serving {
         let program = self.program.clone();
         worker
             .run(move |delivery| {
-                let program = program.clone();
-                async move { program.run(delivery).await }
+                let (program, draining) = (program.clone(), draining.clone());
+                async move { program.run(delivery, &draining).await }
             })
             .await
     }
 }
 
-/// Ends with whoever started it, and becomes another program. Its children in turn may outlive it.
+/// Ends with whoever started it, and becomes another program.
 #[derive(Args, Debug)]
 pub struct Become {
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]

@@ -7,16 +7,20 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Child;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use wharf_base::types::limits;
 use wharf_client::{Completion, Delivery, Failure};
 
-use super::bound;
 use super::children::{self, Children};
 use super::outlet::{Outlet, Stream};
+use super::{bound, tree};
 use crate::output;
 
 /// Bytes of a result that are read before the program counts as out of bounds.
 const MAX_OUTPUT: u64 = limits::MAX_PAYLOAD_CEILING_BYTES;
+/// How long to wait, after a program exits, for its output to close or for the worker's own SIGTERM.
+const AFTER_EXIT: Duration = Duration::from_millis(limits::MONITOR_LAST_WORDS_MS);
 
 /// What is run. It ends with us, however we end: whoever gets the package next is to be alone with it.
 pub struct Program {
@@ -40,20 +44,24 @@ struct Ran {
 }
 
 impl Program {
-    pub async fn run(&self, delivery: Delivery) -> Result<Completion, Failure> {
+    pub async fn run(&self, delivery: Delivery, draining: &CancellationToken) -> Result<Completion, Failure> {
         let children = Children::new();
         let child = self.spawn(&delivery, &children);
         let child = child.map_err(|error| Failure::new(format!("cannot run the program: {error}")))?;
-        let timeout = self.run_timeout.unwrap_or(Duration::MAX);
+        let limit = self.run_timeout.unwrap_or(Duration::MAX);
         let cancelled = delivery.cancelled().clone();
         // Dropping the future kills the program.
         let ran = tokio::select! {
             ran = finish(child, delivery.package.payload.clone(), &self.outlet) => ran?,
             () = cancelled.cancelled() => return Err(Failure::new("the lease was lost")),
-            () = tokio::time::sleep(timeout), if self.run_timeout.is_some() => {
-                return Err(Failure::new(format!("killed after {}", output::duration_text(timeout))).with_code("timeout"));
+            () = tokio::time::sleep(limit), if self.run_timeout.is_some() => {
+                return Err(Failure::new(format!("killed after {}", output::duration_text(limit))).with_code("timeout"));
             }
         };
+        // systemd signals the worker and its programs together, in either order. That is not the package's fault.
+        if ran.was_terminated() && timeout(AFTER_EXIT, draining.cancelled()).await.is_ok() {
+            return Err(Failure::release());
+        }
         let completion = ran.judge()?;
         Ok(Completion { children: children.read().await?, ..completion })
     }
@@ -82,6 +90,12 @@ impl Program {
 }
 
 impl Ran {
+    /// Whether SIGTERM or SIGINT ended it. A shell reports a signal as 128 plus its number.
+    fn was_terminated(&self) -> bool {
+        let signal = self.status.signal().or(self.status.code().map(|code| code - 128));
+        [rustix::process::Signal::TERM, rustix::process::Signal::INT].iter().any(|one| Some(one.as_raw()) == signal)
+    }
+
     fn judge(self) -> Result<Completion, Failure> {
         if self.output.len() as u64 > MAX_OUTPUT {
             return Err(Failure::new("the program wrote more than a result may ever have"));
@@ -101,7 +115,7 @@ impl Ran {
 /// Feeds the program and takes what it writes, until it ends.
 async fn finish(mut child: Child, payload: bytes::Bytes, outlet: &Outlet) -> Result<Ran, Failure> {
     // Killed with its whole group when this is dropped: sh alone would leave its children.
-    let group = Group(child.id());
+    let group = Group::new(child.id());
     let stdin = child.stdin.take();
     let feed = async move {
         if let Some(mut stdin) = stdin {
@@ -110,43 +124,68 @@ async fn finish(mut child: Child, payload: bytes::Bytes, outlet: &Outlet) -> Res
         }
     };
     let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
-    let (_, output, complaint, status) = tokio::join!(feed, read_all(stdout), complaint(stderr, outlet), child.wait());
-    group.release();
+    let (mut output, mut tail) = (Vec::new(), Vec::new());
     let problem = |error: std::io::Error| Failure::new(format!("cannot follow the program: {error}"));
-    Ok(Ran { status: status.map_err(problem)?, output: output.map_err(problem)?, complaint })
+    let status = {
+        let pipes = async { tokio::join!(read_all(stdout, &mut output), complaint(stderr, outlet, &mut tail)).0 };
+        let mut pipes = std::pin::pin!(futures::future::maybe_done(pipes));
+        let status = tokio::select! {
+            status = child.wait() => status.map_err(problem)?,
+            never = async { tokio::join!(feed, pipes.as_mut(), std::future::pending()).2 } => never,
+        };
+        if timeout(AFTER_EXIT, pipes.as_mut()).await.is_ok() {
+            group.release();
+        } else {
+            output::note("the program exited but its output is still open; killing its background processes");
+            drop(group);
+            // A process that left the group can keep the pipes open.
+            let _ = timeout(AFTER_EXIT, pipes.as_mut()).await;
+        }
+        pipes.take_output().transpose().map_err(problem)?;
+        status
+    };
+    Ok(Ran { status, output, complaint: String::from_utf8_lossy(&tail).trim().to_owned() })
 }
 
 /// One byte more than allowed, at most: enough to tell that it is too much.
-async fn read_all(from: Option<impl AsyncRead + Unpin>) -> std::io::Result<Vec<u8>> {
-    let mut output = Vec::new();
+async fn read_all(from: Option<impl AsyncRead + Unpin>, output: &mut Vec<u8>) -> std::io::Result<()> {
     if let Some(from) = from {
-        from.take(MAX_OUTPUT + 1).read_to_end(&mut output).await?;
+        let mut from = from.take(MAX_OUTPUT + 1);
+        // Unlike `read_to_end`, this is cancel safe.
+        while from.read_buf(output).await? > 0 {}
     }
-    Ok(output)
+    Ok(())
 }
 
 /// Passes standard error on and keeps its end for the failure's message.
-async fn complaint(from: Option<impl AsyncRead + Unpin>, outlet: &Outlet) -> String {
-    let Some(from) = from else { return String::new() };
-    let mut tail: Vec<u8> = Vec::new();
+async fn complaint(from: Option<impl AsyncRead + Unpin>, outlet: &Outlet, tail: &mut Vec<u8>) {
+    let Some(from) = from else { return };
     let keep = |bytes: &[u8]| {
         tail.extend_from_slice(bytes);
         let excess = tail.len().saturating_sub(limits::MAX_MESSAGE_BYTES);
         tail.drain(..excess);
     };
     outlet.pass_on(Stream::Error, from, keep).await;
-    String::from_utf8_lossy(&tail).trim().to_owned()
 }
 
 /// How often a process group is looked at that has to end.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// A process group that is killed when this is dropped.
-pub struct Group(pub Option<u32>);
+/// A process group that is killed when this is dropped, or when this process exits.
+pub struct Group(Option<u32>);
 
 impl Group {
+    pub fn new(leader: Option<u32>) -> Self {
+        if let Some(leader) = leader {
+            tree::watch(leader);
+        }
+        Self(leader)
+    }
+
     pub fn release(mut self) {
-        self.0 = None;
+        if let Some(leader) = self.0.take() {
+            tree::forget(leader);
+        }
     }
 
     /// It may have ended meanwhile.
@@ -185,6 +224,9 @@ fn runs_in(stat: &str, group: i32) -> bool {
 impl Drop for Group {
     fn drop(&mut self) {
         self.signal(rustix::process::Signal::KILL);
+        if let Some(leader) = self.0 {
+            tree::forget(leader);
+        }
     }
 }
 
@@ -221,6 +263,14 @@ mod tests {
         assert!(told.contains("sorry") && told.contains("exit:3"), "{told}");
         let told = format!("{:?}", run("kill -9 $$", b"").await.unwrap_err());
         assert!(told.contains("signal:9"), "{told}");
+    }
+
+    #[tokio::test]
+    async fn a_background_process_does_not_hold_the_result() {
+        for command in ["sleep 600 & echo done", "sleep 600 >/dev/null & echo done"] {
+            let finished = timeout(Duration::from_secs(60), run(command, b"")).await;
+            assert_eq!(finished.expect(command).unwrap().result, "done\n");
+        }
     }
 
     /// A payload has no end of line, which some programs want.
