@@ -13,7 +13,7 @@ mod run;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pattern::Pattern;
 use serde_json::{Map, Number, Value};
@@ -46,23 +46,41 @@ struct Node {
 enum Rule {
     Never,
     Type(Vec<Kind>),
-    Enum(Vec<Value>),
+    /// The values, and the [`run::enum_key`] of those that have one.
+    Enum(Vec<Value>, BTreeSet<String>),
     Const(Value),
     MultipleOf(Number),
-    Least { bound: Number, exclusive: bool },
-    Most { bound: Number, exclusive: bool },
+    Least {
+        bound: Number,
+        exclusive: bool,
+    },
+    Most {
+        bound: Number,
+        exclusive: bool,
+    },
     MinLength(u64),
     MaxLength(u64),
     Pattern(Pattern),
     MinItems(u64),
     MaxItems(u64),
     UniqueItems,
-    Items { first: Vec<Id>, rest: Option<Id> },
-    Contains { id: Id, least: u64, most: u64 },
+    Items {
+        first: Vec<Id>,
+        rest: Option<Id>,
+    },
+    Contains {
+        id: Id,
+        least: u64,
+        most: u64,
+    },
     MinProperties(u64),
     MaxProperties(u64),
     Required(Vec<String>),
-    Properties { named: BTreeMap<String, Id>, patterns: Vec<(Pattern, Id)>, rest: Option<Id> },
+    Properties {
+        named: BTreeMap<String, Id>,
+        patterns: Vec<(Pattern, Id)>,
+        rest: Option<Id>,
+    },
     PropertyNames(Id),
     DependentRequired(BTreeMap<String, Vec<String>>),
     DependentSchemas(BTreeMap<String, Id>),
@@ -70,7 +88,11 @@ enum Rule {
     AnyOf(Vec<Id>),
     OneOf(Vec<Id>),
     Not(Id),
-    If { condition: Id, then: Option<Id>, otherwise: Option<Id> },
+    If {
+        condition: Id,
+        then: Option<Id>,
+        otherwise: Option<Id>,
+    },
     Ref(Id),
     UnevaluatedItems(Id),
     UnevaluatedProperties(Id),
@@ -211,6 +233,7 @@ impl<'d> Compiler<'d> {
             };
             rules.extend(rule);
         }
+        rules.extend(self.dependencies(object, path)?);
         rules.extend(self.items(object, path)?);
         rules.extend(self.contains(object, path)?);
         rules.extend(self.properties(object, path)?);
@@ -236,7 +259,10 @@ impl<'d> Compiler<'d> {
     fn plain(&mut self, key: &str, value: &Value, at: &str) -> Result<Option<(&'static str, Rule)>, Problem> {
         Ok(Some(match key {
             "type" => ("type", Rule::Type(kinds(value, at)?)),
-            "enum" => ("enum", Rule::Enum(list(value, at)?.clone())),
+            "enum" => {
+                let all = list(value, at)?;
+                ("enum", Rule::Enum(all.clone(), all.iter().filter_map(run::enum_key).collect()))
+            }
             "const" => ("const", Rule::Const(value.clone())),
             "multipleOf" => match number(value, at)? {
                 by if by.as_f64().is_some_and(|by| by > 0.0) => ("multipleOf", Rule::MultipleOf(by)),
@@ -277,22 +303,6 @@ impl<'d> Compiler<'d> {
             "not" => ("not", Rule::Not(self.want(value, at.to_owned()))),
             "propertyNames" => ("propertyNames", Rule::PropertyNames(self.want(value, at.to_owned()))),
             "dependentSchemas" => ("dependentSchemas", Rule::DependentSchemas(self.by_name(value, at)?)),
-            // Of the drafts before 2019-09: a list of names, or a schema.
-            "dependencies" => {
-                let (mut names, mut schemas) = (BTreeMap::new(), BTreeMap::new());
-                for (key, value) in map(value, at)? {
-                    let at = below(at, key);
-                    match value {
-                        Value::Array(_) => drop(names.insert(key.clone(), words(value, &at)?)),
-                        _ => drop(schemas.insert(key.clone(), self.want(value, at))),
-                    }
-                }
-                match (names.is_empty(), schemas.is_empty()) {
-                    (_, true) => ("dependencies", Rule::DependentRequired(names)),
-                    (true, false) => ("dependencies", Rule::DependentSchemas(schemas)),
-                    (false, false) => return Err(bad(at, "names and schemas at once are not supported")),
-                }
-            }
             // Checked, though perhaps nothing refers to them.
             "$defs" | "definitions" => {
                 self.by_name(value, at)?;
@@ -300,6 +310,25 @@ impl<'d> Compiler<'d> {
             }
             _ => return Ok(None),
         }))
+    }
+
+    /// The keyword of drafts 6 and 7. Each entry is a list of names or a schema.
+    fn dependencies(
+        &mut self,
+        object: &'d Map<String, Value>,
+        path: &str,
+    ) -> Result<Vec<(&'static str, Rule)>, Problem> {
+        let Some(value) = object.get("dependencies") else { return Ok(Vec::new()) };
+        let at = below(path, "dependencies");
+        let (mut names, mut schemas) = (BTreeMap::new(), BTreeMap::new());
+        for (key, value) in map(value, &at)? {
+            let at = below(&at, key);
+            match value {
+                Value::Array(_) => drop(names.insert(key.clone(), words(value, &at)?)),
+                _ => drop(schemas.insert(key.clone(), self.want(value, at))),
+            }
+        }
+        Ok(vec![("dependencies", Rule::DependentRequired(names)), ("dependencies", Rule::DependentSchemas(schemas))])
     }
 
     fn several(&mut self, value: &'d Value, at: &str) -> Result<Vec<Id>, Problem> {

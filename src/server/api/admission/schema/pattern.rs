@@ -3,7 +3,7 @@
 //! `\d`, `\w`, `\s` and `\b` mean there what they mean here, so that no table of Unicode is needed for them. What has
 //! no linear search (looking around, referring back) is refused, and so are classes of Unicode (`\p`).
 
-use regex::{Regex, RegexBuilder};
+use regex::bytes::{Regex, RegexBuilder};
 use wharf_base::types::limits;
 
 use super::Problem;
@@ -11,26 +11,65 @@ use super::Problem;
 pub(super) struct Pattern {
     text: String,
     regex: Regex,
+    /// The regex searches text that was [`folded`].
+    folds: bool,
     /// What its program may take at most, in KiB: what each byte that is searched costs.
     kib: u64,
 }
 
+/// The contents of the classes that depend on how the searched text is encoded.
+struct Alphabet {
+    space: &'static str,
+    line_end: &'static str,
+}
+
+const CLASS_ESCAPES: [char; 6] = ['d', 'D', 'w', 'W', 's', 'S'];
 const DIGIT: &str = "0-9";
 const WORD: &str = "0-9A-Za-z_";
-const SPACE: &str = r"\t-\r \x{A0}\x{1680}\x{2000}-\x{200A}\x{2028}\x{2029}\x{202F}\x{205F}\x{3000}\x{FEFF}";
+const UNICODE: Alphabet = Alphabet {
+    space: r"\t-\r \x{A0}\x{1680}\x{2000}-\x{200A}\x{2028}\x{2029}\x{202F}\x{205F}\x{3000}\x{FEFF}",
+    line_end: r"\n\r\x{2028}\x{2029}",
+};
+const FOLDED: Alphabet = Alphabet { space: r"\t-\r \x81\x82", line_end: r"\n\r\x82" };
+
+/// One byte per character. An ASCII pattern can tell only three kinds of other characters apart, and without UTF-8
+/// sequences `.{1,255}` compiles to a small fraction of the size.
+fn folded(text: &str) -> Vec<u8> {
+    let fold = |c: char| match c {
+        '\0'..='\x7F' => c as u8,
+        '\u{2028}' | '\u{2029}' => 0x82,
+        '\u{A0}' | '\u{1680}' | '\u{2000}'..='\u{200A}' | '\u{202F}' | '\u{205F}' | '\u{3000}' | '\u{FEFF}' => 0x81,
+        _ => 0x80,
+    };
+    text.chars().map(fold).collect()
+}
 
 impl Pattern {
     pub fn new(text: &str) -> Result<Self, Problem> {
-        let translated = translated(text)?;
+        // Inline flags change what `.` and letters match, so those patterns keep the library's meaning.
+        let has_flags = text.split("(?").skip(1).any(|rest| !rest.starts_with([':', '<']));
+        if has_flags {
+            return Self::build(text, &translated(text, &UNICODE, false)?, false);
+        }
+        if text.is_ascii() && ![r"\u", r"\U", r"\x"].iter().any(|escape| text.contains(escape)) {
+            return Self::build(text, &translated(text, &FOLDED, true)?, true);
+        }
+        // The library's `.` is smaller, and a stored pattern may fit only with it.
+        Self::build(text, &translated(text, &UNICODE, true)?, false)
+            .or_else(|_| Self::build(text, &translated(text, &UNICODE, false)?, false))
+    }
+
+    fn build(text: &str, translated: &str, folds: bool) -> Result<Self, Problem> {
         // The library does not tell how large a program is: the smallest room that it fits in does.
         let mut room = 1 << 10;
         loop {
-            let built = RegexBuilder::new(&translated)
+            let built = RegexBuilder::new(translated)
+                .unicode(!folds)
                 .size_limit(room)
                 .dfa_size_limit(limits::MAX_SCHEMA_PATTERN_BYTES)
                 .build();
             match built {
-                Ok(regex) => return Ok(Self { text: text.to_owned(), regex, kib: (room >> 10) as u64 }),
+                Ok(regex) => return Ok(Self { text: text.to_owned(), regex, folds, kib: (room >> 10) as u64 }),
                 Err(regex::Error::CompiledTooBig(_)) if room < limits::MAX_SCHEMA_PATTERN_BYTES => room *= 2,
                 Err(regex::Error::CompiledTooBig(_)) => return Err("is too large once it is compiled".to_owned()),
                 Err(error) => {
@@ -47,7 +86,10 @@ impl Pattern {
     }
 
     pub fn is_match(&self, text: &str) -> bool {
-        self.regex.is_match(text)
+        if self.folds && !text.is_ascii() {
+            return self.regex.is_match(&folded(text));
+        }
+        self.regex.is_match(text.as_bytes())
     }
 
     /// The steps of a search.
@@ -56,12 +98,21 @@ impl Pattern {
     }
 }
 
-/// As the library writes it.
-fn translated(pattern: &str) -> Result<String, Problem> {
+/// Translates to the library's syntax. Without `ecma_dot`, `.` keeps the library's meaning.
+fn translated(pattern: &str, alphabet: &Alphabet, ecma_dot: bool) -> Result<String, Problem> {
+    let Alphabet { space, line_end } = alphabet;
     let mut out = String::with_capacity(pattern.len());
     let mut in_class = false;
-    let mut chars = pattern.chars().peekable();
-    while let Some(c) = chars.next() {
+    // In a class: whether the previous item can start a range, and whether it was a range's `-`.
+    let (mut starts_range, mut in_range) = (false, false);
+    let mut chars = pattern.chars();
+    let is_class_escape = |text: &str| text.strip_prefix('\\').is_some_and(|rest| rest.starts_with(CLASS_ESCAPES));
+    loop {
+        let is_single = !is_class_escape(chars.as_str());
+        let Some(c) = chars.next() else { return Ok(out) };
+        let rest = chars.as_str();
+        let is_range = c == '-' && starts_range && !rest.starts_with(']') && !is_class_escape(rest);
+        (starts_range, in_range) = (in_class && is_single && !in_range && !is_range, in_class && is_range);
         match c {
             '\\' => match chars.next() {
                 None => return Err("ends with a `\\`".to_owned()),
@@ -69,35 +120,42 @@ fn translated(pattern: &str) -> Result<String, Problem> {
                 Some('D') => out += &format!("[^{DIGIT}]"),
                 Some('w') => out += &format!("[{WORD}]"),
                 Some('W') => out += &format!("[^{WORD}]"),
-                Some('s') => out += &format!("[{SPACE}]"),
-                Some('S') => out += &format!("[^{SPACE}]"),
+                Some('s') => out += &format!("[{space}]"),
+                Some('S') => out += &format!("[^{space}]"),
                 Some('b') if in_class => out += r"\x08",
                 Some('b') => out += r"(?-u:\b)",
+                Some('0') if !chars.as_str().starts_with(|c: char| c.is_ascii_digit()) => out += r"\x00",
+                Some('c') => match chars.next().filter(char::is_ascii_alphabetic) {
+                    Some(letter) => out += &format!(r"\x{:02X}", letter as u8 % 32),
+                    None => return Err("`\\c` must be followed by a letter".to_owned()),
+                },
                 Some(known @ ('B' | 'p' | 'P')) => return Err(format!("`\\{known}` is not supported")),
-                Some('/') => out.push('/'),
+                Some(literal @ ('/' | '<' | '>')) => out.push(literal),
                 Some(other) => out.extend(['\\', other]),
             },
             '[' if in_class => out += r"\[",
+            '[' if rest.starts_with("^]") => {
+                chars.nth(1);
+                out += "(?s:.)";
+            }
+            '[' if rest.starts_with(']') => return Err("an empty `[]` is not supported".to_owned()),
             '[' => {
                 in_class = true;
                 out.push('[');
-                if chars.next_if_eq(&'^').is_some() {
-                    out.push('^');
-                }
-                if chars.peek() == Some(&']') {
-                    return Err("an empty `[]` is not supported".to_owned());
+                if rest.starts_with('^') {
+                    out.extend(chars.next());
                 }
             }
             ']' if in_class => {
                 in_class = false;
                 out.push(']');
             }
-            // They join classes there.
-            '&' | '~' if in_class => out.extend(['\\', c]),
+            // Doubled, these are set operators in the library.
+            '&' | '~' | '-' if in_class && !is_range => out.extend(['\\', c]),
+            '.' if ecma_dot && !in_class => out += &format!("[^{line_end}]"),
             _ => out.push(c),
         }
     }
-    Ok(out)
 }
 
 #[cfg(test)]
@@ -114,6 +172,17 @@ mod tests {
             (r"^a\/b$", "a/b", "ab"),
             (r"^.\u00e4$", "ää", "ä"),
             (r"[^\D5]", "a4", "a5"),
+            (r"^.{1,255}$", "größe 😀", ""),
+            (r"^.{2}$", "ä😀", "ä"),
+            (r"^.+$", "a\u{A0}", "a\rb"),
+            (r"^.+ä$", "aä", "\u{2028}ä"),
+            (r"^\S{1,255}$", "ä", "a\u{3000}"),
+            (r"^[^/]{1,255}$", "ä", "ä/"),
+            (r"^[^\0]+\cJ$", "a\n", "\0\n"),
+            (r"^\<svg", "<svg/>", "svg"),
+            (r"^[+--]$", ",", "."),
+            (r"^[\w-.]+[a-c-e]$", "a-.-", "ad"),
+            (r"^[^]$", "\n", ""),
         ] {
             let compiled = Pattern::new(pattern).unwrap_or_else(|problem| panic!("{pattern}: {problem}"));
             assert!(compiled.is_match(yes) && !compiled.is_match(no), "{pattern}");

@@ -177,10 +177,17 @@ impl<'s, 'v> Run<'s, 'v> {
                     format!("must be {}, is {}", wanted.join(" or "), is.as_str())
                 })
             }
-            (Rule::Enum(all), _) => {
-                for one in all {
-                    if self.same(one, value)? {
+            (Rule::Enum(all, keys), _) => {
+                if let Some(key) = enum_key(value) {
+                    self.spend(1 + key.len() as u64 / 4)?;
+                    if keys.contains(&key) {
                         return Ok(None);
+                    }
+                } else {
+                    for one in all {
+                        if self.same(one, value)? {
+                            return Ok(None);
+                        }
                     }
                 }
                 Some(self.say(|| format!("must be one of {}", shown(all))))
@@ -503,6 +510,16 @@ fn is_multiple(number: &Number, by: &Number) -> bool {
 /// The steps of looking for a name, or comparing a text.
 fn cost(text: &str) -> u64 {
     1 + text.len() as u64 / 64
+}
+
+/// The key by which `enum` looks up a scalar. None for other values, and for numbers too large to be exact as floats.
+pub(super) fn enum_key(value: &Value) -> Option<String> {
+    let inexact = value.as_f64().is_some_and(|number| number.abs() >= 9e15);
+    (!inexact && !value.is_array() && !value.is_object()).then(|| {
+        let mut key = String::new();
+        canonical(value, &mut key);
+        key
+    })
 }
 
 /// The same text for what is the same.

@@ -294,3 +294,21 @@ fn ordinary_payloads_are_far_from_the_bounds() {
     let broken = tree.check(deep.as_bytes());
     assert!(broken.is_empty(), "{broken:?}");
 }
+
+#[test]
+fn a_large_enum_is_not_scanned() {
+    let values: Vec<String> = (0..2_000).flat_map(|n| [format!("{n}"), format!("\"c{n}\"")]).collect();
+    let schema = compiled(&format!(r#"{{"items": {{"enum": [{}]}}}}"#, values.join(",")));
+    assert!(schema.check(format!("[{},7.0]", values[3_000..].join(",")).as_bytes()).is_empty());
+    for other in [r#"["7"]"#, "[7.5]", "[[7]]"] {
+        assert!(schema.check(other.as_bytes())[0].problem.contains("must be one of"), "{other}");
+    }
+}
+
+#[test]
+fn dependencies_may_mix_names_and_schemas() {
+    let schema = compiled(r#"{"dependencies": {"a": ["b"], "c": {"required": ["d"]}}}"#);
+    for (payload, valid) in [(r#"{"a":1,"b":1,"c":1,"d":1}"#, true), (r#"{"a":1}"#, false), (r#"{"c":1}"#, false)] {
+        assert_eq!(schema.check(payload.as_bytes()).is_empty(), valid, "{payload}");
+    }
+}
