@@ -3,6 +3,7 @@
 //! Invariants: an append's callback fires only once the entry is durable, in order. A vote is
 //! durable when `save_vote` returns. `save_committed`, `truncate_after` and `purge` wait for no
 //! sync: they stand in the one order of the log, so whatever is acknowledged later has them.
+//! A committed entry is never truncated: the node stops instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -181,7 +182,22 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogIdOf<TypeConfig>>) -> Result<(), io::Error> {
-        self.log.truncate_after(last_log_id.map(id_from_openraft))
+        let last = last_log_id.map(id_from_openraft);
+        let ends = self.log.ends();
+        let first_removed = last.max(ends.purged).map_or(0, |kept| kept.index + 1);
+        // These entries may have been applied, so replacing them would make this replica diverge.
+        if let Some((committed, stored)) = self.log.committed().zip(ends.last)
+            && first_removed <= committed.index.min(stored.index)
+        {
+            return Err(io::Error::other(format!(
+                "the leader's log conflicts with committed entries {first_removed} to {} on this node: other nodes \
+                 lost data or were restored from old copies. This node's log is unchanged and may be the only copy \
+                 of those entries. See \"A node has committed entries that the leader lacks\" in \
+                 docs/operations/troubleshooting.md",
+                committed.index
+            )));
+        }
+        self.log.truncate_after(last)
     }
 
     async fn purge(&mut self, log_id: LogIdOf<TypeConfig>) -> Result<(), io::Error> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::{Stream, TryStreamExt};
 use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
-use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
+use openraft::storage::{EntryResponder, RaftLogStorage, RaftStateMachine, Snapshot};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StorageError};
 use parking_lot::Mutex;
@@ -188,4 +188,18 @@ async fn what_apply_has_read_need_not_stay_in_memory() {
     assert!(is_at_hand(&store));
     drop(store.entries_stream(2..3).await);
     assert!(!is_at_hand(&store));
+}
+
+#[tokio::test]
+async fn committed_entries_are_never_truncated() {
+    let id = |index| Some(super::id_to_openraft(wharf_storage::LogId { term: 1, index }));
+    let mut store = store_of_large(4).await;
+    store.save_committed(id(2)).await.expect("saved");
+    for last in [None, id(1)] {
+        let error = store.truncate_after(last).await.expect_err("refused");
+        assert!(error.to_string().contains("conflicts with committed entries"), "{error}");
+        assert_eq!(store.get_log_state().await.expect("readable").last_log_id, id(3));
+    }
+    store.truncate_after(id(2)).await.expect("entry 3 is not committed");
+    assert_eq!(store.get_log_state().await.expect("readable").last_log_id, id(2));
 }
