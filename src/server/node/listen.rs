@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::transport::server::{Connected, TcpConnectInfo};
@@ -16,6 +17,26 @@ use wharf_base::env::{BoxStream, Listener};
 
 /// After a failed accept (no file handles left, say) the listener rests for so long.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
+
+/// Raises the soft limit on open files, often only 1,024, to the hard limit.
+pub(super) fn raise_open_file_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        tracing::warn!(%error, "cannot raise the limit on open files");
+    }
+}
+
+/// The connection limits of the client listener and of each other listener.
+///
+/// Together they leave a quarter of the open-file limit for the log, snapshots and outgoing connections.
+pub(super) fn connection_limits(configured: usize) -> (usize, usize) {
+    let files = getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok()).unwrap_or(usize::MAX);
+    let (client, other) = (configured.min(files / 2), configured.min(files / 8));
+    if client < configured {
+        tracing::info!(files, client, "the limit on open files (ulimit -n) allows fewer than limits.connections");
+    }
+    (client, other)
+}
 
 /// The connections of a listener, at most `most` at once; more wait in the kernel's backlog.
 pub fn incoming(
@@ -123,6 +144,14 @@ mod tests {
     use wharf_base::env::Env;
 
     use super::*;
+
+    #[test]
+    fn connections_leave_files_for_the_log() {
+        let files = getrlimit(Resource::Nofile).current.expect("Linux has a limit") as usize;
+        let (client, other) = connection_limits(usize::MAX);
+        assert!(other > 0 && client + 2 * other + files / 4 <= files);
+        assert_eq!(connection_limits(2), (2, 2));
+    }
 
     #[tokio::test]
     async fn a_connection_past_the_most_waits_until_another_ends() {

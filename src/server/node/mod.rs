@@ -95,6 +95,7 @@ async fn run_in(
     again: impl Fn() -> Result<Config, config::Error>,
 ) -> Result<(), Error> {
     die_of_panics();
+    listen::raise_open_file_limit();
     let mut signals = Signals::new()?;
     let mut hangup = signal(SignalKind::hangup())?;
     machine::salt([around.env.random.next(), around.env.random.next()]);
@@ -194,7 +195,7 @@ impl Node {
 
         let (leaving, closing, ended) = (CancellationToken::new(), CancellationToken::new(), CancellationToken::new());
         let (ready, is_ready) = watch::channel(None);
-        let most = config.limits.connections;
+        let (most_clients, most) = listen::connection_limits(config.limits.connections);
         let admin = Box::new(listen::Limited::new(admin, most));
         let mut listeners = vec![("admin", tokio::spawn(serve_admin(admin, is_ready, ended.clone())))];
 
@@ -223,7 +224,7 @@ impl Node {
         let mut peer_server = raft::peer_server::configure(Server::builder());
         listeners.push(("peer", serve("peer", peer, most, peer_server.add_routes(peer_routes), &closing)));
         let client_server = api::server().add_routes(api.routes(Mode::Client));
-        listeners.push(("client", serve("client", client, most, client_server, &closing)));
+        listeners.push(("client", serve("client", client, most_clients, client_server, &closing)));
         let services = tokio::spawn({
             let leaving = leaving.clone();
             async move { api.run(leaving).await }
