@@ -8,7 +8,6 @@
 
 use std::error::Error as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -27,7 +26,7 @@ use wharf_base::types::{NodeId, limits};
 
 use super::authorize::{Action, authorize};
 use super::context::{Call, HOP};
-use super::oversize::is_oversize;
+use super::oversize::unreadable;
 use crate::api::errors::{self, Refusal};
 use crate::api::{Api, BoxStream, Core};
 use crate::raft::handle::{ProposeError, Standing};
@@ -254,13 +253,13 @@ impl Api {
         let mut given_up = Box::pin(self.core.raft.clone().given_up(way.leader));
         let grpc = unless(&mut given_up, client(way.channel)).await;
         let mut grpc = grpc.map_err(|_| Refusal::from(ProposeError::NotLeader { leader: None }))?;
-        // A client that broke ends the leader's stream too. What it sent too large it is told here.
-        let oversize = Arc::new(AtomicBool::new(false));
-        let noted = Arc::clone(&oversize);
+        // An error ends the leader's stream cleanly, so this node reports an unreadable request itself.
+        let refusal = Arc::new(Mutex::new(None));
+        let noted = Arc::clone(&refusal);
         let inbound = inbound
             .take_while(move |item| {
-                if item.as_ref().is_err_and(is_oversize) {
-                    noted.store(true, Ordering::Relaxed);
+                if let Err(status) = item {
+                    *noted.lock() = unreadable(status);
                 }
                 futures::future::ready(item.is_ok())
             })
@@ -273,7 +272,7 @@ impl Api {
             let answer = unless(given_up, answers.message()).await.map_err(stream_status)?;
             Ok(answer.map(|answer| (answer, hop)))
         });
-        let last = async move { oversize.load(Ordering::Relaxed).then(|| Err(Refusal::Oversize.into())) };
+        let last = async move { refusal.lock().take().map(|refusal| Err(refusal.into())) };
         let last = futures::stream::once(last).filter_map(futures::future::ready);
         Ok(Response::new(Box::pin(answers.chain(last))))
     }

@@ -1,5 +1,6 @@
-//! Messages that are larger than a listener takes, or hold more. The transport refuses them before a service sees
-//! them, in its own words; here the refusal gets its reason.
+//! Adds an error reason to requests that the transport rejects before a service sees them: too large, or undecodable.
+
+use std::error::Error as _;
 
 use axum::response::Response;
 use tonic::service::Routes;
@@ -9,8 +10,18 @@ use wharf_base::proto::codec;
 
 use crate::api::errors::Refusal;
 
+/// The error that ends a stream whose next request could not be read. None if the connection failed instead.
+pub fn unreadable(status: &Status) -> Option<Refusal> {
+    if is_oversize(status) {
+        return Some(Refusal::Oversize);
+    }
+    // A connection error has a source; a decoding error does not.
+    let undecodable = status.code() == Code::Internal && status.source().is_none();
+    undecodable.then(|| Refusal::BadFields(vec![("request".to_owned(), status.message().to_owned())]))
+}
+
 /// Whether the transport refused what the client sent for its size.
-pub fn is_oversize(status: &Status) -> bool {
+fn is_oversize(status: &Status) -> bool {
     let told = [codec::TOO_LONG, codec::TOO_MANY];
     status.code() == Code::OutOfRange && told.iter().any(|told| status.message().contains(told))
 }

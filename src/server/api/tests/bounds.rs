@@ -4,6 +4,7 @@
 use prost::Message as _;
 use tonic::Code;
 use tonic_types::StatusExt;
+use wharf_base::proto::codec::Raw;
 use wharf_base::types::{QueueName, limits};
 use wharf_machine::command::{Command, Op, Submit, Tick};
 
@@ -92,6 +93,34 @@ async fn followers_refuse_what_is_too_large_themselves_and_nodes_take_more_from_
     // It is read here; the package in it is too large for any queue.
     refused(submit(limits::MAX_CLIENT_MESSAGE_BYTES).await, Code::InvalidArgument, "BAD_FIELD");
     refused(submit(limits::MAX_PEER_MESSAGE_BYTES).await, Code::InvalidArgument, "MESSAGE_TOO_LARGE");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_undecodable_request_ends_its_stream_with_an_error() {
+    let (mut leader, follower, _other) = three().await;
+    leader.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    for node in [leader.raft.node(), follower.raft.node()] {
+        let members = leader.raft.status().members;
+        let addr = &members.iter().find(|member| member.node == node).unwrap().member.client_addr;
+        let channel = Channel::from_shared(format!("http://{addr}")).unwrap().connect().await.unwrap();
+        let submit = v1::SubmitStreamRequest { seq: 1, packages: vec![package("jobs", "a")], atomic: false };
+        let work = v1::WorkRequest { request: Some(Ask::Hello(hello("s", "jobs"))), ..Default::default() };
+        for (path, first) in [
+            ("/wharf.v1.PackageService/SubmitStream", submit.encode_to_vec()),
+            ("/wharf.v1.WorkerService/Work", work.encode_to_vec()),
+        ] {
+            let requests = futures::stream::iter([first, vec![0xff; 3]].map(bytes::Bytes::from));
+            let mut grpc = tonic::client::Grpc::new(channel.clone());
+            grpc.ready().await.unwrap();
+            let ended = async {
+                let opened = grpc.streaming(tonic::Request::new(requests), path.parse().unwrap(), Raw).await;
+                let mut responses = opened?.into_inner();
+                while responses.message().await?.is_some() {}
+                Ok(())
+            };
+            refused(timeout(WAIT, ended).await.unwrap(), Code::InvalidArgument, "BAD_FIELD");
+        }
+    }
 }
 
 /// What happened: the answer had more headers than a node takes, which broke its connection to the leader, and with it the streams

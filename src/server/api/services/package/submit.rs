@@ -29,7 +29,7 @@ use crate::api::request::authorize::Action;
 use crate::api::request::coalesce::{FEW, Inbound, Joinable, Share};
 use crate::api::request::context::Call;
 use crate::api::request::forward::Rpc;
-use crate::api::request::oversize::is_oversize;
+use crate::api::request::oversize::unreadable;
 use crate::api::{BoxStream, Core, convert};
 use crate::raft::handle::{Lane, ProposeError, Responder, Sink};
 
@@ -223,9 +223,8 @@ async fn read(core: Arc<Core>, mut inbound: Inbound<v1::SubmitStreamRequest>, pe
         };
         let request = match next {
             Ok(Some(request)) => request,
-            Err(status) if is_oversize(&status) => break Some(Refusal::Oversize),
-            // A client that broke and one that has said all are the same: what was read is answered.
-            Ok(None) | Err(_) => break None,
+            Ok(None) => break None,
+            Err(status) => break unreadable(&status),
         };
         let others = inbound.joining(&request, places.available_permits());
         // A place for each result.

@@ -37,7 +37,7 @@ use crate::api::request::authorize::{Action, authorize};
 use crate::api::request::coalesce::Inbound;
 use crate::api::request::context::Call;
 use crate::api::request::forward::Route;
-use crate::api::request::oversize::is_oversize;
+use crate::api::request::oversize::unreadable;
 use crate::api::{Api, BoxStream, Core, answers, convert, deliver};
 use crate::dispatch::{self, Attachment, End, Message, Settled, Stream, Taken};
 use crate::raft::handle::{Lane, ProposeError, Sink};
@@ -163,9 +163,11 @@ async fn first(inbound: &mut Incoming<v1::WorkRequest>) -> Result<OpenSession, R
     let until = Instant::now() + Duration::from_millis(limits::WORKER_SILENCE_MS);
     let request = match timeout_at(until, inbound.message()).await {
         Err(_) => return Err(Refusal::Silent),
-        Ok(Err(status)) if is_oversize(&status) => return Err(Refusal::Oversize),
         Ok(Ok(Some(request))) => request,
-        Ok(Ok(None) | Err(_)) => return Err(bad("hello", "must be the first request, but none came")),
+        Ok(ended) => {
+            let refusal = ended.err().as_ref().and_then(unreadable);
+            return Err(refusal.unwrap_or_else(|| bad("hello", "must be the first request, but none came")));
+        }
     };
     let received = request.received_fence;
     match request.request {
@@ -270,9 +272,8 @@ async fn work(
                 reader.take(request, others).await?;
             }
             Ok(None) => break,
-            Err(status) if is_oversize(&status) => return Err(Refusal::Oversize),
-            // The connection broke; dropping the attachment says so.
-            Err(_) => return Ok(()),
+            // If the connection broke, dropping the attachment reports it.
+            Err(status) => return unreadable(&status).map_or(Ok(()), Err),
         }
     }
     // The client has said all: it may still want to hear the answers.
