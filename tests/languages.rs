@@ -272,7 +272,7 @@ async def handle(delivery):
 asyncio.run(Worker(sys.argv[2].split(","), sys.argv[4], handle).run())
 "#;
 
-/// The same in Node. Its first argument is the path of `worker.js`.
+/// The same in Node, where returning nothing completes the package. Its first argument is the path of `worker.js`.
 const NODE_FAILURES: &str = r#"
 const [, file, , addrs, , queue] = process.argv;
 const { Worker } = await import(file);
@@ -285,11 +285,9 @@ await new Worker(addrs.split(","), queue, async ({ package: { id } }) => {
     case "null": throw null;
     case "symbol": throw Symbol("odd");
     case "object": throw Object.assign(Object.create(null), { status: 503 });
-    case "nothing": return undefined;
     case "wrong-type": return ["text"];
     case "too-large": return Buffer.alloc(17 << 20);
   }
-  return "ok";
 }).run();
 "#;
 
@@ -346,7 +344,6 @@ async fn node_handler_failures_fail_one_package() {
         ("null", "null"),
         ("symbol", "Symbol(odd)"),
         ("object", "status: 503"),
-        ("nothing", "must return bytes or text, not undefined"),
         ("wrong-type", "must return bytes or text"),
         ("too-large", "the result is too large"),
     ];

@@ -207,7 +207,7 @@ export class Worker {
 
   async #work(lease) {
     try {
-      const value = await this.#handler(lease.delivery, lease.gone.signal);
+      const value = (await this.#handler(lease.delivery, lease.gone.signal)) ?? "";
       if (typeof value !== "string" && !(value instanceof Uint8Array || value instanceof ArrayBuffer)) {
         throw new TypeError(`the handler must return bytes or text, not ${inspect(value)}`);
       }
