@@ -47,6 +47,7 @@ class Client:
     def __init__(self, addrs: Sequence[str], follow_leader: bool = True) -> None:
         self._addrs, self._follow_leader = list(addrs), follow_leader
         self._leader: str | None = None
+        self._cluster: str | None = None
         self._channels: dict[str, grpc.aio.Channel] = {}
 
     async def __aenter__(self) -> "Client":
@@ -98,7 +99,9 @@ class Client:
         while True:
             addr = self._leader or self._addrs[0]
             rpc = getattr(service(self._channel(addr)), method)
-            call = rpc(request, timeout=min(per_try, max(end - time.monotonic(), 0.1)))
+            # Behind a tunnel the leader's address may belong to another cluster, which then answers UNAVAILABLE.
+            expected = [("wharf-cluster", self._cluster)] if self._cluster and addr not in self._addrs else None
+            call = rpc(request, timeout=min(per_try, max(end - time.monotonic(), 0.1)), metadata=expected)
             try:
                 answer = await call
                 self._learn(await call.initial_metadata())
@@ -123,6 +126,7 @@ class Client:
         """Every answer names the leader: going there oneself saves a hop."""
         if self._follow_leader:
             self._leader = metadata.get("wharf-leader", self._leader)
+            self._cluster = metadata.get("wharf-cluster", self._cluster)
 
     def _leave(self, addr: str) -> None:
         """This node does not help now: ask another one next."""

@@ -11,6 +11,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 use wharf_base::proto::Unary;
 use wharf_base::proto::codec::Raw;
+use wharf_base::proto::v1::GetStatusRequest;
 use wharf_base::types::limits;
 
 use super::backoff::Backoff;
@@ -86,6 +87,15 @@ impl Encoded {
         let mut grpc = Grpc::new(channel).max_decoding_message_size(limits::MAX_CLIENT_MESSAGE_BYTES);
         grpc.ready().await.map_err(|error| Status::unknown(format!("Service was not ready: {error}")))?;
         grpc.unary(request, PathAndQuery::from_static(self.path), Raw).await
+    }
+}
+
+/// Fails if the node at the end of `channel` belongs to another cluster than the channel names, or does not answer.
+pub(super) async fn check_cluster(channel: Channel, within: Duration) -> Result<(), Error> {
+    let answer = Encoded::of(&GetStatusRequest::default())?.send(channel, within).await;
+    match answer.map_err(|status| Error::from_status(&status)) {
+        Err(error) if error.is_transport() => Err(error),
+        _ => Ok(()),
     }
 }
 

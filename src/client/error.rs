@@ -21,6 +21,7 @@ pub(super) mod reason {
     pub const QUEUE_NOT_FOUND: &str = "QUEUE_NOT_FOUND";
     pub const CHILD_REJECTED: &str = "CHILD_REJECTED";
     pub const EPOCH_OVER: &str = "EPOCH_OVER";
+    pub const WRONG_CLUSTER: &str = "WRONG_CLUSTER";
     /// The SDK's own: no connection could be made, so nothing was sent.
     pub const UNREACHABLE: &str = "UNREACHABLE";
     /// The SDK's own: the deadline passed.
@@ -133,7 +134,14 @@ impl Error {
         if local && caused_by::<tonic::TimeoutExpired>(status) {
             return Self::deadline("no answer came in time");
         }
-        Self::new(status.code(), status.message(), &status.get_error_details(), local)
+        let details = status.get_error_details();
+        if status.code() == Code::Internal
+            && details.error_info().is_none()
+            && let Some(http) = proxy_status(status.message())
+        {
+            return Self::new(Code::Unavailable, &format!("a proxy returned HTTP {http}"), &details, local);
+        }
+        Self::new(status.code(), status.message(), &details, local)
     }
 
     /// From a status inside an answer: of one package, one settlement.
@@ -191,13 +199,15 @@ impl Error {
             unknown: match code {
                 Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal | Code::DataLoss => true,
                 // Without a reason it was not the API that spoke: a proxy, or a node going down.
-                Code::Unavailable => {
-                    !matches!(reason.as_str(), reason::NO_LEADER | reason::OVERLOADED | reason::VERSION_TOO_LOW)
-                }
-                _ => false,
+                Code::Unavailable => !matches!(
+                    reason.as_str(),
+                    reason::NO_LEADER | reason::OVERLOADED | reason::VERSION_TOO_LOW | reason::WRONG_CLUSTER
+                ),
+                // An HTTP/2 reset, such as ENHANCE_YOUR_CALM, can arrive after the request was applied.
+                _ => local,
             },
             transient: unavailable || local || code == Code::DeadlineExceeded || reason == reason::OVERLOADED,
-            transport: local || (unavailable && reason.is_empty()),
+            transport: local || (unavailable && reason.is_empty()) || reason == reason::WRONG_CLUSTER,
             reason,
         }))
     }
@@ -220,6 +230,14 @@ impl fmt::Display for Error {
 }
 
 impl std::error::Error for Error {}
+
+/// The HTTP status of a proxy's error page, if it is one that gRPC maps to UNAVAILABLE.
+///
+/// The page fails to decode as a gRPC message, and only the text of that error has the status.
+fn proxy_status(message: &str) -> Option<&str> {
+    let (_, rest) = message.split_once("response with status: ").or_else(|| message.split_once("(HTTP status "))?;
+    rest.get(..3).filter(|http| matches!(*http, "429" | "502" | "503" | "504"))
+}
 
 /// Whether such an error is among what led to the status.
 fn caused_by<E: std::error::Error + 'static>(status: &Status) -> bool {
@@ -247,6 +265,28 @@ mod tests {
         details.set_error_info(reason, "wharf", std::collections::HashMap::new());
         details.set_retry_info(Some(Duration::from_millis(20)));
         Error::from_status(&Status::with_error_details(code, "told", details))
+    }
+
+    #[tokio::test]
+    async fn a_proxy_error_page_is_retried() {
+        use tonic::codec::Codec;
+        use tonic::codegen::http::StatusCode;
+
+        for (http, retried) in [(429, true), (502, true), (503, true), (504, true), (404, false)] {
+            let (page, http) = ("<html>error</html>".to_owned(), StatusCode::from_u16(http).unwrap());
+            let decoder = wharf_base::proto::codec::Raw.decoder();
+            let status = tonic::Streaming::new_response(decoder, page, http, None, None).message().await.unwrap_err();
+            let error = Error::from_status(&status);
+            assert_eq!((error.is_transient(), error.is_unknown()), (retried, true), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_reset_stream_has_an_unknown_outcome() {
+        let mut reset = Status::resource_exhausted("too many resets");
+        assert!(!Error::from_status(&reset).is_unknown());
+        reset.set_source(std::sync::Arc::new(std::io::Error::other("ENHANCE_YOUR_CALM")));
+        assert!(Error::from_status(&reset).is_unknown());
     }
 
     #[test]

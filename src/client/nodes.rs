@@ -2,6 +2,9 @@
 //!
 //! The leader is asked if it is known, else the seeds in turn. A node that fails is left for the
 //! next one at once; what a failed leader was is forgotten.
+//!
+//! Only the seeds are trusted to be the right cluster. A connection to any other address names the cluster's id, and a
+//! node of another cluster rejects its requests.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,9 +21,12 @@ use wharf_base::env::Env;
 use wharf_base::types::limits;
 
 use super::Error;
+use super::call::check_cluster;
 
 /// Response metadata that names the leader's client address.
 pub(super) const LEADER_KEY: &str = "wharf-leader";
+/// Response metadata with the cluster's id, and the user agent product that returns it.
+const CLUSTER_KEY: &str = "wharf-cluster";
 
 /// Between two tries at addresses that all refused.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
@@ -34,6 +40,8 @@ pub(super) struct Nodes {
     connecting: tokio::sync::Mutex<()>,
     /// When the others were last asked about a node in doubt.
     asked: Mutex<Option<Instant>>,
+    /// The cluster's id, once a node has returned it.
+    cluster: Mutex<Option<String>>,
 }
 
 struct Book {
@@ -67,6 +75,7 @@ impl Nodes {
             book: Mutex::new(book),
             connecting: tokio::sync::Mutex::new(()),
             asked: Mutex::new(None),
+            cluster: Mutex::new(None),
         }
     }
 
@@ -163,8 +172,14 @@ impl Nodes {
         if broken { self.lost(node) } else { self.elsewhere(node) }
     }
 
-    /// Takes the leader's address from an answer.
+    /// Takes the cluster's id and the leader's address from an answer.
     pub fn learn(&self, metadata: &MetadataMap) {
+        if let Some(id) = metadata.get(CLUSTER_KEY).and_then(|value| value.to_str().ok()) {
+            let mut cluster = self.cluster.lock();
+            if cluster.as_deref() != Some(id) {
+                *cluster = Some(id.to_owned());
+            }
+        }
         if let Some(addr) = metadata.get(LEADER_KEY).and_then(|value| value.to_str().ok()) {
             self.led_by(addr);
         }
@@ -179,13 +194,15 @@ impl Nodes {
 
     async fn connect(&self, addr: &str) -> Result<Node, Error> {
         let bound = Duration::from_millis(limits::CLIENT_CONNECT_MS);
-        let channel = tokio::time::timeout(bound, dial(&self.env, addr))
+        let is_seed = self.book.lock().seeds.iter().any(|seed| seed == addr);
+        let cluster = self.cluster.lock().clone().filter(|_| !is_seed);
+        let channel = tokio::time::timeout(bound, dial(&self.env, addr, cluster))
             .await
             .map_err(|_| Error::unreachable(format_args!("{addr} did not answer within {bound:?}")))??;
         let mut book = self.book.lock();
         book.made += 1;
         let node = Node { addr: addr.into(), channel, number: book.made };
-        if book.seeds.iter().any(|seed| seed == addr) || book.leader.as_deref() == Some(addr) {
+        if is_seed || book.leader.as_deref() == Some(addr) {
             book.open.insert(addr.to_owned(), node.clone());
         }
         Ok(node)
@@ -252,8 +269,12 @@ pub(super) fn endpoint(addr: &str) -> Result<Endpoint, Error> {
         .keep_alive_timeout(Duration::from_millis(limits::CLIENT_SILENCE_MS)))
 }
 
-async fn dial(env: &Env, addr: &str) -> Result<Channel, Error> {
-    let endpoint = endpoint(addr)?;
+/// Connects to `addr`, which must belong to `cluster` if one is given.
+async fn dial(env: &Env, addr: &str, cluster: Option<String>) -> Result<Channel, Error> {
+    let mut endpoint = endpoint(addr)?;
+    if let Some(id) = &cluster {
+        endpoint = endpoint.user_agent(format!("{CLUSTER_KEY}/{id}")).map_err(Error::unreachable)?;
+    }
     let net = env.net.clone();
     let target: Arc<str> = addr.into();
     let connector = tower::service_fn(move |_: Uri| {
@@ -265,10 +286,16 @@ async fn dial(env: &Env, addr: &str) -> Result<Channel, Error> {
             connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())).map(TokioIo::new)
         }
     });
-    endpoint.connect_with_connector(connector).await.map_err(|error| {
+    let channel = endpoint.connect_with_connector(connector).await.map_err(|error| {
         let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_else(|| error.to_string());
         Error::unreachable(format_args!("cannot connect to {addr}: {cause}"))
-    })
+    })?;
+    if cluster.is_some() {
+        // Failing here makes the client avoid the address, instead of following the same hint after every call.
+        let checked = check_cluster(channel.clone(), Duration::from_millis(limits::CLIENT_CONNECT_MS)).await;
+        checked.map_err(|error| Error::unreachable(format_args!("cannot use {addr}: {}", error.message())))?;
+    }
+    Ok(channel)
 }
 
 #[cfg(test)]

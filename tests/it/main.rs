@@ -38,6 +38,7 @@ mod retries;
 mod scenarios;
 mod shell;
 mod signals;
+mod tunnel;
 mod watch;
 mod workers;
 

@@ -135,7 +135,9 @@ impl Api {
             .add_service(limited!(ClusterServiceServer));
         let routes = request::oversize::named(routes);
         match mode {
-            Mode::Client => health::mount(routes, &self.core.health),
+            Mode::Client => {
+                health::mount(request::cluster_id::checked(routes, self.core.raft.clone()), &self.core.health)
+            }
             Mode::Peer => routes.add_service(limited!(ListeningServer)),
         }
     }
@@ -157,20 +159,19 @@ impl Api {
     }
 
     /// Says who leads, so that the client goes there itself next time.
-    fn with_leader<T>(&self, answer: Result<Response<T>, Status>) -> Result<Response<T>, Status> {
+    fn with_leader<T>(&self, mut answer: Result<Response<T>, Status>) -> Result<Response<T>, Status> {
         let standing = self.core.raft.standing();
         let leader = standing.borrow().leader.as_ref().and_then(|leader| leader.member.client_addr.parse().ok());
         let Some(leader) = leader else { return answer };
-        match answer {
-            Ok(mut response) => {
-                response.metadata_mut().insert(request::context::LEADER, leader);
-                Ok(response)
-            }
-            Err(mut status) => {
-                status.metadata_mut().insert(request::context::LEADER, leader);
-                Err(status)
-            }
+        let metadata = match &mut answer {
+            Ok(response) => response.metadata_mut(),
+            Err(status) => status.metadata_mut(),
+        };
+        metadata.insert(request::context::LEADER, leader);
+        if let Ok(cluster) = self.core.raft.cluster_id_text().parse() {
+            metadata.insert(request::cluster_id::CLUSTER, cluster);
         }
+        answer
     }
 }
 

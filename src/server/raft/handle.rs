@@ -181,6 +181,11 @@ impl Handle {
         self.inner.peers.cluster_id()
     }
 
+    /// The cluster's id in hexadecimal, as clients see it. Empty until the node has joined.
+    pub fn cluster_id_text(&self) -> String {
+        format!("{:x}", self.cluster_id())
+    }
+
     /// This node's number.
     pub fn node(&self) -> NodeId {
         self.inner.peers.node

@@ -59,6 +59,10 @@ pub enum Refusal {
     Lagging,
     /// A message is larger than a node takes.
     Oversize,
+    /// The client expects another cluster than this one.
+    WrongCluster {
+        actual: String,
+    },
     /// The hop to the leader died while it had the call.
     HopLost,
     Transfer(TransferError),
@@ -263,6 +267,11 @@ fn parts(refusal: &Refusal) -> Parts {
             "the stream's reader is too slow and was cut off. Read faster or hold less, and connect again with what is held",
         )
         .quota("stream"),
+        Refusal::WrongCluster { actual } => Parts::new(
+            Code::Unavailable,
+            "WRONG_CLUSTER",
+            format!("this node belongs to cluster {actual}, not the expected one. Use the configured addresses"),
+        ),
         Refusal::Oversize => Parts::new(
             Code::InvalidArgument,
             "MESSAGE_TOO_LARGE",

@@ -1,6 +1,7 @@
 //! What every RPC goes through before its service runs: context, authorization, size limits and forwarding to the leader.
 
 pub mod authorize;
+pub mod cluster_id;
 pub mod coalesce;
 pub mod context;
 pub mod forward;

@@ -38,7 +38,7 @@ impl Handle {
         metrics.commands_waiting = inner.proposer.waiting() as u64;
         inner.disk.fill_metrics(&mut metrics);
         Status {
-            cluster_id: inner.peers.cluster_id().iter().map(|byte| format!("{byte:02x}")).collect(),
+            cluster_id: self.cluster_id_text(),
             node: self.node(),
             leader: inner.standing.borrow().leader.clone(),
             term: view.current_term,
