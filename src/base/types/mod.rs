@@ -3,6 +3,7 @@
 //! Invariants: nothing here does IO or reads a clock. A value of one of these types is valid:
 //! what came from outside was checked when it was made.
 
+pub mod alarms;
 pub mod blob;
 #[doc(hidden)]
 pub mod fetch;

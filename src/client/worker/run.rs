@@ -522,6 +522,7 @@ fn greeting(options: &Options, ledger: &Ledger) -> Greeting {
         max_in_flight_bytes: options.max_in_flight_bytes,
         concurrency: options.concurrency,
         held: ledger.held(),
+        max_silence: None,
     };
     Greeting { hello, received_fence: ledger.received_fence(), batch: options.batch }
 }

@@ -78,6 +78,7 @@ fn checked(request: &v1::LeasePackagesRequest) -> Result<(OpenSession, Duration)
         max_in_flight_bytes: limits::MAX_LEASE_ANSWER_BYTES,
         concurrency: 0,
         held: Vec::new(),
+        max_silence: None,
     };
     let hello = worker::subscription(hello, At::Top, &mut problems);
     problems.check()?;
