@@ -7,6 +7,7 @@ duplicate, never a second package.
 
 import asyncio
 import random
+import re
 import time
 import uuid
 from collections.abc import Sequence
@@ -21,11 +22,14 @@ from wharf.v1.queue_pb2_grpc import QueueServiceStub
 OPTIONS = [
     ("grpc.max_receive_message_length", 16 << 20),  # a payload may have 8 MiB, gRPC takes 4 by itself
     ("grpc.max_reconnect_backoff_ms", 1000),  # a node that was killed is soon back
-    ("grpc.keepalive_time_ms", 2000),  # a frozen node keeps its connections and answers nothing
-    ("grpc.keepalive_timeout_ms", 3000),
+    ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.keepalive_timeout_ms", 150_000),  # a ping can wait behind 16 MiB on a 1 Mbit/s link
+    ("grpc.http2.ping_timeout_ms", 150_000),
     ("grpc.http2.max_pings_without_data", 0),
 ]
 AGAIN = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
+PROXY_ERROR = re.compile(r"http2 header with status: (429|50[234])")  # its gRPC code depends on the grpcio version
+SLOW_LINK = 100_000  # bytes per second that each attempt allows for
 BY_NUMBER = {code.value[0]: code for code in Code}
 
 
@@ -96,6 +100,7 @@ class Client:
     async def call(self, service: type, method: str, request: Message, within: float = 30, per_try: float = 2.5):
         """Any call that may be made twice, until there is an answer or the time is over."""
         end, pause, unsure = time.monotonic() + within, 0.02, False
+        per_try += request.ByteSize() / SLOW_LINK
         while True:
             addr = self._leader or self._addrs[0]
             rpc = getattr(service(self._channel(addr)), method)
@@ -107,8 +112,11 @@ class Client:
                 self._learn(await call.initial_metadata())
                 return answer
             except grpc.aio.AioRpcError as error:
+                again = error.code() in AGAIN or PROXY_ERROR.search(error.details() or "")
+                if error.code() is Code.DEADLINE_EXCEEDED:
+                    per_try *= 2  # the response may be large and the link slow
                 # Who has no room now does not know what came of an earlier try.
-                if error.code() not in AGAIN and not (unsure and error.code() is Code.RESOURCE_EXHAUSTED):
+                if not again and not (unsure and error.code() is Code.RESOURCE_EXHAUSTED):
                     raise Refused(error.code(), error.details()) from error
                 unsure = True
                 if time.monotonic() + pause >= end:
