@@ -1,4 +1,4 @@
-//! What a call can answer instead of its result.
+//! The client's error type.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, RpcStatusExt, StatusExt};
+use wharf_base::proto::text::escape;
 
 /// Reasons of the server that decide what the SDK does (`api::errors`).
 pub(super) mod reason {
@@ -30,10 +31,24 @@ pub(super) mod reason {
     pub const CLIENT: &str = "CLIENT";
 }
 
-/// A refusal, a failure, or an outcome that nobody knows.
+/// An error returned by the server, the connection or the client itself.
 ///
-/// `is_unknown` is the first thing to ask of a failed mutation: if it is true, the call may have
-/// been carried out, and repeating it with the same ids is the way to find out.
+/// When a write fails, check [`is_unknown`](Self::is_unknown) first. If it is true, the request may have taken effect;
+/// retry it with the same ids. Otherwise match on [`reason`](Self::reason), not on the message.
+///
+/// # Examples
+///
+/// ```no_run
+/// # use wharf_client::{Client, NewPackage};
+/// # async fn example(client: Client) {
+/// match client.submit(NewPackage::new("mail", "hello").with_id("welcome-42")).await {
+///     Ok(_) => println!("submitted"),
+///     Err(error) if error.is_unknown() => println!("retry with the same id"),
+///     Err(error) if error.reason() == "QUEUE_FULL" => println!("retry after {:?}", error.retry_after()),
+///     Err(error) => eprintln!("{error}"),
+/// }
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Error(Box<Told>);
 
@@ -52,52 +67,53 @@ struct Told {
 }
 
 impl Error {
-    /// The gRPC code.
+    /// Returns the gRPC status code.
     pub fn code(&self) -> Code {
         self.0.code
     }
 
-    /// The machine-readable reason, such as `LEASE_LOST`; empty if none was given.
+    /// Returns the machine-readable reason, such as `LEASE_LOST`, or an empty string if there is none.
+    /// `docs/reference/errors.md` lists the reasons.
     pub fn reason(&self) -> &str {
         &self.0.reason
     }
 
-    /// For people: what happened, and what to do next.
+    /// Returns the human-readable message. Its wording can change between releases.
     pub fn message(&self) -> &str {
         &self.0.message
     }
 
-    /// Details by name, such as the limit that was hit.
+    /// Returns details about the error, such as `queue` or `limit`.
     pub fn metadata(&self) -> &BTreeMap<String, String> {
         &self.0.metadata
     }
 
-    /// The fields that were refused, each with its problem.
+    /// Returns the invalid fields as (path, description) pairs.
     pub fn violations(&self) -> &[(String, String)] {
         &self.0.violations
     }
 
-    /// When the server thinks that trying again makes sense.
+    /// Returns the delay that the server suggests before a retry.
     pub fn retry_after(&self) -> Option<Duration> {
         self.0.retry_after
     }
 
-    /// True: the call may or may not have been carried out. False: it certainly was not.
+    /// Returns true if the request may have taken effect, and false if it certainly did not.
     pub fn is_unknown(&self) -> bool {
         self.0.unknown
     }
 
-    /// There is no such queue, package or session.
+    /// Returns true if the queue, package or other resource does not exist.
     pub fn is_not_found(&self) -> bool {
         self.0.code == Code::NotFound
     }
 
-    /// The deadline passed.
+    /// Returns true if the deadline was exceeded.
     pub fn is_timeout(&self) -> bool {
         self.0.code == Code::DeadlineExceeded
     }
 
-    /// No node could be reached, or none had a leader: the same call may work later.
+    /// Returns true if no node was reachable or the cluster had no leader. A later retry may succeed.
     pub fn is_unavailable(&self) -> bool {
         self.0.code == Code::Unavailable
     }
@@ -132,7 +148,7 @@ impl Error {
             return Self::unreachable(status.message());
         }
         if local && caused_by::<tonic::TimeoutExpired>(status) {
-            return Self::deadline("no answer came in time");
+            return Self::deadline("timed out waiting for a response");
         }
         let details = status.get_error_details();
         if status.code() == Code::Internal
@@ -215,15 +231,18 @@ impl Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.message)?;
+        f.write_str(&escape(&self.0.message))?;
         for (field, problem) in &self.0.violations {
-            write!(f, "; {field}: {problem}")?;
+            // The server's message already lists the first violations.
+            if !self.0.message.contains(&format!("`{field}`: {problem}")) {
+                write!(f, "; `{}`: {}", escape(field), escape(problem))?;
+            }
         }
         if !self.0.reason.is_empty() && self.0.reason != reason::CLIENT {
             write!(f, " ({})", self.0.reason)?;
         }
         if self.0.unknown && self.0.reason != reason::OUTCOME_UNKNOWN {
-            f.write_str("; it is not known whether the call was carried out")?;
+            f.write_str("; the request may have taken effect")?;
         }
         Ok(())
     }
@@ -253,7 +272,7 @@ fn caused_by<E: std::error::Error + 'static>(status: &Status) -> bool {
 
 /// A server that breaks the contract. What it did is not known.
 pub(super) fn malformed(what: &str) -> Error {
-    Error::refused(Code::Internal, format!("the node's answer is malformed: {what}")).or_unknown(true)
+    Error::refused(Code::Internal, format!("malformed response from the server: {what}")).or_unknown(true)
 }
 
 #[cfg(test)]
@@ -308,5 +327,13 @@ mod tests {
         assert!(Error::from_status(&Status::unavailable("a proxy said so")).is_unknown());
         assert!(Error::from_status(&Status::cancelled("gone")).is_unknown());
         assert!(!Error::unreachable("refused").is_unknown());
+    }
+
+    #[test]
+    fn each_field_violation_is_displayed_once_on_one_line() {
+        let mut details = ErrorDetails::with_bad_request_violation("id", "must not be empty");
+        details.add_bad_request_violation("kind", "`a\nb` is not allowed");
+        let status = Status::with_error_details(Code::InvalidArgument, "`id`: must not be empty", details);
+        assert_eq!(Error::from_status(&status).to_string(), r"`id`: must not be empty; `kind`: `a\nb` is not allowed");
     }
 }

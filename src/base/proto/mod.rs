@@ -18,6 +18,8 @@ mod package;
 pub mod read;
 mod streams;
 #[doc(hidden)]
+pub mod text;
+#[doc(hidden)]
 pub mod write;
 
 pub use package::NotCompleted;

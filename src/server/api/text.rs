@@ -1,5 +1,19 @@
 //! Text helpers that validation, conversion and errors share.
 
+use wharf_base::proto::text::is_control;
+
+/// Quotes `text` as one shell word, for a command that a message suggests.
+pub fn shell_quote(text: &str) -> String {
+    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:,+@".contains(&byte)) {
+        return text.to_owned();
+    }
+    if text.contains(is_control) {
+        // Only `$'...'` can spell a control character without containing it.
+        return format!("$'{}'", text.as_bytes().escape_ascii());
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
 /// At most `limit` bytes of a text, cut at a character. It keeps no room for the rest.
 pub fn cut(mut text: String, limit: usize) -> String {
     if text.len() > limit {
@@ -18,5 +32,14 @@ mod tests {
     fn a_cut_text_stays_text() {
         assert_eq!(cut("aä".into(), 2), "a");
         assert_eq!(cut("aä".into(), 3), "aä");
+    }
+
+    #[test]
+    fn a_quoted_text_is_one_shell_word() {
+        assert_eq!(shell_quote("team/jobs.v2"), "team/jobs.v2");
+        assert_eq!(shell_quote(""), "''");
+        assert_eq!(shell_quote("order 7; echo oops"), "'order 7; echo oops'");
+        assert_eq!(shell_quote("it's $(id)"), r"'it'\''s $(id)'");
+        assert_eq!(shell_quote("a'\n\u{202e}"), r"$'a\'\n\xe2\x80\xae'");
     }
 }

@@ -3,6 +3,7 @@
 use tonic::Code;
 
 use super::{Parts, of_propose};
+use crate::api::text::shell_quote;
 use crate::raft::handle::{ProposeError, TransferError};
 use crate::raft::membership::Error;
 
@@ -14,22 +15,22 @@ pub(super) fn of_change(error: &Error) -> Parts {
             Unavailable,
             "OUTCOME_UNKNOWN",
             format!(
-                "the change may or may not have been made ({why}); what was begun is finished or undone. Call again: \
-                 what is done already is not done twice"
+                "the outcome of the membership change is unknown ({why}). It is safe to retry"
             ),
         )
         .retry_ms(500),
         Error::UnderWay => Parts::new(
             Aborted,
             "CHANGE_UNDER_WAY",
-            "another change of members is under way, and one is made at a time. Try again when it has ended",
+            "another membership change is in progress. Retry when it has finished",
         )
         .retry_ms(500),
         Error::NoMember(node) => Parts::new(
             NotFound,
             "NODE_NOT_FOUND",
             format!(
-                "node {node} is no member. See `wharf cluster status`, or add it (`wharf cluster add-node {node}`)"
+                "node {node} is not a member. Check `wharf cluster status`, or add it with `wharf cluster add-node \
+                 {node}`"
             ),
         )
         .meta("node", node),
@@ -37,8 +38,8 @@ pub(super) fn of_change(error: &Error) -> Parts {
             FailedPrecondition,
             "NODE_UNREACHABLE",
             format!(
-                "node {node} does not answer the leader at {addr} ({why}). Start it there with `--join`, or correct \
-                 the address: it is the peer address, port 7412 by default"
+                "the leader cannot reach node {node} at {addr} ({why}). Start the node with `--join`, and check \
+                 that this is its peer address (port 7412 by default)"
             ),
         )
         .meta("node", node),
@@ -46,8 +47,8 @@ pub(super) fn of_change(error: &Error) -> Parts {
             FailedPrecondition,
             "ADDRESS_UNREACHABLE",
             format!(
-                "node {node} tells others to reach it at {told}, where it does not answer. Set `advertise.peer` \
-                 on it to an address that every member can reach, and start it again"
+                "node {node} is not reachable at its advertised address {told}. Set its `advertise.peer` to an \
+                 address that every member can reach, and restart it"
             ),
         )
         .meta("node", node),
@@ -55,8 +56,8 @@ pub(super) fn of_change(error: &Error) -> Parts {
             FailedPrecondition,
             "ADDRESS_IS_LOOPBACK",
             format!(
-                "node {node} is known by {addr}, which nodes on other hosts cannot reach. Set `listen.peer` or \
-                 `advertise.peer` on node {node} to an address that all can reach, and start it again"
+                "node {node} advertises the loopback address {addr}, which other hosts cannot reach. Set its \
+                 `listen.peer` or `advertise.peer` to a reachable address, and restart it"
             ),
         )
         .meta("node", node),
@@ -64,8 +65,8 @@ pub(super) fn of_change(error: &Error) -> Parts {
             FailedPrecondition,
             "OTHER_CLUSTER",
             format!(
-                "node {node} belongs to another cluster, perhaps to one that it formed alone. If nothing there is \
-                 needed, stop it, remove its data directory and start it with `--join`"
+                "node {node} belongs to another cluster, possibly one that it formed alone. If its data is not \
+                 needed, stop it, delete its data directory and start it with `--join`"
             ),
         )
         .meta("node", node),
@@ -73,15 +74,16 @@ pub(super) fn of_change(error: &Error) -> Parts {
             AlreadyExists,
             "NODE_EXISTS",
             format!(
-                "node {node} is a member with another data directory. If that one is lost for good, replace it: \
-                 wharf cluster replace {node} --peer {addr}. Otherwise give the new node another number"
+                "node {node} is already a member, with a different data directory. If that directory is lost, run \
+                 `wharf cluster replace {node} --peer {addr}`. Otherwise give the new node another number",
+                addr = shell_quote(addr)
             ),
         )
         .meta("node", node),
         Error::Alive(node) => Parts::new(
             FailedPrecondition,
             "NODE_ALIVE",
-            format!("the member that node {node} should replace still answers. Stop it first, and call again"),
+            format!("the member that node {node} would replace is still running. Stop it and retry"),
         )
         .retry_ms(1_000)
         .meta("node", node),
@@ -89,22 +91,22 @@ pub(super) fn of_change(error: &Error) -> Parts {
             FailedPrecondition,
             "VERSION_TOO_OLD",
             format!(
-                "node {node} applies machine version {knows} at most, and the cluster is at {needs}. Run the \
-                 version of Wharf that the other nodes run"
+                "node {node} supports machine version {knows} at most, but the cluster is at {needs}. Upgrade the \
+                 node"
             ),
         )
         .meta("node", node),
         Error::TooMany { limit } => Parts::new(
             ResourceExhausted,
             "TOO_MANY_MEMBERS",
-            format!("there are {limit} members already. Remove one first (`wharf cluster remove`)"),
+            format!("the cluster has reached its limit of {limit} members. Remove one with `wharf cluster remove`"),
         )
         .quota("cluster:members")
         .meta("limit", limit),
         Error::Silent(node) => Parts::new(
             FailedPrecondition,
             "NODE_UNREACHABLE",
-            format!("learner {node} does not answer the leader. Start it, see `wharf cluster status`, and call again"),
+            format!("the leader cannot reach learner {node}. Start it, check `wharf cluster status`, and retry"),
         )
         .retry_ms(1_000)
         .meta("node", node),
@@ -112,8 +114,8 @@ pub(super) fn of_change(error: &Error) -> Parts {
             FailedPrecondition,
             "LEARNER_BEHIND",
             format!(
-                "learner {node} is {behind} log entries behind and would hold the others up. Call again when it has \
-                 caught up (LAG in `wharf cluster status`)"
+                "learner {node} is {behind} log entries behind. Retry when it has caught up (see LAG in `wharf \
+                 cluster status`)"
             ),
         )
         .retry_ms(1_000)
@@ -122,14 +124,14 @@ pub(super) fn of_change(error: &Error) -> Parts {
         Error::LastVoter => Parts::new(
             FailedPrecondition,
             "LAST_VOTER",
-            "no voter would remain, and with it everything would be gone. Add and promote another node first",
+            "cannot remove the last voter. Add and promote another node first",
         ),
         Error::NotHandedOver(node) => Parts::new(
             Unavailable,
             "TRANSFER_TIMED_OUT",
             format!(
-                "the leader is to be removed, and node {node} did not take over from it in time. Try again, or move \
-                 leadership first (`wharf cluster transfer`)"
+                "cannot remove the leader: the leadership transfer to node {node} timed out. Retry, or run `wharf \
+                 cluster transfer` first"
             ),
         )
         .retry_ms(1_000),
@@ -137,8 +139,8 @@ pub(super) fn of_change(error: &Error) -> Parts {
             FailedPrecondition,
             "WOULD_LOSE_QUORUM",
             format!(
-                "of the {voters} voters that would remain only {current} answer and are current, which is no quorum: \
-                 the cluster would stand still. Bring the others back first (`wharf cluster status`), or force it"
+                "the cluster would lose quorum: only {current} of the {voters} remaining voters are reachable and \
+                 up to date. Restore the others first (see `wharf cluster status`), or use `--force`"
             ),
         )
         .meta("voters", voters)
@@ -152,15 +154,15 @@ pub(super) fn of_transfer(error: &TransferError) -> Parts {
         TransferError::NoVoter(node) => Parts::new(
             Code::FailedPrecondition,
             "NOT_A_VOTER",
-            format!("node {node} is no voter of this cluster. Choose one of `wharf cluster status`"),
+            format!("node {node} is not a voter. Choose a voter from `wharf cluster status`"),
         )
         .meta("node", node),
         TransferError::TimedOut(node) => Parts::new(
             Code::Unavailable,
             "TRANSFER_TIMED_OUT",
             format!(
-                "node {node} did not take over in time. Nobody can write until the next election, in about a second. \
-                 Try again then, or choose another node"
+                "the leadership transfer to node {node} timed out. Writes pause until the next election, in about a \
+                 second. Retry then, or choose another node"
             ),
         )
         .retry_ms(1_000)
@@ -168,20 +170,20 @@ pub(super) fn of_transfer(error: &TransferError) -> Parts {
         TransferError::Unreachable(node) => Parts::new(
             Code::FailedPrecondition,
             "NODE_UNREACHABLE",
-            format!("node {node} cannot be reached, so it could not lead. Start it, or choose another node"),
+            format!("cannot transfer leadership to node {node}: it is unreachable. Start it, or choose another node"),
         )
         .meta("node", node),
         TransferError::AnotherLeads { to, leader } => Parts::new(
             Code::Unavailable,
             "ANOTHER_NODE_LEADS",
-            format!("node {leader} leads now, not node {to}. Try again if it must be that one"),
+            format!("node {leader} became leader instead of node {to}. Retry if you need node {to} to lead"),
         )
         .retry_ms(1_000)
         .meta("node", leader),
         TransferError::Alone => Parts::new(
             Code::FailedPrecondition,
             "NO_OTHER_VOTER",
-            "there is no other voter that can be reached and could lead. Start or add a node first",
+            "cannot transfer leadership: no other voter is reachable. Start or add a node first",
         ),
     }
 }

@@ -17,6 +17,7 @@ use tonic_types::{ErrorDetails, QuotaViolation, StatusExt, pb};
 use wharf_base::types::{Revision, limits};
 use wharf_machine::Reject;
 
+pub use self::truncate::BatchBudget;
 use crate::raft::handle::{ProposeError, TransferError};
 use crate::raft::membership::Error as MembershipError;
 use crate::{dispatch, history};
@@ -36,6 +37,12 @@ pub enum Refusal {
     BadFields(Vec<(String, String)>),
     /// Fields whose meaning comes later: (path, problem).
     NotYetSupported(Vec<(String, String)>),
+    /// A [`Reject::RevisionMismatch`] that names its attribute.
+    AttributeMismatch {
+        name: String,
+        expected: Revision,
+        actual: Revision,
+    },
     /// Another package of the same atomic request was refused.
     AtomicRefused,
     /// The call's time ran out; a change may still happen.
@@ -119,7 +126,7 @@ impl From<Refusal> for Status {
     fn from(refusal: Refusal) -> Self {
         let Parts { code, reason, message, meta, mut details } = parts(&refusal);
         details.set_error_info(reason, DOMAIN, meta.into_iter().collect::<std::collections::HashMap<_, _>>());
-        Status::with_error_details(code, message, details)
+        truncate::status(code, message, details)
     }
 }
 
@@ -165,6 +172,12 @@ impl Parts {
         Self { code, reason, message, meta: BTreeMap::new(), details: ErrorDetails::new() }
     }
 
+    /// Puts the context of a nested error before its message.
+    fn within(mut self, context: String) -> Self {
+        self.message = truncate::message(format!("{context}: {}", self.message));
+        self
+    }
+
     fn meta(mut self, key: &str, value: impl ToString) -> Self {
         self.meta.insert(key.to_owned(), truncate::text(value.to_string()));
         self
@@ -192,47 +205,53 @@ fn parts(refusal: &Refusal) -> Parts {
         Refusal::Reject(reject) => reject::of_reject(reject),
         Refusal::Propose(error) => of_propose(error),
         Refusal::BadFields(fields) => {
-            Parts::new(Code::InvalidArgument, "BAD_FIELD", format!("{}. Correct it and call again", listed(fields)))
+            Parts::new(Code::InvalidArgument, "BAD_FIELD", listed(fields))
                 .fields(fields)
         }
         Refusal::NotYetSupported(fields) => Parts::new(
             Code::InvalidArgument,
             "NOT_YET_SUPPORTED",
-            format!("{}. Leave it out: this version would not honour it", listed(fields)),
+            format!("{}. Omit the field", listed(fields)),
         )
         .fields(fields),
+        Refusal::AttributeMismatch { name, expected, actual } => {
+            reject::of_mismatch(&format!("attribute `{name}`"), *expected, *actual)
+        }
         Refusal::AtomicRefused => Parts::new(
             Code::FailedPrecondition,
             "ATOMIC_REFUSED",
-            "another package of this atomic request was refused, so none was taken. Correct that one and submit all again",
+            "another package in this atomic request was rejected, so none was accepted. Correct that package and \
+             resubmit all of them",
         ),
         Refusal::Deadline => Parts::new(
             Code::DeadlineExceeded,
             "DEADLINE",
-            "the call's time ran out before the answer came; a change may still happen. Repeat it with the same id, or read",
+            "the deadline was exceeded; the request may still take effect. Retry with the same id, or read the \
+             current state",
         ),
         Refusal::TooManyWaiters { limit } => Parts::new(
             Code::ResourceExhausted,
             "TOO_MANY_WAITERS",
-            format!("{limit} calls wait at this node already. Wait for fewer at once, or read from time to time"),
+            format!("this node has reached its limit of {limit} waiting requests. Wait for fewer packages at once, or \
+                 poll"),
         )
         .quota("waiters")
         .retry_ms(1_000),
         Refusal::History(history::Refused::Disabled) => Parts::new(
             Code::FailedPrecondition,
             "HISTORY_DISABLED",
-            "this node keeps no history. Ask another node, or set `history.enabled` in its configuration",
+            "history is disabled on this node. Use another node, or set `history.enabled` in its configuration",
         ),
         Refusal::History(history::Refused::Unavailable) => Parts::new(
             Code::Unavailable,
             "HISTORY_UNAVAILABLE",
-            "history cannot be read at this node now; its log says why. Ask another node, or try again",
+            "history is temporarily unavailable on this node; its log has the cause. Retry, or use another node",
         )
         .retry_ms(1_000),
         Refusal::TooManyWatchers(limit) => Parts::new(
             Code::ResourceExhausted,
             "TOO_MANY_WATCHERS",
-            format!("{limit} such readers follow this node already. Read at another node, or share a stream"),
+            format!("this node has reached its limit of {limit} streams of this type. Use another node, or share a stream"),
         )
         .quota("watchers")
         .retry_ms(1_000)
@@ -241,15 +260,16 @@ fn parts(refusal: &Refusal) -> Parts {
             Code::OutOfRange,
             "REVISION_COMPACTED",
             format!(
-                "this node knows what happened from revision {oldest} on. Read what you follow, then watch from {oldest} or \
-                 from now (0); another node may reach further back"
+                "the requested revision has been compacted; this node has changes from revision {oldest} on. Read \
+                 the current state, then watch from {oldest} or from now (0). Another node may have older changes"
             ),
         )
         .meta("oldest_revision", oldest),
         Refusal::WatcherTooSlow { resume } => Parts::new(
             Code::ResourceExhausted,
             "READER_TOO_SLOW",
-            format!("the watcher is too slow and was cut off. Read faster or watch less, and watch again from revision {resume}"),
+            format!("the watch was closed because the client read too slowly. Read faster or narrow the filter, and \
+                 resume from revision {resume}"),
         )
         .quota("stream")
         .meta("resume_revision", resume),
@@ -257,14 +277,14 @@ fn parts(refusal: &Refusal) -> Parts {
             Code::Unavailable,
             "WORKER_SILENT",
             format!(
-                "nothing came from the worker for {} ms. Send Ping while there is nothing else to say, and connect again with what is held",
+                "the worker sent nothing for {} ms. Reconnect with the leases it holds, and send Ping when idle",
                 limits::WORKER_SILENCE_MS
             ),
         ),
         Refusal::Lagging => Parts::new(
             Code::ResourceExhausted,
             "READER_TOO_SLOW",
-            "the stream's reader is too slow and was cut off. Read faster or hold less, and connect again with what is held",
+            "the stream was closed because the client read too slowly. Read faster or request less, and reconnect",
         )
         .quota("stream"),
         Refusal::WrongCluster { actual } => Parts::new(
@@ -276,7 +296,7 @@ fn parts(refusal: &Refusal) -> Parts {
             Code::InvalidArgument,
             "MESSAGE_TOO_LARGE",
             format!(
-                "a message may have {} bytes and {} items. Send fewer packages or settlements at once",
+                "the message exceeds the limit of {} bytes or {} items. Send smaller batches",
                 limits::MAX_CLIENT_MESSAGE_BYTES,
                 limits::MAX_ITEMS_A_MESSAGE
             ),
@@ -285,7 +305,8 @@ fn parts(refusal: &Refusal) -> Parts {
         Refusal::HopLost => Parts::new(
             Code::Unavailable,
             "OUTCOME_UNKNOWN",
-            "the connection to the leader broke while it had the call, which may or may not have been done. Repeat it with the same id; a worker connects again with what it holds",
+            "the connection to the leader was lost, so the outcome is unknown. Retry with the same id; a worker \
+             should reconnect with the leases it holds",
         )
         .retry_ms(FAILOVER_RETRY_MS),
         Refusal::Transfer(error) => membership::of_transfer(error),
@@ -293,10 +314,10 @@ fn parts(refusal: &Refusal) -> Parts {
         Refusal::Denied { who, action } => Parts::new(
             Code::PermissionDenied,
             "DENIED",
-            format!("{who} may not {action}. Ask an administrator for the right"),
+            format!("{who} is not permitted to {action}. Ask an administrator for access"),
         ),
         Refusal::Internal(what) => {
-            Parts::new(Code::Internal, "INTERNAL", format!("{what}. This is a defect of Wharf: please report it"))
+            Parts::new(Code::Internal, "INTERNAL", format!("internal error: {what}. This is a bug in Wharf; please report it"))
         }
     }
 }
@@ -309,8 +330,9 @@ fn of_propose(error: &ProposeError) -> Parts {
                 Code::Unavailable,
                 "NO_LEADER",
                 match known {
-                    Some(addr) => format!("nothing was done: the leader changes, perhaps to {addr}. Try again"),
-                    None => "nothing was done: no leader is known. Try again; if it stays so, see whether a majority of the nodes is up".to_owned(),
+                    Some(addr) => format!("the leader is changing, probably to {addr}; the request was not applied. Retry"),
+                    None => "the cluster has no leader; the request was not applied. Retry, and if this persists, check \
+                         that a majority of the nodes is up".to_owned(),
                 },
             )
             .retry_ms(FAILOVER_RETRY_MS);
@@ -322,33 +344,34 @@ fn of_propose(error: &ProposeError) -> Parts {
         ProposeError::Unknown { why } => Parts::new(
             Code::Unavailable,
             "OUTCOME_UNKNOWN",
-            format!("it may or may not have been done ({why}). Repeat it with the same id"),
+            format!("the outcome is unknown ({why}). Retry with the same id"),
         )
         .retry_ms(FAILOVER_RETRY_MS),
         ProposeError::Overloaded => Parts::new(
             Code::ResourceExhausted,
             "OVERLOADED",
-            "nothing was done: too much waits at the leader. Try again with backoff",
+            "the leader is overloaded; the request was not applied. Retry with backoff",
         )
         .quota("leader:commands")
         .retry_ms(100),
         ProposeError::DiskFull => Parts::new(
             Code::ResourceExhausted,
             "DISK_FULL",
-            "nothing was done: a disk that the majority needs is full. Free space on the nodes (`wharf cluster status`)",
+            "a node needed for quorum is out of disk space; the request was not applied. Free space on the nodes \
+             (see `wharf cluster status`)",
         )
         .quota("disk")
         .retry_ms(5_000),
         ProposeError::TooLarge { len } => Parts::new(
             Code::InvalidArgument,
             "COMMAND_TOO_LARGE",
-            format!("a request of {len} bytes does not fit one log entry. Split it into smaller ones"),
+            format!("a request of {len} bytes does not fit in one log entry. Split it into smaller requests"),
         )
         .meta("bytes", len),
         ProposeError::ShuttingDown => Parts::new(
             Code::Unavailable,
             "SHUTTING_DOWN",
-            "nothing was done: this node stops. Try again at another node",
+            "this node is shutting down; the request was not applied. Retry on another node",
         )
         .retry_ms(FAILOVER_RETRY_MS),
     }
@@ -478,5 +501,24 @@ mod tests {
         let bad = status.get_details_bad_request().expect("a bad request");
         assert_eq!(bad.field_violations[0].field, "packages[2].group_key");
         assert_eq!(reason(&status).as_deref(), Some("NOT_YET_SUPPORTED"));
+    }
+
+    #[test]
+    fn user_text_cannot_add_lines_or_shell_commands() {
+        let status = Status::from(Refusal::from(Reject::QueueNotFound { queue: "q; echo oops".into() }));
+        assert!(status.message().contains("wharf queue create 'q; echo oops'"), "{}", status.message());
+
+        let status = Status::from(Refusal::BadFields(vec![("a\nb".into(), "`\u{1b}[2J` is invalid".into())]));
+        assert_eq!(status.message(), r"`a\nb`: `\u{1b}[2J` is invalid");
+        let violation = status.get_details_bad_request().expect("a bad request").field_violations.remove(0);
+        assert_eq!((&*violation.field, &*violation.description), (r"a\nb", r"`\u{1b}[2J` is invalid"));
+    }
+
+    #[test]
+    fn a_create_only_write_reports_that_the_attribute_exists() {
+        let name = "locks/import".to_owned();
+        let status = Status::from(Refusal::AttributeMismatch { name, expected: Revision(0), actual: Revision(76) });
+        assert_eq!(status.message(), "attribute `locks/import` already exists, at revision 76");
+        assert_eq!(reason(&status).as_deref(), Some("REVISION_MISMATCH"));
     }
 }

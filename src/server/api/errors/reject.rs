@@ -3,23 +3,34 @@
 use std::collections::BTreeSet;
 
 use tonic::Code;
-use wharf_base::types::State;
+use wharf_base::types::{Revision, State};
 use wharf_machine::Reject;
 
 use super::{Parts, listed, truncate};
+use crate::api::text::shell_quote;
+
+/// A failed `if_revision`. Revision 0 stands for a resource that does not exist.
+pub(super) fn of_mismatch(subject: &str, expected: Revision, actual: Revision) -> Parts {
+    let message = match (expected.0, actual.0) {
+        (0, _) => format!("{subject} already exists, at revision {actual}"),
+        (_, 0) => format!("{subject} does not exist, but revision {expected} was expected"),
+        _ => format!("{subject} is at revision {actual}, not {expected}. Read it again before retrying"),
+    };
+    Parts::new(Code::Aborted, "REVISION_MISMATCH", message).meta("expected", expected).meta("actual", actual)
+}
 
 pub(super) fn of_reject(reject: &Reject) -> Parts {
     use Code::{Aborted, AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted};
     match reject {
         Reject::BadField { field, problem } => {
-            Parts::new(InvalidArgument, "BAD_FIELD", format!("`{field}`: {problem}. Correct it and call again"))
+            Parts::new(InvalidArgument, "BAD_FIELD", format!("`{field}`: {problem}"))
                 .fields(&[(field.clone(), problem.clone())])
         }
         Reject::Invalid { queue, violations } => {
             let fields: Vec<_> =
                 violations.iter().map(|broken| (broken.field.clone(), broken.problem.clone())).collect();
             let rules: BTreeSet<_> = violations.iter().map(|broken| broken.rule.as_str()).collect();
-            let message = format!("queue `{queue}` takes no such package: {}. Correct it and submit again", listed(&fields));
+            let message = format!("the package failed validation for queue `{queue}`: {}", listed(&fields));
             let mut parts = Parts::new(InvalidArgument, "VALIDATION_FAILED", message)
                 .meta("queue", queue)
                 .meta("rules", rules.into_iter().collect::<Vec<_>>().join(","));
@@ -31,87 +42,92 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::QueueNotFound { queue } => Parts::new(
             NotFound,
             "QUEUE_NOT_FOUND",
-            format!("queue `{queue}` does not exist. Create it (`wharf queue create {queue}`) or check the name"),
+            format!("queue `{queue}` does not exist. Check the name, or create it with `wharf queue create {}`", shell_quote(queue)),
         )
         .meta("queue", queue),
         Reject::PackageNotFound { queue, id } => Parts::new(
             NotFound,
             "PACKAGE_NOT_FOUND",
-            format!("queue `{queue}` knows no package `{id}`: it never came, or it is gone for longer than the dedup window"),
+            format!("package `{id}` was not found in queue `{queue}`. It was never submitted, or its dedup window has \
+                 passed"),
         )
         .meta("queue", queue)
         .meta("id", id),
         Reject::SessionNotFound { session } => Parts::new(
             NotFound,
             "SESSION_NOT_FOUND",
-            format!("session `{session}` does not exist or was closed. Say Hello again, or see `wharf worker list`"),
+            format!("session `{session}` does not exist or has closed. Reconnect and send Hello, or check `wharf worker \
+                 list`"),
         )
         .meta("session", session),
         Reject::IdConflict { queue, id } => Parts::new(
             AlreadyExists,
             "ID_CONFLICT",
-            format!("queue `{queue}` took a package `{id}` with other content. Use another id for other content"),
+            format!("package `{id}` already exists in queue `{queue}` with different content. Use a new id"),
         )
         .meta("queue", queue)
         .meta("id", id),
         Reject::LeaseLost { current } => Parts::new(
             FailedPrecondition,
             "LEASE_LOST",
-            format!("this lease has ended (the latest fence is {current}). Stop working on the package; somebody else has it or will"),
+            format!("the lease has ended (the current fence is {current}). Stop working on the package"),
         )
         .meta("current_fence", current),
         Reject::AlreadyFinished { state } => Parts::new(
             FailedPrecondition,
             "ALREADY_FINISHED",
-            format!("the package is {} already. Drop this work, or read the package for its outcome", state.as_str()),
+            format!("the package is already {}. Stop working on it, or read it for the outcome", state.as_str()),
         )
         .meta("state", state.as_str()),
         Reject::NotDead { state } => Parts::new(
             FailedPrecondition,
             "NOT_DEAD",
             match state {
-                State::Dead => "it lies among the dead letters now (`moved_to`). Redrive that one".to_owned(),
-                _ => format!("only DEAD packages can be retried, this one is {}", state.as_str()),
+                State::Dead => "the package was moved to a dead-letter queue (see `moved_to`). Redrive that queue instead".to_owned(),
+                _ => format!("only DEAD packages can be retried, but this package is {}", state.as_str()),
             },
         )
         .meta("state", state.as_str()),
         Reject::QueueSealed { queue } => Parts::new(
             FailedPrecondition,
             "QUEUE_SEALED",
-            format!("queue `{queue}` is sealed and takes nothing from outside. Unseal it or use another queue"),
+            format!("queue `{queue}` is sealed and accepts no new packages. Unseal it, or use another queue"),
         )
         .meta("queue", queue),
         Reject::QueueExists { queue } => Parts::new(
             AlreadyExists,
             "QUEUE_EXISTS",
-            format!("queue `{queue}` exists with other settings. Update it, or choose another name"),
+            format!("queue `{queue}` already exists with different settings. Update it, or choose another name"),
         )
         .meta("queue", queue),
         Reject::QueueNotEmpty { queue, packages } => Parts::new(
             FailedPrecondition,
             "QUEUE_NOT_EMPTY",
-            format!("queue `{queue}` still holds {packages} packages. Let them finish, purge them, or delete with `force`"),
+            format!("queue `{queue}` still holds {packages} packages. Let them finish, purge them, or delete it with \
+                 `--force`"),
         )
         .meta("queue", queue)
         .meta("packages", packages),
         Reject::QueueInUse { queue, workers } => Parts::new(
             FailedPrecondition,
             "QUEUE_IN_USE",
-            format!("queue `{queue}` has {workers} workers. Declare it, or stop them first (`wharf worker list --queue {queue}`)"),
+            format!("cannot prune queue `{queue}`: it has {workers} workers. Declare it, or stop the workers (see \
+                 `wharf worker list --queue {}`)", shell_quote(queue)),
         )
         .meta("queue", queue)
         .meta("workers", workers),
         Reject::QueueReferred { queue, by } => Parts::new(
             FailedPrecondition,
             "QUEUE_REFERRED",
-            format!("queue `{queue}` is the dead-letter queue of `{by}`. Change `{by}` first"),
+            format!("queue `{queue}` is the dead-letter queue of `{by}`. Change the `dead_letter_queue` of `{by}` first"),
         )
         .meta("queue", queue)
         .meta("by", by),
         Reject::QueueRouted { queue, route } => Parts::new(
             FailedPrecondition,
             "QUEUE_ROUTED",
-            format!("route `{route}` leads to queue `{queue}`. Delete the route first (`wharf route delete {route}`)"),
+            format!("queue `{queue}` is the destination of route `{route}`. Delete the route first with `wharf route \
+                 delete {}`", shell_quote(route)),
         )
         .meta("queue", queue)
         .meta("route", route),
@@ -124,20 +140,22 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::RouteExists { route } => Parts::new(
             AlreadyExists,
             "ROUTE_EXISTS",
-            format!("route `{route}` exists with other content. Change it with `wharf apply`, delete it, or choose another name"),
+            format!("route `{route}` already exists with a different definition. Change it with `wharf apply`, delete \
+                 it, or choose another name"),
         )
         .meta("route", route),
         Reject::TooManyRoutes { limit } => Parts::new(
             ResourceExhausted,
             "TOO_MANY_ROUTES",
-            format!("there are {limit} such routes already. Delete some, or let one pattern stand for several"),
+            format!("the cluster has reached its limit of {limit} routes of this type. Delete routes, or combine their \
+                 patterns"),
         )
         .quota("cluster:routes")
         .meta("limit", limit),
         Reject::QueueAlerted { queue, alert } => Parts::new(
             FailedPrecondition,
             "QUEUE_ALERTED",
-            format!("alert `{alert}` tells in queue `{queue}`. Delete the alert first (`wharf alert delete {alert}`)"),
+            format!("alert `{alert}` sends to queue `{queue}`. Delete the alert first with `wharf alert delete {}`", shell_quote(alert)),
         )
         .meta("queue", queue)
         .meta("alert", alert),
@@ -150,13 +168,14 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::AlertExists { alert } => Parts::new(
             AlreadyExists,
             "ALERT_EXISTS",
-            format!("alert `{alert}` exists with other content. Change it with `wharf apply`, delete it, or choose another name"),
+            format!("alert `{alert}` already exists with a different definition. Change it with `wharf apply`, delete \
+                 it, or choose another name"),
         )
         .meta("alert", alert),
         Reject::TooManyAlerts { limit } => Parts::new(
             ResourceExhausted,
             "TOO_MANY_ALERTS",
-            format!("there are {limit} alerts already. Delete some, or let one stand for all queues"),
+            format!("the cluster has reached its limit of {limit} alerts. Delete alerts, or use one alert for all queues"),
         )
         .quota("cluster:alerts")
         .meta("limit", limit),
@@ -164,8 +183,8 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             NotFound,
             "UNROUTABLE",
             format!(
-                "no route takes what is published as `{subject}`, and nobody listens. Create a route (`wharf route create`), with \
-                 `alternate` for all that no other takes, name queues, or set `unrouted_ok` if nobody need want it"
+                "no route or subscriber matches subject `{subject}`. Create a route with `wharf route create` (an \
+                 `alternate` route catches unmatched subjects), name the destination queues, or set `unrouted_ok`"
             ),
         )
         .meta("subject", subject),
@@ -173,15 +192,16 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             NotFound,
             "QUEUE_NOT_FOUND",
             format!(
-                "`forward_to`: there is no queue `{to}`, no route takes what is published as `{to}`, and nobody listens. Create the \
-                 queue (`wharf queue create {to}`) or a route, or check the name"
+                "`forward_to`: `{to}` matches no queue, route or subscriber. Check the name, or create a route or \
+                 the queue (`wharf queue create {}`)", shell_quote(to)
             ),
         )
         .meta("queue", to),
         Reject::TooManyCopies => Parts::new(
             ResourceExhausted,
             "TOO_MANY_COPIES",
-            "the results before it in this message went to as many queues as one step takes. Its lease stays: send this completion again",
+            "earlier completions in this message reached the limit on forwarded copies. The lease is still valid; \
+             resend this completion",
         )
         .quota("message:copies")
         .retry_ms(10),
@@ -194,33 +214,27 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::AttributesFull { limit, unit } => Parts::new(
             ResourceExhausted,
             "ATTRIBUTES_FULL",
-            format!("all attributes together have at most {limit} {unit}. Delete some; what is large belongs elsewhere"),
+            format!("attributes have reached the cluster's limit of {limit} {unit}. Delete some, and store large values \
+                 elsewhere"),
         )
         .quota("cluster:attributes")
         .meta("limit", limit)
         .meta("unit", unit),
         Reject::NotPublished { queue, cause } => {
-            let mut parts = of_reject(cause);
-            parts.message = format!("queue `{queue}` cannot take it, so none did: {}", parts.message);
-            parts.meta("queue", queue)
+            of_reject(cause).within(format!("nothing was published because of queue `{queue}`")).meta("queue", queue)
         }
         Reject::DeadLetterCycle { queue } => Parts::new(
             FailedPrecondition,
             "DEAD_LETTER_CYCLE",
-            format!("dead-letter queues would form a ring through `{queue}`. Name one outside of it"),
+            format!("the dead-letter queues would form a cycle through `{queue}`. Choose a queue outside the cycle"),
         )
         .meta("queue", queue),
-        Reject::RevisionMismatch { expected, actual } => Parts::new(
-            Aborted,
-            "REVISION_MISMATCH",
-            format!("it is at revision {actual}, not {expected}. Read it again and decide anew"),
-        )
-        .meta("expected", expected)
-        .meta("actual", actual),
+        Reject::RevisionMismatch { expected, actual } => of_mismatch("the resource", *expected, *actual),
         Reject::QueueFull { queue, limit, unit } => Parts::new(
             ResourceExhausted,
             "QUEUE_FULL",
-            format!("queue `{queue}` is at its limit of {limit} {unit}. Try again when workers caught up, or raise the limit"),
+            format!("queue `{queue}` is at its limit of {limit} {unit}. Retry when workers have caught up, or raise the \
+                 limit"),
         )
         .quota(format!("queue:{queue}"))
         .retry_ms(1_000)
@@ -230,7 +244,8 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::MemoryBudget { limit_bytes } => Parts::new(
             ResourceExhausted,
             "MEMORY_BUDGET",
-            format!("packages fill the cluster's memory budget of {limit_bytes} bytes. Try again when workers caught up, or raise the budget (`wharf cluster set --memory-budget-bytes`)"),
+            format!("the cluster's memory budget of {limit_bytes} bytes is exhausted. Retry when workers have caught \
+                 up, or raise it with `wharf cluster set --memory-budget-bytes`"),
         )
         .quota("cluster:memory")
         .retry_ms(1_000)
@@ -238,7 +253,8 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::DedupBudget { limit } => Parts::new(
             ResourceExhausted,
             "DEDUP_BUDGET",
-            format!("{limit} ids are remembered already, and none is forgotten early. Try again later, shorten dedup windows, or raise the budget (`wharf cluster set --dedup-budget`)"),
+            format!("the cluster's deduplication budget of {limit} ids is exhausted. Retry later, shorten \
+                 `dedup_window`, or raise the budget with `wharf cluster set --dedup-budget`"),
         )
         .quota("cluster:dedup")
         .retry_ms(1_000)
@@ -246,14 +262,16 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::TooManyQueues { limit } => Parts::new(
             ResourceExhausted,
             "TOO_MANY_QUEUES",
-            format!("there are {limit} queues already. Delete some, or raise the limit (`wharf cluster set --max-queues`)"),
+            format!("the cluster has reached its limit of {limit} queues. Delete queues, or raise the limit with `wharf \
+                 cluster set --max-queues`"),
         )
         .quota("cluster:queues")
         .meta("limit", limit),
         Reject::TooManySessions { limit } => Parts::new(
             ResourceExhausted,
             "TOO_MANY_SESSIONS",
-            format!("there are {limit} sessions already. Run fewer workers with more concurrency, or raise the limit (`wharf cluster set --max-sessions`)"),
+            format!("the cluster has reached its limit of {limit} sessions. Run fewer workers with higher concurrency, \
+                 or raise the limit with `wharf cluster set --max-sessions`"),
         )
         .quota("cluster:sessions")
         .retry_ms(1_000)
@@ -261,14 +279,16 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::TooManyClasses { limit } => Parts::new(
             ResourceExhausted,
             "TOO_MANY_CLASSES",
-            format!("workers use {limit} different subscriptions already. Let workers share the same queues and kinds"),
+            format!("workers have reached the limit of {limit} distinct sets of queues and kinds. Make workers share \
+                 the same sets"),
         )
         .quota("cluster:classes")
         .meta("limit", limit),
         Reject::TooManyKinds { queue, limit } => Parts::new(
             ResourceExhausted,
             "TOO_MANY_KINDS",
-            format!("queue `{queue}` knows {limit} kinds already. Use fewer kinds: put what varies into labels"),
+            format!("queue `{queue}` has reached its limit of {limit} kinds. Put high-cardinality values in labels \
+                 instead"),
         )
         .quota(format!("queue:{queue}"))
         .meta("queue", queue)
@@ -276,26 +296,25 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::SweepUnderWay { queue } => Parts::new(
             Aborted,
             "SWEEP_UNDER_WAY",
-            format!("a purge, redrive or deletion of queue `{queue}` is still under way. Try again when it has ended"),
+            format!("a purge, redrive or deletion of queue `{queue}` is in progress. Retry when it has finished"),
         )
         .retry_ms(200)
         .meta("queue", queue),
         Reject::AtomicRefused { index, cause } => {
-            let mut parts = of_reject(cause);
-            parts.message = format!("package {index} of the atomic request, so none was taken: {}", parts.message);
-            parts.meta("index", index)
+            let context = format!("package {index} of the atomic request was rejected, so none was accepted");
+            of_reject(cause).within(context).meta("index", index)
         }
         Reject::ChildRejected { index, cause } => {
-            let cause = of_reject(cause);
-            let message = format!("child {index} cannot be taken, so the completion was not, and the lease stays: {}", cause.message);
-            Parts { code: FailedPrecondition, reason: "CHILD_REJECTED", message, ..cause }.meta("index", index)
+            let context = format!("child {index} was rejected, so the package was not completed and is still leased");
+            let cause = of_reject(cause).within(context);
+            Parts { code: FailedPrecondition, reason: "CHILD_REJECTED", ..cause }.meta("index", index)
         }
         Reject::VersionTooLow { needs, in_force } => Parts::new(
             Code::Unavailable,
             "VERSION_TOO_LOW",
             format!(
-                "nothing was done: it takes machine version {needs}, and {in_force} is in force until every node says that it knows \
-                 more. A new cluster is there in seconds: try again. Else upgrade or start the others (`wharf cluster status`)"
+                "the request needs machine version {needs}, but the cluster is at {in_force}. On a new cluster, \
+                 retry in a few seconds. Otherwise upgrade and start every node (see `wharf cluster status`)"
             ),
         )
         .retry_ms(250)
@@ -303,7 +322,8 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::EpochOver { current } => Parts::new(
             FailedPrecondition,
             "EPOCH_OVER",
-            format!("a newer stream of this session took over (epoch {current}). End this one"),
+            format!("a newer stream has taken over this session (epoch {current}). Close this stream, and give each \
+                 process its own session id"),
         )
         .meta("current_epoch", current),
     }

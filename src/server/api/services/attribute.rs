@@ -13,7 +13,7 @@ use wharf_base::types::mutant::{self, Mutant};
 use wharf_base::types::{Revision, limits};
 use wharf_machine::command::{Attribute, DeleteAttribute, Op, SetAttribute};
 use wharf_machine::view::AttributeView;
-use wharf_machine::{AttributeChange, Machine, Reply};
+use wharf_machine::{AttributeChange, Machine, Reject, Reply};
 
 use crate::api::errors::Refusal;
 use crate::api::request::authorize::Action;
@@ -51,6 +51,16 @@ fn shown(view: &AttributeView) -> v1::Attribute {
     }
 }
 
+/// Adds the attribute's name to a failed `if_revision`.
+fn named(refusal: Refusal, name: &str) -> Refusal {
+    match refusal {
+        Refusal::Reject(Reject::RevisionMismatch { expected, actual }) => {
+            Refusal::AttributeMismatch { name: name.to_owned(), expected, actual }
+        }
+        refusal => refusal,
+    }
+}
+
 /// It has all of these labels.
 fn has(view: &AttributeView, labels: &BTreeMap<String, String>) -> bool {
     labels.iter().all(|(key, value)| view.attribute.labels.get(key) == Some(value))
@@ -63,7 +73,8 @@ impl Rpc for v1::SetAttributeRequest {
         let Self { name, value, content_type, labels, if_revision } = self.clone();
         let attribute = Some(Attribute { name, value, content_type, labels });
         let if_revision = if_revision.filter(|_| !mutant::is(Mutant::IgnoreIfRevision));
-        match core.propose(Lane::Settle, Op::SetAttribute(SetAttribute { attribute, if_revision }), call).await? {
+        let op = Op::SetAttribute(SetAttribute { attribute, if_revision });
+        match core.propose(Lane::Settle, op, call).await.map_err(|refusal| named(refusal, &self.name))? {
             (Reply::Attribute(view), revision) => {
                 Ok(v1::SetAttributeResponse { attribute: Some(shown(&view)), revision: revision.0 })
             }
@@ -115,7 +126,8 @@ impl Rpc for v1::DeleteAttributeRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let Self { name, if_revision } = self.clone();
         let delete = DeleteAttribute { name, if_revision };
-        let (_, revision) = core.propose(Lane::Settle, Op::DeleteAttribute(delete), call).await?;
+        let deleted = core.propose(Lane::Settle, Op::DeleteAttribute(delete), call).await;
+        let (_, revision) = deleted.map_err(|refusal| named(refusal, &self.name))?;
         Ok(v1::DeleteAttributeResponse { revision: revision.0 })
     }
 }

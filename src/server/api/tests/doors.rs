@@ -212,7 +212,7 @@ async fn a_publish_passes_every_door_or_none() {
     };
     let status = routes.publish(publish("a", "{}")).await.unwrap_err();
     invalid(&status, &[("package.payload", "must have `price`")]);
-    assert!(status.message().starts_with("queue `strict` cannot take it, so none did"), "{}", status.message());
+    assert!(status.message().starts_with("nothing was published because of queue `strict`"), "{}", status.message());
     assert_eq!(node.get("free", "a").await.unwrap_err().code(), Code::NotFound);
     assert_eq!(routes.publish(publish("b", GOOD)).await.unwrap().into_inner().results.len(), 2);
     assert_eq!(refused(&node), [("strict".to_owned(), "schema", 1)]);
