@@ -27,7 +27,7 @@ pub fn destination(text: &str) -> Result<String, Problem> {
     if let Ok(name) = QueueName::parse(text) {
         return Ok(name.to_string());
     }
-    let problem = |problem| format!("names no queue, and no subject either: {problem}");
+    let problem = |problem| format!("is not a valid queue name or subject: {problem}");
     check_subject(text).map(|()| text.to_owned()).map_err(problem)
 }
 
@@ -41,8 +41,9 @@ fn check_words(text: &str, may: impl Fn(&str) -> bool) -> Result<(), Problem> {
     }
     match text.split('.').find(|word| word.is_empty() || !may(word)) {
         None => Ok(()),
-        Some("") => Err("no word between dots may be empty".to_owned()),
-        Some(word) => Err(format!("`{word}` cannot stand there: `*` is a word of its own, and `>` the last one")),
+        Some("") => Err("must not have an empty word between dots".to_owned()),
+        Some(word) => Err(format!("`{word}` is not allowed here: wildcards are valid only in patterns, where `*` must be a whole word and \
+             `>` the whole last word")),
     }
 }
 
@@ -65,12 +66,12 @@ fn check_regex(regex: &str) -> Result<(), Problem> {
         return Err(format!("must have 1 to {} bytes, has {}", limits::MAX_REGEX_BYTES, regex.len()));
     }
     if !regex.is_ascii() || asks_for_unicode(regex) {
-        return Err("matches bytes: no Unicode classes, no flag `u`, no letters beyond ASCII".to_owned());
+        return Err("must be ASCII, without Unicode classes or the `u` flag".to_owned());
     }
     // What the library says last says why; before that it draws the place.
     let why = |error: regex::Error| {
         let text = error.to_string();
-        let last = text.lines().last().unwrap_or("is no regular expression");
+        let last = text.lines().last().unwrap_or("is not a valid regular expression");
         last.strip_prefix("error: ").unwrap_or(last).to_owned()
     };
     expressions::check(regex).map_err(why)

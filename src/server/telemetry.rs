@@ -5,17 +5,20 @@
 
 use std::io::IsTerminal;
 
-use tracing_subscriber::fmt::format::FmtSpan;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::FormatFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FmtSpan, Writer};
 use tracing_subscriber::{EnvFilter, reload};
+use wharf_base::proto::text::escape;
 
 /// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("log.level: {0}")]
     Filter(#[from] tracing_subscriber::filter::ParseError),
-    #[error("logging is set up already")]
+    #[error("logging is already initialized")]
     Twice,
-    #[error("logging is gone")]
+    #[error("logging has shut down")]
     Gone,
 }
 
@@ -39,10 +42,21 @@ pub fn init(level: &str, json: bool) -> Result<Level, Error> {
         builder.try_init().map_err(|_| Error::Twice)?;
         Ok(Level(Box::new(move |filter| handle.reload(filter))))
     } else {
-        let builder = builder.with_filter_reloading();
+        let builder = builder.fmt_fields(EscapedFields).with_filter_reloading();
         let handle = builder.reload_handle();
         builder.try_init().map_err(|_| Error::Twice)?;
         Ok(Level(Box::new(move |filter| handle.reload(filter))))
+    }
+}
+
+/// Escapes control characters in text logs, so that a user's text cannot forge a log line.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escape(&text))
     }
 }
 
@@ -211,5 +225,18 @@ mod tests {
             let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(module.replace("::", "/"));
             assert!(path.is_dir() || path.with_extension("rs").is_file(), "{module}");
         }
+    }
+
+    #[test]
+    fn a_text_log_event_is_one_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let logs = tracing_subscriber::fmt().with_writer(file.reopen().unwrap()).with_ansi(false);
+        tracing::subscriber::with_default(logs.fmt_fields(EscapedFields).finish(), || {
+            let worker = "w\nERROR forged\u{202e}";
+            tracing::warn!(%worker, "lost {worker}");
+        });
+        let logged = std::fs::read_to_string(file.path()).unwrap();
+        assert_eq!(logged.lines().count(), 1, "{logged}");
+        assert!(logged.contains(r"worker=w\nERROR forged\u{202e}"), "{logged}");
     }
 }

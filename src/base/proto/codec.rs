@@ -17,7 +17,7 @@ use super::{read, v1};
 use crate::types::limits;
 
 /// What a request is refused with that holds more; `api::request::oversize` gives it its reason.
-pub const TOO_MANY: &str = "more items than are read";
+pub const TOO_MANY: &str = "the message has too many items";
 /// The same for one that is longer than any may be, in the words of tonic.
 pub const TOO_LONG: &str = "decoded message length too large";
 

@@ -60,7 +60,7 @@ impl<T: Read> Incoming<T> {
     }
 
     fn among(extensions: &Extensions) -> Result<Self, Status> {
-        let aside = extensions.get::<Aside>().ok_or_else(|| Status::internal("the stream was not put aside"))?;
+        let aside = extensions.get::<Aside>().ok_or_else(|| Status::internal("internal error: the request stream is missing"))?;
         Ok(Self::new(aside.take_body(), aside.status, aside.most_bytes))
     }
 
@@ -94,7 +94,7 @@ impl<T: Read> Incoming<T> {
         let (flag, len, most) = (prefix.get_u8(), prefix.get_u32() as usize, self.most_bytes);
         if flag != 0 {
             let from = self.status.map_or_else(String::new, |status| format!(" (HTTP status {status})"));
-            return Err(Status::internal(format!("a message is compressed, or this is no gRPC{from}")));
+            return Err(Status::internal(format!("received a compressed or non-gRPC message{from}")));
         }
         if len > most {
             return Err(Status::out_of_range(format!("{}: {len} bytes, the limit is {most}", codec::TOO_LONG)));
@@ -105,7 +105,7 @@ impl<T: Read> Incoming<T> {
     /// What it means that the body ends so. Of trailers and errors, tonic knows.
     fn verdict(&self, last: Option<Result<Frame<Bytes>, Status>>) -> Option<Status> {
         if last.is_none() && self.arrived.begun > 0 {
-            return Some(Status::internal("the stream ends within a message"));
+            return Some(Status::internal("the stream ended in the middle of a message"));
         }
         let (nothing, end) = (Codec::<(), ()>::default().decoder(), StreamBody::new(stream::iter(last)));
         let mut end = match self.status {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::durations::duration;
+use super::text::escape;
 use super::v1::{NewPackage, Package, State};
 use crate::proto::v1::new_package::{Expiry, Schedule};
 use crate::types::{Wall, limits};
@@ -133,12 +134,12 @@ impl NotCompleted {
 
 impl fmt::Display for NotCompleted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{} ended as {}", self.queue, self.id, self.state.as_str_name())?;
+        write!(f, "{}/{} ended as {}", self.queue, escape(&self.id), self.state.as_str_name())?;
         if !self.message.is_empty() {
-            write!(f, ": {}", self.message)?;
+            write!(f, ": {}", escape(&self.message))?;
         }
         if !self.code.is_empty() {
-            write!(f, " ({})", self.code)?;
+            write!(f, " ({})", escape(&self.code))?;
         }
         Ok(())
     }

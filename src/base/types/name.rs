@@ -19,10 +19,11 @@ const PRIVATE: &str = "private/";
 pub enum Error {
     #[error("a queue name must not be empty")]
     Empty,
-    #[error("a queue name has at most {max} bytes in each part, this one has {len}", max = limits::MAX_NAME_BYTES)]
+    #[error("each part of a queue name must be at most {max} bytes, but one is {len}", max = limits::MAX_NAME_BYTES)]
     TooLong { len: usize },
     #[error(
-        "`{0}` is no queue name: use letters, digits, `.`, `_` and `-`, begin with a letter or digit, and at most one `/` between namespace and name"
+        "`{0}` is not a valid queue name: use letters, digits, `.`, `_` and `-`, start with a letter or digit, and \
+         put at most one `/` between namespace and name"
     )]
     Malformed(String),
 }

@@ -14,13 +14,13 @@ pub struct Webhook {
 /// Why a text is no webhook's URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("must begin with http:// or https://")]
+    #[error("must start with http:// or https://")]
     NoHttp,
-    #[error("must name no user or password: put a token into the path or the query")]
+    #[error("must not contain a user name or password; put a token in the path or query instead")]
     Credentials,
-    #[error("must name a host, as in http://host:8080/path")]
+    #[error("must have a valid host and port, as in http://host:8080/path")]
     NoHost,
-    #[error("must be printable ASCII without spaces, fragments and what is to be percent-encoded")]
+    #[error("must be printable ASCII with no spaces or fragment; percent-encode other characters")]
     Malformed,
 }
 

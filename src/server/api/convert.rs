@@ -464,12 +464,12 @@ pub fn masked_settings(
             "allowed_content_types" => take!(allowed_content_types or stored::Names::default()),
             "required_labels" => take!(required_labels or stored::Names::default()),
             _ => {
-                problems.bad(At::Top, "update_mask", format_args!("knows no path `{path}` below `settings`"));
+                problems.bad(At::Top, "update_mask", format_args!("`{path}` is not a field of `settings`"));
                 continue;
             }
         };
         if !given {
-            problems.bad(At::In("queue"), format_args!("settings.{field}"), "is named by the mask and has no value");
+            problems.bad(At::In("queue"), format_args!("settings.{field}"), "is listed in `update_mask` but has no value");
         }
     }
     masked

@@ -82,7 +82,7 @@ impl Keeper {
                 };
                 // Without a thread nothing is kept, and nobody is answered.
                 if let Err(error) = std::thread::Builder::new().name(THREAD.to_owned()).spawn(work) {
-                    tracing::error!(%error, "no thread for history: none is kept");
+                    tracing::error!(%error, "cannot start the history thread; history will not be recorded");
                 }
             }
         }
@@ -136,7 +136,7 @@ impl Keeper {
         }
         let time_ms = self.env.clock.wall().0;
         if self.guarded("write", |history| history.write_gap(Gap { from, to, time_ms })).is_some() {
-            tracing::warn!(from, to, "history was left behind: what happened at these revisions is not in it");
+            tracing::warn!(from, to, "history has a gap: changes in this revision range were not recorded");
             self.stats.dropped.fetch_add(to - from + 1, Ordering::Relaxed);
         }
     }
@@ -176,7 +176,7 @@ impl Keeper {
         match (error, self.home.clone()) {
             (Error::Damaged(why), Home::Disk(dir)) => self.set_aside(&dir, &why),
             (error, _) => {
-                tracing::warn!(%error, what, "history is out of order for a while");
+                tracing::warn!(%error, what, "history store failed; it will be reopened later");
                 self.retry_at = Instant::now() + RETRY;
             }
         }
@@ -204,7 +204,7 @@ impl Keeper {
     fn open_dir(&mut self, dir: &Path) -> Result<History, Error> {
         let tries = Tries::of(dir);
         if tries.made() >= limits::HISTORY_OPEN_TRIES && dir.exists() {
-            self.set_aside(dir, "nodes that opened it did not live on");
+            self.set_aside(dir, "the process repeatedly exited while opening the history store");
         }
         tries.begin()?;
         let keep = self.keep;
@@ -233,14 +233,14 @@ impl Keeper {
         let aside = aside(dir, self.env.clock.wall());
         self.retry_at = Instant::now();
         match fs::rename(dir, &aside) {
-            Ok(()) => tracing::warn!(why, aside = %aside.display(), "history was damaged: set aside, and begun anew"),
+            Ok(()) => tracing::warn!(why, aside = %aside.display(), "history store is corrupt; moved it aside and started a new one"),
             Err(error) => {
-                tracing::warn!(why, %error, dir = %dir.display(), "history is damaged and cannot be set aside");
+                tracing::warn!(why, %error, dir = %dir.display(), "history store is corrupt and cannot be moved aside");
                 self.retry_at += RETRY;
             }
         }
         if let Err(error) = let_go(dir) {
-            tracing::warn!(%error, "an old damaged history cannot be removed");
+            tracing::warn!(%error, "cannot remove an old corrupt history store");
         }
     }
 }

@@ -46,9 +46,9 @@ pub struct Handle {
 /// Why there is no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    #[error("history is switched off at this node")]
+    #[error("history is disabled on this node")]
     Disabled,
-    #[error("history cannot be read now")]
+    #[error("history is temporarily unavailable")]
     Unavailable,
 }
 

@@ -47,7 +47,7 @@ impl Recorder {
         let begin = begin.await.map_err(|_| Gone)?;
         self.written = begin - 1;
         let Ok(mut reader) = changes.read(None, Revision(begin)).map(Reader::patient) else {
-            tracing::error!("too many readers follow the changes: no history is kept");
+            tracing::error!("history will not be recorded: the node has too many watchers");
             return Err(Gone);
         };
         let (mut flush_at, mut cover_at) = (None, Instant::now() + COVER_EVERY);

@@ -117,7 +117,7 @@ impl Notifier {
             Ok(Ok(())) => drop(self.failing.lock().remove(NOTIFIER)),
             Ok(Err(reject)) => {
                 if self.failing.lock().insert(NOTIFIER.to_owned()) {
-                    tracing::warn!(?reject, "webhooks are not called: the notifier's session was refused");
+                    tracing::warn!(?reject, "cannot deliver webhooks: the notifier's session was rejected");
                 }
                 return;
             }
@@ -201,13 +201,13 @@ impl Notifier {
         let mut failing = self.failing.lock();
         match answer {
             Ok(code) => {
-                tracing::debug!(alert, code, "webhook called");
+                tracing::debug!(alert, code, "webhook delivered");
                 if failing.remove(alert) {
-                    tracing::info!(alert, "the webhook answers again");
+                    tracing::info!(alert, "webhook recovered");
                 }
             }
             Err(error) if failing.len() < limits::MAX_ALERTS && failing.insert(alert.to_owned()) => {
-                tracing::warn!(alert, %error, "the webhook does not answer well; it is called again and again");
+                tracing::warn!(alert, %error, "webhook delivery failed; retrying with backoff");
             }
             Err(error) => tracing::debug!(alert, %error, "webhook failed"),
         }
@@ -239,7 +239,7 @@ impl Notifier {
     /// What becomes of it the state tells.
     async fn propose(&self, op: Op) {
         if let Ok(Err(reject)) = self.try_propose(op).await {
-            tracing::debug!(?reject, "the notifier was refused");
+            tracing::debug!(?reject, "notifier command rejected");
         }
     }
 

@@ -27,19 +27,19 @@ pub struct Firing<'a> {
 /// Why a call did not count. Shows no more of the URL than its host.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    #[error("the alert is gone, or has no webhook any more")]
+    #[error("the alert was deleted or no longer has a webhook")]
     NoWebhook,
     #[error("cannot connect to {addr}: {error}")]
     Connect { addr: String, error: io::Error },
-    #[error("no TLS with {addr}: {error}")]
+    #[error("TLS handshake with {addr} failed: {error}")]
     Tls { addr: String, error: tls::Error },
-    #[error("{addr} broke the call off: {error}")]
+    #[error("request to {addr} failed: {error}")]
     Broken { addr: String, error: hyper::Error },
-    #[error("{addr} did not answer within {ms} ms")]
+    #[error("{addr} did not respond within {ms} ms")]
     Late { addr: String, ms: u64 },
-    #[error("{addr} answered HTTP {code}{}", redirect(*code))]
+    #[error("{addr} returned HTTP {code}{}", redirect(*code))]
     Refused { addr: String, code: u16, retry_after_ms: Option<u64> },
-    #[error("what is to be sent is no HTTP: {0}")]
+    #[error("cannot build the HTTP request: {0}")]
     Malformed(#[from] http::Error),
 }
 

@@ -18,16 +18,16 @@ const FRESH: Duration = Duration::from_millis(limits::NOTIFY_TRUST_MS);
 /// Why there is no TLS.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("no certificate can be for `{0}`")]
+    #[error("`{0}` is not a valid TLS server name")]
     Name(String),
     #[error(
-        "this node has no certificates of authorities to trust ({0}). Install those of the system (ca-certificates), or name a \
-         file of them in SSL_CERT_FILE"
+        "this node has no trusted CA certificates ({0}). Install the ca-certificates package, or set SSL_CERT_FILE \
+         to a CA bundle"
     )]
     NoAuthorities(String),
     #[error(
-        "its certificate is not trusted: it was signed by nobody whom this node trusts. Add the authority to those of the system, \
-         or to the file that SSL_CERT_FILE names"
+        "the server's certificate is not trusted: its issuer is unknown. Add the CA to the system trust store, or \
+         to the bundle that SSL_CERT_FILE names"
     )]
     Untrusted,
     #[error("{0}")]
@@ -58,7 +58,7 @@ impl Trust {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(found.certs);
         if roots.is_empty() {
-            let why = found.errors.first().map_or_else(|| "none was found".to_owned(), ToString::to_string);
+            let why = found.errors.first().map_or_else(|| "none found".to_owned(), ToString::to_string);
             return Err(Error::NoAuthorities(why));
         }
         let connector = trusting(roots);

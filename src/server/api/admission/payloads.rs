@@ -111,7 +111,7 @@ impl Case {
         let violations: Vec<_> = match &*shelf.get(&self.queue, &self.schema) {
             Ok(schema) => schema.check(&self.payload).iter().map(|broken| violation(broken.to_string())).collect(),
             // Set by another version of this program.
-            Err(problem) => vec![violation(format!("cannot be checked: the queue's schema {problem}"))],
+            Err(problem) => vec![violation(format!("cannot be validated because the queue's schema is invalid: {problem}"))],
         };
         let queue = self.queue.clone();
         (!violations.is_empty()).then_some((self.place, Reject::Invalid { queue, violations }))
@@ -238,6 +238,6 @@ mod tests {
             panic!("refused otherwise")
         };
         assert_eq!((place, violations[0].rule), (3, Rule::Schema));
-        assert!(violations[0].problem.starts_with("cannot be checked"), "{}", violations[0].problem);
+        assert!(violations[0].problem.starts_with("cannot be validated"), "{}", violations[0].problem);
     }
 }

@@ -167,7 +167,7 @@ impl Problems {
         self.at_most(at, "id", id.len(), limits::MAX_ID_BYTES);
         // Not `any`: where nothing ends the search, many bytes are looked at at once.
         if id.bytes().fold(false, |found, byte| found | byte.is_ascii_control()) {
-            self.bad(at, "id", "must not hold control characters");
+            self.bad(at, "id", "must not contain control characters");
         }
     }
 
@@ -194,14 +194,14 @@ impl Problems {
 
     pub fn at_most(&mut self, at: At, field: &str, len: usize, limit: usize) {
         if len > limit {
-            self.bad(at, field, format_args!("has {len} bytes, at most {limit} are allowed"));
+            self.bad(at, field, format_args!("is {len} bytes; the limit is {limit}"));
         }
     }
 
     /// A list with at most `limit` items, and at least one if `needed`.
     pub fn items(&mut self, field: &str, len: usize, limit: usize, needed: bool) {
         if len > limit {
-            self.bad(At::Top, field, format_args!("has {len} items, at most {limit} are allowed"));
+            self.bad(At::Top, field, format_args!("has {len} items; the limit is {limit}"));
         }
         if len == 0 && needed {
             self.bad(At::Top, field, "must not be empty");
@@ -215,18 +215,18 @@ impl Problems {
         }
         if labels.len() > limits::MAX_LABELS {
             let (len, limit) = (labels.len(), limits::MAX_LABELS);
-            self.bad(at, "labels", format_args!("has {len} entries, at most {limit} are allowed"));
+            self.bad(at, "labels", format_args!("has {len} entries; the limit is {limit}"));
         }
         for (key, value) in labels {
             if key.is_empty() {
                 self.bad(at, "labels", "a key must not be empty");
             }
             if key.len() > limits::MAX_LABEL_KEY_BYTES {
-                self.bad(at, "labels", format_args!("a key has at most {} bytes", limits::MAX_LABEL_KEY_BYTES));
+                self.bad(at, "labels", format_args!("a key must be at most {} bytes", limits::MAX_LABEL_KEY_BYTES));
             }
             if value.len() > limits::MAX_LABEL_VALUE_BYTES {
                 let limit = limits::MAX_LABEL_VALUE_BYTES;
-                self.bad(at, format_args!("labels[{key:?}]"), format_args!("has more than {limit} bytes"));
+                self.bad(at, format_args!("labels[{key:?}]"), format_args!("must be at most {limit} bytes"));
             }
         }
     }
@@ -255,7 +255,7 @@ impl Problems {
         let problems = self.bad.len();
         let ms = self.duration_ms(at, field, duration);
         if ms == 0 && self.bad.len() == problems {
-            self.bad(at, field, "must be longer than zero");
+            self.bad(at, field, "must be greater than zero");
         }
         ms
     }
@@ -266,7 +266,7 @@ impl Problems {
         match (whole, part) {
             (Some(whole), Some(nanos)) => Wall(whole.saturating_add(nanos / 1_000_000)),
             _ => {
-                self.bad(at, field, "must be a time after 1970 with 0 to 999999999 nanoseconds");
+                self.bad(at, field, "must be a time in 1970 or later, with 0 to 999,999,999 nanoseconds");
                 Wall(0)
             }
         }

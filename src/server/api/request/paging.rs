@@ -47,7 +47,8 @@ impl Tokens {
             (seal == self.seal_of(&bytes)).then_some(bytes)
         });
         if opened.is_none() {
-            problems.bad(At::Top, "page_token", "is none of this list: take it from the answer before, or begin anew");
+            problems.bad(At::Top, "page_token", "is not valid for this request. Use the `next_page_token` of the previous response, or omit it to start \
+             again");
         }
         opened
     }

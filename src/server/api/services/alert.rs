@@ -83,7 +83,7 @@ impl Rpc for v1::CreateAlertRequest {
             (Reply::Alert(view), revision) => {
                 Ok(v1::CreateAlertResponse { alert: Some(view.message(core)), revision: revision.0 })
             }
-            _ => Err(Refusal::Internal("a new alert was answered by something else")),
+            _ => Err(Refusal::Internal("unexpected state machine reply to a new alert")),
         }
     }
 }
@@ -131,7 +131,7 @@ impl Rpc for v1::TestAlertRequest {
             (Reply::Alert(view), revision) => {
                 Ok(v1::TestAlertResponse { alert: Some(view.message(core)), revision: revision.0 })
             }
-            _ => Err(Refusal::Internal("a test of an alert was answered by something else")),
+            _ => Err(Refusal::Internal("unexpected state machine reply to a test of an alert")),
         }
     }
 }

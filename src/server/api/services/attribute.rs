@@ -78,7 +78,7 @@ impl Rpc for v1::SetAttributeRequest {
             (Reply::Attribute(view), revision) => {
                 Ok(v1::SetAttributeResponse { attribute: Some(shown(&view)), revision: revision.0 })
             }
-            _ => Err(Refusal::Internal("an attribute was answered by something else")),
+            _ => Err(Refusal::Internal("unexpected state machine reply to an attribute")),
         }
     }
 }

@@ -53,7 +53,7 @@ impl Rpc for v1::ApplyTopologyRequest {
         } else {
             match core.propose(Lane::Settle, Op::ApplyTopology(apply), call).await? {
                 (Reply::Topology(differences), revision) => (differences, revision),
-                _ => return Err(Refusal::Internal("a topology was answered by something else")),
+                _ => return Err(Refusal::Internal("unexpected state machine reply to a topology")),
             }
         };
         let differences = differences.into_iter().map(shown).collect();

@@ -80,12 +80,12 @@ impl Bootstrap {
                 Round::Formed => break,
                 Round::Waiting(why) => {
                     if self.peers.set_waiting(Some(why.clone())) {
-                        tracing::info!(%why, "no cluster yet");
+                        tracing::info!(%why, "waiting to join or form a cluster");
                     }
                 }
                 Round::Refused(why) => {
                     if self.peers.set_waiting(Some(why.clone())) {
-                        tracing::error!(%why, "refused");
+                        tracing::error!(%why, "cannot join or form a cluster");
                     }
                 }
             }
@@ -121,7 +121,7 @@ impl Bootstrap {
             let answer = match answer {
                 Ok(answer) => answer,
                 Err(why) => {
-                    problem.get_or_insert(format!("node {node} does not answer: {why}"));
+                    problem.get_or_insert(format!("node {node} is unreachable: {why}"));
                     continue;
                 }
             };
@@ -133,7 +133,7 @@ impl Bootstrap {
             if answer.initialized || !(answer.cluster_id.is_empty() || answer.cluster_id == self.peers.cluster_id()) {
                 problem = Some(format!("node {node} belongs to a cluster: waiting for its leader"));
             } else if answer.bootstrap_digest != *digest {
-                problem.get_or_insert(format!("node {node} is configured with other cluster nodes"));
+                problem.get_or_insert(format!("node {node} is configured with a different list of cluster nodes"));
             } else {
                 met.insert(node, told(answer));
             }
@@ -156,7 +156,7 @@ impl Bootstrap {
         }
         self.peers
             .adopt_cluster(&cluster_id)
-            .map_err(|error| Refused::Failed(format!("cannot keep the cluster's id: {error}")))?;
+            .map_err(|error| Refused::Failed(format!("cannot persist the cluster id: {error}")))?;
         // Each node knows its own addresses best; the list says where its peers reach it.
         let member = |node: &BootstrapNode| {
             let met = met.get(&node.node)?.clone();
@@ -177,7 +177,7 @@ impl Bootstrap {
         let request = pb::ProbeRequest { envelope, bootstrap_digest: digest.clone(), member };
         let mut client = self.channels.client(node.node, &node.peer_addr, Purpose::Raft);
         let answer = match timeout(Duration::from_millis(limits::PROBE_MS), client.probe(request)).await {
-            Err(_) => Err("no answer in time".to_owned()),
+            Err(_) => Err("timed out".to_owned()),
             Ok(Err(status)) => Err(status.message().to_owned()),
             Ok(Ok(answer)) => Ok(answer.into_inner()),
         };

@@ -110,7 +110,7 @@ impl Reconfig {
         if learners.is_empty() {
             return Ok(false);
         }
-        tracing::info!(nodes = ?learners, "making learners voters");
+        tracing::info!(nodes = ?learners, "promoting learners to voters");
         self.carry_out(turn, vec![ChangeMembers::AddVoterIds(learners)], limit).await?;
         Ok(true)
     }
@@ -185,12 +185,12 @@ impl Reconfig {
         if !view.half_done() {
             return;
         }
-        tracing::info!(voters = ?view.voters, "finishing a change of members that was left half done");
+        tracing::info!(voters = ?view.voters, "resuming an interrupted membership change");
         // Nobody is added: the joint configuration gives way to its second half.
         let step = ChangeMembers::AddVoterIds(BTreeSet::new());
         let limit = Duration::from_millis(limits::PROPOSAL_DEADLINE_MS);
         if let Err(error) = self.carry_out(Turn { term, view, lock }, vec![step], limit).await {
-            tracing::warn!(%error, "could not finish the change of members yet");
+            tracing::warn!(%error, "cannot finish the membership change; will retry");
         }
     }
 
@@ -201,7 +201,7 @@ impl Reconfig {
             let same = answered.is_ok_and(|answer| answer.incarnation == told.incarnation);
             if !same {
                 if complained.insert(node, told.clone()).as_ref() != Some(&told) {
-                    tracing::warn!(node, told.peer_addr, "a member names an address where it does not answer");
+                    tracing::warn!(node, told.peer_addr, "member is not reachable at its advertised address");
                 }
                 continue;
             }
@@ -209,11 +209,11 @@ impl Reconfig {
             if !turn.view.moved().contains(&(node, told.clone())) {
                 continue;
             }
-            tracing::info!(node, peer = told.peer_addr, client = told.client_addr, "a member has new addresses");
+            tracing::info!(node, peer = told.peer_addr, client = told.client_addr, "updating a member's addresses");
             let step = ChangeMembers::SetNodes(BTreeMap::from([(node, Arc::new(told))]));
             let limit = Duration::from_millis(limits::PROPOSAL_DEADLINE_MS);
             if let Err(error) = self.carry_out(turn, vec![step], limit).await {
-                tracing::warn!(node, %error, "could not note the new addresses yet");
+                tracing::warn!(node, %error, "cannot update the member's addresses; will retry");
             }
         }
     }
@@ -225,7 +225,7 @@ impl Reconfig {
         }
         let Ok(turn) = self.begin() else { return };
         let Some(version) = turn.view.version_to_raise(self.state_version()) else { return };
-        tracing::info!(version, "every member applies a higher machine version: raising the state to it");
+        tracing::info!(version, "raising the machine version, which every member now supports");
         let (answer, answered) = oneshot::channel();
         let command = Command { op: Some(Op::RaiseVersion(RaiseVersion { version })) };
         self.proposer.send(Lane::Settle, &command, Responder::Oneshot(answer));
@@ -325,7 +325,7 @@ impl Reconfig {
         let mut client = self.channels.client(node, addr, Purpose::Probe);
         let no_answer = |why: String| Error::NoAnswer { node, addr: addr.to_owned(), why };
         match timeout(Duration::from_millis(limits::PROBE_MS), client.probe(request)).await {
-            Err(_) => Err(no_answer("no answer in time".to_owned())),
+            Err(_) => Err(no_answer("timed out".to_owned())),
             Ok(Err(status)) => Err(no_answer(status.message().to_owned())),
             Ok(Ok(answer)) => Ok(answer.into_inner()),
         }
@@ -348,7 +348,7 @@ impl Reconfig {
             let done = tokio::select! {
                 biased;
                 done = all => done,
-                _ = ended => Err(Error::Unknown { why: "leadership ended" }),
+                _ = ended => Err(Error::Unknown { why: "leadership was lost" }),
             };
             drop(lock);
             done
@@ -356,7 +356,7 @@ impl Reconfig {
         match timeout(limit, work).await {
             Ok(Ok(done)) => done,
             Ok(Err(_)) => Err(Error::Unknown { why: "the node stopped" }),
-            Err(_) => Err(Error::Unknown { why: "no quorum took it within the caller's deadline" }),
+            Err(_) => Err(Error::Unknown { why: "the change was not committed before the deadline" }),
         }
     }
 }
@@ -372,13 +372,13 @@ async fn commit(raft: &Raft, term: u64, change: Change) -> Result<(), Error> {
             ChangeMembershipError::InProgress(_) => Err(Error::UnderWay),
             ChangeMembershipError::EmptyMembership(_) => Err(Error::LastVoter),
             ChangeMembershipError::LearnerNotFound(missing) => Err(Error::NoMember(missing.node_id)),
-            _ => Err(Error::Unknown { why: "raft refused a step of the change" }),
+            _ => Err(Error::Unknown { why: "Raft rejected a step of the change" }),
         },
         // It may be the second half that was not taken.
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-            Err(Error::Unknown { why: "leadership ended" })
+            Err(Error::Unknown { why: "leadership was lost" })
         }
-        Err(RaftError::APIError(_)) => Err(Error::Unknown { why: "leadership changed hands" }),
-        Err(RaftError::Fatal(_)) => Err(Error::Unknown { why: "the node stops" }),
+        Err(RaftError::APIError(_)) => Err(Error::Unknown { why: "the leader changed" }),
+        Err(RaftError::Fatal(_)) => Err(Error::Unknown { why: "the node is shutting down" }),
     }
 }

@@ -25,42 +25,42 @@ pub enum Error {
     /// May or may not be done, wholly or by half; what is begun is finished or undone by the leader.
     #[error("outcome unknown: {why}")]
     Unknown { why: &'static str },
-    #[error("another change of members is under way")]
+    #[error("another membership change is in progress")]
     UnderWay,
-    #[error("node {0} is no member")]
+    #[error("node {0} is not a member")]
     NoMember(NodeId),
-    #[error("node {node} does not answer at {addr}: {why}")]
+    #[error("node {node} is unreachable at {addr}: {why}")]
     NoAnswer { node: NodeId, addr: String, why: String },
     /// It answers where it was said to be, and tells others to reach it elsewhere.
-    #[error("node {node} tells others to reach it at {told}, where it does not answer")]
+    #[error("node {node} is not reachable at its advertised address {told}")]
     Misadvertised { node: NodeId, told: String },
     /// A member can be reached on its own host only.
-    #[error("node {node} is known by {addr}, which other hosts cannot reach")]
+    #[error("node {node} advertises the loopback address {addr}, which other hosts cannot reach")]
     Loopback { node: NodeId, addr: String },
     #[error("node {0} belongs to another cluster")]
     OtherCluster(NodeId),
     /// The number is taken by a node with another data directory.
-    #[error("node {node} is a member with another data directory")]
+    #[error("node {node} is already a member, with a different data directory")]
     Known { node: NodeId, addr: String },
     /// Whom it should replace still answers.
-    #[error("the member that node {0} should replace still answers")]
+    #[error("the member that node {0} would replace is still running")]
     Alive(NodeId),
-    #[error("node {node} applies machine version {knows} at most, the state is at {needs}")]
+    #[error("node {node} supports machine version {knows} at most, but the cluster is at {needs}")]
     TooOld { node: NodeId, knows: u32, needs: u32 },
-    #[error("there are {limit} members already")]
+    #[error("the cluster has reached its limit of {limit} members")]
     TooMany { limit: usize },
     /// It does not answer the leader, so nobody knows how far it is.
-    #[error("learner {0} does not answer")]
+    #[error("learner {0} is unreachable")]
     Silent(NodeId),
     #[error("learner {node} is {behind} log entries behind")]
     Behind { node: NodeId, behind: u64 },
-    #[error("no voter would remain")]
+    #[error("cannot remove the last voter")]
     LastVoter,
     /// The leader is to be removed, and its successor did not take over.
-    #[error("node {0} did not take over from the leader, which is to be removed")]
+    #[error("cannot remove the leader: the leadership transfer to node {0} timed out")]
     NotHandedOver(NodeId),
     /// Of the voters that would remain, too few answer and are current.
-    #[error("only {current} of {voters} voters would answer")]
+    #[error("only {current} of the {voters} remaining voters are reachable")]
     QuorumLost { current: usize, voters: usize },
 }
 
@@ -258,25 +258,26 @@ impl View {
             return Err(Error::NoMember(node));
         }
         if self.under_way() {
-            return Ok((false, "a change of members is under way: wait until it is finished".to_owned()));
+            return Ok((false, "a membership change is in progress; wait until it has finished".to_owned()));
         }
         if !self.is_voter(node) {
-            return Ok((true, format!("node {node} is a learner: nothing depends on it")));
+            return Ok((true, format!("node {node} is a learner and does not count towards quorum")));
         }
         let without = BTreeSet::from([node]);
         for config in &self.voters {
             let (current, needed) = (self.current(config, &without), config.len() / 2 + 1);
             if current < needed {
                 let why = format!(
-                    "without node {node} only {current} of {} voters answer and are current, and a quorum is {needed}",
+                    "without node {node}, only {current} of {} voters are reachable and up to date, and a quorum \
+                     needs {needed}",
                     config.len()
                 );
                 return Ok((false, why));
             }
         }
         let hands_over =
-            if node == self.own { "; it leads, and hands over when it is told to stop (SIGTERM)" } else { "" };
-        Ok((true, format!("a quorum of the voters answers and is current without node {node}{hands_over}")))
+            if node == self.own { "; it is the leader and will transfer leadership on SIGTERM" } else { "" };
+        Ok((true, format!("a quorum of voters is reachable and up to date without node {node}{hands_over}")))
     }
 
     /// Voters of `config` that answer and are current, without those.

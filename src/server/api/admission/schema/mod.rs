@@ -140,9 +140,9 @@ impl Kind {
 impl Schema {
     pub fn compile(text: &[u8]) -> Result<Self, Problem> {
         if text.len() > limits::MAX_SCHEMA_BYTES {
-            return Err(format!("has {} bytes, at most {} are allowed", text.len(), limits::MAX_SCHEMA_BYTES));
+            return Err(format!("is {} bytes; the limit is {}", text.len(), limits::MAX_SCHEMA_BYTES));
         }
-        let document: Value = serde_json::from_slice(text).map_err(|error| format!("is no JSON: {error}"))?;
+        let document: Value = serde_json::from_slice(text).map_err(|error| format!("is not valid JSON: {error}"))?;
         let mut compiler = Compiler::new(&document)?;
         compiler.want(&document, String::new());
         while let Some((id, value, path)) = compiler.todo.pop() {
@@ -181,7 +181,7 @@ impl<'d> Compiler<'d> {
             "" | "json-schema.org/draft/2020-12/schema" => (false, false),
             "json-schema.org/draft/2019-09/schema" => (false, true),
             "json-schema.org/draft-07/schema" | "json-schema.org/draft-06/schema" => (true, true),
-            other => return Err(format!("`/$schema`: `{}` is not known here", cut(other.to_owned(), PATH_BYTES))),
+            other => return Err(format!("`/$schema`: `{}` is not a supported JSON Schema dialect", cut(other.to_owned(), PATH_BYTES))),
         };
         let mut anchors = BTreeMap::new();
         find_anchors(document, true, &mut anchors)?;
@@ -266,7 +266,7 @@ impl<'d> Compiler<'d> {
             "const" => ("const", Rule::Const(value.clone())),
             "multipleOf" => match number(value, at)? {
                 by if by.as_f64().is_some_and(|by| by > 0.0) => ("multipleOf", Rule::MultipleOf(by)),
-                _ => return Err(bad(at, "must be more than 0")),
+                _ => return Err(bad(at, "must be greater than 0")),
             },
             "minimum" => ("minimum", Rule::Least { bound: number(value, at)?, exclusive: false }),
             "maximum" => ("maximum", Rule::Most { bound: number(value, at)?, exclusive: false }),
@@ -398,7 +398,7 @@ impl<'d> Compiler<'d> {
     fn pattern(&mut self, pattern: &str, at: &str) -> Result<Pattern, Problem> {
         self.patterns += 1;
         if self.patterns > limits::MAX_SCHEMA_PATTERNS {
-            return Err(bad(at, format_args!("is one of more than {} patterns", limits::MAX_SCHEMA_PATTERNS)));
+            return Err(bad(at, format_args!("exceeds the limit of {} patterns in a schema", limits::MAX_SCHEMA_PATTERNS)));
         }
         Pattern::new(pattern).map_err(|problem| bad(at, problem))
     }
@@ -411,7 +411,7 @@ impl<'d> Compiler<'d> {
             name => reference.strip_prefix(name).map_or(reference, |rest| if rest.is_empty() { "#" } else { rest }),
         };
         let Some(fragment) = within.strip_prefix('#') else {
-            return Err(bad(&at, "leads out of the schema: only `#` and what stands in it is followed"));
+            return Err(bad(&at, "is an external reference; only references that start with `#` are supported"));
         };
         let fragment = decoded(fragment);
         let target = match fragment.as_str() {
@@ -419,7 +419,7 @@ impl<'d> Compiler<'d> {
             pointer if pointer.starts_with('/') => self.document.pointer(pointer),
             anchor => self.anchors.get(anchor).copied(),
         };
-        let target = target.ok_or_else(|| bad(&at, "leads to nothing"))?;
+        let target = target.ok_or_else(|| bad(&at, "refers to a location that does not exist in the schema"))?;
         let path = if fragment.is_empty() || fragment.starts_with('/') { fragment } else { format!("#{fragment}") };
         Ok(self.want(target, path))
     }
@@ -433,7 +433,7 @@ fn find_anchors<'d>(value: &'d Value, top: bool, found: &mut BTreeMap<&'d str, &
             match text("$id") {
                 // How drafts 6 and 7 write an anchor.
                 Some(id) if id.len() > 1 && id.starts_with('#') => drop(found.insert(&id[1..], value)),
-                Some(_) if !top => return Err("an `$id` below the top is not supported".to_owned()),
+                Some(_) if !top => return Err("`$id` is supported only at the root of the schema".to_owned()),
                 _ => {}
             }
             for anchor in [text("$anchor"), text("$dynamicAnchor")].into_iter().flatten() {
@@ -487,7 +487,7 @@ fn number(value: &Value, at: &str) -> Result<Number, Problem> {
 /// Also as `2.0`.
 fn count(value: &Value, at: &str) -> Result<u64, Problem> {
     let whole = value.as_f64().filter(|number| *number >= 0.0 && number.fract() == 0.0).map(|number| number as u64);
-    value.as_u64().or(whole).ok_or_else(|| bad(at, "must be a whole number, 0 or more"))
+    value.as_u64().or(whole).ok_or_else(|| bad(at, "must be a non-negative integer"))
 }
 
 fn text<'v>(value: &'v Value, at: &str) -> Result<&'v str, Problem> {
@@ -511,7 +511,7 @@ fn kinds(value: &Value, at: &str) -> Result<Vec<Kind>, Problem> {
     let named = |value: &Value| {
         let word = value.as_str().and_then(Kind::named);
         word.ok_or_else(|| {
-            bad(at, "must be null, boolean, integer, number, string, array or object, or several of them")
+            bad(at, "must be null, boolean, integer, number, string, array or object, or an array of these")
         })
     };
     match value {

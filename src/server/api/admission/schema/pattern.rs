@@ -71,10 +71,10 @@ impl Pattern {
             match built {
                 Ok(regex) => return Ok(Self { text: text.to_owned(), regex, folds, kib: (room >> 10) as u64 }),
                 Err(regex::Error::CompiledTooBig(_)) if room < limits::MAX_SCHEMA_PATTERN_BYTES => room *= 2,
-                Err(regex::Error::CompiledTooBig(_)) => return Err("is too large once it is compiled".to_owned()),
+                Err(regex::Error::CompiledTooBig(_)) => return Err("is too large when compiled".to_owned()),
                 Err(error) => {
                     let text = error.to_string();
-                    let last = text.lines().last().unwrap_or("is no regular expression");
+                    let last = text.lines().last().unwrap_or("is not a valid regular expression");
                     return Err(last.strip_prefix("error: ").unwrap_or(last).to_owned());
                 }
             }

@@ -36,7 +36,7 @@ impl Schema {
         let whole = |problem: String| vec![Broken { place: String::new(), problem, rule: String::new() }];
         if payload.len() > limits::MAX_SCHEMA_PAYLOAD_BYTES {
             let limit = limits::MAX_SCHEMA_PAYLOAD_BYTES;
-            return whole(format!("has {} bytes; where payloads are checked, at most {limit}", payload.len()));
+            return whole(format!("is {} bytes; the limit for a queue with a schema is {limit}", payload.len()));
         }
         let value: Value = match serde_json::from_slice(payload) {
             Ok(value) => value,
@@ -47,9 +47,9 @@ impl Schema {
         match run.check(0, &value, &mut Seen::default()) {
             Ok(_) | Err(Stop::Enough) => run.broken,
             Err(Stop::Steps) => {
-                whole("takes too many steps to be checked: it or the schema is too involved".to_owned())
+                whole("takes too many steps to validate; simplify the payload or the schema".to_owned())
             }
-            Err(Stop::Deep) => whole(format!("leads more than {} schemas deep", limits::MAX_SCHEMA_DEPTH)),
+            Err(Stop::Deep) => whole(format!("exceeds the limit of {} nested schemas", limits::MAX_SCHEMA_DEPTH)),
         }
     }
 }
@@ -168,13 +168,13 @@ impl<'s, 'v> Run<'s, 'v> {
     #[inline(never)]
     fn plain(&mut self, rule: &Rule, value: &Value) -> Result<Option<String>, Stop> {
         Ok(match (rule, value) {
-            (Rule::Never, _) => Some("must not be there".to_owned()),
+            (Rule::Never, _) => Some("is not allowed".to_owned()),
             (Rule::Type(kinds), _) => {
                 let is = kind_of(value);
                 let held = kinds.iter().any(|kind| *kind == is || (*kind == Kind::Number && is == Kind::Integer));
                 (!held).then(|| {
                     let wanted: Vec<_> = kinds.iter().map(|kind| kind.as_str()).collect();
-                    format!("must be {}, is {}", wanted.join(" or "), is.as_str())
+                    format!("expected {}, got {}", wanted.join(" or "), is.as_str())
                 })
             }
             (Rule::Enum(all, keys), _) => {
@@ -202,7 +202,7 @@ impl<'s, 'v> Run<'s, 'v> {
             (Rule::Least { bound, exclusive }, Value::Number(number)) => match (order(number, bound), exclusive) {
                 (Ordering::Greater, _) | (Ordering::Equal, false) => None,
                 (_, false) => Some(format!("must be at least {bound}")),
-                (_, true) => Some(format!("must be more than {bound}")),
+                (_, true) => Some(format!("must be greater than {bound}")),
             },
             (Rule::Most { bound, exclusive }, Value::Number(number)) => match (order(number, bound), exclusive) {
                 (Ordering::Less, _) | (Ordering::Equal, false) => None,
@@ -237,7 +237,7 @@ impl<'s, 'v> Run<'s, 'v> {
             (Rule::Required(names), Value::Object(object)) => {
                 self.spend(names.iter().map(|name| cost(name)).sum())?;
                 let missing = names.iter().find(|name| !object.contains_key(*name));
-                missing.map(|name| self.say(|| format!("must have `{name}`")))
+                missing.map(|name| self.say(|| format!("missing required property `{name}`")))
             }
             (Rule::DependentRequired(all), Value::Object(object)) => {
                 let names = all.iter().flat_map(|(name, needs)| std::iter::once(name).chain(needs));
@@ -245,7 +245,7 @@ impl<'s, 'v> Run<'s, 'v> {
                 let present = all.iter().filter(|(name, _)| object.contains_key(*name));
                 let mut wanted = present.flat_map(|(name, needs)| needs.iter().map(move |need| (name, need)));
                 let missing = wanted.find(|(_, need)| !object.contains_key(*need));
-                missing.map(|(name, need)| self.say(|| format!("must have `{need}`, as it has `{name}`")))
+                missing.map(|(name, need)| self.say(|| format!("missing property `{need}`, which `{name}` requires")))
             }
             _ => None,
         })
@@ -295,7 +295,7 @@ impl<'s, 'v> Run<'s, 'v> {
             canonical(item, &mut text);
             self.spend(1 + text.len() as u64 / 4)?;
             if !known.insert(text) {
-                return Ok(Some(format!("items must differ, item {index} repeats another")));
+                return Ok(Some(format!("items must be unique, but item {index} is a duplicate")));
             }
         }
         Ok(None)
@@ -314,7 +314,7 @@ impl<'s, 'v> Run<'s, 'v> {
             }
             Rule::AnyOf(_) | Rule::OneOf(_) => self.some(node, keyword, rule, value, own),
             Rule::Not(id) => match self.try_check(*id, value, &mut Seen::default())? {
-                true => self.fail(node, keyword, "must not be what the schema rules out".to_owned()),
+                true => self.fail(node, keyword, "must not match the `not` schema".to_owned()),
                 false => Ok(true),
             },
             Rule::If { condition, then, otherwise } => {
@@ -390,9 +390,9 @@ impl<'s, 'v> Run<'s, 'v> {
                 }
                 match (matching < *least, matching > *most) {
                     (true, _) => {
-                        self.fail(node, keyword, format!("has {matching} such items, at least {least} needed"))
+                        self.fail(node, keyword, format!("has {matching} items that match `contains`; at least {least} are required"))
                     }
-                    (_, true) => self.fail(node, keyword, format!("has {matching} such items, at most {most} allowed")),
+                    (_, true) => self.fail(node, keyword, format!("has {matching} items that match `contains`; at most {most} are allowed")),
                     _ => Ok(true),
                 }
             }
@@ -444,7 +444,7 @@ impl<'s, 'v> Run<'s, 'v> {
                 for key in object.keys() {
                     self.spend(cost(key))?;
                     held &=
-                        self.name_holds(*id, key)? || self.fail(node, keyword, format!("`{key}` is no name for it"))?;
+                        self.name_holds(*id, key)? || self.fail(node, keyword, format!("`{key}` is not an allowed property name"))?;
                 }
             }
             Rule::UnevaluatedProperties(id) => {

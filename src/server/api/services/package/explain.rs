@@ -1,5 +1,6 @@
 //! Why a package is not being worked on, in plain words, and what would change it.
 
+use wharf_base::proto::text::escape;
 use wharf_base::proto::v1::reason::Code;
 use wharf_base::proto::v1::{self};
 use wharf_base::types::State;
@@ -10,6 +11,7 @@ use crate::api::errors::Refusal;
 use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
+use crate::api::text::shell_quote;
 use crate::api::{Core, convert};
 
 impl Rpc for v1::ExplainPackageRequest {
@@ -33,140 +35,124 @@ impl Rpc for v1::ExplainPackageRequest {
 }
 
 fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
+    // Queue names never need quoting. An id that starts with `-` must not be parsed as a flag.
+    let package = format!("{queue} {}{}", if id.starts_with('-') { "-- " } else { "" }, shell_quote(id));
+    let start_worker = format!("wharf work --queue {queue} --exec CMD");
     let (code, text, remedy) = match why {
         Why::Finished => {
             let text = match state {
-                State::Completed => "it was completed",
-                State::Cancelled => "it was cancelled",
-                State::Expired => "its time was over before a worker had it",
-                _ => "it failed for good, and is gone",
+                State::Completed => "the package was completed",
+                State::Cancelled => "the package was cancelled",
+                State::Expired => "the package expired while it was waiting for a worker",
+                _ => "the package failed permanently and has been removed",
             };
-            let remedy = format!("`wharf get {queue} {id}` shows it; it can be submitted anew with another id");
+            let remedy = format!("to run it again, submit it with another id; to inspect it: wharf get {package}");
             (Code::Finished, text.to_owned(), remedy)
         }
         Why::Failed => (
             Code::Finished,
-            "it failed for good".to_owned(),
-            format!("`wharf get {queue} {id}` tells what failed; once that is mended: wharf retry {queue} {id}"),
+            "the package failed permanently".to_owned(),
+            format!("see the failure with `wharf get {package}`, fix the cause, then run: wharf retry {package}"),
         ),
         Why::Moved { to } => (
             Code::Finished,
-            format!("it failed for good, and lives on as `{to}` among the dead letters"),
-            "`wharf queue redrive` with the name of that queue brings its dead letters back".to_owned(),
+            format!("the package failed permanently and was moved to a dead-letter queue as `{to}`"),
+            "run `wharf queue redrive` on the dead-letter queue to resubmit its packages".to_owned(),
         ),
         Why::InHand { worker, until } => (
             Code::InHand,
-            format!("worker `{worker}` works on it; its lease lasts until {} unless it is extended", time(*until)),
-            "wait for it, or cancel the package: its worker is told to stop".to_owned(),
+            format!("worker `{worker}` is running the package; its lease expires at {} unless extended", time(*until)),
+            "wait, or cancel the package to stop the worker".to_owned(),
         ),
         Why::Prefetched { worker, before } => (
             Code::Prefetched,
-            format!("worker `{worker}` has it, and {before} before it"),
-            "a worker with less `max_in_flight`, or more `concurrency`, begins sooner what it holds; what it holds too long is \
-             given to others by itself"
+            format!("worker `{worker}` has prefetched the package, behind {}", count(*before, "other package")),
+            "lower the worker's `max_in_flight` or raise its `concurrency`; a package that stays prefetched too long \
+             is reassigned automatically"
                 .to_owned(),
         ),
         Why::Backoff { until, attempts } => (
             Code::Backoff,
-            format!("{} failed; the next begins after {}", count(*attempts as usize, "attempt"), time(*until)),
-            format!("a shorter `backoff` of the queue acts from the next failure on; `wharf get {queue} {id}` tells what failed"),
+            format!("{} failed; the next starts after {}", count(*attempts as usize, "attempt"), time(*until)),
+            format!("wait, or shorten the queue's `backoff` for later failures; see the failure: wharf get {package}"),
         ),
         Why::NotBefore { until } => (
             Code::NotBefore,
-            format!("it is scheduled, not before {}", time(*until)),
+            format!("the package is scheduled for {}", time(*until)),
             "wait, or cancel it and submit another".to_owned(),
         ),
-        Why::QueuePaused => (
-            Code::QueuePaused,
-            format!("queue `{queue}` is paused"),
-            format!("wharf queue resume {queue}"),
-        ),
+        Why::QueuePaused => {
+            (Code::QueuePaused, format!("queue `{queue}` is paused"), format!("wharf queue resume {queue}"))
+        }
         Why::QueueDeleting => (
             Code::QueueDeleting,
-            format!("queue `{queue}` is being deleted, and the package with it"),
-            "submit it to another queue".to_owned(),
+            format!("queue `{queue}` is being deleted, along with its packages"),
+            "submit the package to another queue".to_owned(),
         ),
         Why::QueueCap { limit } => (
             Code::QueueCap,
-            format!("as many packages of the queue are in workers' hands as its `max_in_flight` allows: {limit}"),
-            format!("wait for one to end, or raise it: wharf queue update {queue} --max-in-flight N"),
+            format!("the queue has reached its `max_in_flight` limit of {limit}"),
+            format!("wait for a lease to end, or raise the limit: wharf queue update {queue} --max-in-flight N"),
         ),
-        Why::NoWorkers => (
-            Code::NoWorkers,
-            format!("no worker subscribes to queue `{queue}`"),
-            format!("start one: wharf work --queue {queue} --exec CMD"),
-        ),
+        Why::NoWorkers => {
+            (Code::NoWorkers, format!("no worker subscribes to queue `{queue}`"), format!("start one: {start_worker}"))
+        }
         Why::KindNotTaken { kind, workers } => (
             Code::KindNotTaken,
-            format!("{} to the queue, none takes the kind `{kind}`", who(*workers, "subscribes", "subscribe")),
-            format!("start one that does: wharf work --queue {queue} --kind '{kind}' --exec CMD"),
+            format!("the queue has {}, but none accepts kind `{kind}`", count(*workers, "worker")),
+            format!("start one that does: wharf work --queue {queue} --kind={} --exec CMD", shell_quote(kind)),
         ),
         Why::Detached { workers } => (
             Code::Detached,
-            format!("{} would take it, and cannot be reached", count(*workers, "worker")),
-            "see whether they run and reach the cluster; they are forgotten after `session_grace`".to_owned(),
+            eligible(*workers, "disconnected"),
+            "check that the workers are running and can reach the cluster; their sessions close after `session_grace`"
+                .to_owned(),
         ),
         Why::BetweenCalls { workers } => (
             Code::BetweenCalls,
-            who(
-                *workers,
-                "would take it, and works by calls: none is under way",
-                "would take it, and work by calls: none is under way",
-            ),
-            format!("wait for the next call, or start another worker: wharf work --queue {queue} --exec CMD"),
+            eligible(*workers, "between polls, with no `LeasePackages` call in progress"),
+            format!("wait for the next poll, or start another worker: {start_worker}"),
         ),
-        Why::Draining { workers } => (
-            Code::Draining,
-            who(*workers, "would take it, and finishes and leaves", "would take it, and finish and leave"),
-            format!("start another: wharf work --queue {queue} --exec CMD"),
-        ),
+        Why::Draining { workers } => {
+            (Code::Draining, eligible(*workers, "draining"), format!("start another worker: {start_worker}"))
+        }
         Why::Silent { workers } => (
             Code::Silent,
-            who(
-                *workers,
-                "let a lease run out, and gets nothing until it is heard from",
-                "let a lease run out, and get nothing until they are heard from",
-            ),
-            "see whether it hangs; restart it, or give its work a longer lease".to_owned(),
+            eligible(*workers, "unresponsive after a lease timed out"),
+            "deliveries resume when the worker responds; restart it if it is hung, or lengthen the queue's `lease`"
+                .to_owned(),
         ),
         Why::NoCredit { workers } => (
             Code::NoCredit,
-            who(
-                *workers,
-                "would take it, and holds as much as it asked for",
-                "would take it, and hold as much as they asked for",
-            ),
-            "wait, start more workers, or give them more `max_in_flight` or `concurrency`".to_owned(),
+            eligible(*workers, "at capacity"),
+            "wait, start more workers, or raise their `max_in_flight` or `concurrency`".to_owned(),
         ),
         Why::Suspect { workers } => (
             Code::Suspect,
             format!(
-                "it was in hand when a worker died; {}: one at a time, so that the guilty one is found",
-                who(
-                    *workers,
-                    "would take it, and holds another such package",
-                    "would take it, and hold one such package each"
-                )
+                "the package was running when a worker died, and {}; a worker runs only one at a time, to isolate \
+                 the one that causes crashes",
+                eligible(*workers, "already holding such a package")
             ),
-            "wait for the other one to end, or start more workers".to_owned(),
+            "wait for the other package to finish, or start more workers".to_owned(),
         ),
         Why::Behind { higher, older } => (
             Code::Behind,
-            format!("{higher} of higher priority go before it, and {older} that came before it with its own"),
-            "start more workers, or submit it with a higher priority".to_owned(),
+            format!("packages ahead of it: {higher} with higher priority and {older} older with the same priority"),
+            "start more workers, or submit with a higher priority".to_owned(),
         ),
-        Why::Next => (Code::Next, "nothing stands in its way: it is the next".to_owned(), "wait".to_owned()),
+        Why::Next => (Code::Next, "the package is next in line".to_owned(), "wait".to_owned()),
     };
-    v1::Reason { code: code as i32, why: text, remedy }
+    v1::Reason { code: code as i32, why: escape(&text).into_owned(), remedy }
 }
 
 fn count(number: usize, what: &str) -> String {
     format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }
 
-/// What one worker does, or what several do.
-fn who(workers: usize, one: &str, several: &str) -> String {
-    format!("{} {}", count(workers, "worker"), if workers == 1 { one } else { several })
+/// Describes the workers that accept the package's queue and kind.
+fn eligible(workers: usize, state: &str) -> String {
+    format!("{} {} {state}", count(workers, "eligible worker"), if workers == 1 { "is" } else { "are" })
 }
 
 fn time(at: wharf_base::types::Wall) -> String {
@@ -188,11 +174,20 @@ mod tests {
     }
 
     #[test]
-    fn one_worker_and_several_are_told_of_in_plain_words() {
+    fn the_verb_agrees_with_the_number_of_workers() {
         let why = |why| in_words("jobs", "a", State::Ready, &why).why;
-        assert_eq!(why(Why::NoCredit { workers: 1 }), "1 worker would take it, and holds as much as it asked for");
-        assert_eq!(why(Why::NoCredit { workers: 3 }), "3 workers would take it, and hold as much as they asked for");
-        let between = why(Why::BetweenCalls { workers: 1 });
-        assert_eq!(between, "1 worker would take it, and works by calls: none is under way");
+        assert_eq!(why(Why::NoCredit { workers: 1 }), "1 eligible worker is at capacity");
+        assert_eq!(why(Why::NoCredit { workers: 3 }), "3 eligible workers are at capacity");
+    }
+
+    #[test]
+    fn user_text_is_quoted_in_commands_and_escaped_in_prose() {
+        let remedy = |id| in_words("jobs", id, State::Dead, &Why::Failed).remedy;
+        assert!(remedy("order 7; echo oops").ends_with("wharf retry jobs 'order 7; echo oops'"));
+        assert!(remedy("--help").ends_with("wharf retry jobs -- --help"));
+
+        let reason = in_words("jobs", "a", State::Ready, &Why::KindNotTaken { kind: "a'\nb".into(), workers: 1 });
+        assert_eq!(reason.why, r"the queue has 1 worker, but none accepts kind `a'\nb`");
+        assert!(reason.remedy.contains(r"--kind=$'a\'\nb' "), "{}", reason.remedy);
     }
 }

@@ -55,7 +55,8 @@ fn query(request: &v1::ListHistoryRequest) -> Result<Query, Refusal> {
         text => {
             let place = place(text);
             if place.is_none() {
-                problems.bad(At::Top, "page_token", "is none that this call gave");
+                problems.bad(At::Top, "page_token", "is not valid for this request. Use the `next_page_token` of the previous response, or omit it to \
+                 start again");
             }
             place
         }

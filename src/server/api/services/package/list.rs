@@ -32,7 +32,7 @@ impl Rpc for v1::ListPackagesRequest {
         for (index, number) in self.states.iter().enumerate() {
             match u32::try_from(*number).ok().and_then(State::from_number) {
                 Some(state) => wanted.states |= 1 << state as u32,
-                None => problems.bad(At::Top, format_args!("states[{index}]"), "is no state"),
+                None => problems.bad(At::Top, format_args!("states[{index}]"), "is not a valid package state"),
             }
         }
         let size = paging::size(self.page_size, limits::DEFAULT_LIST_PAGE, &mut problems);

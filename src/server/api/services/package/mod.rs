@@ -253,7 +253,7 @@ impl Api {
             Ok(v1::WaitPackageResponse { package, revision }) => Ok(v1::CallPackageResponse { package, revision }),
             // The package was taken, so nothing may say that nothing was done.
             Err(lost) if errors::is_no_leader(&lost) => {
-                let why = "the package was taken, but the leader that waited for its end is gone";
+                let why = "the package was accepted, but the leader was lost while waiting for it to finish";
                 Err(Refusal::from(ProposeError::Unknown { why }).into())
             }
             Err(status) => Err(status),
@@ -290,7 +290,7 @@ impl Rpc for v1::CallPackageRequest {
     async fn run(&self, core: &Core, _: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let queue = asked(self.package.clone().unwrap_or_default(), &mut problems, core).queue;
-        let refusal = problems.check().err().unwrap_or(Refusal::Internal("a call was refused without a reason"));
+        let refusal = problems.check().err().unwrap_or(Refusal::Internal("a call was rejected without a reason"));
         Err(core.report_refusal(&[v1::SubmitResult { queue, ..Default::default() }], refusal).await)
     }
 }
@@ -305,7 +305,7 @@ struct Awaited {
 impl Awaited {
     fn new(api: &Api, call: &Call, queue: &str, id: &str, goes_on: bool) -> Self {
         let (queue, id) = (queue.to_owned(), id.to_owned());
-        let reason = "its caller waits no more".to_owned();
+        let reason = "the caller stopped waiting".to_owned();
         let cancel = (!goes_on).then_some(v1::CancelPackageRequest { queue, id, reason, if_revision: None });
         Self { api: api.clone(), call: call.clone(), cancel }
     }
@@ -333,7 +333,7 @@ impl Drop for Awaited {
             }
             if let Err(status) = answer {
                 let v1::CancelPackageRequest { queue, id, .. } = cancel;
-                tracing::debug!(queue, id, why = status.message(), "the package of a call that ended is not cancelled");
+                tracing::debug!(queue, id, why = status.message(), "failed to cancel the package of an abandoned call");
             }
         });
     }
@@ -348,7 +348,7 @@ fn key(queue: &str, id: &str) -> Result<QueueName, Refusal> {
     }
     problems.id(At::Top, id);
     problems.check()?;
-    name.map_err(|_| Refusal::Internal("a bad queue name passed its check"))
+    name.map_err(|_| Refusal::Internal("an invalid queue name passed validation"))
 }
 
 impl Rpc for v1::GetPackageRequest {
@@ -417,7 +417,7 @@ impl Rpc for v1::RetryPackageRequest {
 async fn changed(core: &Core, call: &Call, op: Op) -> Result<(Option<v1::Package>, u64), Refusal> {
     match core.propose(Lane::Settle, op, call).await? {
         (Reply::Package(view), revision) => Ok((Some(convert::package(&view, false)), revision.0)),
-        _ => Err(Refusal::Internal("a package's change was answered by something else")),
+        _ => Err(Refusal::Internal("unexpected state machine reply to a package update")),
     }
 }
 
@@ -436,10 +436,10 @@ impl Rpc for v1::PurgePackagesRequest {
         for (index, number) in self.states.iter().enumerate() {
             match u32::try_from(*number).ok().and_then(State::from_number) {
                 Some(State::Leased) => {
-                    problems.bad(At::Top, format_args!("states[{index}]"), "LEASED packages are never purged")
+                    problems.bad(At::Top, format_args!("states[{index}]"), "LEASED packages cannot be purged; cancel them first")
                 }
                 Some(state) => states.push(state as u32),
-                None => problems.bad(At::Top, format_args!("states[{index}]"), "is no state"),
+                None => problems.bad(At::Top, format_args!("states[{index}]"), "is not a valid package state"),
             }
         }
         problems.check()?;
@@ -452,7 +452,7 @@ impl Rpc for v1::PurgePackagesRequest {
                 let purged = core.swept(sweep, call).await?;
                 Ok(v1::PurgePackagesResponse { purged, revision: revision.0 })
             }
-            _ => Err(Refusal::Internal("a purge was answered by something else")),
+            _ => Err(Refusal::Internal("unexpected state machine reply to a purge")),
         }
     }
 }

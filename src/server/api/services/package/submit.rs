@@ -67,7 +67,7 @@ impl Rpc for v1::SubmitRequest {
             Err(refusal) => return Err(core.report_refusal(&results, refusal).await),
         };
         let Reply::Submitted(each) = reply else {
-            return Err(Refusal::Internal("a submit was answered by something else"));
+            return Err(Refusal::Internal("unexpected state machine reply to a submit"));
         };
         fill(&mut results, &each);
         core.report_refused(&mut results).await;
@@ -359,7 +359,7 @@ impl Sink for Pending {
         };
         match result.map(|outcome| outcome.result) {
             Ok(Ok(Reply::Submitted(each))) => waiting.fill(&each),
-            Ok(Ok(_)) => waiting.refuse(&Refusal::Internal("a submit was answered by something else")),
+            Ok(Ok(_)) => waiting.refuse(&Refusal::Internal("unexpected state machine reply to a submit")),
             Ok(Err(reject)) => waiting.refuse(&reject.into()),
             Err(error) => waiting.refuse(&error.into()),
         }

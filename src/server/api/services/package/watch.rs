@@ -45,7 +45,7 @@ impl Filter {
         };
         for (index, number) in request.states.iter().enumerate() {
             if u32::try_from(*number).ok().and_then(State::from_number).is_none() {
-                problems.bad(At::Top, format_args!("states[{index}]"), "is no state");
+                problems.bad(At::Top, format_args!("states[{index}]"), "is not a valid package state");
             }
         }
         problems.items("states", request.states.len(), State::ALL.len(), false);

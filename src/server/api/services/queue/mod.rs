@@ -59,7 +59,7 @@ impl Core {
     async fn queue_changed(&self, call: &Call, op: Op) -> Result<(Option<v1::Queue>, u64), Refusal> {
         match self.propose(Lane::Settle, op, call).await? {
             (Reply::Queue(view), revision) => Ok((Some(view.message(self)), revision.0)),
-            _ => Err(Refusal::Internal("a queue's change was answered by something else")),
+            _ => Err(Refusal::Internal("unexpected state machine reply to a queue update")),
         }
     }
 }
@@ -215,7 +215,7 @@ impl Rpc for v1::RedriveQueueRequest {
                 let redriven = core.swept(sweep, call).await?;
                 Ok(v1::RedriveQueueResponse { redriven, revision: revision.0 })
             }
-            _ => Err(Refusal::Internal("a redrive was answered by something else")),
+            _ => Err(Refusal::Internal("unexpected state machine reply to a redrive")),
         }
     }
 }
@@ -264,7 +264,7 @@ impl Rpc for v1::DrainWorkerRequest {
             (Reply::Session(view), revision) => {
                 Ok(v1::DrainWorkerResponse { worker: Some(convert::worker(&view)), revision: revision.0 })
             }
-            _ => Err(Refusal::Internal("a drain was answered by something else")),
+            _ => Err(Refusal::Internal("unexpected state machine reply to a drain")),
         }
     }
 }

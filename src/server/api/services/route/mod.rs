@@ -83,7 +83,7 @@ impl Rpc for v1::CreateRouteRequest {
                 let route = Some(view.message(core));
                 Ok(v1::CreateRouteResponse { route, revision: revision.0 })
             }
-            _ => Err(Refusal::Internal("a new route was answered by something else")),
+            _ => Err(Refusal::Internal("unexpected state machine reply to a new route")),
         }
     }
 }
@@ -144,7 +144,7 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
     }
     let package = request.package.clone().unwrap_or_default();
     if !package.queue.is_empty() {
-        problems.bad(At::In("package"), "queue", "must be empty: `queues` and the routes say where it goes");
+        problems.bad(At::In("package"), "queue", "must be empty: `queues` and the routes determine the destinations");
     }
     let mint = || convert::mint_id(&core.env);
     // It stands for the queues that it will go to.
@@ -193,6 +193,6 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
         (Reply::Published(each), revision) => {
             Ok(v1::PublishResponse { results: each.into_iter().map(result).collect(), revision: revision.0 })
         }
-        _ => Err(Refusal::Internal("a publish was answered by something else")),
+        _ => Err(Refusal::Internal("unexpected state machine reply to a publish")),
     }
 }

@@ -203,7 +203,7 @@ pub fn serve(
     }
     problems.labels(At::Top, &request.labels);
     problems.check()?;
-    let Some(pattern) = pattern else { return Err(Refusal::Internal("a pattern that is checked is there")) };
+    let Some(pattern) = pattern else { return Err(Refusal::Internal("a missing pattern passed validation")) };
     let (sender, heard) = mpsc::channel(limits::SUBSCRIPTION_QUEUE);
     let waiting = Arc::new(Waiting::default());
     let listener = Listener { kinds: request.kinds, labels: request.labels, heard: sender, waiting: waiting.clone() };
