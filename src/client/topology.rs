@@ -1,6 +1,7 @@
 //! Declaring a topology.
 
 use wharf_base::proto::v1::{ApplyTopologyRequest, ApplyTopologyResponse};
+use wharf_base::types::limits;
 
 use super::call::Repeat;
 use super::{Client, Difference, Error, Topology};
@@ -45,8 +46,19 @@ impl Client {
         options: ApplyOptions,
     ) -> Result<ApplyTopologyResponse, Error> {
         let ApplyOptions { prune, prefix, dry_run, only_first } = options;
-        let request =
-            ApplyTopologyRequest { topology: Some(topology), prune, prefix, validate_only: dry_run, only_first };
-        self.call(repeat, request).await
+        let request = ApplyTopologyRequest {
+            topology: Some(topology),
+            prune,
+            prefix,
+            validate_only: dry_run,
+            only_first,
+            max_response_bytes: limits::MAX_CLIENT_MESSAGE_BYTES as u32,
+        };
+        let response = self.call(repeat, request).await?;
+        let (abridged, omitted) = (response.abridged_differences, response.omitted_differences);
+        if abridged > 0 || omitted > 0 {
+            tracing::warn!(abridged, omitted, "the list of topology changes exceeds 16 MiB and was shortened");
+        }
+        Ok(response)
     }
 }

@@ -7,7 +7,7 @@ use prost::Message;
 use wharf_base::proto::v1;
 use wharf_base::proto::write::{bytes, bytes_len, head, number, number_len};
 
-use super::errors::{self, Refusal};
+use super::errors::{self, BatchBudget, Refusal};
 use crate::dispatch::Settled;
 
 /// What an answer takes that names a package by a UUID, in a queue whose name is not long.
@@ -34,10 +34,23 @@ pub fn outcomes(settled: Settled) -> v1::Settled {
         return v1::Settled::written(settled.written);
     }
     let mut told = v1::Settled::decode(&settled.written[..]).expect("it was written here");
+    let mut budget = BatchBudget::default();
     for (place, refusal) in settled.refused {
-        told.outcomes[place].status = Some(errors::message(Refusal::from(&*refusal)));
+        let v1::Outcome { queue, id, status, .. } = &mut told.outcomes[place];
+        budget.fit(queue, id, status.insert(errors::message(Refusal::from(&*refusal))));
     }
     told
+}
+
+/// Shortens the errors among submit results, so that the response fits a default gRPC client's message limit.
+pub fn bounded(mut results: Vec<v1::SubmitResult>) -> Vec<v1::SubmitResult> {
+    let mut budget = BatchBudget::default();
+    for v1::SubmitResult { queue, id, error, .. } in &mut results {
+        if let Some(error) = error {
+            budget.fit(queue, id, error);
+        }
+    }
+    results
 }
 
 /// The results of one request to submit, in the order of its packages.
@@ -80,7 +93,7 @@ impl Results {
     pub fn answer(self, seq: u64, revision: u64) -> v1::SubmitStreamResponse {
         let mut answer = match self.told.is_empty() {
             true => v1::SubmitStreamResponse::written(self.written),
-            false => self.told.into(),
+            false => bounded(self.told).into(),
         };
         answer.seq = seq;
         answer.revision = revision;
@@ -137,5 +150,19 @@ mod tests {
         changed.taken("jobs", "c");
         assert_eq!(read(changed), [result("a", false), result("b", true), result("c", false)]);
         assert_eq!(read(Results::default()), []);
+    }
+
+    #[test]
+    fn a_full_batch_of_refused_settlements_fits_a_default_client() {
+        let count = wharf_base::types::limits::MAX_SETTLEMENTS_A_MESSAGE;
+        let fields = vec![("id".to_owned(), "x".repeat(400)); 10];
+        let refusal = Arc::new(dispatch::Refusal::Fields { fields, not_yet: false });
+        let mut settled = with_capacity(count);
+        (0..count).for_each(|_| taken("jobs", &"i".repeat(5_000), 1, &mut settled));
+        settled.refused = (0..count).map(|place| (place, refusal.clone())).collect();
+        let told = outcomes(settled);
+        assert!(told.encoded_len() < 4 << 20, "{} bytes", told.encoded_len());
+        let last = told.outcomes[count - 1].status.clone().expect("an error");
+        assert_eq!(errors::reason(&errors::of_message(last)).as_deref(), Some("BAD_FIELD"));
     }
 }

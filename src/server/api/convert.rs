@@ -51,12 +51,12 @@ pub fn new_package(
     let reply_to = problems.queue_or_none(at, "reply_to", &reply_to);
     let forward_to = problems.destination_or_none(at, "forward_to", &forward_to);
     let schedule = schedule.map(|schedule| match schedule {
-        v1::new_package::Schedule::NotBefore(time) => Schedule::NotBeforeWall(problems.wall(at, "not_before", &time).0),
+        v1::new_package::Schedule::NotBefore(time) => Schedule::NotBeforeWall(problems.due_time(at, "not_before", &time).0),
         v1::new_package::Schedule::Delay(delay) => Schedule::DelayMs(problems.duration_ms(at, "delay", &delay)),
     });
     let expiry = expiry.map(|expiry| match expiry {
-        v1::new_package::Expiry::ExpireTime(time) => Expiry::ExpireWall(problems.wall(at, "expire_time", &time).0),
-        v1::new_package::Expiry::Ttl(ttl) => Expiry::TtlMs(problems.positive_ms(at, "ttl", &ttl)),
+        v1::new_package::Expiry::ExpireTime(time) => Expiry::ExpireWall(problems.due_time(at, "expire_time", &time).0),
+        v1::new_package::Expiry::Ttl(ttl) => Expiry::TtlMs(problems.ttl_ms(at, "ttl", &ttl)),
     });
     let mut stored = stored::NewPackage {
         queue,
@@ -384,15 +384,17 @@ pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problem
     };
     let (lease_ms, max_run_ms) = (positive("lease", &lease), positive("max_run", &max_run));
     let expire_after_idle_ms = positive("expire_after_idle", &expire_after_idle);
+    let backoff_initial_ms = backoff.initial.map(|delay| problems.duration_ms(at, "backoff.initial", &delay));
+    let backoff_max_ms = backoff.max.map(|delay| problems.duration_ms(at, "backoff.max", &delay));
     let mut any = |field: &str, duration: &Option<Duration>| {
-        duration.as_ref().map(|duration| problems.duration_ms(at, field, duration))
+        duration.as_ref().map(|duration| problems.any_ms(at, field, duration))
     };
     stored::QueueSettings {
         lease_ms,
         max_run_ms,
         max_attempts,
-        backoff_initial_ms: any("backoff.initial", &backoff.initial),
-        backoff_max_ms: any("backoff.max", &backoff.max),
+        backoff_initial_ms,
+        backoff_max_ms,
         backoff_multiplier_milli: multiplier,
         dead_letter_queue,
         max_packages,

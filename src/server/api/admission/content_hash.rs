@@ -6,7 +6,10 @@ use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_machine::command::NewPackage;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
-/// For submits: over what the client set in a package, but for its queue and id.
+/// W3C trace context. It differs between the retries of one submit, so it is not content.
+const TRACE_LABELS: [&str; 2] = ["wharf.traceparent", "wharf.tracestate"];
+
+/// For submits: over what the client set in a package, but for its queue, id and trace context.
 pub fn content(package: &NewPackage) -> u64 {
     let NewPackage {
         kind,
@@ -30,7 +33,7 @@ pub fn content(package: &NewPackage) -> u64 {
     row.part(2, payload);
     row.part(3, content_type.as_bytes());
     // In the order of their keys.
-    for (key, value) in labels {
+    for (key, value) in labels.iter().filter(|(key, _)| !TRACE_LABELS.contains(&key.as_str())) {
         row.part(4, key.as_bytes());
         row.part(5, value.as_bytes());
     }
@@ -196,6 +199,19 @@ mod tests {
             let subject = "x".repeat(len);
             let row = [&7_u64.to_le_bytes()[..], subject.as_bytes()].concat();
             assert_eq!(under(&subject, 7), xxh3_64(&row), "{len} bytes");
+        }
+    }
+
+    #[test]
+    fn only_the_two_trace_labels_are_left_out() {
+        let hash = |keys: &[&str]| {
+            let labels = keys.iter().map(|key| ((*key).to_owned(), "value".to_owned())).collect();
+            content(&NewPackage { labels, ..Default::default() })
+        };
+        assert_eq!(hash(&["wharf.traceparent"]), hash(&[]));
+        assert_eq!(hash(&["a", "wharf.traceparent", "wharf.tracestate", "z"]), hash(&["a", "z"]));
+        for key in ["traceparent", "wharf.trace", "wharf.traceparent2", "wharf.TraceState"] {
+            assert_ne!(hash(&[key]), hash(&[]), "{key}");
         }
     }
 }

@@ -15,6 +15,13 @@ use crate::api::errors::Refusal;
 use crate::dispatch;
 use crate::raft::handle::ProposeError;
 
+/// The last millisecond of the year 9999, which is the end of the range of `google.protobuf.Timestamp`.
+const LATEST_TIME: Wall = Wall(253_402_300_799_999);
+/// The longest delay or TTL. It ends before [`LATEST_TIME`], and needs no clock, so a retried request gets the same
+/// verdict on every node.
+const MAX_DELAY_YEARS: u64 = 7_000;
+const MAX_DELAY_MS: u64 = MAX_DELAY_YEARS * 31_557_600_000;
+
 /// Where a field stands: `packages[3].` or nothing.
 #[derive(Clone, Copy)]
 pub enum At {
@@ -237,12 +244,53 @@ impl Problems {
         }
     }
 
-    /// Milliseconds, rounded up: what is not zero stays so.
+    /// A glob pattern. The machine would accept an AMQP-style `#` as a literal word, which is never what was meant.
+    pub fn glob(&mut self, at: At, glob: &str) {
+        if glob.split('.').any(|word| word == "#") {
+            self.bad(at, "glob", "`#` is not a wildcard; use `>`");
+        }
+    }
+
+    /// A delay from now, in milliseconds. It must end at a time that the API can represent.
     pub fn duration_ms(&mut self, at: At, field: &str, duration: &Duration) -> u64 {
+        let ms = self.any_ms(at, field, duration);
+        self.within_range(at, field, ms)
+    }
+
+    /// The same, but it must not be zero.
+    pub fn ttl_ms(&mut self, at: At, field: &str, duration: &Duration) -> u64 {
+        let ms = self.positive_ms(at, field, duration);
+        self.within_range(at, field, ms)
+    }
+
+    fn within_range(&mut self, at: At, field: &str, ms: u64) -> u64 {
+        if ms <= MAX_DELAY_MS {
+            return ms;
+        }
+        let problem = format_args!("is out of range: the limit is {MAX_DELAY_YEARS} years, to end before the year 10000");
+        self.bad(at, field, problem);
+        0
+    }
+
+    /// A time at which something becomes due.
+    pub fn due_time(&mut self, at: At, field: &str, time: &Timestamp) -> Wall {
+        let wall = self.wall(at, field, time);
+        if wall > LATEST_TIME {
+            self.bad(at, field, "is out of range: must be in the year 9999 or earlier");
+        }
+        wall
+    }
+
+    /// Milliseconds, rounded up: what is not zero stays so. It may be long enough to mean "forever".
+    pub fn any_ms(&mut self, at: At, field: &str, duration: &Duration) -> u64 {
         let whole = u64::try_from(duration.seconds).ok().and_then(|seconds| seconds.checked_mul(1000));
         let part = u64::try_from(duration.nanos).ok().filter(|nanos| *nanos < 1_000_000_000);
         match (whole, part) {
             (Some(whole), Some(nanos)) => whole.saturating_add(nanos.div_ceil(1_000_000)),
+            (None, Some(_)) if duration.seconds > 0 => {
+                self.bad(at, field, "is out of range");
+                0
+            }
             _ => {
                 self.bad(at, field, "must be a duration of zero or more");
                 0
@@ -253,7 +301,7 @@ impl Problems {
     /// The same, but zero makes no sense here.
     pub fn positive_ms(&mut self, at: At, field: &str, duration: &Duration) -> u64 {
         let problems = self.bad.len();
-        let ms = self.duration_ms(at, field, duration);
+        let ms = self.any_ms(at, field, duration);
         if ms == 0 && self.bad.len() == problems {
             self.bad(at, field, "must be greater than zero");
         }
@@ -265,6 +313,10 @@ impl Problems {
         let part = u64::try_from(time.nanos).ok().filter(|nanos| *nanos < 1_000_000_000);
         match (whole, part) {
             (Some(whole), Some(nanos)) => Wall(whole.saturating_add(nanos / 1_000_000)),
+            (None, Some(_)) if time.seconds > 0 => {
+                self.bad(at, field, "is out of range");
+                Wall(0)
+            }
             _ => {
                 self.bad(at, field, "must be a time in 1970 or later, with 0 to 999,999,999 nanoseconds");
                 Wall(0)
@@ -361,5 +413,24 @@ mod tests {
             ["packages[0].group_key: is not supported by this version"]
         );
         assert!(problems(|p| p.not_yet(At::Top, "group_key", false)).is_empty());
+    }
+
+    #[test]
+    fn due_times_end_with_the_year_9999() {
+        let last = Timestamp { seconds: 253_402_300_799, nanos: 999_999_999 };
+        assert_eq!(last.to_string(), "9999-12-31T23:59:59.999999999Z");
+        assert!(problems(|p| _ = p.due_time(At::Top, "t", &last)).is_empty());
+        let longest = Duration { seconds: (MAX_DELAY_MS / 1000) as i64, nanos: 0 };
+        assert!(problems(|p| _ = p.ttl_ms(At::Top, "t", &longest)).is_empty());
+
+        for (time, delay) in [(last.seconds + 1, longest.seconds + 1), (i64::MAX, i64::MAX)] {
+            let found = problems(|p| {
+                p.due_time(At::Top, "t", &Timestamp { seconds: time, nanos: 0 });
+                p.duration_ms(At::Top, "t", &Duration { seconds: delay, nanos: 0 });
+                p.ttl_ms(At::Top, "t", &Duration { seconds: delay, nanos: 0 });
+            });
+            assert_eq!(found.len(), 3, "{found:?}");
+            assert!(found.iter().all(|problem| problem.starts_with("t: is out of range")), "{found:?}");
+        }
     }
 }

@@ -5,6 +5,7 @@ use wharf_base::proto::internal::report::Event;
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::alert as public;
 use wharf_base::proto::v1::alert_service_server::AlertService;
+use wharf_base::types::{alarms, limits};
 use wharf_machine::command::{Alert, CreateAlert, DeleteAlert, Op, Report};
 use wharf_machine::view::AlertView;
 use wharf_machine::{Machine, Reply};
@@ -15,6 +16,7 @@ use crate::api::errors::Refusal;
 use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::Rpc;
+use crate::api::text::cut;
 use crate::api::{Core, convert, unary_service};
 use crate::raft::handle::Lane;
 
@@ -67,9 +69,23 @@ pub fn stored(alert: v1::Alert, at: At, problems: &mut Problems) -> Alert {
         }
         Of::WorkerLost(when) => To::WorkerLost(stored::WorkerLost { queue: when.queue }),
         Of::SubmitRefused(when) => To::SubmitRefused(stored::SubmitRefused { queue: when.queue }),
-        Of::NodeAlarm(when) => To::NodeAlarm(stored::NodeAlarm { names: when.names }),
+        Of::NodeAlarm(when) => To::NodeAlarm(stored::NodeAlarm { names: alarm_names(when.names, at, problems) }),
     });
     Alert { name, when, queue, webhook }
+}
+
+/// Returns alarm names in upper case. An alert on an unknown alarm would never fire, so that is a problem.
+fn alarm_names(mut names: Vec<String>, at: At, problems: &mut Problems) -> Vec<String> {
+    for (index, name) in names.iter_mut().enumerate() {
+        if alarms::NAMES.iter().any(|known| known.eq_ignore_ascii_case(name)) {
+            name.make_ascii_uppercase();
+            continue;
+        }
+        let (name, valid) = (cut(name.clone(), limits::MAX_WORD_BYTES), alarms::NAMES.join(", "));
+        let problem = format_args!("unknown alarm `{name}`; the valid names are {valid}");
+        problems.bad(at, format_args!("node_alarm.names[{index}]"), problem);
+    }
+    names
 }
 
 impl Rpc for v1::CreateAlertRequest {

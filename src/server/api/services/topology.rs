@@ -3,6 +3,7 @@
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::difference::Of;
 use wharf_base::proto::v1::topology_service_server::TopologyService;
+use wharf_base::types::limits;
 use wharf_machine::Reply;
 use wharf_machine::command::{ApplyTopology, CreateQueue, Op};
 use wharf_machine::view::Difference;
@@ -15,6 +16,9 @@ use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
 use crate::api::{Core, convert, unary_service};
 use crate::raft::handle::Lane;
+
+/// The largest message that gRPC clients accept by default.
+const DEFAULT_RESPONSE_BYTES: usize = 4 << 20;
 
 unary_service! {
     TopologyService {
@@ -57,7 +61,51 @@ impl Rpc for v1::ApplyTopologyRequest {
             }
         };
         let differences = differences.into_iter().map(shown).collect();
-        Ok(v1::ApplyTopologyResponse { differences, revision: revision.0 })
+        let limit = (self.max_response_bytes as usize).clamp(DEFAULT_RESPONSE_BYTES, limits::MAX_CLIENT_MESSAGE_BYTES);
+        Ok(v1::ApplyTopologyResponse { revision: revision.0, ..bounded(differences, limit) })
+    }
+}
+
+/// Fits differences into a response of `limit` bytes. It drops definitions first, from the end, and then whole entries.
+fn bounded(mut differences: Vec<v1::Difference>, limit: usize) -> v1::ApplyTopologyResponse {
+    /// Space for the other fields of the response.
+    const RESERVED_BYTES: usize = 64;
+    let limit = limit - RESERVED_BYTES;
+    let size = |difference: &v1::Difference| prost::encoding::message::encoded_len(1, difference);
+    let mut bytes: usize = differences.iter().map(size).sum();
+    let (mut abridged, mut omitted) = (0, 0);
+    for difference in differences.iter_mut().rev() {
+        if bytes <= limit {
+            break;
+        }
+        bytes -= size(difference);
+        abridge(difference);
+        bytes += size(difference);
+        abridged += 1;
+    }
+    while bytes > limit
+        && let Some(difference) = differences.pop()
+    {
+        bytes -= size(&difference);
+        omitted += 1;
+    }
+    v1::ApplyTopologyResponse {
+        differences,
+        revision: 0,
+        abridged_differences: abridged - omitted,
+        omitted_differences: omitted,
+    }
+}
+
+fn abridge(difference: &mut v1::Difference) {
+    fn clear<T: Default>(sides: [&mut Option<T>; 2]) {
+        sides.into_iter().flatten().for_each(|side| *side = T::default());
+    }
+    match &mut difference.of {
+        Some(Of::Queue(queue)) => clear([&mut queue.before, &mut queue.after]),
+        Some(Of::Route(route)) => clear([&mut route.before, &mut route.after]),
+        Some(Of::Alert(alert)) => clear([&mut alert.before, &mut alert.after]),
+        None => {}
     }
 }
 
@@ -80,4 +128,27 @@ fn shown(difference: Difference) -> v1::Difference {
         }),
     };
     v1::Difference { of: Some(of) }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    #[test]
+    fn differences_are_omitted_only_when_their_names_do_not_fit() {
+        const COUNT: usize = 2 * limits::MAX_DECLARED;
+        let before = Some(v1::QueueSettings { max_attempts: Some(3), ..Default::default() });
+        let deleted = v1::QueueDifference { name: "q".repeat(2 * limits::MAX_NAME_BYTES), before, after: None };
+        let differences = vec![v1::Difference { of: Some(Of::Queue(deleted)) }; COUNT];
+
+        let response = bounded(differences.clone(), DEFAULT_RESPONSE_BYTES);
+        assert!(response.encoded_len() <= DEFAULT_RESPONSE_BYTES && response.omitted_differences > 0);
+        assert_eq!(response.differences.len() + response.omitted_differences as usize, COUNT);
+        assert_eq!(response.abridged_differences as usize, response.differences.len());
+
+        let whole = bounded(differences.clone(), limits::MAX_CLIENT_MESSAGE_BYTES);
+        assert!(whole == v1::ApplyTopologyResponse { differences, ..Default::default() });
+    }
 }

@@ -1,5 +1,6 @@
 //! `ListHistory`: what this node remembers of finished packages.
 
+use prost::Message;
 use prost_types::Timestamp;
 use wharf_base::proto::v1;
 use wharf_base::types::{Wall, limits};
@@ -22,15 +23,35 @@ impl Rpc for v1::ListHistoryRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let query = query(self)?;
         let page = core.history.list(query, call.left()).await?;
+        let (entries, next) = bounded(page.entries, page.next);
         Ok(v1::ListHistoryResponse {
-            entries: page.entries.into_iter().map(entry).collect(),
-            next_page_token: page.next.map(|place| token(&place)).unwrap_or_default(),
+            entries,
+            next_page_token: next.map(|place| token(&place)).unwrap_or_default(),
             node: core.history.node(),
             covered_revision: page.covered,
             gaps: page.gaps.iter().map(gap).collect(),
             revision: core.raft.changes().latest().0,
         })
     }
+}
+
+/// Converts the rows that fit one response, and returns the place at which the next page starts.
+fn bounded(
+    rows: Vec<(Finished, Vec<Attempt>)>,
+    next: Option<history::Place>,
+) -> (Vec<v1::HistoryEntry>, Option<history::Place>) {
+    let (mut entries, mut bytes, mut last) = (Vec::new(), 0, None);
+    for row in rows {
+        let place = row.0.place();
+        let entry = entry(row);
+        bytes += entry.encoded_len();
+        if bytes > limits::MAX_LIST_BYTES && last.is_some() {
+            return (entries, last);
+        }
+        entries.push(entry);
+        last = Some(place);
+    }
+    (entries, next)
 }
 
 impl From<Refused> for Refusal {

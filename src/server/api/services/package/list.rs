@@ -5,9 +5,9 @@
 
 use std::ops::Range;
 
+use prost::Message;
 use wharf_base::proto::{Unary, v1};
 use wharf_base::types::{State, limits};
-use wharf_machine::view::PackageView;
 use wharf_machine::{Listed, Machine, Reject, Wanted};
 
 use crate::api::admission::validate::{At, Problems};
@@ -51,12 +51,13 @@ impl Rpc for v1::ListPackagesRequest {
             let listed = core.raft.view(|machine| piece(machine, &queue, &wanted, from..end, room))?;
             next = listed.next;
             for view in listed.packages {
-                bytes += weight(&view);
+                let package = convert::package(&view, false);
+                bytes += package.encoded_len();
                 if bytes > limits::MAX_LIST_BYTES && !packages.is_empty() {
                     next = Some(view.seq);
                     break;
                 }
-                packages.push(convert::package(&view, false));
+                packages.push(package);
             }
             let Some(place) = next else { break };
             // A node that lags stands still here.
@@ -93,13 +94,4 @@ fn to_bytes(next: u64, end: u64) -> [u8; 16] {
 fn of_bytes(place: &[u8]) -> Option<(u64, u64)> {
     let (next, end) = place.split_first_chunk::<8>()?;
     Some((u64::from_le_bytes(*next), u64::from_le_bytes(end.try_into().ok()?)))
-}
-
-/// About what a package takes in a message.
-fn weight(view: &PackageView) -> usize {
-    const FIELDS: usize = 256;
-    let labels = view.body.iter().flat_map(|body| body.labels().iter());
-    let labels: usize = labels.map(|(key, value)| key.len() + value.len() + 8).sum();
-    let failure = view.last_failure.as_ref().map_or(0, |failure| failure.message.len() + failure.code.len());
-    FIELDS + view.id.len() + labels + view.result.len() + view.checkpoint.len() + failure
 }

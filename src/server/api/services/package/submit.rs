@@ -23,7 +23,7 @@ use wharf_machine::{Outcome, Reject, Reply};
 
 use crate::api::admission::rejections;
 use crate::api::admission::validate::{At, Problems};
-use crate::api::answers::Results;
+use crate::api::answers::{Results, bounded};
 use crate::api::errors::{self, Refusal};
 use crate::api::request::authorize::Action;
 use crate::api::request::coalesce::{FEW, Inbound, Joinable, Share};
@@ -57,7 +57,7 @@ impl Rpc for v1::SubmitRequest {
         if submit.packages.is_empty() {
             core.report_refused(&mut results).await;
             let revision = core.raft.view(|machine| machine.revision().0);
-            return Ok(v1::SubmitResponse { results, revision });
+            return Ok(v1::SubmitResponse { results: bounded(results), revision });
         }
         // A full queue of submits holds its callers back, as long as their time lasts.
         let room = core.raft.ready(Lane::Submit);
@@ -71,7 +71,7 @@ impl Rpc for v1::SubmitRequest {
         };
         fill(&mut results, &each);
         core.report_refused(&mut results).await;
-        Ok(v1::SubmitResponse { results, revision: revision.0 })
+        Ok(v1::SubmitResponse { results: bounded(results), revision: revision.0 })
     }
 }
 

@@ -55,6 +55,9 @@ pub fn shown(route: Route) -> v1::Route {
 /// A route as a client wants it.
 pub fn stored(route: v1::Route, at: At, problems: &mut Problems) -> Route {
     let v1::Route { name, pattern, queue, kinds, labels, priority, ttl, alternate, revision: _ } = route;
+    if let Some(Pattern::Glob(glob)) = &pattern {
+        problems.glob(at, glob);
+    }
     Route {
         name: problems.queue(at, "name", &name),
         pattern: pattern.map(|pattern| match pattern {
@@ -66,7 +69,7 @@ pub fn stored(route: v1::Route, at: At, problems: &mut Problems) -> Route {
         kinds,
         labels,
         priority,
-        ttl_ms: ttl.as_ref().map(|ttl| problems.positive_ms(at, "ttl", ttl)),
+        ttl_ms: ttl.as_ref().map(|ttl| problems.ttl_ms(at, "ttl", ttl)),
         alternate,
     }
 }

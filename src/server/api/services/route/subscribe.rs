@@ -197,6 +197,9 @@ pub fn serve(
     if let Err((field, problem)) = pattern::check(pattern.as_ref()) {
         problems.bad(At::Top, field, problem);
     }
+    if let Some(Stored::Glob(glob)) = &pattern {
+        problems.glob(At::Top, glob);
+    }
     problems.items("kinds", request.kinds.len(), limits::MAX_KINDS_A_ROUTE, false);
     for (index, kind) in request.kinds.iter().take(limits::MAX_KINDS_A_ROUTE).enumerate() {
         problems.word(At::Top, &format!("kinds[{index}]"), kind);
