@@ -1,4 +1,4 @@
-//! Calls about attributes, and watching them.
+//! Attribute methods of [`Client`], and [`AttributeWatch`].
 
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
@@ -17,20 +17,53 @@ use super::queues::unless_conditional;
 use super::{Attribute, AttributeEvent, Client, Error};
 
 impl Client {
-    /// Sets an attribute as a whole: name, value, content type and labels. With `if_revision` only if it is at that
-    /// revision, 0: only if it is not there. Without, a try that was held up on its way may undo what others have set since.
+    /// Creates an attribute or replaces its value, content type and labels.
+    ///
+    /// With `if_revision`, fails with `REVISION_MISMATCH` unless the attribute is at that revision; `Some(0)` requires
+    /// that it does not exist. Without it, a delayed attempt can overwrite a newer value.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use wharf_client::Attribute;
+    ///
+    /// let created = client.set_attribute(Attribute::new("import/cursor", "0"), Some(0)).await?;
+    /// client.set_attribute(Attribute::new("import/cursor", "100"), Some(created.revision)).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn set_attribute(&self, attribute: Attribute, if_revision: Option<u64>) -> Result<Attribute, Error> {
         let Attribute { name, value, content_type, labels, .. } = attribute;
         let request = SetAttributeRequest { name, value, content_type, labels, if_revision };
         some(self.call(unless_conditional(if_revision), request).await?.attribute)
     }
 
+    /// Returns an attribute, or fails with `ATTRIBUTE_NOT_FOUND`.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let cursor = client.get_attribute("import/cursor").await?.value;
+    /// # Ok(()) }
+    /// ```
     pub async fn get_attribute(&self, name: &str) -> Result<Attribute, Error> {
         let request = GetAttributeRequest { name: name.to_owned(), stale_ok: false };
         some(self.call(Repeat::Read, request).await?.attribute)
     }
 
-    /// All whose name begins with `prefix` and that have these labels, by name.
+    /// Returns all attributes whose names start with `prefix` and that have all of `labels`, in name order.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let flags = client.list_attributes("flags/", &[("team", "billing")]).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn list_attributes(&self, prefix: &str, labels: &[(&str, &str)]) -> Result<Vec<Attribute>, Error> {
         let labels: std::collections::BTreeMap<String, String> =
             labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
@@ -46,18 +79,40 @@ impl Client {
         .await
     }
 
+    /// Deletes an attribute. With `if_revision`, fails with `REVISION_MISMATCH` unless it is at that revision.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// client.delete_attribute("import/cursor", None).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn delete_attribute(&self, name: &str, if_revision: Option<u64>) -> Result<(), Error> {
         let request = DeleteAttributeRequest { name: name.to_owned(), if_revision };
         gone(self.call(unless_conditional(if_revision), request).await)
     }
 
-    /// Watches attributes whose name begins with `prefix`, from now on.
+    /// Watches for changes to attributes whose names start with `prefix`.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut watch = client.watch_attributes("flags/").with_label("team", "billing");
+    /// let event = watch.next().await?;
+    /// println!("{:?}, deleted: {}", event.attribute, event.deleted);
+    /// # Ok(()) }
+    /// ```
     pub fn watch_attributes(&self, prefix: &str) -> AttributeWatch {
         AttributeWatch(Follow::new(self, WatchAttributesRequest { prefix: prefix.to_owned(), ..Default::default() }))
     }
 }
 
-/// Goes on over every break, as [`super::Watch`] does.
+/// A stream of attribute changes, created by [`Client::watch_attributes`]. It starts, reconnects and resumes like
+/// [`Watch`](super::Watch).
 #[must_use]
 pub struct AttributeWatch(Follow<Attributes>);
 
@@ -92,31 +147,32 @@ impl Feed for Attributes {
 }
 
 impl AttributeWatch {
-    /// Only those with this label, besides others that were asked for.
+    /// Requires this label. If called repeatedly, all of the labels are required.
     pub fn with_label(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.0.request.labels.insert(key.into(), value.into());
         self
     }
 
-    /// From this revision on, it included; 0: from now on.
+    /// Starts at this revision, inclusive. The default, 0, starts with the next change.
     pub fn from_revision(mut self, revision: u64) -> Self {
         self.0.request.start_revision = revision;
         self
     }
 
-    /// Where to go on: the revision after the last that was told. 0: nothing was told yet.
+    /// Returns the revision to pass to [`from_revision`](Self::from_revision) to resume this watch. It is 0 until the
+    /// server first responds, unless a start was set.
     pub fn resume_revision(&self) -> u64 {
         self.0.request.start_revision
     }
 
-    /// The next event. May be dropped and called again: nothing is lost.
+    /// Waits for the next change. An error ends the watch. This method is cancel safe.
     pub async fn next(&mut self) -> Result<AttributeEvent, Error> {
         self.0.next().await
     }
 }
 
 fn some(attribute: Option<Attribute>) -> Result<Attribute, Error> {
-    attribute.ok_or_else(|| malformed("an answer without its attribute"))
+    attribute.ok_or_else(|| malformed("the attribute is missing"))
 }
 
 fn attributes(channel: Channel) -> AttributeServiceClient<Channel> {

@@ -1,4 +1,4 @@
-//! Work by single calls, for programs that hold no stream open: cron jobs, functions, scripts.
+//! A polling worker for programs that cannot keep a stream open, such as cron jobs and serverless functions.
 
 use std::time::Duration;
 
@@ -12,39 +12,60 @@ use super::error::malformed;
 use super::worker::{Completion, Failure, Settlement};
 use super::{Client, Error, Package};
 
-/// A worker that works by calls. What it leased is in hand at once and ends by itself: lease what can be
-/// begun now, and extend what takes long. [`super::Worker`] does all that by itself, and is heard to die.
+/// A worker that polls with unary calls, created by [`Client::call_worker`].
+///
+/// Each lease starts running at once and is not extended automatically. Lease only what you can start now, and
+/// [`extend`](Self::extend) leases for long work. Prefer [`Worker`](super::Worker) where possible: it extends leases
+/// itself, and the cluster detects when it dies.
 pub struct CallWorker {
     client: Client,
     request: v1::LeasePackagesRequest,
 }
 
-/// What one call leased.
+/// The result of [`CallWorker::lease`].
 #[derive(Clone, Debug, Default)]
 pub struct Leases {
-    /// In the order of their fences. May be empty.
+    /// The leased packages, in fence order. Empty if the wait timed out.
     pub leases: Vec<CallLease>,
-    /// Queues that are sealed, with nothing left to do.
+    /// Queues that are sealed and have no work left.
     pub ended_queues: Vec<String>,
-    /// An operator asks this worker to finish what it holds and stop.
+    /// True if an operator has asked this worker to finish its packages and stop.
     pub draining: bool,
 }
 
-/// A package in this worker's hands.
+/// A package leased by a [`CallWorker`].
 #[derive(Clone, Debug, Default)]
 pub struct CallLease {
+    /// The package, with its payload.
     pub package: Package,
+    /// The fencing token of this lease.
     pub fence: u64,
-    /// How long it lasts from when it was granted.
+    /// The duration of the lease, from when it was granted.
     pub lasts: Duration,
-    /// 1 for the first.
+    /// The attempt number, starting at 1.
     pub attempt: u32,
-    /// What an earlier holder kept with it.
+    /// The last checkpoint saved by an earlier attempt, or empty.
     pub checkpoint: Bytes,
 }
 
 impl Client {
-    /// A worker of these queues that works by calls; its session is new.
+    /// Creates a polling worker for `queues`, with a new session.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use wharf_client::Completion;
+    ///
+    /// let mut worker = client.call_worker("nightly", ["reports"]);
+    /// for lease in worker.lease(1, Duration::from_secs(20)).await?.leases {
+    ///     worker.extend(&lease, Some(Duration::from_secs(600)), "started".into()).await?;
+    ///     worker.settle(&lease, Ok(Completion::new("done"))).await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn call_worker<S: Into<String>>(
         &self,
         name: impl Into<String>,
@@ -62,25 +83,28 @@ impl Client {
 }
 
 impl CallWorker {
-    /// Takes up an earlier session, of a process that is no more: the next call gets all it held.
+    /// Takes over the session of a process that has exited. The next [`lease`](Self::lease) returns the packages that
+    /// it held.
     pub fn with_session(mut self, session: impl Into<String>) -> Self {
         self.request.session = session.into();
         self
     }
 
-    /// Only packages of these kinds.
+    /// Leases only packages of these kinds. Default: all kinds.
     pub fn with_kinds<S: Into<String>>(mut self, kinds: impl IntoIterator<Item = S>) -> Self {
         self.request.kinds = kinds.into_iter().map(Into::into).collect();
         self
     }
 
+    /// Returns the session id, for [`with_session`](Self::with_session).
     pub fn session(&self) -> &str {
         &self.request.session
     }
 
-    /// Leases up to `max` packages, waiting up to `wait` for the first. Survives changes of the leader;
-    /// what a lost answer held comes with the next one, under the same fences. Asks again if an earlier call of the session
-    /// that was held up on its way ends this one.
+    /// Leases up to `max` packages (1 to 1,000), waiting up to `wait` (at most 5 minutes) for the first.
+    ///
+    /// The client retries across leader changes, and if a delayed earlier call of the session interrupts this one.
+    /// Leases in a lost response are returned by the next call, with the same fences.
     pub async fn lease(&mut self, max: u32, wait: Duration) -> Result<Leases, Error> {
         let request = v1::LeasePackagesRequest { max, wait: Some(duration(wait)), ..self.request.clone() };
         let wait = wait.min(FOREVER);
@@ -91,7 +115,7 @@ impl CallWorker {
         for delivery in answer.deliveries {
             self.request.received_fence = self.request.received_fence.max(Some(delivery.fence));
             leases.push(CallLease {
-                package: *delivery.package.ok_or_else(|| malformed("a delivery without its package"))?,
+                package: *delivery.package.ok_or_else(|| malformed("the package is missing"))?,
                 fence: delivery.fence,
                 lasts: std_duration(delivery.lease),
                 attempt: delivery.attempt,
@@ -101,7 +125,7 @@ impl CallWorker {
         Ok(Leases { leases, ended_queues: answer.ended_queues, draining: answer.draining })
     }
 
-    /// Ends the lease as its work ended: a completion, or a failure or release.
+    /// Completes, fails or releases a package. Fails with `LEASE_LOST` if the lease has ended.
     pub async fn settle(&self, lease: &CallLease, result: Result<Completion, Failure>) -> Result<(), Error> {
         let (queue, id) = (&lease.package.queue, &lease.package.id);
         match Settlement::of(queue, id, lease.fence, result) {
@@ -120,8 +144,8 @@ impl CallWorker {
         }
     }
 
-    /// Keeps the lease for this long from now (the queue's lease if `None`), with a checkpoint for the
-    /// next holder if it is not empty.
+    /// Extends a lease to `by` from now, or by the queue's `lease` setting if `by` is `None`. A non-empty `checkpoint`
+    /// is saved for the next attempt.
     pub async fn extend(&self, lease: &CallLease, by: Option<Duration>, checkpoint: Bytes) -> Result<(), Error> {
         let extension = v1::Extension {
             queue: lease.package.queue.clone(),

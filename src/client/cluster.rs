@@ -1,4 +1,4 @@
-//! Calls about the cluster and its nodes.
+//! Cluster status and administration methods of [`Client`].
 
 use std::time::Duration;
 
@@ -11,19 +11,50 @@ use super::error::malformed;
 use super::{Client, ClusterSettings, Error, NodeStatus, StateHash};
 
 impl Client {
-    /// What one node sees, whichever answers.
+    /// Returns the cluster's status as seen by whichever node responds.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// println!("{} members", client.status().await?.members.len());
+    /// # Ok(()) }
+    /// ```
     pub async fn status(&self) -> Result<NodeStatus, Error> {
         let request = GetStatusRequest::default();
         self.call(Repeat::Read, request).await
     }
 
-    /// What the node at `addr` sees. One try, at most `within`.
+    /// Returns the status of the node at `addr`. Makes one attempt, which times out after `within`.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let status = client.status_of("10.0.0.2:7411", Duration::from_secs(2)).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn status_of(&self, addr: &str, within: Duration) -> Result<NodeStatus, Error> {
         self.ask_status(addr, within, GetStatusRequest::default()).await
     }
 
-    /// What every node sees: those that the client was given and those that they name. Asks them
-    /// all at once, each for at most `within`.
+    /// Returns the address and status of every configured node and of every member that those report. Nodes are queried
+    /// concurrently, each with the timeout `within`.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// for (addr, status) in client.statuses(Duration::from_secs(2)).await {
+    ///     println!("{addr}: {}", if status.is_ok() { "up" } else { "down" });
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn statuses(&self, within: Duration) -> Vec<(String, Result<NodeStatus, Error>)> {
         let asked = self.addresses();
         let mut answers = self.ask_all(&asked, within).await;
@@ -44,7 +75,16 @@ impl Client {
         answers
     }
 
-    /// Moves leadership to node `to`, or to the most current voter if 0. Answers who leads.
+    /// Transfers leadership to node `to`, or to the most up-to-date voter if `to` is 0. Returns the new leader.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let leader = client.transfer_leadership(0).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn transfer_leadership(&self, to: u64) -> Result<u64, Error> {
         let request = TransferLeadershipRequest { to };
         let repeat = if to == 0 { Repeat::IfNotApplied } else { Repeat::Safe };
@@ -52,31 +92,74 @@ impl Client {
         Ok(response.leader)
     }
 
-    /// Writes a snapshot on the node at `addr`; answers its log index.
+    /// Takes a snapshot on the node at `addr` and returns its log index.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let index = client.take_snapshot("10.0.0.2:7411").await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn take_snapshot(&self, addr: &str) -> Result<u64, Error> {
         let node = self.nodes.node(addr).await?;
         let response = self.call_node(&node, self.timeout, TakeSnapshotRequest {}).await?;
         Ok(response.snapshot_index)
     }
 
-    /// Marks a log index at which every node computes its state hash; see [`Self::state_hash`].
+    /// Makes every node hash its state at the same log index, and returns that index for [`Self::state_hash`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let index = client.fingerprint().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn fingerprint(&self) -> Result<u64, Error> {
         let response = self.call(Repeat::Safe, FingerprintRequest {}).await?;
         Ok(response.index)
     }
 
-    /// The state hash of the node at `addr` at a fingerprinted `index`; waits until it got there.
+    /// Returns the state hash of the node at `addr` for an `index` from [`Self::fingerprint`]. Waits up to `within` for
+    /// the node to apply that index.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let index = client.fingerprint().await?;
+    /// for addr in client.addresses() {
+    ///     println!("{addr}: {:?}", client.state_hash(&addr, index, Duration::from_secs(10)).await?);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn state_hash(&self, addr: &str, index: u64, within: Duration) -> Result<StateHash, Error> {
         let request = GetStatusRequest { fingerprint_index: Some(index) };
         let status = self.ask_status(addr, within, request).await?;
-        status.state_hash.ok_or_else(|| malformed("a fingerprint without its hash"))
+        status.state_hash.ok_or_else(|| malformed("the hash is missing"))
     }
 
-    /// Changes the numbers that the machine reads; what is absent stays. Answers with all of them.
+    /// Updates the cluster settings that are set in `settings`, and returns all settings.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use wharf_client::ClusterSettings;
+    ///
+    /// client.set_cluster(ClusterSettings { max_queues: Some(20_000), ..Default::default() }).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn set_cluster(&self, settings: ClusterSettings) -> Result<ClusterSettings, Error> {
         let request = SetClusterRequest { settings: Some(settings) };
         let response = self.call(Repeat::Safe, request).await?;
-        response.settings.ok_or_else(|| malformed("an answer without its settings"))
+        response.settings.ok_or_else(|| malformed("the settings are missing"))
     }
 
     async fn ask_all(&self, addrs: &[String], within: Duration) -> Vec<(String, Result<NodeStatus, Error>)> {

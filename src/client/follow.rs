@@ -85,7 +85,7 @@ impl<F: Feed> Follow<F> {
                 // It ended without a reason: as good as a break.
                 Ok(Ok(None)) => Error::unreachable("the stream ended"),
                 Ok(Err(status)) => Error::from_status(&status),
-                Err(_) => Error::unreachable(format_args!("nothing was heard for {SILENCE:?}")),
+                Err(_) => Error::unreachable(format_args!("the server sent nothing for {SILENCE:?}")),
             };
             let node = self.stream.take().map(|(node, _)| node);
             self.broke(node.as_ref(), error).await?;
@@ -118,7 +118,7 @@ impl<F: Feed> Follow<F> {
                 None => nodes.pick().await,
             }
         });
-        let late = || Error::unreachable(format_args!("no answer within {within:?}"));
+        let late = || Error::unreachable(format_args!("no response within {within:?}"));
         let node = match picked.await.unwrap_or_else(|_| Err(late())) {
             Ok(node) => node,
             Err(error) => return self.broke(None, error).await,
@@ -160,7 +160,7 @@ impl<F: Feed> Follow<F> {
         if !again || since.elapsed() + pause >= most {
             return Err(error.certain());
         }
-        tracing::debug!(error = %error, "it goes on elsewhere");
+        tracing::debug!(error = %error, "stream interrupted; reconnecting");
         sleep(pause).await;
         Ok(())
     }

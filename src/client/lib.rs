@@ -1,23 +1,59 @@
-//! The SDK: [`Client`] submits, reads and administers; [`Worker`] works packages; [`Submitter`]
-//! submits many in a pipeline; [`Watch`] tells what happens to packages; [`CallWorker`] works without
-//! a stream.
+//! Rust client and worker SDK for Wharf, a replicated job queue. Wharf calls a job a *package*.
 //!
-//! All of them find the leader by themselves: from the metadata of answers, from a `Goaway`, by
-//! trying the other addresses, or by asking those about a node that is silent.
+//! | Type | Purpose |
+//! |---|---|
+//! | [`Client`] | Submits and reads packages, and manages queues, routes, alerts, attributes and the cluster. |
+//! | [`Worker`] | Runs a handler for each package and manages its lease. |
+//! | [`Submitter`] | Pipelines submits for high throughput. |
+//! | [`CallWorker`] | Polls for packages without keeping a stream open. |
+//! | [`Watch`], [`AttributeWatch`] | Stream changes to packages and attributes. |
+//! | [`Subscription`] | Streams published packages. |
 //!
-//! Invariants
-//! - What may have happened is never reported as failed: once one try of a call has an unknown
-//!   outcome, the call's error says [`Error::is_unknown`], whatever the later tries said.
-//! - A call is repeated only with the same ids, and only if repeating is safe or the try certainly
-//!   changed nothing.
-//! - A settlement (completion, failure, release) stays in the worker's ledger and is sent again
-//!   after every break, with the same fence, until its outcome arrived.
-//! - Every queue, window, retry and wait has a limit (`types::limits`, `CLIENT_*`).
-//! - Sockets, the calendar and randomness come from [`wharf_base::env::Env`] alone, so a simulation can run
-//!   the SDK.
+//! All of them need a Tokio runtime. They find the leader and follow leader changes automatically.
 //!
-//! Absent on purpose: load balancing over followers (the leader serves best, any node serves well),
-//! and a cache of reads.
+//! # Examples
+//!
+//! Submit a package and wait for its result:
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! use wharf_client::{Client, NewPackage, QueueSettings};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let client = Client::new("10.0.0.1:7411,10.0.0.2:7411,10.0.0.3:7411")?;
+//! client.create_queue("shout", QueueSettings::default()).await?;
+//! let submitted = client.submit(NewPackage::new("shout", "hello")).await?;
+//! let package = client.wait_package("shout", &submitted.id, Duration::from_secs(30)).await?;
+//! println!("{:?}", package.completed()?.result);
+//! # Ok(()) }
+//! ```
+//!
+//! Process packages until the process is asked to stop:
+//!
+//! ```no_run
+//! use wharf_client::{Client, Completion, Delivery, Failure};
+//!
+//! async fn shout(delivery: Delivery) -> Result<Completion, Failure> {
+//!     Ok(Completion::new(delivery.payload.to_ascii_uppercase()))
+//! }
+//!
+//! # async fn example(client: Client) -> Result<(), wharf_client::Error> {
+//! client.worker(["shout"]).concurrency(8).drain_on_signals().run(shout).await?;
+//! # Ok(()) }
+//! ```
+//!
+//! # Invariants
+//!
+//! - A request that may have taken effect is never reported as rejected. If any attempt had an unknown outcome,
+//!   [`Error::is_unknown`] is true, whatever later attempts returned.
+//! - The client retries with the same ids, and only if the request is idempotent or certainly was not applied.
+//! - A worker resends each completion, failure and release after a reconnect, with the same fence, until the server
+//!   acknowledges it.
+//! - Every buffer, retry and wait is bounded; see the `CLIENT_*` constants in [`types::limits`].
+//! - Sockets, the wall clock and randomness come only from [`env::Env`], so the SDK can run in a simulation.
+//!
+//! The client does not cache reads or balance load across followers. It prefers the leader, but any node can serve it.
 
 mod alerts;
 mod attributes;
@@ -59,7 +95,7 @@ pub use subscribe::{Heard, Subscription};
 pub use topology::ApplyOptions;
 pub use watch::Watch;
 pub use wharf_base::proto::NotCompleted;
-/// The API's data, as it travels. Fields are documented in `proto/wharf/v1`.
+// Generated from `proto/wharf/v1`, where their fields are documented.
 pub use wharf_base::proto::v1::{
     Alarm, Alert, Attempt, Attribute, AttributeEvent, Backoff as BackoffSettings, Cause, ClusterSettings,
     DeclaredQueue, Difference, Event, ExplainPackageResponse as Explanation, Failure as LastFailure,
@@ -69,5 +105,5 @@ pub use wharf_base::proto::v1::{
     worker::Status as WorkerStatus,
 };
 pub use worker::{Completion, Delivery, Failure, Worker};
-/// Crates and modules whose types appear in this API.
+// Crates and modules whose types appear in this API.
 pub use {bytes, prost_types, tonic, wharf_base::env, wharf_base::proto, wharf_base::types};

@@ -1,4 +1,4 @@
-//! Lists of packages, page by page.
+//! Paginated listing of packages.
 
 use std::time::Duration;
 
@@ -9,8 +9,10 @@ use wharf_base::types::limits;
 use super::call::Repeat;
 use super::{Client, Error, Package, State};
 
-/// A list of one queue's packages in the order of their submit, without payloads. What was there, and
-/// matched, from the first page to the last is seen once; nothing is seen twice.
+/// A paginated list of one queue's packages, in submission order and without payloads. Created by
+/// [`Client::list_packages`].
+///
+/// A package that exists and matches for the whole listing is returned exactly once. None is returned twice.
 #[must_use]
 pub struct Listing {
     client: Client,
@@ -19,7 +21,23 @@ pub struct Listing {
 }
 
 impl Client {
-    /// A list of the queue's packages; see [`Listing::page`].
+    /// Starts a listing of a queue's packages. No request is sent until [`Listing::page`] is called.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use wharf_client::State;
+    ///
+    /// let mut listing = client.list_packages("mail").states([State::Dead]).page_size(500);
+    /// while let Some(page) = listing.page().await? {
+    ///     for package in page {
+    ///         println!("{}: {:?}", package.id, package.last_failure);
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn list_packages(&self, queue: &str) -> Listing {
         let request = ListPackagesRequest { queue: queue.to_owned(), ..Default::default() };
         Listing { client: self.clone(), request, over: false }
@@ -27,49 +45,49 @@ impl Client {
 }
 
 impl Listing {
-    /// Only packages in these states; all if none is named.
+    /// Lists only packages in these states. Default: all states.
     pub fn states(mut self, states: impl IntoIterator<Item = State>) -> Self {
         self.request.states.extend(states.into_iter().map(|state| state as i32));
         self
     }
 
-    /// Only packages of this kind.
+    /// Lists only packages of this kind.
     pub fn kind(mut self, kind: impl Into<String>) -> Self {
         self.request.kind = kind.into();
         self
     }
 
-    /// Only packages with this label; said again, with both.
+    /// Requires this label. If called repeatedly, all of the labels are required.
     pub fn label(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.request.labels.insert(key.into(), value.into());
         self
     }
 
-    /// At most so many in one page, 1 to 1000; 100 by default.
+    /// Sets the maximum number of packages in a page, from 1 to 1,000. Default: 100. A page of large packages holds
+    /// fewer.
     pub fn page_size(mut self, packages: u32) -> Self {
         self.request.page_size = packages;
         self
     }
 
-    /// Goes on where an earlier list of the same form stood; see [`Self::token`].
+    /// Resumes from the [`token`](Self::token) of an earlier listing with the same queue and filters.
     pub fn from_token(mut self, token: impl Into<String>) -> Self {
         self.request.page_token = token.into();
         self
     }
 
-    /// Reads whichever node answers; it may lag.
+    /// Allows any node to respond from its own state, which can lag behind the leader's.
     pub fn stale_ok(mut self) -> Self {
         self.request.stale_ok = true;
         self
     }
 
-    /// Where the next page begins, for another process or a later time. `None`: there is no more.
+    /// Returns the token of the next page, or `None` after the last page. Another process can resume from it.
     pub fn token(&self) -> Option<&str> {
         (!self.over).then_some(self.request.page_token.as_str())
     }
 
-    /// The next page; `None`: there is no more. Goes on by itself where a long queue holds little that
-    /// matches, so a page is empty only at the end.
+    /// Returns the next page, or `None` after the last page. A page is never empty.
     pub async fn page(&mut self) -> Result<Option<Vec<Package>>, Error> {
         while !self.over {
             let page = self.client.call(Repeat::Read, self.request.clone()).await?;

@@ -1,53 +1,95 @@
-//! Calls about who takes part in the cluster.
+//! Cluster membership methods of [`Client`].
 
 use wharf_base::proto::v1::{AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest, SafeToStopRequest};
 
 use super::call::Repeat;
 use super::{Client, Error, Member};
 
-/// What a change of members came to.
+/// The result of a membership change.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Changed {
-    /// The members after it.
+    /// The members after the change.
     pub members: Vec<Member>,
-    /// False: it was so already.
+    /// False if the membership was already as requested.
     pub changed: bool,
 }
 
-/// Whether the cluster would go on without a node.
+/// The result of [`Client::safe_to_stop`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SafeToStop {
+    /// Whether the cluster keeps its quorum without the node.
     pub safe: bool,
-    /// Why, for people.
+    /// A human-readable explanation.
     pub reason: String,
 }
 
 impl Client {
-    /// Adds the node that waits at `peer_addr` (`host:port`) as a learner; nothing changes if it is a
-    /// member already. With `replace`, a node of that number which lost its data directory goes first;
-    /// `force` lets it go even if too few voters answer for a quorum without it.
+    /// Adds the node at `peer_addr` (`host:port`), which must have been started with `--join`, as a learner. Does
+    /// nothing if it is already a member.
+    ///
+    /// With `replace`, first removes a member with the same number that has lost its data directory. `force` allows
+    /// that removal even if the remaining reachable voters are not a quorum.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// client.add_member(4, "10.0.0.4:7412", false, false).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn add_member(&self, node: u64, peer_addr: &str, replace: bool, force: bool) -> Result<Changed, Error> {
         let request = AddMemberRequest { node, peer_addr: peer_addr.to_owned(), replace, force };
         let response = self.call(Repeat::Safe, request).await?;
         Ok(Changed { members: response.members, changed: response.changed })
     }
 
-    /// Makes learners that have caught up voters, all in one change. `LEARNER_BEHIND` if one has not.
+    /// Promotes learners to voters in one change. Fails with `LEARNER_BEHIND` if one has not caught up.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// client.promote_members(&[4, 5]).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn promote_members(&self, nodes: &[u64]) -> Result<Changed, Error> {
         let request = PromoteMemberRequest { nodes: nodes.to_vec() };
         let response = self.call(Repeat::Safe, request).await?;
         Ok(Changed { members: response.members, changed: response.changed })
     }
 
-    /// Takes members out of the cluster, all in one change; answers who stays. `force` lets them go
-    /// even if too few of the others answer for a quorum.
+    /// Removes members in one change and returns the remaining members. Fails with `WOULD_LOSE_QUORUM` if the remaining
+    /// reachable voters are not a quorum, unless `force` is set.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let remaining = client.remove_members(&[2], false).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn remove_members(&self, nodes: &[u64], force: bool) -> Result<Vec<Member>, Error> {
         let request = RemoveMemberRequest { nodes: nodes.to_vec(), force };
         // A repeat would be told that they are no members.
         Ok(self.call(Repeat::IfNotApplied, request).await?.members)
     }
 
-    /// Whether the cluster would go on without `node`, as it stands now.
+    /// Checks whether the cluster would keep its quorum if `node` stopped now.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let check = client.safe_to_stop(2).await?;
+    /// if !check.safe {
+    ///     eprintln!("do not stop node 2: {}", check.reason);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn safe_to_stop(&self, node: u64) -> Result<SafeToStop, Error> {
         let response = self.call(Repeat::Read, SafeToStopRequest { node }).await?;
         Ok(SafeToStop { safe: response.safe, reason: response.reason })

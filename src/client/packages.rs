@@ -1,4 +1,4 @@
-//! Calls about packages.
+//! Package methods of [`Client`].
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -18,20 +18,25 @@ use super::call::Repeat;
 use super::error::{malformed, reason};
 use super::{Client, Error, Explanation, HistoryPage, HistoryQuery, NewPackage, Package, State, ids};
 
-/// A package that a quorum has on disk.
+/// Confirms that a quorum has stored a package on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Submitted {
+    /// The canonical name of the queue.
     pub queue: String,
+    /// The package's id, which the client generates if none was set.
     pub id: String,
-    /// It was taken before: the same id with the same content.
+    /// True if a package with the same id and content had already been accepted.
     pub duplicate: bool,
 }
 
-/// The same for who is told in passing ([`super::Room::submit_then`]): its names are mostly read where they arrived.
+/// A borrowed [`Submitted`], passed to the callback of [`Room::submit_then`](super::Room::submit_then).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Taken<'a> {
+    /// The canonical name of the queue.
     pub queue: Cow<'a, str>,
+    /// The package's id.
     pub id: Cow<'a, str>,
+    /// True if a package with the same id and content had already been accepted.
     pub duplicate: bool,
 }
 
@@ -66,20 +71,47 @@ impl Drop for Awaited {
         let (queue, id) = (std::mem::take(&mut self.queue), std::mem::take(&mut self.id));
         // Without a runtime nothing can be said any more.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { client.cancel_package(&queue, &id, "its caller waits no more", None).await });
+            runtime.spawn(async move { client.cancel_package(&queue, &id, "the caller stopped waiting", None).await });
         }
     }
 }
 
 impl Client {
-    /// Submits one package. Ok: a quorum has it on disk.
+    /// Submits one package and returns once a quorum has stored it on disk.
+    ///
+    /// The client generates an id if the package has none, so its own retries never create a duplicate. Set an id to
+    /// make your retries safe too, for as long as the queue remembers it. Reusing an id with different content fails
+    /// with `ID_CONFLICT`.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::{Client, NewPackage};
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let package = NewPackage::new("mail", r#"{"to": "ada@example.com"}"#).with_id("welcome-42").with_priority(7);
+    /// let submitted = client.submit(package).await?;
+    /// println!("{} (duplicate: {})", submitted.id, submitted.duplicate);
+    /// # Ok(()) }
+    /// ```
     pub async fn submit(&self, package: NewPackage) -> Result<Submitted, Error> {
         let results = self.submit_many(vec![package]).await;
-        results.into_iter().next().unwrap_or_else(|| Err(malformed("a submit without a result")))
+        results.into_iter().next().unwrap_or_else(|| Err(malformed("the result is missing")))
     }
 
-    /// Submits packages, each on its own; one result for each, in order. Splits what is too much for
-    /// one call.
+    /// Submits packages independently and returns one result for each, in order. Large batches are split into several
+    /// requests. For sustained throughput, use a [`Submitter`](super::Submitter).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::{Client, NewPackage};
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let packages = ["a.jpg", "b.jpg"].map(|file| NewPackage::new("thumbnails", file));
+    /// for result in client.submit_many(packages.into()).await {
+    ///     println!("{}", result?.id);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn submit_many(&self, mut packages: Vec<NewPackage>) -> Vec<Result<Submitted, Error>> {
         self.mint_missing(&mut packages);
         let mut results = Vec::with_capacity(packages.len());
@@ -92,7 +124,17 @@ impl Client {
         results
     }
 
-    /// Submits all packages or none, in one call. The error is that of the package to blame.
+    /// Submits up to 1,000 packages atomically: all are accepted or none is. The error is that of the package that was
+    /// rejected.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::{Client, NewPackage};
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// client.submit_atomic(vec![NewPackage::new("billing", "order 7"), NewPackage::new("shipping", "order 7")]).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn submit_atomic(&self, mut packages: Vec<NewPackage>) -> Result<Vec<Submitted>, Error> {
         self.mint_missing(&mut packages);
         let deadline = Instant::now() + self.timeout;
@@ -115,10 +157,22 @@ impl Client {
         }
     }
 
-    /// Submits one package and waits until it is finished: request and response over a queue. A worker's
-    /// failure comes back as a package that is DEAD, with its `last_failure`; [`Package::completed`] makes it
-    /// an error. Survives changes of the leader. If the time runs out, or the call is dropped, the package is
-    /// cancelled: for one that goes on, [`Self::submit`] it and [`Self::wait_package`].
+    /// Submits a package and waits up to `within` for it to finish, across leader changes.
+    ///
+    /// If the worker fails, this returns a DEAD package with its `last_failure`; [`Package::completed`] turns that into
+    /// an error. The package is cancelled if the call times out or its future is dropped. To let it keep running, use
+    /// [`Self::submit`] and [`Self::wait_package`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use wharf_client::{Client, NewPackage};
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let package = client.call_package(NewPackage::new("square", "12"), Duration::from_secs(30)).await?;
+    /// println!("{:?}", package.completed()?.result);
+    /// # Ok(()) }
+    /// ```
     pub async fn call_package(&self, mut package: NewPackage, within: Duration) -> Result<Package, Error> {
         // Under an id of the caller's own it may be asked for again, with another time: another package then.
         if package.id.is_empty() {
@@ -133,39 +187,90 @@ impl Client {
         if !matches!(&response, Err(error) if error.is_unknown() || error.is_timeout() || error.is_unavailable()) {
             awaited.keep();
         }
-        response?.package.ok_or_else(|| malformed("a call without its package"))
+        response?.package.ok_or_else(|| malformed("the package is missing"))
     }
 
-    /// Reads one package, with its payload.
+    /// Returns a package with its payload, or fails with `PACKAGE_NOT_FOUND`. The read is linearizable.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// println!("{:?}", client.get_package("mail", "welcome-42").await?.state());
+    /// # Ok(()) }
+    /// ```
     pub async fn get_package(&self, queue: &str, id: &str) -> Result<Package, Error> {
         Ok(self.read_package(GetPackageRequest { with_payload: true, ..request(queue, id) }).await?.0)
     }
 
-    /// The same, with the revision of the state that it was read from.
+    /// Like [`Self::get_package`], but also returns the cluster revision of the read.
     #[doc(hidden)]
     pub async fn get_package_as_of(&self, queue: &str, id: &str) -> Result<(Package, u64), Error> {
         self.read_package(GetPackageRequest { with_payload: true, ..request(queue, id) }).await
     }
 
-    /// Reads one package without its payload, from whichever node answers; the answer may lag.
+    /// Returns a package without its payload, from any node. The result can lag behind the leader.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// println!("{} attempts", client.get_package_stale("mail", "welcome-42").await?.attempts);
+    /// # Ok(()) }
+    /// ```
     pub async fn get_package_stale(&self, queue: &str, id: &str) -> Result<Package, Error> {
         Ok(self.read_package(GetPackageRequest { stale_ok: true, ..request(queue, id) }).await?.0)
     }
 
-    /// Why the package is not being worked on, and what would change it.
+    /// Explains why a package is not running, with a remedy for each reason.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// for reason in client.explain_package("mail", "welcome-42").await?.reasons {
+    ///     println!("{}: {}", reason.why, reason.remedy);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn explain_package(&self, queue: &str, id: &str) -> Result<Explanation, Error> {
         let request = ExplainPackageRequest { queue: queue.to_owned(), id: id.to_owned() };
         self.call(Repeat::Read, request).await
     }
 
-    /// Waits until the package is finished. Survives changes of the leader.
+    /// Waits up to `within` for a package to finish, across leader changes. A timeout does not affect the package.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let package = client.wait_package("mail", "welcome-42", Duration::from_secs(60)).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn wait_package(&self, queue: &str, id: &str, within: Duration) -> Result<Package, Error> {
         let request = WaitPackageRequest { queue: queue.to_owned(), id: id.to_owned() };
         let response = self.call_long(within, request).await?;
-        response.package.ok_or_else(|| malformed("a wait without its package"))
+        response.package.ok_or_else(|| malformed("the package is missing"))
     }
 
-    /// Cancels a package that is not finished. A worker that holds it is told to stop.
+    /// Cancels an unfinished package with the reason `why`, and notifies the worker that holds it.
+    ///
+    /// Fails with `ALREADY_FINISHED` if it finished in another way. With `if_revision`, fails with `REVISION_MISMATCH`
+    /// unless the package is at that revision.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// client.cancel_package("mail", "welcome-42", "account deleted", None).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn cancel_package(
         &self,
         queue: &str,
@@ -179,7 +284,7 @@ impl Client {
         let repeat = if if_revision.is_none() { Repeat::Safe } else { Repeat::IfNotApplied };
         let answer = self.call(repeat, request).await;
         match answer {
-            Ok(response) => response.package.ok_or_else(|| malformed("a cancel without its package")),
+            Ok(response) => response.package.ok_or_else(|| malformed("the package is missing")),
             Err(error) if error.is_unknown() && error.reason() == reason::ALREADY_FINISHED => {
                 let package = self.get_package(queue, id).await.map_err(|later| later.or_unknown(true))?;
                 if package.state() == State::Cancelled { Ok(package) } else { Err(error) }
@@ -188,15 +293,34 @@ impl Client {
         }
     }
 
-    /// Puts a DEAD package back to READY with its attempts reset.
+    /// Makes a DEAD package READY again and resets its attempts. Fails with `NOT_DEAD` for any other package. With
+    /// `if_revision`, fails with `REVISION_MISMATCH` unless the package is at that revision.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// client.retry_package("mail", "welcome-42", None).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn retry_package(&self, queue: &str, id: &str, if_revision: Option<u64>) -> Result<Package, Error> {
         let request = RetryPackageRequest { queue: queue.to_owned(), id: id.to_owned(), if_revision };
         let response = self.call(Repeat::IfNotApplied, request).await?;
-        response.package.ok_or_else(|| malformed("a retry without its package"))
+        response.package.ok_or_else(|| malformed("the package is missing"))
     }
 
-    /// Removes packages of these states (none: all but LEASED); answers how many.
-    /// With `validate_only` they are counted and stay.
+    /// Deletes a queue's packages in `states` and returns their number. An empty list means every state except LEASED.
+    /// With `validate_only`, only counts them.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let purged = client.purge_packages("mail", &[wharf_client::State::Dead], false).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn purge_packages(&self, queue: &str, states: &[State], validate_only: bool) -> Result<u64, Error> {
         let states = states.iter().map(|state| *state as i32).collect();
         let request = PurgePackagesRequest { queue: queue.to_owned(), states, validate_only };
@@ -205,7 +329,20 @@ impl Client {
         Ok(response.purged)
     }
 
-    /// A page of what a node remembers of finished packages: the one that is asked, which the page names.
+    /// Returns one page of finished packages, newest first. Each node records its own history, and the page names the
+    /// node that responded.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use wharf_client::HistoryQuery;
+    ///
+    /// let page = client.list_history(HistoryQuery { queue: "mail".into(), ..Default::default() }).await?;
+    /// println!("{} entries from node {}", page.entries.len(), page.node);
+    /// # Ok(()) }
+    /// ```
     pub async fn list_history(&self, query: HistoryQuery) -> Result<HistoryPage, Error> {
         self.call(Repeat::Read, query).await
     }
@@ -218,7 +355,7 @@ impl Client {
 
     async fn read_package(&self, request: GetPackageRequest) -> Result<(Package, u64), Error> {
         let response = self.call(Repeat::Read, request).await?;
-        let package = response.package.ok_or_else(|| malformed("a read without its package"))?;
+        let package = response.package.ok_or_else(|| malformed("the package is missing"))?;
         Ok((package, response.revision))
     }
 
@@ -256,7 +393,7 @@ impl Client {
             }
             sleep(pause).await;
         }
-        results.into_iter().map(|result| result.unwrap_or_else(|| Err(malformed("no result")))).collect()
+        results.into_iter().map(|result| result.unwrap_or_else(|| Err(malformed("the result is missing")))).collect()
     }
 }
 

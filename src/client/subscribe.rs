@@ -1,4 +1,4 @@
-//! Listening to what is published.
+//! Live subscriptions to published packages.
 
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
@@ -9,18 +9,20 @@ use super::follow::{Feed, Follow};
 use super::routes::routes;
 use super::{Client, Error, Package, Pattern};
 
-/// What a listener hears.
+/// An item of a [`Subscription`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Heard {
-    /// From here on it hears everything. The first time: it listens. Again: the connection was lost meanwhile, and what was
-    /// published since then may have been missed.
+    /// The subscription is active from this revision on. It is sent again after each reconnect, and then packages
+    /// published in between may have been missed.
     Listening { revision: u64 },
-    /// As it was published, at this revision; `wharf.subject` among its labels is the subject.
+    /// A package that was published at this revision. Its `wharf.subject` label also holds the subject.
     Package { revision: u64, subject: String, package: Box<Package> },
 }
 
-/// Listens for as long as it lives, over every break. Nothing is kept for it while it is away: who must not miss anything
-/// takes a queue with a route.
+/// A live stream of published packages, created by [`Client::subscribe`].
+///
+/// It reconnects automatically, but nothing is stored while it is disconnected. For durable delivery, use a queue with
+/// a route.
 #[must_use]
 pub struct Subscription(Follow<Publications>);
 
@@ -53,7 +55,24 @@ impl Feed for Publications {
 }
 
 impl Client {
-    /// Listens to what is published under subjects that match.
+    /// Subscribes to packages whose subject matches `pattern`. It connects on the first call to [`Subscription::next`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use wharf_client::{Heard, Pattern};
+    ///
+    /// let mut subscription = client.subscribe(Pattern::Glob("cache.>".into()));
+    /// loop {
+    ///     match subscription.next().await? {
+    ///         Heard::Listening { .. } => println!("connected; clear the cache"),
+    ///         Heard::Package { subject, package, .. } => println!("{subject}: {:?}", package.payload),
+    ///     }
+    /// }
+    /// # }
+    /// ```
     pub fn subscribe(&self, pattern: Pattern) -> Subscription {
         let pattern = Some(match pattern {
             Pattern::Exact(text) => Asked::Exact(text),
@@ -65,19 +84,19 @@ impl Client {
 }
 
 impl Subscription {
-    /// Only packages of this kind, or another that was asked for.
+    /// Receives only packages of this kind. If called repeatedly, any of the kinds matches.
     pub fn with_kind(mut self, kind: impl Into<String>) -> Self {
         self.0.request.kinds.push(kind.into());
         self
     }
 
-    /// Only packages with this label, besides others that were asked for.
+    /// Requires this label. If called repeatedly, all of the labels are required.
     pub fn with_label(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.0.request.labels.insert(key.into(), value.into());
         self
     }
 
-    /// The next that is heard; an error ends it. May be dropped and called again: nothing is lost.
+    /// Waits for the next item. An error ends the subscription. This method is cancel safe.
     pub async fn next(&mut self) -> Result<Heard, Error> {
         self.0.next().await
     }

@@ -1,4 +1,4 @@
-//! Declaring a topology.
+//! Declarative configuration of queues, routes and alerts.
 
 use wharf_base::proto::v1::{ApplyTopologyRequest, ApplyTopologyResponse};
 use wharf_base::types::limits;
@@ -6,29 +6,45 @@ use wharf_base::types::limits;
 use super::call::Repeat;
 use super::{Client, Difference, Error, Topology};
 
-/// How a topology is applied.
+/// Options for [`Client::apply_topology`]. All are off by default.
 #[derive(Clone, Debug, Default)]
 pub struct ApplyOptions {
-    /// What is not declared goes.
+    /// Deletes queues, routes and alerts that are not declared.
     pub prune: bool,
-    /// Every declared name begins so, and only what begins so is pruned.
+    /// Requires every declared name to start with this prefix, and prunes only names that do.
     pub prefix: String,
-    /// Only tell what would change.
+    /// Returns the changes without applying them.
     pub dry_run: bool,
-    /// Only if none was ever applied.
+    /// Does nothing if a topology has been applied to the cluster before.
     pub only_first: bool,
 }
 
 impl Client {
-    /// Makes queues, routes and alerts as they are declared, in one step or not at all. What was changed.
+    /// Atomically creates or updates the declared queues, routes and alerts, and returns the changes.
+    ///
+    /// If the list of changes exceeds 16 MiB, all are applied, but the list is shortened and a warning is logged.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use wharf_client::{ApplyOptions, DeclaredQueue, Topology};
+    ///
+    /// let queues = vec![DeclaredQueue { name: "mail".into(), settings: None }];
+    /// let options = ApplyOptions { dry_run: true, ..Default::default() };
+    /// for change in client.apply_topology(Topology { queues, ..Default::default() }, options).await? {
+    ///     println!("{change:?}");
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn apply_topology(&self, topology: Topology, options: ApplyOptions) -> Result<Vec<Difference>, Error> {
         // The same again changes nothing.
         let repeat = if options.dry_run { Repeat::Read } else { Repeat::Safe };
         Ok(self.declare(repeat, topology, options).await?.differences)
     }
 
-    /// The same with its revision, and never said again once it may have been carried out: for who must know what came of
-    /// each.
+    /// Like [`Self::apply_topology`], but returns the whole response and never retries after an unknown outcome.
     #[doc(hidden)]
     pub async fn apply_topology_once(
         &self,

@@ -1,4 +1,4 @@
-//! Watching what happens to packages, over every break.
+//! Resumable watches of package state changes.
 
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
@@ -9,9 +9,10 @@ use super::follow::{Feed, Follow};
 use super::packages::packages;
 use super::{Client, Error, Event, State};
 
-/// The watch goes on at the revision after the last that it knows, on whichever node can be reached: each event comes once, in
-/// order. Only if no node knows any more what happened since then does it end, with `REVISION_COMPACTED`. Nothing is asked
-/// before the first [`Watch::next`].
+/// A stream of package state changes, created by [`Client::watch`]. It connects on the first call to [`Watch::next`].
+///
+/// After a disconnect it resumes on any reachable node, so each event arrives exactly once and in order. It fails with
+/// `REVISION_COMPACTED` if no node still has the changes that it missed.
 #[must_use]
 pub struct Watch(Follow<Packages>);
 
@@ -43,39 +44,51 @@ impl Feed for Packages {
 }
 
 impl Client {
-    /// Watches a queue's packages from now on; all queues if the name is empty.
+    /// Watches the packages of `queue`, or of all queues if `queue` is empty.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut watch = client.watch("mail").with_states(&[wharf_client::State::Dead]);
+    /// loop {
+    ///     let event = watch.next().await?;
+    ///     println!("{} died at revision {}", event.package.unwrap_or_default().id, event.revision);
+    /// }
+    /// # }
+    /// ```
     pub fn watch(&self, queue: &str) -> Watch {
         Watch(Follow::new(self, WatchRequest { queue: queue.to_owned(), ..WatchRequest::default() }))
     }
 }
 
 impl Watch {
-    /// Only changes to one of these states; to any if there are none.
+    /// Receives only transitions into one of these states. Default: all states.
     pub fn with_states(mut self, states: &[State]) -> Self {
         self.0.request.states = states.iter().map(|state| *state as i32).collect();
         self
     }
 
-    /// Only packages whose id begins so.
+    /// Receives only changes to packages whose ids start with `prefix`.
     pub fn with_id_prefix(mut self, prefix: impl Into<String>) -> Self {
         self.0.request.id_prefix = prefix.into();
         self
     }
 
-    /// From this revision on, it included; 0: from now on.
+    /// Starts at this revision, inclusive. The default, 0, starts with the next change.
     pub fn from_revision(mut self, revision: u64) -> Self {
         self.0.request.start_revision = revision;
         self
     }
 
-    /// Where to go on, in this process or a later one: the revision after the last that was told. 0: nothing
-    /// was told yet.
+    /// Returns the revision to pass to [`from_revision`](Self::from_revision) to resume this watch, also in another
+    /// process. It is 0 until the server first responds, unless a start was set.
     pub fn resume_revision(&self) -> u64 {
         self.0.request.start_revision
     }
 
-    /// The next event. An error ends the watch; what is only a break is mended inside. May be dropped and
-    /// called again: nothing is lost.
+    /// Waits for the next event, reconnecting as necessary. An error ends the watch. This method is cancel safe.
     pub async fn next(&mut self) -> Result<Event, Error> {
         self.0.next().await
     }
