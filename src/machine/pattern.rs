@@ -42,8 +42,10 @@ fn check_words(text: &str, may: impl Fn(&str) -> bool) -> Result<(), Problem> {
     match text.split('.').find(|word| word.is_empty() || !may(word)) {
         None => Ok(()),
         Some("") => Err("must not have an empty word between dots".to_owned()),
-        Some(word) => Err(format!("`{word}` is not allowed here: wildcards are valid only in patterns, where `*` must be a whole word and \
-             `>` the whole last word")),
+        Some(word) => Err(format!(
+            "`{word}` is not allowed here: wildcards are valid only in patterns, where `*` must be a whole word and \
+             `>` the whole last word"
+        )),
     }
 }
 

@@ -60,7 +60,9 @@ impl<T: Read> Incoming<T> {
     }
 
     fn among(extensions: &Extensions) -> Result<Self, Status> {
-        let aside = extensions.get::<Aside>().ok_or_else(|| Status::internal("internal error: the request stream is missing"))?;
+        let aside = extensions
+            .get::<Aside>()
+            .ok_or_else(|| Status::internal("internal error: the request stream is missing"))?;
         Ok(Self::new(aside.take_body(), aside.status, aside.most_bytes))
     }
 

@@ -51,7 +51,9 @@ pub fn new_package(
     let reply_to = problems.queue_or_none(at, "reply_to", &reply_to);
     let forward_to = problems.destination_or_none(at, "forward_to", &forward_to);
     let schedule = schedule.map(|schedule| match schedule {
-        v1::new_package::Schedule::NotBefore(time) => Schedule::NotBeforeWall(problems.due_time(at, "not_before", &time).0),
+        v1::new_package::Schedule::NotBefore(time) => {
+            Schedule::NotBeforeWall(problems.due_time(at, "not_before", &time).0)
+        }
         v1::new_package::Schedule::Delay(delay) => Schedule::DelayMs(problems.duration_ms(at, "delay", &delay)),
     });
     let expiry = expiry.map(|expiry| match expiry {
@@ -471,7 +473,11 @@ pub fn masked_settings(
             }
         };
         if !given {
-            problems.bad(At::In("queue"), format_args!("settings.{field}"), "is listed in `update_mask` but has no value");
+            problems.bad(
+                At::In("queue"),
+                format_args!("settings.{field}"),
+                "is listed in `update_mask` but has no value",
+            );
         }
     }
     masked

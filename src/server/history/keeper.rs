@@ -233,7 +233,9 @@ impl Keeper {
         let aside = aside(dir, self.env.clock.wall());
         self.retry_at = Instant::now();
         match fs::rename(dir, &aside) {
-            Ok(()) => tracing::warn!(why, aside = %aside.display(), "history store is corrupt; moved it aside and started a new one"),
+            Ok(()) => {
+                tracing::warn!(why, aside = %aside.display(), "history store is corrupt; moved it aside and started a new one")
+            }
             Err(error) => {
                 tracing::warn!(why, %error, dir = %dir.display(), "history store is corrupt and cannot be moved aside");
                 self.retry_at += RETRY;

@@ -140,10 +140,10 @@ mod tests {
             assert!(asked.contains(line), "{asked}");
         }
         for (answered, says) in [
-            ("HTTP/1.1 500 Oh\r\ncontent-length: 3\r\n\r\noh!", "answered HTTP 500"),
+            ("HTTP/1.1 500 Oh\r\ncontent-length: 3\r\n\r\noh!", "returned HTTP 500"),
             ("HTTP/1.1 302 Found\r\nlocation: http://elsewhere/\r\n\r\n", "redirects are not followed"),
-            ("nonsense\r\n\r\n", "broke the call off"),
-            ("", "broke the call off"),
+            ("nonsense\r\n\r\n", "request to "),
+            ("", "request to "),
         ] {
             let told = answer(answered).await.0.unwrap_err().to_string();
             assert!(told.contains(says) && !told.contains("secret"), "{told}");

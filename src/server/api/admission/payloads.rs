@@ -111,7 +111,9 @@ impl Case {
         let violations: Vec<_> = match &*shelf.get(&self.queue, &self.schema) {
             Ok(schema) => schema.check(&self.payload).iter().map(|broken| violation(broken.to_string())).collect(),
             // Set by another version of this program.
-            Err(problem) => vec![violation(format!("cannot be validated because the queue's schema is invalid: {problem}"))],
+            Err(problem) => {
+                vec![violation(format!("cannot be validated because the queue's schema is invalid: {problem}"))]
+            }
         };
         let queue = self.queue.clone();
         (!violations.is_empty()).then_some((self.place, Reject::Invalid { queue, violations }))

@@ -14,9 +14,7 @@ pub(super) fn of_change(error: &Error) -> Parts {
         Error::Unknown { why } => Parts::new(
             Unavailable,
             "OUTCOME_UNKNOWN",
-            format!(
-                "the outcome of the membership change is unknown ({why}). It is safe to retry"
-            ),
+            format!("the outcome of the membership change is unknown ({why}). It is safe to retry"),
         )
         .retry_ms(500),
         Error::UnderWay => Parts::new(

@@ -204,16 +204,11 @@ fn parts(refusal: &Refusal) -> Parts {
     match refusal {
         Refusal::Reject(reject) => reject::of_reject(reject),
         Refusal::Propose(error) => of_propose(error),
-        Refusal::BadFields(fields) => {
-            Parts::new(Code::InvalidArgument, "BAD_FIELD", listed(fields))
+        Refusal::BadFields(fields) => Parts::new(Code::InvalidArgument, "BAD_FIELD", listed(fields)).fields(fields),
+        Refusal::NotYetSupported(fields) => {
+            Parts::new(Code::InvalidArgument, "NOT_YET_SUPPORTED", format!("{}. Omit the field", listed(fields)))
                 .fields(fields)
         }
-        Refusal::NotYetSupported(fields) => Parts::new(
-            Code::InvalidArgument,
-            "NOT_YET_SUPPORTED",
-            format!("{}. Omit the field", listed(fields)),
-        )
-        .fields(fields),
         Refusal::AttributeMismatch { name, expected, actual } => {
             reject::of_mismatch(&format!("attribute `{name}`"), *expected, *actual)
         }
@@ -232,8 +227,10 @@ fn parts(refusal: &Refusal) -> Parts {
         Refusal::TooManyWaiters { limit } => Parts::new(
             Code::ResourceExhausted,
             "TOO_MANY_WAITERS",
-            format!("this node has reached its limit of {limit} waiting requests. Wait for fewer packages at once, or \
-                 poll"),
+            format!(
+                "this node has reached its limit of {limit} waiting requests. Wait for fewer packages at once, or \
+                 poll"
+            ),
         )
         .quota("waiters")
         .retry_ms(1_000),
@@ -251,7 +248,9 @@ fn parts(refusal: &Refusal) -> Parts {
         Refusal::TooManyWatchers(limit) => Parts::new(
             Code::ResourceExhausted,
             "TOO_MANY_WATCHERS",
-            format!("this node has reached its limit of {limit} streams of this type. Use another node, or share a stream"),
+            format!(
+                "this node has reached its limit of {limit} streams of this type. Use another node, or share a stream"
+            ),
         )
         .quota("watchers")
         .retry_ms(1_000)
@@ -268,8 +267,10 @@ fn parts(refusal: &Refusal) -> Parts {
         Refusal::WatcherTooSlow { resume } => Parts::new(
             Code::ResourceExhausted,
             "READER_TOO_SLOW",
-            format!("the watch was closed because the client read too slowly. Read faster or narrow the filter, and \
-                 resume from revision {resume}"),
+            format!(
+                "the watch was closed because the client read too slowly. Read faster or narrow the filter, and \
+                 resume from revision {resume}"
+            ),
         )
         .quota("stream")
         .meta("resume_revision", resume),
@@ -316,9 +317,11 @@ fn parts(refusal: &Refusal) -> Parts {
             "DENIED",
             format!("{who} is not permitted to {action}. Ask an administrator for access"),
         ),
-        Refusal::Internal(what) => {
-            Parts::new(Code::Internal, "INTERNAL", format!("internal error: {what}. This is a bug in Wharf; please report it"))
-        }
+        Refusal::Internal(what) => Parts::new(
+            Code::Internal,
+            "INTERNAL",
+            format!("internal error: {what}. This is a bug in Wharf; please report it"),
+        ),
     }
 }
 
@@ -330,9 +333,14 @@ fn of_propose(error: &ProposeError) -> Parts {
                 Code::Unavailable,
                 "NO_LEADER",
                 match known {
-                    Some(addr) => format!("the leader is changing, probably to {addr}; the request was not applied. Retry"),
-                    None => "the cluster has no leader; the request was not applied. Retry, and if this persists, check \
-                         that a majority of the nodes is up".to_owned(),
+                    Some(addr) => {
+                        format!("the leader is changing, probably to {addr}; the request was not applied. Retry")
+                    }
+                    None => {
+                        "the cluster has no leader; the request was not applied. Retry, and if this persists, check \
+                         that a majority of the nodes is up"
+                            .to_owned()
+                    }
                 },
             )
             .retry_ms(FAILOVER_RETRY_MS);

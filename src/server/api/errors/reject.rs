@@ -42,22 +42,29 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::QueueNotFound { queue } => Parts::new(
             NotFound,
             "QUEUE_NOT_FOUND",
-            format!("queue `{queue}` does not exist. Check the name, or create it with `wharf queue create {}`", shell_quote(queue)),
+            format!(
+                "queue `{queue}` does not exist. Check the name, or create it with `wharf queue create {}`",
+                shell_quote(queue)
+            ),
         )
         .meta("queue", queue),
         Reject::PackageNotFound { queue, id } => Parts::new(
             NotFound,
             "PACKAGE_NOT_FOUND",
-            format!("package `{id}` was not found in queue `{queue}`. It was never submitted, or its dedup window has \
-                 passed"),
+            format!(
+                "package `{id}` was not found in queue `{queue}`. It was never submitted, or its dedup window has \
+                 passed"
+            ),
         )
         .meta("queue", queue)
         .meta("id", id),
         Reject::SessionNotFound { session } => Parts::new(
             NotFound,
             "SESSION_NOT_FOUND",
-            format!("session `{session}` does not exist or has closed. Reconnect and send Hello, or check `wharf worker \
-                 list`"),
+            format!(
+                "session `{session}` does not exist or has closed. Reconnect and send Hello, or check `wharf worker \
+                 list`"
+            ),
         )
         .meta("session", session),
         Reject::IdConflict { queue, id } => Parts::new(
@@ -83,7 +90,10 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             FailedPrecondition,
             "NOT_DEAD",
             match state {
-                State::Dead => "the package was moved to a dead-letter queue (see `moved_to`). Redrive that queue instead".to_owned(),
+                State::Dead => {
+                    "the package was moved to a dead-letter queue (see `moved_to`). Redrive that queue instead"
+                        .to_owned()
+                }
                 _ => format!("only DEAD packages can be retried, but this package is {}", state.as_str()),
             },
         )
@@ -103,79 +113,96 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::QueueNotEmpty { queue, packages } => Parts::new(
             FailedPrecondition,
             "QUEUE_NOT_EMPTY",
-            format!("queue `{queue}` still holds {packages} packages. Let them finish, purge them, or delete it with \
-                 `--force`"),
+            format!(
+                "queue `{queue}` still holds {packages} packages. Let them finish, purge them, or delete it with \
+                 `--force`"
+            ),
         )
         .meta("queue", queue)
         .meta("packages", packages),
         Reject::QueueInUse { queue, workers } => Parts::new(
             FailedPrecondition,
             "QUEUE_IN_USE",
-            format!("cannot prune queue `{queue}`: it has {workers} workers. Declare it, or stop the workers (see \
-                 `wharf worker list --queue {}`)", shell_quote(queue)),
+            format!(
+                "cannot prune queue `{queue}`: it has {workers} workers. Declare it, or stop the workers (see \
+                 `wharf worker list --queue {}`)",
+                shell_quote(queue)
+            ),
         )
         .meta("queue", queue)
         .meta("workers", workers),
         Reject::QueueReferred { queue, by } => Parts::new(
             FailedPrecondition,
             "QUEUE_REFERRED",
-            format!("queue `{queue}` is the dead-letter queue of `{by}`. Change the `dead_letter_queue` of `{by}` first"),
+            format!(
+                "queue `{queue}` is the dead-letter queue of `{by}`. Change the `dead_letter_queue` of `{by}` first"
+            ),
         )
         .meta("queue", queue)
         .meta("by", by),
         Reject::QueueRouted { queue, route } => Parts::new(
             FailedPrecondition,
             "QUEUE_ROUTED",
-            format!("queue `{queue}` is the destination of route `{route}`. Delete the route first with `wharf route \
-                 delete {}`", shell_quote(route)),
+            format!(
+                "queue `{queue}` is the destination of route `{route}`. Delete the route first with `wharf route \
+                 delete {}`",
+                shell_quote(route)
+            ),
         )
         .meta("queue", queue)
         .meta("route", route),
-        Reject::RouteNotFound { route } => Parts::new(
-            NotFound,
-            "ROUTE_NOT_FOUND",
-            format!("route `{route}` does not exist. See `wharf route list`"),
-        )
-        .meta("route", route),
+        Reject::RouteNotFound { route } => {
+            Parts::new(NotFound, "ROUTE_NOT_FOUND", format!("route `{route}` does not exist. See `wharf route list`"))
+                .meta("route", route)
+        }
         Reject::RouteExists { route } => Parts::new(
             AlreadyExists,
             "ROUTE_EXISTS",
-            format!("route `{route}` already exists with a different definition. Change it with `wharf apply`, delete \
-                 it, or choose another name"),
+            format!(
+                "route `{route}` already exists with a different definition. Change it with `wharf apply`, delete \
+                 it, or choose another name"
+            ),
         )
         .meta("route", route),
         Reject::TooManyRoutes { limit } => Parts::new(
             ResourceExhausted,
             "TOO_MANY_ROUTES",
-            format!("the cluster has reached its limit of {limit} routes of this type. Delete routes, or combine their \
-                 patterns"),
+            format!(
+                "the cluster has reached its limit of {limit} routes of this type. Delete routes, or combine their \
+                 patterns"
+            ),
         )
         .quota("cluster:routes")
         .meta("limit", limit),
         Reject::QueueAlerted { queue, alert } => Parts::new(
             FailedPrecondition,
             "QUEUE_ALERTED",
-            format!("alert `{alert}` sends to queue `{queue}`. Delete the alert first with `wharf alert delete {}`", shell_quote(alert)),
+            format!(
+                "alert `{alert}` sends to queue `{queue}`. Delete the alert first with `wharf alert delete {}`",
+                shell_quote(alert)
+            ),
         )
         .meta("queue", queue)
         .meta("alert", alert),
-        Reject::AlertNotFound { alert } => Parts::new(
-            NotFound,
-            "ALERT_NOT_FOUND",
-            format!("alert `{alert}` does not exist. See `wharf alert list`"),
-        )
-        .meta("alert", alert),
+        Reject::AlertNotFound { alert } => {
+            Parts::new(NotFound, "ALERT_NOT_FOUND", format!("alert `{alert}` does not exist. See `wharf alert list`"))
+                .meta("alert", alert)
+        }
         Reject::AlertExists { alert } => Parts::new(
             AlreadyExists,
             "ALERT_EXISTS",
-            format!("alert `{alert}` already exists with a different definition. Change it with `wharf apply`, delete \
-                 it, or choose another name"),
+            format!(
+                "alert `{alert}` already exists with a different definition. Change it with `wharf apply`, delete \
+                 it, or choose another name"
+            ),
         )
         .meta("alert", alert),
         Reject::TooManyAlerts { limit } => Parts::new(
             ResourceExhausted,
             "TOO_MANY_ALERTS",
-            format!("the cluster has reached its limit of {limit} alerts. Delete alerts, or use one alert for all queues"),
+            format!(
+                "the cluster has reached its limit of {limit} alerts. Delete alerts, or use one alert for all queues"
+            ),
         )
         .quota("cluster:alerts")
         .meta("limit", limit),
@@ -193,7 +220,8 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             "QUEUE_NOT_FOUND",
             format!(
                 "`forward_to`: `{to}` matches no queue, route or subscriber. Check the name, or create a route or \
-                 the queue (`wharf queue create {}`)", shell_quote(to)
+                 the queue (`wharf queue create {}`)",
+                shell_quote(to)
             ),
         )
         .meta("queue", to),
@@ -214,8 +242,10 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::AttributesFull { limit, unit } => Parts::new(
             ResourceExhausted,
             "ATTRIBUTES_FULL",
-            format!("attributes have reached the cluster's limit of {limit} {unit}. Delete some, and store large values \
-                 elsewhere"),
+            format!(
+                "attributes have reached the cluster's limit of {limit} {unit}. Delete some, and store large values \
+                 elsewhere"
+            ),
         )
         .quota("cluster:attributes")
         .meta("limit", limit)
@@ -233,8 +263,10 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::QueueFull { queue, limit, unit } => Parts::new(
             ResourceExhausted,
             "QUEUE_FULL",
-            format!("queue `{queue}` is at its limit of {limit} {unit}. Retry when workers have caught up, or raise the \
-                 limit"),
+            format!(
+                "queue `{queue}` is at its limit of {limit} {unit}. Retry when workers have caught up, or raise the \
+                 limit"
+            ),
         )
         .quota(format!("queue:{queue}"))
         .retry_ms(1_000)
@@ -244,8 +276,10 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::MemoryBudget { limit_bytes } => Parts::new(
             ResourceExhausted,
             "MEMORY_BUDGET",
-            format!("the cluster's memory budget of {limit_bytes} bytes is exhausted. Retry when workers have caught \
-                 up, or raise it with `wharf cluster set --memory-budget-bytes`"),
+            format!(
+                "the cluster's memory budget of {limit_bytes} bytes is exhausted. Retry when workers have caught \
+                 up, or raise it with `wharf cluster set --memory-budget-bytes`"
+            ),
         )
         .quota("cluster:memory")
         .retry_ms(1_000)
@@ -253,8 +287,10 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::DedupBudget { limit } => Parts::new(
             ResourceExhausted,
             "DEDUP_BUDGET",
-            format!("the cluster's deduplication budget of {limit} ids is exhausted. Retry later, shorten \
-                 `dedup_window`, or raise the budget with `wharf cluster set --dedup-budget`"),
+            format!(
+                "the cluster's deduplication budget of {limit} ids is exhausted. Retry later, shorten \
+                 `dedup_window`, or raise the budget with `wharf cluster set --dedup-budget`"
+            ),
         )
         .quota("cluster:dedup")
         .retry_ms(1_000)
@@ -262,16 +298,20 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::TooManyQueues { limit } => Parts::new(
             ResourceExhausted,
             "TOO_MANY_QUEUES",
-            format!("the cluster has reached its limit of {limit} queues. Delete queues, or raise the limit with `wharf \
-                 cluster set --max-queues`"),
+            format!(
+                "the cluster has reached its limit of {limit} queues. Delete queues, or raise the limit with `wharf \
+                 cluster set --max-queues`"
+            ),
         )
         .quota("cluster:queues")
         .meta("limit", limit),
         Reject::TooManySessions { limit } => Parts::new(
             ResourceExhausted,
             "TOO_MANY_SESSIONS",
-            format!("the cluster has reached its limit of {limit} sessions. Run fewer workers with higher concurrency, \
-                 or raise the limit with `wharf cluster set --max-sessions`"),
+            format!(
+                "the cluster has reached its limit of {limit} sessions. Run fewer workers with higher concurrency, \
+                 or raise the limit with `wharf cluster set --max-sessions`"
+            ),
         )
         .quota("cluster:sessions")
         .retry_ms(1_000)
@@ -279,16 +319,20 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::TooManyClasses { limit } => Parts::new(
             ResourceExhausted,
             "TOO_MANY_CLASSES",
-            format!("workers have reached the limit of {limit} distinct sets of queues and kinds. Make workers share \
-                 the same sets"),
+            format!(
+                "workers have reached the limit of {limit} distinct sets of queues and kinds. Make workers share \
+                 the same sets"
+            ),
         )
         .quota("cluster:classes")
         .meta("limit", limit),
         Reject::TooManyKinds { queue, limit } => Parts::new(
             ResourceExhausted,
             "TOO_MANY_KINDS",
-            format!("queue `{queue}` has reached its limit of {limit} kinds. Put high-cardinality values in labels \
-                 instead"),
+            format!(
+                "queue `{queue}` has reached its limit of {limit} kinds. Put high-cardinality values in labels \
+                 instead"
+            ),
         )
         .quota(format!("queue:{queue}"))
         .meta("queue", queue)
@@ -322,8 +366,10 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::EpochOver { current } => Parts::new(
             FailedPrecondition,
             "EPOCH_OVER",
-            format!("a newer stream has taken over this session (epoch {current}). Close this stream, and give each \
-                 process its own session id"),
+            format!(
+                "a newer stream has taken over this session (epoch {current}). Close this stream, and give each \
+                 process its own session id"
+            ),
         )
         .meta("current_epoch", current),
     }

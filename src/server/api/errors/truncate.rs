@@ -75,7 +75,9 @@ impl BatchBudget {
         self.spent += error.encoded_len();
         if self.spent > BATCH_BYTES {
             error.message = cut(std::mem::take(&mut error.message), BRIEF_BYTES);
-            error.details.retain(|detail| [".ErrorInfo", ".RetryInfo"].iter().any(|name| detail.type_url.ends_with(name)));
+            error
+                .details
+                .retain(|detail| [".ErrorInfo", ".RetryInfo"].iter().any(|name| detail.type_url.ends_with(name)));
         }
     }
 }

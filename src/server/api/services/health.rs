@@ -33,7 +33,9 @@ pub fn mount(routes: Routes, reporter: &HealthReporter) -> Routes {
     // The descriptors are made by the build; if they cannot be read, calls still can be served.
     match (reflection().build_v1(), reflection().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => routes = routes.add_service(v1).add_service(v1alpha),
-        (Err(error), _) | (_, Err(error)) => tracing::error!(%error, "gRPC reflection is disabled: cannot read the descriptor set"),
+        (Err(error), _) | (_, Err(error)) => {
+            tracing::error!(%error, "gRPC reflection is disabled: cannot read the descriptor set")
+        }
     }
     routes
 }

@@ -74,7 +74,7 @@ async fn a_refused_submit_names_field_and_rule() {
     let status = status_of(results[1].error.clone());
     invalid(
         &status,
-        &[("packages[1].payload", "`/price`: must be number, is string (schema rule `/properties/price/type`)")],
+        &[("packages[1].payload", "`/price`: expected number, got string (schema rule `/properties/price/type`)")],
     );
     let info = status.get_details_error_info().unwrap();
     assert_eq!((info.metadata["queue"].as_str(), info.metadata["rules"].as_str()), ("strict", "schema"));
@@ -84,12 +84,12 @@ async fn a_refused_submit_names_field_and_rule() {
 
     // Alone, when nothing of a call can be taken.
     let results = node.submit(vec![with("strict", "e", "{}")]).await.unwrap();
-    invalid(&status_of(results[0].error.clone()), &[("packages[0].payload", "must have `price`")]);
+    invalid(&status_of(results[0].error.clone()), &[("packages[0].payload", "missing required property `price`")]);
 
     // In an atomic request one refuses all.
     let atomic = v1::SubmitRequest { packages: vec![with("free", "x", "x"), with("strict", "y", "[]")], atomic: true };
     let status = node.packages.submit(atomic).await.unwrap_err();
-    invalid(&status, &[("packages[1].payload", "must be object, is array")]);
+    invalid(&status, &[("packages[1].payload", "expected object, got array")]);
     assert!(status.message().starts_with("package 1 of the atomic request"), "{}", status.message());
     assert_eq!(node.get("free", "x").await.unwrap_err().code(), Code::NotFound);
 }
@@ -138,7 +138,7 @@ async fn a_repeat_is_answered_as_the_first_time_whatever_the_schema_is_by_then()
     node.queues.update_queue(update(never, &["payload_schema"])).await.unwrap();
     let results = node.submit(vec![with("strict", "a", GOOD), with("strict", "b", GOOD)]).await.unwrap();
     assert!(results[0].duplicate && results[0].error.is_none());
-    invalid(&status_of(results[1].error.clone()), &[("packages[1].payload", "must not be there")]);
+    invalid(&status_of(results[1].error.clone()), &[("packages[1].payload", "is not allowed")]);
     // Named and not given: none any more.
     node.queues.update_queue(update(v1::QueueSettings::default(), &["settings.payload_schema"])).await.unwrap();
     assert!(node.submit(vec![with("strict", "b", "no JSON")]).await.unwrap()[0].error.is_none());
@@ -151,7 +151,7 @@ async fn a_schema_that_is_none_is_refused_when_it_is_set() {
     let outside = r#"{"$ref": "https://example.org/order.json"}"#;
     let status = node.create("bad", rules(outside, &[], &[])).await.unwrap_err();
     assert_eq!((status.code(), reason(&status).as_deref()), (Code::InvalidArgument, Some("BAD_FIELD")));
-    broken(&status, &[("settings.payload_schema", "leads out of the schema")]);
+    broken(&status, &[("settings.payload_schema", "is an external reference")]);
     let large = " ".repeat(limits::MAX_SCHEMA_BYTES) + "true";
     broken(&node.create("bad", rules(&large, &[], &[])).await.unwrap_err(), &[("settings.payload_schema", "at most")]);
     let wrong = v1::QueueSettings { payload_schema: Some(r#"{"type": 1}"#.into()), ..Default::default() };
@@ -163,7 +163,7 @@ async fn a_schema_that_is_none_is_refused_when_it_is_set() {
     broken(&status, &[("queue.settings.payload_schema", "`/type`: must be")]);
     // The one before stays.
     let results = node.submit(vec![with("strict", "a", "{}")]).await.unwrap();
-    invalid(&status_of(results[0].error.clone()), &[("packages[0].payload", "must have `price`")]);
+    invalid(&status_of(results[0].error.clone()), &[("packages[0].payload", "missing required property `price`")]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -180,18 +180,18 @@ async fn streams_and_calls_pass_the_same_door() {
     while let Some(answer) = timeout(WAIT, answers.message()).await.expect("in time").unwrap() {
         by_seq.insert(answer.seq, answer.results);
     }
-    invalid(&status_of(by_seq[&1][0].error.clone()), &[("packages[0].payload", "must have `price`")]);
+    invalid(&status_of(by_seq[&1][0].error.clone()), &[("packages[0].payload", "missing required property `price`")]);
     assert!(by_seq[&1][1].error.is_none());
     for result in &by_seq[&2] {
-        invalid(&status_of(result.error.clone()), &[("packages[1].payload", "must have `price`")]);
+        invalid(&status_of(result.error.clone()), &[("packages[1].payload", "missing required property `price`")]);
     }
-    invalid(&status_of(by_seq[&3][0].error.clone()), &[("packages[0].payload", "must have `price`")]);
+    invalid(&status_of(by_seq[&3][0].error.clone()), &[("packages[0].payload", "missing required property `price`")]);
     assert_eq!(node.get("strict", "c").await.unwrap_err().code(), Code::NotFound);
 
     let call = v1::CallPackageRequest { package: Some(with("strict", "f", "[]")), ..Default::default() };
     let status = node.packages.call_package(call).await.unwrap_err();
-    invalid(&status, &[("package.payload", "must be object")]);
-    assert!(status.message().contains("`package.payload`: must be object"), "{}", status.message());
+    invalid(&status, &[("package.payload", "expected object")]);
+    assert!(status.message().contains("`package.payload`: expected object"), "{}", status.message());
     let info = status.get_details_error_info().unwrap();
     assert_eq!((info.metadata["queue"].as_str(), info.metadata["rules"].as_str()), ("strict", "schema"));
 }
@@ -211,7 +211,7 @@ async fn a_publish_passes_every_door_or_none() {
         ..Default::default()
     };
     let status = routes.publish(publish("a", "{}")).await.unwrap_err();
-    invalid(&status, &[("package.payload", "must have `price`")]);
+    invalid(&status, &[("package.payload", "missing required property `price`")]);
     assert!(status.message().starts_with("nothing was published because of queue `strict`"), "{}", status.message());
     assert_eq!(node.get("free", "a").await.unwrap_err().code(), Code::NotFound);
     assert_eq!(routes.publish(publish("b", GOOD)).await.unwrap().into_inner().results.len(), 2);
@@ -235,14 +235,14 @@ async fn a_child_that_breaks_the_schema_refuses_its_completion() {
     worker.ask(Ask::Done(v1::Done { completions: vec![completion("{}")] })).await;
     let status = status_of(worker.settled().await.remove(0).status);
     assert_eq!((status.code(), reason(&status).as_deref()), (Code::FailedPrecondition, Some("CHILD_REJECTED")));
-    broken(&status, &[("done.completions[0].children[1].payload", "must have `price`")]);
+    broken(&status, &[("done.completions[0].children[1].payload", "missing required property `price`")]);
 
     // By a call of its own, too. The lease stays, so that it can be completed with better ones.
     let mut client = WorkerServiceClient::new(node.channel.clone());
     let by_call = |payload| v1::CompletePackageRequest { completion: Some(completion(payload)) };
     let status = client.complete_package(by_call("[]")).await.unwrap_err();
     assert_eq!(reason(&status).as_deref(), Some("CHILD_REJECTED"));
-    broken(&status, &[("completion.children[1].payload", "must be object")]);
+    broken(&status, &[("completion.children[1].payload", "expected object")]);
     assert_eq!(node.get("strict", "x").await.unwrap_err().code(), Code::NotFound);
     client.complete_package(by_call(GOOD)).await.unwrap();
     assert_eq!(node.get("strict", "y").await.unwrap().state(), v1::State::Ready);
@@ -257,7 +257,7 @@ async fn many_and_large_payloads_are_checked_aside() {
     assert!(node.submit(vec![with("strict", "large", &large)]).await.unwrap()[0].error.is_none());
     invalid(
         &status_of(node.submit(vec![with("strict", "bad", &bad)]).await.unwrap().remove(0).error),
-        &[("packages[0].payload", "must be number, is boolean")],
+        &[("packages[0].payload", "expected number, got boolean")],
     );
     let many = |from: usize| -> Vec<_> {
         (0..limits::SCHEMA_INLINE_PACKAGES * 4)

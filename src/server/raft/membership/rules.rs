@@ -457,7 +457,7 @@ mod tests {
         for node in 1..=4 {
             assert!(three.safe_to_stop(node).unwrap().0, "node {node}");
         }
-        assert!(three.safe_to_stop(1).unwrap().1.contains("hands over"));
+        assert!(three.safe_to_stop(1).unwrap().1.contains("transfer leadership"));
         assert_eq!(three.safe_to_stop(9), Err(Error::NoMember(9)));
         let two = view(&[&[1, 2, 3]], &[(1, Some(0)), (2, Some(0)), (3, None)]);
         assert!(!two.safe_to_stop(2).unwrap().0);

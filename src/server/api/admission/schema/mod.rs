@@ -181,7 +181,12 @@ impl<'d> Compiler<'d> {
             "" | "json-schema.org/draft/2020-12/schema" => (false, false),
             "json-schema.org/draft/2019-09/schema" => (false, true),
             "json-schema.org/draft-07/schema" | "json-schema.org/draft-06/schema" => (true, true),
-            other => return Err(format!("`/$schema`: `{}` is not a supported JSON Schema dialect", cut(other.to_owned(), PATH_BYTES))),
+            other => {
+                return Err(format!(
+                    "`/$schema`: `{}` is not a supported JSON Schema dialect",
+                    cut(other.to_owned(), PATH_BYTES)
+                ));
+            }
         };
         let mut anchors = BTreeMap::new();
         find_anchors(document, true, &mut anchors)?;
@@ -398,7 +403,10 @@ impl<'d> Compiler<'d> {
     fn pattern(&mut self, pattern: &str, at: &str) -> Result<Pattern, Problem> {
         self.patterns += 1;
         if self.patterns > limits::MAX_SCHEMA_PATTERNS {
-            return Err(bad(at, format_args!("exceeds the limit of {} patterns in a schema", limits::MAX_SCHEMA_PATTERNS)));
+            return Err(bad(
+                at,
+                format_args!("exceeds the limit of {} patterns in a schema", limits::MAX_SCHEMA_PATTERNS),
+            ));
         }
         Pattern::new(pattern).map_err(|problem| bad(at, problem))
     }

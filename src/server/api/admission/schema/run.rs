@@ -389,10 +389,16 @@ impl<'s, 'v> Run<'s, 'v> {
                     }
                 }
                 match (matching < *least, matching > *most) {
-                    (true, _) => {
-                        self.fail(node, keyword, format!("has {matching} items that match `contains`; at least {least} are required"))
-                    }
-                    (_, true) => self.fail(node, keyword, format!("has {matching} items that match `contains`; at most {most} are allowed")),
+                    (true, _) => self.fail(
+                        node,
+                        keyword,
+                        format!("has {matching} items that match `contains`; at least {least} are required"),
+                    ),
+                    (_, true) => self.fail(
+                        node,
+                        keyword,
+                        format!("has {matching} items that match `contains`; at most {most} are allowed"),
+                    ),
                     _ => Ok(true),
                 }
             }
@@ -443,8 +449,8 @@ impl<'s, 'v> Run<'s, 'v> {
             Rule::PropertyNames(id) => {
                 for key in object.keys() {
                     self.spend(cost(key))?;
-                    held &=
-                        self.name_holds(*id, key)? || self.fail(node, keyword, format!("`{key}` is not an allowed property name"))?;
+                    held &= self.name_holds(*id, key)?
+                        || self.fail(node, keyword, format!("`{key}` is not an allowed property name"))?;
                 }
             }
             Rule::UnevaluatedProperties(id) => {

@@ -99,7 +99,8 @@ fn the_official_suite_agrees() {
             let schema = match Schema::compile(group["schema"].to_string().as_bytes()) {
                 Ok(schema) => schema,
                 Err(problem) => {
-                    let known = ["leads out of the schema", "an `$id` below the top", "`\\p` is not supported"];
+                    let known =
+                        ["is an external reference", "`$id` is supported only at the root", "`\\p` is not supported"];
                     assert!(known.iter().any(|known| problem.contains(known)), "{name}: {problem}");
                     refused.push(name);
                     continue;
@@ -134,16 +135,16 @@ fn what_is_broken_is_told_with_its_place_and_its_rule() {
     assert_eq!(
         told(schema, r#"{"items": [{"price": "2"}, {"price": -1, "size": 3}], "a/b": 2}"#),
         [
-            "must have `user` (schema rule `/required`)",
+            "missing required property `user` (schema rule `/required`)",
             "`/a~1b`: must be one of `\"x\"`, `1` (schema rule `/properties/a~1b/enum`)",
-            "`/items/0/price`: must be number, is string (schema rule `/$defs/price/type`)",
+            "`/items/0/price`: expected number, got string (schema rule `/$defs/price/type`)",
             "`/items/1/price`: must be at least 0 (schema rule `/$defs/price/minimum`)",
-            "`/items/1/size`: must not be there (schema rule `/properties/items/items/additionalProperties`)",
+            "`/items/1/size`: is not allowed (schema rule `/properties/items/items/additionalProperties`)",
         ]
     );
     assert_eq!(
         told(r#"{"type": ["null", "array"]}"#, "1"),
-        ["must be null or array, is integer (schema rule `/type`)"]
+        ["expected null or array, got integer (schema rule `/type`)"]
     );
     assert!(told("true", "{,").remove(0).starts_with("must be JSON: "));
     assert!(told("true", "").remove(0).starts_with("must be JSON: "));
@@ -171,28 +172,31 @@ fn older_drafts_are_read_as_they_mean() {
     );
     assert!(told(&lone, r#"{"a": 1}"#).is_empty(), "nothing counts beside a reference");
     let depends = of("draft-07/schema", r#""dependencies": {"a": ["b"]}"#);
-    assert_eq!(told(&depends, r#"{"a": 1}"#), ["must have `b`, as it has `a` (schema rule `/dependencies`)"]);
-    assert!(problem(&of("draft-04/schema#", r#""type": "null""#)).contains("is not known here"));
+    assert_eq!(
+        told(&depends, r#"{"a": 1}"#),
+        ["missing property `b`, which `a` requires (schema rule `/dependencies`)"]
+    );
+    assert!(problem(&of("draft-04/schema#", r#""type": "null""#)).contains("is not a supported JSON Schema dialect"));
 }
 
 #[test]
 fn what_is_not_understood_is_refused_when_it_is_set() {
     for (schema, named) in [
-        ("", "is no JSON"),
+        ("", "is not valid JSON"),
         ("[]", "`/`: must be an object"),
         (r#"{"type": "strin"}"#, "`/type`: must be null, boolean"),
         (r#"{"properties": {"a": {"minimum": "1"}}}"#, "`/properties/a/minimum`: must be a number"),
         (r#"{"$defs": {"unused": {"type": 1}}}"#, "`/$defs/unused/type`"),
         (r#"{"pattern": "(?=a)"}"#, "`/pattern`: look-around"),
-        (r#"{"$ref": "other.json"}"#, "`/$ref`: leads out of the schema"),
-        (r#"{"$ref": "file:///etc/passwd"}"#, "`/$ref`: leads out of the schema"),
-        (r#"{"$ref": "https://example.org/s.json"}"#, "`/$ref`: leads out of the schema"),
-        (r##"{"$ref": "#/$defs/none"}"##, "`/$ref`: leads to nothing"),
+        (r#"{"$ref": "other.json"}"#, "`/$ref`: is an external reference"),
+        (r#"{"$ref": "file:///etc/passwd"}"#, "`/$ref`: is an external reference"),
+        (r#"{"$ref": "https://example.org/s.json"}"#, "`/$ref`: is an external reference"),
+        (r##"{"$ref": "#/$defs/none"}"##, "`/$ref`: refers to a location that does not exist"),
         (r##"{"$dynamicRef": "#a"}"##, "`/$dynamicRef`: is not supported"),
-        (r#"{"$defs": {"a": {"$id": "x"}}}"#, "an `$id` below the top"),
+        (r#"{"$defs": {"a": {"$id": "x"}}}"#, "`$id` is supported only at the root"),
         (r#"{"items": [{}]}"#, "`/items`: must be an object"),
         (r#"{"allOf": []}"#, "`/allOf`: must not be empty"),
-        (r#"{"multipleOf": 0}"#, "`/multipleOf`: must be more than 0"),
+        (r#"{"multipleOf": 0}"#, "`/multipleOf`: must be greater than 0"),
     ] {
         let problem = problem(schema);
         assert!(problem.contains(named), "{schema}: {problem}");
@@ -203,10 +207,10 @@ fn what_is_not_understood_is_refused_when_it_is_set() {
 fn a_schema_has_its_bounds() {
     let padded = |len: usize| "true".to_owned() + &" ".repeat(len - 4);
     compiled(&padded(limits::MAX_SCHEMA_BYTES));
-    assert!(problem(&padded(limits::MAX_SCHEMA_BYTES + 1)).contains("at most 65536"));
+    assert!(problem(&padded(limits::MAX_SCHEMA_BYTES + 1)).contains("the limit is 65536"));
     let patterns = |count: usize| format!(r#"{{"allOf": [{}]}}"#, vec![r#"{"pattern": "a"}"#; count].join(","));
     compiled(&patterns(limits::MAX_SCHEMA_PATTERNS));
-    assert!(problem(&patterns(limits::MAX_SCHEMA_PATTERNS + 1)).contains("more than 64 patterns"));
+    assert!(problem(&patterns(limits::MAX_SCHEMA_PATTERNS + 1)).contains("limit of 64 patterns"));
 }
 
 /// What happened: each place below a long name kept that name, so 64 KiB became hundreds of megabytes.
@@ -222,7 +226,7 @@ fn long_names_make_no_large_schema() {
 fn a_payload_has_its_bounds() {
     let text = |len: usize| format!("\"{}\"", "x".repeat(len - 2));
     assert!(told("true", &text(limits::MAX_SCHEMA_PAYLOAD_BYTES)).is_empty());
-    assert!(told("true", &text(limits::MAX_SCHEMA_PAYLOAD_BYTES + 1))[0].contains("at most 1048576"));
+    assert!(told("true", &text(limits::MAX_SCHEMA_PAYLOAD_BYTES + 1))[0].contains("schema is 1048576"));
     // Deeper than the reader of JSON goes.
     let nested = format!("{}{}", "[".repeat(500), "]".repeat(500));
     assert!(told("true", &nested)[0].contains("recursion limit"));
@@ -233,7 +237,7 @@ fn a_payload_has_its_bounds() {
 fn no_schema_takes_longer_than_its_payload_may() {
     let ring =
         compiled(r##"{"$ref": "#/$defs/a", "$defs": {"a": {"$ref": "#/$defs/b"}, "b": {"$ref": "#/$defs/a"}}}"##);
-    assert!(ring.check(b"1")[0].problem.contains(&format!("{} schemas deep", limits::MAX_SCHEMA_DEPTH)));
+    assert!(ring.check(b"1")[0].problem.contains(&format!("{} nested schemas", limits::MAX_SCHEMA_DEPTH)));
 
     let twice = |n: usize| {
         format!(r##""d{n}": {{"allOf": [{{"$ref": "#/$defs/d{m}"}}, {{"$ref": "#/$defs/d{m}"}}]}}"##, m = n + 1)

@@ -76,8 +76,12 @@ fn query(request: &v1::ListHistoryRequest) -> Result<Query, Refusal> {
         text => {
             let place = place(text);
             if place.is_none() {
-                problems.bad(At::Top, "page_token", "is not valid for this request. Use the `next_page_token` of the previous response, or omit it to \
-                 start again");
+                problems.bad(
+                    At::Top,
+                    "page_token",
+                    "is not valid for this request. Use the `next_page_token` of the previous response, or omit it to \
+                 start again",
+                );
             }
             place
         }

@@ -435,9 +435,11 @@ impl Rpc for v1::PurgePackagesRequest {
         let mut states = Vec::with_capacity(self.states.len());
         for (index, number) in self.states.iter().enumerate() {
             match u32::try_from(*number).ok().and_then(State::from_number) {
-                Some(State::Leased) => {
-                    problems.bad(At::Top, format_args!("states[{index}]"), "LEASED packages cannot be purged; cancel them first")
-                }
+                Some(State::Leased) => problems.bad(
+                    At::Top,
+                    format_args!("states[{index}]"),
+                    "LEASED packages cannot be purged; cancel them first",
+                ),
                 Some(state) => states.push(state as u32),
                 None => problems.bad(At::Top, format_args!("states[{index}]"), "is not a valid package state"),
             }
