@@ -4,6 +4,9 @@
 
 /// The wall clock, sockets and randomness, injected.
 pub mod env;
+/// Text files, durations, sizes, times and addresses as users write them.
+#[cfg(feature = "input")]
+pub mod input;
 /// Generated messages and services.
 pub mod proto;
 /// Ids, times, names and limits.

@@ -24,8 +24,9 @@ use figment::Figment;
 use figment::providers::{Format, Toml};
 use figment::value::Value;
 pub use layers::env_name;
-use layers::{Layer, read_file, read_problems};
+use layers::{Layer, Origins, file_problem, read_file};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use wharf_base::input::{self, TextFile, de, quote};
 use wharf_base::types::{NodeId, limits};
 
 /// Where `serve` looks when no file is named.
@@ -117,19 +118,19 @@ pub struct Cluster {
 #[serde(deny_unknown_fields, default)]
 pub struct Raft {
     /// How often a leader that is idle tells so.
-    #[serde(with = "jiff::fmt::serde::unsigned_duration::friendly::compact::required")]
+    #[serde(serialize_with = "compact", deserialize_with = "de::duration")]
     pub heartbeat: Duration,
     /// A follower that hears nothing for `election_max`, and then for a random time between these two,
     /// stands for election.
-    #[serde(with = "jiff::fmt::serde::unsigned_duration::friendly::compact::required")]
+    #[serde(serialize_with = "compact", deserialize_with = "de::duration")]
     pub election_min: Duration,
-    #[serde(with = "jiff::fmt::serde::unsigned_duration::friendly::compact::required")]
+    #[serde(serialize_with = "compact", deserialize_with = "de::duration")]
     pub election_max: Duration,
     /// Log bytes after which a snapshot is taken; up to four times as many beside a large state.
-    #[serde(serialize_with = "exact")]
+    #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub snapshot_every: ByteSize,
     /// Log bytes that stay behind a snapshot. A node that was away for longer gets the snapshot.
-    #[serde(serialize_with = "exact")]
+    #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub log_keep: ByteSize,
 }
 
@@ -140,10 +141,10 @@ pub struct Limits {
     /// Connections a listener.
     pub connections: usize,
     /// Bytes of a log file.
-    #[serde(serialize_with = "exact")]
+    #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub log_segment: ByteSize,
     /// Bytes of the log's tail that stay in memory while a follower is behind. While all keep up, 1 MiB of what is applied stays.
-    #[serde(serialize_with = "exact")]
+    #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub log_cache: ByteSize,
 }
 
@@ -153,10 +154,10 @@ pub struct Limits {
 pub struct History {
     pub enabled: bool,
     /// How long after its end.
-    #[serde(with = "jiff::fmt::serde::unsigned_duration::friendly::compact::required")]
+    #[serde(serialize_with = "compact", deserialize_with = "de::duration")]
     pub keep: Duration,
     /// Bytes of rows; past that the oldest go. On disk they take about five times as much.
-    #[serde(serialize_with = "exact")]
+    #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub max_size: ByteSize,
 }
 
@@ -165,6 +166,7 @@ pub struct History {
 pub struct Log {
     /// `error`, `warn`, `info`, `debug` or `trace`, or by module: `info,wharf::raft=debug`.
     pub level: String,
+    #[serde(deserialize_with = "de::any_case")]
     pub format: LogFormat,
 }
 
@@ -275,7 +277,7 @@ pub struct Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "bad configuration")?;
+        write!(f, "invalid configuration")?;
         self.problems.iter().try_for_each(|problem| write!(f, "\n  {problem}"))
     }
 }
@@ -287,26 +289,58 @@ impl Config {
     /// Reads file, environment and flags, and checks the whole. Without `file`, [`DEFAULT_FILE`]
     /// is read if it is there.
     pub fn load(file: Option<&Path>, flags: Flags) -> Result<Self, Error> {
-        let text = read_file(file)?;
+        let file = read_file(file)?;
         let vars = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
-        Self::layer(text, vars, flags)
+        Self::layer(file, vars, flags)
     }
 
     fn layer(
-        file: Option<(PathBuf, String)>,
+        file: Option<TextFile>,
         vars: impl IntoIterator<Item = (String, String)>,
         flags: Flags,
     ) -> Result<Self, Error> {
         let mut figment = Figment::new();
-        let mut file_name = "the file".to_owned();
-        if let Some((path, text)) = file {
-            figment = figment.merge(Toml::string(&text));
-            file_name = path.display().to_string();
+        if let Some(file) = &file {
+            // figment's syntax errors quote the whole line, however long it is.
+            file.toml::<serde::de::IgnoredAny>().map_err(file_problem)?;
+            figment = figment.merge(Toml::string(file.text()));
         }
-        figment = figment.merge(Layer::of_environment(vars)).merge(Layer { name: "the command line", values: flags });
-        let config: Self = figment.extract().map_err(|error| read_problems(error, &file_name))?;
-        config.validate()?;
+        figment = figment.merge(Layer::of_environment(vars)).merge(Layer::of_flags(flags));
+        let origins = Origins { figment: &figment, file: file.as_ref() };
+        // Lossy extraction reads `TRUE`, `yes` and `1` as booleans, and quoted numbers as numbers.
+        let mut config: Self = figment.extract_lossy().map_err(|error| origins.unreadable(error))?;
+        config.normalize();
+        config.validate().map_err(|error| origins.locate(error))?;
         Ok(config)
+    }
+
+    /// Rewrites accepted spellings to the canonical ones. Invalid values are left for [`Config::validate`].
+    fn normalize(&mut self) {
+        let Self { listen, advertise, cluster, log, .. } = self;
+        for (listen, advertise, port) in [
+            (&mut listen.client, &mut advertise.client, input::CLIENT_PORT),
+            (&mut listen.peer, &mut advertise.peer, input::PEER_PORT),
+            (&mut listen.admin, &mut advertise.admin, input::ADMIN_PORT),
+        ] {
+            if let Ok(addr) = input::address(listen, port) {
+                *listen = addr;
+            }
+            let port = split_addr(listen).map_or(port, |(_, port)| port);
+            if let Some(Ok(addr)) = advertise.as_ref().map(|addr| input::address(addr, port)) {
+                *advertise = Some(addr);
+            }
+        }
+        for entry in &mut cluster.nodes {
+            if let Ok((node, addr)) = parse_node(entry) {
+                *entry = format!("{node}={addr}");
+            }
+        }
+        let directive = |text: &str| {
+            let (target, level) = text.rsplit_once('=').map_or((None, text), |(target, level)| (Some(target), level));
+            let level = if level.trim().eq_ignore_ascii_case("warning") { "warn" } else { level.trim() };
+            target.map_or_else(|| level.to_owned(), |target| format!("{}={level}", target.trim()))
+        };
+        log.level = log.level.split(',').map(directive).collect::<Vec<_>>().join(",");
     }
 
     /// The nodes that form the cluster, by number, with their peer addresses. A node without a list
@@ -399,24 +433,20 @@ impl Face {
 
 /// `"1=host:7412"`.
 fn parse_node(entry: &str) -> Result<(NodeId, String), String> {
-    let what = || format!("`{entry}` is no node: write its number and peer address, as in `1=host:7412`");
-    let (node, addr) = entry.split_once('=').ok_or_else(what)?;
-    let node = node.trim().parse::<NodeId>().ok().filter(|node| *node > 0).ok_or_else(what)?;
-    let addr = addr.trim();
-    match split_addr(addr) {
-        Some((host, port)) if port != 0 && !is_wildcard_host(host) => Ok((node, addr.to_owned())),
-        _ => Err(what()),
+    let invalid = || format!("{} is not a valid node: expected ID=HOST:PORT, such as `1=host:7412`", quote(entry));
+    let (node, addr) = entry.split_once('=').ok_or_else(invalid)?;
+    let node = node.trim().parse::<NodeId>().ok().filter(|node| *node > 0).ok_or_else(invalid)?;
+    let addr = input::address(addr, input::PEER_PORT)?;
+    match split_addr(&addr) {
+        Some((host, port)) if port != 0 && !is_wildcard_host(host) => Ok((node, addr)),
+        _ => Err(format!("other nodes cannot connect to {}; use the node's own host and port", quote(entry))),
     }
 }
 
-/// `host:port`; an IPv6 host stands in brackets.
+/// Splits an address in canonical form, `host:port`.
 fn split_addr(addr: &str) -> Option<(&str, u16)> {
+    input::address(addr, 0).ok().filter(|canonical| canonical == addr)?;
     let (host, port) = addr.rsplit_once(':')?;
-    let bracketed = host.starts_with('[') && host.ends_with(']');
-    let host_ok = if bracketed { ip(host).is_some() } else { !host.contains([':', '/', ' ']) };
-    if host.is_empty() || !host_ok {
-        return None;
-    }
     Some((host, port.parse().ok()?))
 }
 
@@ -430,6 +460,11 @@ fn is_wildcard_host(host: &str) -> bool {
 
 fn is_wildcard(addr: &str) -> bool {
     split_addr(addr).is_some_and(|(host, _)| is_wildcard_host(host))
+}
+
+/// A duration such as `1h 30m`.
+fn compact<S: Serializer>(duration: &Duration, to: S) -> Result<S::Ok, S::Error> {
+    jiff::fmt::serde::unsigned_duration::friendly::compact::required::serialize(duration, to)
 }
 
 /// A size without rounding: `256MiB`, or `1000B`.
@@ -446,7 +481,7 @@ fn exact<S: Serializer>(size: &ByteSize, to: S) -> Result<S::Ok, S::Error> {
 /// A list, or one text with commas, as the environment gives it.
 fn list_or_commas<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged)]
+    #[serde(untagged, expecting = "expected a list of strings, or one string with commas")]
     enum Either {
         List(Vec<String>),
         Text(String),

@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tracing::level_filters::LevelFilter;
+use wharf_base::input::{self, quote};
+
 use super::{Config, Error, Face, Limits, Problem, Raft, ip, is_wildcard, parse_node, split_addr};
 
 impl Config {
@@ -15,20 +18,33 @@ impl Config {
         self.check_advertise(&mut check);
         self.check_raft(&mut check);
         self.check_limits(&mut check);
-        if let Err(error) = tracing_subscriber::EnvFilter::try_new(&self.log.level) {
-            check.fail("log.level", format!("{error}; use a level such as `info`, or `info,wharf::raft=debug`"));
-        } else if self.log.level.split(',').all(|part| part.trim().is_empty()) {
-            check.fail("log.level", "is empty, so that not even errors would be told; use a level such as `info`");
-        }
+        self.check_log(&mut check);
         if check.problems.is_empty() { Ok(()) } else { Err(Error { problems: check.problems }) }
+    }
+
+    fn check_log(&self, check: &mut Check) {
+        /// Crates that log. A filter reads any other word as a module too, and then logs nothing.
+        const CRATES: &[&str] = &["wharf", "openraft", "h2", "hyper", "tonic", "tower", "axum", "rustls", "sled", "tokio"];
+        let is_module = |word: &str| word.contains(['=', '[']) || CRATES.iter().any(|name| word.starts_with(name));
+        let level = &self.log.level;
+        let mut directives = level.split(',').filter(|directive| !directive.trim().is_empty()).peekable();
+        let is_valid = directives.peek().is_some()
+            && directives.all(|directive| directive.parse::<LevelFilter>().is_ok() || is_module(directive))
+            && tracing_subscriber::EnvFilter::try_new(level).is_ok();
+        if !is_valid {
+            let levels = "error, warn, info, debug, trace or off, optionally per module as in `info,wharf::raft=debug`";
+            check.fail("log.level", format!("{} is not a valid log level: expected {levels}", quote(level)));
+        }
     }
 
     fn check_identity(&self, check: &mut Check) {
         if self.node == 0 {
-            check.fail("node", "must be 1 or more; give each node its own number");
+            check.fail("node", "must be 1 or greater, and unique in the cluster");
         }
         if self.data_dir.as_os_str().is_empty() {
-            check.fail("data_dir", "must name a directory that this node alone uses");
+            check.fail("data_dir", "must not be empty");
+        } else if self.data_dir.starts_with("~") {
+            check.fail("data_dir", "`~` is not expanded; use an absolute path, or ./~ for a directory with that name");
         }
     }
 
@@ -41,13 +57,13 @@ impl Config {
                 continue;
             };
             if port != 0 && !seen.insert((host, port)) {
-                check.fail(key, format!("`{addr}` is taken by another listener of this node; choose another port"));
+                check.fail(key, format!("`{addr}` is already used by another listener of this node; choose another port"));
             } else if !self.insecure && !is_loopback(host) {
                 check.fail(
                     key,
                     format!(
-                        "`{addr}` is reachable from other machines, and there is no TLS: listen on 127.0.0.1, \
-                         or give --insecure (`insecure = true`) if the network is trusted"
+                        "`{addr}` is reachable from other machines and Wharf has no TLS; listen on 127.0.0.1, \
+                         or pass --insecure (`insecure = true`) if the network is trusted"
                     ),
                 );
             }
@@ -60,13 +76,13 @@ impl Config {
             match self.face(face) {
                 (Some(told), _) if split_addr(told).is_none() => check.fail(key, not_an_address(told)),
                 (Some(told), _) if is_wildcard(told) => {
-                    check.fail(key, format!("`{told}` is no address that others can reach; name this host"));
+                    check.fail(key, format!("`{told}` is a wildcard address; use this node's host name or IP address"));
                 }
                 (None, listen) if is_wildcard(&self.advertised(face)) => {
                     check.fail(
                         key,
                         format!(
-                            "`listen.{}` = `{listen}` binds every address: tell others which one to use",
+                            "is required because `listen.{}` is the wildcard address `{listen}`; set it to an address that others can reach",
                             face.as_str()
                         ),
                     );
@@ -85,7 +101,7 @@ impl Config {
                     check.fail("cluster.nodes", format!("node {node} is listed twice; list each node once"));
                 }
                 Ok((_, addr)) if !addrs.insert(addr.clone()) => {
-                    check.fail("cluster.nodes", format!("`{addr}` is listed for two nodes; each has its own"));
+                    check.fail("cluster.nodes", format!("`{addr}` is listed for two nodes; each node needs its own address"));
                 }
                 Ok(_) => {}
             }
@@ -93,53 +109,53 @@ impl Config {
         if self.cluster.join && !self.cluster.nodes.is_empty() {
             check.fail(
                 "cluster.join",
-                "a node that joins forms no cluster: leave `cluster.nodes` out, or `cluster.join`",
+                "cannot be combined with `cluster.nodes`; remove one of them",
             );
         }
         if !nodes.is_empty() && !nodes.contains(&self.node) {
-            check.fail("cluster.nodes", format!("this node, {}, is not listed; add it or correct `node`", self.node));
+            check.fail("cluster.nodes", format!("this node (id {}) is not listed; add it or correct `node`", self.node));
         }
     }
 
     fn check_raft(&self, check: &mut Check) {
         let Raft { heartbeat, election_min, election_max, snapshot_every, .. } = &self.raft;
         if *heartbeat < Duration::from_millis(10) {
-            check.fail("raft.heartbeat", "must be 10ms or more");
+            check.fail("raft.heartbeat", "must be at least 10ms");
         }
         if *election_min <= *heartbeat {
             check.fail("raft.election_min", "must be longer than raft.heartbeat");
         }
         if election_min.saturating_add(*election_max) < heartbeat.saturating_mul(4) {
-            let why = "must be four heartbeats or more together with raft.election_min, so that a few lost beats elect nobody";
+            let why = "raft.election_min plus raft.election_max must be at least four times raft.heartbeat";
             check.fail("raft.election_max", why);
         }
         if election_max <= election_min {
-            check.fail("raft.election_max", "must be longer than raft.election_min, so that nodes rarely tie");
+            check.fail("raft.election_max", "must be longer than raft.election_min");
         }
         if *election_max > Duration::from_secs(60) {
-            check.fail("raft.election_max", "must be 60s or less");
+            check.fail("raft.election_max", "must be at most 60s");
         }
         if snapshot_every.as_u64() < 1 << 20 {
-            check.fail("raft.snapshot_every", "must be 1MiB or more");
+            check.fail("raft.snapshot_every", "must be at least 1MiB");
         }
     }
 
     fn check_limits(&self, check: &mut Check) {
         let Limits { connections, log_segment, log_cache, .. } = &self.limits;
         if !(1..=1_000_000).contains(connections) {
-            check.fail("limits.connections", "must be from 1 to 1000000");
+            check.fail("limits.connections", "must be between 1 and 1000000");
         }
         if !(4 << 20..=1 << 30).contains(&log_segment.as_u64()) {
-            check.fail("limits.log_segment", "must be from 4MiB to 1GiB");
+            check.fail("limits.log_segment", "must be between 4MiB and 1GiB");
         }
         if log_cache.as_u64() < 4 << 20 {
-            check.fail("limits.log_cache", "must be 4MiB or more");
+            check.fail("limits.log_cache", "must be at least 4MiB");
         }
         if self.history.keep < Duration::from_secs(1) {
-            check.fail("history.keep", "must be 1s or more; to keep none, set history.enabled = false");
+            check.fail("history.keep", "must be at least 1s; to disable history, set history.enabled = false");
         }
         if self.history.max_size.as_u64() < 1 << 20 {
-            check.fail("history.max_size", "must be 1MiB or more; to keep none, set history.enabled = false");
+            check.fail("history.max_size", "must be at least 1MiB; to disable history, set history.enabled = false");
         }
     }
 }
@@ -156,9 +172,10 @@ impl Check {
 }
 
 fn not_an_address(addr: &str) -> String {
-    format!("`{addr}` is no address; write host:port, as in 127.0.0.1:7411")
+    let error = input::address(addr, input::CLIENT_PORT).err();
+    error.unwrap_or_else(|| format!("{} is not in the form HOST:PORT", quote(addr)))
 }
 
 fn is_loopback(host: &str) -> bool {
-    host == "localhost" || ip(host).is_some_and(|ip| ip.is_loopback())
+    host.eq_ignore_ascii_case("localhost") || ip(host).is_some_and(|ip| ip.is_loopback())
 }

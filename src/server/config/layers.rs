@@ -1,28 +1,38 @@
 //! Where values come from: a file, the environment, the command line.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use figment::value::{Dict, Map, Value};
-use figment::{Metadata, Profile, Provider};
+use figment::{Figment, Metadata, Profile, Provider};
+use wharf_base::input::{self, TextFile};
 
 use super::{DEFAULT_FILE, Error, Flags, KEYS, Problem};
 
+const ENVIRONMENT: &str = "the environment";
+const COMMAND_LINE: &str = "the command line";
+
 /// Values of one origin, so that an error can name it.
 pub struct Layer {
-    pub name: &'static str,
-    pub values: Flags,
+    name: &'static str,
+    values: Flags,
 }
 
 impl Layer {
+    pub fn of_flags(values: Flags) -> Self {
+        Self { name: COMMAND_LINE, values }
+    }
+
     pub fn of_environment(vars: impl IntoIterator<Item = (String, String)>) -> Self {
         let mut values = Vec::new();
         for (name, text) in vars {
-            if let Some(key) = KEYS.iter().find(|key| env_name(key) == name) {
+            let Some(key) = KEYS.iter().find(|key| env_name(key) == name) else { continue };
+            // An empty variable is unset, except where it is an empty list.
+            if !text.trim().is_empty() || *key == "cluster.nodes" {
                 // Infallible: what is no TOML value is a string.
                 values.push((*key, text.parse().unwrap_or_else(|_| Value::from(text))));
             }
         }
-        Self { name: "the environment", values }
+        Self { name: ENVIRONMENT, values }
     }
 }
 
@@ -53,26 +63,59 @@ pub fn env_name(key: &str) -> String {
     format!("WHARF_{}", key.replace('.', "_").to_ascii_uppercase())
 }
 
-pub fn read_file(file: Option<&Path>) -> Result<Option<(PathBuf, String)>, Error> {
-    let path = file.unwrap_or(Path::new(DEFAULT_FILE));
-    match std::fs::read_to_string(path) {
-        Ok(text) => Ok(Some((path.to_owned(), text))),
-        Err(error) if file.is_none() && error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => {
-            let message = format!("cannot read it: {error}; name another with --config");
-            Err(Error { problems: vec![Problem { key: path.display().to_string(), message }] })
+pub fn read_file(file: Option<&Path>) -> Result<Option<TextFile>, Error> {
+    match TextFile::read(file.unwrap_or(Path::new(DEFAULT_FILE))) {
+        Ok(file) => Ok(Some(file)),
+        Err(error) if file.is_none() && error.io == Some(std::io::ErrorKind::NotFound) => Ok(None),
+        Err(error) => Err(file_problem(error)),
+    }
+}
+
+pub fn file_problem(error: input::Error) -> Error {
+    Error { problems: vec![Problem { key: error.place(), message: error.message }] }
+}
+
+/// Adds to each problem the file and line, variable or flag that set its key.
+pub struct Origins<'a> {
+    pub figment: &'a Figment,
+    pub file: Option<&'a TextFile>,
+}
+
+impl Origins<'_> {
+    /// Problems with unknown keys and values of the wrong type.
+    pub fn unreadable(&self, error: figment::Error) -> Error {
+        let problems = error.into_iter().map(|error| Problem { key: error.path.join("."), message: error.kind.to_string() });
+        self.locate(Error { problems: problems.collect() })
+    }
+
+    pub fn locate(&self, error: Error) -> Error {
+        let locate = |Problem { key, message }| {
+            let message = input::Error::new("", None, message).message;
+            let message = match self.of(&key) {
+                Some(origin) => format!("{message} ({origin})"),
+                None => message,
+            };
+            Problem { key: input::escape(&input::shorten(&key, 80)).into_owned(), message }
+        };
+        Error { problems: error.problems.into_iter().map(locate).collect() }
+    }
+
+    fn of(&self, key: &str) -> Option<String> {
+        match self.figment.find_metadata(key).map(|metadata| &*metadata.name) {
+            Some(ENVIRONMENT) => Some(format!("{} in {ENVIRONMENT}", env_name(key))),
+            Some(COMMAND_LINE) => Some(format!("--{} on {COMMAND_LINE}", flag_name(key))),
+            _ => {
+                let error = self.file?.error_in(&key.split('.').collect::<Vec<_>>(), "");
+                error.line.map(|_| format!("in {}", error.place()))
+            }
         }
     }
 }
 
-pub fn read_problems(error: figment::Error, file: &str) -> Error {
-    let problems = error.into_iter().map(|error| {
-        let origin = match &error.metadata {
-            Some(metadata) if metadata.name.starts_with("the ") => metadata.name.to_string(),
-            _ => file.to_owned(),
-        };
-        let key = if error.path.is_empty() { origin.clone() } else { error.path.join(".") };
-        Problem { key, message: format!("{} (in {origin})", error.kind) }
-    });
-    Error { problems: problems.collect() }
+fn flag_name(key: &str) -> String {
+    match key {
+        "cluster.nodes" => "cluster-node".into(),
+        "cluster.join" => "join".into(),
+        _ => key.replace(['.', '_'], "-"),
+    }
 }

@@ -4,7 +4,7 @@ use super::*;
 
 fn read(text: &str, vars: &[(&str, &str)], flags: Flags) -> Result<Config, Error> {
     let vars = vars.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
-    Config::layer(Some(("wharf.toml".into(), text.to_owned())), vars, flags)
+    Config::layer(Some(TextFile::decode("wharf.toml", text.as_bytes()).unwrap()), vars, flags)
 }
 
 fn problems(text: &str) -> Vec<String> {
@@ -39,6 +39,35 @@ fn durations_and_sizes_are_text() {
     assert_eq!(config.raft.election_max, Duration::from_secs(2));
     assert_eq!(config.raft.snapshot_every.as_u64(), 64 << 20);
     assert_eq!(config.limits.log_segment.as_u64(), 16 << 20);
+}
+
+#[test]
+fn common_spellings_are_accepted() {
+    let file = "\u{feff}cluster.nodes = ['1 = a']\r\n[history]\r\nkeep = '7d'\r\n[listen]\r\nclient = 'http://localhost/'\r\n\
+                [log]\r\nlevel = 'WARNING, wharf::raft = warning'\r\nformat = 'JSON'\r\n";
+    let config = read(file, &[("WHARF_INSECURE", "YES"), ("WHARF_LISTEN_PEER", "")], vec![]).unwrap();
+    assert_eq!(config.history.keep, Duration::from_secs(168 * 3600));
+    assert_eq!((config.listen.client.as_str(), config.listen.peer.as_str()), ("localhost:7411", "127.0.0.1:7412"));
+    assert_eq!((config.log.level.as_str(), config.log.format), ("warn,wharf::raft=warn", LogFormat::Json));
+    assert_eq!(config.cluster.nodes, ["1=a:7412"]);
+    assert!(config.insecure);
+}
+
+#[test]
+fn problems_name_the_line_variable_or_flag() {
+    for (file, expected) in [
+        ("[log]\nlevel = 'verbose'", "expected error, warn, info"),
+        ("[raft]\nsnapshot_every = '256 megs'", "expected a size such as 256MiB"),
+        ("[raft]\nheartbeat = 200", "the unit is missing"),
+        ("[raft]\nbeat = '1s'", "heartbeat"),
+        ("[raft]\nheartbeat = 1s", "column"),
+        ("\ndata_dir = '~/wharf'", "not expanded"),
+    ] {
+        let found = problems(file);
+        assert!(found[0].contains(expected) && found[0].contains("wharf.toml, line 2"), "{found:?}");
+    }
+    let error = read("", &[("WHARF_NODE", "0")], vec![("log.level", Value::from("loud"))]).unwrap_err().to_string();
+    assert!(error.contains("WHARF_NODE") && error.contains("--log-level"), "{error}");
 }
 
 #[test]
