@@ -10,12 +10,13 @@ use super::output::{self, Row};
 use super::resource;
 use super::rule::{Above, On, Rule};
 
-/// Alerts: rules that tell what happens by a package in a queue, or by calling a webhook.
+/// Manage alerts, which send notifications to a queue or a webhook.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Each firing is a package of the kind wharf.alert with a JSON payload: made in the step in which it happens, so none is lost
-when a node dies, and delivered at least once. An alert fires at most once a second; its payload says how many events it
-tells. Thresholds tell when they are crossed (raised), and once more when a tenth below (cleared).
+A notification is a package of kind wharf.alert with a JSON payload. It is delivered at least once,
+even if a node fails. An alert fires at most once per second, and the payload counts the events it
+covers. A threshold alert fires when the value exceeds the threshold (raised), and again when it
+falls 10% below it (cleared).
 
 Examples:
   wharf queue create ops
@@ -27,8 +28,8 @@ Examples:
   wharf alert create lost --on worker-lost --to ops
   wharf alert create refused --on submit-refused --of orders --to ops
   wharf alert create disks --on node-alarm --alarm DISK_FULL --webhook http://ops.example:9000/hook
-  wharf alert test backlog                                 fires it once
-  wharf work --queue ops --exec 'mail -s wharf ops@example.org'")]
+  wharf alert test backlog
+  wharf work ops --exec 'mail -s wharf ops@example.org'")]
 pub struct AlertVerb {
     #[command(subcommand)]
     verb: Verbs,
@@ -39,18 +40,18 @@ enum Verbs {
     Create(Create),
     /// List alerts.
     List(resource::List),
-    /// One alert, by its name.
+    /// Show an alert.
     Show(resource::Show),
-    /// Delete an alert. What it has told already is still delivered to its queue; a webhook is not called any more.
+    /// Delete an alert. Notifications already in its queue stay there; pending webhook calls are dropped.
     Delete(resource::Delete),
-    /// Fire an alert once by hand, with the event `test`.
+    /// Fire an alert once, with the event `test`.
     Test(resource::Show),
 }
 
-/// Create an alert. The same again changes nothing.
+/// Create an alert. Succeeds if it already exists with the same definition.
 #[derive(Args, Debug)]
 struct Create {
-    /// The alert's own name.
+    /// Alert name.
     #[arg(value_parser = args::queue)]
     name: String,
     #[command(flatten)]

@@ -15,7 +15,7 @@ use super::output::Format;
 /// Where the cluster is.
 #[derive(Args, Clone, Debug)]
 pub struct Target {
-    /// Client addresses of one or more nodes; any node serves any call.
+    /// Client addresses of one or more nodes, separated by commas. The default port is 7411.
     #[arg(
         long,
         global = true,
@@ -26,8 +26,8 @@ pub struct Target {
         value_parser = addr
     )]
     pub addr: Vec<String>,
-    /// How long a call may take before its outcome counts as unknown. If it is not given and every
-    /// address refuses the connection, the command gives up after a second.
+    /// Timeout for each request. Without this flag, the command fails after one second if every address refuses the
+    /// connection.
     #[arg(long, global = true, default_value = "10s", value_name = "DURATION", value_parser = duration)]
     pub timeout: Duration,
 }
@@ -42,7 +42,7 @@ impl Target {
 /// How data is printed.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Output {
-    /// Table for people, json and jsonl for programs.
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t, value_name = "FORMAT")]
     pub output: Format,
 }

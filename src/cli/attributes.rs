@@ -13,14 +13,14 @@ use super::exit::Exit;
 use super::output::{self, Format, Row};
 use super::rows;
 
-/// Small replicated values beside the queues: set, get, query, watch.
+/// Manage attributes: small replicated key-value pairs.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   wharf attr set sources/eu/last_run 2026-11-24 --label region=eu
   wharf attr get sources/eu/last_run --value
   wharf attr list sources/ --label region=eu
-  wharf attr set locks/import held --if-absent      exit 1 if somebody has it
+  wharf attr set locks/import held --if-absent      exits with 1 if it exists
   wharf attr watch sources/ -o jsonl")]
 pub struct AttrVerb {
     #[command(subcommand)]
@@ -36,51 +36,52 @@ enum Verbs {
     Watch(Watch),
 }
 
-/// Set an attribute as a whole: what is not given is empty.
+/// Create or replace an attribute, including its labels and content type.
 #[derive(Args, Debug)]
 struct Set {
-    /// 1 to 256 bytes of printable ASCII without spaces.
+    /// Attribute name: 1 to 256 printable ASCII characters, without spaces.
     name: String,
-    /// The value as text.
+    /// Value, as text.
     #[arg(required_unless_present = "file", conflicts_with = "file", allow_negative_numbers = true)]
     value: Option<String>,
-    /// A file with the value; - is standard input.
+    /// Read the value from this file, or - for standard input.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// May be given several times.
+    /// Add a label. Can be repeated.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = args::label)]
     labels: Vec<(String, String)>,
-    /// What the value is, as in application/json.
+    /// Media type of the value, such as application/json.
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TYPE")]
     content_type: String,
-    /// Only if it is at this revision.
+    /// Fail unless the attribute is at this revision.
     #[arg(long, value_name = "REVISION", conflicts_with = "if_absent")]
     if_revision: Option<u64>,
-    /// Only if it is not there.
+    /// Fail if the attribute already exists.
     #[arg(long)]
     if_absent: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// One attribute, by its name.
+/// Show an attribute.
 #[derive(Args, Debug)]
 struct Get {
+    /// Attribute name.
     name: String,
-    /// Only the value, as it is.
+    /// Print only the value, unmodified.
     #[arg(long, conflicts_with = "output")]
     value: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// List attributes, by name.
+/// List attributes, sorted by name.
 #[derive(Args, Debug)]
 struct List {
-    /// Only names that begin so.
+    /// Only names with this prefix.
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Only with this label; may be given several times.
+    /// Only attributes with this label. Can be repeated.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = args::label)]
     labels: Vec<(String, String)>,
     #[command(flatten)]
@@ -90,25 +91,26 @@ struct List {
 /// Delete an attribute.
 #[derive(Args, Debug)]
 struct Delete {
+    /// Attribute name.
     name: String,
-    /// Only if it is at this revision.
+    /// Fail unless the attribute is at this revision.
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
 }
 
-/// Tell what happens to attributes, until Ctrl-C. Goes on by itself over failures of nodes.
+/// Print attribute changes until Ctrl-C. Resumes if a node fails.
 #[derive(Args, Debug)]
 struct Watch {
-    /// Only names that begin so.
+    /// Only names with this prefix.
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Only with this label; may be given several times.
+    /// Only attributes with this label. Can be repeated.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = args::label)]
     labels: Vec<(String, String)>,
-    /// From this revision on instead of from now.
+    /// Start at this revision instead of now.
     #[arg(long, default_value_t = 0, value_name = "REVISION", hide_default_value = true)]
     from: u64,
-    /// End after so many events.
+    /// Exit after this many events.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]

@@ -12,19 +12,18 @@ use super::content::{self, Content};
 use super::exit::{Exit, Failure};
 use super::{output, packages, submit};
 
-/// Submit a package and write its result; exit 0 if it was completed, 1 if it ended otherwise.
+/// Submit a package and print its result. Exits with 1 if the package does not complete.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-What its worker says against it goes to standard error. If no answer comes in time, or at Ctrl-C,
-the package is cancelled, and a worker that has it is told to stop. For one that goes on:
-wharf submit --wait
+The worker's error, if any, goes to standard error. On timeout or Ctrl-C the package is cancelled and
+its worker is told to stop. To let the package continue instead, use `wharf submit --wait`.
 
 Examples:
   wharf call sums 1+1
   wharf call sums 1+1 --within 5s
   wharf call resize --file photo.jpg > small.jpg")]
 pub struct Call {
-    /// The queue, `name` or `namespace/name`.
+    /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     queue: String,
     /// The payload as text; empty if not given.
@@ -33,12 +32,12 @@ pub struct Call {
     /// A file with the payload; - is standard input.
     #[arg(long, value_name = "FILE", conflicts_with = "payload")]
     file: Option<PathBuf>,
-    /// Unique in the queue; a new UUID if not given.
+    /// Package id, unique within the queue [default: a new UUID]
     #[arg(long, value_parser = args::id)]
     id: Option<String>,
     #[command(flatten)]
     content: Content,
-    /// Cancel the package if it is not finished after this.
+    /// Cancel the package if it has not finished after this long.
     #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = args::duration)]
     within: Duration,
     #[command(flatten)]

@@ -11,7 +11,7 @@ use super::exit::{Exit, Failure};
 use super::output::{Format, Row};
 use super::{members, output, rows, settings, work};
 
-/// Look at and steer the cluster.
+/// Inspect and manage the cluster.
 #[derive(Args, Debug)]
 pub struct ClusterVerb {
     #[command(subcommand)]
@@ -20,14 +20,14 @@ pub struct ClusterVerb {
 
 #[derive(Subcommand, Debug)]
 enum ClusterVerbs {
-    /// What every node sees; exit 3 if a node is missing or there is no leader.
+    /// Show the status of every node. Exits with 3 if a node is unreachable or there is no leader.
     Status {
         #[command(flatten)]
         output: Output,
     },
-    /// Move leadership; nothing is redelivered by it.
+    /// Transfer leadership to another node. No packages are redelivered.
     Transfer {
-        /// To this node; to the most current voter if not given.
+        /// Id of the new leader [default: the most up-to-date voter]
         #[arg(long, value_name = "NODE", default_value_t = 0, hide_default_value = true)]
         to: u64,
     },
@@ -40,7 +40,7 @@ enum ClusterVerbs {
     Set(settings::Set),
 }
 
-/// Look at workers and drain them.
+/// List and drain workers.
 #[derive(Args, Debug)]
 pub struct WorkerVerb {
     #[command(subcommand)]
@@ -49,38 +49,38 @@ pub struct WorkerVerb {
 
 #[derive(Subcommand, Debug)]
 enum WorkerVerbs {
-    /// List sessions of workers, with what they hold; and how the components of `wharf work --manifest` stand.
+    /// List worker sessions and the components of `wharf work --manifest`.
     #[command(after_help = "\
-For programs, components stand behind the sessions in one list: these have `session`, those
-`component`, `state`, `restarts` and `told`.
+JSON output is one list: sessions first (with the key `session`), then components (with `component`,
+`state`, `restarts` and `told`, the time of the last update).
 
 Examples:
   wharf worker list
   wharf worker list --queue jobs -o json | jq '.[] | select(.status == \"DETACHED\")'
   wharf worker list -o jsonl | jq 'select(.component and .state != \"running\")'")]
     List {
-        /// Only those that work on this queue.
+        /// Only workers of this queue.
         #[arg(long, default_value = "", hide_default_value = true, value_parser = optional_queue)]
         queue: String,
         #[command(flatten)]
         output: Output,
     },
-    /// Tell a worker to finish what it holds and go; nobody is killed in the middle of a package.
+    /// Ask a worker to finish its packages and exit.
     #[command(after_help = "\
 Example:
   wharf worker drain \"$(wharf worker list -o jsonl | jq -r 'select(.worker == \"host-7\").session')\"")]
     Drain {
-        /// As `wharf worker list` shows it.
+        /// Session id, from `wharf worker list`.
         session: String,
         #[command(flatten)]
         output: Output,
     },
 }
 
-/// Compare the state of all nodes at one log index and recount each node's invariants.
+/// Verify that all nodes have the same state and that its invariants hold.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Exit 3 if two nodes differ, an invariant is broken, or a node does not answer.")]
+Exits with 3 if nodes differ, an invariant is violated, or a node does not respond.")]
 pub struct Check {
     #[command(flatten)]
     output: Output,

@@ -11,10 +11,10 @@ use super::output;
 /// What a destructive verb takes.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Consent {
-    /// Do it without asking.
+    /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,
-    /// Tell what would be done, and do nothing.
+    /// Show what would be affected without changing anything.
     #[arg(long, conflicts_with = "yes")]
     pub dry_run: bool,
 }

@@ -16,34 +16,34 @@ use super::args;
 /// What `submit` and `publish` say of a package, beside its payload.
 #[derive(Args, Debug)]
 pub struct Content {
-    /// Workers may ask for certain kinds only.
+    /// Job type. Workers and routes can filter by kind.
     #[arg(long, default_value = "", hide_default_value = true)]
     kind: String,
-    /// 0 to 9, 9 first; the queue's default if not given.
+    /// Priority; 9 is delivered first [default: the queue's default priority]
     #[arg(long, value_name = "0-9", value_parser = args::priority)]
     priority: Option<u32>,
-    /// Not due before this much time has passed.
+    /// Delay delivery by this long, such as 30s, 10m or 7d.
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     delay: Option<Duration>,
-    /// Not due before this time, as in 2030-01-31T08:00:00Z.
+    /// Delay delivery until this time, such as 2030-01-31T08:00:00Z.
     #[arg(long, value_name = "TIME", value_parser = args::timestamp, conflicts_with = "delay")]
     not_before: Option<prost_types::Timestamp>,
-    /// Expires after this unless a worker has it by then.
+    /// Expire the package if it is still waiting after this long.
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     ttl: Option<Duration>,
-    /// Leases that may count before it is dead; the queue's default if not given.
+    /// Attempts before the package becomes DEAD [default: the queue's max attempts]
     #[arg(long, value_name = "N")]
     max_attempts: Option<u32>,
-    /// A queue that gets word of its end, whatever that is, with the result.
+    /// Queue that receives the package's final state and result.
     #[arg(long, value_name = "QUEUE", value_parser = args::queue)]
     reply_to: Option<String>,
-    /// A queue that gets its result as a package; or a subject, under which it is published.
+    /// Submit the result to this queue, or publish it under this subject if there is no such queue.
     #[arg(long, value_name = "QUEUE|SUBJECT")]
     forward_to: Option<String>,
-    /// May be given several times.
+    /// Add a label. Can be repeated.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = args::label)]
     labels: Vec<(String, String)>,
-    /// What the payload is, as in application/json.
+    /// Media type of the payload, such as application/json.
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TYPE")]
     content_type: String,
 }

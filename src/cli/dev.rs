@@ -16,24 +16,25 @@ const READY_WITHIN: Duration = Duration::from_secs(30);
 /// How often the nodes are looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Run a cluster on this machine, real processes on a real disk, until Ctrl-C.
+/// Run a local development cluster until Ctrl-C.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   wharf dev                        three nodes in a temporary directory
   wharf dev --nodes 1
-  wharf dev --dir ./cluster        keeps everything; the same again goes on where it was")]
+  wharf dev --dir ./cluster        keep the data between runs")]
 pub struct Dev {
-    /// How many nodes.
+    /// Number of nodes.
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     nodes: u64,
-    /// Keep the nodes' data here.
+    /// Keep the nodes' data in this directory [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Client port of node 1; node i adds 10(i-1), peer and admin ports are 1 and 2 above.
+    /// Client port of node 1. Each further node adds 10. A node's peer and admin ports are its client port plus 1 and
+    /// 2.
     #[arg(long, default_value_t = 7411, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..))]
     port: u16,
-    /// error, warn, info, debug or trace
+    /// Log level: error, warn, info, debug or trace.
     #[arg(long, default_value = "info", value_name = "LEVEL")]
     log_level: String,
 }

@@ -9,17 +9,17 @@ use super::exit::Exit;
 use super::output::{self, Format};
 use super::rows;
 
-/// Tell why a package is not being worked on, and what would change it.
+/// Explain why a package is not running, and what would unblock it.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   wharf explain jobs 0190a…
   wharf explain jobs 0190a… -o json | jq -r '.reasons[].code'")]
 pub struct Explain {
-    /// The queue, `name` or `namespace/name`.
+    /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     queue: String,
-    /// The package's id.
+    /// Package id.
     id: String,
     #[command(flatten)]
     output: Output,

@@ -17,26 +17,26 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// How often `--wait` asks.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
-/// Ask one node whether it is ready: recovered, listening, and with a leader that it knows.
+/// Check whether a node is ready: recovered, listening and aware of a leader.
 ///
-/// Unlike all other verbs it speaks to the admin port, of the node on this machine if none is named.
+/// This command uses the admin port (--admin), not the client port (--addr).
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  wharf health                         the node on this machine
-  wharf health --wait 60s              after a restart
-  wharf health --live                  only whether its process runs
-  wharf health --admin wharf2:7413     another one
+  wharf health                         check the local node
+  wharf health --wait 60s              wait for it after a restart
+  wharf health --live                  check only that its process responds
+  wharf health --admin wharf2:7413     check another node
 
-Exit codes: 0 ready, 3 not ready, 69 nobody answers.")]
+Exit codes: 0 ready, 3 not ready, 69 unreachable.")]
 pub struct Health {
-    /// Where the node listens for operators.
+    /// The node's admin address.
     #[arg(long, default_value = "127.0.0.1:7413", value_name = "HOST:PORT", value_parser = addr)]
     admin: String,
-    /// Whether its process runs is enough.
+    /// Check liveness instead of readiness.
     #[arg(long)]
     live: bool,
-    /// Ask again and again for so long.
+    /// Keep retrying for up to this long.
     #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = duration)]
     wait: Duration,
 }

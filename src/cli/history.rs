@@ -9,33 +9,33 @@ use super::exit::Exit;
 use super::output::{self, Format};
 use super::rows;
 
-/// Show what a node remembers of finished packages, newest first.
+/// Show finished packages from a node's history, newest first.
 #[derive(Args, Debug)]
 #[command(after_help = "\
+A queue's `history` setting selects which packages are recorded. Each node keeps them for `history.keep`.
+
 Examples:
   wharf history jobs --since 1h
-  wharf history jobs --id 0190a…                with its attempts
+  wharf history jobs --id 0190a…                one package, with its attempts
   wharf history jobs --since 2030-01-31T08:00:00Z --limit 0 -o jsonl
-  wharf history jobs --at 10.0.0.2:7411         what that node remembers
-
-Each queue says what is remembered (its setting `history`), each node for how long (`history.keep`).")]
+  wharf history jobs --at 10.0.0.2:7411         the history of that node")]
 pub struct HistoryVerb {
-    /// The queue, `name` or `namespace/name`.
+    /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     queue: String,
-    /// Only this package.
+    /// Only the package with this id.
     #[arg(long, default_value = "", hide_default_value = true)]
     id: String,
-    /// Finished since: a time, or how long ago.
+    /// Only packages that finished since this time, or this long ago.
     #[arg(long, value_name = "TIME|DURATION", value_parser = time_or_ago)]
     since: Option<When>,
-    /// Finished before: a time, or how long ago.
+    /// Only packages that finished before this time, or this long ago.
     #[arg(long, value_name = "TIME|DURATION", value_parser = time_or_ago)]
     until: Option<When>,
-    /// At most so many; 0: all.
+    /// Maximum number of packages, or 0 for all.
     #[arg(long, default_value_t = 100, value_name = "N")]
     limit: usize,
-    /// Ask this node, not whichever serves.
+    /// Read the history of the node at this client address.
     #[arg(long, value_name = "HOST:PORT", value_parser = args::addr)]
     at: Option<String>,
     #[command(flatten)]

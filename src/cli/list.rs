@@ -9,33 +9,33 @@ use super::exit::Exit;
 use super::output::Format;
 use super::{output, rows};
 
-/// List packages of a queue in the order of their submit, without payloads.
+/// List the packages of a queue in submission order, without payloads.
 #[derive(Args, Debug)]
 #[command(after_help = "\
+The list is not a snapshot, but it shows no package twice and omits none that exists throughout.
+
 Examples:
   wharf list jobs
   wharf list jobs --state dead
   wharf list jobs --state ready --state scheduled --kind mail --label user=42
-  wharf list jobs --limit 0 -o jsonl | jq -r .id
-
-Packages may move meanwhile: what is there all the time is shown once, nothing is shown twice.")]
+  wharf list jobs --limit 0 -o jsonl | jq -r .id")]
 pub struct List {
-    /// The queue, `name` or `namespace/name`.
+    /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     queue: String,
-    /// Only in this state; may be given several times.
+    /// Only packages in this state. Can be repeated.
     #[arg(long = "state", value_enum, ignore_case = true)]
     states: Vec<AnyState>,
-    /// Only of this kind.
+    /// Only packages of this kind.
     #[arg(long, default_value = "", hide_default_value = true)]
     kind: String,
-    /// Only with this label; may be given several times.
+    /// Only packages with this label. Can be repeated.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = args::label)]
     labels: Vec<(String, String)>,
-    /// At most so many; 0: all.
+    /// Maximum number of packages, or 0 for all.
     #[arg(long, default_value_t = 100, value_name = "N")]
     limit: usize,
-    /// Read the node that answers, whether it lags or not.
+    /// Allow a read from a node that may lag behind the leader.
     #[arg(long)]
     stale_ok: bool,
     #[command(flatten)]

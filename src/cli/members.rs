@@ -21,21 +21,21 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// How often it is told where there is no bar.
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
-/// Add a node that was started with `wharf serve --join`: it gets the log as a learner.
+/// Add a node that was started with `wharf serve --join`, as a learner.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Examples:
-  wharf cluster add-node 4 --peer node4:7412             as a learner; promote it when you want it to count
-  wharf cluster add-node 4 --peer node4:7412 --promote   and as a voter, once it has caught up
+Waits until the node has caught up. If the command is interrupted, run it again.
 
-It waits until the node has caught up, and shows how far it is. Interrupted, give it again.")]
+Examples:
+  wharf cluster add-node 4 --peer node4:7412             add a learner
+  wharf cluster add-node 4 --peer node4:7412 --promote   add it, then make it a voter")]
 pub struct AddNode {
-    /// The number that it was started with.
+    /// Id of the new node.
     node: u64,
-    /// Where the other nodes reach it (port 7412 by default).
+    /// The node's peer address. The default port is 7412.
     #[arg(long, value_name = "HOST:PORT", value_parser = super::args::addr)]
     peer: String,
-    /// Make it a voter once it has caught up.
+    /// Make the node a voter once it has caught up.
     #[arg(long)]
     promote: bool,
     #[command(flatten)]
@@ -44,52 +44,54 @@ pub struct AddNode {
     output: Output,
 }
 
-/// Make learners that have caught up voters, all in one change.
+/// Promote learners that have caught up to voters, in one membership change.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   wharf cluster promote 4
-  wharf cluster promote 2 3      from one voter to three at once: two would survive nothing")]
+  wharf cluster promote 2 3      go from one voter to three; two voters tolerate no failure")]
 pub struct Promote {
+    /// Node ids.
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<u64>,
     #[command(flatten)]
     output: Output,
 }
 
-/// Take nodes out of the cluster, voters or learners, all in one change.
+/// Remove voters or learners from the cluster, in one membership change.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-A leader among them hands over first. A removed node stops by itself; to let it join again, remove its
-data directory and start it with `--join`.")]
+A leader transfers leadership before it is removed. A removed node shuts itself down. To add it again,
+delete its data directory and start it with --join.")]
 pub struct Remove {
+    /// Node ids.
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<u64>,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,
-    /// Even if too few of the others answer for a quorum: the cluster stands still until they do.
+    /// Proceed even if the remaining nodes have no reachable quorum. The cluster is unavailable until they do.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Give a node that lost its data directory, or its machine, its place anew.
+/// Replace a node that lost its data directory or its machine.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Start the node under its old number with an empty data directory, then:
+Start the new node with the old id and an empty data directory, then run:
   wharf cluster replace 3 --peer node3:7412
 
-The lost node is removed, the new one added as a learner, and made a voter once it has caught up.
-Interrupted, give it again: it goes on where it was.")]
+This removes the lost node, adds the new one as a learner, and promotes it once it has caught up.
+If the command is interrupted, run it again to resume.")]
 pub struct Replace {
-    /// Its number.
+    /// Node id.
     node: u64,
-    /// Where the other nodes reach it (port 7412 by default).
+    /// The node's peer address. The default port is 7412.
     #[arg(long, value_name = "HOST:PORT", value_parser = super::args::addr)]
     peer: String,
-    /// Even if too few voters answer for a quorum without the lost one.
+    /// Proceed even if the other voters have no reachable quorum.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -98,19 +100,20 @@ pub struct Replace {
     output: Output,
 }
 
-/// Ask whether the cluster would go on without a node; exit 3 if not.
+/// Check whether the cluster stays available without a node. Exits with 3 if not.
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  wharf cluster safe-to-stop 2 && ssh node2 systemctl restart wharf")]
 pub struct SafeToStop {
+    /// Node id.
     node: u64,
     #[command(flatten)]
     output: Output,
 }
 
-/// Write a snapshot now, on one node or on all.
+/// Take a snapshot now.
 #[derive(Args, Debug)]
 pub struct Snapshot {
-    /// On this node alone.
+    /// Only on this node [default: all nodes]
     #[arg(long, value_name = "NODE")]
     node: Option<u64>,
     #[command(flatten)]
@@ -119,7 +122,7 @@ pub struct Snapshot {
 
 #[derive(Args, Debug)]
 struct Patience {
-    /// How long the node may take to catch up before this command gives up; the node goes on.
+    /// Stop waiting for the node after this long. It continues to catch up.
     #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = super::args::duration)]
     within: Duration,
 }

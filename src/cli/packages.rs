@@ -14,10 +14,10 @@ use super::{output, rows};
 /// Names one package.
 #[derive(Args, Debug)]
 struct Named {
-    /// The queue, `name` or `namespace/name`.
+    /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     queue: String,
-    /// The package's id.
+    /// Package id.
     id: String,
 }
 
@@ -41,15 +41,15 @@ pub struct Get {
 #[derive(Args, Debug)]
 #[group(multiple = false)]
 struct Raw {
-    /// Write only the payload, byte for byte. Of finished packages only DEAD ones have it still.
+    /// Print only the payload, unmodified. Among finished packages, only DEAD ones keep their payload.
     #[arg(long)]
     payload: bool,
-    /// Write only the result, byte for byte. It fails while there is none.
+    /// Print only the result, unmodified. Fails if there is no result.
     #[arg(long)]
     result: bool,
 }
 
-/// Wait until a package is finished; exit 0 if it was completed, 1 if it ended otherwise.
+/// Wait for a package to finish. Exits with 1 if it does not complete.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -58,36 +58,36 @@ Examples:
 pub struct Wait {
     #[command(flatten)]
     named: Named,
-    /// Give up after this; exit 75.
+    /// Stop waiting after this long and exit with 75.
     #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = args::duration)]
     within: Duration,
-    /// Write only the result, byte for byte.
+    /// Print only the result, unmodified.
     #[arg(long)]
     result: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Cancel packages that are not finished; a worker that holds one is told to stop.
+/// Cancel unfinished packages. A worker that is running one is told to stop.
 #[derive(Args, Debug)]
 #[command(after_help = "\
+Cancelling more than one package asks for confirmation unless you pass --yes.
+
 Examples:
   wharf cancel jobs 0190a… --reason 'ordered twice'
-  wharf cancel jobs 0190a… 0190b… --dry-run      tells which would be cancelled
-  wharf list jobs --kind mail --limit 0 -o jsonl | jq -r .id | xargs wharf cancel jobs --yes
-
-More than one at a time are cancelled only after a question, or with --yes.")]
+  wharf cancel jobs 0190a… 0190b… --dry-run
+  wharf list jobs --kind mail --limit 0 -o jsonl | jq -r .id | xargs wharf cancel jobs --yes")]
 pub struct Cancel {
-    /// The queue, `name` or `namespace/name`.
+    /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     queue: String,
-    /// The packages' ids.
+    /// Package ids.
     #[arg(required = true, value_name = "ID")]
     ids: Vec<String>,
-    /// For people, kept with the package.
+    /// Reason to record with the package.
     #[arg(long, default_value = "", hide_default_value = true)]
     reason: String,
-    /// Only if the package is at this revision.
+    /// Fail unless the package is at this revision.
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
     #[command(flatten)]
@@ -96,41 +96,39 @@ pub struct Cancel {
     output: Output,
 }
 
-/// Put a DEAD package back to READY, its attempts reset.
+/// Make a DEAD package READY again and reset its attempts.
 #[derive(Args, Debug)]
 #[command(after_help = "\
+To retry all DEAD packages of a queue, use `wharf queue redrive`.
+
 Examples:
   wharf retry jobs 0190a…
-  wharf list jobs --state dead -o jsonl | jq -r .id | xargs -n 1 wharf retry jobs
-
-For many at once: wharf queue redrive jobs")]
+  wharf list jobs --state dead -o jsonl | jq -r .id | xargs -n 1 wharf retry jobs")]
 pub struct Retry {
     #[command(flatten)]
     named: Named,
-    /// Only if the package is at this revision.
+    /// Fail unless the package is at this revision.
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
     #[command(flatten)]
     output: Output,
 }
 
-/// Remove packages of a queue by state. Leased ones are never purged.
+/// Delete the packages of a queue by state. Leased packages are never purged.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  wharf purge jobs --state dead --dry-run      tells how many
+  wharf purge jobs --state dead --dry-run      count them only
   wharf purge jobs --state dead --state completed
-  wharf purge jobs --all --yes                 asks nobody
-
-What --dry-run counts is what the purge then takes, unless packages move meanwhile.")]
+  wharf purge jobs --all --yes")]
 pub struct Purge {
-    /// The queue, `name` or `namespace/name`.
+    /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     queue: String,
-    /// Which; may be given several times.
+    /// State to purge. Can be repeated.
     #[arg(long = "state", value_enum, ignore_case = true, required_unless_present = "all")]
     states: Vec<Purgeable>,
-    /// Every state but leased.
+    /// Purge every state except leased.
     #[arg(long, conflicts_with = "states")]
     all: bool,
     #[command(flatten)]

@@ -12,7 +12,7 @@ use super::consent::{self, Consent};
 use super::exit::{Exit, Failure};
 use super::{output, packages, resource, rows};
 
-/// Create, look at and steer queues.
+/// Create, inspect and manage queues.
 #[derive(Args, Debug)]
 pub struct QueueVerb {
     #[command(subcommand)]
@@ -22,7 +22,7 @@ pub struct QueueVerb {
 #[derive(Subcommand, Debug)]
 enum Verbs {
     Create(Create),
-    /// List queues with their depths.
+    /// List queues with their package counts.
     #[command(after_help = "\
 Examples:
   wharf queue list
@@ -35,13 +35,13 @@ Examples:
   wharf queue show jobs -o json | jq .stats.ready")]
     Show(resource::Show),
     Update(Update),
-    /// Take no new packages from outside; work goes on. `wait` tells when all is done.
+    /// Reject new submits while workers finish the queue. See also `wharf queue wait`.
     Seal(Named),
-    /// Take new packages again.
+    /// Accept submits again.
     Unseal(Named),
-    /// Hand out no packages; submits go on.
+    /// Stop delivering packages to workers. Submits are still accepted.
     Pause(Named),
-    /// Hand out packages again.
+    /// Resume delivering packages.
     Resume(Named),
     Wait(Wait),
     Delete(Delete),
@@ -50,30 +50,30 @@ Examples:
 
 #[derive(Args, Debug)]
 struct Named {
-    /// `name` or `namespace/name`.
+    /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     name: String,
-    /// Only if the queue is at this revision.
+    /// Fail unless the queue is at this revision.
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
     #[command(flatten)]
     output: Output,
 }
 
-/// Create a queue. The same name with the same settings answers as the first time.
+/// Create a queue. Succeeds if it already exists with the same settings.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   wharf queue create jobs
   wharf queue create mail --lease 30s --max-attempts 3 --dead-letter-queue mail-dead
   wharf queue create team-a/jobs --max-packages 1000000
-  wharf queue create --private -o json | jq -r .name      an address for replies that nobody had to choose
+  wharf queue create --private -o json | jq -r .name      a temporary reply queue
   wharf queue create orders --payload-schema order.json --allow-kind order --require-label user")]
 struct Create {
-    /// `name` or `namespace/name`.
+    /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue, required_unless_present = "private")]
     name: Option<String>,
-    /// Under a name that nobody else has. It goes after 5 minutes without a worker, or what --expire-after-idle says.
+    /// Generate a unique name, and delete the queue after 5 minutes (or --expire-after-idle) without workers.
     #[arg(long, conflicts_with = "name")]
     private: bool,
     #[command(flatten)]
@@ -82,76 +82,76 @@ struct Create {
     output: Output,
 }
 
-/// Change settings of a queue; what is not named stays.
+/// Change a queue's settings. Settings that you omit keep their values.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   wharf queue update jobs --lease 2m --max-attempts 3
-  wharf queue update jobs --max-in-flight 0           takes the cap away
-  wharf queue update jobs --keep-finished 24h --if-revision 42
+  wharf queue update jobs --max-in-flight 0           remove the limit
+  wharf queue update jobs --keep-finished 7d --if-revision 42
   wharf queue update jobs --payload-schema v2.json --any-kind")]
 struct Update {
-    /// `name` or `namespace/name`.
+    /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     name: String,
     #[command(flatten)]
     settings: Settings,
-    /// Only if the queue is at this revision.
+    /// Fail unless the queue is at this revision.
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
     #[command(flatten)]
     output: Output,
 }
 
-/// Wait until a sealed queue has nothing scheduled, ready or leased; print the counts.
+/// Wait until a sealed queue has no scheduled, ready or leased packages, then show it.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
   wharf queue seal jobs && wharf queue wait jobs --within 10m")]
 struct Wait {
-    /// `name` or `namespace/name`.
+    /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     name: String,
-    /// Give up after this; exit 75.
+    /// Stop waiting after this long and exit with 75.
     #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = args::duration)]
     within: Duration,
     #[command(flatten)]
     output: Output,
 }
 
-/// Delete a queue. Without --force it must hold nothing scheduled, ready, leased or dead.
+/// Delete a queue. Requires --force if it has scheduled, ready, leased or dead packages.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  wharf queue delete jobs --dry-run            tells what would go with it
+  wharf queue delete jobs --dry-run
   wharf queue delete jobs
-  wharf queue delete jobs --force --yes        with everything in it, and asks nobody")]
+  wharf queue delete jobs --force --yes")]
 struct Delete {
-    /// `name` or `namespace/name`.
+    /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     name: String,
-    /// With everything in it.
+    /// Delete the queue even if it has unfinished or dead packages.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
     consent: Consent,
 }
 
-/// Submit DEAD packages of a queue to another, or dead letters back to where they came from.
+/// Retry DEAD packages, or return dead letters to their original queues.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  wharf queue redrive jobs                     its DEAD packages are tried again
-  wharf queue redrive mail-dead                dead letters go back to their queues
+  wharf queue redrive jobs                     retry its DEAD packages
+  wharf queue redrive mail-dead                return dead letters to their queues
   wharf queue redrive mail-dead --to inspect --max 10")]
 struct Redrive {
-    /// The queue with the dead packages, or the dead-letter queue.
+    /// Queue with DEAD packages, or a dead-letter queue.
     #[arg(value_parser = args::queue)]
     from: String,
-    /// Where to; back to where they came from if not given.
+    /// Destination queue [default: each package's original queue]
     #[arg(long, value_parser = args::queue)]
     to: Option<String>,
-    /// At most so many; 0: all.
+    /// Maximum number of packages, or 0 for all.
     #[arg(long, default_value_t = 0, value_name = "N")]
     max: u64,
 }
@@ -159,61 +159,61 @@ struct Redrive {
 /// What a queue can be set to. What is not given has the default, or stays as it is.
 #[derive(Args, Debug)]
 struct Settings {
-    /// How long a worker may hold a package without extending [default: 60s]
+    /// How long a worker can hold a package without extending its lease [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     lease: Option<Duration>,
-    /// Caps a lease with all its extensions.
+    /// Maximum duration of one attempt, including lease extensions.
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     max_run: Option<Duration>,
-    /// Attempts before a package is dead [default: 5]
+    /// Attempts before a package becomes DEAD [default: 5]
     #[arg(long, value_name = "N")]
     max_attempts: Option<u32>,
-    /// Pause before the first retry [default: 1s]
+    /// Delay before the first retry [default: 1s]
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     backoff_initial: Option<Duration>,
-    /// Longest pause before a retry [default: 5m]
+    /// Maximum delay before a retry [default: 5m]
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     backoff_max: Option<Duration>,
-    /// Each pause is so many times the one before, 1 to 16 [default: 2]
+    /// Factor by which the retry delay grows, 1 to 16 [default: 2]
     #[arg(long, value_name = "N")]
     backoff_multiplier: Option<f64>,
-    /// Where copies of dead packages go.
+    /// Queue that receives a copy of each package that becomes DEAD.
     #[arg(long, value_name = "QUEUE", value_parser = args::queue)]
     dead_letter_queue: Option<String>,
-    /// Packages that are not finished, and dead ones.
+    /// Maximum number of unfinished and dead packages.
     #[arg(long, value_name = "N")]
     max_packages: Option<u64>,
-    /// Their bytes.
+    /// Maximum total size of unfinished and dead packages.
     #[arg(long, value_name = "SIZE", value_parser = args::size)]
     max_bytes: Option<u64>,
-    /// Bytes of one payload [default: 1MiB]
+    /// Maximum size of a payload [default: 1MiB]
     #[arg(long, value_name = "SIZE", value_parser = args::size)]
     max_payload: Option<u64>,
-    /// Bytes of one result [default: 1MiB]
+    /// Maximum size of a result [default: 1MiB]
     #[arg(long, value_name = "SIZE", value_parser = args::size)]
     max_result: Option<u64>,
-    /// Packages leased at once over all workers; 0: no cap.
+    /// Maximum number of leased packages across all workers, or 0 for no limit.
     #[arg(long, value_name = "N")]
     max_in_flight: Option<u32>,
-    /// How long finished packages stay [default: 1h]
+    /// How long to retain finished packages [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     keep_finished: Option<Duration>,
-    /// How many finished packages stay [default: 10000]
+    /// Maximum number of finished packages to retain [default: 10000]
     #[arg(long, value_name = "N")]
     keep_finished_count: Option<u64>,
-    /// How many bytes of them [default: 64MiB]
+    /// Maximum total size of retained finished packages [default: 64MiB]
     #[arg(long, value_name = "SIZE", value_parser = args::size)]
     keep_finished_bytes: Option<u64>,
-    /// How long an id is remembered once its package is gone [default: 60s]
+    /// How long to remember an id after its package is removed [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     dedup_window: Option<Duration>,
-    /// Finished packages that the history keeps [default: failures]
+    /// Which finished packages to record for `wharf history` [default: failures]
     #[arg(long, value_enum, ignore_case = true)]
     history: Option<History>,
-    /// Priority of packages that set none, 0 to 9 [default: 4]
+    /// Priority of packages that do not set one [default: 4]
     #[arg(long, value_name = "0-9", value_parser = args::priority)]
     default_priority: Option<u32>,
-    /// The queue goes, with all that is in it, once no worker has had it for so long.
+    /// Delete the queue and its packages after this long without workers.
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     expire_after_idle: Option<Duration>,
     #[command(flatten)]
@@ -224,28 +224,28 @@ struct Settings {
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Rules at the door")]
 struct Rules {
-    /// A JSON Schema that payloads must satisfy, from a file.
+    /// File with a JSON Schema that payloads must match.
     #[arg(long, value_name = "FILE")]
     payload_schema: Option<PathBuf>,
-    /// Payloads may be anything.
+    /// Remove the payload schema.
     #[arg(long, conflicts_with = "payload_schema")]
     any_payload: bool,
-    /// A kind that is taken; may be given several times. Empty: packages without.
+    /// Accept only this kind. Can be repeated. An empty value accepts packages without a kind.
     #[arg(long = "allow-kind", value_name = "KIND")]
     allow_kinds: Vec<String>,
-    /// All kinds are taken.
+    /// Clear the allowed kinds.
     #[arg(long, conflicts_with = "allow_kinds")]
     any_kind: bool,
-    /// A content type that is taken, as in `application/json`; may be given several times.
+    /// Accept only this content type, such as application/json. Can be repeated.
     #[arg(long = "allow-content-type", value_name = "TYPE")]
     allow_content_types: Vec<String>,
-    /// All content types are taken.
+    /// Clear the allowed content types.
     #[arg(long, conflicts_with = "allow_content_types")]
     any_content_type: bool,
-    /// A label that packages must have; may be given several times.
+    /// Require this label on every package. Can be repeated.
     #[arg(long = "require-label", value_name = "KEY")]
     require_labels: Vec<String>,
-    /// No label must be there.
+    /// Clear the required labels.
     #[arg(long, conflicts_with = "require_labels")]
     no_required_labels: bool,
 }

@@ -25,7 +25,7 @@ impl List {
 
 #[derive(Args, Debug)]
 pub struct Show {
-    /// `name` or `namespace/name`.
+    /// Name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     pub name: String,
     #[command(flatten)]
@@ -34,10 +34,10 @@ pub struct Show {
 
 #[derive(Args, Debug)]
 pub struct Delete {
-    /// `name` or `namespace/name`.
+    /// Name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     pub name: String,
-    /// Only if it is at this revision.
+    /// Fail unless it is at this revision.
     #[arg(long, value_name = "REVISION")]
     pub if_revision: Option<u64>,
 }

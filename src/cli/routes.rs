@@ -13,15 +13,15 @@ use super::exit::{self, Exit, Failure};
 use super::output::{self, Row};
 use super::resource;
 
-/// Routes: which queues get what is published under which subjects.
+/// Manage routes, which copy published packages into queues by subject.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   wharf route create orders --glob 'orders.>' --queue orders
-  wharf route create audit --regex '\\.(created|deleted)$' --queue audit --ttl 720h
+  wharf route create audit --regex '\\.(created|deleted)$' --queue audit --ttl 30d
   wharf route create urgent --exact alarms.fire --queue calls --priority 9
   wharf route create rest --glob '>' --alternate --queue unrouted
-  wharf publish orders.eu.created --payload '{}' --dry-run      tells where it would go")]
+  wharf publish orders.eu.created --payload '{}' --dry-run      show the matching queues")]
 pub struct RouteVerb {
     #[command(subcommand)]
     verb: Verbs,
@@ -32,36 +32,36 @@ enum Verbs {
     Create(Create),
     /// List routes.
     List(resource::List),
-    /// One route, by its name.
+    /// Show a route.
     Show(resource::Show),
-    /// Delete a route. What went by it stays where it is.
+    /// Delete a route. Packages that it already delivered stay in their queue.
     Delete(resource::Delete),
 }
 
-/// Create a route. The same again changes nothing.
+/// Create a route. Succeeds if it already exists with the same definition.
 #[derive(Args, Debug)]
 struct Create {
-    /// The route's own name.
+    /// Route name.
     #[arg(value_parser = args::queue)]
     name: String,
     #[command(flatten)]
     pattern: PatternArgs,
-    /// Where it leads; must be there.
+    /// Destination queue, which must exist.
     #[arg(long, value_name = "QUEUE", value_parser = args::queue)]
     queue: String,
-    /// Only packages of this kind; may be given several times.
+    /// Only packages of this kind. Can be repeated.
     #[arg(long = "kind", value_name = "KIND")]
     kinds: Vec<String>,
-    /// Only packages with this label; may be given several times.
+    /// Only packages with this label. Can be repeated.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = args::label)]
     labels: Vec<(String, String)>,
-    /// The package's priority there, instead of its own.
+    /// Override the package's priority in the destination queue.
     #[arg(long, value_name = "0-9", value_parser = args::priority)]
     priority: Option<u32>,
-    /// When it expires there, instead of its own time.
+    /// Override the package's time to live in the destination queue.
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     ttl: Option<Duration>,
-    /// Only what no other route takes.
+    /// Match only packages that no ordinary route matches.
     #[arg(long)]
     alternate: bool,
     #[command(flatten)]
@@ -71,13 +71,13 @@ struct Create {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 pub struct PatternArgs {
-    /// This subject alone.
+    /// Match exactly this subject.
     #[arg(long, value_name = "SUBJECT")]
     pub exact: Option<String>,
-    /// `*` stands for one word between dots, `>` at the end for one or more.
+    /// Subject pattern: `*` matches one dot-separated word, and a final `>` matches one or more.
     #[arg(long, value_name = "PATTERN")]
     pub glob: Option<String>,
-    /// A regular expression, found anywhere in the subject unless ^ and $ say otherwise.
+    /// Regular expression. It matches anywhere in the subject unless anchored with ^ and $.
     #[arg(long, value_name = "EXPRESSION")]
     pub regex: Option<String>,
 }
@@ -89,35 +89,34 @@ impl PatternArgs {
     }
 }
 
-/// Submit one package to every queue that wants it.
+/// Publish a package under a subject, to all matching queues and listeners.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Goes to the queue of each route that matches the subject, and to the queues of --to: to all of them in one
-step, or to none. Prints a line for each queue. Who listens (wharf subscribe) hears it, too. If no route
-matches and nobody listens: exit 4.
+The package goes atomically to the queue of every matching route and to every --to queue, and also to
+listeners (`wharf subscribe`). Prints one line per queue. Exits with 4 if nothing matches.
 
 Examples:
-  wharf publish orders.eu.created --payload '{\"id\": 7}' --kind order
+  wharf publish orders.eu.created '{\"id\": 7}' --kind order
   wharf publish orders.eu.created --file order.json --to audit --to billing
   wharf publish fetch.eu --payload URL --reply-to answers --forward-to data.eu
   wharf publish orders.eu.created --payload '{}' --dry-run")]
 pub struct Publish {
-    /// Words with dots between, as in orders.eu.created.
+    /// Dot-separated words, such as orders.eu.created.
     subject: String,
     #[command(flatten)]
     source: Source,
-    /// The same in each queue; a new UUID if not given.
+    /// Package id, the same in every queue [default: a new UUID]
     #[arg(long, value_parser = args::id)]
     id: Option<String>,
     #[command(flatten)]
     content: Content,
-    /// To this queue, whether a route leads there or not; may be given several times.
+    /// Also send the package to this queue. Can be repeated.
     #[arg(long = "to", value_name = "QUEUE", value_parser = args::queue)]
     queues: Vec<String>,
-    /// Nobody need want it: no queue, and nobody who listens.
+    /// Succeed even if no queue or listener matches.
     #[arg(long, conflicts_with = "dry_run")]
     unrouted_ok: bool,
-    /// Only tell where it would go.
+    /// Show the destination queues without publishing.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]

@@ -12,32 +12,32 @@ use super::manifest::Span;
 #[derive(Args, Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
-    /// What it waits for.
+    /// Event that triggers the alert.
     // None is an event that this program does not know.
     #[arg(long, value_name = "EVENT", required = true)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on: Option<On>,
-    /// The queue that it is about; thresholds need one, others mean any without.
+    /// Queue to monitor. Required for queue-depth and queue-age [default: all queues]
     #[arg(long, value_name = "QUEUE", value_parser = args::queue)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub of: Option<String>,
-    /// The threshold: packages that are ready for queue-depth, a duration for queue-age.
+    /// Threshold: a number of ready packages for queue-depth, or a duration for queue-age.
     #[arg(long, value_name = "COUNT|DURATION", value_parser = above)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub above: Option<Above>,
-    /// Only packages of this kind (package-died); may be given several times.
+    /// With package-died: only packages of this kind. Can be repeated.
     #[arg(long = "kind", value_name = "KIND")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kinds: Vec<String>,
-    /// Only this alarm (node-alarm), as in DISK_FULL; may be given several times.
+    /// With node-alarm: only this alarm, such as DISK_FULL. Can be repeated.
     #[arg(long = "alarm", value_name = "NAME")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub alarms: Vec<String>,
-    /// Tell it by a package in this queue, which must be there.
+    /// Send notifications to this queue, which must exist.
     #[arg(long, value_name = "QUEUE", value_parser = args::queue, required_unless_present = "webhook")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Tell it by a POST to this http:// or https:// URL, again and again until it answers 2xx.
+    /// POST notifications to this http:// or https:// URL, retrying until it returns 2xx.
     #[arg(long, value_name = "URL")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub webhook: Option<String>,
@@ -46,17 +46,17 @@ pub struct Rule {
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum On {
-    /// A package is DEAD.
+    /// A package became DEAD.
     PackageDied,
-    /// More packages are ready than --above.
+    /// The number of ready packages exceeds --above.
     QueueDepth,
-    /// The oldest ready package has waited for longer than --above.
+    /// The oldest ready package has waited longer than --above.
     QueueAge,
-    /// A worker broke off and did not come back.
+    /// A worker disconnected and did not reconnect in time.
     WorkerLost,
-    /// A submit was refused because it cannot be.
+    /// A submit was rejected as invalid.
     SubmitRefused,
-    /// A node raised an alarm, or it is over.
+    /// A node raised or cleared an alarm.
     NodeAlarm,
 }
 

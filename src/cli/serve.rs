@@ -20,24 +20,25 @@ use super::{output, topology};
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  wharf serve --data-dir ./data                          one node, on loopback
+  wharf serve --data-dir ./data                          a single node on loopback
   wharf serve --config /etc/wharf/wharf.toml
   wharf serve --node 1 --data-dir ./1 --cluster-node 1=127.0.0.1:7412 --cluster-node 2=127.0.0.1:7422 …
-  wharf serve --node 4 --data-dir ./4 --join             waits for: wharf cluster add-node 4 --peer HOST:PORT
+  wharf serve --node 4 --data-dir ./4 --join             then: wharf cluster add-node 4 --peer HOST:PORT
 
-Precedence: flag, environment (WHARF_LISTEN_CLIENT for listen.client), file, default.
-SIGTERM drains: leadership moves, streams finish, the log is flushed. A second one exits at once.
-SIGHUP reads log.level anew, from the same file and flags; if anything is wrong with them, it says so
-and changes nothing. All else takes a restart.")]
+Flags override environment variables (WHARF_LISTEN_CLIENT for listen.client), which override the file.
+
+SIGTERM shuts down gracefully: the node transfers leadership, closes its streams and flushes its log.
+A second SIGTERM exits immediately. SIGHUP reloads log.level, unless the configuration is invalid.
+Other settings require a restart.")]
 pub struct Serve {
     #[command(flatten)]
     node: NodeFlags,
-    /// Queues, routes and alerts to begin with, as of `wharf apply`: applied once, when the cluster is new. Give it to every node.
+    /// Topology file (see `wharf apply`) to apply once, when the cluster is new. Pass it to every node.
     #[arg(long, value_name = "FILE")]
     bootstrap: Option<PathBuf>,
 }
 
-/// Look at a node's configuration.
+/// Validate or print a node's configuration.
 #[derive(Args, Debug)]
 pub struct ConfigVerb {
     #[command(subcommand)]
@@ -46,7 +47,7 @@ pub struct ConfigVerb {
 
 #[derive(Subcommand, Debug)]
 enum ConfigVerbs {
-    /// Tell everything that is wrong with it; exit 78 if anything is.
+    /// Validate the configuration. Exits with 78 if it is invalid.
     #[command(after_help = "\
 Example:
   wharf config check --config /etc/wharf/wharf.toml")]
@@ -54,7 +55,7 @@ Example:
         #[command(flatten)]
         node: NodeFlags,
     },
-    /// Print every key with the value in force, as a file that reads back the same.
+    /// Print the effective configuration as TOML.
     #[command(after_help = "\
 Examples:
   wharf config show --config /etc/wharf/wharf.toml
@@ -70,46 +71,46 @@ Examples:
 
 #[derive(Args, Clone, Debug)]
 struct NodeFlags {
-    /// The file; without it /etc/wharf/wharf.toml is read if it is there.
+    /// Configuration file [default: /etc/wharf/wharf.toml, if it exists]
     #[arg(long, env = "WHARF_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// This node's number, 1 or more.
+    /// Node id, 1 or greater [default: 1]
     #[arg(long, value_name = "N")]
     node: Option<u64>,
-    /// Log, snapshots and identity of this node alone.
+    /// Directory for this node's log, snapshots and identity [default: /var/lib/wharf]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// gRPC for clients and workers [default: 127.0.0.1:7411]
+    /// Listen address for clients and workers (gRPC) [default: 127.0.0.1:7411]
     #[arg(long, value_name = "HOST:PORT")]
     listen_client: Option<String>,
-    /// Traffic between nodes [default: 127.0.0.1:7412]
+    /// Listen address for other nodes [default: 127.0.0.1:7412]
     #[arg(long, value_name = "HOST:PORT")]
     listen_peer: Option<String>,
-    /// HTTP: health and metrics [default: 127.0.0.1:7413]
+    /// Listen address for health checks and metrics (HTTP) [default: 127.0.0.1:7413]
     #[arg(long, value_name = "HOST:PORT")]
     listen_admin: Option<String>,
-    /// What clients are told, where it differs from --listen-client.
+    /// Address that clients use for this node, if it differs from --listen-client.
     #[arg(long, value_name = "HOST:PORT")]
     advertise_client: Option<String>,
-    /// What other nodes are told, where it differs from the list of nodes.
+    /// Address that other nodes use for this node, if it differs from its --cluster-node entry.
     #[arg(long, value_name = "HOST:PORT")]
     advertise_peer: Option<String>,
-    /// What operators are told, where it differs from --listen-admin.
+    /// Address of the admin port, if it differs from --listen-admin.
     #[arg(long, value_name = "HOST:PORT")]
     advertise_admin: Option<String>,
-    /// A node of the cluster and its peer address; once for each, the same on all nodes.
+    /// Id and peer address of an initial member. Repeat for each member, identically on all nodes.
     #[arg(long = "cluster-node", value_name = "N=HOST:PORT")]
     cluster_nodes: Vec<String>,
-    /// Form no cluster: wait for `wharf cluster add-node`.
+    /// Join an existing cluster: wait for `wharf cluster add-node` instead of bootstrapping.
     #[arg(long, conflicts_with = "cluster_nodes")]
     join: bool,
-    /// Listen beyond loopback without TLS.
+    /// Allow listening on non-loopback addresses without TLS.
     #[arg(long)]
     insecure: bool,
-    /// error, warn, info, debug or trace; by module: info,wharf::raft=debug
+    /// error, warn, info, debug or trace, optionally per module: info,wharf::raft=debug
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
-    /// Lines for people, or JSON.
+    /// Log format [default: text]
     #[arg(long, value_enum, value_name = "FORMAT")]
     log_format: Option<LogFormat>,
 }

@@ -10,33 +10,33 @@ use super::args::{self, Output};
 use super::exit::Exit;
 use super::output::{self, Row};
 
-/// Change settings of the whole cluster; what is not named stays. Prints all of them.
+/// Show or change cluster-wide settings. Settings that you omit keep their values.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  wharf cluster set                                 changes nothing, and prints them
-  wharf cluster set --auto-create-queues true       who submits need not create the queue
+  wharf cluster set                                 print the current settings
+  wharf cluster set --auto-create-queues true
   wharf cluster set --memory-budget-bytes 8GiB --max-queues 50000")]
 pub struct Set {
-    /// How long a worker may take to come back after its connection broke [default: 5s]
+    /// How long a disconnected worker keeps its leases [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     session_grace: Option<Duration>,
-    /// The same after a change of leader [default: 15s]
+    /// How long workers have to reconnect after a leader change [default: 15s]
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     failover_grace: Option<Duration>,
-    /// Whether a submit makes a queue that is not there [default: false]
+    /// Whether a submit creates a queue that does not exist [default: false]
     #[arg(long, value_name = "BOOL")]
     auto_create_queues: Option<bool>,
-    /// What all packages together may take in memory [default: 4GiB]
+    /// Memory limit for all packages, on each node [default: 4GiB]
     #[arg(long, value_name = "SIZE", value_parser = args::size)]
     memory_budget_bytes: Option<u64>,
-    /// Ids that are remembered once their packages are gone [default: 20000000]
+    /// Maximum number of ids remembered after their packages are removed [default: 20000000]
     #[arg(long, value_name = "N")]
     dedup_budget: Option<u64>,
-    /// Queues [default: 10000]
+    /// Maximum number of queues [default: 10000]
     #[arg(long, value_name = "N")]
     max_queues: Option<u32>,
-    /// Sessions of workers [default: 10000]
+    /// Maximum number of worker sessions [default: 10000]
     #[arg(long, value_name = "N")]
     max_sessions: Option<u32>,
     #[command(flatten)]

@@ -25,42 +25,43 @@ const REFUSALS_TOLD: u64 = 5;
 /// Lines that were read and not submitted.
 const LINES_WAITING: usize = 64;
 
-/// Submit packages to a queue.
+/// Submit packages (jobs) to a queue.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Answers once a quorum of nodes has the package on disk, with its id on standard output; with --lines,
-the ids of what was taken, in the order of the lines.
+Prints the package's id once a quorum of nodes has it on disk. With --lines, prints the id of each
+accepted line, in input order.
 
 Examples:
-  wharf submit jobs --payload hello
+  wharf submit jobs hello
   wharf submit jobs --file photo.jpg --priority 9 --label user=42
-  wharf submit jobs --payload later --delay 10m --ttl 1h
-  wharf submit jobs --payload hello --reply-to answers      its end is told in another queue
-  wharf submit fetch --payload URL --forward-to send        its result is another queue's package
-  wharf submit fetch --payload URL --forward-to data.eu     or is published, where no queue has that name
+  wharf submit jobs later --delay 10m --ttl 1h
+  wharf submit jobs hello --reply-to answers        send the outcome to another queue
+  wharf submit fetch URL --forward-to send          submit the result to another queue
   seq 100000 | wharf submit jobs --lines
-  wharf submit jobs --lines --id-prefix import-7 < rows.txt     safe to run again
+  wharf submit jobs --lines --file rows.txt --id-prefix import-7
 
-The same --id again with the same content is answered as the first time; with other content it is
-refused. With --id-prefix, line N gets the id PREFIX-N.")]
+Submitting an id again with the same content reports a duplicate and enqueues nothing; with different
+content it fails. This holds only while the queue remembers the id: until the package is removed (see
+--keep-finished and --keep-finished-count of `wharf queue create`), plus the queue's --dedup-window,
+60s by default. Rerunning an import after that enqueues its lines again.")]
 pub struct Submit {
-    /// The queue, `name` or `namespace/name`.
+    /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     queue: String,
     #[command(flatten)]
     source: Source,
-    /// Unique in the queue; a new UUID if not given.
+    /// Package id, unique within the queue [default: a new UUID]
     #[arg(long, conflicts_with = "lines", value_parser = args::id)]
     id: Option<String>,
-    /// With --lines: line N gets the id PREFIX-N.
+    /// With --lines: give line N the id PREFIX-N.
     #[arg(long, requires = "lines", value_name = "PREFIX", value_parser = args::id)]
     id_prefix: Option<String>,
     #[command(flatten)]
     content: Content,
-    /// Wait until the package is finished and write its result.
+    /// Wait for the package to finish and print its result.
     #[arg(long, conflicts_with = "lines")]
     wait: bool,
-    /// With --wait: give up after this.
+    /// With --wait: stop waiting after this long.
     #[arg(long, requires = "wait", default_value = "1h", value_name = "DURATION", value_parser = args::duration)]
     within: Duration,
     #[command(flatten)]

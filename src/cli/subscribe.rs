@@ -12,33 +12,32 @@ use super::exit::Exit;
 use super::output::{self, Format};
 use super::rows;
 
-/// Listen to what is published, until Ctrl-C. Goes on by itself over failures of nodes.
+/// Print published packages until Ctrl-C. Reconnects if a node fails.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Nothing is kept for a listener that is away. Who must not miss anything takes a queue with a route:
-wharf queue create mine && wharf route create mine --glob 'orders.>' --queue mine
+Packages published while the listener is disconnected are missed. For durable delivery, use a route:
+  wharf queue create mine && wharf route create mine --glob 'orders.>' --queue mine
 
 Examples:
   wharf subscribe 'orders.>'
-  wharf subscribe --regex '^orders\\.(eu|us)\\.' --label tenant=acme -o jsonl | jq .payload
-  wharf publish orders.eu.created --payload '{}'      whoever listens hears it")]
+  wharf subscribe --regex '^orders\\.(eu|us)\\.' --label tenant=acme -o jsonl | jq .payload")]
 pub struct Subscribe {
-    /// `*` stands for one word between dots, `>` at the end for one or more.
+    /// Subject pattern: `*` matches one dot-separated word, and a final `>` matches one or more.
     #[arg(value_name = "PATTERN", required_unless_present_any = ["exact", "regex"])]
     glob: Option<String>,
-    /// This subject alone.
+    /// Match exactly this subject.
     #[arg(long, value_name = "SUBJECT", conflicts_with_all = ["glob", "regex"])]
     exact: Option<String>,
-    /// A regular expression, found anywhere in the subject unless ^ and $ say otherwise.
+    /// Regular expression. It matches anywhere in the subject unless anchored with ^ and $.
     #[arg(long, value_name = "EXPRESSION", conflicts_with = "glob")]
     regex: Option<String>,
-    /// Only packages of this kind; may be given several times.
+    /// Only packages of this kind. Can be repeated.
     #[arg(long = "kind", value_name = "KIND")]
     kinds: Vec<String>,
-    /// Only packages with this label; may be given several times.
+    /// Only packages with this label. Can be repeated.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = args::label)]
     labels: Vec<(String, String)>,
-    /// End after so many packages.
+    /// Exit after this many packages.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]

@@ -18,19 +18,19 @@ use super::manifest::{self, Manifest};
 use super::output::{self, Format};
 use super::rule::Rule;
 
-/// Make queues, routes and alerts as a file declares them, in one step or not at all.
+/// Create or update the queues, routes and alerts in a topology file, atomically.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Prints what changes: + what is new, ~ what is changed, - what goes. The same again changes nothing. What the
-file does not name stays, unless --prune is given. With `prefix = \"team-a/\"` in the file every name in it
-begins so, and only such are pruned.
+Prints one line per change: + created, ~ changed, - deleted. Applying the same file again changes
+nothing. Objects that are not in the file are kept unless you pass --prune. If the file sets
+`prefix = \"team-a/\"`, all its names must start with that prefix, and only such names are pruned.
 
 Examples:
   wharf apply -f exchange.toml --dry-run
   wharf apply -f exchange.toml
   wharf export > exchange.toml
 
-A file:
+Example file:
   [queue]
   fetch = { lease = \"30s\", max_attempts = 3, dead_letter_queue = \"dead\" }
   dead = {}
@@ -40,29 +40,29 @@ A file:
   [alert]
   late = { on = \"queue-age\", of = \"fetch\", above = \"5m\", to = \"dead\" }")]
 pub struct Apply {
-    /// The manifest; - is standard input.
+    /// Topology file, or - for standard input.
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     file: PathBuf,
-    /// Only tell what would change.
+    /// Show the changes without applying them.
     #[arg(long)]
     dry_run: bool,
-    /// What is not declared goes: routes, alerts, and queues that hold nothing and have no workers.
+    /// Delete routes, alerts and queues that are not in the file. The queues must be empty and have no workers.
     #[arg(long)]
     prune: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Print all queues, routes and alerts as a manifest that `wharf apply` takes.
+/// Print all queues, routes and alerts as a topology file for `wharf apply`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
+Private queues are omitted, along with the routes and alerts that refer to them.
+
 Examples:
   wharf export > exchange.toml
-  wharf export team-a/ | wharf --addr other:7411 apply -f -
-
-Private queues are left out, with the routes and alerts that name them: they go by themselves.")]
+  wharf export team-a/ | wharf --addr other:7411 apply -f -")]
 pub struct Export {
-    /// Only names that begin so.
+    /// Only names with this prefix.
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
 }

@@ -9,31 +9,31 @@ use super::exit::{Exit, Failure};
 use super::output::{self, Format};
 use super::rows;
 
-/// Tell what happens to packages, until Ctrl-C. Goes on by itself over failures of nodes.
+/// Print package state changes until Ctrl-C. Resumes if a node fails.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   wharf watch jobs
   wharf watch jobs --state dead --state expired -o jsonl | jq .package.id
   wharf watch --all --id-prefix invoice-
-  wharf watch jobs --from 4711              what happened since, if a node still knows")]
+  wharf watch jobs --from 4711              replay from a revision that the node still has")]
 pub struct WatchVerb {
-    /// The queue, `name` or `namespace/name`.
+    /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue, required_unless_present = "all")]
     queue: Option<String>,
-    /// Every queue.
+    /// Watch every queue.
     #[arg(long, conflicts_with = "queue")]
     all: bool,
-    /// Only changes to this state; may be given several times.
+    /// Only changes to this state. Can be repeated.
     #[arg(long = "state", value_enum, ignore_case = true)]
     states: Vec<AnyState>,
-    /// Only packages whose id begins so.
+    /// Only packages whose id has this prefix.
     #[arg(long, default_value = "", value_name = "PREFIX", hide_default_value = true)]
     id_prefix: String,
-    /// From this revision on instead of from now.
+    /// Start at this revision instead of now.
     #[arg(long, default_value_t = 0, value_name = "REVISION", hide_default_value = true)]
     from: u64,
-    /// End after so many events.
+    /// Exit after this many events.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]

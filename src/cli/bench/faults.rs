@@ -18,10 +18,10 @@ const RESTART_WITHIN: Duration = Duration::from_secs(600);
 /// What the leader gets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum KillSignal {
-    /// SIGKILL: its connections break at once.
+    /// SIGKILL: the leader's connections close immediately.
     #[default]
     Kill,
-    /// SIGSTOP: nothing tells that it is gone but its silence.
+    /// SIGSTOP: the leader hangs with its connections open.
     Stop,
 }
 

@@ -74,107 +74,107 @@ const KILL_RATE: u64 = 1_000;
 const KILL_FOR: Duration = Duration::from_secs(14);
 const KILL_AT: Duration = Duration::from_secs(4);
 
-/// Measure a cluster: throughput, latency, processor time, memory and disk a package.
+/// Measure a cluster's throughput, latency, and CPU, memory and disk use.
 ///
-/// Starts three nodes of its own on this machine, unless a running cluster is named with --addr. Producers
-/// submit over streams, consumers complete every package one by one; nothing holds producers back
-/// but the window and the cluster itself.
+/// Starts three local nodes unless you pass --addr. Producers submit over streams, limited only by --window and the
+/// cluster, and consumers complete each package.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-All on one machine shares its processors: compare runs, on one machine, with nothing else running.
+Local nodes share the CPUs with the load generator. Compare only runs from the same, otherwise idle machine.
 
 Examples:
-  wharf bench                                    publish and consume at the same time
-  wharf bench --backlog --count 300000           publish all, then consume; memory and disk in between
-  wharf bench --duration 60s                     as fast as it goes, for a minute
-  wharf bench --rate 1000 --duration 30s         latency at a steady rate, counted from when each was due
-  wharf bench --waiting 1000000                  what it costs that a million packages wait elsewhere
-  wharf bench --kill-leader                      the longest pause when the leader dies
-  wharf bench --rate 1000 --duration 60s --chores 5s   latency beside snapshots, purges, scrapes and history
-  wharf bench --waiting 1000000 --restart        how long a node that holds a million takes to come back
-  wharf bench --unary 64                         one package a call, 64 callers at once
-  wharf bench --calls 16 --rate 500 --duration 20s   from call to result: submitted, worked, answered
-  wharf bench --fanout 100 --count 1000000       each package published to 100 queues, by a route for each
-  wharf bench --listeners 1000                   beside a thousand that listen to what is published
+  wharf bench                                    publish and consume concurrently
+  wharf bench --backlog --count 300000           publish everything, then consume it
+  wharf bench --duration 60s                     maximum throughput for one minute
+  wharf bench --rate 1000 --duration 30s         latency at a fixed rate, from each scheduled send time
+  wharf bench --waiting 1000000                  with a backlog of one million in another queue
+  wharf bench --kill-leader                      longest pause during a leader failure
+  wharf bench --rate 1000 --duration 60s --chores 5s   latency during maintenance work
+  wharf bench --waiting 1000000 --restart        restart time with one million packages
+  wharf bench --unary 64                         one package per request, 64 concurrent callers
+  wharf bench --calls 16 --rate 500 --duration 20s   request-reply latency
+  wharf bench --fanout 100 --count 1000000       publish each package to 100 queues
+  wharf bench --listeners 1000                   with 1,000 subscribers
   wharf bench --addr host:7411 --json | jq .cycle_per_s")]
 pub struct Bench {
-    /// How many packages; 200000 unless told otherwise.
+    /// Number of packages [default: 200000]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MAX_COUNT))]
     count: Option<u64>,
-    /// Bytes a package, as in 256 or 4KiB.
+    /// Payload size, such as 256 or 4KiB.
     #[arg(long, default_value = "256", value_name = "SIZE", value_parser = payload)]
     payload: u64,
-    /// How many queues the packages are spread over.
+    /// Number of queues to spread the packages over.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MAX_QUEUES))]
     queues: u64,
-    /// How many producers, each with a connection of its own.
+    /// Number of producers, each with its own connection.
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=256))]
     producers: u64,
-    /// How many consumers, each with a connection of its own.
+    /// Number of consumers, each with its own connection.
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MAX_CONSUMERS))]
     consumers: u64,
-    /// Unconfirmed packages that each producer may have.
+    /// Maximum number of unconfirmed packages per producer.
     #[arg(long, default_value_t = 512, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=65_536))]
     window: u64,
-    /// Packages that each consumer may hold.
+    /// Maximum number of packages that each consumer holds.
     #[arg(long, default_value_t = 256, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::MAX_IN_FLIGHT_CEILING)))]
     prefetch: u32,
-    /// Packages a second of all producers together, kept up whatever the cluster does.
+    /// Total packages per second, offered regardless of how fast the cluster responds.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     rate: Option<u64>,
-    /// How long to publish, instead of --count: at --rate, or as fast as it goes.
+    /// Publish for this long instead of --count packages.
     #[arg(long, value_name = "DURATION", value_parser = args::duration, conflicts_with = "count")]
     duration: Option<Duration>,
-    /// Packages that wait in a queue of their own all the time, and are published first.
+    /// First submit this many packages to a separate queue, as a standing backlog.
     #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u64).range(..=MAX_COUNT))]
     waiting: u64,
     /// Publish everything, then consume it.
     #[arg(long, conflicts_with_all = ["publish_only", "unary", "kill_leader"])]
     backlog: bool,
-    /// Publish and consume nothing.
+    /// Publish without consuming.
     #[arg(long, conflicts_with_all = ["unary", "kill_leader"])]
     publish_only: bool,
-    /// Publish by single calls, one package each, with so many callers at once; consume nothing.
+    /// Submit one package per request from this many concurrent callers, without consuming.
     #[arg(long, value_name = "CALLERS", value_parser = clap::value_parser!(u64).range(1..=MAX_CALLERS), conflicts_with = "kill_leader")]
     unary: Option<u64>,
-    /// Ask over the queue: so many callers at once, each of which waits until its package is worked.
+    /// Measure request-reply with this many concurrent callers, each waiting for its result.
     #[arg(long, value_name = "CALLERS", value_parser = clap::value_parser!(u64).range(1..=MAX_CALLERS), conflicts_with_all = ["unary", "backlog", "publish_only", "kill_leader"])]
     calls: Option<u64>,
-    /// Publish to so many queues at once, by a route for each. Every copy is one of the packages that are counted.
+    /// Publish each package to this many queues through routes. Each copy counts as a package.
     #[arg(long, value_name = "QUEUES", value_parser = clap::value_parser!(u64).range(1..=MAX_QUEUES), conflicts_with_all = ["queues", "unary", "calls"])]
     fanout: Option<u64>,
-    /// How many listen meanwhile, at all nodes in turn; a package a second is announced to them.
+    /// Number of subscribers, spread over the nodes. One package per second is published to them.
     #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u64).range(..=limits::MAX_SUBSCRIPTIONS as u64), conflicts_with = "kill_leader")]
     listeners: u64,
-    /// Lose the leader after a third of the run, at most 4 s; at 1000 packages a second for 14 s
-    /// unless --rate, --count or --duration say otherwise.
+    /// Kill the leader a third of the way through the run, after 4s at most. The run defaults to 1,000 packages per
+    /// second for 14s.
     #[arg(long)]
     kill_leader: bool,
-    /// How the leader is lost: killed, or stopped so that it falls silent with its connections open.
+    /// Signal to send to the leader.
     #[arg(long, value_enum, default_value_t, value_name = "SIGNAL", requires = "kill_leader")]
     kill_signal: KillSignal,
-    /// Lose the leader by this shell command instead, which finds its number in WHARF_LEADER: for a partition, or with --addr.
+    /// Run this shell command instead of sending a signal, with the leader's id in WHARF_LEADER. Use it for partitions
+    /// or with --addr.
     #[arg(long, value_name = "COMMAND", requires = "kill_leader", conflicts_with_all = ["kill_signal", "lag"])]
     kill_by: Option<String>,
-    /// Freeze a follower for so long before the leader is lost, so that the logs of those that are left differ.
+    /// Pause a follower for this long before killing the leader, so that the remaining logs differ.
     #[arg(long, value_name = "DURATION", value_parser = args::duration, requires = "kill_leader")]
     lag: Option<Duration>,
-    /// Force a purge and writes of history so often, and on each node a scrape of its metrics and a snapshot.
+    /// At this interval, run a purge, write history, and scrape metrics and take a snapshot on each node.
     #[arg(long, value_name = "EVERY", value_parser = args::duration, conflicts_with = "kill_leader")]
     chores: Option<Duration>,
-    /// After the run, kill a follower and measure how long it takes from its start until it has caught up.
+    /// After the run, kill a follower and measure how long it takes to restart and catch up.
     #[arg(long, conflicts_with = "kill_leader")]
     restart: bool,
-    /// One package a message: in each submit and in each completion.
+    /// Disable batching: send one package per submit and per completion.
     #[arg(long, conflicts_with = "unary")]
     single: bool,
-    /// How many nodes to start.
+    /// Number of nodes to start.
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     nodes: u64,
-    /// Where to make the directory of the nodes' files, on the disk to be measured; it goes at the end.
+    /// Create the nodes' temporary directory here, on the disk to measure.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Print one JSON object instead of the table.
+    /// Print one JSON object instead of a table.
     #[arg(long)]
     json: bool,
 }

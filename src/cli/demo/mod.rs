@@ -43,29 +43,29 @@ const READY_WITHIN: Duration = Duration::from_secs(20);
 const FINISH_WITHIN: Duration = Duration::from_secs(60);
 const HASHES_WITHIN: Duration = Duration::from_secs(10);
 
-/// Do the main job: a cluster, workers and 20 000 packages, while a worker and the leader die.
+/// Process 20,000 packages on a local cluster while killing a worker and the leader.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Exits 0 if every confirmed package was completed exactly once, 1 if not.
+Exits with 0 if every confirmed package was completed exactly once, and with 1 otherwise.
 
 Examples:
   wharf demo
   wharf demo --packages 100000 --workers 8
   wharf demo --json | jq .longest_confirm_gap_ms")]
 pub struct Demo {
-    /// How many packages.
+    /// Number of packages.
     #[arg(long, default_value_t = 20_000, value_name = "N", value_parser = clap::value_parser!(u64).range(100..=10_000_000))]
     packages: u64,
-    /// How many nodes.
+    /// Number of nodes.
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u64).range(3..=9))]
     nodes: u64,
-    /// How many workers at a time.
+    /// Number of workers.
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u32).range(3..=64))]
     workers: u32,
-    /// Keep logs and the workers' files here, where no other cluster's are.
+    /// Keep the logs and the workers' files in this directory, which must not contain another cluster.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Print one JSON object instead of the table.
+    /// Print one JSON object instead of a table.
     #[arg(long)]
     json: bool,
 }

@@ -39,58 +39,56 @@ use super::{args, output, work};
 /// How often the queue is asked whether it is idle.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Keep what is published under a subject: in files, or in a queue of another cluster.
+/// Archive published packages to files, or copy them to another cluster.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Makes a queue of its own and a route to it, unless they are there, and keeps what comes: what was
-published while no persister ran waits in the queue. Several packages are under way at once; what
-comes together is written together and completed after one fsync.
+Creates a queue and a route for the subjects if they do not exist, and consumes that queue. Packages
+published while no persister is running wait in the queue.
 
-Into a directory: each package is one line of JSON in files named by time, as in
-wharf-20261201T031500.123Z-000001.jsonl. The one being written ends with .part. A killed run leaves
-at most a torn line, which the next one cuts off. What was written and not yet completed comes again
-then, and is known by its line: none is written twice while it is among the last 100000.
+To a directory: each package is one line of JSON, in files such as
+wharf-20261201T031500.123Z-000001.jsonl. The open file has the suffix .part. Packages are written in
+batches and completed after fsync. After a crash, the next run removes any partial line and skips
+redelivered packages that are among the last 100,000 lines.
 
-To another cluster: packages go there with their ids, so that a repeat is a duplicate. One whose id
-is taken there by other content fails for good; while that cluster is away, it waits.
+To another cluster: packages keep their ids, so the destination deduplicates retries. A package whose
+id conflicts there becomes DEAD. If the destination is unavailable, the persister waits.
 
-SIGTERM and Ctrl-C end it well: what it holds is kept, the file is closed. A disk that fails or is
-full ends it with an error; nothing is completed that is not on disk. To stop keeping for good:
-`wharf route delete NAME`, then `wharf queue delete NAME`.
+SIGTERM or Ctrl-C writes the packages in progress and closes the file. A disk error stops the
+persister. To stop capturing permanently, run `wharf route delete NAME`, then `wharf queue delete NAME`.
 
 Examples:
   wharf persist --subject 'orders.>' --to /var/lib/orders
-  wharf persist --subject '>' --to ./all --zstd --rotate-size 256MiB --rotate-every 24h
+  wharf persist --subject '>' --to ./all --zstd --rotate-size 256MiB --rotate-every 1d
   wharf persist --regex '\\.(created|deleted)$' --name audit --to /var/lib/audit
-  wharf persist --queue letters --to ./letters --until-idle          what a queue holds now
+  wharf persist --queue letters --to ./letters --until-idle          drain an existing queue
   wharf persist --subject 'orders.>' --to wharf://east-1:7411,east-2:7411/orders
-  zstdcat all/*.zst | jq -r .subject                    reads them (.part files, too)")]
+  zstdcat all/*.zst | jq -r .subject                                 read compressed files")]
 pub struct Persist {
     #[command(flatten)]
     source: Source,
-    /// A directory, made if need be, for this persister alone; or wharf://HOST:PORT[,HOST:PORT]/QUEUE.
+    /// A directory for this persister only (created if missing), or wharf://HOST:PORT[,HOST:PORT]/QUEUE.
     #[arg(long, value_name = "DIR|URL", value_parser = target)]
     to: To,
-    /// What the queue and the route are called [default: persist- and the pattern's words]
+    /// Name of the queue and the route [default: persist- followed by the words of the pattern]
     #[arg(long, value_name = "NAME", value_parser = args::queue, conflicts_with = "queue")]
     name: Option<String>,
-    /// A file is closed once it has so much.
+    /// Start a new file at this size.
     #[arg(long, default_value = "64MiB", value_name = "SIZE", value_parser = args::size)]
     rotate_size: u64,
-    /// A file is closed after this.
+    /// Start a new file after this long.
     #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = args::duration)]
     rotate_every: Duration,
-    /// Compress the files.
+    /// Compress the files with Zstandard.
     #[arg(long)]
     zstd: bool,
-    /// Packages under way at once.
+    /// Maximum number of packages in progress.
     #[arg(long, default_value_t = limits::PERSIST_IN_FLIGHT, value_name = "N",
           value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::MAX_IN_FLIGHT_CEILING)))]
     max_in_flight: u32,
-    /// End after so many packages.
+    /// Exit after this many packages.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// End once nothing in the queue is ready or leased.
+    /// Exit when the queue has no ready or leased packages.
     #[arg(long)]
     until_idle: bool,
 }

@@ -17,16 +17,16 @@ const MAX_ATTEMPTS: u32 = 1_000_000;
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 pub struct Source {
-    /// Subjects that match: `*` stands for one word between dots, `>` at the end for one or more.
+    /// Subject pattern: `*` matches one dot-separated word, and a final `>` matches one or more.
     #[arg(long, visible_alias = "glob", value_name = "PATTERN")]
     subject: Option<String>,
-    /// This subject alone.
+    /// Match exactly this subject.
     #[arg(long, value_name = "SUBJECT")]
     exact: Option<String>,
-    /// Subjects in which this is found, unless ^ and $ say otherwise.
+    /// Regular expression. It matches anywhere in the subject unless anchored with ^ and $.
     #[arg(long, value_name = "EXPRESSION")]
     regex: Option<String>,
-    /// What is in this queue, which must be there; no route is made.
+    /// Consume this existing queue instead of creating a queue and a route.
     #[arg(long, value_name = "QUEUE", value_parser = args::queue)]
     queue: Option<String>,
 }

@@ -37,77 +37,84 @@ const NOT_RUN: [i32; 2] = [126, 127];
 /// What runs is finished, however long it takes: some decades.
 const NO_END: Duration = Duration::from_secs(1 << 30);
 
-/// Run a program for each package of a queue, or all components of a manifest.
+/// Run a command for each package of a queue, or supervise the programs in a manifest.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The payload comes on the program's standard input; its standard output is the result. Exit 0
-completes the package, any other fails it, with the end of standard error as the message. In its
-environment: WHARF_QUEUE, WHARF_ID, WHARF_FENCE, WHARF_ATTEMPT.
+The command reads the payload from standard input, and its standard output is the result. Exit status
+0 completes the package. Any other status fails the attempt, with the end of standard error as the
+failure message. If the command does not exist, the worker stops without failing any package.
 
-WHARF_CHILDREN names a file. Packages that the program writes there, one a line as JSON, are submitted
-in the step that completes its own, or not at all:
+Environment of the command:
+  WHARF_QUEUE, WHARF_ID, WHARF_FENCE, WHARF_ATTEMPT   the package and its lease
+  WHARF_KIND, WHARF_SUBJECT, WHARF_CONTENT_TYPE       empty if the package has none
+  WHARF_LABELS                                        all labels, as a JSON object
+  WHARF_LABEL_USER_ID                                 the label user-id, and so on
+  TRACEPARENT, TRACESTATE                             the package's W3C trace context, if any
+  WHARF_CHILDREN                                      a file for child packages
+
+Child packages are submitted atomically with the completion. Write one JSON object per line:
   echo '{\"queue\": \"pages\", \"payload\": \"one\"}' >> \"$WHARF_CHILDREN\"
-Fields: queue, id, kind, payload or payload_base64, content_type, labels, priority, delay, not_before,
-ttl, max_attempts, reply_to, forward_to, as the flags of wharf submit.
+The keys match the flags of `wharf submit`: queue, id, kind, payload or payload_base64, content_type,
+labels, priority, delay, not_before, ttl, max_attempts, reply_to, forward_to.
 
-The lease is extended while the program runs. If it is lost all the same, the program is killed.
-Ends with 0 once all queues are sealed and empty. SIGTERM and Ctrl-C drain: what runs is finished,
-the rest is given back; a second one ends at once.
+The lease is extended while the command runs, and the command is killed if the lease is lost. The
+worker exits with 0 when all its queues are sealed and empty. SIGTERM or Ctrl-C finishes the running
+packages and releases the rest; a second signal exits immediately.
 
-A manifest names several components, each a few lines of TOML:
+A manifest lists components in TOML:
 
   [[worker]]
-  name = \"fetcher\"                     # the worker's name, and its label component=
-  queue = \"fetch\"                      # or queues = [..]; kinds = [..]
-  exec = \"python3 fetcher.py\"          # for each package, as --exec
-  concurrency = 4                      # also: max_in_flight, run_timeout, instances, env
+  name = \"fetcher\"                     # the worker's name and its `component` label
+  queue = \"fetch\"                      # or queues = [..]; optionally kinds = [..]
+  exec = \"python3 fetcher.py\"          # runs for each package, like --exec
+  concurrency = 4                      # also: max_in_flight, run_timeout, no_retry_exit_codes
   [[worker]]
   name = \"proxy\"
-  command = [\"python3\", \"proxy.py\"]  # a program of its own, that runs for long
-  env = { KEY = \"value\" }              # besides WHARF_ADDR and WHARF_WORKER
+  command = [\"python3\", \"proxy.py\"]    # a long-running program
+  env = { KEY = \"value\" }              # in addition to WHARF_ADDR and WHARF_WORKER
   restart = \"on-failure\"               # or always, never; also: max_restarts, instances
 
-Programs run in the manifest's directory and end with this one. A command that fails is started
-again after 500ms, twice that the next time, up to 30s. It ends once all components have ended: with
-0 if all did well.
+Programs run in the manifest's directory and stop with the supervisor. A failed `command` restarts
+after 500ms, doubling up to 30s. The supervisor exits when all components have ended, with 1 if it
+gave up on or killed any.
 
 Examples:
-  wharf work --queue jobs --exec 'wc -c'
-  wharf work --queue jobs --exec ./resize.sh --concurrency 8
+  wharf work jobs --exec 'wc -c'
+  wharf work jobs --exec ./resize.sh --concurrency 8 --no-retry-exit-code 65
   wharf work --queue mail --kind welcome --exec 'sendmail -t' --run-timeout 30s
   wharf work --manifest workers.toml --logs ./logs")]
 pub struct Work {
-    /// May be given several times.
+    /// Queue to consume. Can be repeated.
     #[arg(long = "queue", required_unless_present = "manifest", value_name = "QUEUE", value_parser = args::queue)]
     queues: Vec<String>,
-    /// Only packages of this kind; may be given several times.
+    /// Only packages of this kind. Can be repeated.
     #[arg(long = "kind", value_name = "KIND")]
     kinds: Vec<String>,
-    /// A command line for sh.
+    /// Shell command to run for each package.
     #[arg(long, value_name = "CMD", required_unless_present = "manifest", value_parser = args::program)]
     exec: Option<String>,
-    /// Programs that run at once.
+    /// Number of commands to run in parallel.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     concurrency: u32,
-    /// Packages held at once, running or waiting here [default: twice the concurrency]
+    /// Maximum number of packages to hold, running or prefetched [default: automatic]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_in_flight: Option<u32>,
-    /// Kill the program after this; the package fails.
+    /// Kill the command and fail the attempt after this long.
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     run_timeout: Option<Duration>,
-    /// This worker's name, for people [default: its session]
+    /// Worker name for `wharf worker list` [default: the session id]
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     name: String,
-    /// Run the components that this file names, and watch over them.
+    /// Start and supervise the components listed in this file.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["queues", "kinds", "exec", "concurrency", "max_in_flight", "run_timeout", "name"])]
     manifest: Option<PathBuf>,
-    /// What each component writes goes to a file of its name there, instead of here behind its name.
+    /// With --manifest: append each component's output to DIR/NAME.log.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["queues", "exec"])]
     logs: Option<PathBuf>,
-    /// What has not ended so long after SIGTERM is killed [default: 30s]
+    /// With --manifest: kill components that are still running this long after SIGTERM [default: 30s]
     #[arg(long, value_name = "DURATION", conflicts_with_all = ["queues", "exec"], value_parser = args::duration)]
     grace: Option<Duration>,
-    /// Tell about each package on standard error.
+    /// Log each package to standard error.
     #[arg(short, long)]
     verbose: bool,
 }
