@@ -6,7 +6,7 @@ use wharf_client::{self as client, Client};
 
 use super::args::{self, Output};
 use super::exit::{Exit, Failure};
-use super::output::{self, Row};
+use super::output::{self, Period, Row};
 use super::resource;
 use super::rule::{Above, On, Rule};
 
@@ -69,7 +69,7 @@ struct Alert {
     #[serde(skip_serializing_if = "Option::is_none")]
     of: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    above: Option<String>,
+    above: Option<Threshold>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     kinds: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -86,14 +86,22 @@ struct Alert {
     revision: u64,
 }
 
+/// Both kinds are strings in JSON.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Threshold {
+    Packages(String),
+    Age(Period),
+}
+
 impl From<client::Alert> for Alert {
     fn from(alert: client::Alert) -> Self {
         let (name, revision) = (alert.name.clone(), alert.revision);
         let (raised, fired, waiting, last) = (alert.raised, alert.fired, alert.waiting, alert.last_fire_time);
         let Rule { on, of, above, kinds, alarms, to, webhook } = alert.into();
         let above = above.map(|above| match above {
-            Above::Packages(packages) => packages.to_string(),
-            Above::Age(age) => output::duration_json(args::from_proto(age.into())),
+            Above::Packages(packages) => Threshold::Packages(packages.to_string()),
+            Above::Age(age) => Threshold::Age(Period::of(prost_types::Duration::from(age))),
         });
         let last_fire_time = last.and_then(output::time);
         Self { name, on, of, above, kinds, alarms, to, webhook, raised, fired, waiting, last_fire_time, revision }
@@ -101,10 +109,13 @@ impl From<client::Alert> for Alert {
 }
 
 impl Row for Alert {
-    const HEAD: &'static [&'static str] = &["NAME", "ON", "ONLY", "TO", "RAISED", "FIRED", "LAST"];
+    const HEAD: &'static [&'static str] = &["NAME", "ON", "FILTER", "TO", "RAISED", "FIRED", "LAST FIRED"];
 
     fn cells(&self) -> Vec<String> {
-        let above = self.above.as_ref().map(|above| format!("above {above}"));
+        let above = self.above.as_ref().map(|above| match above {
+            Threshold::Packages(packages) => format!("above {packages}"),
+            Threshold::Age(age) => format!("above {age}"),
+        });
         let kinds = self.kinds.iter().map(|kind| format!("kind {kind}"));
         let only: Vec<String> =
             self.of.clone().into_iter().chain(above).chain(kinds).chain(self.alarms.iter().cloned()).collect();
@@ -122,11 +133,18 @@ impl Row for Alert {
     }
 }
 
+/// A rule's error names the keys of a topology file.
+fn as_flags(problem: &str) -> String {
+    let keys = [("on", "on"), ("of", "of"), ("above", "above"), ("kinds", "kind"), ("alarms", "alarm")];
+    keys.iter().fold(problem.to_owned(), |text, (key, flag)| text.replace(&format!("`{key}`"), &format!("--{flag}")))
+}
+
 impl AlertVerb {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         match self.verb {
             Verbs::Create(verb) => {
-                let alert = client::Alert::try_from(verb.rule).map_err(|problem| Failure::new(Exit::Usage, problem))?;
+                let alert = client::Alert::try_from(verb.rule)
+                    .map_err(|problem| Failure::new(Exit::Usage, as_flags(problem)))?;
                 let alert = client.create_alert(client::Alert { name: verb.name, ..alert }).await?;
                 output::one(verb.output.output, &Alert::from(alert))?;
             }

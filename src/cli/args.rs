@@ -3,13 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context;
-use bytesize::ByteSize;
 use clap::{Args, ValueEnum};
+use wharf_base::input::{self, TextFile};
 use wharf_base::types::{QueueName, limits};
 use wharf_client::{Client, Error, State};
 
-use super::exit::{Exit, Failure};
 use super::output::Format;
 
 /// Where the cluster is.
@@ -23,12 +21,14 @@ pub struct Target {
         default_value = "127.0.0.1:7411",
         value_name = "HOST:PORT[,…]",
         value_delimiter = ',',
-        value_parser = addr
+        value_parser = addr_in_list,
+        help_heading = "Connection options"
     )]
     pub addr: Vec<String>,
     /// Timeout for each request. Without this flag, the command fails after one second if every address refuses the
     /// connection.
     #[arg(long, global = true, default_value = "10s", value_name = "DURATION", value_parser = duration)]
+    #[arg(help_heading = "Connection options")]
     pub timeout: Duration,
 }
 
@@ -55,6 +55,7 @@ pub enum AnyState {
     Leased,
     Completed,
     Dead,
+    #[value(alias = "canceled")]
     Cancelled,
     Expired,
 }
@@ -73,41 +74,56 @@ impl AnyState {
     }
 }
 
-/// `host:port`.
+/// clap quotes the value, so this removes it from a parser's "`VALUE` is not a valid …: " prefix.
+fn for_flag<T>(text: &str, parsed: Result<T, String>) -> Result<T, String> {
+    parsed.map_err(|message| {
+        let reason = message.strip_prefix(&input::quote(text)).and_then(|rest| rest.split_once(": "));
+        reason.map_or_else(|| message.clone(), |(_, reason)| reason.to_owned())
+    })
+}
+
+/// A client address.
 pub fn addr(text: &str) -> Result<String, String> {
-    let is_host = |host: &str| !host.is_empty() && !host.contains('/');
-    let ok = text.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && port.parse::<u16>().is_ok());
-    if ok { Ok(text.to_owned()) } else { Err("write host:port, as in 127.0.0.1:7411".into()) }
+    for_flag(text, input::address(text, input::CLIENT_PORT))
 }
 
-/// `500ms`, `30s`, `1h 30m`.
+/// An empty entry, as after a trailing comma, is removed once the whole list is known.
+fn addr_in_list(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() { Ok(String::new()) } else { addr(text) }
+}
+
+pub fn peer_addr(text: &str) -> Result<String, String> {
+    for_flag(text, input::address(text, input::PEER_PORT))
+}
+
+pub fn admin_addr(text: &str) -> Result<String, String> {
+    for_flag(text, input::address(text, input::ADMIN_PORT))
+}
+
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let signed: jiff::SignedDuration =
-        text.parse().map_err(|_| "write a number and a unit up to h, as in 500ms, 30s or `1h 30m`".to_owned())?;
-    Duration::try_from(signed).map_err(|_| "must not be negative".into())
+    for_flag(text, input::duration(text))
 }
 
-/// `512`, `64KiB`, `1MB`.
 pub fn size(text: &str) -> Result<u64, String> {
-    text.parse::<ByteSize>().map(|size| size.as_u64()).map_err(|_| "write bytes, as in 1024, 64KiB or 1MB".into())
+    for_flag(text, input::size(text))
 }
 
 /// `key=value`.
 pub fn label(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("write key=value".into()),
+        _ => Err("expected KEY=VALUE".into()),
     }
 }
 
 /// An id, or what ids begin with. An unset variable is none: the same command twice would make two packages.
 pub fn id(text: &str) -> Result<String, String> {
-    if text.is_empty() { Err("it is empty; without it there is a new one".into()) } else { Ok(text.to_owned()) }
+    if text.is_empty() { Err("must not be empty; omit the flag to generate an id".into()) } else { Ok(text.to_owned()) }
 }
 
 /// A command line for sh. An unset variable is none: a shell does nothing, and does it well.
 pub fn program(text: &str) -> Result<String, String> {
-    if text.trim().is_empty() { Err("it names no program".into()) } else { Ok(text.to_owned()) }
+    if text.trim().is_empty() { Err("the command must not be empty".into()) } else { Ok(text.to_owned()) }
 }
 
 /// A queue's name, canonical.
@@ -119,13 +135,13 @@ pub fn queue(text: &str) -> Result<String, String> {
 pub fn priority(text: &str) -> Result<u32, String> {
     match text.parse() {
         Ok(priority) if priority <= limits::MAX_PRIORITY => Ok(priority),
-        _ => Err(format!("priorities are 0 to {}, {} first", limits::MAX_PRIORITY, limits::MAX_PRIORITY)),
+        _ => Err(format!("expected a priority from 0 (lowest) to {} (highest)", limits::MAX_PRIORITY)),
     }
 }
 
 /// RFC 3339, as in `2030-01-31T08:00:00Z`.
 pub fn timestamp(text: &str) -> Result<prost_types::Timestamp, String> {
-    let at: jiff::Timestamp = text.parse().map_err(|_| "write a time as in 2030-01-31T08:00:00Z".to_owned())?;
+    let at = for_flag(text, input::timestamp(text))?;
     Ok(prost_types::Timestamp { seconds: at.as_second(), nanos: at.subsec_nanosecond() })
 }
 
@@ -148,20 +164,26 @@ pub fn from_proto(duration: prost_types::Duration) -> Duration {
 
 /// Reads a file whole, at most what a payload may have; `-` is standard input.
 pub fn read_payload(path: &Path) -> anyhow::Result<Vec<u8>> {
-    use std::io::Read;
-    let ceiling = limits::MAX_PAYLOAD_CEILING_BYTES;
-    let mut payload = Vec::new();
-    let source: Box<dyn Read> = if path == Path::new("-") {
-        Box::new(std::io::stdin().lock())
-    } else {
-        Box::new(std::fs::File::open(path).with_context(|| format!("cannot open {}", path.display()))?)
-    };
-    source.take(ceiling + 1).read_to_end(&mut payload).with_context(|| format!("cannot read {}", path.display()))?;
-    if payload.len() as u64 > ceiling {
-        let message = format!("{} is larger than a payload may ever be ({})", path.display(), ByteSize::b(ceiling));
-        return Err(Failure::new(Exit::Usage, message).into());
+    Ok(input::read_bytes(path, limits::MAX_PAYLOAD_CEILING_BYTES)?)
+}
+
+/// The JSON Schema in a file. An empty one would remove the queue's schema, so it is refused with this `advice`.
+pub fn schema(file: &TextFile, advice: &str) -> Result<String, input::Error> {
+    if file.text().trim().is_empty() {
+        return Err(input::Error::new(file.name(), None, format_args!("schema file is empty; {advice}")));
     }
-    Ok(payload)
+    match serde_json::from_str::<serde::de::IgnoredAny>(file.text()) {
+        Ok(_) => Ok(file.text().to_owned()),
+        Err(error) => {
+            let message = format!("schema is not valid JSON: {}", json_problem(&error));
+            Err(input::Error::new(file.name(), Some(error.line()), message))
+        }
+    }
+}
+
+/// A JSON error with its column only, for callers that report the line themselves.
+pub fn json_problem(error: &serde_json::Error) -> String {
+    error.to_string().replace(&format!(" at line {} column ", error.line()), " at column ")
 }
 
 #[cfg(test)]
@@ -170,12 +192,7 @@ mod tests {
 
     #[test]
     fn what_people_write_is_understood() {
-        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(duration("1h 30m"), Ok(Duration::from_secs(5400)));
-        assert!(duration("5").is_err() && duration("-5s").is_err() && duration("soon").is_err());
-        assert!(duration("7d").unwrap_err().contains("up to h"), "it is a number and a unit");
-        assert_eq!(size("64KiB"), Ok(65536));
-        assert_eq!(size("1024"), Ok(1024));
+        assert_eq!(duration("-5s"), Err("it must not be negative".into()));
         assert_eq!(label("a=b=c"), Ok(("a".into(), "b=c".into())));
         assert!(label("a").is_err() && label("=b").is_err());
         assert_eq!(priority("9"), Ok(9));
@@ -184,8 +201,7 @@ mod tests {
         assert!(queue("a b").is_err());
         assert!(id("").is_err() && program(" ").is_err());
         assert_eq!((id("a"), program("wc -c")), (Ok("a".into()), Ok("wc -c".into())));
-        assert!(addr("localhost:1").is_ok() && addr("localhost").is_err() && addr(":1").is_err());
-        assert!(addr("[::1]:1").is_ok() && addr("http://localhost:1").is_err());
+        assert_eq!([addr, peer_addr, admin_addr].map(|parse| parse("a").unwrap()), ["a:7411", "a:7412", "a:7413"]);
         assert_eq!(timestamp("1970-01-01T00:00:01.5Z").unwrap().nanos, 500_000_000);
     }
 

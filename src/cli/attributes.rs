@@ -96,6 +96,9 @@ struct Delete {
     /// Fail unless the attribute is at this revision.
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
+    /// Accepted for consistency with other commands. This one never asks for confirmation.
+    #[arg(long = "yes")]
+    _yes: bool,
 }
 
 /// Print attribute changes until Ctrl-C. Resumes if a node fails.
@@ -251,13 +254,13 @@ impl Watch {
             let event = tokio::select! {
                 event = watch.next() => event?,
                 _ = interrupt.recv() => {
-                    output::note(format_args!("to go on: --from {}", watch.resume_revision()));
+                    output::note(format_args!("to resume, repeat the command with --from {}", watch.resume_revision()));
                     return Ok(Exit::Ok);
                 }
             };
             let attribute = Attribute::from(event.attribute.unwrap_or_default());
             match self.output.output {
-                Format::Table if event.deleted => output::line(format_args!("{} is gone", attribute.name))?,
+                Format::Table if event.deleted => output::line(format_args!("{} deleted", attribute.name))?,
                 Format::Table => output::line(format_args!("{} = {}", attribute.name, attribute.value.short()))?,
                 Format::Json | Format::Jsonl => output::object(&Event { deleted: event.deleted, attribute })?,
             }

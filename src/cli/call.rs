@@ -1,6 +1,5 @@
 //! `wharf call`: request and response over a queue.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -8,7 +7,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use wharf_client::{self as client, Client};
 
 use super::args::{self, Output};
-use super::content::{self, Content};
+use super::content::{self, Content, Payload};
 use super::exit::{Exit, Failure};
 use super::{output, packages, submit};
 
@@ -26,12 +25,8 @@ pub struct Call {
     /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     queue: String,
-    /// The payload as text; empty if not given.
-    #[arg(allow_negative_numbers = true)]
-    payload: Option<String>,
-    /// A file with the payload; - is standard input.
-    #[arg(long, value_name = "FILE", conflicts_with = "payload")]
-    file: Option<PathBuf>,
+    #[command(flatten)]
+    payload: Payload,
     /// Package id, unique within the queue [default: a new UUID]
     #[arg(long, value_parser = args::id)]
     id: Option<String>,
@@ -46,34 +41,35 @@ pub struct Call {
 
 impl Call {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
-        let payload = content::payload(self.payload.as_ref(), self.file.as_ref())?;
+        let payload = self.payload.read()?;
         let id = self.id.clone().unwrap_or_else(|| client.mint_id());
         let package = self.content.package(&self.queue, id.clone(), payload);
         let package = if self.id.is_none() { package.for_a_call(self.within) } else { package };
+        let payload = package.payload.clone();
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
         let error = tokio::select! {
             called = client.call_package(package, self.within) => match called {
                 Ok(package) => return packages::answer(package, self.output),
                 Err(error) if may_be_there(&error) => Some(error),
-                Err(error) => return Err(submit::explain(error, &self.queue, &id)),
+                Err(error) => return Err(content::blame_encoding(submit::explain(error, &self.queue, &id), &payload)),
             },
             _ = interrupt.recv() => None,
             _ = terminate.recv() => None,
         };
         if error.is_none() {
-            output::note("cancelling the package; again to end at once");
+            output::note("cancelling the package; press Ctrl-C again to exit immediately");
         }
         // The client cancels it by itself, too, but that may end with this process.
         let cancelled = tokio::select! {
-            cancelled = client.cancel_package(&self.queue, &id, "its caller waits no more", None) => cancelled,
+            cancelled = client.cancel_package(&self.queue, &id, "the caller stopped waiting", None) => cancelled,
             _ = interrupt.recv() => return Err(self.leave(&id)),
             _ = terminate.recv() => return Err(self.leave(&id)),
         };
         match cancelled {
             Ok(_) => {
-                let why = if error.is_some() { "was not answered in time" } else { "was interrupted" };
-                let message = format!("{}/{id} {why}, and is cancelled", self.queue);
+                let why = if error.is_some() { "did not finish in time" } else { "was interrupted" };
+                let message = format!("{}/{id} {why} and was cancelled", self.queue);
                 Err(Failure::new(Exit::Failed, message).into())
             }
             // It ended just now.
@@ -86,8 +82,8 @@ impl Call {
 
     /// Ends at once, though nobody knows yet whether it is cancelled.
     fn leave(&self, id: &str) -> anyhow::Error {
-        let failure = Failure::new(Exit::TryAgain, format!("{}/{id} may still be worked", self.queue));
-        failure.next(format!("wharf cancel {} {id}", self.queue)).into()
+        let failure = Failure::new(Exit::TryAgain, format!("{}/{id} may not have been cancelled", self.queue));
+        failure.next(output::package_command("cancel", &self.queue, id, &[])).into()
     }
 }
 

@@ -93,7 +93,7 @@ impl ClusterVerb {
             ClusterVerbs::Transfer { to } => {
                 let leader = client.transfer_leadership(to).await?;
                 output::line(leader)?;
-                output::note("leads now");
+                output::note("is now the leader");
                 Ok(Exit::Ok)
             }
             ClusterVerbs::AddNode(verb) => verb.run(client).await,
@@ -171,8 +171,8 @@ impl Row for Checked {
     fn cells(&self) -> Vec<String> {
         let invariants = match (&self.error, self.violations.len()) {
             (Some(error), _) => error.clone(),
-            (None, 0) => "hold".to_owned(),
-            (None, broken) => format!("{broken} broken"),
+            (None, 0) => "ok".to_owned(),
+            (None, broken) => format!("{broken} violated"),
         };
         let hash = self.hash.clone().unwrap_or_else(|| "-".to_owned());
         vec![self.node.to_string(), self.addr.clone(), self.index.to_string(), hash, invariants]
@@ -213,10 +213,14 @@ pub async fn compare(client: &Client, within: std::time::Duration) -> anyhow::Re
 /// Whether all nodes answered, agree and hold their invariants.
 pub fn verdict(nodes: &[Checked]) -> Result<(), String> {
     if let Some(silent) = nodes.iter().find(|node| node.hash.is_none()) {
-        return Err(format!("node {} did not tell its state: {}", silent.node, silent.error.as_deref().unwrap_or("-")));
+        return Err(format!(
+            "node {} did not report its state: {}",
+            silent.node,
+            silent.error.as_deref().unwrap_or("-")
+        ));
     }
     if let Some(broken) = nodes.iter().find(|node| !node.violations.is_empty()) {
-        return Err(format!("node {} has broken invariants", broken.node));
+        return Err(format!("node {} violates invariants", broken.node));
     }
     if nodes.is_empty() || nodes.windows(2).any(|pair| pair[0].hash != pair[1].hash || pair[0].index != pair[1].index) {
         return Err("the nodes' states differ".into());
@@ -274,11 +278,11 @@ async fn status(client: &Client, target: &Target, output: Output) -> anyhow::Res
 fn trouble(statuses: &[&NodeStatus]) -> Option<String> {
     let leaders = statuses.iter().filter(|status| status.leader == status.node && status.leader != 0).count();
     if leaders == 0 {
-        return Some("no node leads".into());
+        return Some("the cluster has no leader".into());
     }
     let members = statuses.iter().flat_map(|status| &status.members);
     let missing = members.map(|member| member.node).find(|node| !statuses.iter().any(|status| status.node == *node));
-    missing.map(|node| format!("node {node} does not answer"))
+    missing.map(|node| format!("node {node} is unreachable"))
 }
 
 #[cfg(test)]
@@ -316,6 +320,6 @@ mod tests {
         let (one, two) = (status(1, 1), status(2, 1));
         assert_eq!(trouble(&[&one, &two]), None);
         assert!(trouble(&[&one]).unwrap().contains("node 2"));
-        assert!(trouble(&[&two]).unwrap().contains("no node leads"));
+        assert!(trouble(&[&two]).unwrap().contains("no leader"));
     }
 }

@@ -6,7 +6,6 @@ use std::io::{self, BufRead, IsTerminal};
 use clap::Args;
 
 use super::exit::{Exit, Failure};
-use super::output;
 
 /// What a destructive verb takes.
 #[derive(Args, Clone, Copy, Debug)]
@@ -26,8 +25,8 @@ impl Consent {
             return Ok(());
         }
         if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-            let failure = Failure::new(Exit::Usage, format!("this would {what}; nothing was done"));
-            return Err(failure.next("the same command with --yes, or with --dry-run").into());
+            let failure = Failure::new(Exit::Usage, format!("confirmation is required to {what}; nothing was changed"));
+            return Err(failure.next("repeat the command with --yes, or preview it with --dry-run").into());
         }
         eprint!("{what}? [y/N] ");
         let mut answer = String::new();
@@ -35,12 +34,11 @@ impl Consent {
         if agrees(&answer) {
             return Ok(());
         }
-        output::note("nothing was done");
-        Err(Failure::new(Exit::Failed, "not confirmed").into())
+        Err(Failure::new(Exit::Failed, "not confirmed; nothing was changed").into())
     }
 }
 
-fn agrees(answer: &str) -> bool {
+pub fn agrees(answer: &str) -> bool {
     matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")
 }
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use clap::Args;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::value::RawValue;
+use wharf_base::input;
 use wharf_base::proto::v1::new_package::{Expiry, Schedule};
 use wharf_client::NewPackage;
 
@@ -71,12 +72,43 @@ impl Content {
     }
 }
 
-/// The payload of one package.
-pub fn payload(text: Option<&String>, file: Option<&PathBuf>) -> anyhow::Result<Vec<u8>> {
-    match (text, file) {
-        (Some(text), _) => Ok(text.clone().into_bytes()),
-        (None, Some(file)) => args::read_payload(file),
-        (None, None) => Ok(Vec::new()),
+/// Where the payload of one package comes from.
+#[derive(Args, Debug)]
+pub struct Payload {
+    /// Payload, as text.
+    #[arg(id = "argument", value_name = "PAYLOAD", allow_negative_numbers = true, conflicts_with_all = ["payload", "file"])]
+    argument: Option<String>,
+    /// Payload, as text. The same as the PAYLOAD argument.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true, conflicts_with = "file")]
+    payload: Option<String>,
+    /// Read the payload from this file, or - for standard input.
+    #[arg(long, value_name = "FILE")]
+    pub file: Option<PathBuf>,
+}
+
+impl Payload {
+    /// The bytes, unmodified. Empty if no source was given.
+    pub fn read(&self) -> anyhow::Result<Vec<u8>> {
+        match (self.argument.as_ref().or(self.payload.as_ref()), &self.file) {
+            (Some(text), _) => Ok(text.clone().into_bytes()),
+            (None, Some(file)) => args::read_payload(file),
+            (None, None) => Ok(Vec::new()),
+        }
+    }
+}
+
+/// Names the encoding if that is why a payload failed a schema. It is invisible in an editor.
+pub fn blame_encoding(error: anyhow::Error, payload: &[u8]) -> anyhow::Error {
+    let rules = error.downcast_ref::<wharf_client::Error>().and_then(|error| error.metadata().get("rules"));
+    if !rules.is_some_and(|rules| rules.contains("schema")) {
+        return error;
+    }
+    match input::wide_encoding(payload) {
+        Some(encoding) => error.context(format!("the payload is {encoding}; save it as UTF-8")),
+        None if payload.starts_with(input::BYTE_ORDER_MARK) => {
+            error.context("the payload starts with a byte order mark (BOM); save it as UTF-8 without one")
+        }
+        None => error,
     }
 }
 
@@ -87,8 +119,8 @@ struct Line {
     queue: String,
     id: String,
     kind: String,
-    /// Text as it is; what is no text goes as JSON.
-    payload: Value,
+    /// A string is the payload itself. Any other JSON is passed on as written, so that numbers keep their digits.
+    payload: Option<Box<RawValue>>,
     payload_base64: Option<String>,
     content_type: String,
     labels: BTreeMap<String, String>,
@@ -103,19 +135,27 @@ struct Line {
 
 /// The package that a line describes, or what is wrong with it.
 pub fn of_json(line: &str) -> Result<NewPackage, String> {
-    let line: Line = serde_json::from_str(line).map_err(|error| error.to_string())?;
+    if !line.trim_start().starts_with('{') {
+        return Err(format!("expected one JSON object per line, got {}", input::quote(line)));
+    }
+    let line: Line = serde_json::from_str(line).map_err(|error| args::json_problem(&error))?;
+    if line.delay.is_some() && line.not_before.is_some() {
+        return Err("set `delay` or `not_before`, not both".into());
+    }
     let payload = match (line.payload, line.payload_base64) {
-        (Value::Null, None) => Vec::new(),
-        (Value::Null, Some(text)) => {
+        (None, None) => Vec::new(),
+        (None, Some(text)) => {
             let engine = base64::engine::general_purpose::STANDARD;
             engine.decode(text).map_err(|error| format!("payload_base64: {error}"))?
         }
-        (Value::String(text), None) => text.into_bytes(),
-        (value, None) => value.to_string().into_bytes(),
-        (_, Some(_)) => return Err("`payload` or `payload_base64`, not both".into()),
+        (Some(json), None) if json.get().starts_with('"') => {
+            serde_json::from_str::<String>(json.get()).map_err(|error| format!("payload: {error}"))?.into_bytes()
+        }
+        (Some(json), None) => json.get().as_bytes().to_vec(),
+        (_, Some(_)) => return Err("set `payload` or `payload_base64`, not both".into()),
     };
     let span = |field: &str, text: Option<String>| {
-        text.map(|text| args::duration(&text)).transpose().map_err(|problem| format!("{field}: {problem}"))
+        text.map(|text| input::duration(&text)).transpose().map_err(|problem| format!("{field}: {problem}"))
     };
     let not_before = line.not_before.map(|text| args::timestamp(&text)).transpose();
     let content = Content {
@@ -145,7 +185,8 @@ mod tests {
         let expected = NewPackage::new("pages", "a\nb").with_label("k", "v").with_delay(Duration::from_secs(5));
         assert_eq!(package, expected.with_forward_to("news.eu"));
         let payload = |line: &str| of_json(line).map(|package| package.payload);
-        assert_eq!(payload(r#"{"payload": {"a": [1, null]}}"#).unwrap(), r#"{"a":[1,null]}"#);
+        let json = r#"{"z": 123456789012345678901234,"a":[1.10, null]}"#;
+        assert_eq!(payload(&format!(r#"{{"payload": {json}}}"#)).unwrap(), json);
         assert_eq!(payload(r#"{"payload_base64": "/wA="}"#).unwrap(), &[0xff, 0][..]);
         assert_eq!(payload("{}").unwrap(), "");
     }
@@ -155,8 +196,8 @@ mod tests {
         for (line, why) in [
             ("pages", "expected"),
             (r#"{"queu": "pages"}"#, "queu"),
-            (r#"{"delay": "soon"}"#, "delay: write a number"),
-            (r#"{"not_before": "soon"}"#, "not_before: write a time"),
+            (r#"{"delay": "soon"}"#, "delay: `soon` is not a valid duration"),
+            (r#"{"not_before": "soon"}"#, "not_before: expected a date"),
             (r#"{"payload": "a", "payload_base64": "/wA="}"#, "not both"),
             (r#"{"payload_base64": "?"}"#, "payload_base64"),
         ] {

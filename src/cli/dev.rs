@@ -44,9 +44,9 @@ impl Dev {
         // Who listens there would answer in the place of these nodes, and they would seem to be ready.
         let ports = local::fixed_ports(self.port, self.nodes)?;
         if let Some(port) = local::taken_port(&Env::real(), &ports).await {
-            let message = format!("port {port} is taken, perhaps by another `wharf dev`");
+            let message = format!("port {port} is already in use, perhaps by another `wharf dev`");
             let failure = Failure::new(Exit::Failed, message);
-            return Err(failure.next("wharf dev --port PORT, from which on ports are free").into());
+            return Err(failure.next("wharf dev --port PORT, with a free range of ports").into());
         }
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
@@ -72,7 +72,7 @@ impl Dev {
                 () = tokio::time::sleep(LOOK_EVERY) => cluster.check_alive()?,
             }
         }
-        output::note("stopping; again to kill");
+        output::note("stopping; press Ctrl-C again to kill the nodes");
         cluster
             .shutdown(async {
                 tokio::select! { _ = interrupt.recv() => {} _ = terminate.recv() => {} }
@@ -94,20 +94,20 @@ fn tell(cluster: &Cluster) -> anyhow::Result<()> {
         ))?;
     }
     let addrs = cluster.addrs();
-    output::note(format_args!(
+    output::note_lines(format_args!(
         "
-ready. Try, in another terminal:
+The cluster is ready. In another terminal, try:
 
   export WHARF_ADDR={addrs}
   wharf cluster status
   wharf queue create jobs
-  wharf submit jobs --payload hello
-  wharf work --queue jobs --exec 'tr a-z A-Z'
+  wharf submit jobs hello
+  wharf work jobs --exec 'tr a-z A-Z'
   seq 1000 | wharf submit jobs --lines
   wharf queue list
   wharf cluster transfer
 
-Ctrl-C ends the cluster."
+Press Ctrl-C to stop the cluster."
     ));
     Ok(())
 }

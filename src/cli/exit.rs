@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use tonic::Code;
+use wharf_base::input;
 use wharf_client as client;
 
 /// The SDK's reason when no connection could be made.
@@ -63,8 +64,10 @@ pub fn of(error: &anyhow::Error) -> Exit {
 pub fn next(error: &anyhow::Error) -> Option<String> {
     let told = error.chain().find_map(|cause| cause.downcast_ref::<Failure>()?.next.clone());
     told.or_else(|| match of(error) {
-        Exit::Unreachable => Some("wharf dev, or name a running cluster with --addr host:port (WHARF_ADDR)".into()),
-        Exit::TryAgain => Some("wharf cluster status, then the same command again: it is safe".into()),
+        Exit::Unreachable => {
+            Some("start a cluster with `wharf dev`, or set --addr or WHARF_ADDR to a running one".into())
+        }
+        Exit::TryAgain => Some("run `wharf cluster status`, then retry the command".into()),
         // A manifest can be wrong, too.
         Exit::BadConfig if error.chain().any(|cause| cause.is::<wharf_server::config::Error>()) => {
             Some("wharf config check --config FILE".into())
@@ -79,6 +82,9 @@ fn of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
     }
     if cause.is::<wharf_server::config::Error>() {
         return Some(Exit::BadConfig);
+    }
+    if let Some(error) = cause.downcast_ref::<input::Error>() {
+        return Some(if error.io.is_some() { Exit::Failed } else { Exit::Usage });
     }
     if let Some(error) = cause.downcast_ref::<client::Error>() {
         return Some(of_client(error));

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 use wharf_base::env::Env;
 use wharf_base::types::limits::MAX_HEALTH_ANSWER_BYTES;
 
-use super::args::{addr, duration};
+use super::args::{admin_addr, duration};
 use super::exit::{Exit, Failure};
 use super::output;
 
@@ -31,7 +31,7 @@ Examples:
 Exit codes: 0 ready, 3 not ready, 69 unreachable.")]
 pub struct Health {
     /// The node's admin address.
-    #[arg(long, default_value = "127.0.0.1:7413", value_name = "HOST:PORT", value_parser = addr)]
+    #[arg(long, default_value = "127.0.0.1:7413", value_name = "HOST:PORT", value_parser = admin_addr)]
     admin: String,
     /// Check liveness instead of readiness.
     #[arg(long)]
@@ -58,13 +58,13 @@ impl Health {
     async fn ask(&self) -> anyhow::Result<()> {
         let path = if self.live { "/livez" } else { "/readyz" };
         let silent = |why: &dyn std::fmt::Display| {
-            Failure::new(Exit::Unreachable, format!("no node answers at {}: {why}", self.admin))
+            Failure::new(Exit::Unreachable, format!("cannot reach a node's admin port at {}: {why}", self.admin))
                 .next("wharf health --admin HOST:PORT, with the node's listen.admin")
         };
         let answer = match timeout(ANSWER_WITHIN, get(&self.admin, path, MAX_HEALTH_ANSWER_BYTES)).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => return Err(silent(&error).into()),
-            Err(_) => return Err(silent(&format_args!("not within {ANSWER_WITHIN:?}")).into()),
+            Err(_) => return Err(silent(&format_args!("no response within {ANSWER_WITHIN:?}")).into()),
         };
         let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
         match head.split(' ').nth(1).unwrap_or_default() {
@@ -73,7 +73,7 @@ impl Health {
                 let why = format!("{} is not ready: {}", self.admin, body.trim_end());
                 Err(Failure::new(Exit::NotReady, why).next("wharf health --wait 60s").into())
             }
-            _ => Err(silent(&"what answers is no node").into()),
+            _ => Err(silent(&"the response is not from an admin port (7413 by default)").into()),
         }
     }
 }

@@ -50,8 +50,13 @@ enum When {
 
 fn time_or_ago(text: &str) -> Result<When, String> {
     let at = args::timestamp(text).map(When::At);
-    let ago = || args::duration(text).map(When::Ago);
-    at.or_else(|_| ago()).map_err(|_| "write a time as in 2030-01-31T08:00:00Z, or how long ago, as in 1h".into())
+    // Only a date has a separator after its first character.
+    let is_date = text.trim().chars().skip(1).any(|c| matches!(c, '-' | '/'));
+    if at.is_ok() || is_date {
+        return at;
+    }
+    let ago = args::duration(text.trim().trim_end_matches("ago")).map(When::Ago);
+    ago.map_err(|problem| format!("{problem}; or give a time such as 2030-01-31T08:00:00Z"))
 }
 
 impl When {
@@ -104,8 +109,8 @@ impl HistoryVerb {
                 output::list(Format::Table, &entry.attempts_made)?;
             }
         }
-        let more = if last.next_page_token.is_empty() { "" } else { "; there is more: --limit 0 shows all" };
-        output::note(format_args!("as node {} remembers, up to revision {}{more}", last.node, last.covered_revision));
+        let more = if last.next_page_token.is_empty() { "" } else { "; use --limit 0 to show all entries" };
+        output::note(format_args!("history of node {}, up to revision {}{more}", last.node, last.covered_revision));
         last.gaps.iter().for_each(note_gap);
         if entries.is_empty() {
             self.explain_nothing(&client).await;
@@ -120,13 +125,13 @@ impl HistoryVerb {
             Ok(found) => match found.settings.unwrap_or_default().history() {
                 History::All | History::Unspecified => {}
                 History::Failures => output::note(format_args!(
-                    "`{queue}` has only failures remembered; for all: wharf queue update {queue} --history all"
+                    "queue `{queue}` records only failures; to record all packages: wharf queue update {queue} --history all"
                 )),
                 History::None => output::note(format_args!(
-                    "`{queue}` has nothing remembered; to change that: wharf queue update {queue} --history all"
+                    "queue `{queue}` records no history; to enable it: wharf queue update {queue} --history all"
                 )),
             },
-            Err(error) if error.is_not_found() => output::note(format_args!("there is no queue `{queue}` now")),
+            Err(error) if error.is_not_found() => output::note(format_args!("queue `{queue}` does not exist")),
             // What was asked for was answered.
             Err(_) => {}
         }
@@ -136,5 +141,7 @@ impl HistoryVerb {
 fn note_gap(gap: &HistoryGap) {
     let time = gap.time.and_then(output::time).unwrap_or_default();
     let HistoryGap { from_revision, to_revision, .. } = gap;
-    output::note(format_args!("nothing is known of revisions {from_revision} to {to_revision} (noticed {time})"));
+    output::note(format_args!(
+        "history is missing for revisions {from_revision} to {to_revision} (detected at {time})"
+    ));
 }

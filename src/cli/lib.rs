@@ -18,6 +18,7 @@ mod demo;
 mod dev;
 pub mod exit;
 mod explain;
+mod fields;
 mod health;
 mod history;
 mod list;
@@ -27,6 +28,7 @@ mod members;
 mod output;
 mod packages;
 mod persist;
+mod port;
 mod queues;
 mod resource;
 mod routes;
@@ -47,12 +49,13 @@ use std::time::Duration;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use wharf_base::input;
 use wharf_base::types::limits;
 
 use self::args::Target;
-use self::exit::Exit;
+use self::exit::{Exit, Failure};
 
-/// Hands packages of work to workers, from a replicated cluster that loses nothing it confirmed.
+/// A job queue replicated with Raft. Wharf calls a job a "package".
 #[derive(Parser, Debug)]
 #[command(
     name = "wharf",
@@ -60,23 +63,23 @@ use self::exit::Exit;
     propagate_version = true,
     max_term_width = 100,
     after_help = "\
-Begin:
-  wharf demo                       the main job, with a leader killed on the way
-  wharf dev --nodes 3              a cluster on this machine, until Ctrl-C
-  wharf queue create jobs          then, from another terminal:
-  wharf submit jobs --payload hi   answers with the package's id
-  wharf work --queue jobs --exec 'wc -c'
+Getting started:
+  wharf demo                       process packages while a worker and the leader are killed
+  wharf dev                        run a local cluster; then, in another terminal:
+  wharf queue create jobs
+  wharf submit jobs hello
+  wharf work jobs --exec 'wc -c'
 
-Exit codes: 0 ok, 1 failed, 2 usage, 3 not ready or check failed, 4 not found, 69 unreachable,
-75 no leader or outcome unknown (try again), 77 denied, 78 bad configuration, 141 nobody reads
-what it prints."
+Exit codes: 0 success, 1 failure, 2 usage error, 3 not ready or check failed, 4 not found,
+69 unreachable, 75 temporary failure or unknown outcome, 77 permission denied,
+78 invalid configuration, 141 standard output closed."
 )]
 struct Cli {
     #[command(subcommand)]
     verb: Verb,
     #[command(flatten)]
     target: Target,
-    /// Ends this process when the process of that number, which started it, is gone.
+    /// Exit when the parent process with this id exits.
     #[arg(long, global = true, hide = true, value_name = "PID")]
     die_with: Option<i32>,
 }
@@ -119,14 +122,20 @@ enum Verb {
     Check(cluster::Check),
     Health(health::Health),
     Config(serve::ConfigVerb),
-    /// Write a shell's completion script.
+    /// Print a shell completion script.
     #[command(after_help = "Example:\n  wharf completion bash > /etc/bash_completion.d/wharf")]
     Completion {
+        /// Shell to generate the script for.
         shell: clap_complete::Shell,
     },
 }
 
 impl Verb {
+    /// Whether its errors can span lines: a list of configuration problems, or the end of a node's log.
+    fn has_long_errors(&self) -> bool {
+        matches!(self, Verb::Serve(_) | Verb::Config(_) | Verb::Dev(_) | Verb::Demo(_) | Verb::Bench(_))
+    }
+
     /// The cluster that it calls, if that should be there already.
     fn calls(&self, target: &Target) -> Option<Target> {
         match self {
@@ -150,11 +159,17 @@ pub fn main() -> ExitCode {
 }
 
 /// What is wrong with the arguments. A verb that only another build has is told from a typing error.
-fn refused(error: clap::Error) -> clap::Error {
+fn refused(mut error: clap::Error) -> clap::Error {
+    for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand] {
+        if let Some(ContextValue::String(text)) = error.get(kind) {
+            let text = input::escape(&input::shorten(text, 200)).into_owned();
+            error.insert(kind, ContextValue::String(text));
+        }
+    }
     match error.get(ContextKind::InvalidSubcommand) {
         Some(ContextValue::String(verb)) if TESTKIT.contains(&verb.as_str()) => command().error(
             ErrorKind::InvalidSubcommand,
-            format!("`wharf {verb}` needs another build: cargo build --release --features testkit (docs/TESTING.md)"),
+            format!("`wharf {verb}` requires the test kit: cargo build --release --features testkit (docs/TESTING.md)"),
         ),
         _ => error,
     }
@@ -162,7 +177,18 @@ fn refused(error: clap::Error) -> clap::Error {
 
 /// What the arguments may be.
 pub fn command() -> clap::Command {
-    Cli::command()
+    lenient(Cli::command())
+}
+
+/// Makes enum values ignore case, and treats an empty environment variable as unset.
+fn lenient(command: clap::Command) -> clap::Command {
+    let is_empty = |name| std::env::var(name).is_ok_and(|value| value.trim().is_empty());
+    let command = command.mut_args(|arg| {
+        let is_enum = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();
+        let arg = arg.ignore_case(is_enum);
+        if arg.get_env().map(ToOwned::to_owned).is_some_and(is_empty) { arg.env(None) } else { arg }
+    });
+    command.mut_subcommands(lenient)
 }
 
 /// Does what the arguments say.
@@ -172,12 +198,18 @@ pub fn obey(matches: &ArgMatches) -> ExitCode {
         addr: matches.value_source("addr"),
     };
     let cli = Cli::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+    let has_long_errors = cli.verb.has_long_errors();
     match run(cli, told) {
         Ok(exit) => exit.into(),
         Err(error) => {
             let exit = exit::of(&error);
             if exit != Exit::Unread {
-                output::note(format_args!("wharf: {error:#}"));
+                let message = format!("wharf: {}", describe(&error, matches));
+                if has_long_errors {
+                    output::note_lines(message)
+                } else {
+                    output::note(message)
+                }
                 if let Some(next) = exit::next(&error) {
                     output::note(format_args!("try: {next}"));
                 }
@@ -185,6 +217,20 @@ pub fn obey(matches: &ArgMatches) -> ExitCode {
             exit.into()
         }
     }
+}
+
+/// An error and its causes, with invalid fields named after the flags of the subcommand that ran.
+fn describe(error: &anyhow::Error, mut matches: &ArgMatches) -> String {
+    let root = command();
+    let mut command = &root;
+    while let Some((name, inner)) = matches.subcommand() {
+        (command, matches) = (command.find_subcommand(name).unwrap_or(command), inner);
+    }
+    let causes = error.chain().map(|cause| match cause.downcast_ref() {
+        Some(error) => fields::describe(error, |field| fields::flag(command, field)),
+        None => cause.to_string(),
+    });
+    causes.collect::<Vec<_>>().join(": ")
 }
 
 /// What was said, though it may be as the default is.
@@ -196,7 +242,11 @@ struct Told {
     addr: Option<ValueSource>,
 }
 
-fn run(cli: Cli, told: Told) -> anyhow::Result<Exit> {
+fn run(mut cli: Cli, told: Told) -> anyhow::Result<Exit> {
+    cli.target.addr.retain(|addr| !addr.is_empty());
+    if cli.target.addr.is_empty() {
+        return Err(Failure::new(Exit::Usage, "--addr or WHARF_ADDR lists no address; expected HOST:PORT").into());
+    }
     if let Some(parent) = cli.die_with {
         local::die_with(parent)?;
     }
@@ -208,11 +258,22 @@ fn run(cli: Cli, told: Told) -> anyhow::Result<Exit> {
         _ => runtime::ordinary()?,
     };
     let exit = runtime.block_on(async move {
-        if let Some(target) = cli.verb.calls(&cli.target).filter(|_| !told.patient) {
+        let called = cli.verb.calls(&cli.target);
+        if let Some(target) = called.as_ref().filter(|_| !told.patient) {
             let within = Duration::from_millis(limits::CLIENT_REFUSED_MS);
             target.client()?.check_reachable(within).await?;
         }
-        dispatch(cli.verb, &cli.target, told).await
+        let called = called.or_else(|| matches!(cli.verb, Verb::Work(_)).then(|| cli.target.clone()));
+        let running = dispatch(cli.verb, &cli.target, told);
+        let Some(Target { addr, .. }) = called else { return running.await };
+        let result = tokio::select! {
+            result = running => result,
+            wrong_port = port::watch(&addr) => Err(wrong_port.into()),
+        };
+        match result {
+            Err(error) if port::is_suspect(&error) => Err(port::check(&addr).await.map_or(error, Into::into)),
+            result => result,
+        }
     });
     // A verb is over when its answer is there; a blocked read of standard input is not waited for.
     runtime.shutdown_background();
@@ -287,8 +348,13 @@ mod tests {
 
     #[test]
     fn what_is_printed_may_be_typed() {
-        let words = ["wharf", "queue", "create", "jobs", "--history", "FAILURES"];
-        assert!(super::Cli::try_parse_from(words).is_ok());
+        for line in [
+            "queue create jobs --history FAILURES -o JSON",
+            "alert create a --on Worker_Lost --to b",
+            "completion BASH",
+        ] {
+            super::command().try_get_matches_from(["wharf"].into_iter().chain(line.split(' '))).expect(line);
+        }
     }
 
     #[test]

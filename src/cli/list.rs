@@ -24,7 +24,7 @@ pub struct List {
     #[arg(value_parser = args::queue)]
     queue: String,
     /// Only packages in this state. Can be repeated.
-    #[arg(long = "state", value_enum, ignore_case = true)]
+    #[arg(long = "state", value_enum, value_name = "STATE", value_delimiter = ',')]
     states: Vec<AnyState>,
     /// Only packages of this kind.
     #[arg(long, default_value = "", hide_default_value = true)]
@@ -77,7 +77,7 @@ impl List {
             output::list(self.output.output, &held)?;
         }
         if more {
-            output::note(format_args!("there are more than {limit}: --limit 0 shows all"));
+            output::note(format_args!("showing the first {limit} packages; use --limit 0 to show all"));
         }
         Ok(Exit::Ok)
     }

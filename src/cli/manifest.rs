@@ -1,13 +1,12 @@
 //! A topology as a file: TOML, a line or a few for each queue, route and alert.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
+use wharf_base::input::{self, TextFile, de};
 use wharf_client::{
     Alert as ClientAlert, BackoffSettings, DeclaredQueue, History, Names, Pattern, QueueSettings, Route as ClientRoute,
     Topology,
@@ -15,7 +14,7 @@ use wharf_client::{
 
 use super::exit::{Exit, Failure};
 use super::rule::Rule;
-use super::{args, output};
+use super::{args, exit, fields, output};
 
 /// A manifest as it stands in its file.
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -33,6 +32,9 @@ pub struct Manifest {
     /// The programs may stand in the same file: `wharf work --manifest` reads them.
     #[serde(default, rename = "worker", skip_serializing)]
     pub _workers: IgnoredAny,
+    /// The file that it was read from, for the lines of errors.
+    #[serde(skip)]
+    pub file: Option<TextFile>,
 }
 
 /// What is said of a queue; what is not has its default.
@@ -71,7 +73,7 @@ pub struct Queue {
     pub keep_finished_bytes: Option<Size>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dedup_window: Option<Span>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "de::some_any_case", skip_serializing_if = "Option::is_none")]
     pub history: Option<Kept>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_priority: Option<u32>,
@@ -141,20 +143,12 @@ impl From<ClientAlert> for Alert {
 
 /// `30s`, `1h 30m`.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct Span(Duration);
-
-impl TryFrom<String> for Span {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        args::duration(&text).map(Self).map_err(|problem| format!("`{text}` is no duration: {problem}"))
-    }
-}
+#[serde(into = "String")]
+pub struct Span(#[serde(deserialize_with = "de::duration")] pub Duration);
 
 impl From<Span> for String {
     fn from(span: Span) -> Self {
-        output::duration_text(span.0)
+        output::duration_in_hours(span.0)
     }
 }
 
@@ -171,25 +165,12 @@ impl From<prost_types::Duration> for Span {
 }
 
 /// Bytes, as a number or as `64KiB`.
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
-#[serde(try_from = "SizeText")]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Size(u64);
 
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "bytes: a number, or a text such as \"64KiB\"")]
-enum SizeText {
-    Number(u64),
-    Text(String),
-}
-
-impl TryFrom<SizeText> for Size {
-    type Error = String;
-
-    fn try_from(text: SizeText) -> Result<Self, String> {
-        match text {
-            SizeText::Number(bytes) => Ok(Self(bytes)),
-            SizeText::Text(text) => args::size(&text).map(Self).map_err(|problem| format!("`{text}`: {problem}")),
-        }
+impl<'de> Deserialize<'de> for Size {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        de::size(from).map(|size| Self(size.as_u64()))
     }
 }
 
@@ -205,27 +186,57 @@ pub enum Kept {
 impl Manifest {
     /// What is wrong names its line.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
-        let text = match path.to_str() {
-            Some("-") => std::io::read_to_string(std::io::stdin()).context("cannot read standard input")?,
-            _ => std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?,
+        let invalid = |error: input::Error| {
+            Failure::new(if error.io.is_some() { Exit::Failed } else { Exit::BadConfig }, error.to_string())
         };
-        let bad = |error: &dyn Display| Failure::new(Exit::BadConfig, format!("{}: {error}", path.display()));
-        let mut manifest: Self = toml::from_str(&text).map_err(|error| bad(&error))?;
+        let file = TextFile::read_or_stdin(path).map_err(invalid)?;
+        let mut manifest: Self = file.toml().map_err(invalid)?;
         for (name, route) in &manifest.routes {
             if [&route.exact, &route.glob, &route.regex].into_iter().flatten().count() != 1 {
-                return Err(bad(&format_args!("route {name} must have one of exact, glob and regex")).into());
+                let message = format!("route `{name}` needs exactly one of `exact`, `glob` and `regex`");
+                return Err(invalid(file.error_in(&["route", name], message)).into());
+            }
+        }
+        for (name, Alert(alert)) in &manifest.alerts {
+            if alert.queue.is_empty() && alert.webhook.is_empty() {
+                let error = file.error_in(&["alert", name], format_args!("alert `{name}` needs `to` or `webhook`"));
+                return Err(error.into());
             }
         }
         for (name, queue) in &mut manifest.queues {
-            let Some(file) = queue.payload_schema_file.take() else { continue };
+            let Some(schema) = queue.payload_schema_file.take() else { continue };
+            let at_key =
+                |message| file.error_in(&["queue", name, "payload_schema_file"], format!("queue `{name}`: {message}"));
             if queue.payload_schema.is_some() {
-                return Err(bad(&format_args!("queue {name} has a payload_schema and a payload_schema_file")).into());
+                return Err(invalid(at_key("set `payload_schema` or `payload_schema_file`, not both".into())).into());
             }
-            let file = path.parent().map_or(file.clone(), |dir| dir.join(&file));
-            let schema = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
-            queue.payload_schema = Some(schema);
+            let schema = TextFile::read(&path.parent().map_or(schema.clone(), |dir| dir.join(&schema)))
+                .and_then(|schema| args::schema(&schema, "delete `payload_schema_file` to remove the schema"));
+            queue.payload_schema =
+                Some(schema.map_err(|error| input::Error { io: error.io, ..at_key(error.to_string()) })?);
         }
-        Ok(manifest)
+        Ok(Self { file: Some(file), ..manifest })
+    }
+
+    /// The cluster's error, with each invalid field named by its line and key in the file.
+    pub fn locate(&self, error: &wharf_client::Error) -> Failure {
+        let name = |field: &str| self.place(field).unwrap_or_else(|| field.to_owned());
+        Failure::new(exit::of_client(error), fields::describe(error, name))
+    }
+
+    /// The place of a field such as `topology.routes[0].glob`. The lists are in the order of [`Manifest::topology`].
+    fn place(&self, field: &str) -> Option<String> {
+        let (list, rest) = field.trim_start_matches("topology.").split_once('[')?;
+        let index = rest.split_once(']')?.0.parse().ok()?;
+        let (table, name) = match list {
+            "queues" => ("queue", self.queues.keys().nth(index)?),
+            "routes" => ("route", self.routes.keys().nth(index)?),
+            "alerts" => ("alert", self.alerts.keys().nth(index)?),
+            _ => return None,
+        };
+        let key = fields::key(field);
+        let message = format!("{table} {}: {key}", input::quote(name));
+        Some(self.file.as_ref()?.error_in(&[table, name, &key], message).to_string())
     }
 
     /// It declares nothing, and not even where.
@@ -414,7 +425,7 @@ exec = "cat"
             std::fs::write(file.path(), format!("[route.news]\nqueue = \"q\"\n{patterns}\n")).unwrap();
             let told = Manifest::read(file.path()).err().map(|error| error.to_string());
             assert_eq!(told.is_none(), is_one, "{patterns}: {told:?}");
-            assert!(told.is_none_or(|told| told.contains("route news must have one of")), "{patterns}");
+            assert!(told.is_none_or(|told| told.contains("line 1: route `news` needs exactly one of")), "{patterns}");
         }
     }
 
@@ -422,7 +433,7 @@ exec = "cat"
     fn what_is_wrong_names_its_line() {
         for (text, says) in [
             ("[queue.a]\nlaese = \"5s\"", "line 2"),
-            ("[queue.a]\nlease = \"5\"", "no duration"),
+            ("[queue.a]\nlease = \"5\"", "the unit is missing"),
             ("[queue.a]\nmax_bytes = \"many\"", "many"),
             ("[route.a]\nglob = \"x\"", "queue"),
             ("[topic.a]", "topic"),

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use wharf_client::{self as client, Client, Error};
 
 use super::args::Output;
+use super::consent;
 use super::exit::{Exit, Failure};
 use super::output::{self, Row};
 
@@ -33,7 +34,7 @@ pub struct AddNode {
     /// Id of the new node.
     node: u64,
     /// The node's peer address. The default port is 7412.
-    #[arg(long, value_name = "HOST:PORT", value_parser = super::args::addr)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = super::args::peer_addr)]
     peer: String,
     /// Make the node a voter once it has caught up.
     #[arg(long)]
@@ -89,7 +90,7 @@ pub struct Replace {
     /// Node id.
     node: u64,
     /// The node's peer address. The default port is 7412.
-    #[arg(long, value_name = "HOST:PORT", value_parser = super::args::addr)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = super::args::peer_addr)]
     peer: String,
     /// Proceed even if the other voters have no reachable quorum.
     #[arg(long)]
@@ -130,12 +131,16 @@ struct Patience {
 impl AddNode {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let Self { node, peer, promote, .. } = &self;
-        let again = format!("wharf cluster add-node {node} --peer {peer}{}", if *promote { " --promote" } else { "" });
+        let again = format!(
+            "wharf cluster add-node {node} --peer {}{}",
+            output::quoted(peer),
+            if *promote { " --promote" } else { "" }
+        );
         let added =
             steadily(client, || client.add_member(*node, peer, false, false)).await.map_err(|e| hint(e, &again))?;
         output::note(format_args!(
             "node {node} {}",
-            if added.changed { "is a learner now" } else { "is a member already" }
+            if added.changed { "was added as a learner" } else { "is already a member" }
         ));
         if *promote {
             grow_up(client, *node, self.patience.within, &again).await?;
@@ -143,7 +148,7 @@ impl AddNode {
         }
         catch_up(client, *node, Instant::now() + self.patience.within, &again).await?;
         if member(client, *node).await?.is_some_and(|member| !member.voter) {
-            output::note(format_args!("it has caught up; to let it count: wharf cluster promote {node}"));
+            output::note(format_args!("node {node} has caught up; to make it a voter: wharf cluster promote {node}"));
         }
         show(client, self.output).await
     }
@@ -172,7 +177,7 @@ impl Remove {
                 return Err(hint(error, "wharf cluster status"));
             }
         }
-        output::note(format_args!("{names} removed; what still runs of it stops by itself"));
+        output::note(format_args!("{names} removed; a removed node shuts itself down"));
         show(client, self.output).await
     }
 
@@ -185,10 +190,10 @@ impl Remove {
 impl Replace {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let Self { node, peer, force, .. } = &self;
-        let again = format!("wharf cluster replace {node} --peer {peer}");
+        let again = format!("wharf cluster replace {node} --peer {}", output::quoted(peer));
         let added =
             steadily(client, || client.add_member(*node, peer, true, *force)).await.map_err(|e| hint(e, &again))?;
-        let what = if added.changed { "is a learner in the place of the lost one" } else { "is a member already" };
+        let what = if added.changed { "was replaced and is now a learner" } else { "is already a member" };
         output::note(format_args!("node {node} {what}"));
         grow_up(client, *node, self.patience.within, &again).await?;
         show(client, self.output).await
@@ -204,7 +209,7 @@ impl SafeToStop {
             reason: String,
         }
         impl Row for Answer {
-            const HEAD: &'static [&'static str] = &["NODE", "SAFE TO STOP", "WHY"];
+            const HEAD: &'static [&'static str] = &["NODE", "SAFE TO STOP", "REASON"];
 
             fn cells(&self) -> Vec<String> {
                 vec![self.node.to_string(), if self.safe { "yes" } else { "no" }.to_owned(), self.reason.clone()]
@@ -234,7 +239,7 @@ impl Snapshot {
         let members = client.status().await?.members;
         let chosen: Vec<_> = members.into_iter().filter(|m| self.node.is_none_or(|node| m.node == node)).collect();
         if let (Some(node), true) = (self.node, chosen.is_empty()) {
-            let failure = Failure::new(Exit::NotFound, format!("node {node} is no member"));
+            let failure = Failure::new(Exit::NotFound, format!("node {node} is not a member"));
             return Err(failure.next("wharf cluster status").into());
         }
         let each = chosen.into_iter().map(|member| async move {
@@ -283,7 +288,7 @@ impl From<client::Member> for Member {
 }
 
 impl Row for Member {
-    const HEAD: &'static [&'static str] = &["NODE", "ROLE", "PEER ADDRESS", "CLIENT ADDRESS", "ANSWERS", "LAG"];
+    const HEAD: &'static [&'static str] = &["NODE", "ROLE", "PEER ADDRESS", "CLIENT ADDRESS", "REACHABLE", "LAG"];
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -364,7 +369,7 @@ async fn catch_up(client: &Client, node: u64, until: Instant, again: &str) -> an
     match outcome? {
         true => Ok(()),
         false => {
-            let why = format!("node {node} has not caught up yet; it goes on");
+            let why = format!("node {node} has not caught up yet; it continues in the background");
             Err(Failure::new(Exit::TryAgain, why).next(again).into())
         }
     }
@@ -398,12 +403,15 @@ async fn watch_lag(client: &Client, node: u64, until: Instant, bar: &ProgressBar
 const CAUGHT_UP: u64 = wharf_base::types::limits::CAUGHT_UP_ENTRIES / 2;
 
 fn tell_voters(nodes: &[u64], changed: bool) {
-    let verb = if nodes.len() == 1 { "votes" } else { "vote" };
-    output::note(format_args!("{} {verb} {}", names(nodes), if changed { "now" } else { "already" }));
+    let (verb, role) = if nodes.len() == 1 { ("is", "a voter") } else { ("are", "voters") };
+    output::note(format_args!("{} {verb} {} {role}", names(nodes), if changed { "now" } else { "already" }));
 }
 
 /// An error with the command to give next, unless its own kind says another.
 fn hint(error: Error, next: &str) -> anyhow::Error {
+    if !error.violations().is_empty() {
+        return error.into();
+    }
     let failure = Failure::new(super::exit::of_client(&error), error.to_string());
     match error.reason() {
         // The message names the command.
@@ -421,7 +429,7 @@ fn names(nodes: &[u64]) -> String {
 /// Asks on a terminal; elsewhere the flag must say it.
 fn confirm(question: &str, flag: &str) -> anyhow::Result<()> {
     if !std::io::stdin().is_terminal() {
-        let why = format!("{question} Give {flag} to do it: there is no terminal to ask on");
+        let why = format!("{question} Pass {flag} to confirm, because standard input is not a terminal");
         return Err(Failure::new(Exit::Usage, why).into());
     }
     let mut err = std::io::stderr().lock();
@@ -429,8 +437,9 @@ fn confirm(question: &str, flag: &str) -> anyhow::Result<()> {
     err.flush()?;
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
-    match answer.trim() {
-        "y" | "Y" | "yes" => Ok(()),
-        _ => Err(Failure::new(Exit::Failed, "nothing was done").into()),
+    if consent::agrees(&answer) {
+        Ok(())
+    } else {
+        Err(Failure::new(Exit::Failed, "not confirmed; nothing was changed").into())
     }
 }

@@ -8,6 +8,7 @@ use clap::ValueEnum;
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
+use wharf_base::input::escape;
 
 /// How data is printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -41,7 +42,7 @@ pub fn list<R: Row>(format: Format, rows: &[R]) -> io::Result<()> {
     let mut table = table();
     table.set_header(R::HEAD);
     for row in rows {
-        table.add_row(row.cells());
+        table.add_row(row.cells().iter().map(|cell| escape(cell)));
     }
     align_numbers(&mut table, R::HEAD.len());
     printed(print_table(&mut anstream::stdout().lock(), &table))
@@ -76,9 +77,9 @@ pub fn object(value: &impl Serialize) -> io::Result<()> {
     printed(json_line(&mut anstream::stdout().lock(), value, false))
 }
 
-/// Prints a line of data.
+/// Prints one line of data. Line breaks and terminal controls in it are escaped.
 pub fn line(text: impl std::fmt::Display) -> io::Result<()> {
-    printed(writeln!(anstream::stdout().lock(), "{}", tame(&text.to_string())))
+    printed(writeln!(anstream::stdout().lock(), "{}", escape(&text.to_string())))
 }
 
 /// Prints bytes as they are.
@@ -92,15 +93,29 @@ fn printed(written: io::Result<()>) -> io::Result<()> {
     written.map_err(|error| io::Error::new(error.kind(), format!("cannot write to standard output: {error}")))
 }
 
-/// Tells something that is no data, on standard error.
+/// Prints a one-line message on standard error. Line breaks and terminal controls in it are escaped.
 pub fn note(text: impl std::fmt::Display) {
     // Standard error may be closed; there is nobody left to tell.
-    let _ = writeln!(anstream::stderr().lock(), "{}", tame(&text.to_string()));
+    let _ = writeln!(anstream::stderr().lock(), "{}", escape(&text.to_string()));
 }
 
-/// What clients and workers wrote does not steer the terminal that shows it.
-fn tame(text: &str) -> String {
-    text.replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), " ")
+/// Prints a message whose line breaks are ours, not a user's.
+pub fn note_lines(text: impl std::fmt::Display) {
+    text.to_string().lines().for_each(note);
+}
+
+/// Quotes a word of a suggested command for the shell.
+pub fn quoted(word: &str) -> String {
+    shlex::try_quote(word).map_or_else(|_| escape(word).into_owned(), Into::into)
+}
+
+/// A suggested command for one package, such as `wharf get jobs 'order 7'`.
+pub fn package_command(subcommand: &str, queue: &str, id: &str, flags: &[&str]) -> String {
+    let (queue, id) = (quoted(queue), quoted(id));
+    match id.trim_start_matches(['\'', '"']).starts_with('-') {
+        true => [&["wharf", subcommand], flags, &["--", &queue, &id]].concat().join(" "),
+        false => [&["wharf", subcommand, &queue, &id], flags].concat().join(" "),
+    }
 }
 
 /// A bar on standard error, drawn only on a terminal.
@@ -161,10 +176,49 @@ pub fn duration_json(duration: Duration) -> String {
     }
 }
 
-/// For people: `1m 30s`, `250ms`.
+/// For people: `30d`, `1m 30s`, `250ms`.
 pub fn duration_text(duration: Duration) -> String {
+    const DAY_SECONDS: u64 = 86_400;
+    let rest = Duration::new(duration.as_secs() % DAY_SECONDS, duration.subsec_nanos());
+    match (duration.as_secs() / DAY_SECONDS, rest.as_millis()) {
+        (0, _) => duration_in_hours(rest),
+        (days, 0) => format!("{days}d"),
+        (days, _) => format!("{days}d {}", duration_in_hours(rest)),
+    }
+}
+
+/// Without days, as in `720h`, so that every release can read it from an exported file.
+pub fn duration_in_hours(duration: Duration) -> String {
     let printer = jiff::fmt::friendly::SpanPrinter::new().spacing(jiff::fmt::friendly::Spacing::BetweenUnits);
     printer.unsigned_duration_to_string(&Duration::from_millis(duration.as_millis() as u64))
+}
+
+/// A duration that is `2592000s` in JSON and `30d` in a table.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Period(Duration);
+
+impl Period {
+    /// An absent duration is zero.
+    pub fn of(duration: impl Into<Option<prost_types::Duration>>) -> Self {
+        Self(duration.into().map_or(Duration::ZERO, crate::args::from_proto))
+    }
+}
+
+impl Serialize for Period {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&duration_json(self.0))
+    }
+}
+
+impl std::fmt::Display for Period {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&duration_text(self.0))
+    }
+}
+
+/// For people: `512 B`, `64 MiB`, `1.5 GiB`.
+pub fn size_text(bytes: u64) -> String {
+    bytesize::ByteSize::b(bytes).display().iec().to_string().replace(".0 ", " ")
 }
 
 /// RFC 3339, UTC, milliseconds.
@@ -193,13 +247,13 @@ fn align_numbers(table: &mut Table, columns: usize) {
 }
 
 fn print_table(out: &mut impl Write, table: &Table) -> io::Result<()> {
-    table.lines().try_for_each(|line| writeln!(out, "{}", tame(line.trim_end())))
+    table.lines().try_for_each(|line| writeln!(out, "{}", line.trim_end()))
 }
 
 fn print_pairs(out: &mut impl Write, pairs: &[(&'static str, String)]) -> io::Result<()> {
     let mut table = table();
     for (name, value) in pairs.iter().filter(|(_, value)| !value.is_empty()) {
-        table.add_row([*name, value.as_str()]);
+        table.add_row([*name, &*escape(value)]);
     }
     print_table(out, &table)
 }
@@ -241,9 +295,14 @@ mod tests {
     #[test]
     fn a_name_steers_no_terminal() {
         let mut out = Vec::new();
-        print_pairs(&mut out, &[("worker", "a\x1b[2Jb".into())]).unwrap();
-        assert_eq!(String::from_utf8(out).unwrap(), " worker  a [2Jb\n");
-        assert_eq!(tame("a\r\x07\u{9b}b\n\tc"), "a   b\n\tc");
+        print_pairs(&mut out, &[("worker", "a\x1b[2Jb\n\u{202e}".into())]).unwrap();
+        assert_eq!(String::from_utf8(out).unwrap(), " worker  a\\u{1b}[2Jb\\n\\u{202e}\n");
+    }
+
+    #[test]
+    fn suggested_commands_can_be_pasted() {
+        assert_eq!(package_command("get", "team/q", "order 7; echo", &[]), "wharf get team/q 'order 7; echo'");
+        assert_eq!(package_command("wait", "q", "-7", &["--result"]), "wharf wait --result -- q -7");
     }
 
     #[test]
@@ -263,6 +322,8 @@ mod tests {
         assert_eq!(duration_json(Duration::from_millis(1500)), "1.500s");
         assert_eq!(duration_json(Duration::from_secs(60)), "60s");
         assert_eq!(duration_text(Duration::from_secs(90)), "1m 30s");
+        assert_eq!([720, 36].map(|hours| duration_text(Duration::from_secs(hours * 3600))), ["30d", "1d 12h"]);
+        assert_eq!([512, 64 << 20, 3 << 29].map(size_text), ["512 B", "64 MiB", "1.5 GiB"]);
     }
 
     #[test]

@@ -126,7 +126,7 @@ pub struct Purge {
     #[arg(value_parser = args::queue)]
     queue: String,
     /// State to purge. Can be repeated.
-    #[arg(long = "state", value_enum, ignore_case = true, required_unless_present = "all")]
+    #[arg(long = "state", value_enum, value_name = "STATE", value_delimiter = ',', required_unless_present = "all")]
     states: Vec<Purgeable>,
     /// Purge every state except leased.
     #[arg(long, conflicts_with = "states")]
@@ -141,6 +141,7 @@ enum Purgeable {
     Ready,
     Completed,
     Dead,
+    #[value(alias = "canceled")]
     Cancelled,
     Expired,
 }
@@ -177,13 +178,13 @@ pub fn not_yet(error: client::Error) -> anyhow::Error {
         return error.into();
     }
     let failure = Failure::new(exit::of_client(&error), error.to_string());
-    failure.next("the same command with a longer --within").into()
+    failure.next("repeat the command with a longer --within").into()
 }
 
 /// What there is to say of a finished package that has no result: how it ended, and why.
 fn not_completed(package: &client::Package) -> Option<Failure> {
     let why = client::NotCompleted::of(package)?;
-    Some(Failure::new(Exit::Failed, why.to_string()).next(format!("wharf get {} {}", why.queue, why.id)))
+    Some(Failure::new(Exit::Failed, why.to_string()).next(output::package_command("get", &why.queue, &why.id, &[])))
 }
 
 /// Writes the result of a finished package, or fails with what there is to say instead.
@@ -203,7 +204,7 @@ fn payload(package: &client::Package) -> Result<&[u8], Failure> {
     let state = package.state();
     let is_gone = matches!(state, State::Completed | State::Cancelled | State::Expired) || !package.moved_to.is_empty();
     if is_gone && package.payload.is_empty() {
-        let message = format!("{} is {}: its payload is not kept", name(package), rows::state(state));
+        let message = format!("{} is {}: its payload is no longer stored", name(package), rows::state(state));
         return Err(Failure::new(Exit::NotFound, message));
     }
     Ok(&package.payload)
@@ -214,11 +215,11 @@ fn result(package: &client::Package) -> Result<&[u8], Failure> {
     let failure = match package.state() {
         State::Completed if !package.result_evicted => return Ok(&package.result),
         State::Completed => {
-            Failure::new(Exit::NotFound, format!("the result of {} is not kept any more", name(package)))
+            Failure::new(Exit::NotFound, format!("the result of {} is no longer stored", name(package)))
         }
         state => {
             let message = format!("{} is {}: it has no result", name(package), rows::state(state));
-            Failure::new(Exit::Failed, message).next(format!("wharf wait {} {}", package.queue, package.id))
+            Failure::new(Exit::Failed, message).next(output::package_command("wait", &package.queue, &package.id, &[]))
         }
     };
     Err(failure)
@@ -246,7 +247,7 @@ impl Cancel {
             let package = client.get_package(&self.queue, id).await?;
             match package.state() {
                 State::Scheduled | State::Ready | State::Leased => found.push(rows::Package::from(package)),
-                state => output::note(format_args!("{id} is {} already", rows::state(state))),
+                state => output::note(format_args!("{id} is already {}", rows::state(state))),
             }
         }
         output::list(self.output.output, &found)?;
@@ -256,7 +257,7 @@ impl Cancel {
 
     /// One that cannot be cancelled does not keep the others.
     async fn many(&self, client: &Client) -> anyhow::Result<Exit> {
-        self.consent.ask(&format!("cancel {} of {}", consent::packages(self.ids.len() as u64), self.queue))?;
+        self.consent.ask(&format!("cancel {} in queue {}", consent::packages(self.ids.len() as u64), self.queue))?;
         let mut cancelled = Vec::new();
         let mut refused = None;
         for id in &self.ids {
@@ -270,7 +271,7 @@ impl Cancel {
         }
         output::list(self.output.output, &cancelled)?;
         let Some(first) = refused else { return Ok(Exit::Ok) };
-        let message = format!("{} of {} were not cancelled", self.ids.len() - cancelled.len(), self.ids.len());
+        let message = format!("{} of {} packages were not cancelled", self.ids.len() - cancelled.len(), self.ids.len());
         Err(Failure::new(exit::of_client(&first), message).next(format!("wharf list {}", self.queue)).into())
     }
 }
@@ -293,7 +294,7 @@ impl Purge {
             return Ok(Exit::Ok);
         }
         if count > 0 {
-            self.consent.ask(&format!("purge {} of {} for good", consent::packages(count), self.queue))?;
+            self.consent.ask(&format!("permanently delete {} from queue {}", consent::packages(count), self.queue))?;
         }
         output::line(client.purge_packages(&self.queue, &states, false).await?)?;
         output::note("packages purged");

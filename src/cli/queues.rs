@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use clap::{Args, Subcommand, ValueEnum};
+use wharf_base::input::TextFile;
 use wharf_client::{self as client, BackoffSettings, Client, Names, QueueSettings};
 
 use super::args::{self, Output};
@@ -46,6 +46,7 @@ Examples:
     Wait(Wait),
     Delete(Delete),
     Redrive(Redrive),
+    Purge(packages::Purge),
 }
 
 #[derive(Args, Debug)]
@@ -77,9 +78,9 @@ struct Create {
     #[arg(long, conflicts_with = "name")]
     private: bool,
     #[command(flatten)]
-    settings: Settings,
-    #[command(flatten)]
     output: Output,
+    #[command(flatten)]
+    settings: Settings,
 }
 
 /// Change a queue's settings. Settings that you omit keep their values.
@@ -94,13 +95,13 @@ struct Update {
     /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     name: String,
-    #[command(flatten)]
-    settings: Settings,
     /// Fail unless the queue is at this revision.
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
     #[command(flatten)]
     output: Output,
+    #[command(flatten)]
+    settings: Settings,
 }
 
 /// Wait until a sealed queue has no scheduled, ready or leased packages, then show it.
@@ -208,7 +209,7 @@ struct Settings {
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     dedup_window: Option<Duration>,
     /// Which finished packages to record for `wharf history` [default: failures]
-    #[arg(long, value_enum, ignore_case = true)]
+    #[arg(long, value_enum)]
     history: Option<History>,
     /// Priority of packages that do not set one [default: 4]
     #[arg(long, value_name = "0-9", value_parser = args::priority)]
@@ -222,7 +223,7 @@ struct Settings {
 
 /// What packages must be to be taken. Lists are set whole.
 #[derive(Args, Debug)]
-#[command(next_help_heading = "Rules at the door")]
+#[command(next_help_heading = "Validation rules")]
 struct Rules {
     /// File with a JSON Schema that payloads must match.
     #[arg(long, value_name = "FILE")]
@@ -276,6 +277,7 @@ impl QueueVerb {
             Verbs::Pause(verb) => show(verb.output, client.pause_queue(&verb.name, verb.if_revision).await?)?,
             Verbs::Resume(verb) => show(verb.output, client.resume_queue(&verb.name, verb.if_revision).await?)?,
             Verbs::Wait(verb) => return verb.run(client).await,
+            Verbs::Purge(verb) => return verb.run(client).await,
             Verbs::Delete(verb) => verb.run(client).await?,
             Verbs::Redrive(verb) => {
                 let to = verb.to.unwrap_or_default();
@@ -291,7 +293,7 @@ impl Update {
     async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let paths = self.settings.paths();
         if paths.is_empty() {
-            let failure = Failure::new(Exit::Usage, "nothing to change");
+            let failure = Failure::new(Exit::Usage, "no settings given; nothing to change");
             return Err(failure.next("wharf queue update --help").into());
         }
         // A backoff is set whole: what is not given of it is kept by reading it first.
@@ -313,25 +315,25 @@ impl Delete {
         let stats = client.get_queue(&self.name).await?.stats.unwrap_or_default();
         let open = stats.scheduled + stats.ready + stats.leased + stats.dead;
         let what = format!(
-            "delete queue {} with {} that are not done or dead, and all it keeps",
+            "delete queue {} with its {} (unfinished or dead) and all finished ones",
             self.name,
             consent::packages(open)
         );
         if self.consent.dry_run {
             output::note(format_args!("this would {what}"));
             if open > 0 && !self.force {
-                output::note("it needs --force");
+                output::note("this requires --force");
             }
             return Ok(());
         }
         if open > 0 && !self.force {
-            let message = format!("{} still holds {}", self.name, consent::packages(open));
+            let message = format!("queue {} still has {}", self.name, consent::packages(open));
             let next = format!("wharf queue delete {} --force, or wharf list {}", self.name, self.name);
             return Err(Failure::new(Exit::Failed, message).next(next).into());
         }
         self.consent.ask(&what)?;
         client.delete_queue(&self.name, self.force).await?;
-        output::note(format_args!("{} is deleted", self.name));
+        output::note(format_args!("queue {} deleted", self.name));
         Ok(())
     }
 }
@@ -341,7 +343,7 @@ impl Wait {
         let queue = client.get_queue(&self.name).await?;
         if !queue.sealed {
             output::note(format_args!(
-                "{} is not sealed, so it cannot end; from elsewhere: wharf queue seal {}",
+                "queue {} is not sealed, so this waits until it is; to seal it: wharf queue seal {}",
                 self.name, self.name
             ));
         }
@@ -425,8 +427,7 @@ impl Settings {
 impl Rules {
     fn schema(&self) -> anyhow::Result<Option<String>> {
         let Some(path) = &self.payload_schema else { return Ok(self.any_payload.then(String::new)) };
-        let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-        Ok(Some(text))
+        Ok(Some(args::schema(&TextFile::read_or_stdin(path)?, "use --any-payload to remove the schema")?))
     }
 }
 

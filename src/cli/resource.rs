@@ -40,4 +40,7 @@ pub struct Delete {
     /// Fail unless it is at this revision.
     #[arg(long, value_name = "REVISION")]
     pub if_revision: Option<u64>,
+    /// Accepted for consistency with other commands. This one never asks for confirmation.
+    #[arg(long = "yes")]
+    _yes: bool,
 }

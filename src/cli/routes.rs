@@ -1,17 +1,16 @@
 //! `wharf route …` and `wharf publish`.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
 use wharf_client::{self as client, Client, Pattern};
 
 use super::args::{self, Output};
-use super::content::{self, Content};
+use super::content::{self, Content, Payload};
 use super::exit::{self, Exit, Failure};
-use super::output::{self, Row};
-use super::resource;
+use super::output::{self, Period, Row};
+use super::{resource, submit};
 
 /// Manage routes, which copy published packages into queues by subject.
 #[derive(Args, Debug)]
@@ -100,11 +99,12 @@ Examples:
   wharf publish orders.eu.created --file order.json --to audit --to billing
   wharf publish fetch.eu --payload URL --reply-to answers --forward-to data.eu
   wharf publish orders.eu.created --payload '{}' --dry-run")]
+#[command(group = ArgGroup::new("source").args(["argument", "payload", "file"]).required(true))]
 pub struct Publish {
     /// Dot-separated words, such as orders.eu.created.
     subject: String,
     #[command(flatten)]
-    source: Source,
+    payload: Payload,
     /// Package id, the same in every queue [default: a new UUID]
     #[arg(long, value_parser = args::id)]
     id: Option<String>,
@@ -123,17 +123,6 @@ pub struct Publish {
     output: Output,
 }
 
-#[derive(Args, Debug)]
-#[group(required = true, multiple = false)]
-struct Source {
-    /// The payload as text.
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
-    payload: Option<String>,
-    /// A file with the payload; - is standard input.
-    #[arg(long, value_name = "FILE")]
-    file: Option<PathBuf>,
-}
-
 /// A route as it is printed.
 #[derive(Serialize)]
 struct Route {
@@ -148,7 +137,7 @@ struct Route {
     #[serde(skip_serializing_if = "Option::is_none")]
     priority: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    ttl: Option<String>,
+    ttl: Option<Period>,
     alternate: bool,
     revision: u64,
 }
@@ -175,7 +164,7 @@ impl From<client::Route> for Route {
             kinds: route.kinds,
             labels: route.labels,
             priority: route.priority,
-            ttl: route.ttl.map(|ttl| output::duration_json(args::from_proto(ttl))),
+            ttl: route.ttl.map(Period::of),
             alternate: route.alternate,
             revision: route.revision,
         }
@@ -183,7 +172,7 @@ impl From<client::Route> for Route {
 }
 
 impl Row for Route {
-    const HEAD: &'static [&'static str] = &["NAME", "PATTERN", "QUEUE", "ONLY", "SETS"];
+    const HEAD: &'static [&'static str] = &["NAME", "PATTERN", "QUEUE", "FILTER", "OVERRIDES"];
 
     fn cells(&self) -> Vec<String> {
         let pattern = match &self.pattern {
@@ -193,7 +182,7 @@ impl Row for Route {
         };
         let kinds = self.kinds.iter().map(|kind| format!("kind {kind}"));
         let labels = self.labels.iter().map(|(key, value)| format!("{key}={value}"));
-        let rest = self.alternate.then(|| "what no other takes".to_owned());
+        let rest = self.alternate.then(|| "alternate".to_owned());
         let only: Vec<String> = kinds.chain(labels).chain(rest).collect();
         let priority = self.priority.map(|priority| format!("priority {priority}"));
         let ttl = self.ttl.as_ref().map(|ttl| format!("ttl {ttl}"));
@@ -258,9 +247,10 @@ impl Create {
 
 impl Publish {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
-        let payload = content::payload(self.source.payload.as_ref(), self.source.file.as_ref())?;
+        let payload = self.payload.read()?;
         let id = self.id.clone().unwrap_or_else(|| client.mint_id());
         let package = self.content.package("", id.clone(), payload);
+        let payload = package.payload.clone();
         let results = if self.dry_run {
             let queues = client.destinations(&self.subject, package, self.queues).await?;
             queues.into_iter().map(|queue| Published { queue, id: id.clone(), duplicate: false }).collect()
@@ -269,16 +259,20 @@ impl Publish {
                 true => client.announce_to(&self.subject, package, self.queues).await,
                 false => client.publish_to(&self.subject, package, self.queues).await,
             };
-            let published = published.map_err(|error| explain(error, &id))?;
+            let published = published.map_err(|error| content::blame_encoding(explain(error, &id), &payload))?;
+            // One example is enough when a package went to many queues.
+            if let Some(duplicate) = published.iter().find(|copy| copy.duplicate) {
+                submit::report_duplicate(client, &duplicate.queue, &duplicate.id).await;
+            }
             let row = |got: client::Published| Published { queue: got.queue, id: got.id, duplicate: got.duplicate };
             published.into_iter().map(row).collect::<Vec<_>>()
         };
         output::list(self.output.output, &results)?;
         if results.is_empty() && !self.unrouted_ok {
-            output::note("no queue wants it, but somebody listens");
+            output::note("no route matches; only listeners receive this package");
         }
         if self.dry_run {
-            output::note("nothing was published");
+            output::note("dry run: nothing was published");
         }
         Ok(Exit::Ok)
     }
@@ -289,5 +283,5 @@ fn explain(error: client::Error, id: &str) -> anyhow::Error {
         return error.into();
     }
     let failure = Failure::new(exit::of_client(&error), error.to_string());
-    failure.next(format!("the same command with --id {id}: no queue gets it twice")).into()
+    failure.next(submit::retry_with_id(id)).into()
 }

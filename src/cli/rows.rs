@@ -4,16 +4,18 @@ mod history;
 mod queue;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use base64::Engine as _;
 pub use history::Ended;
 pub use queue::Queue;
 use serde::Serialize;
+use wharf_base::input;
 use wharf_client::{self as client, Cause, NodeStatus, State, WorkerStatus};
 
-use super::args;
-use super::output::{self, Row};
+use super::output::{self, Period, Row};
+
+/// Characters of a payload, result or message that a table shows.
+const SHOWN_CHARS: usize = 100;
 
 /// A package.
 #[derive(Serialize)]
@@ -117,6 +119,25 @@ struct Failure {
     worker: String,
 }
 
+impl Failure {
+    /// The API records the reason for a cancellation as a release with this code.
+    fn is_cancellation(&self) -> bool {
+        self.cause == cause(Cause::Released) && self.code == "CANCELLED"
+    }
+
+    /// For a table cell. A long message keeps its end, where a program's error output has the cause.
+    fn summary(&self) -> String {
+        self.text(&input::shorten(&input::escape(&self.message), SHOWN_CHARS))
+    }
+
+    fn text(&self, message: &str) -> String {
+        let cause = if self.is_cancellation() { "CANCELLED" } else { self.cause };
+        let code =
+            if self.code.is_empty() || self.is_cancellation() { String::new() } else { format!(" ({})", self.code) };
+        if message.is_empty() { format!("{cause}{code}") } else { format!("{cause}: {message}{code}") }
+    }
+}
+
 impl From<client::Package> for Package {
     fn from(package: client::Package) -> Self {
         let state = state(package.state());
@@ -163,7 +184,7 @@ impl From<client::Package> for Package {
 }
 
 impl Row for Package {
-    const HEAD: &'static [&'static str] = &["QUEUE", "ID", "STATE", "PRIORITY", "ATTEMPTS", "WORKER"];
+    const HEAD: &'static [&'static str] = &["QUEUE", "ID", "STATE", "PRIORITY", "ATTEMPTS", "WORKER", "LAST FAILURE"];
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -173,15 +194,18 @@ impl Row for Package {
             self.priority.to_string(),
             self.attempts.to_string(),
             self.worker.clone(),
+            self.last_failure.as_ref().map(Failure::summary).unwrap_or_default(),
         ]
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let labels: Vec<String> = self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        let failure = self.last_failure.as_ref().map(|failure| match failure.message.as_str() {
-            "" => failure.cause.to_owned(),
-            message => format!("{}: {}", failure.cause, one_line(message)),
-        });
+        let failure = match &self.last_failure {
+            Some(failure) if failure.is_cancellation() => ("cancel reason", failure.message.clone()),
+            failure => {
+                ("last failure", failure.as_ref().map(|failure| failure.text(&failure.message)).unwrap_or_default())
+            }
+        };
         let text = |value: &Option<String>| value.clone().unwrap_or_default();
         let payload = self.payload.as_ref().map(Payload::line);
         let result = self.result.as_ref().map(|result| match result {
@@ -209,7 +233,7 @@ impl Row for Package {
             ("finished", text(&self.finish_time)),
             ("result", if self.result_evicted { "(evicted)".into() } else { result.unwrap_or_default() }),
             ("moved to", self.moved_to.clone()),
-            ("last failure", failure.unwrap_or_default()),
+            failure,
         ]
     }
 }
@@ -220,13 +244,19 @@ pub struct Submitted {
     pub queue: String,
     pub id: String,
     pub duplicate: bool,
+    /// The state of the existing package, for a single duplicate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<&'static str>,
+    /// The input line that was rejected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub line: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
 impl From<client::Submitted> for Submitted {
     fn from(taken: client::Submitted) -> Self {
-        Self { queue: taken.queue, id: taken.id, duplicate: taken.duplicate, error: None }
+        Self { queue: taken.queue, id: taken.id, duplicate: taken.duplicate, state: None, line: None, error: None }
     }
 }
 
@@ -282,7 +312,7 @@ impl From<client::WorkerInfo> for Worker {
 }
 
 impl Row for Worker {
-    const HEAD: &'static [&'static str] = &["WORKER", "SESSION", "STATUS", "QUEUES", "LEASED", "OF"];
+    const HEAD: &'static [&'static str] = &["WORKER", "SESSION", "STATUS", "QUEUES", "LEASED", "MAX IN FLIGHT"];
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -319,7 +349,7 @@ pub struct Node {
     pub version: Option<String>,
     /// Of the rules in force.
     pub machine_version: Option<u32>,
-    pub uptime: Option<String>,
+    pub uptime: Option<Period>,
     pub alarms: Vec<String>,
     /// Why it takes no part yet.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -365,7 +395,7 @@ impl Node {
             disk_free_bytes: disk.map(|disk| disk.free_bytes),
             version: status.as_ref().map(|status| status.version.clone()),
             machine_version: status.as_ref().map(|status| status.machine_version),
-            uptime: status.as_ref().map(|status| json_duration(status.uptime)),
+            uptime: status.as_ref().map(|status| Period::of(status.uptime)),
             alarms: alarms.map(|alarm| format!("{}: {}", alarm.name, alarm.message)).collect(),
             waiting: status.as_ref().map(|status| status.waiting.clone()).filter(|why| !why.is_empty()),
             error,
@@ -450,10 +480,6 @@ pub fn cause(cause: Cause) -> &'static str {
     }
 }
 
-fn json_duration(duration: Option<prost_types::Duration>) -> String {
-    output::duration_json(duration.map_or(Duration::ZERO, args::from_proto))
-}
-
 /// None: no bytes. Err: base64, because they are no text.
 pub fn text_or_base64(bytes: &[u8]) -> Option<Result<String, String>> {
     if bytes.is_empty() {
@@ -467,10 +493,10 @@ pub fn text_or_base64(bytes: &[u8]) -> Option<Result<String, String>> {
 
 /// The first characters of a text, without anything that would break a table or a terminal.
 pub fn one_line(text: &str) -> String {
-    const SHOWN: usize = 100;
-    let clean = |c: char| if c.is_control() { ' ' } else { c };
-    let mut line: String = text.chars().take(SHOWN).map(clean).collect();
-    if text.chars().nth(SHOWN).is_some() {
+    let start: String = text.chars().take(SHOWN_CHARS + 1).collect();
+    let escaped = input::escape(&start);
+    let mut line: String = escaped.chars().take(SHOWN_CHARS).collect();
+    if line.len() < escaped.len() {
         line.push('…');
     }
     line
@@ -520,7 +546,7 @@ mod tests {
 
     #[test]
     fn a_terminal_is_safe_from_payloads() {
-        assert_eq!(one_line("a\x1b[2Jb\n"), "a [2Jb ");
+        assert_eq!(one_line("a\x1b[2Jb\n"), r"a\u{1b}[2Jb\n");
         assert_eq!(one_line(&"x".repeat(200)).chars().count(), 101);
     }
 }

@@ -2,6 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
+use wharf_base::input::de;
 use wharf_client::Alert;
 use wharf_client::alert::{NodeAlarm, PackageDied, QueueAge, QueueDepth, SubmitRefused, When, WorkerLost};
 
@@ -15,7 +16,7 @@ pub struct Rule {
     /// Event that triggers the alert.
     // None is an event that this program does not know.
     #[arg(long, value_name = "EVENT", required = true)]
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "de::some_any_case", skip_serializing_if = "Option::is_none")]
     pub on: Option<On>,
     /// Queue to monitor. Required for queue-depth and queue-age [default: all queues]
     #[arg(long, value_name = "QUEUE", value_parser = args::queue)]
@@ -47,28 +48,34 @@ pub struct Rule {
 #[serde(rename_all = "kebab-case")]
 pub enum On {
     /// A package became DEAD.
+    #[value(alias = "package_died")]
     PackageDied,
     /// The number of ready packages exceeds --above.
+    #[value(alias = "queue_depth")]
     QueueDepth,
     /// The oldest ready package has waited longer than --above.
+    #[value(alias = "queue_age")]
     QueueAge,
     /// A worker disconnected and did not reconnect in time.
+    #[value(alias = "worker_lost")]
     WorkerLost,
     /// A submit was rejected as invalid.
+    #[value(alias = "submit_refused")]
     SubmitRefused,
     /// A node raised or cleared an alarm.
+    #[value(alias = "node_alarm")]
     NodeAlarm,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
-#[serde(untagged, expecting = "a number of packages, or a duration such as \"5m\"")]
+#[serde(untagged, expecting = "expected a number of packages, or a duration such as \"5m\"")]
 pub enum Above {
     Packages(u64),
     Age(Span),
 }
 
 fn above(text: &str) -> Result<Above, String> {
-    text.parse().map(Above::Packages).or_else(|_| Span::try_from(text.to_owned()).map(Above::Age))
+    text.parse().map(Above::Packages).or_else(|_| args::duration(text).map(|age| Above::Age(Span(age))))
 }
 
 impl TryFrom<Rule> for Alert {
@@ -76,27 +83,30 @@ impl TryFrom<Rule> for Alert {
 
     fn try_from(rule: Rule) -> Result<Self, Self::Error> {
         let Rule { on, of, above, kinds, alarms, to, webhook } = rule;
-        let on = on.ok_or("say what it waits for: `on`")?;
+        let on = on.ok_or("an alert needs an event in `on`")?;
         if !matches!(on, On::QueueDepth | On::QueueAge) && above.is_some() {
-            return Err("`above` goes with queue-depth and queue-age");
+            return Err("`above` applies only to queue-depth and queue-age");
         }
         if on != On::PackageDied && !kinds.is_empty() {
-            return Err("kinds go with package-died");
+            return Err("`kinds` applies only to package-died");
         }
         if on != On::NodeAlarm && !alarms.is_empty() {
-            return Err("alarms go with node-alarm");
+            return Err("`alarms` applies only to node-alarm");
         }
         if on == On::NodeAlarm && of.is_some() {
-            return Err("`of` goes with every event but node-alarm");
+            return Err("`of` does not apply to node-alarm");
         }
+        let alarms = alarms.iter().map(|name| name.trim().to_ascii_uppercase().replace('-', "_")).collect();
         let queue = of.unwrap_or_default();
         let when = match (on, above) {
             (On::PackageDied, _) => When::PackageDied(PackageDied { queue, kinds }),
-            (On::QueueDepth | On::QueueAge, _) if queue.is_empty() => return Err("a threshold needs a queue: `of`"),
+            (On::QueueDepth | On::QueueAge, _) if queue.is_empty() => {
+                return Err("a threshold alert needs the queue to monitor in `of`");
+            }
             (On::QueueDepth, Some(Above::Packages(above))) => When::QueueDepth(QueueDepth { queue, above }),
-            (On::QueueDepth, _) => return Err("queue-depth needs a number of packages: `above`"),
+            (On::QueueDepth, _) => return Err("queue-depth needs a number of packages in `above`"),
             (On::QueueAge, Some(Above::Age(above))) => When::QueueAge(QueueAge { queue, above: Some(above.into()) }),
-            (On::QueueAge, _) => return Err("queue-age needs a duration: `above`"),
+            (On::QueueAge, _) => return Err("queue-age needs a duration, such as 5m, in `above`"),
             (On::WorkerLost, _) => When::WorkerLost(WorkerLost { queue }),
             (On::SubmitRefused, _) => When::SubmitRefused(SubmitRefused { queue }),
             (On::NodeAlarm, _) => When::NodeAlarm(NodeAlarm { names: alarms }),

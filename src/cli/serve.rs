@@ -135,7 +135,7 @@ impl Serve {
             Err(error) if is_member(&config) => {
                 tracing::error!(
                     error = format!("{error:#}"),
-                    "the file of --bootstrap cannot be used, and is left out"
+                    "ignoring the invalid --bootstrap file: this node already belongs to a cluster"
                 );
             }
             Err(error) => return Err(error),
@@ -150,10 +150,12 @@ impl Serve {
 fn explain(error: node::Error, data_dir: &Path) -> anyhow::Error {
     let next = match &error {
         node::Error::Bind { key, .. } => {
-            format!("wharf serve --{} HOST:PORT, with another address or port", key.replace('.', "-"))
+            format!("wharf serve --{} HOST:PORT, with a free address", key.replace('.', "-"))
         }
         // It could not even be made.
-        node::Error::Storage(_) if !data_dir.exists() => "wharf serve --data-dir DIR, where you may write".to_owned(),
+        node::Error::Storage(_) if !data_dir.exists() => {
+            "wharf serve --data-dir DIR, with a writable directory".to_owned()
+        }
         _ => return error.into(),
     };
     Failure::new(Exit::Failed, error.to_string()).next(next).into()
@@ -170,12 +172,12 @@ impl ConfigVerb {
         match self.verb {
             ConfigVerbs::Check { node } => {
                 node.check()?;
-                output::note("the configuration is good");
+                output::note("the configuration is valid");
             }
             ConfigVerbs::Show { node, output: Output { output: format } } => {
                 let config = node.check()?;
                 match format {
-                    Format::Table => output::line(config.render().trim_end())?,
+                    Format::Table => output::raw(config.render().as_bytes())?,
                     Format::Json | Format::Jsonl => output::object(&config)?,
                 }
             }

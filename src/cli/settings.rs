@@ -8,7 +8,7 @@ use wharf_client::{Client, ClusterSettings};
 
 use super::args::{self, Output};
 use super::exit::Exit;
-use super::output::{self, Row};
+use super::output::{self, Period, Row};
 
 /// Show or change cluster-wide settings. Settings that you omit keep their values.
 #[derive(Args, Debug)]
@@ -25,7 +25,7 @@ pub struct Set {
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     failover_grace: Option<Duration>,
     /// Whether a submit creates a queue that does not exist [default: false]
-    #[arg(long, value_name = "BOOL")]
+    #[arg(long, value_name = "BOOL", value_parser = wharf_base::input::boolean)]
     auto_create_queues: Option<bool>,
     /// Memory limit for all packages, on each node [default: 4GiB]
     #[arg(long, value_name = "SIZE", value_parser = args::size)]
@@ -46,8 +46,8 @@ pub struct Set {
 /// Settings as they are printed.
 #[derive(Serialize)]
 struct Settings {
-    session_grace: String,
-    failover_grace: String,
+    session_grace: Period,
+    failover_grace: Period,
     auto_create_queues: bool,
     memory_budget_bytes: u64,
     dedup_budget: u64,
@@ -57,11 +57,9 @@ struct Settings {
 
 impl From<ClusterSettings> for Settings {
     fn from(settings: ClusterSettings) -> Self {
-        let span =
-            |span: Option<prost_types::Duration>| output::duration_json(span.map_or(Duration::ZERO, args::from_proto));
         Self {
-            session_grace: span(settings.session_grace),
-            failover_grace: span(settings.failover_grace),
+            session_grace: Period::of(settings.session_grace),
+            failover_grace: Period::of(settings.failover_grace),
             auto_create_queues: settings.auto_create_queues.unwrap_or_default(),
             memory_budget_bytes: settings.memory_budget_bytes.unwrap_or_default(),
             dedup_budget: settings.dedup_budget.unwrap_or_default(),
@@ -84,10 +82,10 @@ impl Row for Settings {
 
     fn cells(&self) -> Vec<String> {
         vec![
-            self.session_grace.clone(),
-            self.failover_grace.clone(),
+            self.session_grace.to_string(),
+            self.failover_grace.to_string(),
             self.auto_create_queues.to_string(),
-            self.memory_budget_bytes.to_string(),
+            output::size_text(self.memory_budget_bytes),
             self.dedup_budget.to_string(),
             self.max_queues.to_string(),
             self.max_sessions.to_string(),

@@ -1,24 +1,27 @@
 //! `wharf submit`: one package from a flag or a file, or one for each line, in a pipeline.
 
-use std::path::PathBuf;
+use std::collections::VecDeque;
+use std::io::{BufReader, Read};
+use std::path::Path;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::Context;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use indicatif::ProgressBar;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use wharf_base::input::{self, Line, Lines};
 use wharf_base::types::limits;
 use wharf_client::{self as client, Client, Ticket};
 
 use super::args::{self, Output};
-use super::content::{self, Content};
+use super::content::{self, Content, Payload};
 use super::exit::{self, Exit, Failure};
 use super::output::Format;
-use super::{output, packages, rows, work};
+use super::{fields, output, packages, rows, work};
 
 /// How many refusals of a pipeline are told one by one.
 const REFUSALS_TOLD: u64 = 5;
@@ -44,12 +47,20 @@ Submitting an id again with the same content reports a duplicate and enqueues no
 content it fails. This holds only while the queue remembers the id: until the package is removed (see
 --keep-finished and --keep-finished-count of `wharf queue create`), plus the queue's --dedup-window,
 60s by default. Rerunning an import after that enqueues its lines again.")]
+#[command(group = ArgGroup::new("source").args(["argument", "payload", "file", "lines"]).required(true).multiple(true))]
 pub struct Submit {
     /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
     queue: String,
     #[command(flatten)]
-    source: Source,
+    payload: Payload,
+    /// Submit one package per line of --file or standard input. Skips blank lines, and removes line endings (LF or
+    /// CRLF) and a byte order mark.
+    #[arg(long, conflicts_with_all = ["argument", "payload"])]
+    lines: bool,
+    /// With --lines: split at LF only and keep all other bytes, including blank lines.
+    #[arg(long)]
+    raw: bool,
     /// Package id, unique within the queue [default: a new UUID]
     #[arg(long, conflicts_with = "lines", value_parser = args::id)]
     id: Option<String>,
@@ -68,36 +79,25 @@ pub struct Submit {
     output: Output,
 }
 
-#[derive(Args, Debug)]
-#[group(required = true, multiple = false)]
-struct Source {
-    /// The payload as text.
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
-    payload: Option<String>,
-    /// A file with the payload; - is standard input.
-    #[arg(long, value_name = "FILE")]
-    file: Option<PathBuf>,
-    /// One package for each line of standard input.
-    #[arg(long)]
-    lines: bool,
-}
-
 impl Submit {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
-        if self.source.lines {
-            return self.lines(client, tokio::io::stdin()).await;
+        if self.lines {
+            return self.lines(client).await;
         }
-        let payload = content::payload(self.source.payload.as_ref(), self.source.file.as_ref())?;
+        let payload = self.payload.read()?;
         // An id from here makes the call safe to repeat, and names the package if nobody answers.
         let id = self.id.clone().unwrap_or_else(|| client.mint_id());
         let package = self.content.package(&self.queue, id.clone(), payload);
-        let taken = client.submit(package).await.map_err(|error| explain(error, &self.queue, &id))?;
+        let payload = package.payload.clone();
+        let taken = client.submit(package).await;
+        let taken = taken.map_err(|error| content::blame_encoding(explain(error, &self.queue, &id), &payload))?;
+        let state = if taken.duplicate { report_duplicate(client, &taken.queue, &taken.id).await } else { None };
         if self.wait {
             return self.await_result(client, &taken.id).await;
         }
         match self.output.output {
             Format::Table => output::line(&taken.id)?,
-            format => output::one(format, &rows::Submitted::from(taken))?,
+            format => output::one(format, &rows::Submitted { state, ..taken.into() })?,
         }
         Ok(Exit::Ok)
     }
@@ -107,20 +107,20 @@ impl Submit {
         let package = client.wait_package(&self.queue, id, self.within).await.map_err(|error| {
             // The same command again would submit another package.
             let failure = Failure::new(exit::of_client(&error), error.to_string());
-            failure.next(format!("wharf wait {} {id} --result", self.queue))
+            failure.next(output::package_command("wait", &self.queue, id, &["--result"]))
         })?;
         packages::answer(package, self.output)
     }
 
     /// One package a line. What was refused does not stop the rest.
-    async fn lines(&self, client: &Client, input: impl AsyncRead + Send + Unpin + 'static) -> anyhow::Result<Exit> {
+    async fn lines(&self, client: &Client) -> anyhow::Result<Exit> {
+        let mut lines = read_lines(self.payload.file.as_deref(), self.raw)?;
+        let mut waiting = VecDeque::new();
         let bar = output::bar(None, "submitted");
         let submitter = client.submitter().build();
-        let mut lines = read_lines(input);
         let mut more = true;
         let mut open = FuturesOrdered::new();
         let mut tally = Tally { format: self.output.output, ..Tally::default() };
-        let mut number = 0_u64;
         let (stop, signal) = (CancellationToken::new(), work::drain_signal()?);
         let told = stop.clone();
         tokio::spawn(async move {
@@ -129,17 +129,17 @@ impl Submit {
         });
         while more || !open.is_empty() {
             tokio::select! {
-                Some((id, result)) = open.next() => tally.count(self, id, result, &bar),
-                line = lines.recv(), if more && open.len() < limits::CLIENT_SUBMIT_WINDOW => match line {
-                    Some(line) => {
-                        number += 1;
-                        let id = match &self.id_prefix {
-                            Some(prefix) => format!("{prefix}-{number}"),
-                            None => client.mint_id(),
-                        };
-                        let ticket = submitter.submit(self.content.package(&self.queue, id.clone(), line?)).await?;
-                        open.push_back(answer(id, ticket));
+                Some((number, id, result)) = open.next() => tally.count(self, number, id, result, &bar),
+                line = next_line(&mut lines, &mut waiting), if more && open.len() < limits::CLIENT_SUBMIT_WINDOW => match line {
+                    Some(Ok(Line { number, bytes })) => {
+                        let id = self.line_id(client, number);
+                        let ticket = submitter.submit(self.content.package(&self.queue, id.clone(), bytes)).await?;
+                        open.push_back(answer(number, id, Ok(ticket)));
                     }
+                    Some(Err(input::Error { line: Some(number), message, .. })) => {
+                        open.push_back(answer(number, self.line_id(client, number), Err(message)));
+                    }
+                    Some(Err(error)) => return Err(error.into()),
                     None => more = false,
                 },
                 () = stop.cancelled(), if !tally.interrupted => (more, tally.interrupted) = (false, true),
@@ -149,6 +149,22 @@ impl Submit {
         bar.finish_and_clear();
         tally.end(self)
     }
+
+    fn line_id(&self, client: &Client, number: usize) -> String {
+        self.id_prefix.as_ref().map_or_else(|| client.mint_id(), |prefix| format!("{prefix}-{number}"))
+    }
+}
+
+/// Says that nothing was enqueued, and returns the state of the existing package if it can still be read.
+pub async fn report_duplicate(client: &Client, queue: &str, id: &str) -> Option<&'static str> {
+    let existing = client.get_package(queue, id).await.map(|package| rows::state(package.state()));
+    let detail = match &existing {
+        Ok(state) => format!("already exists and is {state}"),
+        Err(error) if error.is_not_found() => "was submitted earlier and has since been removed".to_owned(),
+        Err(_) => "was submitted earlier".to_owned(),
+    };
+    output::note(format_args!("duplicate: {queue}/{id} {detail}; nothing was enqueued"));
+    existing.ok()
 }
 
 /// Names the next command for what often goes wrong with a new package.
@@ -159,65 +175,84 @@ pub fn explain(error: client::Error, queue: &str, id: &str) -> anyhow::Error {
         "QUEUE_NOT_FOUND" => format!("wharf queue create {queue}"),
         "QUEUE_SEALED" => format!("wharf queue unseal {queue}"),
         "QUEUE_FULL" => format!("wharf queue show {queue}"),
-        "ID_CONFLICT" => format!("wharf get {queue} {id}"),
-        _ if error.is_unknown() => format!("the same command with --id {id}: it makes one package at most"),
+        "ID_CONFLICT" => output::package_command("get", queue, id, &[]),
+        _ if error.is_unknown() => retry_with_id(id),
         _ => return error.into(),
     };
     let failure = Failure::new(exit::of_client(&error), error.to_string());
     failure.next(next).into()
 }
 
-async fn answer(id: String, ticket: Ticket) -> (String, Result<client::Submitted, client::Error>) {
-    (id, ticket.await)
+/// The advice after an unknown outcome.
+pub fn retry_with_id(id: &str) -> String {
+    format!("repeat the command with --id {}, which prevents a duplicate", output::quoted(id))
 }
 
-/// Lines as they come. A task reads them, so that a line half read is never lost to a `select`.
-fn read_lines(input: impl AsyncRead + Send + Unpin + 'static) -> mpsc::Receiver<anyhow::Result<Vec<u8>>> {
+/// Why a line was not confirmed.
+enum Problem {
+    /// The line could not be used, so nothing was sent.
+    Input(String),
+    Cluster(client::Error),
+}
+
+type Outcome = Result<client::Submitted, Problem>;
+
+async fn answer(number: usize, id: String, ticket: Result<Ticket, String>) -> (usize, String, Outcome) {
+    let outcome = match ticket {
+        Ok(ticket) => ticket.await.map_err(Problem::Cluster),
+        Err(message) => Err(Problem::Input(message)),
+    };
+    (number, id, outcome)
+}
+
+type ReadLine = Result<Line, input::Error>;
+
+/// Reads lines on a thread of their own, so that a blocked read delays neither answers nor signals.
+fn read_lines(file: Option<&Path>, raw: bool) -> anyhow::Result<mpsc::Receiver<ReadLine>> {
+    let (name, source): (_, Box<dyn Read + Send>) = match file.filter(|file| *file != Path::new("-")) {
+        Some(path) => {
+            let file = std::fs::File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
+            (path.display().to_string(), Box::new(file))
+        }
+        None => ("standard input".to_owned(), Box::new(std::io::stdin())),
+    };
     let (sender, receiver) = mpsc::channel(LINES_WAITING);
-    tokio::spawn(async move {
-        let mut input = BufReader::new(input);
-        while let Some(line) = read_line(&mut input).await.context("cannot read standard input").transpose() {
-            let failed = line.is_err();
-            if sender.send(line).await.is_err() || failed {
+    std::thread::spawn(move || {
+        let mut check_encoding = !raw;
+        for line in Lines::new(&name, BufReader::new(source), limits::MAX_PAYLOAD_CEILING_BYTES).raw(raw) {
+            if let Ok(Line { number, bytes }) = &line
+                && check_encoding
+                && std::str::from_utf8(bytes).is_err()
+            {
+                check_encoding = false;
+                let advice = "such lines are submitted unchanged; save the input as UTF-8, or pass --raw";
+                output::note(format_args!("warning: line {number} is not valid UTF-8 ({advice})"));
+            }
+            let is_fatal = line.as_ref().is_err_and(|error| error.line.is_none());
+            if sender.blocking_send(line).is_err() || is_fatal {
                 return;
             }
         }
     });
-    receiver
+    Ok(receiver)
 }
 
-/// A line without its end. None: no more. One that is larger than any payload is cut where it is still refused.
-async fn read_line(input: &mut BufReader<impl AsyncRead + Unpin>) -> std::io::Result<Option<Vec<u8>>> {
-    let most = limits::MAX_PAYLOAD_CEILING_BYTES + 1;
-    let mut line = Vec::new();
-    let mut begin = input.take(most);
-    if begin.read_until(b'\n', &mut line).await? == 0 {
-        return Ok(None);
+/// Takes lines in batches, so that the reading thread is not woken for each one. Cancel safe.
+async fn next_line(lines: &mut mpsc::Receiver<ReadLine>, waiting: &mut VecDeque<ReadLine>) -> Option<ReadLine> {
+    if waiting.is_empty() {
+        let mut batch = Vec::new();
+        lines.recv_many(&mut batch, LINES_WAITING).await;
+        waiting.extend(batch);
     }
-    if line.last() == Some(&b'\n') {
-        line.pop();
-    } else if line.len() as u64 == most {
-        skip_line(begin.into_inner()).await?;
-    }
-    Ok(Some(line))
-}
-
-/// Leaves out what is left of a line.
-async fn skip_line(input: &mut BufReader<impl AsyncRead + Unpin>) -> std::io::Result<()> {
-    loop {
-        let some = input.fill_buf().await?;
-        let (length, end) = (some.len(), some.iter().position(|byte| *byte == b'\n'));
-        input.consume(end.map_or(length, |end| end + 1));
-        if end.is_some() || length == 0 {
-            return Ok(());
-        }
-    }
+    waiting.pop_front()
 }
 
 /// What became of the lines so far.
 #[derive(Default)]
 struct Tally {
     format: Format,
+    /// The number of the last line that has an outcome.
+    last_line: usize,
     submitted: u64,
     duplicates: u64,
     refused: u64,
@@ -232,13 +267,8 @@ struct Tally {
 }
 
 impl Tally {
-    fn count(
-        &mut self,
-        submit: &Submit,
-        id: String,
-        result: Result<client::Submitted, client::Error>,
-        bar: &ProgressBar,
-    ) {
+    fn count(&mut self, submit: &Submit, number: usize, id: String, result: Outcome, bar: &ProgressBar) {
+        self.last_line = number;
         let row = match result {
             Ok(taken) => {
                 self.submitted += 1;
@@ -246,16 +276,19 @@ impl Tally {
                 bar.inc(1);
                 rows::Submitted::from(taken)
             }
-            Err(error) => {
-                let count = if error.is_unknown() { &mut self.unknown } else { &mut self.refused };
-                *count += 1;
+            Err(problem) => {
+                let (is_unknown, exit, message) = match problem {
+                    Problem::Input(message) => (false, Exit::Failed, message),
+                    Problem::Cluster(error) => (error.is_unknown(), exit::of_client(&error), describe_line(&error)),
+                };
+                *(if is_unknown { &mut self.unknown } else { &mut self.refused }) += 1;
                 // The command was good, a line was not.
-                let exit = Some(exit::of_client(&error)).filter(|exit| *exit != Exit::Usage).unwrap_or(Exit::Failed);
-                self.exit.get_or_insert(exit);
+                self.exit.get_or_insert(if exit == Exit::Usage { Exit::Failed } else { exit });
                 if self.refused + self.unknown <= REFUSALS_TOLD {
-                    bar.suspend(|| output::note(format_args!("{id}: {error}")));
+                    bar.suspend(|| output::note(format_args!("line {number}: {message}")));
                 }
-                rows::Submitted { queue: submit.queue.clone(), id, duplicate: false, error: Some(error.to_string()) }
+                let queue = submit.queue.clone();
+                rows::Submitted { queue, id, duplicate: false, state: None, line: Some(number), error: Some(message) }
             }
         };
         if self.unprinted.is_none() {
@@ -269,55 +302,35 @@ impl Tally {
     }
 
     fn end(self, submit: &Submit) -> anyhow::Result<Exit> {
-        let Self { submitted, duplicates, refused, unknown, interrupted, unprinted, .. } = self;
+        let Self { submitted, duplicates, refused, unknown, interrupted, unprinted, last_line, .. } = self;
         if self.format == Format::Json {
             output::object(&serde_json::json!({
                 "submitted": submitted, "duplicates": duplicates, "refused": refused, "unknown": unknown,
             }))?;
         } else {
             output::note(format_args!(
-                "{submitted} submitted ({duplicates} of them were there before), {refused} refused, {unknown} unknown"
+                "{submitted} submitted ({duplicates} duplicates), {refused} rejected, {unknown} unknown"
             ));
         }
         let lines = submitted + refused + unknown;
         let (exit, message) = match self.exit {
-            _ if interrupted => (Exit::Failed, format!("interrupted after line {lines}")),
+            _ if interrupted => (Exit::Failed, format!("interrupted after line {last_line}")),
             Some(exit) => (exit, format!("{} of {lines} lines were not confirmed", refused + unknown)),
             None => return unprinted.map_or(Ok(Exit::Ok), |error| Err(error.into())),
         };
         let next = match &submit.id_prefix {
-            Some(_) => "the same command: what was taken is not taken twice".to_owned(),
-            None if interrupted => format!("the same command with what follows line {lines}"),
+            Some(_) => "repeat the command; accepted lines are not enqueued again while the queue remembers their ids"
+                .to_owned(),
+            None if interrupted => format!("repeat the command with the input after line {last_line}"),
             None => format!("wharf queue show {}", submit.queue),
         };
         Err(Failure::new(exit, message).next(next).into())
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn lines_are_payloads_without_their_ends() {
-        let mut input = read_lines(&b"one\n\nthree"[..]);
-        let mut lines = Vec::new();
-        while let Some(line) = input.recv().await {
-            lines.push(String::from_utf8(line.unwrap()).unwrap());
-        }
-        assert_eq!(lines, ["one", "", "three"]);
-    }
-
-    #[tokio::test]
-    async fn a_line_that_is_too_large_costs_none_behind_it() {
-        let most = limits::MAX_PAYLOAD_CEILING_BYTES as usize;
-        let [largest, larger, endless] = [most, most + 1, 2 * most].map(|size| vec![b'x'; size]);
-        let text = [&*largest, &*larger, b"next", &*endless].join(&b'\n');
-        let mut input = read_lines(std::io::Cursor::new(text));
-        let mut sizes = Vec::new();
-        while let Some(line) = input.recv().await {
-            sizes.push(line.unwrap().len());
-        }
-        assert_eq!(sizes, [most, most + 1, 4, most + 1]);
-    }
+/// The error of one line. A problem with the payload needs no field name, because the line is the payload.
+fn describe_line(error: &client::Error) -> String {
+    static COMMAND: LazyLock<clap::Command> = LazyLock::new(|| Submit::augment_args(clap::Command::new("submit")));
+    let message = fields::describe(error, |field| fields::flag(&COMMAND, field));
+    message.strip_prefix("payload: ").map_or_else(|| message.clone(), str::to_owned)
 }

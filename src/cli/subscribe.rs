@@ -63,7 +63,9 @@ impl Subscribe {
             let (subject, package) = match heard {
                 Heard::Package { subject, package, .. } => (subject, package),
                 Heard::Listening { .. } if began => {
-                    output::note(format_args!("listening again: what was published meanwhile may have been missed"));
+                    output::note(format_args!(
+                        "listening again after a disconnect; some packages may have been missed"
+                    ));
                     continue;
                 }
                 Heard::Listening { .. } => {

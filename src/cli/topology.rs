@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Map, Value};
+use wharf_base::input;
 use wharf_base::types::QueueName;
 use wharf_client::{
     self as client, ApplyOptions, Client, DeclaredQueue, Difference, DifferenceOf, QueueSettings, Topology,
@@ -97,12 +98,16 @@ impl Apply {
         let manifest = Manifest::read(&self.file)?;
         if self.prune && !self.dry_run && manifest.says_nothing() {
             // Whatever was to write it has failed.
-            let message = format!("{} declares nothing: with --prune everything would go", self.file.display());
+            let message =
+                format!("{} declares nothing, so --prune would delete everything; check the file", self.file.display());
             return Err(Failure::new(Exit::Usage, message).into());
         }
         let prefix = manifest.prefix.clone();
         let options = ApplyOptions { prune: self.prune, prefix, dry_run: self.dry_run, only_first: false };
-        let differences = client.apply_topology(manifest.topology(), options).await?;
+        let differences = match client.apply_topology(manifest.topology(), options).await {
+            Err(error) if !error.violations().is_empty() => return Err(manifest.locate(&error).into()),
+            applied => applied?,
+        };
         let rows: Vec<Row> = differences.into_iter().filter_map(Row::of).collect();
         for row in &rows {
             match self.output.output {
@@ -112,9 +117,9 @@ impl Apply {
         }
         let count = |action| rows.iter().filter(|row| row.action == action).count();
         let (new, changed, gone) = (count(Action::Create), count(Action::Update), count(Action::Delete));
-        let would = if self.dry_run { "would be: " } else { "" };
+        let would = if self.dry_run { "dry run: " } else { "" };
         match rows.is_empty() {
-            true => output::note("everything is as it is declared"),
+            true => output::note("no changes"),
             false => output::note(format_args!("{would}{new} created, {changed} changed, {gone} deleted")),
         }
         Ok(Exit::Ok)
@@ -155,13 +160,29 @@ impl Row {
             Action::Update => '~',
             Action::Delete => '-',
         };
-        let shown = |value: &Value| match value {
-            Value::Null => "none".to_owned(),
-            Value::String(text) => text.clone(),
-            other => other.to_string(),
+        const DURATIONS: [&str; 9] = [
+            "lease",
+            "max_run",
+            "backoff_initial",
+            "backoff_max",
+            "keep_finished",
+            "dedup_window",
+            "expire_after_idle",
+            "ttl",
+            "above",
+        ];
+        const SIZES: [&str; 4] = ["max_bytes", "max_payload", "max_result", "keep_finished_bytes"];
+        let shown = |field: &str, value: &Value| match (value, value.as_u64()) {
+            (Value::Null, _) => "none".to_owned(),
+            (_, Some(bytes)) if SIZES.contains(&field) => output::size_text(bytes),
+            (Value::String(text), _) if DURATIONS.contains(&field) => {
+                input::duration(text).map_or_else(|_| text.clone(), output::duration_text)
+            }
+            (Value::String(text), _) => text.clone(),
+            (other, _) => other.to_string(),
         };
         let one = |(field, changed): (&String, &Changed)| {
-            format!("{field} {} -> {}", shown(&changed.before), shown(&changed.after))
+            format!("{field} {} -> {}", shown(field, &changed.before), shown(field, &changed.after))
         };
         let fields: Vec<String> = self.fields.iter().map(one).collect();
         let colon = if fields.is_empty() { "" } else { ": " };
@@ -213,7 +234,7 @@ impl Export {
                 manifest.alerts.insert(alert.name.clone(), alert.into());
             }
         }
-        output::line(toml::to_string(&manifest)?.trim_end())?;
+        output::raw(format!("{}\n", toml::to_string(&manifest)?.trim_end()).as_bytes())?;
         Ok(Exit::Ok)
     }
 }
@@ -246,22 +267,23 @@ pub async fn bootstrap(client: Client, manifest: Manifest) {
         let options = ApplyOptions { prefix: manifest.prefix.clone(), only_first: true, ..ApplyOptions::default() };
         match client.apply_topology(manifest.topology(), options).await {
             Ok(differences) if differences.is_empty() => {
-                tracing::info!("--bootstrap changes nothing: the cluster has a topology");
+                tracing::info!("skipped --bootstrap: the cluster already has a topology");
                 return;
             }
             Ok(differences) => {
-                tracing::info!(changes = differences.len(), "the topology of --bootstrap is applied");
+                tracing::info!(changes = differences.len(), "applied the --bootstrap topology");
                 return;
             }
             Err(error) if is_passing(&error) => {
                 if told != error.reason() {
                     told = error.reason().to_owned();
-                    tracing::debug!(%error, "the topology of --bootstrap waits for the cluster");
+                    tracing::debug!(%error, "waiting for the cluster before applying the --bootstrap topology");
                 }
                 tokio::time::sleep(EVERY).await;
             }
             Err(error) => {
-                tracing::error!(%error, "the topology of --bootstrap was refused: mend the file and use `wharf apply`");
+                let error = manifest.locate(&error);
+                tracing::error!(%error, "the --bootstrap topology was rejected; fix the file and run `wharf apply`");
                 return;
             }
         }

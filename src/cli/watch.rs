@@ -25,7 +25,7 @@ pub struct WatchVerb {
     #[arg(long, conflicts_with = "queue")]
     all: bool,
     /// Only changes to this state. Can be repeated.
-    #[arg(long = "state", value_enum, ignore_case = true)]
+    #[arg(long = "state", value_enum, value_name = "STATE", value_delimiter = ',')]
     states: Vec<AnyState>,
     /// Only packages whose id has this prefix.
     #[arg(long, default_value = "", value_name = "PREFIX", hide_default_value = true)]
@@ -60,7 +60,7 @@ impl WatchVerb {
             let event = tokio::select! {
                 event = watch.next() => event.map_err(|error| explain(error, &watch))?,
                 _ = interrupt.recv() => {
-                    output::note(format_args!("to go on: {}", again(watch.resume_revision())));
+                    output::note(format_args!("to resume, {}", again(watch.resume_revision())));
                     return Ok(Exit::Ok);
                 }
             };
@@ -77,7 +77,7 @@ impl WatchVerb {
 
 /// What goes on at this revision, and hears the same.
 fn again(revision: u64) -> String {
-    format!("the same command with --from {revision}")
+    format!("repeat the command with --from {revision}")
 }
 
 fn explain(error: client::Error, watch: &Watch) -> anyhow::Error {

@@ -15,18 +15,22 @@ pub struct Line {
 }
 
 /// Iterates over lines. Removes byte order marks and `\r\n` endings, skips blank lines and refuses UTF-16.
+///
+/// After an error that has a line number, iteration can continue with the next line.
 pub struct Lines<R> {
     name: String,
     source: R,
     limit: u64,
     raw: bool,
     number: usize,
+    /// The rest of a line that was too long has not been read yet.
+    cut_short: bool,
 }
 
 impl<R: BufRead> Lines<R> {
     /// Reads lines of at most `limit` bytes. Errors refer to the input as `name`.
     pub fn new(name: &str, source: R, limit: u64) -> Self {
-        Self { name: name.to_owned(), source, limit, raw: false, number: 0 }
+        Self { name: name.to_owned(), source, limit, raw: false, number: 0, cut_short: false }
     }
 
     /// If `raw` is set, splits at `\n` and keeps every other byte, and blank lines.
@@ -44,6 +48,9 @@ impl<R: BufRead> Lines<R> {
     }
 
     fn read(&mut self) -> Result<Option<Line>, Error> {
+        if std::mem::take(&mut self.cut_short) {
+            self.source.skip_until(b'\n').map_err(|error| Error::io(&self.name, &error))?;
+        }
         loop {
             if self.number == 0 && !self.raw {
                 check_encoding(&self.name, self.source.fill_buf().map_err(|error| Error::io(&self.name, &error))?)?;
@@ -56,6 +63,7 @@ impl<R: BufRead> Lines<R> {
             self.number += 1;
             let error = |message: &str| Error::new(&self.name, Some(self.number), message);
             let ended = bytes.pop_if(|byte| *byte == b'\n').is_some();
+            self.cut_short = !ended && source.limit() == 0;
             if !self.raw {
                 bytes.pop_if(|byte| *byte == b'\r');
                 // Concatenated files have a mark at the start of each.

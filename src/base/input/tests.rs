@@ -153,6 +153,13 @@ fn lines_keep_their_numbers() {
 }
 
 #[test]
+fn a_line_that_is_too_long_does_not_affect_the_next() {
+    let lines = Lines::new("f", &b"1234\n12345\n12345678901234567890\nnext\n1234567890"[..], 4);
+    let numbers: Vec<_> = lines.map(|line| line.map(|line| line.number).map_err(|error| error.line)).collect();
+    assert_eq!(numbers, [Ok(1), Err(Some(2)), Err(Some(3)), Ok(4), Err(Some(5))]);
+}
+
+#[test]
 fn quoted_values_are_one_short_line() {
     assert_eq!(escape("é\n\u{1b}\u{202e}\\"), "é\\n\\u{1b}\\u{202e}\\");
     assert_eq!(quote(&"é".repeat(1000)).chars().count(), EXCERPT_CHARS + 3);

@@ -58,7 +58,11 @@ impl Display for Error {
 
 /// Reads a file of at most `limit` bytes without interpreting it. `-` is standard input.
 pub fn read_bytes(path: &Path, limit: u64) -> Result<Vec<u8>, Error> {
-    if path == Path::new("-") { read_limited(&name_of(path), io::stdin().lock(), limit) } else { read_file(path, limit) }
+    if path == Path::new("-") {
+        read_limited(&name_of(path), io::stdin().lock(), limit)
+    } else {
+        read_file(path, limit)
+    }
 }
 
 fn name_of(path: &Path) -> String {
@@ -82,22 +86,24 @@ fn read_limited(name: &str, source: impl Read, limit: u64) -> Result<Vec<u8>, Er
 }
 
 fn too_large(name: &str, limit: u64) -> Error {
-    Error::new(name, None, format_args!("input is too large: larger than the limit of {}", ByteSize::b(limit)))
+    Error::new(name, None, format_args!("input is too large: the limit is {}", ByteSize::b(limit)))
 }
 
-/// Refuses UTF-16 and UTF-32, recognized by their byte order mark or by the zero bytes in ASCII text.
-pub(super) fn check_encoding(name: &str, start: &[u8]) -> Result<(), Error> {
-    let sample = &start[..start.len().min(64)];
+/// Recognizes UTF-16 and UTF-32 by their byte order mark, or by the zero bytes in ASCII text.
+pub fn wide_encoding(start: &[u8]) -> Option<&'static str> {
     let is_ascii = |byte: u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
     let is_wide = |ascii: usize| {
-        sample.len() >= 4 && sample.chunks_exact(2).take(4).all(|pair| is_ascii(pair[ascii]) && pair[1 - ascii] == 0)
+        start.len() >= 4 && start.chunks_exact(2).take(4).all(|pair| is_ascii(pair[ascii]) && pair[1 - ascii] == 0)
     };
-    let encoding = match sample {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => "UTF-32",
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "UTF-16",
-        _ if is_wide(0) || is_wide(1) => "UTF-16",
-        _ => return Ok(()),
-    };
+    match start {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Some("UTF-32"),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Some("UTF-16"),
+        _ => (is_wide(0) || is_wide(1)).then_some("UTF-16"),
+    }
+}
+
+pub(super) fn check_encoding(name: &str, start: &[u8]) -> Result<(), Error> {
+    let Some(encoding) = wide_encoding(start) else { return Ok(()) };
     Err(Error::new(name, None, format_args!("input is {encoding}; save it as UTF-8")))
 }
 
@@ -143,7 +149,8 @@ impl TextFile {
     /// Parses the file as TOML. An error has the line, the column and an excerpt.
     pub fn toml<T: DeserializeOwned>(&self) -> Result<T, Error> {
         toml::from_str(&self.text).map_err(|error| {
-            let message = error.message().trim().replace("\nexpected", "; expected").replace("\nduplicate", "; duplicate");
+            let message =
+                error.message().trim().replace("\nexpected", "; expected").replace("\nduplicate", "; duplicate");
             let message = if message.is_empty() { "invalid TOML".to_owned() } else { message };
             match error.span() {
                 Some(span) => self.error_at(span.start, &message),

@@ -83,7 +83,10 @@ pub fn timestamp(text: &str) -> Result<Timestamp, String> {
         return Ok(at);
     }
     Err(match trimmed.parse::<civil::DateTime>() {
-        Ok(local) => format!("the time zone is missing in {}; write {local}Z for UTC, or add an offset such as +01:00", quote(text)),
+        Ok(local) => format!(
+            "the time zone is missing in {}; write {local}Z for UTC, or add an offset such as +01:00",
+            quote(text)
+        ),
         Err(_) => format!(
             "{} is not a valid time: expected a date, time and time zone, such as 2030-01-31T08:00:00Z",
             quote(text)

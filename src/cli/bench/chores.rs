@@ -47,7 +47,7 @@ impl Chores {
     /// How many rounds were finished. One that failed fails the run.
     pub fn end(mut self) -> anyhow::Result<u64> {
         if let Some(ended) = self.crew.try_join_next() {
-            ended?.context("a chore failed")?;
+            ended?.context("a --chores task failed")?;
         }
         Ok(self.rounds.load(Relaxed))
     }

@@ -49,8 +49,8 @@ pub async fn lose_by(command: &str, leader: NodeId) -> anyhow::Result<String> {
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).env("WHARF_LEADER", leader.to_string()).stdout(std::io::stderr()).kill_on_drop(true);
     let status = shell.status().await.context("cannot run sh for --kill-by")?;
-    anyhow::ensure!(status.success(), "the command of --kill-by failed ({status})");
-    Ok(format!("node {leader}, the leader, was taken away by --kill-by"))
+    anyhow::ensure!(status.success(), "--kill-by failed ({status})");
+    Ok(format!("node {leader}, the leader, was disabled by --kill-by"))
 }
 
 /// Kills a follower, or the only node, and starts it again: how long until it knows a leader and has applied all there was.
@@ -67,7 +67,7 @@ pub async fn restart(cluster: &mut Cluster) -> anyhow::Result<Duration> {
             return Ok(began.elapsed());
         }
         cluster.check_alive()?;
-        anyhow::ensure!(began.elapsed() < RESTART_WITHIN, "node {node} was not back within {RESTART_WITHIN:?}");
+        anyhow::ensure!(began.elapsed() < RESTART_WITHIN, "node {node} did not restart within {RESTART_WITHIN:?}");
         sleep(ASK_EVERY).await;
     }
 }

@@ -185,7 +185,7 @@ impl Bench {
         let named = named_by == Some(ValueSource::CommandLine);
         let plan = Arc::new(self.plan(named)?);
         if named_by == Some(ValueSource::EnvVariable) {
-            output::note("the cluster in WHARF_ADDR is left alone; to measure it, add: --addr \"$WHARF_ADDR\"");
+            output::note("ignoring WHARF_ADDR; to measure that cluster, add --addr \"$WHARF_ADDR\"");
         }
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
@@ -210,20 +210,20 @@ impl Bench {
     fn plan(&self, named: bool) -> anyhow::Result<Plan> {
         let usage = |message: &str| Err(Failure::new(Exit::Usage, message).into());
         if self.kill_leader && self.kill_by.is_none() && named {
-            return usage("the bench kills only nodes of its own: leave out --addr, or say how with --kill-by");
+            return usage("--kill-leader with --addr requires --kill-by");
         }
         if self.restart && named {
-            return usage("the bench restarts only nodes of its own: leave out --addr");
+            return usage("--restart works only with local nodes; remove --addr");
         }
         if self.chores.is_some_and(|every| every.is_zero()) {
-            return usage("chores need time between them, as in --chores 5s");
+            return usage("--chores must be longer than zero, such as 5s");
         }
         if self.kill_leader && self.nodes < 3 {
-            return usage("with fewer than three nodes nothing goes on once the leader is lost: leave out --nodes");
+            return usage("--kill-leader requires --nodes 3 or more");
         }
         let queues = self.fanout.unwrap_or(self.queues);
         if queues > self.consumers * limits::MAX_LANES_A_CLASS as u64 {
-            return usage("a consumer takes from at most 64 queues: give more --consumers");
+            return usage("a consumer can read at most 64 queues; increase --consumers");
         }
         let rate = self.rate.or(self.kill_leader.then_some(KILL_RATE));
         let length = self.duration.or(self.kill_leader.then_some(KILL_FOR));
@@ -237,7 +237,7 @@ impl Bench {
         };
         if !(1..=MAX_COUNT).contains(&count) {
             return usage(
-                "that makes no package, or may make more than a billion: name another --duration or --rate, or a --count",
+                "a run must have between 1 and 1,000,000,000 packages; change --duration or --rate, or set --count",
             );
         }
         let mode = match (self.unary, self.calls) {
@@ -248,7 +248,7 @@ impl Bench {
             _ => Mode::Cycle,
         };
         if self.lag.zip(rate).is_some_and(|(lag, rate)| lag.as_secs_f64() * 3.0 > count as f64 / rate as f64) {
-            return usage("the run must last at least three times as long as --lag: name a longer --duration");
+            return usage("the run must last at least three times as long as --lag; increase --duration");
         }
         let (payload_bytes, window) = (usize::try_from(self.payload)?, usize::try_from(self.window)?);
         let &Self { producers, consumers, prefetch, single, waiting, .. } = self;
@@ -296,23 +296,23 @@ impl Bench {
         let (steps, step) = plan.steps();
         let say = output::Narrator::new(steps, step);
         if let Stage::Own(cluster) = stage {
-            say.tell(format_args!("{} nodes start in {}", self.nodes, cluster.dir().display()));
+            say.tell(format_args!("starting {} nodes in {}", self.nodes, cluster.dir().display()));
             cluster.ready(READY_WITHIN).await?;
             sleep(SETTLE).await;
         }
         let leader = stage.leader().await?;
         let client = stage.client()?;
-        prepare(&client, queues, plan).await.context("cannot prepare the bench's queues")?;
+        prepare(&client, queues, plan).await.context("cannot prepare the benchmark queues")?;
         if plan.waiting > 0 {
-            say.tell(format_args!("node {leader} leads; first {} packages that wait all the time", plan.waiting));
+            say.tell(format_args!("node {leader} is the leader; submitting a backlog of {} packages", plan.waiting));
             publish_waiting(plan, waiting, &client, stage.addrs(), &say).await?;
             say.phase(steps, step);
         }
         let news = format!("{}.{NEWS}", subject(queues));
         let audience = Audience::gather(&stage.addrs(), self.listeners, &news).await?;
         match plan.until {
-            Some(until) => say.tell(format_args!("node {leader} leads; packages follow for {until:?}")),
-            None => say.tell(format_args!("node {leader} leads; {} packages follow", plan.count)),
+            Some(until) => say.tell(format_args!("node {leader} is the leader; publishing for {until:?}")),
+            None => say.tell(format_args!("node {leader} is the leader; publishing {} packages", plan.count)),
         }
 
         let chores = match self.chores {
@@ -331,7 +331,7 @@ impl Bench {
 
         let (mut memory, mut disk, mut drain_us) = (None, None, 0);
         if plan.mode == Mode::Backlog {
-            say.tell(format_args!("{} packages wait; now they are consumed", tally.confirmed_count()));
+            say.tell(format_args!("consuming the backlog of {} packages", tally.confirmed_count()));
             (memory, disk) = (stage.memory_bytes(), stage.disk_bytes());
             say.phase(tally.confirmed_count(), "packages completed");
             drain_us = tally.now_us();
@@ -349,7 +349,9 @@ impl Bench {
         say.end();
         let same_leader = !self.kill_leader && stage.leader().await? == leader;
         if !same_leader && !self.kill_leader {
-            output::note("leadership moved during the run: processor time is not told, and latencies include the move");
+            output::note(
+                "the leader changed during the run: CPU time is not reported, and latencies include the change",
+            );
         }
         let count = plan.until.map_or(plan.count, |_| tally.confirmed_count());
         let cpu = stage.used()?.since(&before, same_leader.then_some(leader), count);
@@ -428,7 +430,7 @@ impl Bench {
 
     fn conclude(&self, report: &Report) -> anyhow::Result<Exit> {
         for (reason, packages, last) in &report.retries {
-            output::note(format_args!("{packages} packages were sent again because of {reason}, as in: {last}"));
+            output::note(format_args!("{packages} packages were resent because of {reason}; last error: {last}"));
         }
         if self.json {
             output::object(report)?;
@@ -459,7 +461,7 @@ impl Watch<'_> {
                 true => Err(self.tally.failure().await.into()),
                 false => done,
             },
-            error = self.tally.failure() => Err(anyhow::Error::new(error).context("a package was refused")),
+            error = self.tally.failure() => Err(anyhow::Error::new(error).context("a package was rejected")),
             stalled = self.look() => Err(stalled),
         }
     }
@@ -481,7 +483,7 @@ impl Watch<'_> {
             }
             if since.elapsed() >= STALL_TOLD && !told {
                 told = true;
-                let what = "nothing was confirmed or completed for some seconds";
+                let what = "nothing was confirmed or completed for several seconds";
                 self.say.tell(format_args!("{what}{}", self.why()));
             }
             if since.elapsed() >= STALL {
@@ -512,8 +514,8 @@ async fn publish_waiting(
     say: &output::Narrator,
 ) -> anyhow::Result<()> {
     let (plan, queues) = (Arc::new(plan.of_waiting()), vec![queue.to_owned()]);
-    prepare(client, &queues, &plan).await.context("cannot prepare the queue of those that wait")?;
-    say.phase(plan.count, "waiting packages confirmed");
+    prepare(client, &queues, &plan).await.context("cannot prepare the backlog queue")?;
+    say.phase(plan.count, "backlog packages confirmed");
     let tally = Arc::new(Tally::new(plan.count, false));
     let scene = Scene { plan: plan.clone(), tally: tally.clone(), addrs: addrs.into(), queues: queues.into() };
     let mut producers = scene.produce()?;
@@ -538,7 +540,7 @@ async fn prepare(client: &Client, queues: &[String], plan: &Plan) -> anyhow::Res
 fn payload(text: &str) -> Result<u64, String> {
     match args::size(text)? {
         bytes if bytes <= limits::MAX_PAYLOAD_CEILING_BYTES => Ok(bytes),
-        _ => Err(format!("no queue takes more than {} bytes", limits::MAX_PAYLOAD_CEILING_BYTES)),
+        _ => Err(format!("the maximum payload size is {} bytes", limits::MAX_PAYLOAD_CEILING_BYTES)),
     }
 }
 

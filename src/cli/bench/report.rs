@@ -94,18 +94,18 @@ impl Latency {
 
     fn text(&self) -> String {
         let Self { p50, p99, p999, max } = self;
-        format!("p50 {p50:.2} ms, p99 {p99:.2} ms, p99.9 {p999:.2} ms, longest {max:.2} ms")
+        format!("p50 {p50:.2} ms, p99 {p99:.2} ms, p99.9 {p999:.2} ms, max {max:.2} ms")
     }
 }
 
 impl Report {
     /// For people.
     pub fn rows(&self) -> Vec<(&'static str, String)> {
-        let pace = self.rate.map_or("as fast as the window allows".into(), |rate| format!("{rate} a second"));
+        let pace = self.rate.map_or("as fast as the window allows".into(), |rate| format!("{rate} per second"));
         let queues = match (self.queues, self.fanout) {
             (1, 0) => "1 queue".into(),
             (queues, 0) => format!("{queues} queues"),
-            (_, fanout) => format!("{fanout} queues, all of which get the same"),
+            (_, fanout) => format!("{fanout} queues (fan-out)"),
         };
         let rate = |rate: Option<f64>, what| rate.map(|rate| format!("{rate:.0} packages/s{what}")).unwrap_or_default();
         let latency = |latency: Option<Latency>| latency.map(|latency| latency.text()).unwrap_or_default();
@@ -113,13 +113,13 @@ impl Report {
             ("packages", format!("{} of {} bytes in {queues}, {pace}", self.count, self.payload)),
             (
                 "waiting",
-                if self.waiting == 0 { String::new() } else { format!("{} in a queue of their own", self.waiting) },
+                if self.waiting == 0 { String::new() } else { format!("{} in a separate queue", self.waiting) },
             ),
             (
                 "listeners",
                 match self.listeners {
                     0 => String::new(),
-                    listeners => format!("{listeners}, which heard {} packages", self.heard),
+                    listeners => format!("{listeners}, which received {} packages", self.heard),
                 },
             ),
             ("chores", self.chores.map(|rounds| format!("{rounds} rounds finished")).unwrap_or_default()),
@@ -129,9 +129,9 @@ impl Report {
             ("submit to confirm", latency(self.confirm_ms)),
             ("submit to delivery", latency(self.e2e_ms)),
             ("call to result", latency(self.call_ms)),
-            ("cpu a package", self.cpu_us_per_package.text()),
+            ("cpu per package", self.cpu_us_per_package.text()),
             ("memory", self.memory_text()),
-            ("disk", self.disk_mb.map(|mb| format!("{mb:.0} MB of all nodes")).unwrap_or_default()),
+            ("disk", self.disk_mb.map(|mb| format!("{mb:.0} MB on all nodes")).unwrap_or_default()),
             ("restart", self.restart_ms.map(|ms| format!("caught up after {ms:.0} ms")).unwrap_or_default()),
             ("leader lost", self.kill.map(|kill| kill.text()).unwrap_or_default()),
         ]
@@ -275,9 +275,9 @@ mod tests {
                 "cycle: 998 packages/s, each confirmed, delivered and completed",
                 "submit to confirm: p50 1.25 ms, p99 6.50 ms, p99.9 11.38 ms, longest 20.00 ms",
                 "submit to delivery: p50 2.00 ms, p99 6.50 ms, p99.9 11.38 ms, longest 20.00 ms",
-                "cpu a package: leader 30.0 µs + followers 20.2 µs + client 10.2 µs = 60.5 µs",
+                "cpu per package: leader 30.0 µs + followers 20.2 µs + client 10.2 µs = 60.5 µs",
                 "memory: node 1 70 MB, node 3 70 MB",
-                "disk: 73 MB of all nodes",
+                "disk: 73 MB on all nodes",
                 "leader lost: longest time without a confirm 170 ms, without a delivery 180 ms; 0 lost, 2 repeated",
             ]
         );
@@ -298,14 +298,14 @@ mod tests {
                 "packages: 14000 of 256 bytes in 4 queues, as fast as the window allows",
                 "published: 1000 packages/s, each confirmed",
                 "submit to confirm: p50 1.25 ms, p99 6.50 ms, p99.9 11.38 ms, longest 20.00 ms",
-                "cpu a package: client 3.0 µs",
+                "cpu per package: client 3.0 µs",
             ]
         );
         let calls = Report { fanout: 9, call_ms: foreign.confirm_ms, listeners: 2, heard: 14, ..foreign };
         assert_eq!(
             shown(&calls)[..2],
             [
-                "packages: 14000 of 256 bytes in 9 queues, all of which get the same, as fast as the window allows",
+                "packages: 14000 of 256 bytes in 9 queues (fan-out), as fast as the window allows",
                 "listeners: 2, which heard 14 packages",
             ]
         );

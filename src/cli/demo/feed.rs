@@ -41,7 +41,7 @@ impl Feed {
     }
 
     pub async fn end(self) -> anyhow::Result<Fed> {
-        self.0.await.context("the submitting task broke")?
+        self.0.await.context("the submitting task panicked")?
     }
 }
 
@@ -78,7 +78,7 @@ async fn feed(
                     progress.send_replace(fed.confirmed.len() as u64);
                 }
                 Err(error) if error.is_unknown() => fed.unknown.push(id),
-                Err(error) => return Err(error).with_context(|| format!("package {id} was refused")),
+                Err(error) => return Err(error).with_context(|| format!("package {id} was rejected")),
             },
             else => break,
         }

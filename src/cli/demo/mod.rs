@@ -73,7 +73,7 @@ pub struct Demo {
 impl Demo {
     pub async fn run(self) -> anyhow::Result<Exit> {
         if let Some(dir) = self.dir.as_ref().filter(|dir| Cluster::is_in(dir)) {
-            let message = format!("{} has the files of another cluster: name a new --dir", dir.display());
+            let message = format!("{} already contains a cluster; use a different --dir", dir.display());
             return Err(Failure::new(Exit::Usage, message).into());
         }
         let mut interrupt = signal(SignalKind::interrupt())?;
@@ -103,15 +103,15 @@ impl Demo {
     async fn play(&self, cluster: &mut Cluster) -> anyhow::Result<Report> {
         let started = Instant::now();
         let say = output::Narrator::new(self.packages, "packages confirmed");
-        say.tell(format_args!("{} nodes start in {}", self.nodes, cluster.dir().display()));
+        say.tell(format_args!("starting {} nodes in {}", self.nodes, cluster.dir().display()));
         cluster.ready(READY_WITHIN).await?;
         let leader = cluster.leader(READY_WITHIN).await?;
-        say.tell(format_args!("node {leader} leads"));
+        say.tell(format_args!("node {leader} is the leader"));
 
         let client = cluster.client()?.with_timeout(Duration::from_secs(20));
         prepare(&client, self.packages).await.context("cannot prepare the demo's queue")?;
         let mut crew = Crew::hire(cluster, self.workers)?;
-        say.tell(format_args!("{} workers start; {} packages follow", self.workers, self.packages));
+        say.tell(format_args!("starting {} workers and submitting {} packages", self.workers, self.packages));
 
         let (feed, progress) = feed::Feed::start(client.clone(), self.packages, SUBMIT_FOR, say.bar());
         let mut plot = Plot { cluster, crew: &mut crew, progress, packages: self.packages, say: &say };
@@ -119,14 +119,17 @@ impl Demo {
 
         if let Some(end) = fed.longest_gap_end {
             let (at, gap) = ((end - fed.longest_gap).duration_since(started), fed.longest_gap.as_millis());
-            say.tell(format_args!("the longest pause in confirming began at {:.1}s: {gap} ms", at.as_secs_f64()));
+            say.tell(format_args!(
+                "the longest pause between confirmations was {gap} ms, starting at {:.1}s",
+                at.as_secs_f64()
+            ));
         }
-        say.tell(format_args!("all is submitted; the queue is sealed and worked to its end"));
+        say.tell(format_args!("all packages submitted; sealing the queue and waiting for the workers"));
         client.seal_queue(QUEUE, None).await?;
-        client.wait_queue(QUEUE, FINISH_WITHIN).await.context("the work did not end")?;
+        client.wait_queue(QUEUE, FINISH_WITHIN).await.context("the workers did not finish the queue")?;
         crew.go_home(FINISH_WITHIN).await?;
 
-        say.phase(self.packages, "packages looked up");
+        say.phase(self.packages, "packages verified");
         let stored = verdict::look_up(&client, &fed, say.bar()).await?;
         let nodes = cluster::compare(&client, HASHES_WITHIN).await?;
         let agreed = cluster::verdict(&nodes);

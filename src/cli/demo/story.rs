@@ -39,26 +39,30 @@ impl Plot<'_> {
     pub async fn play(&mut self) -> anyhow::Result<()> {
         self.confirmed(KILL_WORKER_AT).await;
         let victim = self.crew.kill(0).await?;
-        self.say.tell(format_args!("worker {victim}: kill -9; a new one starts"));
+        self.say.tell(format_args!("worker {victim}: kill -9; starting a replacement"));
         self.crew.hire_one(self.cluster)?;
 
         self.confirmed(FREEZE_WORKER_AT).await;
         let frozen = self.crew.worker(1)?;
         frozen.freeze_at_work().await?;
-        self.say.tell(format_args!("worker {}: frozen for {} s, past its lease", frozen.name, FROZEN_FOR.as_secs()));
+        self.say.tell(format_args!(
+            "worker {}: paused for {} s, longer than its lease",
+            frozen.name,
+            FROZEN_FOR.as_secs()
+        ));
         sleep(FROZEN_FOR).await;
         frozen.process()?.thaw()?;
-        self.say.tell(format_args!("worker {}: continued, with completions that came too late", frozen.name));
+        self.say.tell(format_args!("worker {}: resumed; its late completions will be rejected", frozen.name));
 
         self.confirmed(KILL_LEADER_AT).await;
         let leader = self.cluster.leader(LEADER_WITHIN).await?;
         self.cluster.kill(leader).await?;
         self.say.tell(format_args!("node {leader}, the leader: kill -9"));
         let next = self.cluster.leader(LEADER_WITHIN).await?;
-        self.say.tell(format_args!("node {next} leads"));
+        self.say.tell(format_args!("node {next} is the new leader"));
         sleep(LEADER_DOWN_FOR).await;
         self.cluster.restart(leader)?;
-        self.say.tell(format_args!("node {leader} is back"));
+        self.say.tell(format_args!("node {leader} restarted"));
         self.cluster.ready(LEADER_WITHIN).await
     }
 
@@ -109,7 +113,7 @@ impl Crew {
     /// SIGKILL. Answers its name.
     pub async fn kill(&mut self, at: usize) -> anyhow::Result<String> {
         let worker = self.workers.get_mut(at).context("there is no such worker")?;
-        let process = worker.process.take().context("the worker does not run")?;
+        let process = worker.process.take().context("the worker is not running")?;
         process.kill().await?;
         worker.fate = Fate::Killed;
         Ok(worker.name.clone())
@@ -120,7 +124,8 @@ impl Crew {
         for worker in &mut self.workers {
             let Some(mut process) = worker.process.take() else { continue };
             let status = process.ended(within).await;
-            let status = status.with_context(|| format!("worker {} did not end with its work", worker.name))?;
+            let status =
+                status.with_context(|| format!("worker {} did not exit after the queue ended", worker.name))?;
             anyhow::ensure!(
                 status.success(),
                 "worker {} ended with {status}; see {}",
@@ -153,10 +158,10 @@ impl Worker {
             self.process()?.thaw()?;
             sleep(FREEZE_AGAIN).await;
         }
-        anyhow::bail!("worker {} never had a package in hand", self.name)
+        anyhow::bail!("worker {} never started a package", self.name)
     }
 
     pub fn process(&self) -> anyhow::Result<&Process> {
-        self.process.as_ref().with_context(|| format!("worker {} does not run", self.name))
+        self.process.as_ref().with_context(|| format!("worker {} is not running", self.name))
     }
 }

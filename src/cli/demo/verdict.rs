@@ -157,7 +157,7 @@ impl Report {
             ("completed twice", self.completed_twice.to_string()),
             ("redelivered", format!("{} ({})", again.sum(), causes.join(", "))),
             ("stale completions refused", self.stale_refused.to_string()),
-            ("longest pause in confirming", format!("{} ms", self.longest_confirm_gap_ms)),
+            ("longest confirmation pause", format!("{} ms", self.longest_confirm_gap_ms)),
             ("state hashes agree", if self.state_hashes_agree { "yes" } else { "NO" }.into()),
             ("took", format!("{:.1} s", self.seconds)),
         ]

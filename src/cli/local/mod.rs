@@ -128,13 +128,13 @@ impl Cluster {
             None => {
                 let below = options.temporary_below.clone().unwrap_or_else(std::env::temp_dir);
                 let made = tempfile::Builder::new().prefix("wharf-").tempdir_in(&below);
-                let made = made.with_context(|| format!("cannot make a directory in {}", below.display()))?;
+                let made = made.with_context(|| format!("cannot create a directory in {}", below.display()))?;
                 Dir::Temporary(made)
             }
         };
         let program = match &options.program {
             Some(program) => program.clone(),
-            None => std::env::current_exe().context("cannot find this program's own file")?,
+            None => std::env::current_exe().context("cannot locate the wharf binary")?,
         };
         let ports = match options.first_port {
             Some(first) => ports::fixed(first, options.nodes)?,
@@ -154,7 +154,7 @@ impl Cluster {
 
     /// Starts one more node, on free ports, that waits to be added.
     pub async fn join(&mut self, id: NodeId) -> anyhow::Result<()> {
-        anyhow::ensure!(self.node(id).is_err(), "there is a node {id} already");
+        anyhow::ensure!(self.node(id).is_err(), "node {id} already exists");
         let ports = ports::free(&Env::real(), 1).await?;
         self.place(id, ports[0]);
         self.configure_node(self.node(id)?, |config| config.cluster.join = true)?;
@@ -172,7 +172,7 @@ impl Cluster {
 
     /// Gives a node that does not run other ports, as if its machine had moved.
     pub async fn relocate(&mut self, id: NodeId) -> anyhow::Result<()> {
-        anyhow::ensure!(!self.node(id)?.runs(), "node {id} runs");
+        anyhow::ensure!(!self.node(id)?.runs(), "node {id} is running");
         let ports = ports::free(&Env::real(), 1).await?;
         let at = self.nodes.iter().position(|node| node.id == id).context("it was there")?;
         self.nodes.remove(at);
@@ -266,14 +266,18 @@ impl Cluster {
             if let Some(leader) = leader {
                 return Ok(leader.node);
             }
-            anyhow::ensure!(Instant::now() < deadline, "no node led within {within:?}; logs: {}", self.dir().display());
+            anyhow::ensure!(
+                Instant::now() < deadline,
+                "no leader was elected within {within:?}; logs: {}",
+                self.dir().display()
+            );
             sleep(LOOK_EVERY).await;
         }
     }
 
     /// SIGKILL: as when the power of one machine fails, but for its disk cache.
     pub async fn kill(&mut self, id: NodeId) -> anyhow::Result<()> {
-        let process = self.node_mut(id)?.process.take().with_context(|| format!("node {id} does not run"))?;
+        let process = self.node_mut(id)?.process.take().with_context(|| format!("node {id} is not running"))?;
         Ok(process.kill().await?)
     }
 
@@ -301,7 +305,7 @@ impl Cluster {
         words.push(self.program.clone().into());
         let flags = (self.options.flags)(id);
         let node = self.node_mut(id)?;
-        anyhow::ensure!(node.process.is_none(), "node {id} runs already");
+        anyhow::ensure!(node.process.is_none(), "node {id} is already running");
         words.extend(["serve".into(), "--config".into(), node.file().into()]);
         words.extend(flags);
         let mut command = Command::new(&words[0]);
@@ -313,13 +317,13 @@ impl Cluster {
     /// Removes all that a node stored, as if its disk had been replaced. It must not run.
     pub fn wipe(&mut self, id: NodeId) -> anyhow::Result<()> {
         let node = self.node(id)?;
-        anyhow::ensure!(node.process.is_none(), "node {id} runs");
+        anyhow::ensure!(node.process.is_none(), "node {id} is running");
         Ok(std::fs::remove_dir_all(&node.data_dir)?)
     }
 
     /// SIGTERM to a node, and waits until it has drained.
     pub async fn stop(&mut self, id: NodeId, within: Duration) -> anyhow::Result<()> {
-        let mut process = self.node_mut(id)?.process.take().with_context(|| format!("node {id} does not run"))?;
+        let mut process = self.node_mut(id)?.process.take().with_context(|| format!("node {id} is not running"))?;
         process.terminate()?;
         if process.ended(within).await.is_none() {
             process.kill().await?;
@@ -375,9 +379,9 @@ impl Cluster {
         let founders = serde_json::to_string(&self.founders())?;
         let before = text.lines().find_map(|line| line.strip_prefix("cluster.nodes = "));
         let Some(before) = before.filter(|before| *before != founders) else { return Ok(()) };
-        let message = format!("{} has the files of the cluster {before}", self.dir().display());
+        let message = format!("{} contains a different cluster: {before}", self.dir().display());
         let failure = Failure::new(Exit::Usage, message);
-        Err(failure.next("the same --nodes and --port as then, or another --dir").into())
+        Err(failure.next("use the original --nodes and --port, or a different --dir").into())
     }
 
     fn configure(&self) -> anyhow::Result<()> {
@@ -450,14 +454,14 @@ impl Node {
     }
 
     fn process(&self) -> anyhow::Result<&Process> {
-        self.process.as_ref().with_context(|| format!("node {} does not run", self.id))
+        self.process.as_ref().with_context(|| format!("node {} is not running", self.id))
     }
 
     fn check_alive(&mut self) -> anyhow::Result<()> {
         let Some(status) = self.process.as_mut().and_then(Process::has_ended) else { return Ok(()) };
         self.process = None;
         anyhow::bail!(
-            "node {} ended by itself ({status}); the end of its log ({}):\n{}",
+            "node {} exited unexpectedly ({status}); the end of its log ({}):\n{}",
             self.id,
             self.log_file().display(),
             self.log_tail()

@@ -16,7 +16,10 @@ pub fn fixed(first: u16, nodes: u64) -> anyhow::Result<Vec<[u16; 3]>> {
         let client = u16::try_from(u64::from(first) + 10 * i).ok()?;
         Some([client, client.checked_add(1)?, client.checked_add(2)?])
     };
-    (0..nodes).map(node).collect::<Option<_>>().with_context(|| format!("{nodes} nodes do not fit above port {first}"))
+    (0..nodes)
+        .map(node)
+        .collect::<Option<_>>()
+        .with_context(|| format!("not enough ports above {first} for {nodes} nodes"))
 }
 
 /// One of these that somebody listens on.

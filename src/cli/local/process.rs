@@ -141,7 +141,7 @@ pub fn die_with(parent: i32) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     // It may have died before the line above.
     let alive = getppid().is_some_and(|pid| pid.as_raw_nonzero().get() == parent);
-    anyhow::ensure!(alive, "process {parent}, which started this one, is gone");
+    anyhow::ensure!(alive, "parent process {parent} has exited");
     Ok(())
 }
 

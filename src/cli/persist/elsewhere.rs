@@ -51,7 +51,7 @@ impl Elsewhere {
     ) -> anyhow::Result<Self> {
         client.get_queue(queue).await?;
         if from == queue && here.status().await?.cluster_id == client.status().await?.cluster_id {
-            let message = format!("queue {queue} of this very cluster would be copied to itself");
+            let message = format!("cannot copy queue {queue} to itself: --to names the same cluster");
             return Err(CliFailure::new(Exit::Usage, message).into());
         }
         Ok(Self { client, queue: queue.to_owned(), hurry, copied: 0, repeated: 0, troubled: false })
@@ -80,7 +80,7 @@ impl Elsewhere {
                 return Ok(results);
             };
             if !std::mem::replace(&mut self.troubled, true) {
-                output::note(format_args!("{} packages wait for the other cluster: {error}", later.len()));
+                output::note(format_args!("{} packages are waiting for the destination cluster: {error}", later.len()));
             }
             tokio::select! {
                 () = tokio::time::sleep(error.retry_after().unwrap_or(PAUSE)) => left = later,
@@ -91,9 +91,9 @@ impl Elsewhere {
 
     fn outcome(&mut self, verdict: Verdict, answer: Result<Submitted, Error>) -> anyhow::Result<Result<(), Failure>> {
         match (verdict, answer) {
-            (Verdict::End, Err(error)) => Err(error).context("the other cluster takes nothing"),
+            (Verdict::End, Err(error)) => Err(error).context("the destination cluster is rejecting all packages"),
             (_, Err(error)) => {
-                let message = format!("queue {} of the other cluster never takes it: {error}", self.queue);
+                let message = format!("destination queue {} rejected the package: {error}", self.queue);
                 Ok(Err(Failure::permanent(message).with_code(error.reason())))
             }
             (_, Ok(taken)) => {
@@ -107,7 +107,7 @@ impl Elsewhere {
 
 impl fmt::Display for Elsewhere {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} copied, {} were there", self.copied, self.repeated)
+        write!(f, "{} copied, {} duplicates", self.copied, self.repeated)
     }
 }
 

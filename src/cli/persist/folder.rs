@@ -70,7 +70,8 @@ impl Folder {
         let handle = File::open(&dir).with_context(in_dir)?;
         match flock(&handle, FlockOperation::NonBlockingLockExclusive) {
             Err(Errno::WOULDBLOCK) => {
-                let message = format!("another persister writes to {}; each has a directory of its own", dir.display());
+                let message =
+                    format!("another persister is writing to {}; use a separate directory for each", dir.display());
                 return Err(Failure::new(Exit::Failed, message).into());
             }
             locked => locked.with_context(in_dir)?,
@@ -135,7 +136,7 @@ impl Folder {
     fn begin(&mut self) -> anyhow::Result<Open> {
         let name = Name::after(self.last.as_ref(), self.env.clock.wall(), self.zstd);
         let path = self.path(&name);
-        let part = Part::create(&path, self.zstd).with_context(|| format!("cannot make {}", path.display()))?;
+        let part = Part::create(&path, self.zstd).with_context(|| format!("cannot create {}", path.display()))?;
         self.sync_names()?;
         self.last = Some(name.clone());
         // An age that no clock counts is none.
@@ -153,14 +154,18 @@ impl Folder {
         for name in names.iter_mut().filter(|name| name.part) {
             let (part, closed) = (self.path(name), self.path(&name.closed()));
             let found = repair::close(&part, &closed, name.zstd);
-            let found = found.with_context(|| format!("cannot make {} whole", part.display()))?;
+            let found = found.with_context(|| format!("cannot repair {}", part.display()))?;
             *name = name.closed();
-            output::note(format_args!("{}: {} lines of a run that was killed", closed.display(), found.lines));
+            output::note(format_args!("{}: recovered {} lines from an interrupted run", closed.display(), found.lines));
             if found.torn > 0 {
-                output::note(format_args!("{}: {} torn bytes were cut off its end", closed.display(), found.torn));
+                output::note(format_args!("{}: removed a partial line of {} bytes", closed.display(), found.torn));
             }
             if found.broken > 0 {
-                output::note(format_args!("{}: {} lines in it are not ours", closed.display(), found.broken));
+                output::note(format_args!(
+                    "{}: {} lines are not valid package records",
+                    closed.display(),
+                    found.broken
+                ));
             }
         }
         self.sync_names()?;

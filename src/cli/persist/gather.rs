@@ -119,7 +119,7 @@ impl fmt::Display for Keeper {
         match self {
             Self::Folder(folder) => {
                 let kept = folder.kept();
-                write!(f, "{} written, {} files closed, {} came again", kept.lines, kept.files, kept.repeated)
+                write!(f, "{} written, {} files closed, {} duplicates skipped", kept.lines, kept.files, kept.repeated)
             }
             Self::Elsewhere(elsewhere) => elsewhere.fmt(f),
         }
@@ -154,7 +154,7 @@ mod tests {
         assert!(kept.iter().all(Result::is_ok));
         drop(inbox);
         let told = gathering.await.unwrap().unwrap();
-        assert_eq!(told, "100 written, 1 files closed, 0 came again");
+        assert_eq!(told, "100 written, 1 files closed, 0 duplicates skipped");
         assert!(stop.is_cancelled());
     }
 
@@ -185,7 +185,7 @@ mod tests {
         assert!(inbox.keep(package(1)).await.is_err());
         assert!(inbox.keep(package(2)).await.is_err(), "nobody is there any more");
         let told = format!("{:#}", gathering.await.unwrap().unwrap_err());
-        assert!(told.contains("cannot make") && told.contains("No such file"), "{told}");
+        assert!(told.contains("cannot create") && told.contains("No such file"), "{told}");
         assert!(stop.is_cancelled());
     }
 }

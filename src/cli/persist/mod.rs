@@ -25,6 +25,7 @@ use anyhow::Context;
 use clap::Args;
 use tokio_util::sync::CancellationToken;
 use wharf_base::env::Env;
+use wharf_base::input;
 use wharf_base::types::limits;
 use wharf_client::worker::Summary;
 use wharf_client::{self as client, Client, Completion};
@@ -101,12 +102,27 @@ enum To {
 }
 
 fn target(text: &str) -> Result<To, String> {
-    let Some(rest) = text.strip_prefix("wharf://") else {
-        return if text.is_empty() { Err("name a directory".into()) } else { Ok(To::Folder(text.into())) };
-    };
-    let (addrs, queue) = rest.split_once('/').ok_or("write wharf://HOST:PORT[,HOST:PORT]/QUEUE")?;
-    addrs.split(',').try_for_each(|one| args::addr(one).map(drop))?;
-    Ok(To::Elsewhere { addrs: addrs.to_owned(), queue: args::queue(queue)? })
+    const EXPECTED: &str = "use wharf://HOST:PORT/QUEUE for another cluster, or a path such as ./DIR for a directory";
+    match text.trim().split_once("://") {
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("wharf") => {
+            let (addrs, queue) = rest.split_once('/').ok_or(format!("the queue is missing; {EXPECTED}"))?;
+            let addrs: Vec<_> = addrs.trim_end_matches(',').split(',').map(args::addr).collect::<Result<_, _>>()?;
+            Ok(To::Elsewhere { addrs: addrs.join(","), queue: args::queue(queue.trim_end_matches('/'))? })
+        }
+        _ if text.is_empty() || looks_remote(text) => Err(EXPECTED.into()),
+        _ if text.split('/').next() == Some("~") => {
+            Err("`~` is not expanded here; use $HOME or an absolute path".into())
+        }
+        _ => Ok(To::Folder(text.into())),
+    }
+}
+
+/// Whether a relative path is more likely a URL or an address. Draining a queue into such a directory would hide its packages.
+fn looks_remote(path: &str) -> bool {
+    let first = path.trim().split('/').next().unwrap_or_default();
+    let is_host = first == "localhost" || first.parse::<std::net::IpAddr>().is_ok();
+    let has_port = first.split(',').any(|addr| addr.contains(':') && input::address(addr, 0).is_ok());
+    first.ends_with(':') || ((is_host || has_port) && !std::path::Path::new(path).is_dir())
 }
 
 impl std::fmt::Display for To {
@@ -135,7 +151,7 @@ impl Persist {
         let keeper = self.keeper(client, &queue, &stop).await?;
         let (pattern, to) = (self.source.to_string(), self.to.to_string());
         self.source.prepare(client, &queue).await?;
-        output::note(format_args!("keeping {pattern} in {to}, by queue {queue}"));
+        output::note(format_args!("persisting {pattern} to {to} through queue {queue}"));
 
         let (inbox, handed) = gather::channel(self.max_in_flight);
         let gathering = tokio::spawn(gather::gather(keeper, handed, stop.drain.clone()));
@@ -167,11 +183,18 @@ impl Persist {
             .await;
         // The handlers are gone, and with them the inbox: nobody waits for what is still tried.
         stop.hurry.cancel();
-        let kept = gathering.await.context("the keeper broke")?.context("nothing was completed that is not kept")?;
+        let kept = gathering
+            .await
+            .context("the writer task panicked")?
+            .context("cannot persist packages (unwritten ones remain in the queue)")?;
         let summary = worked?;
         output::note(format_args!("{}; {kept}", ending(&summary)));
         if summary.abandoned > 0 {
-            return Err(Failure::new(Exit::Failed, "some packages were not kept in time, and went back").into());
+            return Err(Failure::new(
+                Exit::Failed,
+                "some packages were not persisted in time and returned to the queue",
+            )
+            .into());
         }
         Ok(Exit::Ok)
     }
@@ -185,7 +208,7 @@ impl Persist {
             To::Elsewhere { addrs, queue } => {
                 let other = Client::builder(addrs).timeout(client.timeout()).build()?;
                 let elsewhere = Elsewhere::open(client, from, other, queue, stop.hurry.clone()).await;
-                Keeper::Elsewhere(elsewhere.with_context(|| format!("at {addrs}"))?)
+                Keeper::Elsewhere(elsewhere.with_context(|| format!("destination {addrs}"))?)
             }
         })
     }
@@ -201,7 +224,7 @@ async fn keep(inbox: &Inbox, quota: Option<&Quota>, delivery: client::Delivery) 
 fn ending(summary: &Summary) -> String {
     let why = if summary.end_of_work { "end of work" } else { "drained" };
     let back = summary.released + summary.lost + summary.refused;
-    format!("{why}: {} completed, {} failed, {back} given back", summary.completed, summary.failed)
+    format!("{why}: {} completed, {} failed, {back} released", summary.completed, summary.failed)
 }
 
 /// How many packages may still be begun.
@@ -248,7 +271,21 @@ mod tests {
         let elsewhere = To::Elsewhere { addrs: "a:1,b:2".into(), queue: "team/q".into() };
         assert_eq!(target("wharf://a:1,b:2/team/q"), Ok(elsewhere.clone()));
         assert_eq!(elsewhere.to_string(), "wharf://a:1,b:2/team/q");
-        for wrong in ["", "wharf://", "wharf://a:1", "wharf://a/q", "wharf://a:1/", "wharf://a:1/b c"] {
+        assert_eq!(target("WHARF://a,/q/"), Ok(To::Elsewhere { addrs: "a:7411".into(), queue: "q".into() }));
+        assert_eq!(target("./a:1/q"), Ok(To::Folder("./a:1/q".into())));
+        for wrong in [
+            "",
+            "wharf://",
+            "wharf://a:1",
+            "http://a:1/q",
+            "s3://b",
+            "wharf:/a/q",
+            "a:1/q",
+            "10.0.0.1/q",
+            "~/a",
+            "wharf://a:1/",
+            "wharf://a:1/b c",
+        ] {
             assert!(target(wrong).is_err(), "{wrong}");
         }
     }

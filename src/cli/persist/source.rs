@@ -93,8 +93,8 @@ fn check(route: &Route, name: &str, pattern: &Pattern) -> Result<(), Failure> {
     }
     let other = route.pattern.as_ref().map_or(String::new(), text);
     let part = if takes_all { "" } else { "only some of " };
-    let message = format!("route {name} is there and takes {part}{other} to queue {}", route.queue);
-    Err(Failure::new(Exit::Failed, message).next("the same with another --name"))
+    let message = format!("route {name} already exists and sends {part}{other} to queue {}", route.queue);
+    Err(Failure::new(Exit::Failed, message).next("repeat the command with a different --name"))
 }
 
 fn absent_is_none<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {

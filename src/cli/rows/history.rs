@@ -1,9 +1,10 @@
 //! What became of a package, as it is printed.
 
 use serde::Serialize;
+use wharf_base::input;
 use wharf_client::{self as client, Cause};
 
-use super::{Package, cause, one_line, state};
+use super::{Failure, Package, SHOWN_CHARS, cause, state};
 use crate::output::{self, Row};
 
 /// A package after its end, with its attempts.
@@ -75,13 +76,13 @@ impl Row for Ended {
             package.state.into(),
             package.attempts.to_string(),
             package.worker.clone(),
-            failure.map(|failure| format!("{} {}", failure.cause, one_line(&failure.message))).unwrap_or_default(),
+            failure.map(Failure::summary).unwrap_or_default(),
         ]
     }
 }
 
 impl Row for Attempt {
-    const HEAD: &'static [&'static str] = &["BEGIN", "END", "FENCE", "WORKER", "THEN", "CAUSE", "MESSAGE"];
+    const HEAD: &'static [&'static str] = &["BEGIN", "END", "FENCE", "WORKER", "NEXT STATE", "CAUSE", "MESSAGE"];
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -90,8 +91,8 @@ impl Row for Attempt {
             self.fence.to_string(),
             self.worker.clone(),
             self.state.into(),
-            self.cause.unwrap_or("-").into(),
-            one_line(&self.message),
+            if self.state == "CANCELLED" { self.state } else { self.cause.unwrap_or("-") }.into(),
+            input::shorten(&input::escape(&self.message), SHOWN_CHARS).into_owned(),
         ]
     }
 }

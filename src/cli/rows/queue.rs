@@ -3,8 +3,7 @@
 use serde::Serialize;
 use wharf_client::{self as client, History};
 
-use super::json_duration;
-use crate::output::Row;
+use crate::output::{Period, Row, size_text};
 
 /// A queue.
 #[derive(Serialize)]
@@ -20,9 +19,9 @@ pub struct Queue {
 
 #[derive(Serialize)]
 struct Settings {
-    lease: String,
+    lease: Period,
     #[serde(skip_serializing_if = "Option::is_none")]
-    max_run: Option<String>,
+    max_run: Option<Period>,
     max_attempts: u32,
     backoff: Backoff,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -34,14 +33,14 @@ struct Settings {
     max_payload: u64,
     max_result: u64,
     max_in_flight: u32,
-    keep_finished: String,
+    keep_finished: Period,
     keep_finished_count: u64,
     keep_finished_bytes: u64,
-    dedup_window: String,
+    dedup_window: Period,
     history: &'static str,
     default_priority: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
-    expire_after_idle: Option<String>,
+    expire_after_idle: Option<Period>,
     #[serde(skip_serializing_if = "String::is_empty")]
     payload_schema: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -54,8 +53,8 @@ struct Settings {
 
 #[derive(Serialize)]
 struct Backoff {
-    initial: String,
-    max: String,
+    initial: Period,
+    max: Period,
     multiplier: f64,
 }
 
@@ -69,7 +68,7 @@ struct Stats {
     cancelled: u64,
     expired: u64,
     bytes: u64,
-    oldest_ready_age: String,
+    oldest_ready_age: Period,
     workers: u64,
     submit_rate: f64,
     complete_rate: f64,
@@ -93,7 +92,7 @@ impl From<client::Queue> for Queue {
                 cancelled: stats.cancelled,
                 expired: stats.expired,
                 bytes: stats.bytes,
-                oldest_ready_age: json_duration(stats.oldest_ready_age),
+                oldest_ready_age: Period::of(stats.oldest_ready_age),
                 workers: stats.workers,
                 submit_rate: stats.submit_rate,
                 complete_rate: stats.complete_rate,
@@ -114,12 +113,12 @@ impl From<client::QueueSettings> for Settings {
         let backoff = settings.backoff.unwrap_or_default();
         let names = |names: Option<client::Names>| names.unwrap_or_default().names;
         Self {
-            lease: json_duration(settings.lease),
-            max_run: settings.max_run.map(|duration| json_duration(Some(duration))),
+            lease: Period::of(settings.lease),
+            max_run: settings.max_run.map(Period::of),
             max_attempts: settings.max_attempts.unwrap_or_default(),
             backoff: Backoff {
-                initial: json_duration(backoff.initial),
-                max: json_duration(backoff.max),
+                initial: Period::of(backoff.initial),
+                max: Period::of(backoff.max),
                 multiplier: backoff.multiplier.unwrap_or_default(),
             },
             dead_letter_queue: settings.dead_letter_queue,
@@ -128,13 +127,13 @@ impl From<client::QueueSettings> for Settings {
             max_payload: settings.max_payload.unwrap_or_default(),
             max_result: settings.max_result.unwrap_or_default(),
             max_in_flight: settings.max_in_flight.unwrap_or_default(),
-            keep_finished: json_duration(settings.keep_finished),
+            keep_finished: Period::of(settings.keep_finished),
             keep_finished_count: settings.keep_finished_count.unwrap_or_default(),
             keep_finished_bytes: settings.keep_finished_bytes.unwrap_or_default(),
-            dedup_window: json_duration(settings.dedup_window),
+            dedup_window: Period::of(settings.dedup_window),
             history,
             default_priority: settings.default_priority.unwrap_or_default(),
-            expire_after_idle: settings.expire_after_idle.map(|duration| json_duration(Some(duration))),
+            expire_after_idle: settings.expire_after_idle.map(Period::of),
             payload_schema: settings.payload_schema.unwrap_or_default(),
             allowed_kinds: names(settings.allowed_kinds),
             allowed_content_types: names(settings.allowed_content_types),
@@ -166,7 +165,7 @@ impl Row for Queue {
     fn details(&self) -> Vec<(&'static str, String)> {
         let (stats, settings) = (&self.stats, &self.settings);
         let count = |count: u64| if count == 0 { String::new() } else { count.to_string() };
-        let backoff = &settings.backoff;
+        let (backoff, kept_size) = (&settings.backoff, size_text(settings.keep_finished_bytes));
         vec![
             ("queue", self.name.clone()),
             ("status", self.marks()),
@@ -177,31 +176,36 @@ impl Row for Queue {
             ("dead", stats.dead.to_string()),
             ("cancelled", count(stats.cancelled)),
             ("expired", count(stats.expired)),
-            ("bytes", stats.bytes.to_string()),
-            ("oldest ready", if stats.ready == 0 { String::new() } else { stats.oldest_ready_age.clone() }),
+            ("bytes", size_text(stats.bytes)),
+            ("oldest ready", if stats.ready == 0 { String::new() } else { stats.oldest_ready_age.to_string() }),
             ("workers", stats.workers.to_string()),
-            ("lease", settings.lease.clone()),
-            ("max run", settings.max_run.clone().unwrap_or_default()),
+            ("lease", settings.lease.to_string()),
+            ("max run", limit(settings.max_run)),
             ("max attempts", settings.max_attempts.to_string()),
             ("backoff", format!("{} x {} up to {}", backoff.initial, backoff.multiplier, backoff.max)),
-            ("dead letters", settings.dead_letter_queue.clone()),
+            ("dead-letter queue", settings.dead_letter_queue.clone()),
             ("max packages", limit(settings.max_packages)),
-            ("max bytes", limit(settings.max_bytes)),
-            ("max payload", count(settings.max_payload)),
+            ("max bytes", limit(settings.max_bytes.map(size_text))),
+            ("max payload", size_text(settings.max_payload)),
+            ("max result", size_text(settings.max_result)),
             ("max in flight", count(u64::from(settings.max_in_flight))),
-            ("keep finished", format!("{}, {} packages", settings.keep_finished, settings.keep_finished_count)),
-            ("dedup window", settings.dedup_window.clone()),
+            (
+                "keep finished",
+                format!("{}, up to {} packages and {kept_size}", settings.keep_finished, settings.keep_finished_count),
+            ),
+            ("dedup window", settings.dedup_window.to_string()),
+            ("history", settings.history.to_lowercase()),
             ("default priority", settings.default_priority.to_string()),
-            ("expires after idle", settings.expire_after_idle.clone().unwrap_or_default()),
-            ("kinds", settings.allowed_kinds.join(", ")),
-            ("content types", settings.allowed_content_types.join(", ")),
+            ("expires after idle", limit(settings.expire_after_idle)),
+            ("allowed kinds", settings.allowed_kinds.join(", ")),
+            ("allowed content types", settings.allowed_content_types.join(", ")),
             ("required labels", settings.required_labels.join(", ")),
-            ("payload schema", settings.payload_schema.clone()),
+            ("payload schema", settings.payload_schema.lines().map(str::trim).collect::<Vec<_>>().join(" ")),
         ]
     }
 }
 
 /// No limit is nothing to tell; a limit of 0 is.
-fn limit(limit: Option<u64>) -> String {
+fn limit(limit: Option<impl ToString>) -> String {
     limit.map(|limit| limit.to_string()).unwrap_or_default()
 }

@@ -47,7 +47,7 @@ pub struct Component {
 }
 
 impl Row for Component {
-    const HEAD: &'static [&'static str] = &["COMPONENT", "STATE", "RESTARTS", "TOLD"];
+    const HEAD: &'static [&'static str] = &["COMPONENT", "STATE", "RESTARTS", "UPDATED"];
 
     fn cells(&self) -> Vec<String> {
         vec![self.component.clone(), self.state.clone(), self.restarts.to_string(), self.told.clone()]

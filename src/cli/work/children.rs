@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use tempfile::NamedTempFile;
+use wharf_base::input::{self, Lines};
 use wharf_base::types::limits;
 use wharf_client::{Failure, NewPackage};
 
@@ -27,18 +28,27 @@ impl Children {
     }
 
     pub async fn read(&self) -> Result<Vec<NewPackage>, Failure> {
-        let Some(path) = self.path() else { return Ok(Vec::new()) };
-        let problem = |problem: String| Failure::new(format!("{VARIABLE}: {problem}")).with_code("children");
-        let unread = |error: std::io::Error| problem(error.to_string());
-        let size = tokio::fs::metadata(path).await.map_err(unread)?.len();
-        if size > MAX_BYTES {
-            return Err(problem(format!("{size} bytes, at most {MAX_BYTES} are read")));
-        }
-        let text = tokio::fs::read_to_string(path).await.map_err(unread)?;
-        let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
-        let package = |(at, line): (usize, &str)| {
-            content::of_json(line).map_err(|why| problem(format!("line {}: {why}", at + 1)))
-        };
-        lines.map(package).collect()
+        let Some(path) = self.path().map(Path::to_owned) else { return Ok(Vec::new()) };
+        tokio::task::spawn_blocking(move || read(&path)).await?.map_err(|error| {
+            let line = error.line.map(|line| format!("line {line}: ")).unwrap_or_default();
+            Failure::new(format!("{VARIABLE}: {line}{}", error.message)).with_code("children")
+        })
     }
+}
+
+fn read(path: &Path) -> Result<Vec<NewPackage>, input::Error> {
+    // Opening a named pipe in its place would block forever.
+    if !path.is_file() {
+        return Err(input::Error::new(
+            VARIABLE,
+            None,
+            "the command deleted the file, or replaced it with another type",
+        ));
+    }
+    let bytes = input::read_bytes(path, MAX_BYTES)?;
+    let package = |line: Result<(usize, String), input::Error>| {
+        let (number, text) = line?;
+        content::of_json(&text).map_err(|problem| input::Error::new(VARIABLE, Some(number), problem))
+    };
+    Lines::new(VARIABLE, &bytes[..], MAX_BYTES).utf8().map(package).collect()
 }

@@ -1,16 +1,18 @@
 //! A manifest: which components `wharf work --manifest` runs.
 
 use std::collections::{BTreeMap, HashMap};
+use std::num::NonZeroU8;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use toml::Spanned;
+use wharf_base::input::{self, TextFile, de};
 use wharf_base::types::limits;
 
 use crate::args;
 use crate::exit::{Exit, Failure};
+use crate::manifest::Span;
 
 /// What a manifest says, checked.
 #[derive(Debug)]
@@ -44,6 +46,7 @@ pub struct Exec {
     pub concurrency: u32,
     pub max_in_flight: Option<u32>,
     pub run_timeout: Option<Duration>,
+    pub no_retry_exit_codes: Vec<u8>,
 }
 
 /// A program that runs for long.
@@ -85,7 +88,7 @@ struct Raw {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawComponent {
-    name: Spanned<Name>,
+    name: Name,
     #[serde(default = "one")]
     instances: u32,
     #[serde(default)]
@@ -97,7 +100,9 @@ struct RawComponent {
     concurrency: Option<u32>,
     max_in_flight: Option<u32>,
     run_timeout: Option<Span>,
+    no_retry_exit_codes: Option<Vec<NonZeroU8>>,
     command: Option<Vec<String>>,
+    #[serde(default, deserialize_with = "de::some_any_case")]
     restart: Option<Restart>,
     max_restarts: Option<u32>,
 }
@@ -120,7 +125,11 @@ impl TryFrom<String> for Name {
         if begins && text.chars().all(fits) && text.len() <= limits::MAX_WORD_BYTES / 2 {
             return Ok(Self(text));
         }
-        Err(format!("`{text}` is no name: use letters, digits, `.`, `_` and `-`, and begin with a letter or digit"))
+        Err(format!(
+            "{} is not a valid name: use up to {} letters, digits, `.`, `_` and `-`, starting with a letter or digit",
+            input::quote(&text),
+            limits::MAX_WORD_BYTES / 2
+        ))
     }
 }
 
@@ -136,49 +145,36 @@ impl TryFrom<String> for Queue {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(try_from = "String")]
-struct Span(Duration);
-
-impl TryFrom<String> for Span {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        args::duration(&text).map(Self)
-    }
-}
-
 impl Manifest {
     pub fn read(path: &Path) -> Result<Self, Failure> {
-        let wrong = |what: String| Failure::new(Exit::Usage, format!("{}: {what}", path.display()));
-        let text = std::fs::read_to_string(path).map_err(|error| wrong(format!("cannot read it: {error}")))?;
-        let components = parse(&text).map_err(wrong)?;
-        let file = path.canonicalize().map_err(|error| wrong(format!("cannot find it: {error}")))?;
+        let invalid = |error: input::Error| Failure::new(Exit::Usage, error.to_string());
+        let file = TextFile::read(path).map_err(invalid)?;
+        let components = parse(&file).map_err(invalid)?;
+        let path = path.canonicalize().map_err(|error| invalid(input::Error::new(file.name(), None, error)))?;
         // A file has a directory.
-        let dir = file.parent().map(Path::to_owned).unwrap_or_default();
+        let dir = path.parent().map(Path::to_owned).unwrap_or_default();
         Ok(Self { dir, components })
     }
 }
 
-fn parse(text: &str) -> Result<Vec<Component>, String> {
-    let raw: Raw = toml::from_str(text).map_err(|error| error.to_string().trim_end().to_owned())?;
+fn parse(file: &TextFile) -> Result<Vec<Component>, input::Error> {
+    let raw: Raw = file.toml()?;
     if raw.worker.is_empty() {
-        return Err("there is no [[worker]] in it".into());
+        return Err(file.error_in(&[], "the manifest has no [[worker]] table"));
     }
     if raw.worker.len() > limits::MONITOR_MAX_COMPONENTS {
-        return Err(format!("more than {} components", limits::MONITOR_MAX_COMPONENTS));
+        return Err(file.error_in(&[], format_args!("more than {} components", limits::MONITOR_MAX_COMPONENTS)));
     }
-    let line = |at: usize| 1 + text[..at].matches('\n').count();
-    let mut lines = HashMap::new();
+    let line = |index: usize| file.line_of(&["worker", &index.to_string(), "name"]);
+    let mut indexes = HashMap::new();
     let mut components = Vec::new();
-    for raw in raw.worker {
-        let here = line(raw.name.span().start);
-        let name = raw.name.get_ref().0.clone();
-        let component = raw.check().map_err(|problem| format!("line {here}: worker `{name}`: {problem}"))?;
-        if let Some(first) = lines.insert(name, here) {
-            return Err(format!("line {here}: the name `{}` is that of line {first}, too", component.name));
+    for (index, raw) in raw.worker.into_iter().enumerate() {
+        let name = raw.name.0.clone();
+        let invalid = |problem| input::Error::new(file.name(), line(index), format_args!("worker `{name}`: {problem}"));
+        components.push(raw.check().map_err(invalid)?);
+        if let Some(first) = indexes.insert(name.clone(), index) {
+            return Err(invalid(format!("the name is already used on line {}", line(first).unwrap_or_default())));
         }
-        components.push(component);
     }
     Ok(components)
 }
@@ -186,17 +182,19 @@ fn parse(text: &str) -> Result<Vec<Component>, String> {
 impl RawComponent {
     fn check(self) -> Result<Component, String> {
         if self.instances == 0 || self.instances > limits::MONITOR_MAX_INSTANCES {
-            return Err(format!("`instances` is 1 to {}", limits::MONITOR_MAX_INSTANCES));
+            return Err(format!("`instances` must be between 1 and {}", limits::MONITOR_MAX_INSTANCES));
         }
         if let Some(key) = self.env.keys().find(|key| key.is_empty() || key.contains(['=', '\0'])) {
-            return Err(format!("`env`: `{key}` is no name of a variable"));
+            return Err(format!("`env`: `{key}` is not a valid variable name"));
         }
-        let (name, instances, env) = (self.name.get_ref().0.clone(), self.instances, self.env.clone());
+        let (name, instances, env) = (self.name.0.clone(), self.instances, self.env.clone());
         let runs = match (&self.exec, &self.command) {
             (Some(_), None) => Runs::Exec(self.exec()?),
             (None, Some(_)) => Runs::Command(self.long()?),
-            (None, None) => return Err("say what to run: `exec` for each package, or `command` once".into()),
-            (Some(_), Some(_)) => return Err("`exec` and `command` exclude each other".into()),
+            (None, None) => {
+                return Err("set `exec` (runs for each package) or `command` (a long-running program)".into());
+            }
+            (Some(_), Some(_)) => return Err("`exec` and `command` are mutually exclusive".into()),
         };
         Ok(Component { name, instances, env, runs })
     }
@@ -206,12 +204,12 @@ impl RawComponent {
         let queues = match (self.queue, self.queues) {
             (Some(queue), None) => vec![queue],
             (None, Some(queues)) if !queues.is_empty() => queues,
-            (Some(_), Some(_)) => return Err("`queue` and `queues` exclude each other".into()),
+            (Some(_), Some(_)) => return Err("`queue` and `queues` are mutually exclusive".into()),
             _ => return Err("`queue` or `queues` is missing".into()),
         };
         let concurrency = self.concurrency.unwrap_or(1);
         if concurrency == 0 || self.max_in_flight == Some(0) {
-            return Err("`concurrency` and `max_in_flight` are at least 1".into());
+            return Err("`concurrency` and `max_in_flight` must be at least 1".into());
         }
         Ok(Exec {
             queues: queues.into_iter().map(|queue| queue.0).collect(),
@@ -220,6 +218,7 @@ impl RawComponent {
             concurrency,
             max_in_flight: self.max_in_flight,
             run_timeout: self.run_timeout.map(|span| span.0),
+            no_retry_exit_codes: self.no_retry_exit_codes.into_iter().flatten().map(NonZeroU8::get).collect(),
         })
     }
 
@@ -231,11 +230,12 @@ impl RawComponent {
             ("concurrency", self.concurrency.is_some()),
             ("max_in_flight", self.max_in_flight.is_some()),
             ("run_timeout", self.run_timeout.is_some()),
+            ("no_retry_exit_codes", self.no_retry_exit_codes.is_some()),
         ];
         alone("exec", &given)?;
         let words = self.command.unwrap_or_default();
         if words.first().is_none_or(String::is_empty) {
-            return Err("`command` names a program and its arguments".into());
+            return Err("`command` must list a program and its arguments".into());
         }
         Ok(Long { words, restart: self.restart.unwrap_or_default(), max_restarts: self.max_restarts })
     }
@@ -244,7 +244,7 @@ impl RawComponent {
 /// Refuses keys that mean something only with `with`.
 fn alone(with: &str, keys: &[(&str, bool)]) -> Result<(), String> {
     match keys.iter().find(|(_, given)| *given) {
-        Some((key, _)) => Err(format!("`{key}` means something only with `{with}`")),
+        Some((key, _)) => Err(format!("`{key}` applies only with `{with}`")),
         None => Ok(()),
     }
 }
@@ -252,6 +252,10 @@ fn alone(with: &str, keys: &[(&str, bool)]) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(text: &str) -> Result<Vec<Component>, String> {
+        super::parse(&TextFile::decode("f", text.as_bytes()).unwrap()).map_err(|error| error.to_string())
+    }
 
     #[test]
     fn a_manifest_says_what_runs() {
@@ -268,12 +272,13 @@ mod tests {
             exec = "python3 fetcher.py"
             concurrency = 4
             run_timeout = "30s"
+            no_retry_exit_codes = [65]
             [[worker]]
             name = "proxy"
             command = ["python3", "proxy.py"]
             env = { KEY = "value" }
             instances = 2
-            restart = "always"
+            restart = "Always"
             max_restarts = 5
         "#;
         let components = parse(text).unwrap();
@@ -284,6 +289,7 @@ mod tests {
             concurrency: 4,
             max_in_flight: None,
             run_timeout: Some(Duration::from_secs(30)),
+            no_retry_exit_codes: vec![65],
         };
         assert_eq!((&*components[0].name, &components[0].runs), ("fetcher", &Runs::Exec(exec)));
         let words = vec!["python3".into(), "proxy.py".into()];
@@ -306,7 +312,7 @@ mod tests {
         let told: Vec<_> = components.iter().map(|component| (&*component.name, component.instances)).collect();
         assert_eq!(told, [("fetcher", 1), ("proxy", 2)]);
         let wrong = parse(&text.replace("python3 fetcher.py", "")).unwrap_err();
-        assert!(wrong.starts_with("line 3: worker `fetcher`"), "{wrong}");
+        assert!(wrong.starts_with("f, line 3: worker `fetcher`"), "{wrong}");
     }
 
     #[test]
@@ -315,23 +321,23 @@ mod tests {
         let told = |more: &str| parse(&format!("{first}{more}")).expect_err(more);
         for (more, line, what) in [
             ("exec = \"cat\"\nqueue = \"q\"\nbogus = 1\n", "line 5", "bogus"),
-            ("exec = \"cat\"\nqueue = \"q q\"\n", "line 4", "no queue name"),
+            ("exec = \"cat\"\nqueue = \"q q\"\n", "line 4", "queue name"),
             ("exec = \"cat\"\nqueue = \"q\"\nrun_timeout = \"soon\"\n", "line 5", "30s"),
             ("exec = \"cat\"\nqueue = \"q\"\nconcurrency = \"many\"\n", "line 5", "concurrency"),
             ("command = [\"x\"]\nrestart = \"often\"\n", "line 4", "on-failure"),
-            ("exec = \"\"\nqueue = \"q\"\n", "line 2", "names no program"),
+            ("exec = \"\"\nqueue = \"q\"\n", "line 2", "must not be empty"),
             ("exec = \"cat\"\n", "line 2", "`queue` or `queues`"),
             ("exec = \"cat\"\nqueues = []\n", "line 2", "`queue` or `queues`"),
-            ("exec = \"cat\"\nqueue = \"q\"\nqueues = [\"r\"]\n", "line 2", "exclude"),
-            ("exec = \"cat\"\nqueue = \"q\"\nrestart = \"never\"\n", "line 2", "`restart` means something only"),
+            ("exec = \"cat\"\nqueue = \"q\"\nqueues = [\"r\"]\n", "line 2", "exclusive"),
+            ("exec = \"cat\"\nqueue = \"q\"\nrestart = \"never\"\n", "line 2", "`restart` applies only"),
             ("exec = \"cat\"\nqueue = \"q\"\nconcurrency = 0\n", "line 2", "at least 1"),
-            ("command = [\"x\"]\nqueue = \"q\"\n", "line 2", "`queue` means something only"),
-            ("command = []\n", "line 2", "names a program"),
-            ("command = [\"x\"]\nexec = \"cat\"\n", "line 2", "exclude"),
+            ("command = [\"x\"]\nqueue = \"q\"\n", "line 2", "`queue` applies only"),
+            ("command = []\n", "line 2", "list a program"),
+            ("command = [\"x\"]\nexec = \"cat\"\n", "line 2", "exclusive"),
             ("command = [\"x\"]\ninstances = 0\n", "line 2", "instances"),
             ("command = [\"x\"]\nenv = { \"A=B\" = \"c\" }\n", "line 2", "A=B"),
             ("", "line 2", "`exec`"),
-            ("command = [\"x\"]\n[[worker]]\nname = \"a\"\ncommand = [\"x\"]\n", "line 5", "line 2, too"),
+            ("command = [\"x\"]\n[[worker]]\nname = \"a\"\ncommand = [\"x\"]\n", "line 5", "used on line 2"),
         ] {
             let told = told(more);
             assert!(told.contains(line) && told.contains(what), "{more}: {told}");

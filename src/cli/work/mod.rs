@@ -2,6 +2,7 @@
 
 mod board;
 mod children;
+mod environment;
 mod long;
 mod manifest;
 mod monitor;
@@ -13,15 +14,15 @@ mod tree;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clap::Args;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use wharf_base::types::limits;
-use wharf_client::worker::{Event, Summary};
-use wharf_client::{Client, Error};
+use wharf_client::Client;
+use wharf_client::worker::{Event, Kind, Summary};
 
 pub use self::board::{Component, components};
 use self::manifest::Manifest;
@@ -29,7 +30,7 @@ use self::monitor::Monitor;
 use self::outlet::Outlet;
 use self::program::Program;
 pub use self::tree::watchdog;
-use super::exit::Exit;
+use super::exit::{Exit, Failure};
 use super::{args, output};
 
 /// What a shell answers for a program that cannot be run, and for one that is not there.
@@ -84,8 +85,12 @@ Examples:
   wharf work --queue mail --kind welcome --exec 'sendmail -t' --run-timeout 30s
   wharf work --manifest workers.toml --logs ./logs")]
 pub struct Work {
-    /// Queue to consume. Can be repeated.
-    #[arg(long = "queue", required_unless_present = "manifest", value_name = "QUEUE", value_parser = args::queue)]
+    /// Queues to consume.
+    #[arg(value_name = "QUEUE", required_unless_present_any = ["queues", "manifest"], value_parser = args::queue)]
+    #[arg(conflicts_with_all = ["manifest", "logs", "grace"])]
+    positional_queues: Vec<String>,
+    /// Queue to consume. The same as a QUEUE argument. Can be repeated.
+    #[arg(long = "queue", value_name = "QUEUE", value_parser = args::queue)]
     queues: Vec<String>,
     /// Only packages of this kind. Can be repeated.
     #[arg(long = "kind", value_name = "KIND")]
@@ -102,11 +107,14 @@ pub struct Work {
     /// Kill the command and fail the attempt after this long.
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     run_timeout: Option<Duration>,
+    /// If the command exits with this status, do not retry: the package becomes DEAD at once. Can be repeated.
+    #[arg(long = "no-retry-exit-code", value_name = "CODE", value_delimiter = ',', value_parser = clap::value_parser!(u8).range(1..))]
+    no_retry_exit_codes: Vec<u8>,
     /// Worker name for `wharf worker list` [default: the session id]
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     name: String,
     /// Start and supervise the components listed in this file.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["queues", "kinds", "exec", "concurrency", "max_in_flight", "run_timeout", "name"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["queues", "kinds", "exec", "concurrency", "max_in_flight", "run_timeout", "no_retry_exit_codes", "name"])]
     manifest: Option<PathBuf>,
     /// With --manifest: append each component's output to DIR/NAME.log.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["queues", "exec"])]
@@ -133,12 +141,13 @@ impl Work {
         let program = Program {
             command: self.exec.unwrap_or_default(),
             run_timeout: self.run_timeout,
+            no_retry_exit_codes: self.no_retry_exit_codes,
             dir: None,
             env: Vec::new(),
             outlet: Outlet::Ours,
         };
         let serving = Serving {
-            queues: self.queues,
+            queues: [self.positional_queues, self.queues].concat(),
             kinds: self.kinds,
             concurrency: self.concurrency,
             max_in_flight: self.max_in_flight,
@@ -157,7 +166,7 @@ impl Work {
 /// A worker may be started before its cluster, and then says for whom it waits.
 async fn tell_if_alone(client: Client) {
     if let Err(error) = client.check_reachable(Duration::from_millis(limits::CLIENT_REFUSED_MS)).await {
-        output::note(format_args!("{error}; trying again"));
+        output::note(format_args!("{error}; retrying"));
     }
 }
 
@@ -177,22 +186,27 @@ struct Serving {
 }
 
 impl Serving {
-    /// Until the end of work, or until `drain` is done and what runs has ended.
-    async fn run(&self, client: &Client, drain: impl Future<Output = ()> + Send + 'static) -> Result<Summary, Error> {
-        let max_in_flight = self.max_in_flight.unwrap_or(self.concurrency.saturating_mul(2));
-        let draining = CancellationToken::new();
-        let started = draining.clone();
+    /// Until the end of work, until `drain` is done and what runs has ended, or until the command cannot be run.
+    async fn run(&self, client: &Client, drain: impl Future<Output = ()> + Send + 'static) -> anyhow::Result<Summary> {
+        let cannot_run = |why: &str| Failure::new(Exit::Usage, format!("cannot run the worker's command: {why}"));
+        if let Some(why) = self.program.missing().await {
+            return Err(cannot_run(&why).into());
+        }
+        let stop = Arc::new(Stop::default());
+        let started = stop.draining.clone();
         let drain = async move {
-            drain.await;
+            started.run_until_cancelled(drain).await;
             started.cancel();
         };
         let mut worker = client
             .worker(self.queues.clone())
             .name(&self.name)
             .concurrency(self.concurrency)
-            .max_in_flight(max_in_flight.max(self.concurrency))
             .drain_timeout(self.drain_timeout)
             .drain_on(drain);
+        if let Some(max_in_flight) = self.max_in_flight {
+            worker = worker.max_in_flight(max_in_flight.max(self.concurrency));
+        }
         for kind in &self.kinds {
             worker = worker.kind(kind);
         }
@@ -201,16 +215,29 @@ impl Serving {
             worker = worker.label("component", component);
             before = format!("{}: ", self.name);
         }
-        let verbose = self.verbose;
-        worker = worker.on_event(move |event| tell(&before, event, verbose));
-        let program = self.program.clone();
-        worker
-            .run(move |delivery| {
-                let (program, draining) = (program.clone(), draining.clone());
-                async move { program.run(delivery, &draining).await }
-            })
-            .await
+        let (verbose, queues) = (self.verbose, self.queues.join(", "));
+        worker = worker.on_event(move |event| match event {
+            Event::Attached { node, reattached: false, .. } => {
+                output::note(format_args!("{before}connected to {node}; waiting for packages from {queues}"));
+            }
+            event => tell(&before, event, verbose),
+        });
+        let (program, shared) = (self.program.clone(), stop.clone());
+        let summary = worker.run(move |delivery| {
+            let (program, stop) = (program.clone(), shared.clone());
+            async move { program.run(delivery, &stop).await }
+        });
+        let summary = summary.await?;
+        stop.cannot_run.get().map_or(Ok(summary), |why| Err(cannot_run(why).into()))
     }
+}
+
+/// Why a worker is stopping.
+#[derive(Default)]
+struct Stop {
+    draining: CancellationToken,
+    /// The shell's error, if the command does not exist or is not executable.
+    cannot_run: OnceLock<String>,
 }
 
 /// Ends with whoever started it, and becomes another program.
@@ -238,13 +265,13 @@ fn bound(words: &[OsString]) -> Command {
 }
 
 fn abandoned(summary: &Summary) -> String {
-    format!("{} programs did not end in time", summary.abandoned)
+    format!("{} commands did not finish in time", summary.abandoned)
 }
 
 fn ending(summary: &Summary) -> String {
     let why = if summary.end_of_work { "end of work" } else { "drained" };
     format!(
-        "{why}: {} completed, {} failed, {} given back, {} lost",
+        "{why}: {} completed, {} failed, {} released, {} lost",
         summary.completed,
         summary.failed,
         summary.released,
@@ -256,11 +283,20 @@ fn ending(summary: &Summary) -> String {
 pub fn tell(name: &str, event: &Event, verbose: bool) {
     let note = |text: std::fmt::Arguments<'_>| output::note(format_args!("{name}{text}"));
     match event {
-        Event::Attached { node, reattached: true, .. } => note(format_args!("attached again, to {node}")),
-        Event::Detached { error } => note(format_args!("the connection broke, trying again: {error}")),
-        Event::Lost { lease, why } => note(format_args!("{lease} was lost: {why}")),
-        Event::Settled { lease, result: Err(error), .. } => note(format_args!("{lease} was refused: {error}")),
-        Event::Settled { lease, kind, result: Ok(()) } if verbose => note(format_args!("{lease}: {kind:?}")),
+        Event::Attached { node, reattached: true, .. } => note(format_args!("reconnected to {node}")),
+        Event::Detached { error } => note(format_args!("connection lost; retrying: {error}")),
+        Event::Lost { lease, why } => note(format_args!("lost the lease {lease}: {why}")),
+        Event::Settled { lease, result: Err(error), .. } => {
+            note(format_args!("the cluster rejected the outcome of {lease}: {error}"))
+        }
+        Event::Settled { lease, kind, result: Ok(()) } if verbose => {
+            let outcome = match kind {
+                Kind::Done => "completed",
+                Kind::Fail => "failed",
+                Kind::Release => "released",
+            };
+            note(format_args!("{lease}: {outcome}"));
+        }
         Event::Started { lease } if verbose => note(format_args!("{lease}: started")),
         _ => {}
     }
@@ -273,7 +309,7 @@ pub fn drain_signal() -> anyhow::Result<impl Future<Output = ()> + Send + 'stati
     let mut interrupt = signal(SignalKind::interrupt())?;
     Ok(async move {
         tokio::select! { _ = terminate.recv() => {} _ = interrupt.recv() => {} }
-        output::note("draining: finishing what runs; again to end at once");
+        output::note("draining: finishing the packages in progress; press Ctrl-C again to exit immediately");
         tokio::spawn(async move {
             tokio::select! { _ = terminate.recv() => {} _ = interrupt.recv() => {} }
             std::process::exit(Exit::Failed as i32);

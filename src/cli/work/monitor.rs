@@ -29,6 +29,9 @@ pub const GRACE: Duration = Duration::from_secs(30);
 /// How long the cluster may take to hear that all have ended.
 const LAST_WORD: Duration = Duration::from_secs(5);
 
+/// A restarted program counts as recovered once it has run this much longer than its previous run.
+const RECOVERED_AFTER: Duration = Duration::from_secs(1);
+
 /// What to run, and how.
 pub struct Monitor {
     pub manifest: Manifest,
@@ -43,6 +46,8 @@ struct End {
     well: bool,
     what: String,
     restarts: u32,
+    /// It was still crashing and being restarted when it was stopped.
+    failing: bool,
 }
 
 /// One of a component's.
@@ -82,7 +87,7 @@ impl Monitor {
         }
         let mut ends = Vec::new();
         while let Some(end) = running.join_next().await {
-            let end = end.context("a component's task broke")?;
+            let end = end.context("a component's task panicked")?;
             output::note(format_args!("{}: {}", end.name, end.what));
             ends.push(end);
         }
@@ -118,6 +123,7 @@ impl Monitor {
                 let program = Program {
                     command: exec.command.clone(),
                     run_timeout: exec.run_timeout,
+                    no_retry_exit_codes: exec.no_retry_exit_codes.clone(),
                     dir: Some(dir),
                     env,
                     outlet,
@@ -149,7 +155,7 @@ impl Monitor {
     /// One file for all instances of a component.
     fn outlet(&self, component: &str, name: &str) -> anyhow::Result<Outlet> {
         let Some(dir) = &self.logs else { return Ok(Outlet::Named(name.into())) };
-        std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
+        std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let path = dir.join(format!("{component}.log"));
         let file = OpenOptions::new().create(true).append(true).open(&path);
         Ok(Outlet::File(Arc::new(file.with_context(|| format!("cannot write {}", path.display()))?)))
@@ -175,43 +181,61 @@ impl Instance {
                 Ok(summary) => return self.end(true, ending(&summary), &restarts),
                 Err(error) => error,
             };
-            let next = if may_pass(&error) { restarts.ended(false, began.elapsed()) } else { Next::GivenUp };
+            let next = if error.downcast_ref().is_some_and(may_pass) {
+                restarts.ended(false, began.elapsed())
+            } else {
+                Next::GivenUp
+            };
             let Next::Again(pause) = next else {
-                return self.end(false, format!("given up: {error}"), &restarts);
+                return self.end(false, format!("gave up: {error}"), &restarts);
             };
             if !self.again(&error.to_string(), pause, &restarts).await {
-                return self.end(true, "stopped".into(), &restarts);
+                return self.end_failing(&error.to_string(), &restarts);
             }
         }
     }
 
     async fn launch(&self, launch: &Launch, long: &Long) -> End {
         let mut restarts = Restarts::new(long.restart, long.max_restarts);
+        // How the previous run failed, and how long it lasted.
+        let mut last_failure: Option<(String, Duration)> = None;
         loop {
             self.stands("running", &restarts);
             let began = Instant::now();
             let status = match launch.run(&self.stop).await {
                 Ok(Ended::Itself(status)) => status,
-                Ok(Ended::Stopped) => return self.end(true, "stopped".into(), &restarts),
+                Ok(Ended::Stopped) => {
+                    return match last_failure.filter(|(_, lasted)| began.elapsed() < *lasted + RECOVERED_AFTER) {
+                        Some((what, _)) => self.end_failing(&what, &restarts),
+                        None => self.end(true, "stopped".into(), &restarts),
+                    };
+                }
                 Ok(Ended::Killed) => {
-                    let what = format!("killed: it did not end within {}", output::duration_text(launch.grace));
+                    let what = format!("killed: did not exit within {}", output::duration_text(launch.grace));
                     return self.end(false, what, &restarts);
                 }
-                Err(error) => return self.end(false, format!("given up: cannot run it: {error}"), &restarts),
+                Err(error) => return self.end(false, format!("gave up: cannot start the program: {error}"), &restarts),
             };
             let what = status_text(status);
+            let failed_before = last_failure.take().is_some();
+            last_failure = (!status.success()).then(|| (what.clone(), began.elapsed()));
             if self.stop.is_cancelled() {
-                return self.end(true, what, &restarts);
+                let failing = failed_before && !status.success();
+                return if failing { self.end_failing(&what, &restarts) } else { self.end(true, what, &restarts) };
             }
             if status.code().is_some_and(|code| NOT_RUN.contains(&code)) {
-                return self.end(false, format!("given up: {what}, it cannot be run"), &restarts);
+                return self.end(false, format!("gave up: the program cannot be run ({what})"), &restarts);
             }
             match restarts.ended(status.success(), began.elapsed()) {
                 Next::Done => return self.end(true, what, &restarts),
-                Next::GivenUp => return self.end(false, format!("given up: {what}"), &restarts),
+                Next::GivenUp => return self.end(false, format!("gave up: {what}"), &restarts),
                 Next::Again(pause) => {
                     if !self.again(&what, pause, &restarts).await {
-                        return self.end(true, what, &restarts);
+                        return if status.success() {
+                            self.end(true, what, &restarts)
+                        } else {
+                            self.end_failing(&what, &restarts)
+                        };
                     }
                 }
             }
@@ -220,7 +244,7 @@ impl Instance {
 
     /// Waits. False: it is time to stop.
     async fn again(&self, what: &str, pause: Duration, restarts: &Restarts) -> bool {
-        let state = format!("{what}; again in {}", output::duration_text(pause));
+        let state = format!("{what}; restarting in {}", output::duration_text(pause));
         self.stands(&state, restarts);
         output::note(format_args!("{}: {state}", self.name));
         tokio::select! {
@@ -235,7 +259,11 @@ impl Instance {
 
     fn end(&self, well: bool, what: String, restarts: &Restarts) -> End {
         self.stands(&what, restarts);
-        End { name: self.name.clone(), well, what, restarts: restarts.total() }
+        End { name: self.name.clone(), well, what, restarts: restarts.total(), failing: false }
+    }
+
+    fn end_failing(&self, what: &str, restarts: &Restarts) -> End {
+        End { failing: true, ..self.end(true, format!("stopped while failing ({what})"), restarts) }
     }
 }
 
@@ -248,12 +276,18 @@ fn may_pass(error: &Error) -> bool {
 fn verdict(ends: &[End]) -> anyhow::Result<Exit> {
     let badly: Vec<&str> = ends.iter().filter(|end| !end.well).map(|end| &*end.name).collect();
     let restarts: u32 = ends.iter().map(|end| end.restarts).sum();
-    let well = ends.len() - badly.len();
-    output::note(format_args!("{well} of {} ended well, {restarts} restarts", ends.len()));
+    let failing: Vec<String> =
+        ends.iter().filter(|end| end.failing).map(|end| format!("; {} was failing", end.name)).collect();
+    let well = ends.len() - badly.len() - failing.len();
+    output::note(format_args!(
+        "{well} of {} components stopped cleanly, {restarts} restarts{}",
+        ends.len(),
+        failing.concat()
+    ));
     if badly.is_empty() {
         return Ok(Exit::Ok);
     }
-    Err(Failure::new(Exit::Failed, format!("did not end well: {}", badly.join(", "))).into())
+    Err(Failure::new(Exit::Failed, format!("components failed: {}", badly.join(", "))).into())
 }
 
 #[cfg(test)]
@@ -262,7 +296,7 @@ mod tests {
 
     #[test]
     fn one_that_ended_badly_is_named() {
-        let end = |name: &str, well| End { name: name.into(), well, what: String::new(), restarts: 1 };
+        let end = |name: &str, well| End { name: name.into(), well, what: String::new(), restarts: 1, failing: false };
         assert_eq!(verdict(&[end("a", true)]).unwrap(), Exit::Ok);
         let told = verdict(&[end("a", true), end("b", false)]).unwrap_err();
         assert!(told.to_string().ends_with(": b"), "{told}");

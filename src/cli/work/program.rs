@@ -8,13 +8,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Child;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 use wharf_base::types::limits;
 use wharf_client::{Completion, Delivery, Failure};
 
 use super::children::{self, Children};
+use super::long::status_text;
 use super::outlet::{Outlet, Stream};
-use super::{bound, tree};
+use super::{NOT_RUN, Stop, bound, environment, tree};
 use crate::output;
 
 /// Bytes of a result that are read before the program counts as out of bounds.
@@ -27,6 +27,8 @@ pub struct Program {
     /// A command line for sh.
     pub command: String,
     pub run_timeout: Option<Duration>,
+    /// Exit statuses that make the package DEAD without a retry.
+    pub no_retry_exit_codes: Vec<u8>,
     /// Where it runs; None: where we do.
     pub dir: Option<PathBuf>,
     /// What it finds in its environment besides.
@@ -44,26 +46,56 @@ struct Ran {
 }
 
 impl Program {
-    pub async fn run(&self, delivery: Delivery, draining: &CancellationToken) -> Result<Completion, Failure> {
-        let children = Children::new();
-        let child = self.spawn(&delivery, &children);
-        let child = child.map_err(|error| Failure::new(format!("cannot run the program: {error}")))?;
-        let limit = self.run_timeout.unwrap_or(Duration::MAX);
-        let cancelled = delivery.cancelled().clone();
-        // Dropping the future kills the program.
-        let ran = tokio::select! {
-            ran = finish(child, delivery.package.payload.clone(), &self.outlet) => ran?,
-            () = cancelled.cancelled() => return Err(Failure::new("the lease was lost")),
-            () = tokio::time::sleep(limit), if self.run_timeout.is_some() => {
-                return Err(Failure::new(format!("killed after {}", output::duration_text(limit))).with_code("timeout"));
-            }
-        };
-        // systemd signals the worker and its programs together, in either order. That is not the package's fault.
-        if ran.was_terminated() && timeout(AFTER_EXIT, draining.cancelled()).await.is_ok() {
+    pub async fn run(&self, delivery: Delivery, stop: &Stop) -> Result<Completion, Failure> {
+        if stop.cannot_run.get().is_some() {
             return Err(Failure::release());
         }
-        let completion = ran.judge()?;
-        Ok(Completion { children: children.read().await?, ..completion })
+        let children = Children::new();
+        let child = self.spawn(&delivery, &children);
+        let child = child.map_err(|error| Failure::new(format!("cannot start the command: {error}")))?;
+        let limit = self.run_timeout.unwrap_or(Duration::MAX);
+        let cancelled = delivery.cancelled().clone();
+        let mut tail = Vec::new();
+        // Dropping the future kills the program.
+        let ran = tokio::select! {
+            ran = finish(child, delivery.package.payload.clone(), &self.outlet, &mut tail) => Some(ran?),
+            () = cancelled.cancelled() => return Err(Failure::new("the lease was lost")),
+            () = tokio::time::sleep(limit), if self.run_timeout.is_some() => None,
+        };
+        let Some(ran) = ran else {
+            let cause = format!("killed after {}", output::duration_text(limit));
+            return Err(Failure::new(message(&cause, &String::from_utf8_lossy(&tail))).with_code("timeout"));
+        };
+        // systemd signals the worker and its programs together, in either order. That is not the package's fault.
+        if ran.was_terminated() && timeout(AFTER_EXIT, stop.draining.cancelled()).await.is_ok() {
+            return Err(Failure::release());
+        }
+        if let Some(why) = ran.not_started(&self.command) {
+            stop.cannot_run.get_or_init(|| why.to_owned());
+            stop.draining.cancel();
+            return Err(Failure::release());
+        }
+        let completion = ran.judge(&self.no_retry_exit_codes)?;
+        let mut children = children.read().await?;
+        children.iter_mut().for_each(|child| environment::inherit_trace(&delivery.package, child));
+        Ok(Completion { children, ..completion })
+    }
+
+    /// Says so if the command starts with a program that the shell cannot find. Anything less simple is left to
+    /// [`Ran::not_started`].
+    pub async fn missing(&self) -> Option<String> {
+        let program = self.command.split_whitespace().next()?;
+        let is_plain = program.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c));
+        if !is_plain || self.command.trim().contains(['(', ';', '\n']) || self.command.contains("||") {
+            return None;
+        }
+        let mut shell = tokio::process::Command::new("sh");
+        shell.args(["-c", r#"command -v -- "$1""#, "sh", program]).envs(self.env.iter().cloned()).stdin(Stdio::null());
+        if let Some(dir) = &self.dir {
+            shell.current_dir(dir);
+        }
+        let is_missing = matches!(shell.output().await.ok()?.status.code(), Some(1 | 127));
+        is_missing.then(|| format!("{program}: command not found"))
     }
 
     fn spawn(&self, delivery: &Delivery, children: &Children) -> std::io::Result<Child> {
@@ -72,10 +104,14 @@ impl Program {
         if let Some(dir) = &self.dir {
             command.current_dir(dir);
         }
+        command.envs(self.env.iter().map(|(key, value)| (key, value)));
+        for (name, value) in environment::of(&delivery.package) {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
         command
-            .envs(self.env.iter().map(|(key, value)| (key, value)))
-            .env("WHARF_QUEUE", &delivery.package.queue)
-            .env("WHARF_ID", &delivery.package.id)
             .env("WHARF_FENCE", delivery.fence.to_string())
             .env("WHARF_ATTEMPT", delivery.attempt.to_string())
             .envs(children.path().map(|path| (children::VARIABLE, path)))
@@ -96,9 +132,24 @@ impl Ran {
         [rustix::process::Signal::TERM, rustix::process::Signal::INT].iter().any(|one| Some(one.as_raw()) == signal)
     }
 
-    fn judge(self) -> Result<Completion, Failure> {
+    /// The shell's error if it could not start a program that `command` names. The same status from inside a script,
+    /// or for a name that came from the payload, is only a failure of that package.
+    fn not_started(&self, command: &str) -> Option<&str> {
+        self.status.code().filter(|code| NOT_RUN.contains(code))?;
+        // `sh: 1: ./resize: not found` in dash, `sh: line 1: ./resize: No such file or directory` in bash.
+        let error = self.complaint.lines().last()?.strip_prefix("sh: ")?;
+        let is_position = |part: &str| part == "exec" || part.trim_start_matches("line ").parse::<u32>().is_ok();
+        let program = error.split(": ").find(|part| !is_position(part))?;
+        let name = program.rsplit('/').next().filter(|name| !name.is_empty())?;
+        let is_named = |word: &str| word == name;
+        let is_named = command.split(|c: char| c.is_whitespace() || "/;&|()`'\"".contains(c)).any(is_named);
+        error.find(program).filter(|_| is_named).map(|start| &error[start..])
+    }
+
+    fn judge(self, no_retry_exit_codes: &[u8]) -> Result<Completion, Failure> {
         if self.output.len() as u64 > MAX_OUTPUT {
-            return Err(Failure::new("the program wrote more than a result may ever have"));
+            let cause = format!("the output exceeds the result limit of {}", output::size_text(MAX_OUTPUT));
+            return Err(Failure::new(message(&cause, &self.complaint)));
         }
         if self.status.success() {
             return Ok(Completion::new(self.output));
@@ -107,13 +158,28 @@ impl Ran {
             (Some(code), _) => format!("exit:{code}"),
             (None, signal) => format!("signal:{}", signal.unwrap_or_default()),
         };
-        let message = if self.complaint.is_empty() { format!("the program ended with {code}") } else { self.complaint };
-        Err(Failure::new(message).with_code(code))
+        let cause = if self.complaint.is_empty() {
+            format!("the command ended with {}", status_text(self.status))
+        } else {
+            String::new()
+        };
+        let message = message(&cause, &self.complaint);
+        let is_permanent = no_retry_exit_codes.iter().any(|code| Some(i32::from(*code)) == self.status.code());
+        Err(if is_permanent { Failure::permanent(message) } else { Failure::new(message) }.with_code(code))
     }
 }
 
+/// A failure message: the cause, if any, and as much of the end of standard error as fits. The SDK would cut off the end.
+fn message(cause: &str, stderr: &str) -> String {
+    let stderr = stderr.trim();
+    let separator = if cause.is_empty() || stderr.is_empty() { "" } else { ": " };
+    let excess = (cause.len() + separator.len() + stderr.len()).saturating_sub(limits::MAX_MESSAGE_BYTES);
+    let end = (excess..=stderr.len()).find_map(|start| stderr.get(start..)).unwrap_or_default();
+    format!("{cause}{separator}{end}")
+}
+
 /// Feeds the program and takes what it writes, until it ends.
-async fn finish(mut child: Child, payload: bytes::Bytes, outlet: &Outlet) -> Result<Ran, Failure> {
+async fn finish(mut child: Child, payload: bytes::Bytes, outlet: &Outlet, tail: &mut Vec<u8>) -> Result<Ran, Failure> {
     // Killed with its whole group when this is dropped: sh alone would leave its children.
     let group = Group::new(child.id());
     let stdin = child.stdin.take();
@@ -124,10 +190,10 @@ async fn finish(mut child: Child, payload: bytes::Bytes, outlet: &Outlet) -> Res
         }
     };
     let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
-    let (mut output, mut tail) = (Vec::new(), Vec::new());
-    let problem = |error: std::io::Error| Failure::new(format!("cannot follow the program: {error}"));
+    let mut output = Vec::new();
+    let problem = |error: std::io::Error| Failure::new(format!("cannot read from the command: {error}"));
     let status = {
-        let pipes = async { tokio::join!(read_all(stdout, &mut output), complaint(stderr, outlet, &mut tail)).0 };
+        let pipes = async { tokio::join!(read_all(stdout, &mut output), complaint(stderr, outlet, tail)).0 };
         let mut pipes = std::pin::pin!(futures::future::maybe_done(pipes));
         let status = tokio::select! {
             status = child.wait() => status.map_err(problem)?,
@@ -136,7 +202,7 @@ async fn finish(mut child: Child, payload: bytes::Bytes, outlet: &Outlet) -> Res
         if timeout(AFTER_EXIT, pipes.as_mut()).await.is_ok() {
             group.release();
         } else {
-            output::note("the program exited but its output is still open; killing its background processes");
+            output::note("the command exited but its output is still open; killing its background processes");
             drop(group);
             // A process that left the group can keep the pipes open.
             let _ = timeout(AFTER_EXIT, pipes.as_mut()).await;
@@ -144,7 +210,7 @@ async fn finish(mut child: Child, payload: bytes::Bytes, outlet: &Outlet) -> Res
         pipes.take_output().transpose().map_err(problem)?;
         status
     };
-    Ok(Ran { status, output, complaint: String::from_utf8_lossy(&tail).trim().to_owned() })
+    Ok(Ran { status, output, complaint: String::from_utf8_lossy(tail).trim().to_owned() })
 }
 
 /// One byte more than allowed, at most: enough to tell that it is too much.
@@ -237,6 +303,10 @@ mod tests {
     use super::*;
 
     async fn run(command: &str, payload: &'static [u8]) -> Result<Completion, Failure> {
+        ran(command, payload).await.judge(&[])
+    }
+
+    async fn ran(command: &str, payload: &'static [u8]) -> Ran {
         let child = Command::new("sh")
             .arg("-c")
             .arg(command)
@@ -246,7 +316,31 @@ mod tests {
             .process_group(0)
             .spawn()
             .unwrap();
-        finish(child, bytes::Bytes::from_static(payload), &Outlet::Ours).await?.judge()
+        finish(child, bytes::Bytes::from_static(payload), &Outlet::Ours, &mut Vec::new()).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_a_program_of_the_command_itself_stops_the_worker() {
+        for (command, stops) in [
+            ("no-such-program", true),
+            ("cat | A=1 ./no-such-program x", true),
+            ("exec $HOME/no-such-program", true),
+            ("/dev/null", true),
+            ("exit 127", false),
+            ("sh", false),
+        ] {
+            let ran = ran(command, b"from-the-payload").await;
+            assert_eq!(ran.not_started(command).is_some(), stops, "{command}: {}", ran.complaint);
+        }
+    }
+
+    #[test]
+    fn a_long_message_keeps_its_cause_and_its_end() {
+        let stderr =
+            String::from_utf8_lossy(&[&[0xff; limits::MAX_MESSAGE_BYTES][..], b"the end"].concat()).into_owned();
+        let message = message("killed", &stderr);
+        assert!(message.starts_with("killed: ") && message.ends_with("the end"));
+        assert!(message.len() <= limits::MAX_MESSAGE_BYTES);
     }
 
     #[tokio::test]
@@ -295,6 +389,6 @@ mod tests {
     #[tokio::test]
     async fn a_program_that_writes_too_much_fails() {
         let told = format!("{:?}", run("head -c 9000000 /dev/zero", b"").await.unwrap_err());
-        assert!(told.contains("more than a result"), "{told}");
+        assert!(told.contains("exceeds the result limit"), "{told}");
     }
 }

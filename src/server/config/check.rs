@@ -24,7 +24,8 @@ impl Config {
 
     fn check_log(&self, check: &mut Check) {
         /// Crates that log. A filter reads any other word as a module too, and then logs nothing.
-        const CRATES: &[&str] = &["wharf", "openraft", "h2", "hyper", "tonic", "tower", "axum", "rustls", "sled", "tokio"];
+        const CRATES: &[&str] =
+            &["wharf", "openraft", "h2", "hyper", "tonic", "tower", "axum", "rustls", "sled", "tokio"];
         let is_module = |word: &str| word.contains(['=', '[']) || CRATES.iter().any(|name| word.starts_with(name));
         let level = &self.log.level;
         let mut directives = level.split(',').filter(|directive| !directive.trim().is_empty()).peekable();
@@ -57,7 +58,10 @@ impl Config {
                 continue;
             };
             if port != 0 && !seen.insert((host, port)) {
-                check.fail(key, format!("`{addr}` is already used by another listener of this node; choose another port"));
+                check.fail(
+                    key,
+                    format!("`{addr}` is already used by another listener of this node; choose another port"),
+                );
             } else if !self.insecure && !is_loopback(host) {
                 check.fail(
                     key,
@@ -101,19 +105,20 @@ impl Config {
                     check.fail("cluster.nodes", format!("node {node} is listed twice; list each node once"));
                 }
                 Ok((_, addr)) if !addrs.insert(addr.clone()) => {
-                    check.fail("cluster.nodes", format!("`{addr}` is listed for two nodes; each node needs its own address"));
+                    check.fail(
+                        "cluster.nodes",
+                        format!("`{addr}` is listed for two nodes; each node needs its own address"),
+                    );
                 }
                 Ok(_) => {}
             }
         }
         if self.cluster.join && !self.cluster.nodes.is_empty() {
-            check.fail(
-                "cluster.join",
-                "cannot be combined with `cluster.nodes`; remove one of them",
-            );
+            check.fail("cluster.join", "cannot be combined with `cluster.nodes`; remove one of them");
         }
         if !nodes.is_empty() && !nodes.contains(&self.node) {
-            check.fail("cluster.nodes", format!("this node (id {}) is not listed; add it or correct `node`", self.node));
+            check
+                .fail("cluster.nodes", format!("this node (id {}) is not listed; add it or correct `node`", self.node));
         }
     }
 

@@ -84,7 +84,8 @@ pub struct Origins<'a> {
 impl Origins<'_> {
     /// Problems with unknown keys and values of the wrong type.
     pub fn unreadable(&self, error: figment::Error) -> Error {
-        let problems = error.into_iter().map(|error| Problem { key: error.path.join("."), message: error.kind.to_string() });
+        let problems =
+            error.into_iter().map(|error| Problem { key: error.path.join("."), message: error.kind.to_string() });
         self.locate(Error { problems: problems.collect() })
     }
 

@@ -1,0 +1,48 @@
+//! Recognizes an `--addr` that names a node's admin or peer port instead of its client port.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use tonic::Code;
+use wharf_base::types::limits::MAX_HEALTH_ANSWER_BYTES;
+use wharf_client::Client;
+
+use super::exit::{Exit, Failure};
+use super::health;
+
+/// How long a command runs before its addresses are checked, and the timeout of each check.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Resolves only if the addresses are wrong. The client would otherwise retry until its timeout.
+pub async fn watch(addrs: &[String]) -> Failure {
+    sleep(PATIENCE).await;
+    match check(addrs).await {
+        Some(failure) => failure,
+        None => std::future::pending().await,
+    }
+}
+
+/// Whether an error came from something other than Wharf's API, which always gives a reason.
+pub fn is_suspect(error: &anyhow::Error) -> bool {
+    let error = error.chain().find_map(|cause| cause.downcast_ref::<wharf_client::Error>());
+    error.is_some_and(|error| error.reason().is_empty())
+}
+
+/// An error if every address is known not to be a client port.
+pub async fn check(addrs: &[String]) -> Option<Failure> {
+    let mut problems = Vec::new();
+    for addr in addrs {
+        problems.push(format!("{addr} {}", problem(addr).await?));
+    }
+    let message = format!("wrong port in --addr or WHARF_ADDR: {}", problems.join("; "));
+    Some(Failure::new(Exit::Unreachable, message).next("use the node's client port (listen.client, 7411 by default)"))
+}
+
+async fn problem(addr: &str) -> Option<&'static str> {
+    let error = Client::new(addr).ok()?.status_of(addr, PATIENCE).await.err()?;
+    if error.code() == Code::Unimplemented {
+        return Some("does not serve the client API; it may be a node's peer port");
+    }
+    let response = timeout(PATIENCE, health::get(addr, "/livez", MAX_HEALTH_ANSWER_BYTES)).await.ok()?.ok()?;
+    response.starts_with("HTTP/1.1 200").then_some("speaks HTTP, not gRPC; it may be a node's admin port")
+}
