@@ -6,6 +6,7 @@ use std::time::Duration;
 use tonic::Code;
 use tonic::transport::Channel;
 use wharf_base::env::Env;
+use wharf_base::env::link::Keepalive;
 use wharf_base::types::limits;
 
 use super::call::FOREVER;
@@ -29,7 +30,7 @@ impl Client {
     /// See [`Builder`].
     pub fn builder(addrs: &str) -> Builder {
         let timeout = Duration::from_millis(limits::CLIENT_CALL_DEADLINE_MS);
-        Builder { addrs: addrs.to_owned(), env: Env::real(), timeout, follow_leader: true }
+        Builder { addrs: addrs.to_owned(), env: Env::real(), timeout, follow_leader: true, keepalive: Keepalive::TO_NODES }
     }
 
     /// The deadline of each call. Calls that wait take their own.
@@ -82,6 +83,7 @@ pub struct Builder {
     env: Env,
     timeout: Duration,
     follow_leader: bool,
+    keepalive: Keepalive,
 }
 
 impl Builder {
@@ -104,6 +106,15 @@ impl Builder {
         self
     }
 
+    /// Pings a connection that has received nothing for `interval`, and closes it after `timeout` more. A worker also
+    /// reconnects when its stream has been silent for `timeout`. Default: 1 and 3 seconds. Raise them for links with long
+    /// delays or stalls; a link that is only slow needs no change.
+    pub fn keepalive(mut self, interval: Duration, timeout: Duration) -> Self {
+        let bounded = |time: Duration, least| time.clamp(Duration::from_secs(least), Duration::from_secs(3_600));
+        self.keepalive = Keepalive { interval: bounded(interval, 1), timeout: bounded(timeout, 2) };
+        self
+    }
+
     /// Checks the addresses. Nothing is connected yet.
     pub fn build(self) -> Result<Client, Error> {
         let addrs: Vec<String> =
@@ -115,7 +126,9 @@ impl Builder {
         for addr in &addrs {
             nodes::endpoint(addr)?;
         }
-        Ok(Client { nodes: Arc::new(Nodes::new(self.env, addrs, self.follow_leader)), timeout: self.timeout })
+        let mut nodes = Nodes::new(self.env, addrs, self.follow_leader);
+        nodes.keepalive = self.keepalive;
+        Ok(Client { nodes: Arc::new(nodes), timeout: self.timeout })
     }
 }
 

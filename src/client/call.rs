@@ -1,6 +1,9 @@
 //! One call: its tries, pauses and deadline. The one place that decides what is repeated.
 
 use std::future::Future;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +12,8 @@ use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
+use tower::ServiceExt;
+use wharf_base::env::link::Rate;
 use wharf_base::proto::Unary;
 use wharf_base::proto::codec::Raw;
 use wharf_base::proto::v1::GetStatusRequest;
@@ -81,18 +86,58 @@ impl Encoded {
         Ok(Self { path: Q::PATH, message: request.encode_to_vec().into() })
     }
 
-    async fn send(&self, channel: Channel, within: Duration) -> Result<Response<Bytes>, Status> {
+    /// None: there was no response in time.
+    async fn send(&self, channel: Channel, limit: Limit) -> Option<Result<Response<Bytes>, Status>> {
         let mut request = Request::new(self.message.clone());
-        request.set_timeout(within);
-        let mut grpc = Grpc::new(channel).max_decoding_message_size(limits::MAX_CLIENT_MESSAGE_BYTES);
-        grpc.ready().await.map_err(|error| Status::unknown(format!("Service was not ready: {error}")))?;
-        grpc.unary(request, PathAndQuery::from_static(self.path), Raw).await
+        request.set_timeout(limit.first_byte);
+        let began = Arc::new(AtomicBool::new(false));
+        let headers = Arc::clone(&began);
+        let channel = channel.map_response(move |response| {
+            headers.store(true, Ordering::Relaxed);
+            response
+        });
+        let mut call = pin!(async {
+            let mut grpc = Grpc::new(channel).max_decoding_message_size(limits::MAX_CLIENT_MESSAGE_BYTES);
+            grpc.ready().await.map_err(|error| Status::unknown(format!("Service was not ready: {error}")))?;
+            grpc.unary(request, PathAndQuery::from_static(self.path), Raw).await
+        });
+        match timeout(limit.first_byte, &mut call).await {
+            Err(_) if began.load(Ordering::Relaxed) => timeout(limit.whole - limit.first_byte, call).await.ok(),
+            result => result.ok(),
+        }
+    }
+}
+
+/// How long one attempt may take.
+#[derive(Clone, Copy)]
+struct Limit {
+    /// For the node's own work. It decides what a timeout says about the node.
+    work: Duration,
+    /// Until the response begins, which includes sending the request over a slow link.
+    first_byte: Duration,
+    /// Until the response has arrived. A connection that dies meanwhile is detected by its keepalive.
+    whole: Duration,
+}
+
+impl Limit {
+    fn of(within: Duration) -> Self {
+        let within = within.min(FOREVER);
+        Self { work: within, first_byte: within, whole: within }
+    }
+
+    /// Each earlier timeout doubles the time, in case the attempt waited behind other calls on a slow link.
+    fn of_attempt(work: Duration, left: Duration, request: &Encoded, timeouts: u32) -> Self {
+        let transfer = |bytes: usize| Rate::CLIENT.time_for(bytes as u64);
+        let first_byte = (work.min(left) + transfer(request.message.len())) * (1 << timeouts.min(3));
+        let whole = first_byte + transfer(limits::MAX_CLIENT_MESSAGE_BYTES);
+        Self { work: work.min(left), first_byte: first_byte.min(left), whole: whole.min(left) }
     }
 }
 
 /// Fails if the node at the end of `channel` belongs to another cluster than the channel names, or does not answer.
 pub(super) async fn check_cluster(channel: Channel, within: Duration) -> Result<(), Error> {
-    let answer = Encoded::of(&GetStatusRequest::default())?.send(channel, within).await;
+    let answer = Encoded::of(&GetStatusRequest::default())?.send(channel, Limit::of(within)).await;
+    let answer = answer.ok_or_else(|| Error::deadline(format!("no response within {within:?}")))?;
     match answer.map_err(|status| Error::from_status(&status)) {
         Err(error) if error.is_transport() => Err(error),
         _ => Ok(()),
@@ -143,10 +188,10 @@ impl Client {
     ) -> Result<Bytes, Error> {
         let deadline = Instant::now() + within.min(FOREVER);
         let mut backoff = Backoff::new(self.nodes.env().random.clone());
-        let mut unknown = false;
+        let (mut unknown, mut timeouts) = (false, 0);
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let error = match self.try_once(repeat, try_for.min(left), request).await {
+            let error = match self.try_once(repeat, Limit::of_attempt(try_for, left, request, timeouts), request).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
@@ -155,6 +200,7 @@ impl Client {
             let again = error.is_transient() || overtaken;
             let repeatable = again && (repeat != Repeat::IfNotApplied || !error.is_unknown());
             unknown |= error.is_unknown();
+            timeouts += u32::from(error.is_timeout() && error.is_transport());
             let pause = backoff.pause(error.retry_after());
             if !repeatable || Instant::now() + pause >= deadline {
                 return Err(if repeat == Repeat::Read { error.certain() } else { error.or_unknown(unknown) });
@@ -164,16 +210,17 @@ impl Client {
         }
     }
 
-    async fn try_once(&self, repeat: Repeat, try_for: Duration, request: &Encoded) -> Result<Bytes, Error> {
+    async fn try_once(&self, repeat: Repeat, limit: Limit, request: &Encoded) -> Result<Bytes, Error> {
+        let try_for = limit.work;
         // Many callers may wait for one connection.
         let node = timeout(try_for, self.nodes.pick())
             .await
             .map_err(|_| Error::unreachable(format_args!("no connection within {try_for:?}")))??;
         // Not what waits by its nature, nor what may not be said twice.
         if repeat == Repeat::IfNotApplied || try_for > Duration::from_millis(limits::CLIENT_TRY_MS) {
-            return self.send(&node, try_for, request).await;
+            return self.send(&node, limit, request).await;
         }
-        self.unless_deposed(&node, self.send(&node, try_for, request)).await?
+        self.unless_deposed(&node, self.send(&node, limit, request)).await?
     }
 
     /// One try at one node.
@@ -183,25 +230,25 @@ impl Client {
         try_for: Duration,
         request: Q,
     ) -> Result<Q::Response, Error> {
-        decoded(self.send(node, try_for, &Encoded::of(&request)?).await?)
+        decoded(self.send(node, Limit::of(try_for), &Encoded::of(&request)?).await?)
     }
 
-    async fn send(&self, node: &Node, try_for: Duration, request: &Encoded) -> Result<Bytes, Error> {
-        let try_for = try_for.min(FOREVER);
-        let late = || Error::deadline(format!("{} did not answer within {try_for:?}", node.addr));
-        match timeout(try_for, request.send(node.channel.clone(), try_for)).await {
-            Ok(Ok(answer)) => {
+    async fn send(&self, node: &Node, limit: Limit, request: &Encoded) -> Result<Bytes, Error> {
+        let try_for = limit.work;
+        let late = || Error::deadline(format!("{} did not respond within {:.1?}", node.addr, limit.first_byte));
+        match request.send(node.channel.clone(), limit).await {
+            Some(Ok(answer)) => {
                 self.nodes.learn(answer.metadata());
                 Ok(answer.into_inner())
             }
-            Ok(Err(status)) => {
+            Some(Err(status)) => {
                 let error = Error::from_status(&status);
                 let error = if error.is_timeout() && error.is_transport() { late() } else { error };
                 self.complain_after(node, &error, try_for);
                 self.nodes.learn(status.metadata());
                 Err(error)
             }
-            Err(_) => {
+            None => {
                 let error = late();
                 self.complain_after(node, &error, try_for);
                 Err(error)

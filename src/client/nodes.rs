@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint, Uri};
 use wharf_base::env::Env;
+use wharf_base::env::link::{Keepalive, Link, NO_PING_TIMEOUT, Rate};
 use wharf_base::types::limits;
 
 use super::Error;
@@ -34,6 +35,7 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 /// The nodes of one cluster, as one client knows them.
 pub(super) struct Nodes {
     env: Env,
+    pub keepalive: Keepalive,
     follow_leader: bool,
     book: Mutex<Book>,
     /// One connect at a time: whoever waited finds the connection made, or the next address.
@@ -61,6 +63,7 @@ struct Book {
 pub(super) struct Node {
     pub addr: Arc<str>,
     pub channel: Channel,
+    link: Link,
     /// Tells connections to one address apart, so that a late complaint never closes a new one.
     number: u64,
 }
@@ -71,6 +74,7 @@ impl Nodes {
         let book = Book { seeds: addrs, cursor: 0, leader: None, avoided: None, open: HashMap::new(), made: 0 };
         Self {
             env,
+            keepalive: Keepalive::TO_NODES,
             follow_leader,
             book: Mutex::new(book),
             connecting: tokio::sync::Mutex::new(()),
@@ -155,6 +159,7 @@ impl Nodes {
 
     /// This connection failed: ask somebody else next.
     pub fn lost(&self, node: &Node) {
+        node.link.distrust();
         let mut book = self.book.lock();
         if book.open.get(&*node.addr).is_some_and(|open| open.number == node.number) {
             book.open.remove(&*node.addr);
@@ -196,12 +201,13 @@ impl Nodes {
         let bound = Duration::from_millis(limits::CLIENT_CONNECT_MS);
         let is_seed = self.book.lock().seeds.iter().any(|seed| seed == addr);
         let cluster = self.cluster.lock().clone().filter(|_| !is_seed);
-        let channel = tokio::time::timeout(bound, dial(&self.env, addr, cluster))
+        let link = Link::default();
+        let channel = tokio::time::timeout(bound, dial(&self.env, addr, cluster, link.clone(), self.keepalive))
             .await
             .map_err(|_| Error::unreachable(format_args!("{addr} did not answer within {bound:?}")))??;
         let mut book = self.book.lock();
         book.made += 1;
-        let node = Node { addr: addr.into(), channel, number: book.made };
+        let node = Node { addr: addr.into(), channel, link, number: book.made };
         if is_seed || book.leader.as_deref() == Some(addr) {
             book.open.insert(addr.to_owned(), node.clone());
         }
@@ -264,26 +270,28 @@ pub(super) fn endpoint(addr: &str) -> Result<Endpoint, Error> {
     Ok(Endpoint::from(uri)
         .initial_stream_window_size(limits::CLIENT_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::CLIENT_CONNECTION_WINDOW_BYTES)
-        .max_frame_size(1 << 20)
-        .http2_keep_alive_interval(Duration::from_millis(limits::CLIENT_PING_EVERY_MS))
-        .keep_alive_timeout(Duration::from_millis(limits::CLIENT_SILENCE_MS)))
+        .max_frame_size(limits::CLIENT_FRAME_BYTES))
 }
 
 /// Connects to `addr`, which must belong to `cluster` if one is given.
-async fn dial(env: &Env, addr: &str, cluster: Option<String>) -> Result<Channel, Error> {
-    let mut endpoint = endpoint(addr)?;
+async fn dial(env: &Env, addr: &str, cluster: Option<String>, link: Link, keepalive: Keepalive) -> Result<Channel, Error> {
+    let mut endpoint = endpoint(addr)?
+        .http2_keep_alive_interval(keepalive.interval)
+        .keep_alive_timeout(NO_PING_TIMEOUT)
+        .keep_alive_while_idle(true);
     if let Some(id) = &cluster {
         endpoint = endpoint.user_agent(format!("{CLUSTER_KEY}/{id}")).map_err(Error::unreachable)?;
     }
     let net = env.net.clone();
     let target: Arc<str> = addr.into();
     let connector = tower::service_fn(move |_: Uri| {
-        let (net, target) = (net.clone(), target.clone());
+        let (net, target, link) = (net.clone(), target.clone(), link.clone());
         async move {
             // A channel whose connection broke makes another for the next call, and that may be one that waits for long.
             let bound = Duration::from_millis(limits::CLIENT_CONNECT_MS);
             let connected = tokio::time::timeout(bound, net.connect(&target)).await;
-            connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())).map(TokioIo::new)
+            let stream = connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
+            stream.map(|stream| TokioIo::new(link.watch(stream, keepalive, Rate::CLIENT)))
         }
     });
     let channel = endpoint.connect_with_connector(connector).await.map_err(|error| {

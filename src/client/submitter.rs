@@ -444,6 +444,7 @@ impl Pipeline {
         // What is larger is one package, which is not copied.
         let room = bytes.min(limits::CLIENT_MESSAGE_BYTES);
         let request = wire::request(self.seq, group.iter().map(|waiting| &waiting.package), room);
+        self.silence.sending(bytes, self.sent.is_empty());
         self.sent.insert(self.seq, (now, group));
         Some(request)
     }

@@ -10,7 +10,7 @@ pub use wharf_base::proto::internal::{
     DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted,
     Lease, Names, NewPackage, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim, Redrive,
     Release, Report, Retry, Route, SealQueue, SetAttribute, SetCluster, SetCredit, Speaker, Submit, SubmitRows, Tick,
-    UpdateQueue,
+    UpdateQueue, CheckState, RewindClock, SetNodeMemory,
 };
 use wharf_base::types::Revision;
 

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use wharf_base::types::mutant::{self, Mutant};
-use wharf_base::types::{Cause, Epoch, Fence, PackageId, State as Phase, Ticks};
+use wharf_base::types::{Cause, Epoch, Fence, PackageId, State as Phase, Ticks, limits};
 
 use super::command::Speaker;
 use super::effect::{Delivery, Effect, LeaseRef};
 use super::life::Blame;
 use super::state::{Package, QueueNo, Session, SessionNo, Settlement, Slot};
 use super::tables::ids::Named;
-use super::{Machine, Reject, Result};
+use super::{Machine, Reject, Result, version};
 
 /// What a settlement found.
 pub enum Standing {
@@ -82,6 +82,22 @@ impl Machine {
         self.index.arm_hand(package.session, package.ticks);
     }
 
+    /// Gives a running lease at least half its length from now, because its worker has reconnected. Only an extension
+    /// shows that the worker is making progress, so this works a limited number of times between extensions.
+    pub(super) fn renew(&mut self, slot: Slot) {
+        let bounded = self.state.version >= version::BOUNDED;
+        let package = self.state.packages.at(slot);
+        let before = package.ticks;
+        if bounded && package.renewals() >= limits::MAX_LEASE_RENEWALS {
+            return self.index.arm_hand(package.session, before);
+        }
+        self.take_in_hand(slot, 2);
+        let package = self.state.packages.at_mut(slot);
+        if bounded && package.ticks > before {
+            package.rare().renewals += 1;
+        }
+    }
+
     /// Moves a lease's end, within the queue's `max_run`; never nearer, so that a worker's own
     /// heartbeat does not undo what its handler asked for.
     pub(super) fn extend_lease(&mut self, slot: Slot, by_ms: Option<u64>) {
@@ -93,6 +109,9 @@ impl Machine {
         let settings = &self.state.queues.at(package.queue).settings;
         let end = package.capped(settings.max_run_ms, now, now.plus(by_ms.unwrap_or(settings.lease_ms)));
         package.ticks = package.ticks.max(end);
+        if package.renewals() > 0 {
+            package.rare().renewals = 0;
+        }
         package.revision = revision;
     }
 
@@ -214,7 +233,9 @@ impl Machine {
         let package = self.state.packages.at_mut(slot);
         package.settled = package.fence;
         package.settlement = how;
-        package.suspect &= how == Settlement::Released;
+        if how != Settlement::Released {
+            package.acquit();
+        }
         package
     }
 
@@ -307,11 +328,15 @@ impl Machine {
             self.after_release(number);
             return;
         }
+        let message = match self.state.version >= version::BOUNDED {
+            true => "the lease expired while the package was running",
+            false => "the lease ran out while the package was in hand",
+        };
         self.charge(
             slot,
             &Blame {
                 cause: Cause::TimedOut,
-                message: "the lease ran out while the package was in hand",
+                message,
                 code: "",
                 worker,
                 permanent: false,
@@ -330,7 +355,10 @@ impl Machine {
         let (received, worker) = (session.received, session.worker.clone());
         let slots: Vec<Slot> = self.index.held(number).leases.slots().collect();
         let held = slots.iter().map(|slot| self.state.packages.at(*slot));
-        let begun = |package: &Package| package.in_hand() && package.fence <= received;
+        // A worker that dies on receipt never confirms it, so repeated losses count as receipt.
+        let begun = |package: &Package| {
+            package.in_hand() && (package.fence <= received || package.losses() >= limits::MAX_UNCOUNTED_LOSSES)
+        };
         let guilty =
             slots.iter().zip(held).find(|(_, package)| begun(package) && package.suspect).map(|(slot, _)| *slot);
         let marks: Vec<bool> =
@@ -341,18 +369,11 @@ impl Machine {
             self.index.candidates.insert(package.queue);
             self.index.let_go(package);
             if died && guilty == Some(slot) {
-                self.charge(
-                    slot,
-                    &Blame {
-                        cause: Cause::WorkerLost,
-                        message: "the worker died twice with this package in hand",
-                        code: "",
-                        worker: worker.clone(),
-                        permanent: false,
-                        retry_delay_ms: None,
-                    },
-                );
+                self.charge_loss(slot, worker.clone());
                 continue;
+            }
+            if died && package.in_hand() && package.fence > received {
+                self.count_loss(slot);
             }
             if mark {
                 self.accuse(slot);
@@ -360,6 +381,38 @@ impl Machine {
             self.return_free(slot, cause);
         }
         self.remove_session(number, reason);
+    }
+
+    /// Ends a lease that its worker no longer lists after reconnecting. `lost`: the worker had received it, so it has
+    /// probably crashed and restarted under the same session id.
+    pub(super) fn forget_lease(&mut self, slot: Slot, lost: bool) {
+        let package = self.state.packages.at(slot);
+        let (ran, worker) = (lost && package.in_hand(), self.state.sessions.at(package.session).worker.clone());
+        self.index.let_go(package);
+        if ran && package.losses() > limits::MAX_UNCOUNTED_LOSSES {
+            return self.charge_loss(slot, worker);
+        }
+        if ran {
+            self.count_loss(slot);
+        }
+        self.return_free(slot, Cause::Released);
+    }
+
+    fn count_loss(&mut self, slot: Slot) {
+        if self.state.version >= version::BOUNDED {
+            let rare = self.state.packages.at_mut(slot).rare();
+            rare.losses = rare.losses.saturating_add(1);
+        }
+    }
+
+    fn charge_loss(&mut self, slot: Slot, worker: Arc<str>) {
+        // The message is stored, so it is part of the machine version.
+        let message = match self.state.version >= version::BOUNDED {
+            true => "workers were lost repeatedly while running this package",
+            false => "the worker died twice with this package in hand",
+        };
+        let cause = Cause::WorkerLost;
+        self.charge(slot, &Blame { cause, message, code: "", worker, permanent: false, retry_delay_ms: None });
     }
 
     fn accuse(&mut self, slot: Slot) {
@@ -397,8 +450,10 @@ impl Machine {
         self.index.held_mut(number).in_hand = slots.len().min(hands);
         for (place, slot) in slots.into_iter().enumerate() {
             if place < hands {
-                let fresh = !self.state.packages.at(slot).in_hand();
-                self.take_in_hand(slot, if fresh { 1 } else { 2 });
+                match self.state.packages.at(slot).in_hand() {
+                    true => self.renew(slot),
+                    false => self.take_in_hand(slot, 1),
+                }
             } else {
                 self.state.packages.at_mut(slot).ticks = Ticks(0);
             }

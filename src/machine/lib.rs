@@ -14,6 +14,7 @@
 
 pub mod alerts;
 pub mod change;
+mod budget;
 mod check;
 pub mod command;
 pub mod effect;
@@ -53,6 +54,7 @@ use entry::Step;
 use index::Index;
 pub use letters::{result_of, under};
 pub use list::{Listed, Wanted};
+pub use on::route::check_expressions;
 pub use reject::Reject;
 pub use snapshot::{Frozen, Stretch};
 use state::{QueueNo, State};
@@ -253,11 +255,12 @@ impl Machine {
         self.state.term = meta.term;
     }
 
-    /// Both clocks go forward only, and ticks by no more than one step a batch.
+    /// Ticks advance by at most one step per batch. The wall clock goes back only with `RewindClock`.
     fn stamp(&mut self, meta: Meta, batch: &Batch) {
         let latest = self.state.ticks.plus(limits::MAX_TICK_STEP_MS);
         self.state.ticks = Ticks(batch.ticks).clamp(self.state.ticks, latest);
-        self.state.wall = self.state.wall.max(Wall(batch.wall));
+        let rewinds = batch.commands.iter().any(|command| matches!(command.op, Some(Op::RewindClock(_))));
+        self.state.wall = if rewinds { Wall(batch.wall) } else { self.state.wall.max(Wall(batch.wall)) };
         self.skip(meta);
     }
 
@@ -310,6 +313,12 @@ impl Machine {
             Op::CreateAlert(op) => self.on_create_alert(op),
             Op::DeleteAlert(op) => self.on_delete_alert(op),
             Op::Report(op) => self.on_report(op),
+            Op::SetNodeMemory(op) => {
+                self.state.node_memory = op.bytes;
+                Ok(Reply::Done)
+            }
+            // These act on the batch as a whole.
+            Op::RewindClock(_) | Op::CheckState(_) => Ok(Reply::Done),
             Op::Fingerprint(_) => {
                 self.now.effects.push(Effect::Fingerprint);
                 Ok(Reply::Done)

@@ -275,7 +275,7 @@ impl Machine {
         self.shift(slot, None, |package| {
             package.phase = Phase::Ready;
             package.attempts = 0;
-            package.suspect = false;
+            package.acquit();
             package.ticks = Ticks(0);
             if package.rare.is_some() {
                 package.rare().worker = None;
@@ -340,12 +340,12 @@ impl Machine {
     /// Makes room in the memory budget: results first, then finished packages, queue by queue.
     #[inline]
     pub(super) fn make_room(&mut self, bytes: u64) -> bool {
-        self.index.bytes.saturating_add(bytes) <= self.state.cluster.memory_budget_bytes || self.evict(bytes)
+        self.index.bytes.saturating_add(bytes) <= self.memory_budget() || self.evict(bytes)
     }
 
     #[cold]
     fn evict(&mut self, bytes: u64) -> bool {
-        let budget = self.state.cluster.memory_budget_bytes;
+        let budget = self.memory_budget();
         let mut left = limits::MAX_CHANGES_A_COMMAND;
         while self.index.bytes.saturating_add(bytes) > budget && left > 0 {
             let Some(queue) = self.index.keepers.first().copied() else { break };

@@ -289,6 +289,11 @@ impl Machine {
         self.state.revision
     }
 
+    /// The state's wall clock.
+    pub fn wall(&self) -> wharf_base::types::Wall {
+        self.state.wall
+    }
+
     pub fn summary(&self) -> Summary {
         Summary {
             revision: self.state.revision,

@@ -281,6 +281,7 @@ fn globals(state: &State) -> SnapshotGlobals {
         free_session: state.sessions.free_head(),
         free_package: state.packages.free_head(),
         declared: state.declared.0,
+        node_memory: state.node_memory,
     }
 }
 
@@ -378,6 +379,8 @@ fn store_rare(rare: &Rare, finish_seq: u64) -> SnapshotRare {
         leased: rare.leased.map(|ticks| ticks.0),
         finish: rare.finish.0,
         finish_seq,
+        renewals: rare.renewals.into(),
+        losses: rare.losses.into(),
         worker: rare.worker.as_ref().map(|text| text.to_string()),
     }
 }

@@ -54,6 +54,8 @@ pub struct State {
     pub next_sweep: u64,
     /// When a topology was applied last; 0: never.
     pub declared: Revision,
+    /// The smallest memory limit among the members. 0: none.
+    pub node_memory: u64,
     pub sweeps: BTreeMap<u64, Sweep>,
     pub packages: Packages,
     pub queues: Queues,
@@ -88,6 +90,7 @@ impl State {
             stale_cursor: None,
             next_sweep: 1,
             declared: Revision(0),
+            node_memory: 0,
             sweeps: BTreeMap::new(),
             packages: Slab::new(),
             queues: Slab::new(),
@@ -162,6 +165,10 @@ pub struct Rare {
     /// Shared with the changes that tell of it. None: nothing.
     pub carried: Option<Arc<Carried>>,
     pub result_evicted: bool,
+    /// How often reconnecting has renewed the current lease since it was last extended.
+    pub renewals: u8,
+    /// How often it vanished with a worker, uncounted, since a worker last reported an outcome.
+    pub losses: u8,
     /// Since when the current lease counts against `max_run`; none: it does not yet.
     pub leased: Option<Ticks>,
     pub finish: Wall,
@@ -211,6 +218,25 @@ impl Package {
         (self.body.bytes() + self.carried().map_or(0, |carried| carried.bytes()) + OVERHEAD_BYTES) as u64
     }
 
+    /// See [`Rare::losses`].
+    pub fn losses(&self) -> u8 {
+        self.rare.as_ref().map_or(0, |rare| rare.losses)
+    }
+
+    /// See [`Rare::renewals`].
+    pub fn renewals(&self) -> u8 {
+        self.rare.as_ref().map_or(0, |rare| rare.renewals)
+    }
+
+    /// Forgets every sign that it kills workers.
+    #[inline(always)]
+    pub fn acquit(&mut self) {
+        self.suspect = false;
+        if self.losses() > 0 {
+            self.rare().losses = 0;
+        }
+    }
+
     /// LEASED and being worked on.
     pub fn in_hand(&self) -> bool {
         self.phase == Phase::Leased && self.ticks.0 != 0
@@ -221,6 +247,7 @@ impl Package {
     pub fn take_in_hand(&mut self, settings: &Settings, now: Ticks, parts: u64) {
         if self.ticks.0 == 0 && self.rare.is_some() {
             self.rare().leased = None;
+            self.rare().renewals = 0;
         }
         let end = now.plus((settings.first_lease_ms() / parts).max(1));
         self.ticks = self.ticks.max(self.capped(settings.max_run_ms, now, end));

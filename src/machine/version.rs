@@ -5,7 +5,7 @@ use super::Broken;
 use super::command::{Batch, Op};
 
 /// The highest version that this program can apply.
-pub const CURRENT: u32 = 4;
+pub const CURRENT: u32 = 5;
 
 /// From this version on an alert may call a webhook by https://. Members before it refuse that, and could not do it.
 pub const SECURE_WEBHOOKS: u32 = 2;
@@ -17,11 +17,17 @@ pub const HELLO_OF_ITS_TIME: u32 = 3;
 /// From this version on submits and completions are logged as [rows](super::rows).
 pub const ROWS: u32 = 4;
 
+/// From this version on, lease renewals by reconnecting and uncounted losses are bounded, completions may exceed the memory
+/// budget, and regular expressions are compiled before they are proposed instead of in `apply`. It also adds the commands
+/// `SetNodeMemory`, `RewindClock` and `CheckState`.
+pub const BOUNDED: u32 = 5;
+
 /// Refuses what a version above `knows` wrote, before anything is applied.
 pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
     let needed = batch.commands.iter().filter_map(|command| match &command.op {
         Some(Op::RaiseVersion(op)) => Some(op.version),
         Some(Op::SubmitRows(_) | Op::CompleteRows(_)) => Some(ROWS),
+        Some(Op::SetNodeMemory(_) | Op::RewindClock(_) | Op::CheckState(_)) => Some(BOUNDED),
         _ => None,
     });
     let needs = needed.chain([batch.min_version]).max().unwrap_or(0);

@@ -26,6 +26,7 @@ use figment::value::Value;
 pub use layers::env_name;
 use layers::{Layer, Origins, file_problem, read_file};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use wharf_base::env::link;
 use wharf_base::input::{self, TextFile, de, quote};
 use wharf_base::types::{NodeId, limits};
 
@@ -53,6 +54,11 @@ pub const KEYS: &[&str] = &[
     "limits.connections",
     "limits.log_segment",
     "limits.log_cache",
+    "limits.memory",
+    "keepalive.client_interval",
+    "keepalive.client_timeout",
+    "keepalive.peer_interval",
+    "keepalive.peer_timeout",
     "history.enabled",
     "history.keep",
     "history.max_size",
@@ -76,6 +82,7 @@ pub struct Config {
     pub cluster: Cluster,
     pub raft: Raft,
     pub limits: Limits,
+    pub keepalive: Keepalive,
     pub history: History,
     pub log: Log,
     pub recovery: Recovery,
@@ -146,6 +153,45 @@ pub struct Limits {
     /// Bytes of the log's tail that stay in memory while a follower is behind. While all keep up, 1 MiB of what is applied stays.
     #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub log_cache: ByteSize,
+    /// Memory that this node may use. `None`: the lowest of its cgroup limit, its rlimits and the host's memory.
+    #[serde(serialize_with = "exact_if_set", deserialize_with = "size_if_set")]
+    pub memory: Option<ByteSize>,
+}
+
+/// A connection is pinged after receiving nothing for the interval, and closed after the timeout has passed as well.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Keepalive {
+    #[serde(serialize_with = "compact", deserialize_with = "de::duration")]
+    pub client_interval: Duration,
+    #[serde(serialize_with = "compact", deserialize_with = "de::duration")]
+    pub client_timeout: Duration,
+    #[serde(serialize_with = "compact", deserialize_with = "de::duration")]
+    pub peer_interval: Duration,
+    #[serde(serialize_with = "compact", deserialize_with = "de::duration")]
+    pub peer_timeout: Duration,
+}
+
+impl Keepalive {
+    pub(crate) fn to_clients(&self) -> link::Keepalive {
+        link::Keepalive { interval: self.client_interval, timeout: self.client_timeout }
+    }
+
+    pub(crate) fn to_peers(&self) -> link::Keepalive {
+        link::Keepalive { interval: self.peer_interval, timeout: self.peer_timeout }
+    }
+}
+
+impl Default for Keepalive {
+    fn default() -> Self {
+        let (client, peer) = (link::Keepalive::TO_CLIENTS, link::Keepalive::TO_PEERS);
+        Self {
+            client_interval: client.interval,
+            client_timeout: client.timeout,
+            peer_interval: peer.interval,
+            peer_timeout: peer.timeout,
+        }
+    }
 }
 
 /// What this node remembers of finished packages. Queues say which (`history` in their settings).
@@ -205,6 +251,7 @@ impl Default for Config {
             cluster: Cluster::default(),
             raft: Raft::default(),
             limits: Limits::default(),
+            keepalive: Keepalive::default(),
             history: History::default(),
             log: Log::default(),
             recovery: Recovery::default(),
@@ -236,6 +283,7 @@ impl Default for Limits {
             connections: limits::MAX_CONNECTIONS,
             log_segment: ByteSize::b(limits::SEGMENT_BYTES),
             log_cache: ByteSize::b(limits::LOG_CACHE_BYTES as u64),
+            memory: None,
         }
     }
 }
@@ -476,6 +524,17 @@ fn exact<S: Serializer>(size: &ByteSize, to: S) -> Result<S::Ok, S::Error> {
     } else {
         to.collect_str(&format_args!("{bytes}B"))
     }
+}
+
+fn exact_if_set<S: Serializer>(size: &Option<ByteSize>, to: S) -> Result<S::Ok, S::Error> {
+    match size {
+        Some(size) => exact(size, to),
+        None => to.serialize_none(),
+    }
+}
+
+fn size_if_set<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ByteSize>, D::Error> {
+    de::size(from).map(Some)
 }
 
 /// A list, or one text with commas, as the environment gives it.

@@ -4,6 +4,7 @@
 //! ```text
 //! <data>/lock        held by the process that runs the node
 //! <data>/identity    written last when the directory is made
+//! <data>/clean-stop  where the log ended at the last clean stop
 //! <data>/log/        segments
 //! <data>/snapshots/  and their parts
 //! ```
@@ -14,6 +15,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::clean_stop;
 use super::disk::{Disk, Space};
 use super::error::Error;
 use super::identity::{ClusterId, Identity};
@@ -85,7 +87,8 @@ impl Claim {
     /// Reads through the log.
     pub fn recover(self, replay: Replay) -> Result<Home, Error> {
         let Self { snapshots, is_new, identity, options, disk, dir, lock } = self;
-        let log = Wal::open_with(Arc::clone(&disk), &dir.join(LOG), identity.incarnation, options, replay)?;
+        let stop = clean_stop::read(&*disk, &dir, identity.incarnation);
+        let log = Wal::open_after(Arc::clone(&disk), &dir.join(LOG), identity.incarnation, options, replay, stop)?;
         Ok(Home {
             is_new,
             snapshots: snapshots.beside(log.stats()),
@@ -126,6 +129,17 @@ impl Home {
         Ok(())
     }
 
+    /// Closes the log and records where it ends, so that the next start notices if that end is missing.
+    pub fn close(&self) {
+        self.log.close();
+        let incarnation = self.identity.lock().incarnation;
+        if self.log.fatal().borrow().is_none()
+            && let Err(error) = clean_stop::write(&*self.disk, &self.dir, incarnation, self.log.last_flush())
+        {
+            tracing::warn!(%error, "cannot record the end of the log");
+        }
+    }
+
     /// What is left of the file system.
     pub fn space(&self) -> io::Result<Space> {
         self.disk.space(&self.dir)
@@ -133,7 +147,12 @@ impl Home {
 
     /// What that allows. Ask every so often: to get better takes more than to get worse.
     pub fn room(&self) -> io::Result<Room> {
-        let snapshot_bytes = self.snapshots.latest().map_or(0, |snapshot| snapshot.state_bytes);
+        self.room_for(u64::MAX)
+    }
+
+    /// Like [`Home::room`], with a smaller reserve if the state has shrunk to `state_bytes` since the latest snapshot.
+    pub fn room_for(&self, state_bytes: u64) -> io::Result<Room> {
+        let snapshot_bytes = self.snapshots.latest().map_or(0, |snapshot| snapshot.state_bytes).min(state_bytes);
         let mut room = self.room.lock();
         *room = room.next(self.space()?, snapshot_bytes, self.log.is_full());
         Ok(*room)
@@ -239,6 +258,52 @@ mod tests {
                 assert!(first.is_err() || home.identity().incarnation == 1);
             }
         }
+    }
+
+    #[test]
+    fn a_log_that_ends_before_its_clean_stop_is_refused_until_the_loss_is_accepted() {
+        let disk = SimDisk::new();
+        let segment = Path::new("/data/log/0000000001.wal");
+        let home = open(&disk, 1).expect("made");
+        let before = disk.content(segment);
+        home.log.save_vote(Vote { term: 1, node: 1, committed: false }, Box::new(|_| {})).expect("saved");
+        home.close();
+        drop(home);
+        drop(open(&disk, 1).expect("the log is complete"));
+        disk.damage(segment, |bytes| *bytes = before);
+        let error = refused(open(&disk, 1));
+        assert!(error.contains("stopped cleanly") && error.contains("/data/clean-stop"), "{error}");
+        disk.remove(Path::new("/data/clean-stop")).expect("removed");
+        assert_eq!(open(&disk, 1).expect("the loss is accepted").log.vote(), None);
+    }
+
+    #[test]
+    fn a_log_in_which_committed_entries_were_truncated_is_refused() {
+        let disk = SimDisk::new();
+        let home = open(&disk, 1).expect("made");
+        let id = |index| LogId { term: 1, index };
+        let entry = |index| crate::Entry { id: id(index), kind: crate::Kind::Blank, payload: bytes::Bytes::new() };
+        home.log.save_committed(Some(id(2))).expect("saved");
+        home.log.append((0..5).map(entry).collect(), Box::new(|_| {})).expect("appended");
+        home.log.truncate_after(Some(id(2))).expect("truncated");
+        drop(home);
+        let home = open(&disk, 1).expect("only uncommitted entries were removed");
+        home.log.truncate_after(Some(id(1))).expect("truncated");
+        drop(home);
+        assert!(refused(open(&disk, 1)).contains("committed entries 2 to 2"));
+    }
+
+    #[test]
+    fn the_reserve_shrinks_with_the_state() {
+        let disk = SimDisk::new();
+        let home = open(&disk, 1).expect("made");
+        let mut snapshot = home.snapshots.build(Meta::default()).expect("begun");
+        let bytes = wharf_base::types::limits::DISK_RESERVE_BYTES * 3 / 4;
+        io::copy(&mut io::Read::take(io::repeat(1), bytes), &mut snapshot).expect("written");
+        snapshot.finish().expect("kept");
+        disk.set_capacity(Some(3 * bytes - (1 << 20)));
+        assert_eq!(home.room().expect("known"), Room::Reserve);
+        assert_eq!(home.room_for(0).expect("known"), Room::Ok);
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //!
 //! Absent on purpose: what entries mean (the machine), when to snapshot and to purge (raft).
 
+mod clean_stop;
 pub mod disk;
 pub mod error;
 pub mod history;

@@ -47,6 +47,7 @@ pub use self::replay::Replay;
 use self::segment::Segment;
 use self::shared::{Inner, Op, Shared};
 use self::writer::{Step, Writer};
+use super::clean_stop::CleanStop;
 use super::disk::{Disk, read_full};
 use super::error::Error;
 use super::log::{Done, Ends, Entry, Log, LogId, Read, Vote};
@@ -133,7 +134,19 @@ impl Wal {
         options: Options,
         replay: Replay,
     ) -> Result<Self, Error> {
-        let mut found = recover::recover(&*disk, dir, incarnation, replay)?;
+        Self::open_after(disk, dir, incarnation, options, replay, None)
+    }
+
+    /// The same for a log that must reach to where it ended at a clean stop.
+    pub(crate) fn open_after(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        incarnation: u64,
+        options: Options,
+        replay: Replay,
+        stop: Option<CleanStop>,
+    ) -> Result<Self, Error> {
+        let mut found = recover::recover(&*disk, dir, incarnation, replay, stop)?;
         let ends = found.index.ends();
         let state = State {
             incarnation,
@@ -261,6 +274,16 @@ impl Wal {
     /// Whether writes wait for room on the disk.
     pub fn is_full(&self) -> bool {
         self.shared.is_full()
+    }
+
+    /// Whether a flush is due or in progress.
+    pub fn is_flushing(&self) -> bool {
+        self.writer.is_locked() || !self.shared.lock().queue.is_empty()
+    }
+
+    /// The number of the last flush that was synced.
+    pub(crate) fn last_flush(&self) -> u64 {
+        self.writer.lock().last_flush()
     }
 
     /// What was written and synced since opening.

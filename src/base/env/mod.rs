@@ -4,6 +4,7 @@
 //! Invariants: no other module binds or dials a socket, reads the wall clock or draws a random
 //! number (clippy.toml bans it); so a whole node runs inside a simulation by seed.
 
+pub mod link;
 mod real;
 
 use std::io;

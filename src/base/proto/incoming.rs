@@ -71,6 +71,11 @@ impl<T: Read> Incoming<T> {
         Self { body, status, most_bytes, arrived: Arrived::default(), len: None, is_over: false, messages: PhantomData }
     }
 
+    /// Bytes received of a message that is not complete yet.
+    pub fn partial_bytes(&self) -> usize {
+        self.arrived.begun
+    }
+
     /// Waits for the next. None: the other side has said all. Cancel safe.
     pub async fn message(&mut self) -> Result<Option<T>, Status> {
         self.next().await.transpose()

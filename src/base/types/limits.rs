@@ -114,6 +114,17 @@ pub const MAX_GRANTS_A_BATCH: usize = 4096;
 /// Every so many grants of a queue the oldest head is taken, whatever its priority. Fixed.
 pub const OLDEST_EVERY: u64 = 16;
 
+/// How often reconnecting can renew a lease that is not extended in between. Fixed.
+pub const MAX_LEASE_RENEWALS: u8 = 4;
+/// How often a running package can vanish with its worker, without evidence that it was the cause, before it is treated as
+/// the cause anyway. Fixed.
+pub const MAX_UNCOUNTED_LOSSES: u8 = 2;
+/// Completions may exceed the memory budget by this fraction (1/n) with their children, so that a full cluster can drain.
+/// Fixed.
+pub const COMPLETION_HEADROOM_DIVISOR: u64 = 8;
+/// Memory that a node needs for buffers and threads, whatever its state holds. Fixed.
+pub const NODE_BASE_MEMORY_BYTES: u64 = 160 << 20;
+
 /// A session's `max_in_flight`: default and ceiling.
 pub const DEFAULT_MAX_IN_FLIGHT: u32 = 64;
 pub const MAX_IN_FLIGHT_CEILING: u32 = 1_000;
@@ -287,6 +298,20 @@ pub const RESULT_KEPT_MS: u64 = 10_000;
 /// HTTP/2 pings on an idle connection of a client or peer, and how long their answer may take.
 pub const KEEPALIVE_EVERY_MS: u64 = 2_000;
 pub const KEEPALIVE_ANSWER_MS: u64 = 3_000;
+/// The largest `Hello.max_silence`.
+pub const MAX_WORKER_SILENCE_MS: u64 = 3_600_000;
+/// Timeouts allow for transfers at these rates. They leave a margin below 1 Mbit/s for clients, and below 1 MiB/s shared
+/// by two followers for peers.
+pub const CLIENT_MIN_BYTES_PER_SECOND: u64 = 100_000;
+pub const PEER_MIN_BYTES_PER_SECOND: u64 = 400_000;
+/// The most bytes assumed to be in transit on one connection.
+pub const MAX_BYTES_IN_TRANSIT: u64 = 16 << 20;
+/// The largest HTTP/2 frame between client and node. Progress is visible only in whole frames, so one must cross the
+/// slowest link well within the silence limits.
+pub const CLIENT_FRAME_BYTES: u32 = 128 << 10;
+/// A worker may release and request work this many times in a row without delay. Then the delay doubles up to the maximum.
+pub const FREE_RELEASE_ROUNDS: u32 = 3;
+pub const MAX_RELEASE_DELAY_MS: u64 = 1_000;
 /// A call without a deadline of its own has this one, unless it waits for a package or queue.
 pub const DEFAULT_CALL_DEADLINE_MS: u64 = 10_000;
 /// A call waits for a leader at most so long, within its deadline.
@@ -402,6 +427,8 @@ pub const CLIENT_GOODBYE_MS: u64 = 1_000;
 pub const CLIENT_RESEND_MS: u64 = 50;
 /// A watch that hears nothing for so long goes on elsewhere.
 pub const CLIENT_WATCH_SILENCE_MS: u64 = 3 * WATCH_BOOKMARK_MS;
+/// By default a worker prefetches as many packages as it finishes in this time.
+pub const CLIENT_PREFETCH_MS: u64 = 100;
 /// Extensions of one lease that wait for their turn.
 pub const CLIENT_MAX_EXTENSIONS_WAITING: usize = 16;
 
@@ -483,6 +510,14 @@ pub const STEP_DOWN_GRACE_MS: u64 = 300;
 pub const PEER_CLOCK_STALE_MS: u64 = 5_000;
 /// Clocks further than this from the quorum's raise CLOCK_SKEW.
 pub const CLOCK_SKEW_MS: u64 = 2_000;
+/// A node follows a step of its system clock only once the step has lasted this long.
+pub const CLOCK_JUMP_HOLD_MS: u64 = 30_000;
+/// A log flush that takes this long raises DISK_STALLED.
+pub const DISK_STALL_MS: u64 = 5_000;
+/// An alarm about a past event stays raised for this long.
+pub const EVENT_ALARM_MS: u64 = 300_000;
+/// The shortest interval at which replicas compare their state hashes.
+pub const STATE_CHECK_MS: u64 = 60_000;
 /// A peer that answered within this is reachable.
 pub const PEER_REACHABLE_MS: u64 = 1_500;
 /// Fast failover: a node starts at most one election in this time.

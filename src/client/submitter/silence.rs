@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use wharf_base::env::link::Rate;
 use wharf_base::types::limits;
 
 use crate::doubt::{DOUBT, LOOK_AGAIN};
@@ -22,6 +23,8 @@ pub struct Silence {
     limit: Duration,
     doubted_at: Instant,
     dead_at: Instant,
+    /// How long the largest unanswered request may take on a slow link.
+    transfer: Duration,
 }
 
 /// What a silence means by now.
@@ -35,12 +38,18 @@ pub enum Verdict {
 
 impl Silence {
     pub fn new(now: Instant) -> Self {
-        Self { usual: Duration::ZERO, limit: LEAST, doubted_at: now + DOUBT, dead_at: now + LEAST }
+        Self { usual: Duration::ZERO, limit: LEAST, doubted_at: now + DOUBT, dead_at: now + LEAST, transfer: Duration::ZERO }
     }
 
     /// An answer is owed from now on.
     pub fn begin(&mut self, now: Instant) {
         (self.doubted_at, self.dead_at) = (now + self.usual + DOUBT, now + self.usual + self.limit);
+    }
+
+    /// A request of this size is sent. `alone`: all earlier ones are answered.
+    pub fn sending(&mut self, bytes: usize, alone: bool) {
+        let earlier = if alone { Duration::ZERO } else { self.transfer };
+        self.transfer = earlier.max(Rate::CLIENT.time_for(bytes as u64));
     }
 
     pub fn answered(&mut self, took: Duration, now: Instant) {
@@ -50,11 +59,11 @@ impl Silence {
 
     /// When it is to be judged next.
     pub fn due(&self) -> Instant {
-        self.doubted_at.min(self.dead_at)
+        self.doubted_at.min(self.dead_at + self.transfer)
     }
 
     pub fn judge(&mut self, now: Instant) -> Verdict {
-        if self.dead_at <= now {
+        if self.dead_at + self.transfer <= now {
             self.limit = (2 * self.limit).min(MOST);
             Verdict::Dead
         } else if self.doubted_at <= now {

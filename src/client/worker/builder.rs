@@ -40,6 +40,7 @@ pub(super) struct Options {
     pub max_in_flight_bytes: u64,
     pub batch: usize,
     pub extend: bool,
+    pub max_silence: Option<Duration>,
     pub cancel_grace: Duration,
     pub drain_timeout: Duration,
     pub attach_timeout: Duration,
@@ -49,7 +50,7 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// How many packages the session may hold.
+    /// The most packages that the session may hold.
     pub fn credit(&self) -> u32 {
         let default = limits::DEFAULT_MAX_IN_FLIGHT.max(self.concurrency.saturating_mul(2));
         self.max_in_flight.unwrap_or(default).min(limits::MAX_IN_FLIGHT_CEILING)
@@ -69,6 +70,7 @@ impl Worker {
             max_in_flight_bytes: limits::DEFAULT_MAX_IN_FLIGHT_BYTES,
             batch: limits::MAX_SETTLEMENTS_A_MESSAGE,
             extend: true,
+            max_silence: None,
             cancel_grace: Duration::from_millis(limits::CLIENT_CANCEL_GRACE_MS),
             drain_timeout: Duration::from_millis(limits::CLIENT_DRAIN_MS),
             attach_timeout: Duration::from_millis(limits::CLIENT_ATTACH_MS),
@@ -125,6 +127,7 @@ impl Worker {
         F: Into<Failure>,
     {
         self.options.concurrency = self.options.credit();
+        self.options.max_in_flight = Some(self.options.credit());
         let handle = move |delivery: Delivery| handler(delivery).map(Into::into).map_err(Into::into);
         self.run_with(Handle::Inline(Box::new(handle))).await
     }
@@ -171,8 +174,9 @@ impl Builder {
         self
     }
 
-    /// How many packages are held at once, running or waiting here; by default 64, or twice the
-    /// concurrency if that is more.
+    /// Sets a fixed limit on the packages that the worker holds, running and prefetched together.
+    ///
+    /// By default the worker prefetches what it finishes in about 100 ms, up to a total of 64 or twice the concurrency.
     pub fn max_in_flight(mut self, packages: u32) -> Self {
         self.worker.options.max_in_flight = Some(packages.max(1));
         self
@@ -193,6 +197,13 @@ impl Builder {
     /// False: leases are not extended while handlers run, so a handler has one lease's time.
     pub fn auto_extend(mut self, extend: bool) -> Self {
         self.worker.options.extend = extend;
+        self
+    }
+
+    /// Sets how long the worker may be unresponsive before the cluster considers it lost. Raise it if handlers can block
+    /// every thread of the runtime. Leases still expire on time. Default: 4 seconds. Maximum: 1 hour.
+    pub fn max_silence(mut self, silence: Duration) -> Self {
+        self.worker.options.max_silence = Some(silence.min(Duration::from_millis(limits::MAX_WORKER_SILENCE_MS)));
         self
     }
 

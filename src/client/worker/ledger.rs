@@ -108,6 +108,11 @@ impl Ledger {
         self.leases.is_empty()
     }
 
+    /// The number of packages that have not started.
+    pub fn waiting(&self) -> usize {
+        self.queued.len()
+    }
+
     pub fn received_fence(&self) -> u64 {
         self.received_fence
     }
@@ -263,7 +268,12 @@ impl Ledger {
             }
         }
         // The cluster moved each deadline to half a lease from now at least.
-        running.into_iter().for_each(|fence| self.set_due(fence, now, 6));
+        // It does so only a few times, so an extension that is already planned is never postponed.
+        for fence in running {
+            if self.leases.get(fence).is_some_and(|entry| entry.due.is_none_or(|due| due > now + entry.length / 6)) {
+                self.set_due(fence, now, 6);
+            }
+        }
         verdicts.into_iter().filter_map(|verdict| self.verdict(verdict, now)).collect()
     }
 

@@ -49,12 +49,22 @@ pub(super) struct Up {
     /// When a ping is due for that, beside the regular ones.
     pub probe_at: Option<Instant>,
     responses: Incoming<WorkResponse>,
+    /// How much of the next response had arrived when that was last checked.
+    partial_bytes: usize,
 }
 
 impl Up {
     fn hear(&mut self, busy: bool) {
         (self.heard, self.busy) = (Instant::now(), busy);
         self.probe_at = busy.then(|| self.heard + DOUBT);
+    }
+
+    /// Counts part of a large response as a sign of life.
+    pub fn note_progress(&mut self) {
+        let partial = self.responses.partial_bytes();
+        if std::mem::replace(&mut self.partial_bytes, partial) != partial && partial > 0 {
+            self.hear(false);
+        }
     }
 
     /// When even the answer to a ping is late.
@@ -172,7 +182,7 @@ async fn greet(client: &Client, node: Node, greeting: Greeting) -> Result<Attach
     };
     match first {
         Some(Response::Welcome(welcome)) => Ok((
-            Box::new(Up { node, requests, responses, heard: Instant::now(), busy: false, probe_at: None }),
+            Box::new(Up { node, requests, responses, heard: Instant::now(), busy: false, probe_at: None, partial_bytes: 0 }),
             welcome,
         )),
         Some(Response::Goaway(goaway)) => {

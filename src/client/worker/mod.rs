@@ -18,6 +18,7 @@ mod delivery;
 mod event;
 mod ledger;
 mod link;
+mod prefetch;
 mod run;
 mod settle;
 

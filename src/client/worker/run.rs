@@ -13,9 +13,10 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
+use wharf_base::proto::durations::duration;
 use wharf_base::proto::v1::work_request::Request;
 use wharf_base::proto::v1::work_response::Response;
-use wharf_base::proto::v1::{self, Drain, Hello, Ping, Welcome};
+use wharf_base::proto::v1::{self, Drain, Hello, Ping, SetCredit, Welcome};
 use wharf_base::types::limits;
 
 use super::builder::{Options, Worker};
@@ -23,6 +24,7 @@ use super::delivery::{Ask, Completion, Delivery, Failure};
 use super::event::{Event, Kind, Summary};
 use super::ledger::{Change, Ledger, Wish};
 use super::link::{Greeting, Link, News, Up};
+use super::prefetch::Prefetch;
 use crate::backoff::Backoff;
 use crate::doubt::LOOK_AGAIN;
 use crate::error::reason;
@@ -36,7 +38,8 @@ pub(super) enum Handle {
     Inline(Box<dyn FnMut(Delivery) -> Result<Completion, Failure> + Send>),
 }
 
-type Finished = (u64, Result<Completion, Failure>);
+/// The fence, the result and the time that the handler took.
+type Finished = (u64, Result<Completion, Failure>, Duration);
 
 /// See the module.
 pub(super) struct Runner {
@@ -44,6 +47,10 @@ pub(super) struct Runner {
     options: Options,
     handle: Handle,
     ledger: Ledger,
+    /// None: the credit is fixed.
+    prefetch: Option<Prefetch>,
+    /// The cluster has not been sent the current credit.
+    credit_changed: bool,
     tasks: JoinSet<Finished>,
     link: Link,
     backoff: Backoff,
@@ -90,8 +97,11 @@ impl Runner {
         let backoff = Backoff::new(client.nodes.env().random.clone());
         let capacity = options.concurrency.min(limits::MAX_IN_FLIGHT_CEILING) as usize;
         let ledger = Ledger::new(options.concurrency as usize);
-        let greeting = greeting(&options, &ledger);
+        let prefetch = options.max_in_flight.is_none().then(|| Prefetch::new(options.concurrency, options.credit()));
+        let greeting = greeting(&options, prefetch.as_ref(), &ledger);
         Self {
+            prefetch,
+            credit_changed: false,
             link: Link::attach(&client, Duration::ZERO, greeting),
             handle,
             ledger,
@@ -281,7 +291,7 @@ impl Runner {
     }
 
     fn attach_after(&mut self, pause: Duration) {
-        let greeting = greeting(&self.options, &self.ledger);
+        let greeting = greeting(&self.options, self.prefetch.as_ref(), &self.ledger);
         self.blocked = false;
         self.link = Link::attach(&self.client, pause, greeting);
     }
@@ -369,7 +379,13 @@ impl Runner {
     fn finished(&mut self, finished: Result<Finished, JoinError>) {
         match finished {
             // The result of a lost lease goes nowhere.
-            Ok((fence, result)) => drop(self.ledger.finish(fence, result)),
+            Ok((fence, result, took)) => {
+                self.ledger.finish(fence, result);
+                if let Some(prefetch) = &mut self.prefetch {
+                    self.credit_changed |= prefetch.finished(took, Instant::now());
+                    self.ledger.recall(prefetch.surplus(self.ledger.waiting()));
+                }
+            }
             // Handlers catch their panics, and only the end of the worker aborts them.
             Err(error) => tracing::error!(error = %error, "a handler's task broke"),
         }
@@ -403,7 +419,7 @@ impl Runner {
             let asks = Some(self.asks.0.clone());
             let work = handle(Delivery::new(delivery, cancelled.clone().into(), asks));
             let grace = self.options.cancel_grace;
-            self.tasks.spawn(async move { (fence, work_on(work, cancelled, grace).await) });
+            self.tasks.spawn(async move { (fence, work_on(work, cancelled, grace).await, now.elapsed()) });
         }
     }
 
@@ -417,9 +433,10 @@ impl Runner {
     }
 
     fn watch_silence(&mut self, now: Instant) {
-        let Some(up) = self.link.up() else { return };
+        let Link::Up(up) = &mut self.link else { return };
+        up.note_progress();
         let silent = now.saturating_duration_since(up.heard);
-        if silent >= Duration::from_millis(limits::CLIENT_SILENCE_MS) {
+        if silent >= self.client.nodes.keepalive.timeout {
             self.client.nodes.lost(&up.node);
             self.detach(Error::unreachable("the stream fell silent"), now);
         } else if now >= up.doubted_at() && self.client.doubt(&up.node) {
@@ -467,16 +484,22 @@ impl Runner {
             let _ = up.requests.try_send(self.ledger.message(Request::Ping(Ping {})));
         }
         self.blocked = false;
+        let credit = credit(&self.options, self.prefetch.as_ref());
         loop {
             let tell = self.leaving.as_ref().is_some_and(|leaving| !leaving.told);
-            if !tell && self.next_ping > now && !self.ledger.has_messages() {
+            if !tell && !self.credit_changed && self.next_ping > now && !self.ledger.has_messages() {
                 return;
             }
             let Ok(room) = up.requests.try_reserve() else {
                 self.blocked = true;
+                // What waits serves as a ping.
+                self.next_ping = now + Duration::from_millis(limits::CLIENT_PING_EVERY_MS);
                 return;
             };
-            let message = if let Some(message) = self.ledger.next_message(self.options.credit(), self.options.batch) {
+            let message = if std::mem::take(&mut self.credit_changed) {
+                // Before the completions, which would be replaced up to the old credit.
+                self.ledger.message(Request::SetCredit(SetCredit { max_in_flight: credit }))
+            } else if let Some(message) = self.ledger.next_message(credit, self.options.batch) {
                 message
             } else if tell {
                 // After the releases, so that they count as released and not as drained.
@@ -484,7 +507,7 @@ impl Runner {
                 self.ledger.message(Request::Drain(Drain {}))
             } else if self.next_ping > now {
                 return;
-            } else if let Some(request) = self.ledger.credit_for_free_hands(self.options.credit()) {
+            } else if let Some(request) = self.ledger.credit_for_free_hands(credit) {
                 self.ledger.message(request)
             } else {
                 self.next_ping = now + Duration::from_millis(limits::CLIENT_PING_EVERY_MS);
@@ -511,18 +534,22 @@ fn is_for_good(error: &Error) -> bool {
     }
 }
 
-fn greeting(options: &Options, ledger: &Ledger) -> Greeting {
+fn credit(options: &Options, prefetch: Option<&Prefetch>) -> u32 {
+    prefetch.map_or_else(|| options.credit(), Prefetch::credit)
+}
+
+fn greeting(options: &Options, prefetch: Option<&Prefetch>, ledger: &Ledger) -> Greeting {
     let hello = Hello {
         worker: options.name.clone(),
         session: options.session.clone(),
         queues: options.queues.clone(),
         kinds: options.kinds.clone(),
         labels: options.labels.clone(),
-        max_in_flight: options.credit(),
+        max_in_flight: credit(options, prefetch),
         max_in_flight_bytes: options.max_in_flight_bytes,
         concurrency: options.concurrency,
         held: ledger.held(),
-        max_silence: None,
+        max_silence: options.max_silence.map(duration),
     };
     Greeting { hello, received_fence: ledger.received_fence(), batch: options.batch }
 }

@@ -69,7 +69,7 @@ impl Machine {
             }
         }
         if !self.make_room(bytes * targets.len() as u64) {
-            return Err(Reject::MemoryBudget { limit_bytes: self.state.cluster.memory_budget_bytes });
+            return Err(self.over_budget());
         }
         Ok(())
     }

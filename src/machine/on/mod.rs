@@ -6,7 +6,7 @@ mod cluster;
 mod onward;
 mod package;
 mod queue;
-mod route;
+pub(crate) mod route;
 mod session;
 mod settle;
 mod submit;

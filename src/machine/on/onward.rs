@@ -77,8 +77,8 @@ impl Machine {
             return Err(Reject::TooManyCopies);
         }
         let bytes: u64 = more.iter().map(|copy| cost(&copy.into())).sum();
-        if !self.make_room(bytes) {
-            return Err(Reject::MemoryBudget { limit_bytes: self.state.cluster.memory_budget_bytes });
+        if !self.make_room_within(bytes, self.completion_allowance(self.state.packages.at(slot).bytes())) {
+            return Err(self.over_budget());
         }
         room.copies = room.copies.saturating_sub(more.len());
         room.copied_bytes = room.copied_bytes.saturating_sub(bytes);

@@ -10,7 +10,7 @@ use wharf_base::types::mutant::{self, Mutant};
 use wharf_base::types::{QueueName, limits};
 
 use crate::change::Publication;
-use crate::command::{CreateRoute, DeleteRoute, NewPackage, Publish, Published, Route as Stored};
+use crate::command::{CreateRoute, DeleteRoute, NewPackage, Op, Publish, Published, Route as Stored};
 use crate::entry::WrittenPackage;
 use crate::letters::under;
 use crate::on::expect;
@@ -18,12 +18,12 @@ use crate::on::submit::{Door, Planned, Verdict, check_fields, check_labels};
 use crate::state::Route;
 use crate::tables::ids::Named;
 use crate::view::RouteView;
-use crate::{Machine, Reject, Reply, Result, pattern};
+use crate::{Machine, Reject, Reply, Result, pattern, version};
 
 impl Machine {
     pub(crate) fn on_create_route(&mut self, op: &CreateRoute) -> Result<Reply> {
         let mut stored = op.route.clone().unwrap_or_default();
-        let name = check_route(&stored)?;
+        let name = check_route(&stored, self.state.version)?;
         let queue = self.queue_no(&stored.queue)?;
         if self.state.queues.at(queue).deleting {
             return Err(Reject::QueueNotFound { queue: stored.queue });
@@ -101,7 +101,7 @@ impl Machine {
         }
         let bytes = planned.bytes();
         if !self.make_room(bytes) {
-            return Err(Reject::MemoryBudget { limit_bytes: self.state.cluster.memory_budget_bytes });
+            return Err(self.over_budget());
         }
         if copies.is_empty() {
             // Only for who listens: it has a revision nevertheless.
@@ -274,10 +274,15 @@ fn view(route: &Route) -> RouteView {
 }
 
 /// What the machine depends on; its name in canonical form.
-pub(super) fn check_route(route: &Stored) -> Result<QueueName> {
+pub(super) fn check_route(route: &Stored, version: u32) -> Result<QueueName> {
     let bad = |field: &str, problem: String| Reject::BadField { field: format!("route.{field}"), problem };
     let name = QueueName::parse(&route.name).map_err(|error| bad("name", error.to_string()))?;
-    pattern::check(route.pattern.as_ref()).map_err(|(field, problem)| bad(field, problem))?;
+    // Whether an expression compiles is the library's verdict, which may differ between two nodes' binaries.
+    let is_checked = version >= version::BOUNDED
+        && matches!(&route.pattern, Some(Pattern::Regex(regex)) if (1..=limits::MAX_REGEX_BYTES).contains(&regex.len()));
+    if !is_checked {
+        pattern::check(route.pattern.as_ref()).map_err(|(field, problem)| bad(field, problem))?;
+    }
     if route.kinds.len() > limits::MAX_KINDS_A_ROUTE {
         let problem = format!("at most {}, there are {}", limits::MAX_KINDS_A_ROUTE, route.kinds.len());
         return Err(bad("kinds", problem));
@@ -293,4 +298,26 @@ pub(super) fn check_route(route: &Stored) -> Result<QueueName> {
         return Err(bad("ttl", "must be longer than zero".to_owned()));
     }
     Ok(name)
+}
+
+/// Compiles the regular expressions of a command. Call it before proposing one: `apply` does not.
+pub fn check_expressions(op: &Op) -> Result<()> {
+    match op {
+        Op::CreateRoute(CreateRoute { route: Some(route) }) => check_expression(route, format_args!("route")),
+        Op::ApplyTopology(op) => check_declared_expressions(&op.routes),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn check_declared_expressions(routes: &[Stored]) -> Result<()> {
+    let mut routes = routes.iter().enumerate();
+    routes.try_for_each(|(place, route)| check_expression(route, format_args!("topology.routes[{place}]")))
+}
+
+fn check_expression(route: &Stored, at: std::fmt::Arguments<'_>) -> Result<()> {
+    if !matches!(route.pattern, Some(Pattern::Regex(_))) {
+        return Ok(());
+    }
+    let bad = |(field, problem)| Reject::BadField { field: format!("{at}.{field}"), problem };
+    pattern::check(route.pattern.as_ref()).map_err(bad)
 }

@@ -181,9 +181,8 @@ impl Machine {
         let (unseen, forgotten): (Vec<_>, Vec<_>) = unlisted.partition(|(fence, slot)| {
             *fence > received && (!of_its_time || session.takes(self.state.packages.at(*slot)))
         });
-        for (_, slot) in forgotten {
-            self.index.let_go(self.state.packages.at(slot));
-            self.return_free(slot, Cause::Released);
+        for (fence, slot) in forgotten {
+            self.forget_lease(slot, fence <= received);
         }
         self.rehand(number);
         self.resend(number, unseen.into_iter().map(|(_, slot)| slot).collect());
@@ -202,7 +201,7 @@ impl Machine {
         let more = session.max_in_flight_bytes.saturating_sub(unseen_bytes);
         session.max_in_flight_bytes = bytes.saturating_add(more);
         for slot in &unseen {
-            self.take_in_hand(*slot, 2);
+            self.renew(*slot);
         }
         self.resend(number, unseen);
     }

@@ -11,7 +11,7 @@ use crate::command::{Extend, Extension, Fail, Failed, Lease, NewPackage, Release
 use crate::entry::{WrittenCompletion, WrittenPackage, written};
 use crate::lease::Standing;
 use crate::life::Blame;
-use crate::state::{QueueNo, SessionNo, Settlement, Slot};
+use crate::state::{SessionNo, Settlement, Slot};
 use crate::{Machine, Reject, Reply, Result};
 
 /// What the completions of one command may still make, so that it comes to an end.
@@ -80,7 +80,7 @@ impl Machine {
         check_word(op.result_content_type, || format!("completions[{place}].result_content_type"))?;
         let onward = if forwards { Some(self.plan_onward(slot, place, op, room)?) } else { None };
         if !op.children.is_empty() {
-            self.bear(queue, place, &op.children, room)?;
+            self.bear(slot, place, &op.children, room)?;
         }
         let session = self.unhold(slot);
         let package = self.settle(slot, Settlement::Done);
@@ -104,7 +104,7 @@ impl Machine {
 
     /// All children of a completion, or none and no completion. Before the parent ends, so that their queue
     /// does not seem to have ended in between.
-    fn bear(&mut self, parent: QueueNo, place: usize, children: &[NewPackage], room: &mut Room) -> Result<()> {
+    fn bear(&mut self, parent: Slot, place: usize, children: &[NewPackage], room: &mut Room) -> Result<()> {
         let left = room.children.checked_sub(children.len()).ok_or_else(|| Reject::BadField {
             field: format!("completions[{place}].children"),
             problem: format!("at most {} in one message", limits::MAX_PACKAGES_A_SUBMIT),

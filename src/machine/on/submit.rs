@@ -13,7 +13,7 @@ use crate::letters::SUBJECT;
 use crate::life::{has_options, is_profile_of, options_of};
 use crate::reject::{Rule, Violation};
 use crate::settings::Settings;
-use crate::state::{OVERHEAD_BYTES, QueueNo};
+use crate::state::{OVERHEAD_BYTES, QueueNo, Slot};
 use crate::tables::ids::Named;
 use crate::view::{LABEL_BYTES, PackageBody, Profile};
 use crate::{Machine, Reject, Reply, Result, pattern};
@@ -25,10 +25,12 @@ pub(super) struct Planned<'a> {
     /// Queues that would be made on the way.
     new_queues: u64,
     bytes: u64,
+    /// By how much they may exceed the memory budget.
+    allowance: u64,
 }
 
 /// Most packages are taken each for itself.
-static NOTHING: Planned<'static> = Planned { queues: BTreeMap::new(), new_queues: 0, bytes: 0 };
+static NOTHING: Planned<'static> = Planned { queues: BTreeMap::new(), new_queues: 0, bytes: 0, allowance: 0 };
 
 #[derive(Default)]
 struct PlannedQueue<'a> {
@@ -93,7 +95,7 @@ impl Machine {
             }
         }
         if !self.make_room(planned.bytes) {
-            let cause = Box::new(Reject::MemoryBudget { limit_bytes: self.state.cluster.memory_budget_bytes });
+            let cause = Box::new(self.over_budget());
             return Err(Reject::AtomicRefused { index: 0, cause });
         }
         let taken = packages.iter().zip(verdicts).map(|(new, verdict)| Ok(self.obey(new, verdict)));
@@ -111,11 +113,13 @@ impl Machine {
     /// Would all children of a completion be taken? Then [`Machine::obey`] has to follow, before anything else.
     pub(super) fn check_children(
         &mut self,
-        parent: QueueNo,
+        parent: Slot,
         completion: usize,
         children: &[WrittenPackage<'_>],
     ) -> Result<Vec<Verdict>> {
-        let mut planned = Planned::default();
+        let parent = self.state.packages.at(parent);
+        let mut planned = Planned { allowance: self.completion_allowance(parent.bytes()), ..Planned::default() };
+        let parent = parent.queue;
         let mut verdicts = Vec::with_capacity(children.len());
         for (place, new) in children.iter().enumerate() {
             match self.check_planned(Door::Child { completion, place, parent }, new, &mut planned) {
@@ -125,8 +129,8 @@ impl Machine {
                 Err(cause) => return Err(Reject::ChildRejected { index: place as u32, cause: Box::new(cause) }),
             }
         }
-        if !self.make_room(planned.bytes) {
-            return Err(Reject::MemoryBudget { limit_bytes: self.state.cluster.memory_budget_bytes });
+        if !self.make_room_within(planned.bytes, planned.allowance) {
+            return Err(self.over_budget());
         }
         Ok(verdicts)
     }
@@ -162,7 +166,7 @@ impl Machine {
         let number = queue.or_else(|| self.index.queue(new.queue));
         let verdict = self.check_new(door, number, new, &NOTHING)?;
         if matches!(verdict, Verdict::Take(..)) && !self.make_room(cost(new)) {
-            return Err(Reject::MemoryBudget { limit_bytes: self.state.cluster.memory_budget_bytes });
+            return Err(self.over_budget());
         }
         Ok(self.obey(new, verdict))
     }
@@ -364,12 +368,12 @@ impl Machine {
         if !known && kinds >= limits::MAX_KINDS_A_QUEUE {
             return Err(Reject::TooManyKinds { queue: name.to_string(), limit: limits::MAX_KINDS_A_QUEUE as u64 });
         }
-        if self.index.tombstones >= self.state.cluster.dedup_budget {
-            return Err(Reject::DedupBudget { limit: self.state.cluster.dedup_budget });
+        if self.index.tombstones >= self.dedup_budget() {
+            return Err(Reject::DedupBudget { limit: self.dedup_budget() });
         }
-        let budget = self.state.cluster.memory_budget_bytes;
+        let budget = self.memory_budget();
         let wanted = self.index.bytes.saturating_add(planned.bytes).saturating_add(cost);
-        if wanted.saturating_sub(self.index.finished_bytes) > budget {
+        if wanted.saturating_sub(self.index.finished_bytes) > budget.saturating_add(planned.allowance) {
             return Err(Reject::MemoryBudget { limit_bytes: budget });
         }
         Ok(())

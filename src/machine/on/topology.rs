@@ -9,7 +9,7 @@ use wharf_base::types::{QueueName, limits};
 
 use crate::command::{Alert, ApplyTopology, Route};
 use crate::on::alert::{check_alert, subject};
-use crate::on::route::check_route;
+use crate::on::route::{check_declared_expressions, check_route};
 use crate::settings::Settings;
 use crate::state::{Queue, QueueNo, Work};
 use crate::view::Difference;
@@ -44,6 +44,7 @@ impl Machine {
 
     /// What would change. Changes nothing.
     pub fn compare_topology(&self, op: &ApplyTopology) -> Result<Vec<Difference>> {
+        check_declared_expressions(&op.routes)?;
         Ok(self.differences(&self.plan_topology(op)?))
     }
 
@@ -52,7 +53,7 @@ impl Machine {
         if count > most {
             return Err(bad("topology", format!("at most {most} queues, routes and alerts, there are {count}")));
         }
-        let (queues, routes, alerts) = (self.plan_queues(op)?, plan_routes(op)?, plan_alerts(op)?);
+        let (queues, routes, alerts) = (self.plan_queues(op)?, plan_routes(op, self.state.version)?, plan_alerts(op)?);
         let mut plan = Plan { queues, routes, alerts, ..Plan::default() };
         for alert in plan.alerts.values() {
             self.check_version(alert)?;
@@ -334,12 +335,12 @@ impl At {
     }
 }
 
-fn plan_routes(op: &ApplyTopology) -> Result<BTreeMap<QueueName, Route>> {
+fn plan_routes(op: &ApplyTopology, version: u32) -> Result<BTreeMap<QueueName, Route>> {
     let mut routes = BTreeMap::new();
     for (place, route) in op.routes.iter().enumerate() {
         let at = At { list: "routes", place };
         let name = at.name(&route.name, &op.prefix)?;
-        check_route(route).map_err(|reject| at.refusal("route.", reject))?;
+        check_route(route, version).map_err(|reject| at.refusal("route.", reject))?;
         let queue = QueueName::parse(&route.queue).map_err(|error| bad(at.field("queue"), error.to_string()))?;
         let route = Route { name: name.to_string(), queue: queue.to_string(), ..route.clone() };
         at.declare(&mut routes, name, route)?;

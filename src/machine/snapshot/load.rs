@@ -155,6 +155,7 @@ pub fn read_state(from: &mut dyn Read, knows: u32) -> Result<State, Broken> {
     state.index = globals.index;
     state.term = globals.term;
     state.version = globals.version;
+    state.node_memory = globals.node_memory;
     state.declared = Revision(globals.declared);
     state.cluster =
         Cluster::default().merged(&globals.cluster.unwrap_or_default()).map_err(|r| broken(format!("{r:?}")))?;
@@ -323,6 +324,8 @@ fn load_rare(stored: SnapshotRare) -> Result<Rare, Broken> {
     Ok(Rare {
         carried: (carried != Carried::default()).then(|| Arc::new(carried)),
         result_evicted: stored.result_evicted,
+        renewals: stored.renewals.try_into().map_err(broken)?,
+        losses: stored.losses.try_into().map_err(broken)?,
         leased: stored.leased.map(Ticks),
         finish: Wall(stored.finish),
         worker: stored.worker.map(Into::into),

@@ -30,13 +30,13 @@ pub use errors as status;
 use errors::Refusal;
 pub use request::authorize::{Action, Identity};
 use request::context::Call;
-pub use request::context::Mode;
+pub use request::context::{Mode, Remote};
 use request::forward::unary_service;
 use services::health;
 use services::package::SUBMIT_STREAM;
 use services::queue::rates::{self, Rates};
 use services::route::subscribe;
-use services::worker::WORK;
+use services::worker::{WORK, release_delay};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
@@ -80,6 +80,7 @@ pub(crate) struct Core {
     rates: Rates,
     doors: Doors,
     refused: Refused,
+    releases: release_delay::ByPackage,
     /// Looks of calls that wait for packages.
     looks: Semaphore,
     listeners: subscribe::Listeners,
@@ -101,6 +102,7 @@ impl Api {
             rates: Rates::default(),
             doors: Doors::default(),
             refused: Refused::default(),
+            releases: release_delay::ByPackage::default(),
             looks: Semaphore::new(limits::WAIT_LOOKS_AT_ONCE),
             listeners: subscribe::Listeners::default(),
             health: tonic_health::server::HealthReporter::new(),
@@ -179,14 +181,13 @@ impl Api {
 pub fn server() -> Server {
     const STREAM_WINDOW: u32 = 8 << 20;
     const CONNECTION_WINDOW: u32 = 16 << 20;
-    const FRAME: u32 = 1 << 20;
     Server::builder()
         .max_concurrent_streams(limits::MAX_STREAMS_A_CONNECTION)
         // Calls that expire while this node is stalled must not make it close the connection. The default is 20.
         .http2_max_pending_accept_reset_streams(Some(limits::MAX_STREAMS_A_CONNECTION as usize))
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(FRAME)
+        .max_frame_size(limits::CLIENT_FRAME_BYTES)
         .http2_keepalive_interval(Some(Duration::from_millis(limits::KEEPALIVE_EVERY_MS)))
         .http2_keepalive_timeout(Some(Duration::from_millis(limits::KEEPALIVE_ANSWER_MS)))
 }
@@ -194,6 +195,7 @@ pub fn server() -> Server {
 impl Core {
     /// Proposes and gives what the machine answered, with the revision after it.
     async fn propose(&self, lane: Lane, op: Op, call: &Call) -> Result<(Reply, Revision), Refusal> {
+        wharf_machine::check_expressions(&op)?;
         let Outcome { revision, result } = self.raft.propose(lane, Command { op: Some(op) }, call.left()).await?;
         Ok((result?, revision))
     }
@@ -218,7 +220,7 @@ impl Core {
             Ok(dispatch::Wake::Swept(changed)) => Ok(changed),
             // It goes on under the next leader, or its end was among lost effects.
             Ok(dispatch::Wake::LeaderLost | dispatch::Wake::Look) => {
-                Err(ProposeError::Unknown { why: "the sweep goes on, but its end will not be told here" }.into())
+                Err(ProposeError::Unknown { why: "the operation continues, but this node cannot report its end" }.into())
             }
             Err(_) => Err(Refusal::Deadline),
         }

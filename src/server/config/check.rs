@@ -6,7 +6,7 @@ use std::time::Duration;
 use tracing::level_filters::LevelFilter;
 use wharf_base::input::{self, quote};
 
-use super::{Config, Error, Face, Limits, Problem, Raft, ip, is_wildcard, parse_node, split_addr};
+use super::{Config, Error, Face, Keepalive, Limits, Problem, Raft, ip, is_wildcard, parse_node, split_addr};
 
 impl Config {
     /// Everything that is wrong, at once.
@@ -155,6 +155,20 @@ impl Config {
         }
         if log_cache.as_u64() < 4 << 20 {
             check.fail("limits.log_cache", "must be at least 4MiB");
+        }
+        if self.limits.memory.is_some_and(|memory| memory.as_u64() < 64 << 20) {
+            check.fail("limits.memory", "must be at least 64MiB");
+        }
+        let Keepalive { client_interval, client_timeout, peer_interval, peer_timeout } = &self.keepalive;
+        for (key, value) in [
+            ("keepalive.client_interval", client_interval),
+            ("keepalive.client_timeout", client_timeout),
+            ("keepalive.peer_interval", peer_interval),
+            ("keepalive.peer_timeout", peer_timeout),
+        ] {
+            if !(Duration::from_millis(500)..=Duration::from_secs(3_600)).contains(value) {
+                check.fail(key, "must be between 500ms and 1h");
+            }
         }
         if self.history.keep < Duration::from_secs(1) {
             check.fail("history.keep", "must be at least 1s; to disable history, set history.enabled = false");

@@ -12,7 +12,6 @@ use wharf_machine::effect::SessionId;
 use super::outbox::End;
 use super::stream::Stream;
 
-const SILENCE: Duration = Duration::from_millis(limits::WORKER_SILENCE_MS);
 const RECALL_ANSWER: Duration = Duration::from_millis(limits::RECALL_ANSWER_MS);
 /// A look that comes later than this was not the streams' fault.
 const ASLEEP: Duration = Duration::from_millis(4 * limits::LIVENESS_EVERY_MS);
@@ -37,10 +36,12 @@ impl Watch {
 
 /// Why this stream must be cut off, if it must.
 pub(super) fn judge(stream: &Stream, now: Instant) -> Option<End> {
-    if stream.outbox.lag(now) > SILENCE {
+    let limit = Duration::from_millis(stream.max_silence_ms());
+    // A slow link takes nothing new until it has delivered what it has.
+    if stream.outbox.lag(now) > limit && stream.arrives_by().is_none_or(|by| by + limit < now) {
         return Some(End::Lagging);
     }
-    (stream.silence_ms(now) > limits::WORKER_SILENCE_MS).then_some(End::Silent)
+    (stream.silence_ms(now) > stream.max_silence_ms()).then_some(End::Silent)
 }
 
 /// What to do about a session that sits on prefetch while others idle.
@@ -98,6 +99,21 @@ mod tests {
     use super::super::outbox::{Message, Refusal, Settled};
     use super::*;
     use crate::raft::handle::ProposeError;
+
+    const SILENCE: Duration = Duration::from_millis(limits::WORKER_SILENCE_MS);
+
+    #[tokio::test(start_paused = true)]
+    async fn a_worker_may_neither_send_nor_read_for_as_long_as_it_declared() {
+        let (stream, most) = (Stream::new(1, 1, 1, "s".into()), Duration::from_millis(limits::MAX_WORKER_SILENCE_MS));
+        stream.allow_silence(most);
+        stream.pinged();
+        stream.reading();
+        stream.push(Message::Pong);
+        tokio::time::advance(most).await;
+        assert!(judge(&stream, Instant::now()).is_none());
+        tokio::time::advance(Duration::from_millis(2)).await;
+        assert!(judge(&stream, Instant::now()).is_some());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_who_is_waited_for_is_silent() {

@@ -54,7 +54,7 @@ impl Pump {
     pub async fn run(self, stop: CancellationToken) {
         match self.shared.raft.take_effects() {
             Some(feed) => self.run_on(feed, stop).await,
-            None => tracing::error!("the effect feed was taken before: no worker will be served"),
+            None => tracing::error!("the effect feed is already in use; no worker will be served"),
         }
     }
 
@@ -88,7 +88,7 @@ impl Pump {
             }
         }
         let leader = standing.borrow().leader.as_ref().map(|leader| leader.member.client_addr.clone());
-        self.shared.registry.lock().leading(None, &leader.unwrap_or_default(), "the node stops");
+        self.shared.registry.lock().leading(None, &leader.unwrap_or_default(), "the node is stopping");
         self.shared.waiters.wake_all(Wake::LeaderLost);
     }
 
@@ -127,10 +127,10 @@ impl Pump {
     fn rebuild(&mut self) {
         let streams: Vec<_> = self.shared.registry.lock().streams().cloned().collect();
         if !streams.is_empty() {
-            tracing::warn!(streams = streams.len(), "effects were lost, the workers are to say Hello again");
+            tracing::warn!(streams = streams.len(), "dispatch fell behind; asking workers to reconnect");
         }
         for stream in &streams {
-            stream.end(End::Goaway { leader: String::new(), reason: "its effects were lost, say Hello again" });
+            stream.end(End::Goaway { leader: String::new(), reason: "dispatch fell behind; reconnect" });
         }
         self.shared.waiters.wake_all(Wake::Look);
         let attached = self.shared.raft.view(|machine| {
@@ -168,7 +168,7 @@ impl Pump {
             if asleep {
                 stream.excuse(now);
             } else if let Some(end) = liveness::judge(stream, now) {
-                tracing::info!(session = %stream.session, ?end, "cutting off a worker stream");
+                tracing::info!(session = %stream.session, ?end, "closing an unresponsive worker stream");
                 // Its reader stops and drops the attachment, which detaches the session.
                 stream.end(end);
             }

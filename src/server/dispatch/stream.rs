@@ -2,12 +2,14 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
+use wharf_base::env::link::Rate;
 use wharf_base::types::{Epoch, Revision, limits};
 use wharf_machine::command::Speaker;
-use wharf_machine::effect::SessionId;
+use wharf_machine::effect::{Delivery, SessionId};
 
 use super::outbox::{End, Message, Outbox, Settled};
 
@@ -37,6 +39,9 @@ pub struct Stream {
     no_room: AtomicU64,
     /// A lease may have timed out in the worker's hands: the next sign of life matters to the state.
     heard_matters: AtomicBool,
+    max_silence_ms: AtomicU64,
+    /// The last fence that was sent, and when the slowest link would have delivered it.
+    in_transit: Mutex<Option<(u64, Instant)>>,
     ended: CancellationToken,
 }
 
@@ -57,6 +62,8 @@ impl Stream {
             pings: AtomicBool::new(false),
             no_room: AtomicU64::new(0),
             heard_matters: AtomicBool::new(false),
+            max_silence_ms: AtomicU64::new(limits::WORKER_SILENCE_MS),
+            in_transit: Mutex::new(None),
             ended: CancellationToken::new(),
         }
     }
@@ -106,6 +113,30 @@ impl Stream {
     /// The latest revision known here.
     pub fn revision(&self) -> u64 {
         self.revision.load(Ordering::Relaxed)
+    }
+
+    /// Sets how long the worker may neither send nor read.
+    pub fn allow_silence(&self, silence: Duration) {
+        self.max_silence_ms.store(silence.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn max_silence_ms(&self) -> u64 {
+        self.max_silence_ms.load(Ordering::Relaxed)
+    }
+
+    /// These deliveries were handed to the connection.
+    pub fn sent(&self, deliveries: &[Delivery]) {
+        let Some(fence) = deliveries.iter().map(|delivery| delivery.fence.0).max() else { return };
+        let (now, bytes) = (Instant::now(), deliveries.iter().map(Delivery::weight).sum::<usize>());
+        let begins = self.arrives_by().map_or(now, |earlier| earlier.max(now));
+        let latest = now + Rate::CLIENT.time_for(limits::MAX_BYTES_IN_TRANSIT);
+        *self.in_transit.lock() = Some((fence, latest.min(begins + Rate::CLIENT.time_for(bytes as u64))));
+    }
+
+    /// When the deliveries that the worker has not confirmed would arrive over the slowest link.
+    pub(super) fn arrives_by(&self) -> Option<Instant> {
+        let (fence, by) = (*self.in_transit.lock())?;
+        (fence > self.received.load(Ordering::Relaxed)).then_some(by)
     }
 
     /// The reader begins to wait for the client.

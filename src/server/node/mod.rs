@@ -10,6 +10,7 @@
 //! history's: [`run`] ends the process, and the log tells the next one all it needs.
 
 pub mod listen;
+mod memory;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +23,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
-use tonic::transport::server::Router;
+use tonic::service::Routes;
+use futures::TryStreamExt;
+use wharf_base::env::link::{Keepalive, NO_PING_TIMEOUT, Rate};
 use wharf_base::env::{Env, Listener};
 use wharf_base::types::limits;
 use wharf_machine as machine;
@@ -209,7 +212,7 @@ impl Node {
             claim,
             blocking,
             skip_entry: config.recovery.skip_entry.map(|skip| SkipEntry { index: skip.index, crc: skip.crc }),
-            tuning: tuning(config, stretch_len),
+            tuning: tuning(config, stretch_len, blocking),
         };
         let started = raft::start(options).await?;
 
@@ -221,10 +224,11 @@ impl Node {
         let notifier = tokio::spawn(notifier.run(leaving.clone()));
         let api = Api::new(started.handle.clone(), to_dispatch, history.clone(), env);
         let peer_routes = api.routes(Mode::Peer).add_service(started.peer);
-        let mut peer_server = raft::peer_server::configure(Server::builder());
-        listeners.push(("peer", serve("peer", peer, most, peer_server.add_routes(peer_routes), &closing)));
-        let client_server = api::server().add_routes(api.routes(Mode::Client));
-        listeners.push(("client", serve("client", client, most_clients, client_server, &closing)));
+        let peer = Port { name: "peer", listener: peer, most, keepalive: config.keepalive.to_peers(), rate: Rate::PEER };
+        listeners.push(peer.serve(raft::peer_server::configure(Server::builder()), peer_routes, &closing));
+        let keepalive = config.keepalive.to_clients();
+        let client = Port { name: "client", listener: client, most: most_clients, keepalive, rate: Rate::CLIENT };
+        listeners.push(client.serve(api::server(), api.routes(Mode::Client), &closing));
         let services = tokio::spawn({
             let leaving = leaving.clone();
             async move { api.run(leaving).await }
@@ -348,7 +352,13 @@ fn bootstrap_list(config: &Config, member: &Member) -> Vec<BootstrapNode> {
     config.peers().into_iter().map(of).collect()
 }
 
-fn tuning(config: &Config, stretch_len: u64) -> Tuning {
+fn tuning(config: &Config, stretch_len: u64, blocking: Blocking) -> Tuning {
+    // A simulation must not depend on the host.
+    let detected = || memory::limit().filter(|_| matches!(blocking, Blocking::Threads));
+    let memory_limit = config.limits.memory.map(|size| size.as_u64()).or_else(detected);
+    if let Some(bytes) = memory_limit {
+        tracing::info!(bytes, "this node has a memory limit, which caps the cluster's memory budget");
+    }
     let millis = |duration: Duration| duration.as_millis() as u64;
     Tuning {
         heartbeat_ms: millis(config.raft.heartbeat),
@@ -357,6 +367,8 @@ fn tuning(config: &Config, stretch_len: u64) -> Tuning {
         snapshot_every_log_bytes: config.raft.snapshot_every.as_u64(),
         log_keep_bytes: config.raft.log_keep.as_u64(),
         stretch_len,
+        keepalive: config.keepalive.to_peers(),
+        memory_limit_bytes: memory_limit.unwrap_or(0),
     }
 }
 
@@ -380,20 +392,32 @@ fn start_history(
     history::Handle::start(raft, home, keep, env, leaving.clone())
 }
 
-fn serve(
+/// A gRPC listener and the limits of its connections.
+struct Port {
     name: &'static str,
     listener: Box<dyn Listener>,
     most: usize,
-    server: Router,
-    closing: &CancellationToken,
-) -> JoinHandle<()> {
-    let connections = listen::incoming(listener, name, most);
-    let closed = closing.clone().cancelled_owned();
-    tokio::spawn(async move {
-        if let Err(error) = server.serve_with_incoming_shutdown(connections, closed).await {
-            tracing::error!(listener = name, %error, "the listener failed");
-        }
-    })
+    keepalive: Keepalive,
+    rate: Rate,
+}
+
+impl Port {
+    fn serve(self, server: Server, routes: Routes, closing: &CancellationToken) -> (&'static str, JoinHandle<()>) {
+        let Self { name, listener, most, keepalive, rate } = self;
+        let connections = listen::incoming(listener, name, most)
+            .map_ok(move |connection| listen::Accepted::new(connection, keepalive, rate));
+        let server = server
+            .http2_keepalive_interval(Some(keepalive.interval))
+            .http2_keepalive_timeout(Some(NO_PING_TIMEOUT))
+            .add_routes(routes);
+        let closed = closing.clone().cancelled_owned();
+        let task = tokio::spawn(async move {
+            if let Err(error) = server.serve_with_incoming_shutdown(connections, closed).await {
+                tracing::error!(listener = name, %error, "the listener failed");
+            }
+        });
+        (name, task)
+    }
 }
 
 async fn serve_admin(

@@ -4,7 +4,7 @@
 mod status;
 mod transfer;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,6 +23,7 @@ use wharf_machine::command::Command;
 use wharf_machine::rows::Framed;
 use wharf_machine::{AttributeChange, Machine, Outcome, Publication, Reject, version};
 
+use super::alarms::Alarms;
 use super::apply::changes::Changes;
 use super::apply::machine_adapter::{Raft, State};
 use super::apply::ring::Ring;
@@ -58,7 +59,7 @@ pub(super) struct Inner {
     pub(super) standing: watch::Receiver<Standing>,
     pub(super) effects: Mutex<Option<mpsc::Receiver<Feed>>>,
     pub(super) disk: Arc<DataDir>,
-    pub(super) alarms: Arc<Mutex<BTreeMap<&'static str, Alarm>>>,
+    pub(super) alarms: Arc<Alarms>,
     pub(super) stopping: Arc<AtomicBool>,
     pub(super) reconfig: Arc<Reconfig>,
     pub(super) tuning: Tuning,
@@ -77,7 +78,7 @@ impl Handle {
         match timeout(deadline, answered).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(ProposeError::Unknown { why: "the node stopped" }),
-            Err(_) => Err(ProposeError::Unknown { why: "no answer within the caller's deadline" }),
+            Err(_) => Err(ProposeError::Unknown { why: "the deadline passed before the write was committed" }),
         }
     }
 
@@ -184,6 +185,11 @@ impl Handle {
     /// The cluster's id in hexadecimal, as clients see it. Empty until the node has joined.
     pub fn cluster_id_text(&self) -> String {
         format!("{:x}", self.cluster_id())
+    }
+
+    /// Raises or updates an alarm, or clears it if there is no message.
+    pub fn set_alarm(&self, name: &'static str, message: Option<String>) {
+        self.inner.alarms.set(name, message);
     }
 
     /// This node's number.

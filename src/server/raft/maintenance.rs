@@ -5,28 +5,27 @@
 //! it, so that a follower that was away briefly needs no snapshot. One that fails a read is taken again. A node stops because it was removed
 //! only if its own membership has it, and a committed one that is later has not.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 use wharf_base::proto::internal as pb;
-use wharf_base::types::{NodeId, Wall, limits};
+use wharf_base::types::{NodeId, limits};
 use wharf_storage::space::Room;
 
+use super::alarms::{Alarms, list};
 use super::apply::machine_adapter::{Raft, State};
-use super::clock::Stamper;
 use super::fatal::{Fatal, Refused};
 use super::interface::Standing;
 use super::membership::reconfig::Reconfig;
 use super::proposals::proposer::Proposer;
 use super::settings::Tuning;
-use super::status::report::Alarm;
+use super::status::report::DiskStatus;
 use super::store::data_dir::DataDir;
 use super::store::log_store::LogStore;
 use super::store::snapshots::Shelf;
@@ -40,6 +39,9 @@ pub const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// given more than one new snapshot in that time.
 const ASK_AGAIN: Duration = Duration::from_secs(60);
 
+/// On a nearly full disk, snapshots are taken at most this often to free space.
+const RECLAIM_EVERY: Duration = Duration::from_secs(5);
+
 /// While a snapshot is sent to another node, the log of so many snapshots stays.
 const KEPT_WHILE_SENDING: u64 = 16;
 
@@ -52,11 +54,10 @@ pub struct Maintenance {
     pub peers: Arc<Peers>,
     pub channels: Arc<Channels>,
     pub proposer: Arc<Proposer>,
-    pub stamper: Arc<Stamper>,
     pub reconfig: Arc<Reconfig>,
     pub disk: Arc<DataDir>,
     pub standing: watch::Receiver<Standing>,
-    pub alarms: Arc<Mutex<BTreeMap<&'static str, Alarm>>>,
+    pub alarms: Arc<Alarms>,
     pub tuning: Tuning,
     pub fatal: mpsc::Sender<Fatal>,
 }
@@ -87,7 +88,7 @@ impl Asked {
             return false;
         }
         if retakes {
-            tracing::warn!(index = snapshot, "the snapshot has failed a read: taking another");
+            tracing::warn!(index = snapshot, "the snapshot is unreadable; taking a new one");
             self.for_damage = Some(now);
         }
         self.last = Some((snapshot, now));
@@ -112,8 +113,13 @@ impl Maintenance {
             let applied = view.last_applied.map(|id| id.index);
             let state_bytes = self.state.machine.read().snapshot_bytes(self.tuning.stretch_len);
             let due_at = snapshot_due_at(self.tuning.snapshot_every_log_bytes, state_bytes, self.peers.node);
-            let is_due = self.log.bytes_after(snapshot) >= due_at && applied > snapshot;
-            if self.peers.room() != Room::Full
+            let whole_bytes = self.state.machine.read().snapshot_bytes(u64::MAX);
+            let log_bytes = self.log.bytes_after(snapshot);
+            let reclaims = self.peers.room() != Room::Ok
+                && asked.last.is_none_or(|(_, at)| at.elapsed() >= RECLAIM_EVERY)
+                && frees_space(&self.disk.status(), log_bytes, whole_bytes);
+            let is_due = (log_bytes >= due_at || reclaims) && applied > snapshot;
+            if (self.peers.room() != Room::Full || reclaims)
                 && asked.asks(snapshot, is_due, self.shelf.is_damaged(), Instant::now())
                 && self.raft.trigger().snapshot().await.is_err()
             {
@@ -133,8 +139,7 @@ impl Maintenance {
             }
             self.look_at_peers().await;
             self.tell_of_lost_peers(&mut lost);
-            self.look_at_disk().await;
-            self.look_at_clocks();
+            self.look_at_disk(whole_bytes).await;
         }
     }
 
@@ -165,8 +170,8 @@ impl Maintenance {
                 Word::Removed => {
                     let node = self.peers.node;
                     let why = format!(
-                        "node {node} was removed from the cluster and takes no part any more. To let it join again, \
-                         remove its data directory, start it with `--join` and run: wharf cluster add-node {node} \
+                        "node {node} was removed from the cluster. To add it again, \
+                         delete its data directory, start it with `--join` and run: wharf cluster add-node {node} \
                          --peer {}",
                         self.peers.own.peer_addr
                     );
@@ -178,13 +183,8 @@ impl Maintenance {
         wiped.sort_unstable();
         let commands: Vec<_> =
             wiped.iter().map(|(node, addr)| format!("wharf cluster replace {node} --peer {addr}")).collect();
-        let all: Vec<_> = wiped.iter().map(|(node, _)| *node).collect();
-        let message = format!(
-            "{} came back with a new data directory, to take no part until: {}",
-            nodes(&all),
-            commands.join("; ")
-        );
-        self.alarm("NODE_WIPED", (!wiped.is_empty()).then_some(message));
+        let message = |nodes| format!("{nodes} restarted with a new data directory; to rejoin, run: {}", commands.join("; "));
+        self.alarms.set("NODE_WIPED", list(wiped.iter().map(|(node, _)| *node)).map(message));
     }
 
     /// Once when a member that has answered does so no more, and once when it is back.
@@ -193,9 +193,9 @@ impl Maintenance {
         lost.retain(|node| members.iter().any(|peer| peer.node == *node));
         for PeerView { node: peer, member, heard, reachable, .. } in members {
             if reachable && lost.remove(&peer) {
-                tracing::info!(peer, "a member answers again");
+                tracing::info!(peer, "a member is reachable again");
             } else if !reachable && heard.is_some() && lost.insert(peer) {
-                tracing::warn!(peer, addr = member.peer_addr, "a member does not answer");
+                tracing::warn!(peer, addr = member.peer_addr, "a member is unreachable");
             }
         }
     }
@@ -227,8 +227,8 @@ impl Maintenance {
 
     /// Submits need room on a quorum; a leader without any hands over. Followers look too, so that
     /// whoever leads next knows.
-    async fn look_at_disk(&self) {
-        let room = self.disk.look();
+    async fn look_at_disk(&self, state_bytes: u64) {
+        let room = self.disk.look(state_bytes);
         self.peers.set_room(room);
         let voters: Vec<_> = self.peers.members().into_iter().filter(|peer| peer.voter).collect();
         let of = |peer: &PeerView| match peer.node == self.peers.node {
@@ -238,46 +238,24 @@ impl Maintenance {
         let answering: Vec<Room> = voters.iter().filter(|peer| peer.reachable).map(of).collect();
         let full = lacks_room(voters.len(), &answering);
         self.proposer.set_disk_full(full);
-        let tight = voters.iter().filter(|peer| of(peer) != Room::Ok).map(|peer| peer.node).collect::<Vec<_>>();
-        let message =
-            format!("the disk of {} is nearly full{}", nodes(&tight), if full { ": submits are refused" } else { "" });
-        self.alarm("DISK_FULL", (!tight.is_empty()).then_some(message));
+        let tight = voters.iter().filter(|peer| of(peer) != Room::Ok).map(|peer| peer.node);
+        let message = |nodes| format!("the disk of {nodes} is nearly full{}", if full { ": submits are refused" } else { "" });
+        self.alarms.set("DISK_FULL", list(tight).map(message));
         if room == Room::Full && self.standing.borrow().leading.is_some() {
             let no_room: BTreeSet<NodeId> =
                 voters.iter().filter(|peer| of(peer) == Room::Full).map(|peer| peer.node).collect();
             if let Some(to) = self.reconfig.view().relief(&no_room) {
-                tracing::warn!(to, "the disk is full: handing leadership over");
+                tracing::warn!(to, "the disk is full; transferring leadership");
                 let _ = self.raft.trigger().transfer_leader(to).await;
             }
         }
     }
+}
 
-    fn look_at_clocks(&self) {
-        let skewed = if self.standing.borrow().leading.is_some() { self.stamper.skewed() } else { Vec::new() };
-        let off: Vec<_> = skewed.iter().map(|(node, ms)| format!("node {node} by {ms} ms")).collect();
-        let message = format!("clocks differ from the quorum's: {}", off.join(", "));
-        self.alarm("CLOCK_SKEW", (!off.is_empty()).then_some(message));
-    }
-
-    /// Raises, keeps or clears an alarm.
-    fn alarm(&self, name: &'static str, message: Option<String>) {
-        let now: Wall = self.peers.env().clock.wall();
-        let mut alarms = self.alarms.lock();
-        match message {
-            Some(message) => {
-                let alarm = alarms.entry(name).or_insert_with(|| {
-                    tracing::warn!(alarm = name, %message, "alarm");
-                    Alarm { name, message: String::new(), since: now }
-                });
-                alarm.message = message;
-            }
-            None => {
-                if alarms.remove(name).is_some() {
-                    tracing::info!(alarm = name, "alarm over");
-                }
-            }
-        }
-    }
+/// Whether a snapshot fits on the disk and would replace much more than its own size. Two are kept, and the size of the
+/// state is an estimate.
+fn frees_space(disk: &DiskStatus, log_bytes: u64, state_bytes: u64) -> bool {
+    disk.free_bytes > 2 * state_bytes && disk.snapshot_bytes + log_bytes > 3 * state_bytes + limits::SEGMENT_BYTES
 }
 
 /// After so many bytes of log a snapshot is taken. One that is as large as the log which it replaces saves nothing, and all of a
@@ -295,11 +273,6 @@ fn snapshot_due_at(every_bytes: u64, state_bytes: u64, node: NodeId) -> u64 {
 fn lacks_room(voters: usize, answering: &[Room]) -> bool {
     let roomy = answering.iter().filter(|room| **room == Room::Ok).count();
     roomy < answering.len() && roomy <= voters / 2
-}
-
-fn nodes(nodes: &[u64]) -> String {
-    let names: Vec<_> = nodes.iter().map(|node| format!("node {node}")).collect();
-    names.join(", ")
 }
 
 /// The last index whose purge leaves `keep_bytes` of log before the snapshot.
@@ -354,6 +327,18 @@ mod tests {
         assert!(asks(2, true, 2 * LOOK_EVERY), "the log is still kept short");
         assert!(!asks(3, false, ASK_AGAIN - LOOK_EVERY));
         assert!(asks(3, false, ASK_AGAIN));
+    }
+
+    #[test]
+    fn snapshots_of_a_drained_state_replace_large_ones_until_both_are_small() {
+        const GIB: u64 = 1 << 30;
+        let frees = |free_bytes, snapshot_bytes, state_bytes| {
+            frees_space(&DiskStatus { free_bytes, snapshot_bytes, ..DiskStatus::default() }, 0, state_bytes)
+        };
+        assert!(!frees(3 * GIB, 2 * GIB, GIB), "the state is still large");
+        assert!(frees(1 << 20, 2 * GIB, 1_000) && frees(1 << 20, GIB, 1_000));
+        assert!(!frees(1 << 20, 2_000, 1_000));
+        assert!(!frees(1_000, 2 * GIB, 1_000), "it would not fit");
     }
 
     /// What happened: a node that was down counted as one with room, and the reserve went on submits.

@@ -2,7 +2,7 @@
 //!
 //! A command goes from `handle` to `proposals` (group commit), through openraft to `store` and `transport`, and once
 //! committed to `apply`, whose outcome returns through the proposer. Beside that path are `election`, `membership`,
-//! `clock` (cluster time), `maintenance` (snapshots, log purging, alarms), `status` and `peer_server`.
+//! `clock` (cluster time), `maintenance` (snapshots, log purging), `monitor` and `alarms`, `status` and `peer_server`.
 //!
 //! Invariants: nothing is confirmed that a quorum has not on disk; "not applied" is said only when
 //! it is certain; every peer call names who is meant, by incarnation. Only `raft` names
@@ -11,6 +11,7 @@
 //! Absent on purpose: listeners (the composition root mounts the Peer service), what commands mean,
 //! forwarding of client calls (`api`), leader leases.
 
+mod alarms;
 pub(crate) mod apply;
 mod clock;
 mod election;
@@ -19,6 +20,7 @@ pub mod handle;
 mod interface;
 mod maintenance;
 pub mod membership;
+mod monitor;
 pub mod peer_server;
 mod proposals;
 mod runtime;
@@ -103,6 +105,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
     let (state, effects) =
         machine_adapter::State::new(node, machine_version, Arc::clone(&counters), blocking, skip_entry, fatal.clone());
     let Recovered { home, applier, snapshot } = recovery::recover(claim, &state).await?;
+    state.checks.enable();
     member.incarnation = home.identity().incarnation;
     let home = Arc::new(home);
     let disk = Arc::new(data_dir::DataDir::new(Arc::clone(&home)));
@@ -111,8 +114,10 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
     snapshot.inspect(|kept| shelf.use_from_now(kept));
     let adapter = machine_adapter::Adapter::new(applier, Arc::clone(&shelf), disk.log());
     let peers = Arc::new(Peers::new(node, member, home, machine_version, env));
-    peers.set_room(disk.look());
-    let channels = Arc::new(network::Channels::new(Arc::clone(&peers)));
+    peers.set_room(disk.look(state.machine.read().snapshot_bytes(u64::MAX)));
+    peers.report(|health| health.memory_limit = tuning.memory_limit_bytes);
+    let first_term = disk.log().vote().map_or(0, |vote| vote.term);
+    let channels = Arc::new(network::Channels::new(Arc::clone(&peers), tuning.keepalive));
     let gone_vote = Arc::new(network::GoneVote::default());
     let network = network::Network {
         peers: Arc::clone(&peers),
@@ -131,7 +136,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
     let proposer =
         Arc::new(proposer::Proposer::new(standing_out.clone(), Arc::clone(&state.version), Arc::clone(&counters)));
     let stopping = Arc::new(AtomicBool::new(false));
-    let alarms = Arc::new(Mutex::default());
+    let alarms = Arc::new(alarms::Alarms::new(Arc::clone(&peers.env().clock)));
     let failover = Arc::new(failover::Failover {
         peers: Arc::clone(&peers),
         channels: Arc::clone(&channels),
@@ -140,6 +145,8 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
     });
     let leadership = leadership::Leadership {
         raft: raft.clone(),
+        channels: Arc::clone(&channels),
+        first_term,
         peers: Arc::clone(&peers),
         proposer: Arc::clone(&proposer),
         state: Arc::clone(&state),
@@ -167,13 +174,23 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         peers: Arc::clone(&peers),
         channels: Arc::clone(&channels),
         proposer: Arc::clone(&proposer),
-        stamper: Arc::clone(&stamper),
         reconfig: Arc::clone(&reconfig),
         disk: Arc::clone(&disk),
         standing: standing_out.clone(),
         alarms: Arc::clone(&alarms),
         tuning,
         fatal: fatal.clone(),
+    };
+    let monitor = monitor::Monitor {
+        raft: raft.clone(),
+        state: Arc::clone(&state),
+        peers: Arc::clone(&peers),
+        proposer: Arc::clone(&proposer),
+        stamper: Arc::clone(&stamper),
+        reconfig: Arc::clone(&reconfig),
+        disk: Arc::clone(&disk),
+        standing: standing_out.clone(),
+        alarms: Arc::clone(&alarms),
     };
     let former = Bootstrap {
         raft: raft.clone(),
@@ -187,6 +204,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
     tokio::spawn(ticker::run(Arc::clone(&state), stamper, Arc::clone(&proposer), standing_out.clone()));
     tokio::spawn(Arc::clone(&failover).run(raft.clone()));
     tokio::spawn(maintenance.run());
+    tokio::spawn(monitor.run());
     tokio::spawn(Arc::clone(&state.changes).route());
     tokio::spawn(Arc::clone(&reconfig).run());
     tokio::spawn(async move {
@@ -204,6 +222,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         shelf,
         blocking,
         bootstrap_digest: bootstrap::digest(&bootstrap),
+        installing: Arc::default(),
     };
     let reads = read_index::Reads::spawn(raft.clone(), standing_out.clone());
     let handle = Handle::new(handle::Inner {

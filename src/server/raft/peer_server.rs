@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::raft::AppendEntriesRequest;
 use openraft::{SnapshotMeta, StoredMembership};
 use tonic::{Request, Response, Status, Streaming};
 use wharf_base::proto::direct::Direct;
@@ -48,6 +49,8 @@ pub struct Service {
     pub(super) shelf: Arc<Shelf>,
     pub(super) blocking: Blocking,
     pub(super) bootstrap_digest: Bytes,
+    /// Held while a snapshot is installed.
+    pub(super) installing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Service {
@@ -80,7 +83,7 @@ impl Service {
         };
         tracing::info!(from, size_bytes = head.size_bytes, "receiving a snapshot");
 
-        let failed = |error: std::io::Error| Status::internal(format!("keeping the snapshot: {error}"));
+        let failed = |error: std::io::Error| Status::internal(format!("cannot store the snapshot: {error}"));
         let mut file = self.shelf.files().receive(meta_to_stored(&meta), head.size_bytes).map_err(failed)?;
         let mut received = 0;
         let mut next = Some(first.data);
@@ -99,14 +102,25 @@ impl Service {
         // Whatever goes wrong once Raft has it ends the node.
         let complete = self.blocking.run(move || file.complete()).await.and_then(|result| result).map_err(failed)?;
         let snapshot = openraft::Snapshot { meta, snapshot: Snapshot::Received(complete) };
-        let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
+        // openraft answers a second snapshot before the first is durable, and lets apply overtake it. So one is installed at
+        // a time, in a task that outlives a cancelled call.
+        let (raft, turn) = (self.raft.clone(), Arc::clone(&self.installing).lock_owned().await);
+        let install = tokio::spawn(async move {
+            let _turn = turn;
+            let response = raft.install_full_snapshot(vote, snapshot).await?;
+            // It also answers at once if the log already covers the snapshot. A heartbeat waits until that log is flushed.
+            let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+            raft.append_entries(heartbeat).await?;
+            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(response)
+        });
+        let response = install.await.map_err(stopped)?.map_err(stopped)?;
         Ok(pb::SnapshotResponse { vote: Some(convert::vote_to_proto(&response.vote)) })
     }
 }
 
 /// Raft runs no more.
 fn stopped(error: impl std::fmt::Display) -> Status {
-    Status::unavailable(format!("the node stops: {error}"))
+    Status::unavailable(format!("the node is stopping: {error}"))
 }
 
 #[tonic::async_trait]
@@ -247,7 +261,7 @@ struct Requests {
 
 impl Requests {
     /// None: the leader ended the stream.
-    async fn next(&mut self) -> Result<Option<openraft::raft::AppendEntriesRequest<TypeConfig>>, Status> {
+    async fn next(&mut self) -> Result<Option<AppendEntriesRequest<TypeConfig>>, Status> {
         let mut message = match self.stream.message().await {
             Ok(Some(message)) => message,
             Ok(None) => return Ok(None),

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use wharf_base::env::link::Keepalive;
 use wharf_base::types::limits;
 
 /// The paces that an operator may set, the same on all nodes.
@@ -19,6 +20,9 @@ pub struct Tuning {
     pub log_keep_bytes: u64,
     /// So many tombstones of a queue are written once, for all snapshots that have them. Only tests set it.
     pub stretch_len: u64,
+    pub keepalive: Keepalive,
+    /// The memory that this process may use. 0: no limit.
+    pub memory_limit_bytes: u64,
 }
 
 impl Tuning {
@@ -38,6 +42,8 @@ impl Default for Tuning {
             snapshot_every_log_bytes: limits::SNAPSHOT_EVERY_LOG_BYTES,
             log_keep_bytes: limits::LOG_KEEP_BYTES,
             stretch_len: limits::TOMBSTONES_A_STRETCH,
+            keepalive: Keepalive::TO_PEERS,
+            memory_limit_bytes: 0,
         }
     }
 }

@@ -18,6 +18,7 @@ use super::index::{Index, Place};
 use super::record::{self, Body, Encoder, Seed, State};
 use super::replay::Replay;
 use super::segment::{self, Segment};
+use crate::clean_stop::CleanStop;
 use crate::disk::{Disk, PAGE_BYTES, read_full};
 use crate::error::Error;
 
@@ -66,7 +67,7 @@ struct Stop {
 }
 
 /// Reads the log in `dir`, repairs a torn tail, and makes all of it durable.
-pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64, replay: Replay) -> Result<Recovered, Error> {
+pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64, replay: Replay, stop: Option<CleanStop>) -> Result<Recovered, Error> {
     let mut numbers = segment::numbers(disk, dir)?;
     // One that waits to be the next shows, too, that the one before it had its name.
     let waits = segment::unfinished_numbers(disk, dir)?.pop().filter(|number| Some(number) > numbers.last());
@@ -114,6 +115,21 @@ pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64, replay: Replay) ->
     if !scan.index.is_whole() {
         let first = scan.segments.values().next().map_or(dir, |known| &known.segment.path);
         return Err(damaged(first, 0, "entries before it are neither there nor purged"));
+    }
+
+    if let Some(stop) = &stop {
+        scan.check_reaches(stop)?;
+    }
+    let ends_cleanly = stop.is_some_and(|stop| stop.flush == scan.flush);
+    let rest = bytes.get(scan.stopped.offset as usize..).unwrap_or_default();
+    if !ends_cleanly && (!scan.complete || !record::all_zero(&rest[..rest.len().min(limits::MAX_FLUSH_BYTES)])) {
+        tracing::warn!(
+            file = %scan.stopped.file.display(),
+            offset = scan.stopped.offset,
+            last_index = scan.index.last().map(|last| last.index),
+            "discarding the bytes after the last valid log record; after a crash this is normally an unfinished write, \
+             which was never acknowledged"
+        );
     }
 
     // The last segment's very first write may be torn: then the log ends in the one before. One clean segment made ahead is
@@ -234,12 +250,35 @@ impl Scan {
             Body::Entry { id, .. } => self.index.push_found(id, place)?,
             Body::Vote(vote) => self.index.vote = Some(vote),
             Body::Committed(committed) => self.index.committed = committed,
-            Body::Truncate(last) => self.index.truncate(last),
+            Body::Truncate(last) => {
+                let first = last.max(self.index.ends().purged).map_or(0, |kept| kept.index + 1);
+                if let Some(committed) = self.index.committed_held().filter(|committed| committed.index >= first) {
+                    return Err(format!(
+                        "this record removes the committed entries {first} to {}, so this node's state may differ from \
+                         the cluster's",
+                        committed.index
+                    ));
+                }
+                self.index.truncate(last);
+            }
             Body::Purge(upto) => {
                 self.index.purge(upto);
             }
         }
         Ok(())
+    }
+
+    fn check_reaches(&self, stop: &CleanStop) -> Result<(), Error> {
+        let missing = stop.flush.saturating_sub(self.flush - u64::from(!self.complete));
+        if missing == 0 {
+            return Ok(());
+        }
+        let what = format!(
+            "the log ends here, but it had {missing} more flushes when the node stopped cleanly, so acknowledged writes \
+             are missing (to start without them, delete {})",
+            stop.path.display()
+        );
+        Err(damaged(&self.stopped.file, self.stopped.offset, what))
     }
 
     /// The rule of the torn tail; `bytes` and `seed` are the last segment's.

@@ -211,7 +211,7 @@ fn the_committed_hint_never_names_an_entry_that_is_not_there() {
         let disk = disk.fork();
         disk.damage(&path, |bytes| bytes[cut as usize..].fill(0));
         disk.crash(Crash::DropUnsynced);
-        let found = recover::recover(&disk, dir(), INCARNATION, Replay::default());
+        let found = recover::recover(&disk, dir(), INCARNATION, Replay::default(), None);
         let stored = found.unwrap_or_else(|error| panic!("cut at {cut}: {error}")).index.committed;
         let log = open(&disk, inline(4096)).unwrap_or_else(|error| panic!("cut at {cut}: {error}"));
         let held: Vec<_> = content(&log).entries.iter().map(|entry| entry.id).collect();

@@ -88,6 +88,10 @@ impl Writer {
         }
     }
 
+    pub fn last_flush(&self) -> u64 {
+        self.flush - 1
+    }
+
     /// Writes and syncs all that waits now.
     pub fn step(&mut self) -> Step {
         if self.shared.failed().is_some() {

@@ -2,6 +2,7 @@
 
 use tokio::time::{Duration, Instant};
 use tonic::metadata::MetadataMap;
+use wharf_base::env::link::Link;
 use wharf_base::types::limits;
 
 use super::authorize::Identity;
@@ -19,6 +20,13 @@ pub enum Mode {
     Client,
     /// On the peer listener: calls that another node forwarded. They go no further.
     Peer,
+}
+
+/// The connection that a request arrived on. It is among the request's extensions.
+#[derive(Clone, Debug)]
+pub struct Remote {
+    pub addr: std::net::SocketAddr,
+    pub link: Link,
 }
 
 /// See the module.

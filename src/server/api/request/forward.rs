@@ -21,7 +21,6 @@ use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 use wharf_base::proto::Unary;
 use wharf_base::proto::codec::Raw;
-use wharf_base::proto::incoming::{Incoming, Read};
 use wharf_base::types::{NodeId, limits};
 
 use super::authorize::{Action, authorize};
@@ -242,12 +241,11 @@ impl Api {
         &self,
         way: Way,
         call: &Call,
-        inbound: Incoming<Q>,
+        inbound: impl futures::Stream<Item = Result<Q, Status>> + Send + 'static,
         path: &'static str,
     ) -> Result<Response<BoxStream<A>>, Status>
     where
         Q: Message + Default + Send + 'static,
-        Q: Read,
         A: Message + Default + Send + 'static,
     {
         let mut given_up = Box::pin(self.core.raft.clone().given_up(way.leader));
@@ -283,7 +281,7 @@ async fn unless<T>(given_up: impl Future, answer: impl Future<Output = Result<T,
     tokio::select! {
         biased;
         answer = answer => answer,
-        _ = given_up => Err(Status::unavailable("the leader fell silent")),
+        _ = given_up => Err(Status::unavailable("the leader stopped responding")),
     }
 }
 

@@ -27,6 +27,7 @@ use wharf_storage::snapshots::Snapshot as Kept;
 
 use super::changes::{Bounds, Changes};
 use super::ring::Ring;
+use super::state_checks::StateChecks;
 use super::yielding::{self, Outlook};
 use crate::raft::clock::AppliedTime;
 use crate::raft::fatal::Fatal;
@@ -67,6 +68,7 @@ pub struct State {
     feed: mpsc::Sender<Feed>,
     gap: AtomicBool,
     pub fingerprint: watch::Sender<Option<FingerprintResult>>,
+    pub checks: Arc<StateChecks>,
     skip: Option<SkipEntry>,
     fatal: mpsc::Sender<Fatal>,
 }
@@ -108,6 +110,7 @@ impl State {
             feed,
             gap: AtomicBool::new(false),
             fingerprint: watch::Sender::new(None),
+            checks: Arc::default(),
             skip,
             fatal,
         };
@@ -133,10 +136,10 @@ impl State {
             machine.listen(self.listening.load(Ordering::Acquire));
             let applied = machine.apply(meta, &batch)?;
             self.count(&machine);
+            self.time.note(batch.ticks, machine.wall().0);
             Ok((applied, machine.revision()))
         })?;
         self.counters.applied(started.elapsed());
-        self.time.note(batch.ticks, batch.wall);
         let Applied { outcomes, mut effects, changes, attributes, publications, backlog } = applied;
         self.last_changes.store(changes.len(), Ordering::Relaxed);
         self.attributes.append(attributes);
@@ -146,6 +149,9 @@ impl State {
         if effects.iter().any(|effect| matches!(effect, Effect::Fingerprint)) {
             effects.retain(|effect| !matches!(effect, Effect::Fingerprint));
             self.take_fingerprint(meta.index);
+        }
+        if batch.commands.iter().any(|command| matches!(command.op, Some(Op::CheckState(_)))) {
+            self.checks.start(meta.index, self.blocking, || self.machine.read().freeze());
         }
         self.feed(meta, &batch, revision, effects);
         Ok(GroupReply { outcomes, backlog })
@@ -406,6 +412,10 @@ impl RaftStateMachine<TypeConfig> for Adapter {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<TypeConfig>, snapshot: Snapshot) -> io::Result<()> {
+        // Conflicting entries were truncated for this snapshot. If it became durable first, a crash would leave both.
+        let (done, flushed) = tokio::sync::oneshot::channel();
+        self.log.append(Vec::new(), Box::new(move |result| drop(done.send(result))))?;
+        flushed.await.map_err(io::Error::other)??;
         let received = matches!(snapshot, Snapshot::Received(_));
         let knows = self.state().machine_version;
         let restore = move || -> io::Result<(Kept, Machine)> {

@@ -4,4 +4,5 @@ pub mod changes;
 pub(crate) mod machine_adapter;
 pub(crate) mod recovery;
 pub mod ring;
+pub(crate) mod state_checks;
 mod yielding;

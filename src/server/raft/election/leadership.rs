@@ -27,6 +27,7 @@ use crate::raft::interface::{Leader, ProposeError, Responder, Standing};
 use crate::raft::proposals::proposer::Proposer;
 use crate::raft::settings::Tuning;
 use crate::raft::store::data_dir::DataDir;
+use crate::raft::transport::network::Channels;
 use crate::raft::transport::peers::Peers;
 use crate::raft::types::{Member, TypeConfig};
 
@@ -44,8 +45,10 @@ const UNHEARD: Duration = Duration::from_millis(limits::LEADER_UNHEARD_MS);
 struct Known {
     /// Since when nothing connects this node to it.
     unheard: Option<tokio::time::Instant>,
-    /// The election that was counted last: term and leader.
+    /// The change of leader that was counted last: term and leader.
     counted: Option<(u64, NodeId)>,
+    /// The highest term seen so far.
+    term: Option<u64>,
 }
 
 /// An office won, until it is lost.
@@ -81,6 +84,9 @@ async fn taken(office: &mut Option<Office>) -> u64 {
 pub struct Leadership {
     pub raft: Raft,
     pub peers: Arc<Peers>,
+    pub channels: Arc<Channels>,
+    /// The term of the vote that the log had at startup.
+    pub first_term: u64,
     pub proposer: Arc<Proposer>,
     pub state: Arc<State>,
     pub stamper: Arc<Stamper>,
@@ -96,7 +102,7 @@ impl Leadership {
     pub async fn run(self) {
         let mut metrics = self.raft.server_metrics();
         let mut office: Option<Office> = None;
-        let mut known = Known::default();
+        let mut known = Known { term: Some(self.first_term), ..Known::default() };
         loop {
             // Cloned at once: a held borrow blocks Raft's core.
             let view = metrics.borrow_and_update().clone();
@@ -129,7 +135,7 @@ impl Leadership {
         if !self.stopping.load(Ordering::Relaxed) {
             let running = self.raft.metrics().borrow_watched().running_state.clone();
             let told = self.disk.log_error().or_else(|| running.err().map(|fatal| fatal.to_string()));
-            let why = told.unwrap_or_else(|| "without a reason".to_owned());
+            let why = told.unwrap_or_else(|| "no reason was given".to_owned());
             // A reason that is already there counts more.
             let _ = self.fatal.try_send(Fatal::Raft(why));
         }
@@ -175,6 +181,10 @@ impl Leadership {
             && known.counted != Some((leader.term, leader.node))
         {
             known.counted = Some((leader.term, leader.node));
+            self.state.counters.leader_changes.fetch_add(1, Ordering::Relaxed);
+        }
+        let is_new_term = known.term.replace(term).is_some_and(|before| before < term);
+        if is_new_term && view.vote.leader_id.voted_for == self.peers.node {
             self.state.counters.elections.fetch_add(1, Ordering::Relaxed);
         }
         self.standing.send_if_modified(|standing| {
@@ -232,7 +242,11 @@ impl Leadership {
     fn leave(&self, term: u64, quorum_lost: bool) {
         tracing::info!(term, quorum_lost, "no longer leader");
         match quorum_lost {
-            true => self.proposer.cut_off(),
+            true => {
+                self.proposer.cut_off();
+                // Its heartbeats may still arrive and prevent an election. A new connection needs both directions.
+                self.channels.keep(|_| false);
+            }
             false => self.proposer.close(),
         }
         self.state.serve_feed(0);

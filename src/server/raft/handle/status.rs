@@ -36,6 +36,8 @@ impl Handle {
         };
         let mut metrics = inner.state.counters.metrics();
         metrics.commands_waiting = inner.proposer.waiting() as u64;
+        metrics.memory_limit_bytes = inner.tuning.memory_limit_bytes;
+        metrics.memory_budget_bytes = inner.state.machine.read().memory_budget();
         inner.disk.fill_metrics(&mut metrics);
         Status {
             cluster_id: self.cluster_id_text(),
@@ -50,7 +52,7 @@ impl Handle {
             members: inner.peers.members().into_iter().map(member).collect(),
             change_under_way: inner.reconfig.under_way(),
             disk: inner.disk.status(),
-            alarms: inner.alarms.lock().values().cloned().collect(),
+            alarms: inner.alarms.all(),
             metrics,
         }
     }

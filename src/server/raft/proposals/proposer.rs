@@ -20,6 +20,7 @@ use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
+use wharf_base::env::link::Rate;
 use wharf_base::types::mutant::{self, Mutant};
 use wharf_base::types::{Revision, limits};
 use wharf_machine::command::{Command, Submitted};
@@ -36,6 +37,8 @@ use crate::raft::types::{EntryBytes, TypeConfig};
 
 /// What needs a later machine version stands in the log behind the entry that raised it.
 const MIN_VERSION: u64 = 1;
+
+const PROPOSAL_DEADLINE: Duration = Duration::from_millis(limits::PROPOSAL_DEADLINE_MS);
 
 /// A command of a package or a few.
 const SMALL_COMMAND_BYTES: usize = 1 << 10;
@@ -447,6 +450,7 @@ impl Proposer {
     pub async fn run(self: Arc<Self>, raft: Raft, stamper: Arc<Stamper>) {
         let mut slots = Slots::new(Instant::now());
         let mut answers = FuturesUnordered::new();
+        let mut bytes_in_flight = 0;
         loop {
             let look_again = loop {
                 let Some(load) = self.load() else { break None };
@@ -462,6 +466,10 @@ impl Proposer {
                 slots.sent(group.len(), now);
                 self.counters.group(group.len());
                 let entry = encode(&stamper, &mut group);
+                let bytes = entry.len() as u64;
+                // It may have to cross a slow link, behind the other entries in flight.
+                bytes_in_flight += bytes;
+                let deadline = now + PROPOSAL_DEADLINE + Rate::PEER.time_for(bytes_in_flight);
                 let (responder, answer) =
                     ProgressResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::complete_only();
                 // The term goes with it: a later leadership of this node must not append it.
@@ -469,7 +477,7 @@ impl Proposer {
                 if let Err(fatal) = handed {
                     tracing::debug!(%fatal, "raft takes no more proposals");
                 }
-                answers.push(self.follow(term, group, answer).map(move |()| now.elapsed()));
+                answers.push(self.follow(term, group, deadline, answer).map(move |()| (now.elapsed(), bytes)));
             };
             self.counters.proposals_in_flight.store(slots.in_flight() as u64, Ordering::Relaxed);
             if self.queue.lock().office == Office::Stopped && answers.is_empty() {
@@ -477,7 +485,10 @@ impl Proposer {
             }
             tokio::select! {
                 biased;
-                Some(after) = answers.next(), if !answers.is_empty() => slots.answered(after),
+                Some((after, bytes)) = answers.next(), if !answers.is_empty() => {
+                    slots.answered(after);
+                    bytes_in_flight -= bytes;
+                }
                 () = self.work.notified(), if slots.in_flight() < limits::MAX_PROPOSALS_IN_FLIGHT => {}
                 Some(()) = OptionFuture::from(look_again.map(sleep_until)) => {}
             }
@@ -493,9 +504,9 @@ impl Proposer {
         &self,
         term: u64,
         group: Vec<Waiting>,
+        deadline: Instant,
         answer: impl Future<Output = Result<ClientWriteResult<TypeConfig>, impl std::fmt::Display>>,
     ) {
-        let deadline = Instant::now() + Duration::from_millis(limits::PROPOSAL_DEADLINE_MS);
         let mut office = self.office.subscribe();
         let ended = async {
             let next = office.wait_for(|office| office.term() != Some(term)).await.map(|office| *office);
@@ -508,10 +519,10 @@ impl Proposer {
             biased;
             answer = answer => match answer {
                 Ok(result) => result,
-                Err(_) => return unknown(group, "the node stops"),
+                Err(_) => return unknown(group, "the node is stopping"),
             },
             () = ended => return unknown(group, "leadership ended"),
-            () = sleep_until(deadline) => return unknown(group, "no answer in time"),
+            () = sleep_until(deadline) => return unknown(group, "the write was not committed in time"),
         };
         match result {
             Ok(response) if response.data.outcomes.len() == group.len() => {

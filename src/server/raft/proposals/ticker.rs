@@ -2,7 +2,7 @@
 //!
 //! Invariants: one step is in flight at a time; nothing is proposed while the state waits for nothing.
 //! While both are wanted they take turns: a long sweep must not hold up time, nor a crowd of timers
-//! the sweep. A calendar that stands still, or was set back, is waited for and not proposed to.
+//! the sweep. A wall clock that stands still is waited for; one that is far ahead of the quorum is set back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +10,13 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 use wharf_base::types::{Ticks, Wall, limits};
-use wharf_machine::command::{Advance, Command, Op, Tick};
+use wharf_machine::command::{Advance, Command, Op, RewindClock, Tick};
+use wharf_machine::version;
 use wharf_machine::view::Summary;
 
 use super::proposer::Proposer;
 use crate::raft::apply::machine_adapter::State;
-use crate::raft::clock::Stamper;
+use crate::raft::clock::{Stamper, is_far_ahead};
 use crate::raft::interface::{Lane, Responder, Standing};
 
 const TICK_EVERY: Duration = Duration::from_millis(limits::TICK_EVERY_MS);
@@ -41,7 +42,13 @@ pub async fn run(
             continue;
         }
         let summary = state.machine.read().summary();
-        let due = until_due(&summary, stamper.ticks(), stamper.wall(), ticked.elapsed());
+        let wall = stamper.wall();
+        if is_far_ahead(summary.wall, wall) && summary.machine_version >= version::BOUNDED {
+            tracing::warn!(by_ms = summary.wall.since(wall), "cluster time is ahead of the nodes' clocks; setting it back");
+            propose(&proposer, Op::RewindClock(RewindClock {})).await;
+            continue;
+        }
+        let due = until_due(&summary, stamper.ticks(), wall, ticked.elapsed());
         let next = next(due.is_some_and(|due| due.is_zero()), summary.needs_advance, last);
         last = next;
         match next {

@@ -24,6 +24,7 @@ pub struct Counters {
     pub snapshots_built: AtomicU64,
     pub snapshots_installed: AtomicU64,
     pub elections: AtomicU64,
+    pub leader_changes: AtomicU64,
     pub refused: rejections::Tally,
 }
 
@@ -56,6 +57,7 @@ impl Counters {
             snapshots_built: load(&self.snapshots_built),
             snapshots_installed: load(&self.snapshots_installed),
             elections: load(&self.elections),
+            leader_changes: load(&self.leader_changes),
             refused: self.refused.all(),
             ..Metrics::default()
         }

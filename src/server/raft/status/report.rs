@@ -78,7 +78,14 @@ pub struct Metrics {
     pub log_bytes_written: u64,
     pub snapshots_built: u64,
     pub snapshots_installed: u64,
+    /// Elections that this node started.
     pub elections: u64,
+    /// New leaders or terms that this node saw.
+    pub leader_changes: u64,
+    /// The process's memory limit. 0: none.
+    pub memory_limit_bytes: u64,
+    /// The bytes of packages above which submits are refused.
+    pub memory_budget_bytes: u64,
     /// Packages that their queue's rules did not let in, by queue and rule.
     pub refused: Vec<Refused>,
 }

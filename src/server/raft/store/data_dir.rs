@@ -33,13 +33,18 @@ impl DataDir {
         self.snapshots.clone()
     }
 
-    /// Looks at the disk; cheap.
-    pub fn look(&self) -> Room {
-        match self.home.room() {
+    /// Checks the free space, for a state of about this size. Cheap.
+    pub fn look(&self, state_bytes: u64) -> Room {
+        match self.home.room_for(state_bytes) {
             Ok(room) => *self.room.lock() = room,
-            Err(error) => tracing::warn!(%error, "cannot tell the room that is left on the disk"),
+            Err(error) => tracing::warn!(%error, "cannot read the free disk space"),
         }
         *self.room.lock()
+    }
+
+    /// The number of finished flushes, if another one is in progress and is not just waiting for free space.
+    pub fn flushing(&self) -> Option<u64> {
+        (self.log.is_flushing() && !self.log.is_full()).then(|| self.log.io().fsyncs)
     }
 
     pub fn status(&self) -> DiskStatus {
@@ -74,6 +79,6 @@ impl DataDir {
 
     /// Writes what is left and ends the log's threads. Nothing may use it afterwards.
     pub fn close(&self) {
-        self.log.close();
+        self.home.close();
     }
 }

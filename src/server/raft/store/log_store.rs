@@ -97,7 +97,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<EntryOf<TypeConfig>>, io::Error> {
-        self.read(start..end, limits::MAX_APPEND_BYTES).await
+        let entries = self.read(start..end, limits::MAX_APPEND_BYTES).await?;
+        // A purge can overtake a replication task. openraft would send what remains as if it began at `start`.
+        Ok(if entries.first().is_some_and(|first| first.log_id.index == start) { entries } else { Vec::new() })
     }
 
     /// Reads piece by piece: a node that catches up may have far more to apply

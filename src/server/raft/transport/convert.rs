@@ -141,6 +141,10 @@ pub fn written(mut append: pb::AppendRequest) -> Written {
 }
 
 pub fn append(from: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Malformed> {
+    let first = from.prev.map_or(0, |previous| previous.index + 1);
+    if !from.entries.iter().zip(first..).all(|(entry, index)| entry.log_id.is_some_and(|id| id.index == index)) {
+        return Err(Malformed("entries with a gap"));
+    }
     Ok(AppendEntriesRequest {
         vote: vote(from.vote)?,
         prev_log_id: optional_log_id(&from.prev),

@@ -1,5 +1,6 @@
 //! Connections to the other nodes, and what is sent over them.
 
+mod acks;
 pub(crate) mod commit_notices;
 pub(crate) mod convert;
 pub(crate) mod lazy_replication;

@@ -2,13 +2,13 @@
 //!
 //! Invariants: every request carries the envelope; names are resolved anew at each connect; the
 //! append stream has a deadline for its answers of its own, because openraft waits without one. A
-//! peer that cannot be reached is `Unreachable`, so that openraft backs off. Heartbeats, log and
-//! votes share one connection; snapshots and forwarded calls have their own.
+//! peer that cannot be reached is `Unreachable`, so that openraft backs off. Heartbeats and votes
+//! share one connection. The log, snapshots and forwarded calls have their own, so that a large transfer causes no election.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
@@ -22,14 +22,18 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
+use wharf_base::env::link::{Keepalive, Link, NO_PING_TIMEOUT, Rate};
 use wharf_base::proto::incoming::Incoming;
+use wharf_base::proto::internal::append_response::Outcome;
 use wharf_base::proto::internal::peer_client::PeerClient;
 use wharf_base::proto::{internal as pb, outgoing};
 use wharf_base::types::{NodeId, limits};
 
+use super::acks::Acked;
 use super::commit_notices;
 use super::convert::{self, Malformed};
 use super::lazy_replication::{self, Follower, Spares};
@@ -49,7 +53,9 @@ type BoxStream<'a, T> = std::pin::Pin<Box<dyn Stream<Item = T> + Send + 'a>>;
 /// What a connection is for. Each has its own, so that none waits behind another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
+    /// Heartbeats, votes and other small messages.
     Raft,
+    Log,
     Snapshot,
     /// Client calls that a follower forwards.
     Forward,
@@ -60,6 +66,7 @@ pub enum Purpose {
 /// The connections of this node, one a peer and purpose, kept for as long as the address holds.
 pub struct Channels {
     peers: Arc<Peers>,
+    keepalive: Keepalive,
     open: Mutex<BTreeMap<(NodeId, Purpose), (String, Channel)>>,
     /// Snapshots on their way.
     snapshots: AtomicUsize,
@@ -75,8 +82,8 @@ impl Drop for Sending<'_> {
 }
 
 impl Channels {
-    pub fn new(peers: Arc<Peers>) -> Self {
-        Self { peers, open: Mutex::default(), snapshots: AtomicUsize::new(0) }
+    pub fn new(peers: Arc<Peers>, keepalive: Keepalive) -> Self {
+        Self { peers, keepalive, open: Mutex::default(), snapshots: AtomicUsize::new(0) }
     }
 
     /// A connection to `addr`, made when first used and again when it broke.
@@ -97,6 +104,11 @@ impl Channels {
         self.open.lock().retain(|(node, _), _| members(*node));
     }
 
+    /// Makes the next call use a new connection.
+    fn forget(&self, node: NodeId, purpose: Purpose) {
+        self.open.lock().remove(&(node, purpose));
+    }
+
     /// A snapshot is on its way for as long as the guard lives.
     pub fn sending(&self) -> Sending<'_> {
         self.snapshots.fetch_add(1, Ordering::Relaxed);
@@ -109,7 +121,7 @@ impl Channels {
 
     fn dial(&self, addr: &str, purpose: Purpose) -> Channel {
         let net = Arc::clone(&self.peers.env().net);
-        let addr = addr.to_owned();
+        let (addr, keepalive) = (addr.to_owned(), self.keepalive);
         let silent = Arc::new(Mutex::new(None::<Instant>));
         let connector = tower::service_fn(move |_: http::Uri| {
             let net = Arc::clone(&net);
@@ -121,8 +133,14 @@ impl Channels {
                 if just_now && purpose == Purpose::Forward {
                     return Err(late());
                 }
-                let connect = timeout(Duration::from_millis(limits::PEER_CONNECT_MS), net.connect(&addr));
-                let Ok(connected) = connect.await else {
+                // Nothing is sent before the peer's HTTP/2 settings have arrived. Otherwise a leader that receives nothing
+                // would keep sending heartbeats through a proxy, and its followers would elect no other.
+                let connect = async {
+                    let mut stream = BufReader::with_capacity(1, net.connect(&addr).await?);
+                    stream.fill_buf().await?;
+                    Ok(Link::default().watch(Box::pin(stream), keepalive, Rate::PEER))
+                };
+                let Ok(connected) = timeout(Duration::from_millis(limits::PEER_CONNECT_MS), connect).await else {
                     *silent.lock() = Some(Instant::now());
                     return Err(late());
                 };
@@ -134,8 +152,8 @@ impl Channels {
             .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
             .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
             .max_frame_size(limits::PEER_FRAME_BYTES)
-            .http2_keep_alive_interval(Duration::from_millis(limits::PEER_KEEPALIVE_MS))
-            .keep_alive_timeout(Duration::from_millis(limits::PEER_KEEPALIVE_TIMEOUT_MS))
+            .http2_keep_alive_interval(keepalive.interval)
+            .keep_alive_timeout(NO_PING_TIMEOUT)
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(connector)
     }
@@ -220,8 +238,7 @@ impl Client {
         self.network.peers.envelope(self.target, self.member.incarnation)
     }
 
-    fn channel(&self) -> Channel {
-        let purpose = if self.kind == Kind::Snapshot { Purpose::Snapshot } else { Purpose::Raft };
+    fn channel(&self, purpose: Purpose) -> Channel {
         // openraft keeps a client for as long as a node is a member: its address may have changed since.
         let now = self.network.peers.member(self.target).filter(|now| now.incarnation == self.member.incarnation);
         let addr = now.map_or_else(|| self.member.peer_addr.clone(), |now| now.peer_addr);
@@ -229,7 +246,11 @@ impl Client {
     }
 
     fn client(&self) -> PeerClient<Channel> {
-        client_of(self.channel())
+        client_of(self.channel(if self.kind == Kind::Snapshot { Purpose::Snapshot } else { Purpose::Raft }))
+    }
+
+    fn acked(&self, vote: &VoteOf<TypeConfig>) -> Acked {
+        self.network.peers.acks.begin(self.target, vote.leader_id.term, self.member.incarnation)
     }
 
     fn timed_out(&self, action: RPCTypes, after: Duration) -> Timeout<TypeConfig> {
@@ -253,7 +274,7 @@ impl Client {
 
 fn unreachable_by(status: &Status) -> Unreachable<TypeConfig> {
     if status.code() == Code::FailedPrecondition {
-        tracing::warn!(message = status.message(), "a peer refuses this node");
+        tracing::warn!(message = status.message(), "a peer rejected this node's request");
     }
     Unreachable::from_string(format!("{:?}: {}", status.code(), status.message()))
 }
@@ -271,8 +292,11 @@ impl RaftNetworkV2<TypeConfig> for Client {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let message = convert::append_to_proto(Some(self.envelope()), &request);
-        let mut client = self.client();
+        let (mut client, acked) = (self.client(), self.acked(&request.vote));
         let response = self.call(RPCTypes::AppendEntries, option.hard_ttl(), client.append(message)).await?;
+        if let Some(previous) = request.prev_log_id.filter(|_| response.outcome() == Outcome::Conflict) {
+            self.network.peers.acks.conflict(self.target, acked, previous.index);
+        }
         self.network.peers.heard(self.target, self.member.incarnation, response.health);
         Ok(convert::append_response(response).map_err(malformed)?)
     }
@@ -299,18 +323,23 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let mut requests = Box::pin(commit_notices::without_needless(input));
             // Before the call: openraft backs off from a peer that was unreachable as it gives the first request.
             let Some(first) = requests.next().await else { return Ok(futures::stream::empty().boxed()) };
-            let sent = Arc::new(AtomicU64::new(0));
-            let counter = Arc::clone(&sent);
+            let (acked, unanswered) = (self.acked(&first.vote), Arc::new(Mutex::new(VecDeque::new())));
+            let sizes = Arc::clone(&unanswered);
             // The stream is one call: its first message carries the envelope for all.
             let mut envelope = Some(self.envelope());
             let requests = futures::stream::iter([first]).chain(requests).map(move |request| {
-                counter.fetch_add(1, Ordering::Relaxed);
-                convert::written(convert::append_to_proto(envelope.take(), &request))
+                let written = convert::written(convert::append_to_proto(envelope.take(), &request));
+                sizes.lock().push_back(written.size_bytes() as u64);
+                written
             });
-            let call = outgoing::call(self.channel(), APPEND_STREAM, requests, limits::MAX_PEER_MESSAGE_BYTES);
+            let channel = self.channel(Purpose::Log);
+            let call = outgoing::call(channel, APPEND_STREAM, requests, limits::MAX_PEER_MESSAGE_BYTES);
             let limit = Duration::from_millis(limits::PEER_CONNECT_MS);
-            let answers = self.call(RPCTypes::AppendEntries, limit, call).await?;
-            let answers = Answers { client: self, answers, follower, sent, received: 0 };
+            let answers = self.call(RPCTypes::AppendEntries, limit, call).await;
+            if matches!(answers, Err(RPCError::Timeout(_))) {
+                self.network.channels.forget(self.target, Purpose::Log);
+            }
+            let answers = Answers { client: self, answers: answers?, follower, unanswered, acked };
             let stream = futures::stream::unfold(Some(answers), |answers| async move {
                 let mut answers = answers?;
                 let next = answers.next().await?;
@@ -364,9 +393,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
             snapshot_id: String::new(),
             size_bytes: kept.state_bytes,
         };
+        let limit = Duration::from_millis(limits::SNAPSHOT_TRANSFER_MS) + Rate::PEER.time_for(kept.state_bytes);
         let chunks = snapshots::chunks(kept, self.network.blocking, head);
         let mut client = self.client();
-        let limit = Duration::from_millis(limits::SNAPSHOT_TRANSFER_MS);
         let call = self.call(RPCTypes::InstallSnapshot, limit, client.snapshot(chunks));
         let response = tokio::select! {
             biased;
@@ -404,25 +433,38 @@ struct Answers<'s> {
     client: &'s Client,
     answers: Incoming<pb::AppendResponse>,
     follower: Arc<Follower>,
-    sent: Arc<AtomicU64>,
-    received: u64,
+    /// The sizes of the requests that have no answer yet, oldest first.
+    unanswered: Arc<Mutex<VecDeque<u64>>>,
+    acked: Acked,
 }
 
 impl Answers<'_> {
     /// None: the peer ended the stream.
     async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> {
-        let limit = Duration::from_millis(limits::PEER_ANSWER_MS);
+        let Client { network, target, .. } = self.client;
         loop {
-            let owed = self.sent.load(Ordering::Relaxed);
+            let owed = self.unanswered.lock().front().copied();
+            let limit = Duration::from_millis(limits::PEER_ANSWER_MS) + Rate::PEER.time_for(owed.unwrap_or(0));
             let answer = match timeout(limit, self.answers.message()).await {
                 // Idle is fine; an answer owed since before the wait is not.
-                Err(_) if self.received >= owed => continue,
-                Err(_) => return Some(Err(self.client.timed_out(RPCTypes::AppendEntries, limit).into())),
+                Err(_) if owed.is_none() => continue,
+                Err(_) => {
+                    network.channels.forget(*target, Purpose::Log);
+                    return Some(Err(self.client.timed_out(RPCTypes::AppendEntries, limit).into()));
+                }
                 Ok(Err(status)) => return Some(Err(unreachable_by(&status).into())),
                 Ok(Ok(None)) => return None,
                 Ok(Ok(Some(answer))) => answer,
             };
-            self.received += 1;
+            self.unanswered.lock().pop_front();
+            let index = answer.log_id.map(|id| id.index);
+            match (answer.outcome(), index) {
+                (Outcome::Conflict, Some(index)) => network.peers.acks.conflict(*target, self.acked, index),
+                (Outcome::Success | Outcome::Partial, _) if !network.peers.acks.success(*target, self.acked, index) => {
+                    return Some(Err(Unreachable::from_string("the follower's log went backwards").into()));
+                }
+                _ => {}
+            }
             self.follower.answered(answer.log_id.map_or(0, |id| id.index), answer.patient);
             self.client.network.peers.heard(self.client.target, self.client.member.incarnation, answer.health);
             return Some(convert::stream_result(answer).map_err(|error| malformed(error).into()));

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,14 +23,22 @@ use wharf_storage::home::Home;
 use wharf_storage::identity::ClusterId;
 use wharf_storage::space::Room;
 
+use super::acks::Acks;
+use crate::raft::clock::{Reading, SteadyClock};
 use crate::raft::types::Member;
 
 /// What a peer last said of itself.
 #[derive(Clone, Copy, Debug)]
 pub struct Heard {
-    pub wall: Wall,
+    pub clock: Reading,
     pub room: Room,
     pub machine_version: u32,
+    /// How long its log flush had been running.
+    pub stalled: Duration,
+    /// 0: none.
+    pub memory_limit: u64,
+    /// The index and hash of its latest state check.
+    pub checked: (u64, u64),
     pub at: Instant,
 }
 
@@ -66,15 +74,25 @@ pub struct PeerView {
     pub told: Option<Member>,
 }
 
+impl PeerView {
+    /// How long its log flush had been running when it was last heard.
+    pub fn stalled(&self) -> Duration {
+        self.heard.map_or(Duration::ZERO, |heard| heard.stalled)
+    }
+}
+
 /// See the module. Shared by the network, the peer service and the tasks.
 pub struct Peers {
     pub node: NodeId,
     pub own: Member,
+    pub clock: SteadyClock,
+    pub acks: Acks,
     env: Env,
+    /// What this node reports of itself, apart from its clock.
+    health: Mutex<pb::Health>,
     /// Its identity takes the cluster's id.
     home: Arc<Home>,
     machine_version: u32,
-    room: AtomicU32,
     cluster_id: Mutex<Bytes>,
     table: Mutex<BTreeMap<NodeId, Peer>>,
     /// Log index of the membership that the table follows.
@@ -95,10 +113,12 @@ impl Peers {
         Self {
             node,
             own,
+            clock: SteadyClock::new(Arc::clone(&env.clock)),
+            acks: Acks::default(),
             env,
+            health: Mutex::new(pb::Health { machine_version, ..pb::Health::default() }),
             home,
             machine_version,
-            room: AtomicU32::new(0),
             cluster_id: Mutex::new(cluster_id),
             table: Mutex::default(),
             members_at: AtomicU64::new(0),
@@ -173,20 +193,23 @@ impl Peers {
     }
 
     pub fn set_room(&self, room: Room) {
-        self.room.store(room as u32, Ordering::Relaxed);
+        self.report(|health| health.disk = room as u32);
     }
 
     pub fn room(&self) -> Room {
-        Room::of(self.room.load(Ordering::Relaxed))
+        Room::of(self.health.lock().disk)
     }
 
-    /// What this node tells of itself.
+    /// Changes what this node reports of itself.
+    pub fn report(&self, change: impl FnOnce(&mut pb::Health)) {
+        change(&mut self.health.lock());
+    }
+
+    /// What this node reports of itself.
     pub fn health(&self) -> pb::Health {
-        pb::Health {
-            wall_ms: self.env.clock.wall().0,
-            disk: self.room.load(Ordering::Relaxed),
-            machine_version: self.machine_version,
-        }
+        let Reading { system, steady } = self.clock.read();
+        let steady_wall_ms = if steady == system { 0 } else { steady.0 };
+        pb::Health { wall_ms: system.0, steady_wall_ms, ..*self.health.lock() }
     }
 
     /// A peer told of itself. An answer that another node of its number still owed is ignored.
@@ -199,8 +222,12 @@ impl Peers {
         }
         peer.answered = Some(now);
         if let Some(health) = health {
+            let steady = if health.steady_wall_ms == 0 { health.wall_ms } else { health.steady_wall_ms };
             peer.heard = Some(Heard {
-                wall: Wall(health.wall_ms),
+                clock: Reading { system: Wall(health.wall_ms), steady: Wall(steady) },
+                stalled: Duration::from_millis(health.stalled_ms),
+                memory_limit: health.memory_limit,
+                checked: (health.checked_index, health.checked_hash),
                 room: Room::of(health.disk),
                 machine_version: health.machine_version,
                 at: now,
@@ -387,9 +414,8 @@ impl Peers {
 /// What a wiped node is told.
 pub(crate) fn rejoin(node: NodeId, comes: u64, known: u64, addr: &str) -> String {
     format!(
-        "node {node} comes with a new data directory (incarnation {comes:016x}), the cluster knows it as \
-         {known:016x}: what it had confirmed is gone, so it may not vote under its old number. \
-         Let it take its own place anew: wharf cluster replace {node} --peer {addr}"
+        "node {node} has a new data directory (incarnation {comes:016x}, expected {known:016x}). It has lost writes \
+         that it acknowledged, so it cannot vote. To add it again, run: wharf cluster replace {node} --peer {addr}"
     )
 }
 

@@ -7,7 +7,9 @@
 //! stream is not read, and a client that takes nothing is cut off by dispatch.
 
 mod lease;
+mod presence;
 mod reader;
+pub(crate) mod release_delay;
 mod settle;
 
 use std::collections::BTreeMap;
@@ -15,9 +17,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use futures::TryStreamExt;
+use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::time::{Duration, Instant, timeout_at};
+use tokio::time::{Duration, Instant, sleep_until, timeout_at};
 use tonic::{Request, Response, Status, Streaming};
 use wharf_base::proto::incoming::Incoming;
 use wharf_base::proto::v1;
@@ -29,13 +33,14 @@ use wharf_machine::command::{Command, Op, OpenSession};
 use wharf_machine::effect::{Verdict, VerdictKind};
 use wharf_machine::{Outcome, Reply};
 
+use self::presence::Presence;
 use self::reader::Reader;
 use super::package::submit::placed;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::{self, Refusal};
 use crate::api::request::authorize::{Action, authorize};
 use crate::api::request::coalesce::Inbound;
-use crate::api::request::context::Call;
+use crate::api::request::context::{Call, Remote};
 use crate::api::request::forward::Route;
 use crate::api::request::oversize::unreadable;
 use crate::api::{Api, BoxStream, Core, answers, convert, deliver};
@@ -54,7 +59,8 @@ impl WorkerService for Api {
     async fn work(&self, request: Request<Streaming<v1::WorkRequest>>) -> Result<Response<Self::WorkStream>, Status> {
         let call = Call::new(request.metadata(), self.mode);
         authorize(&call.identity, Action::Work)?;
-        let requests = Incoming::requests(request)?;
+        let link = request.extensions().get::<Remote>().filter(|_| !call.forwarded).map(|remote| remote.link.clone());
+        let requests = Presence::new(Incoming::requests(request)?, link);
         let stream = match self.place(&call).await {
             Ok(Route::Here) => {
                 // The answer begins before the Hello is read: some clients wait for that.
@@ -124,12 +130,17 @@ struct Owed {
     joined: u32,
 }
 
+/// A worker's requests.
+pub(crate) trait Requests: futures::Stream<Item = Result<v1::WorkRequest, Status>> + Unpin {}
+
+impl<S: futures::Stream<Item = Result<v1::WorkRequest, Status>> + Unpin> Requests for S {}
+
 pub(crate) async fn serve(
     core: Arc<Core>,
-    mut inbound: Incoming<v1::WorkRequest>,
+    mut inbound: impl Requests,
     opened: oneshot::Sender<Result<Arc<Live>, Status>>,
 ) {
-    let hello = match first(&mut inbound).await {
+    let (hello, max_silence) = match first(&mut inbound).await {
         Ok(hello) => hello,
         Err(refusal) => {
             // The client may be gone; then nobody waits for the reason.
@@ -144,6 +155,7 @@ pub(crate) async fn serve(
             return;
         }
     };
+    attachment.stream().allow_silence(max_silence);
     let live =
         Arc::new(Live { stream: attachment.stream().clone(), refusal: Mutex::default(), waiting: Mutex::default() });
     if opened.send(Ok(live.clone())).is_err() {
@@ -158,20 +170,23 @@ pub(crate) async fn serve(
     live.stream.end(End::Clean);
 }
 
-/// The Hello, which must come first and soon.
-async fn first(inbound: &mut Incoming<v1::WorkRequest>) -> Result<OpenSession, Refusal> {
+/// The Hello, which must come first and soon, and how long its worker may be silent.
+async fn first(inbound: &mut impl Requests) -> Result<(OpenSession, Duration), Refusal> {
     let until = Instant::now() + Duration::from_millis(limits::WORKER_SILENCE_MS);
-    let request = match timeout_at(until, inbound.message()).await {
+    let request = match timeout_at(until, inbound.try_next()).await {
         Err(_) => return Err(Refusal::Silent),
         Ok(Ok(Some(request))) => request,
         Ok(ended) => {
             let refusal = ended.err().as_ref().and_then(unreadable);
-            return Err(refusal.unwrap_or_else(|| bad("hello", "must be the first request, but none came")));
+            return Err(refusal.unwrap_or_else(|| bad("hello", "must be the first request, but the stream ended without one")));
         }
     };
     let received = request.received_fence;
     match request.request {
-        Some(Asked::Hello(hello)) => open_session(hello, received),
+        Some(Asked::Hello(hello)) => {
+            let max_silence = presence::max_silence(&hello);
+            Ok((open_session(hello, received)?, max_silence))
+        }
         _ => Err(bad("hello", "must be the first request of the stream")),
     }
 }
@@ -190,6 +205,10 @@ fn open_session(hello: v1::Hello, received_fence: u64) -> Result<OpenSession, Re
     if hello.concurrency > limits::MAX_IN_FLIGHT_CEILING {
         problems.bad(at, "concurrency", format_args!("must be at most {}", limits::MAX_IN_FLIGHT_CEILING));
     }
+    let max_silence_ms = hello.max_silence.map_or(0, |silence| problems.duration_ms(at, "max_silence", &silence));
+    if max_silence_ms > limits::MAX_WORKER_SILENCE_MS {
+        problems.bad(at, "max_silence", format_args!("must be at most {} s", limits::MAX_WORKER_SILENCE_MS / 1000));
+    }
     let hello = subscription(hello, at, &mut problems);
     problems.check()?;
     Ok(OpenSession { received_fence, ..hello })
@@ -200,7 +219,7 @@ pub fn subscription(hello: v1::Hello, at: At, problems: &mut Problems) -> OpenSe
     problems.word(at, "worker", &hello.worker);
     problems.word(at, "session", &hello.session);
     if hello.session.is_empty() {
-        problems.bad(at, "session", "must not be empty: mint one, and say the same again to resume");
+        problems.bad(at, "session", "is required; generate an id, and send the same one to resume the session");
     }
     problems.items(&format!("{at}queues"), hello.queues.len(), limits::MAX_LANES_A_CLASS, true);
     problems.items(&format!("{at}kinds"), hello.kinds.len(), limits::MAX_LANES_A_CLASS, false);
@@ -219,7 +238,7 @@ pub fn subscription(hello: v1::Hello, at: At, problems: &mut Problems) -> OpenSe
     kinds.dedup();
     if queues.len() * kinds.len().max(1) > limits::MAX_LANES_A_CLASS {
         let limit = limits::MAX_LANES_A_CLASS;
-        problems.bad(at, "kinds", format_args!("times queues make more than {limit} lanes"));
+        problems.bad(at, "kinds", format_args!("multiplied by the number of queues must be at most {limit}"));
     }
     let held = hello.held.into_iter().enumerate();
     let held = held.map(|(index, held)| settle::held(held, At::Item("hello.held", index), problems)).collect();
@@ -243,26 +262,31 @@ async fn work(
     live: &Arc<Live>,
     attachment: &Attachment,
     hello: OpenSession,
-    inbound: &mut Inbound<v1::WorkRequest>,
+    inbound: &mut Inbound<v1::WorkRequest, impl Requests>,
 ) -> Result<(), Refusal> {
     let stream = attachment.stream();
     stream.received(hello.received_fence);
+    let credit = if hello.max_in_flight == 0 { limits::DEFAULT_MAX_IN_FLIGHT } else { hello.max_in_flight };
     let op = Op::OpenSession(OpenSession { attach: stream.attach, ..hello });
     let wait = Duration::from_millis(limits::PROPOSAL_DEADLINE_MS);
     let opened = core.raft.propose(Lane::Settle, Command { op: Some(op) }, wait).await?;
     stream.reached(opened.revision);
     opened.result?;
     // The effect that binds the stream comes from the same apply.
-    let unbound = ProposeError::Unknown { why: "the session was opened, but its welcome was lost" };
+    let unbound = ProposeError::Unknown { why: "the session was opened, but its Welcome was lost" };
     if timeout_at(Instant::now() + wait, stream.bound()).await.map_err(|_| unbound)?.is_none() {
         return Ok(());
     }
-    let mut reader = Reader::new(core, live);
+    let mut reader = Reader::new(core, live, credit);
     loop {
         stream.reading();
         let next = tokio::select! {
             biased;
             () = stream.ended() => return Ok(()),
+            Some(()) = OptionFuture::from(reader.credit_due().map(sleep_until)) => {
+                reader.send_credit().await?;
+                continue;
+            }
             next = inbound.next() => next,
         };
         stream.heard();
@@ -317,7 +341,7 @@ impl Sink for Live {
             }
             // No outcome could tell the worker of that.
             Err(_) if settled.count == 0 => {
-                let reason = "its credit or drain may not have been taken, say Hello again";
+                let reason = "SetCredit or Drain may not have been applied; reconnect";
                 self.stream.end(End::Goaway { leader: String::new(), reason });
                 None
             }
@@ -360,7 +384,12 @@ impl futures::Stream for Writer {
         let live = live.clone();
         let taken = ready!(live.stream.outbox.poll_take(cx));
         let told = match taken {
-            Taken::Message(message) => Ok(told(message)),
+            Taken::Message(message) => {
+                if let Message::Deliver(deliveries) = &message {
+                    live.stream.sent(deliveries);
+                }
+                Ok(told(message))
+            }
             Taken::Settled(settled) => Ok(Told::Settled(answers::outcomes(settled))),
             Taken::End(end) => {
                 *self = Writer::Over;

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::work_request::Request as Asked;
 use wharf_base::types::limits;
 use wharf_machine::Reject;
 use wharf_machine::command::{Command, Complete, DrainSession, Extend, Fail, Heard, Op, Release, SetCredit};
 
+use super::release_delay::Rounds;
 use super::{HEARD, Live, Owed, PLACES, bad, settle};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
@@ -34,11 +36,45 @@ pub struct Reader<'a> {
     live: &'a Arc<Live>,
     pub places: Arc<Semaphore>,
     token: u64,
+    /// The `max_in_flight` that the worker asked for last.
+    credit: u32,
+    /// When that is to be proposed, if it is being delayed.
+    credit_due: Option<Instant>,
+    /// The worker has released packages since its last `SetCredit`.
+    released: bool,
+    /// Since its last `Done` or `Fail`.
+    rounds: Rounds,
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(core: &'a Core, live: &'a Arc<Live>) -> Self {
-        Self { core, live, places: Arc::new(Semaphore::new(PLACES as usize)), token: 0 }
+    pub fn new(core: &'a Core, live: &'a Arc<Live>, credit: u32) -> Self {
+        let places = Arc::new(Semaphore::new(PLACES as usize));
+        Self { core, live, places, token: 0, credit, credit_due: None, released: false, rounds: Rounds::default() }
+    }
+
+    /// When to call [`Self::send_credit`].
+    pub fn credit_due(&self) -> Option<Instant> {
+        self.credit_due
+    }
+
+    pub async fn send_credit(&mut self) -> Result<(), Refusal> {
+        self.credit_due = None;
+        let op = Op::SetCredit(SetCredit { speaker: Some(self.live.stream.speaker()), max_in_flight: self.credit });
+        self.settle(op, Owed::default()).await
+    }
+
+    async fn set_credit(&mut self, credit: u32) -> Result<(), Refusal> {
+        if credit > limits::MAX_IN_FLIGHT_CEILING {
+            return Err(bad("set_credit.max_in_flight", &format!("must be at most {}", limits::MAX_IN_FLIGHT_CEILING)));
+        }
+        let (now, lowers) = (Instant::now(), std::mem::replace(&mut self.credit, credit) > credit);
+        if std::mem::take(&mut self.released) && self.credit_due.is_none() {
+            self.credit_due = Some(now + self.rounds.delay(now));
+        }
+        match self.credit_due {
+            Some(due) if due > now && !lowers => Ok(()),
+            _ => self.send_credit().await,
+        }
     }
 
     /// How many completions may join. A result may be forwarded by every route, and a command makes only so many copies:
@@ -52,18 +88,16 @@ impl<'a> Reader<'a> {
         let stream = &self.live.stream;
         self.hear(others.iter().map(|other| other.received_fence).fold(request.received_fence, u64::max)).await;
         match request.request {
+            Some(Asked::Done(_) | Asked::Fail(_)) => self.rounds = Rounds::default(),
+            Some(Asked::Release(_)) => self.released = true,
+            _ => {}
+        }
+        match request.request {
             Some(Asked::Done(done)) => self.done(done, others).await,
             Some(Asked::Fail(fail)) => self.fail(fail).await,
             Some(Asked::Extend(extend)) => self.extend(extend).await,
             Some(Asked::Release(release)) => self.release(release).await,
-            Some(Asked::SetCredit(credit)) => {
-                if credit.max_in_flight > limits::MAX_IN_FLIGHT_CEILING {
-                    return Err(bad("set_credit.max_in_flight", "is above the ceiling"));
-                }
-                let speaker = Some(stream.speaker());
-                let op = Op::SetCredit(SetCredit { speaker, max_in_flight: credit.max_in_flight });
-                self.settle(op, Owed::default()).await
-            }
+            Some(Asked::SetCredit(credit)) => self.set_credit(credit.max_in_flight).await,
             Some(Asked::Drain(v1::Drain {})) => {
                 let speaker = stream.speaker();
                 let op = Op::DrainSession(DrainSession { session: speaker.session, epoch: speaker.epoch });
@@ -74,8 +108,8 @@ impl<'a> Reader<'a> {
                 stream.push(Message::Pong);
                 Ok(())
             }
-            Some(Asked::Hello(_)) => Err(bad("hello", "must come once: open another stream to say it again")),
-            None => Err(bad("request", "is empty or of a later version")),
+            Some(Asked::Hello(_)) => Err(bad("hello", "must be sent only once per stream")),
+            None => Err(bad("request", "is empty, or of a type that this server does not support")),
         }
     }
 

@@ -101,12 +101,7 @@ macro_rules! settle_by_call {
                 if let Some(reject) = $judge(core, &mut $item, At::In(stringify!($field))).await? {
                     return Err(reject.into());
                 })?
-                let (reply, revision) = core.propose(Lane::Settle, $op, call).await?;
-                match reply {
-                    Reply::Settled(mut each) => each.pop().unwrap_or(Ok(()))?,
-                    _ => return Err(Refusal::Internal("a settlement was answered by something else")),
-                }
-                Ok(v1::$response { revision: revision.0 })
+                Ok(v1::$response { revision: settled(core, $op, call).await? })
             }
         }
     };
@@ -129,10 +124,28 @@ settle_by_call!(
     |item, at, problems, _| extension(item, at, problems),
     |item| Op::Extend(Extend { speaker: None, extensions: vec![item] })
 );
-settle_by_call!(
-    ReleasePackageRequest,
-    ReleasePackageResponse,
-    held,
-    |item, at, problems, _| held(item, at, problems),
-    |item| Op::Release(Release { speaker: None, leases: vec![item] })
-);
+
+impl Rpc for v1::ReleasePackageRequest {
+    const ACTION: Action = Action::Work;
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let lease = held(self.held.clone().unwrap_or_default(), At::In("held"), &mut problems);
+        problems.check()?;
+        let delay = core.releases.delay(&lease);
+        let revision = settled(core, Op::Release(Release { speaker: None, leases: vec![lease] }), call).await?;
+        // The package is available to other workers meanwhile.
+        if !delay.is_zero() {
+            tokio::time::sleep(delay.min(call.left() / 2)).await;
+        }
+        Ok(v1::ReleasePackageResponse { revision })
+    }
+}
+
+/// Proposes one settlement and returns the revision after it.
+async fn settled(core: &Core, op: Op, call: &Call) -> Result<u64, Refusal> {
+    match core.propose(Lane::Settle, op, call).await? {
+        (Reply::Settled(mut each), revision) => Ok(each.pop().unwrap_or(Ok(())).map(|()| revision.0)?),
+        _ => Err(Refusal::Internal("unexpected reply to a settlement")),
+    }
+}

@@ -1,0 +1,93 @@
+//! The default credit of a worker, which follows the speed of its handler.
+//!
+//! A fast handler needs packages waiting locally, or it idles for a round trip after each one. Behind a slow handler they
+//! only delay packages of higher priority. So a worker prefetches what it finishes in `CLIENT_PREFETCH_MS`.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use wharf_base::types::limits;
+
+const AHEAD: Duration = Duration::from_millis(limits::CLIENT_PREFETCH_MS);
+/// Prefetched packages that would wait longer than this are released.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+/// Each change of credit is a log entry, so the credit does not grow again this soon after it shrank.
+const HOLD: Duration = Duration::from_millis(500);
+
+/// See the module.
+pub(super) struct Prefetch {
+    concurrency: u32,
+    /// The most packages beyond the running ones.
+    most: u32,
+    /// The current number.
+    ahead: u32,
+    /// A moving average of the handler's time.
+    average: Option<Duration>,
+    grows_after: Option<Instant>,
+}
+
+impl Prefetch {
+    /// `max_credit`: the credit for the fastest handlers.
+    pub fn new(concurrency: u32, max_credit: u32) -> Self {
+        let concurrency = concurrency.min(max_credit);
+        let most = max_credit - concurrency;
+        Self { concurrency, most, ahead: most.min(1), average: None, grows_after: None }
+    }
+
+    pub fn credit(&self) -> u32 {
+        self.concurrency + self.ahead
+    }
+
+    /// A handler has returned. True: the credit has changed.
+    pub fn finished(&mut self, took: Duration, now: Instant) -> bool {
+        self.average = Some(self.average.map_or(took, |average| (average * 3 + took) / 4));
+        let wanted = self.finishes_in(AHEAD).max(1).min(self.most);
+        let grows = wanted >= 2 * self.ahead || wanted == self.most;
+        if wanted > self.ahead && grows && self.grows_after.is_none_or(|at| at <= now) {
+            self.ahead = wanted.min(8 * self.ahead);
+        } else if wanted < self.ahead && 2 * wanted <= self.ahead {
+            (self.ahead, self.grows_after) = (wanted, Some(now + HOLD));
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// How many of the packages that have not started are to be released.
+    pub fn surplus(&self, waiting: usize) -> usize {
+        waiting.saturating_sub(self.finishes_in(MAX_WAIT).max(self.credit()) as usize)
+    }
+
+    fn finishes_in(&self, time: Duration) -> u32 {
+        let each = self.average.unwrap_or_default().as_nanos().max(1);
+        (time.as_nanos() * u128::from(self.concurrency) / each).try_into().unwrap_or(u32::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_credit_follows_the_handler() {
+        let (mut prefetch, now, ms) = (Prefetch::new(2, 64), Instant::now(), Duration::from_millis);
+        let mut credits = |took, count, at| -> Vec<u32> {
+            (0..count).filter_map(|_| prefetch.finished(took, at).then(|| prefetch.credit())).collect()
+        };
+        assert_eq!(credits(ms(3 * limits::CLIENT_PREFETCH_MS), 10, now), [0; 0], "a slow handler keeps the first credit");
+        assert_eq!(credits(ms(0), 100, now).last(), Some(&64));
+        assert_eq!(credits(ms(4_000), 1, now), [3]);
+        assert_eq!(credits(ms(0), 100, now), [0; 0], "it has just shrunk");
+        assert_eq!(credits(ms(0), 100, now + HOLD), [10, 64]);
+    }
+
+    #[test]
+    fn packages_are_released_only_if_they_would_wait_long() {
+        let surplus = |took_ms| {
+            let mut prefetch = Prefetch::new(1, 64);
+            prefetch.finished(Duration::from_millis(took_ms), Instant::now());
+            prefetch.surplus(63)
+        };
+        assert_eq!([10, 100, 5_000].map(surplus), [0, 53, 61]);
+    }
+}

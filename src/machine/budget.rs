@@ -1,0 +1,68 @@
+//! The memory and deduplication budgets in force: the configured ones, capped by what the smallest node can hold.
+
+use wharf_base::types::limits;
+
+use super::{Machine, Reject, version};
+
+/// Packages get this share of a node's memory. A node holds two states while it installs a snapshot, and the allocator
+/// rounds sizes up.
+const PACKAGES_DIVISOR: u64 = 3;
+/// One tombstone is allowed for this much memory. It takes about a quarter of that.
+const BYTES_PER_TOMBSTONE: u64 = 256;
+
+impl Machine {
+    /// The smallest memory limit among the members, as the leader last recorded it. 0: none has a limit.
+    pub fn node_memory(&self) -> u64 {
+        self.state.node_memory
+    }
+
+    /// The bytes of packages above which submits are refused.
+    #[inline]
+    pub fn memory_budget(&self) -> u64 {
+        self.state.cluster.memory_budget_bytes.min(self.usable_memory() / PACKAGES_DIVISOR)
+    }
+
+    /// Whether the state is within a tenth of a budget that the nodes' memory has lowered.
+    pub fn is_near_node_memory(&self) -> bool {
+        let near = |used: u64, budget: u64, configured: u64| budget < configured && used >= budget - budget / 10;
+        let (cluster, live) = (&self.state.cluster, self.index.bytes - self.index.finished_bytes);
+        near(live, self.memory_budget(), cluster.memory_budget_bytes)
+            || near(self.index.tombstones, self.dedup_budget(), cluster.dedup_budget)
+    }
+
+    #[inline]
+    pub(crate) fn dedup_budget(&self) -> u64 {
+        self.state.cluster.dedup_budget.min(self.usable_memory() / BYTES_PER_TOMBSTONE)
+    }
+
+    #[inline]
+    fn usable_memory(&self) -> u64 {
+        match self.state.node_memory {
+            0 => u64::MAX,
+            bytes => bytes - limits::NODE_BASE_MEMORY_BYTES.min(bytes - bytes / 4),
+        }
+    }
+
+    pub(crate) fn over_budget(&self) -> Reject {
+        Reject::MemoryBudget { limit_bytes: self.memory_budget() }
+    }
+
+    /// By how much the packages that a completion creates may exceed the memory budget. `freed`: the size of the package
+    /// that it completes. A completion that does not grow the state always fits.
+    pub(crate) fn completion_allowance(&self, freed: u64) -> u64 {
+        if self.state.version < version::BOUNDED {
+            return 0;
+        }
+        let budget = self.memory_budget();
+        let excess = (self.index.bytes - self.index.finished_bytes).saturating_sub(budget);
+        excess.max(budget / limits::COMPLETION_HEADROOM_DIVISOR) + freed
+    }
+
+    /// Like [`Machine::make_room`], for packages that may exceed the budget by `allowance`.
+    pub(crate) fn make_room_within(&mut self, bytes: u64, allowance: u64) -> bool {
+        self.make_room(bytes) || {
+            let wanted = (self.index.bytes - self.index.finished_bytes).saturating_add(bytes);
+            allowance > 0 && wanted <= self.memory_budget().saturating_add(allowance)
+        }
+    }
+}
