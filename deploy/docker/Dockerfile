@@ -1,7 +1,7 @@
 # syntax=docker/dockerfile:1
-# From the repository: docker build -f deploy/docker/Dockerfile -t wharf .
-# The last stage is the node: no shell, no package manager, no root. `--target worker` makes an image
-# for `wharf work --exec`, which runs programs and so has a shell.
+# Run from the repository root: docker build -f deploy/docker/Dockerfile -t wharf .
+# The last stage is the node image, which has no shell or package manager and does not run as root.
+# `--target worker` builds an image with a shell, for `wharf work --exec`.
 
 FROM rust:1.88-bookworm AS build
 WORKDIR /wharf
@@ -22,12 +22,12 @@ ENTRYPOINT ["/usr/local/bin/wharf", "work"]
 
 FROM gcr.io/distroless/cc-debian12:nonroot
 COPY --from=build /wharf/target/dist/wharf /usr/local/bin/wharf
-# A new volume takes over owner and mode; a node refuses a directory that others can read.
+# A new volume inherits this owner and mode.
 COPY --from=build --chown=65532:65532 --chmod=0700 /data /var/lib/wharf
 USER 65532:65532
 VOLUME /var/lib/wharf
 EXPOSE 7411 7412 7413
-# Whether it lives, not whether there is a leader: a restart heals no partition.
+# Check liveness instead of readiness, because a restart does not fix a network partition.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=5m --start-interval=1s \
   CMD ["/usr/local/bin/wharf", "health", "--live"]
 STOPSIGNAL SIGTERM

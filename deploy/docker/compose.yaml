@@ -1,15 +1,15 @@
-# Three nodes and a worker on one machine, to try it. From the repository:
+# Three nodes and a worker on one machine, for evaluation. Run from the repository root:
 #
 #   docker compose -f deploy/docker/compose.yaml up --build
 #   docker compose -f deploy/docker/compose.yaml exec node1 wharf submit jobs --payload hello
 #
-# One machine is no cluster that survives a machine: docs/deploy.md is the guide for three.
+# This setup does not survive the loss of the machine. See docs/deploy.md for three hosts.
 name: wharf
 
 x-node: &node
   image: wharf
   restart: on-failure
-  # Draining has limits of its own, about 10 s.
+  # A graceful shutdown takes up to about 10 s.
   stop_grace_period: 30s
   read_only: true
   cap_drop: [ALL]
@@ -17,14 +17,14 @@ x-node: &node
   ulimits:
     nofile: 65536
   healthcheck:
-    # Ready, not merely alive: the services below wait for a cluster.
+    # Check readiness instead of liveness, because the services below need a leader.
     test: ["CMD", "/usr/local/bin/wharf", "health"]
     interval: 2s
     timeout: 5s
     retries: 30
 
 x-settings: &settings
-  # There is no TLS yet: the network of this file is trusted, and only loopback sees the ports.
+  # Wharf has no TLS. The Compose network is trusted, and the ports are published only on loopback.
   WHARF_INSECURE: "true"
   WHARF_LISTEN_CLIENT: 0.0.0.0:7411
   WHARF_LISTEN_PEER: 0.0.0.0:7412
@@ -34,7 +34,7 @@ x-settings: &settings
 services:
   node1:
     <<: *node
-    # Once, for all services with the same image.
+    # Builds the image that the other nodes also use.
     build:
       context: ../..
       dockerfile: deploy/docker/Dockerfile
@@ -54,7 +54,7 @@ services:
     volumes: ["node3:/var/lib/wharf"]
     ports: ["127.0.0.1:7431:7411", "127.0.0.1:7433:7413"]
 
-  # Makes the queue that the worker works, and ends. Repeating it is harmless.
+  # Creates the worker's queue and exits. Safe to repeat.
   queue:
     image: wharf
     command: ["queue", "create", "jobs"]
@@ -74,7 +74,7 @@ services:
       context: ../..
       dockerfile: deploy/docker/Dockerfile
       target: worker
-    # Each payload on standard input; what it prints is the result.
+    # The command gets each payload on standard input, and its output is the result.
     command: ["--queue", "jobs", "--exec", "wc -c"]
     environment: *cluster
     depends_on:
