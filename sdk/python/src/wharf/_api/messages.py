@@ -1,0 +1,78 @@
+"""Builds the protobuf messages that several calls share, and converts responses to the public types."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, TypeVar
+
+from google.protobuf.message import Message
+
+from .. import _encoding, _tracing, proto
+from .._convert import fill, to_dict
+from .._transport.call import Context, R, Repeat, invoke
+from .._transport.operation import Operation
+from ..errors import NotFound, UsageError
+from ..types import Failure, Package, State, _build
+
+MAX_PAGE = 1000
+
+M = TypeVar("M", bound=Message)
+T = TypeVar("T")
+
+
+def new_id() -> str:
+    """A version 7 UUID, which sorts by creation time."""
+    stamp, random = f"{time.time_ns() // 1_000_000:012x}", os.urandom(10).hex()
+    return f"{stamp[:8]}-{stamp[8:]}-7{random[:3]}-{'89ab'[int(random[3], 16) & 3]}{random[4:7]}-{random[8:]}"
+
+
+def build(cls: type[M], **values: object) -> M:
+    message = cls()
+    fill(message, values)
+    return message
+
+
+def fill_package(
+    package: proto.NewPackage, queue: str, payload: object, options: Mapping[str, object], trace: Mapping[str, str]
+) -> None:
+    package.queue = queue
+    package.payload, package.content_type = _encoding.encode(payload)
+    if options:
+        for first, second in (("delay", "not_before"), ("ttl", "expire_time")):
+            if options.get(first) is not None and options.get(second) is not None:
+                raise UsageError(f"{first} and {second} cannot both be set")
+        fill(package, options)
+    if trace:
+        _tracing.add_labels(package, trace)
+
+
+def to_package(message: proto.Package) -> Package:
+    values = to_dict(message)
+    failure = values["last_failure"] and _build(Failure, values["last_failure"])
+    return _build(Package, values, state=State(values["state"]), result_bytes=message.result, last_failure=failure)
+
+
+def list_all(
+    context: Context, request: Any, response: type[R], items: Callable[[R], Iterable[T]], limit: int | None = None
+) -> Operation[list[T]]:
+    """Reads every page of a list, or as many as it takes to get `limit` items."""
+    found: list[T] = []
+    while limit is None or len(found) < limit:
+        request.page_size = MAX_PAGE if limit is None else min(MAX_PAGE, limit - len(found))
+        page: Any = yield from invoke(context, request, response, Repeat.READ)
+        found += items(page)
+        if not page.next_page_token:
+            break
+        request.page_token = page.next_page_token
+    return found
+
+
+def delete(context: Context, request: Message, response: type[Message], repeat: Repeat) -> Operation[None]:
+    try:
+        yield from invoke(context, request, response, repeat)
+    except NotFound as error:
+        # An earlier attempt of this call may have deleted it.
+        if not error.outcome_unknown:
+            raise

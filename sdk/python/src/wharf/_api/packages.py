@@ -1,0 +1,167 @@
+"""Submitting, reading and managing single packages."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from .. import _tracing, proto
+from .._convert import Duration, seconds, to_dict
+from .._transport import status
+from .._transport.call import Context, Repeat, invoke, invoke_waiting
+from .._transport.nodes import method_of
+from .._transport.operation import Operation
+from ..errors import Error
+from ..types import Event, Package, PackageOptions, Receipt, State
+from .feed import Feed
+from .messages import build, fill_package, list_all, new_id, to_package
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+CANCEL_SECONDS = 2.0
+
+
+def submit(
+    context: Context,
+    queue: str,
+    payload: object = None,
+    *,
+    timeout: Duration | None = None,
+    **options: Unpack[PackageOptions],
+) -> Operation[Receipt]:
+    """Submits a package, and returns once a quorum has it on disk.
+
+    The payload is bytes, text, or any other value that JSON can represent. See `PackageOptions` for the options. The id
+    is chosen before the first attempt, so retries never create a second package. If the call fails with
+    `outcome_unknown`, the error's `metadata["id"]` has that id.
+    """
+    id = options.pop("id", None) or new_id()
+    with _tracing.producing(queue, id) as trace:
+        request = proto.SubmitRequest()
+        fill_package(request.packages.add(id=id), queue, payload, options, trace)
+        # With `atomic`, a rejection fails the call, which keeps track of attempts that had an unknown outcome.
+        request.atomic = True
+        try:
+            response = yield from invoke(context, request, proto.SubmitResponse, Repeat.IDEMPOTENT, timeout)
+        except Error as error:
+            error.metadata.setdefault("id", id)
+            raise
+        result = response.results[0]
+        if result.error.code:
+            raise status.from_status(result.error)
+        return Receipt(result.queue, result.id, result.duplicate)
+
+
+def call(
+    context: Context,
+    queue: str,
+    payload: object = None,
+    *,
+    timeout: Duration | None = None,
+    **options: Unpack[PackageOptions],
+) -> Operation[Any]:
+    """Submits a package, waits for it and returns its result. Raises `NoResult` if it does not complete.
+
+    The package is cancelled if the timeout passes or the caller is interrupted. To let it continue, use `submit` and
+    `result`. The default timeout is the client's.
+    """
+    limit = context.timeout if timeout is None else seconds(timeout)
+    id = options.pop("id", None)
+    if not id and options.get("ttl") is None and options.get("expire_time") is None and limit < 365 * 86400:
+        # If this process dies, nothing cancels the package. A caller's own id must keep the same content.
+        options["ttl"] = limit + CANCEL_SECONDS
+    id = id or new_id()
+    cancel = proto.CancelPackageRequest(queue=queue, id=id, reason="the caller stopped waiting")
+    with _tracing.producing(queue, id) as trace:
+        # With `goes_on`, the package survives an attempt that is abandoned for another node.
+        request = proto.CallPackageRequest(package={"id": id}, goes_on=True)
+        fill_package(request.package, queue, payload, options, trace)
+        try:
+            response = yield from invoke_waiting(
+                context, request, proto.CallPackageResponse, Repeat.IDEMPOTENT, limit, f"package {queue}/{id}"
+            )
+        except Error as error:
+            error.metadata.setdefault("id", id)
+            if error.outcome_unknown and status.is_transient(error):
+                with suppress(Error):
+                    yield from invoke(context, cancel, proto.CancelPackageResponse, Repeat.IDEMPOTENT, CANCEL_SECONDS)
+            raise
+        except (GeneratorExit, KeyboardInterrupt):
+            with suppress(Error):
+                nodes = context.nodes
+                sent = nodes.start(nodes.pick(), method_of(cancel), cancel.SerializeToString(), CANCEL_SECONDS)
+                sent.add_done_callback(lambda _: None)  # gRPC cancels a call that nothing refers to.
+            raise
+        return to_package(response.package).result()
+
+
+def wait(context: Context, queue: str, id: str, *, timeout: Duration | None = None) -> Operation[Package]:
+    """Waits until a package has finished in any state, and returns it. By default there is no timeout."""
+    request = proto.WaitPackageRequest(queue=queue, id=id)
+    subject = f"package {queue}/{id}"
+    response = yield from invoke_waiting(context, request, proto.WaitPackageResponse, Repeat.READ, timeout, subject)
+    return to_package(response.package)
+
+
+def get(context: Context, queue: str, id: str, *, with_payload: bool = True) -> Operation[Package]:
+    """Returns a package's current state."""
+    request = proto.GetPackageRequest(queue=queue, id=id, with_payload=with_payload)
+    return to_package((yield from invoke(context, request, proto.GetPackageResponse, Repeat.READ)).package)
+
+
+def list_packages(
+    context: Context,
+    queue: str,
+    *,
+    states: Sequence[State | str] = (),
+    kind: str | None = None,
+    labels: Mapping[str, str] | None = None,
+    limit: int | None = None,
+) -> Operation[list[Package]]:
+    """Returns the matching packages in submission order, without payloads."""
+    request = build(proto.ListPackagesRequest, queue=queue, states=states, kind=kind, labels=labels)
+    return list_all(context, request, proto.ListPackagesResponse, lambda page: map(to_package, page.packages), limit)
+
+
+def cancel(
+    context: Context, queue: str, id: str, *, reason: str = "", if_revision: int | None = None
+) -> Operation[Package]:
+    """Cancels an unfinished package. If it is running, its handler gets the cancellation signal."""
+    request = build(proto.CancelPackageRequest, queue=queue, id=id, reason=reason, if_revision=if_revision)
+    response = yield from invoke(context, request, proto.CancelPackageResponse, Repeat.unless_conditional(if_revision))
+    return to_package(response.package)
+
+
+def retry(context: Context, queue: str, id: str, *, if_revision: int | None = None) -> Operation[Package]:
+    """Makes a DEAD package READY again and resets its attempt count."""
+    request = build(proto.RetryPackageRequest, queue=queue, id=id, if_revision=if_revision)
+    return to_package((yield from invoke(context, request, proto.RetryPackageResponse, Repeat.NEVER)).package)
+
+
+def purge(context: Context, queue: str, *, states: Sequence[State | str] = ()) -> Operation[int]:
+    """Removes the packages in the given states, by default all but LEASED, and returns their number."""
+    request = build(proto.PurgePackagesRequest, queue=queue, states=states)
+    return (yield from invoke(context, request, proto.PurgePackagesResponse, Repeat.NEVER)).purged
+
+
+def watch(
+    context: Context,
+    queue: str = "",
+    *,
+    states: Sequence[State | str] = (),
+    id_prefix: str = "",
+    start_revision: int = 0,
+) -> Operation[Feed[Event]]:
+    """Streams state changes from now or from `start_revision`, each once and in order, even across failovers."""
+    request = build(proto.WatchRequest, queue=queue, states=states, id_prefix=id_prefix, start_revision=start_revision)
+    return Feed(context, request, proto.WatchResponse, _to_event).open()
+
+
+def _to_event(response: proto.WatchResponse) -> Event | None:
+    if not response.HasField("event"):
+        return None
+    values = to_dict(response.event)
+    previous = State(values["from"]) if values["from"] else None
+    return Event(response.revision, to_package(response.event.package), previous, values["cause"])

@@ -1,0 +1,190 @@
+"""The asyncio client. The methods are implemented and documented in `wharf._api`."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
+
+from google.protobuf.message import Message
+
+from ._api import attributes, bulk, packages, queues, routes
+from ._api.feed import Feed
+from ._api.method import describe
+from ._config import ConnectOptions, resolve
+from ._convert import Duration, seconds
+from ._transport.call import Context, R, Repeat, invoke
+from ._transport.nodes import Nodes
+from ._transport.operation import Operation, run_async
+from .errors import UsageError
+from .types import Package, Receipt
+
+if TYPE_CHECKING:
+    from typing_extensions import Self, Unpack
+
+P = ParamSpec("P")
+T = TypeVar("T")
+U = TypeVar("U")
+
+
+@dataclass
+class AsyncSubmitted(Receipt):
+    """A handle to a package that the cluster has accepted."""
+
+    _client: AsyncClient = field(repr=False, compare=False)
+
+    async def result(self, timeout: Duration | None = None) -> Any:
+        """Waits for the package and returns its result. Raises `NoResult` if it does not complete."""
+        return (await self.wait(timeout)).result()
+
+    async def wait(self, timeout: Duration | None = None) -> Package:
+        """Waits until the package has finished in any state. A timeout does not affect the package."""
+        return await self._client.wait(self.queue, self.id, timeout=timeout)
+
+    async def get(self) -> Package:
+        """Returns the package's current state."""
+        return await self._client.get(self.queue, self.id)
+
+    async def cancel(self, reason: str = "") -> Package:
+        """Cancels the package."""
+        return await self._client.cancel(self.queue, self.id, reason=reason)
+
+
+class AsyncStream(Generic[T]):
+    """An endless async iterator for one consumer. Close it, or use it as a context manager."""
+
+    def __init__(self, feed: Feed[T]) -> None:
+        self._feed = feed
+
+    async def next(self, timeout: Duration | None = None) -> T:
+        """Returns the next item. After `DeadlineExceeded`, the stream remains usable."""
+        item = await run_async(self._feed.next(math.inf if timeout is None else seconds(timeout)))
+        if item is None:
+            raise UsageError("the stream is closed")
+        return item
+
+    def close(self) -> None:
+        """Ends the iteration, also if it is waiting."""
+        self._feed.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        item = await run_async(self._feed.next(math.inf))
+        if item is None:
+            raise StopAsyncIteration
+        return item
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+
+def _wrapping(
+    operation: Callable[Concatenate[Context, P], Operation[T]], wrap: Callable[[AsyncClient, T], U]
+) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, U]]:
+    async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> U:
+        return wrap(self, await run_async(operation(self._context, *args, **kwargs)))
+
+    describe(method, operation)
+    return method
+
+
+def _method(
+    operation: Callable[Concatenate[Context, P], Operation[T]],
+) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]]:
+    return _wrapping(operation, lambda _, value: value)
+
+
+def _streaming(
+    operation: Callable[Concatenate[Context, P], Operation[Feed[T]]],
+) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, AsyncStream[T]]]:
+    return _wrapping(operation, lambda _, feed: AsyncStream(feed))
+
+
+def _handle(client: AsyncClient, receipt: Receipt) -> AsyncSubmitted:
+    return AsyncSubmitted(receipt.queue, receipt.id, receipt.duplicate, client)
+
+
+def _handles(client: AsyncClient, receipts: list[Receipt]) -> list[AsyncSubmitted]:
+    return [_handle(client, receipt) for receipt in receipts]
+
+
+class AsyncClient:
+    """The asyncio client. It has the same methods as `Client`, as coroutines.
+
+        async with wharf.AsyncClient() as client:
+            submitted = await client.submit("thumbnails", {"n": 21})
+            print(await submitted.result(timeout=20))
+
+    It is not tied to one event loop. Cancelling a call cancels its request.
+    """
+
+    def __init__(
+        self, addr: str | Sequence[str] | None = None, *, timeout: Duration = 30, **options: Unpack[ConnectOptions]
+    ) -> None:
+        """
+        Args:
+            addr: Node addresses, as a list or comma-separated. Default: `WHARF_ADDR`, or else `127.0.0.1:7411`.
+            timeout: Time limit of a call, including its retries. It does not apply to waiting for a package or queue.
+            options: See `ConnectOptions`.
+        """
+        self._context = Context(Nodes(resolve(addr, options)), seconds(timeout))
+
+    submit = _wrapping(packages.submit, _handle)
+    submit_many = _wrapping(bulk.submit_many, _handles)
+    publish = _wrapping(routes.publish, _handles)
+    watch = _streaming(packages.watch)
+    subscribe = _streaming(routes.subscribe)
+    watch_attributes = _streaming(attributes.watch_attributes)
+    call = _method(packages.call)
+    wait = _method(packages.wait)
+    get = _method(packages.get)
+    list_packages = _method(packages.list_packages)
+    cancel = _method(packages.cancel)
+    retry = _method(packages.retry)
+    purge = _method(packages.purge)
+    create_route = _method(routes.create_route)
+    list_routes = _method(routes.list_routes)
+    delete_route = _method(routes.delete_route)
+    set_attribute = _method(attributes.set_attribute)
+    get_attribute = _method(attributes.get_attribute)
+    list_attributes = _method(attributes.list_attributes)
+    delete_attribute = _method(attributes.delete_attribute)
+    create_queue = _method(queues.create_queue)
+    get_queue = _method(queues.get_queue)
+    list_queues = _method(queues.list_queues)
+    update_queue = _method(queues.update_queue)
+    delete_queue = _method(queues.delete_queue)
+    pause_queue = _method(queues.pause_queue)
+    resume_queue = _method(queues.resume_queue)
+    seal_queue = _method(queues.seal_queue)
+    unseal_queue = _method(queues.unseal_queue)
+    wait_queue = _method(queues.wait_queue)
+    redrive_queue = _method(queues.redrive_queue)
+    list_workers = _method(queues.list_workers)
+    drain_worker = _method(queues.drain_worker)
+
+    async def rpc(
+        self, request: Message, response: type[R], *, idempotent: bool = False, timeout: Duration | None = None
+    ) -> R:
+        """Calls any unary RPC with messages from `wharf.proto`, with the client's credentials and failover.
+
+        After an attempt with an unknown outcome, the request is sent again only if it is declared `idempotent`.
+        """
+        repeat = Repeat.IDEMPOTENT if idempotent else Repeat.NEVER
+        return await run_async(invoke(self._context, request, response, repeat, timeout))
+
+    async def close(self) -> None:
+        """Closes the connections. Calls that are in progress fail."""
+        self._context.nodes.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

@@ -1,0 +1,155 @@
+"""Connection settings, from arguments and the environment."""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TypedDict
+
+from .errors import UsageError
+
+DEFAULT_PORT = 7411
+MAX_ADDRESSES = 64
+_ADDRESS = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(?::(\d{1,5}))?", re.ASCII)
+_TOKEN = re.compile(r"[!-~]+")
+
+
+class ConnectOptions(TypedDict, total=False):
+    """Connection options of `Client`, `AsyncClient` and `Worker`. None means the default."""
+
+    token: str | None
+    """Bearer token. Default: `WHARF_TOKEN`."""
+    token_file: str | os.PathLike[str] | None
+    """File that contains the token. It is read again when it changes. Default: `WHARF_TOKEN_FILE`."""
+    ca: str | os.PathLike[str] | None
+    """PEM file of trusted certificates. Default: `WHARF_CA`, or else the system's."""
+    cert: str | os.PathLike[str] | None
+    """PEM file of the client certificate. Default: `WHARF_CERT`."""
+    key: str | os.PathLike[str] | None
+    """PEM file of the client certificate's key. Default: `WHARF_KEY`."""
+    tls: bool | None
+    """Use TLS even without `ca`, `cert` or an `https://` address. Default: `WHARF_TLS`."""
+    insecure_token: bool | None
+    """Allow sending the token in plaintext beyond loopback. Default: `WHARF_INSECURE_TOKEN`."""
+    follow_leader: bool | None
+    """Connect to the leader's advertised address, which saves a hop. Default: True."""
+
+
+@dataclass(frozen=True)
+class Config:
+    """Validated connection settings. An empty string means unset."""
+
+    addresses: Sequence[str]
+    token: str = field(default="", repr=False)
+    token_file: str = ""
+    ca: str = ""
+    cert: str = ""
+    key: str = ""
+    tls: bool = False
+    insecure_token: bool = False
+    follow_leader: bool = True
+
+    def may_connect(self, address: str) -> bool:
+        """Whether a connection to this address keeps the token secret, or is allowed not to."""
+        return not (self.token or self.token_file) or self.tls or self.insecure_token or _is_loopback(address)
+
+
+def resolve(addr: str | Sequence[str] | None, options: ConnectOptions) -> Config:
+    if unknown := options.keys() - ConnectOptions.__annotations__.keys():
+        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+    text = (addr if isinstance(addr, str) else ",".join(addr or ())).strip() or _env("WHARF_ADDR")
+    parts = [part.strip() for part in text.split(",") if part.strip()] or ["127.0.0.1"]
+    if len(parts) > MAX_ADDRESSES:
+        raise UsageError(f"{len(parts)} addresses were given; the limit is {MAX_ADDRESSES}")
+    token, token_file = options.get("token") or "", _path(options.get("token_file"), "")
+    if not token and not token_file:
+        token, token_file = _env("WHARF_TOKEN"), _path(None, "WHARF_TOKEN_FILE")
+    ca = _path(options.get("ca"), "WHARF_CA")
+    cert, key = _path(options.get("cert"), "WHARF_CERT"), _path(options.get("key"), "WHARF_KEY")
+    if bool(cert) != bool(key):
+        raise UsageError("a client certificate needs both cert (WHARF_CERT) and key (WHARF_KEY)")
+    https = any(part.startswith("https://") for part in parts)
+    config = Config(
+        addresses=tuple(dict.fromkeys(map(_address, parts))),
+        token=token and _checked_token(token, "token (WHARF_TOKEN)"),
+        token_file="" if token else token_file,
+        ca=ca,
+        cert=cert,
+        key=key,
+        tls=_flag(options.get("tls"), "WHARF_TLS") or https or bool(ca or cert),
+        insecure_token=_flag(options.get("insecure_token"), "WHARF_INSECURE_TOKEN"),
+        follow_leader=options.get("follow_leader") is not False,
+    )
+    for address in config.addresses:
+        if not config.may_connect(address):
+            raise UsageError(
+                f"the token would be sent to {address} in plaintext; "
+                "use TLS (WHARF_CA or https://), or set insecure_token=True (WHARF_INSECURE_TOKEN=true)"
+            )
+    for path, setting in ((ca, "ca"), (cert, "cert"), (key, "key")):
+        if path:
+            read_pem(path, setting)
+    if config.token_file:
+        read_token(config.token_file)
+    return config
+
+
+def read_pem(path: str, setting: str) -> bytes:
+    content = _read(path, setting)
+    if b"-----BEGIN " not in content:
+        raise UsageError(f"{setting} (WHARF_{setting.upper()}): {path} is not a PEM file")
+    return content
+
+
+def read_token(path: str) -> str:
+    return _checked_token(_read(path, "token_file").decode(errors="replace"), f"token_file (WHARF_TOKEN_FILE): {path}")
+
+
+def _read(path: str, setting: str) -> bytes:
+    try:
+        return Path(path).read_bytes()
+    except OSError as error:
+        raise UsageError(f"{setting} (WHARF_{setting.upper()}): cannot read {path}: {error.strerror}") from None
+
+
+def _checked_token(token: str, source: str) -> str:
+    if not _TOKEN.fullmatch(token.strip()):
+        raise UsageError(f"{source}: a token must be printable ASCII without spaces")
+    return token.strip()
+
+
+def _env(name: str) -> str:
+    return os.environ.get(name, "").strip()
+
+
+def _path(value: str | os.PathLike[str] | None, variable: str) -> str:
+    path = os.fspath(value or _env(variable))
+    return path and os.path.abspath(path)
+
+
+def _flag(value: bool | None, variable: str) -> bool:
+    if value is not None:
+        return value
+    text = _env(variable).lower()
+    if text not in ("", "true", "false", "1", "0"):
+        raise UsageError(f"{variable} is {text!r}; use true or false")
+    return text in ("true", "1")
+
+
+def _address(text: str) -> str:
+    match = _ADDRESS.fullmatch(re.sub(r"^https?://", "", text).rstrip("/"))
+    if not match or not 0 < (port := int(match[2] or DEFAULT_PORT)) < 65536:
+        raise UsageError(f"invalid address {text!r} in addr (WHARF_ADDR); use HOST or HOST:PORT")
+    return f"{match[1]}:{port}"
+
+
+def _is_loopback(address: str) -> bool:
+    host = address.rpartition(":")[0].strip("[]")
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host.lower() == "localhost"

@@ -1,0 +1,199 @@
+"""The leases of one session: what to send for each, and what to do with the outcome.
+
+An outcome does not say which request it answers, so each lease has at most one request outstanding on the stream.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from .. import _frames, proto
+from .._frames import CHECKPOINT, DONE, FAIL, RELEASE
+from .._transport import status
+from .._transport.node import BATCH_BYTES
+from ..errors import Error
+from .link import Link
+
+BATCH_ITEMS = 1000
+RESEND_SECONDS = 0.05
+EXTEND = -1
+_REJECTED = ("INVALID_ARGUMENT", "OUT_OF_RANGE", "PERMISSION_DENIED")
+
+
+class Lease:
+    __slots__ = (
+        "body",
+        "checkpoints",
+        "children",
+        "extend_at",
+        "fence",
+        "id",
+        "interval",
+        "outstanding",
+        "queue",
+        "resend_at",
+        "settlement",
+        "upload",
+    )
+
+    def __init__(self, queue: str, id: str, fence: int, interval: float, extend_at: float) -> None:
+        self.queue, self.id, self.fence = queue, id, fence
+        self.interval, self.extend_at = interval, extend_at
+        self.outstanding = 0  # The kind of request that awaits its outcome on the stream.
+        self.settlement = 0  # DONE, FAIL or RELEASE, once the handler has ended.
+        self.body, self.children = b"", 0
+        self.resend_at = 0.0
+        self.checkpoints: deque[bytes] | None = None
+        self.upload: Any = None  # The unary call that carries a large completion.
+
+    def completion(self) -> proto.Completion:
+        completion = proto.Completion(queue=self.queue, id=self.id, fence=self.fence)
+        completion.MergeFromString(self.body)
+        return completion
+
+
+class Leases:
+    def __init__(self, link: Link) -> None:
+        self.by_fence: dict[int, Lease] = {}
+        self.credit_withheld = False
+        self._link = link
+        self._due: dict[int, Lease] = {}
+
+    def unsettled(self) -> int:
+        return sum(not lease.settlement for lease in self.by_fence.values())
+
+    def settle(self, lease: Lease, kind: int, children: int, body: bytes) -> None:
+        lease.settlement, lease.children, lease.body = kind, children, body
+        self._due[lease.fence] = lease
+
+    def checkpoint(self, lease: Lease, data: bytes) -> None:
+        lease.checkpoints = lease.checkpoints or deque()
+        lease.checkpoints.append(data)
+        self._due[lease.fence] = lease
+
+    def check_timers(self, now: float) -> None:
+        for lease in self.by_fence.values():
+            if now >= lease.extend_at or lease.settlement or lease.checkpoints:
+                self._due[lease.fence] = lease
+
+    def requests(self, now: float, upload: Callable[[Lease], None]) -> Iterator[proto.WorkRequest]:
+        """Batches everything that is due. Large completions go to `upload`, so that they do not block the stream."""
+        groups: dict[int, list[Lease]] = {}
+        for lease in self._due.values():
+            if lease.outstanding:
+                continue
+            ready = now >= lease.resend_at and lease.upload is None
+            if lease.checkpoints and ready:
+                lease.outstanding = CHECKPOINT
+            elif lease.settlement and ready and len(lease.body) > BATCH_BYTES:
+                upload(lease)
+                continue
+            elif lease.settlement and ready:
+                lease.outstanding = lease.settlement
+            elif now >= lease.extend_at:
+                lease.outstanding = EXTEND
+            else:
+                continue
+            groups.setdefault(lease.outstanding, []).append(lease)
+        self._due.clear()
+        for kind, leases in groups.items():
+            if kind in (DONE, FAIL, RELEASE):
+                self.credit_withheld = kind == RELEASE
+            yield from _batches(kind, leases)
+
+    def answer(self, fence: int, outcome: proto.Status, now: float) -> None:
+        """Applies an outcome from the stream."""
+        if (lease := self.by_fence.get(fence)) is not None and lease.outstanding:
+            kind, lease.outstanding = lease.outstanding, 0
+            self.conclude(lease, kind, status.from_status(outcome) if outcome.code else None, now)
+
+    def conclude(self, lease: Lease, kind: int, error: Error | None, now: float) -> None:
+        if error is None and kind == lease.settlement:
+            self._forget(lease)
+            return
+        self._due[lease.fence] = lease
+        if error is None:
+            lease.extend_at = now + lease.interval
+            self._checkpointed(lease, kind, proto.Status())
+        elif error.reason == "EPOCH_OVER" or error.code == "UNAUTHENTICATED":
+            raise error
+        elif status.is_transient(error) or error.code in ("RESOURCE_EXHAUSTED", "ABORTED", "INTERNAL"):
+            if kind == EXTEND:
+                lease.extend_at = now + RESEND_SECONDS
+            else:
+                lease.resend_at = now + max(RESEND_SECONDS, error.retry_after or 0)
+        elif kind == DONE and (error.code in _REJECTED or error.reason == "CHILD_REJECTED"):
+            message = f"the completion was rejected: {error}"
+            self._link.log(logging.ERROR, f"package {lease.queue}/{lease.id} failed: {message}")
+            self.settle(lease, FAIL, 0, proto.Failed(message=message[:4096], code=error.reason).SerializeToString())
+        elif kind == CHECKPOINT and error.code in _REJECTED:
+            self._checkpointed(lease, kind, status.to_status(error))
+        elif lease.upload is None:  # Otherwise the upload may be what ended the lease, and its outcome will say so.
+            self.revoke(lease.fence, str(error))
+        else:
+            lease.extend_at = now + lease.interval
+
+    def revoke(self, fence: int, reason: str) -> None:
+        if (lease := self.by_fence.get(fence)) is None:
+            return
+        self._forget(lease)
+        self.credit_withheld = True
+        self._link.send(_frames.REVOKE, fence, body=reason.encode())
+        if lease.settlement == DONE:
+            self._link.log(logging.WARNING, f"the result of package {lease.queue}/{lease.id} was discarded: {reason}")
+
+    def resume(self, verdicts: Any, now: float) -> None:
+        """Applies the verdicts of a `Welcome`, and schedules everything that had no outcome to be sent again."""
+        for verdict in verdicts:
+            if (lease := self.by_fence.get(verdict.fence)) is None:
+                continue
+            if verdict.kind == proto.Verdict.GONE:
+                self.revoke(lease.fence, "the lease ended while the worker was disconnected")
+            elif verdict.kind == proto.Verdict.SETTLED:
+                self._forget(lease)
+            else:
+                lease.outstanding = 0
+                lease.extend_at = min(lease.extend_at, now + lease.interval / 2)
+        self.credit_withheld = False
+        self.check_timers(now)
+
+    def _checkpointed(self, lease: Lease, kind: int, outcome: proto.Status) -> None:
+        if kind == CHECKPOINT and lease.checkpoints:
+            lease.checkpoints.popleft()
+            self._link.send(_frames.CHECKPOINTED, lease.fence, body=outcome.SerializeToString())
+
+    def _forget(self, lease: Lease) -> None:
+        self.by_fence.pop(lease.fence, None)
+        self._due.pop(lease.fence, None)
+
+
+def _batches(kind: int, leases: list[Lease]) -> Iterator[proto.WorkRequest]:
+    request: proto.WorkRequest | None = None
+    items = size = children = 0
+    for lease in leases:
+        checkpoint = lease.checkpoints[0] if kind == CHECKPOINT and lease.checkpoints else b""
+        body = lease.body if kind == lease.settlement else b""
+        if request is None or items == BATCH_ITEMS or size >= BATCH_BYTES or children + lease.children > BATCH_ITEMS:
+            if request is not None:
+                yield request
+            request, items, size, children = proto.WorkRequest(), 0, 0, 0
+            add = _items(request, kind).add
+        item = add(queue=lease.queue, id=lease.id, fence=lease.fence)
+        if body:
+            item.MergeFromString(body)
+        elif checkpoint:
+            item.checkpoint = checkpoint
+        items, size, children = items + 1, size + len(body) + len(checkpoint), children + lease.children
+    if request is not None:
+        yield request
+
+
+def _items(request: proto.WorkRequest, kind: int) -> Any:
+    if kind == DONE:
+        return request.done.completions
+    if kind == FAIL:
+        return request.fail.failed
+    return request.release.held if kind == RELEASE else request.extend.extensions

@@ -1,0 +1,165 @@
+"""The connection process's event loop."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import signal
+import socket
+import time
+from contextlib import suppress
+
+from .. import _frames, proto
+from .._config import Config
+from .._transport import status
+from .._transport.call import Context, Repeat, invoke
+from .._transport.nodes import Nodes
+from .._transport.operation import Signal, run
+from ..errors import Error
+from .link import Link
+from .session import Session, Settings
+
+TICK_SECONDS = 0.1
+START_WINDOW_SECONDS = 0.75
+"""How long a tick lets the worker start prefetched packages. The server reclaims them 1 second after a recall."""
+STOPPED_CHECK_SECONDS = 1.0
+FROZEN_SECONDS = 3.0
+"""A gap of this length between ticks means that this process was frozen, and its leases may have ended."""
+GOODBYE_SECONDS = 2.0
+DISCOVERY_SECONDS = 0.3
+
+
+def main(descriptor: int) -> None:
+    # A service manager may signal every process of the worker. This one must outlast the drain.
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.SIG_IGN)
+    wake = Signal()
+    link = Link(socket.socket(fileno=descriptor), wake)
+    while not link.inbox:
+        if link.worker_is_dead():
+            return
+        wake.wait(TICK_SECONDS)
+    outcome = proto.Status()
+    try:
+        Connection(link, wake, link.inbox.popleft()[4]).run()
+    except Error as error:
+        outcome = status.to_status(error)
+    link.send(_frames.EXIT, body=outcome.SerializeToString())
+    link.flush()
+    os._exit(0)
+
+
+class Connection:
+    def __init__(self, link: Link, wake: Signal, configuration: bytes) -> None:
+        values = json.loads(configuration)
+        self._link, self._wake = link, wake
+        self._nodes = Nodes(Config(**values["config"]))
+        self._settings = Settings(**values["settings"])
+        self._sessions = [
+            Session(index, queues, kinds, self._settings, self._nodes, link, wake)
+            for index, (queues, kinds) in enumerate(values["subscriptions"])
+        ]
+        self._suspended = self._draining = False
+        self._ticked_at = self._checked_at = time.monotonic()
+        self._exit_at: float | None = None
+
+    def run(self) -> None:
+        self._discover_leader()
+        while not all(session.finished for session in self._sessions):
+            now = time.monotonic()
+            dead = self._link.worker_is_dead()
+            self._read_frames(now)
+            if dead:
+                self._exit_at = self._exit_at or now + GOODBYE_SECONDS
+                # Deliver the finished work, but release nothing: the cluster must see that the worker was lost.
+                if not any(self._has_settlements(session) for session in self._sessions):
+                    return
+            if self._exit_at is not None and now >= self._exit_at:
+                return
+            if now - self._ticked_at >= TICK_SECONDS:
+                self._tick(now)
+            wake_at = self._ticked_at + TICK_SECONDS
+            if not self._suspended:
+                for session in self._sessions:
+                    session.step(now)
+                    wake_at = min(wake_at, session.wake_at)
+                self._check_end()
+            self._wake.wait(max(0, wake_at - time.monotonic()))
+
+    def _discover_leader(self) -> None:
+        """A follower would proxy the stream for its whole life, so it is worth one call to start at the leader."""
+        with suppress(Error):
+            context = Context(self._nodes, DISCOVERY_SECONDS)
+            run(invoke(context, proto.GetStatusRequest(), proto.GetStatusResponse, Repeat.READ))
+            deadline = time.monotonic() + DISCOVERY_SECONDS
+            while self._nodes.verifying and time.monotonic() < deadline:
+                time.sleep(0.005)
+
+    @staticmethod
+    def _has_settlements(session: Session) -> bool:
+        return session.leases.unsettled() < len(session.leases.by_fence)
+
+    def _read_frames(self, now: float) -> None:
+        inbox = self._link.inbox
+        while inbox:
+            kind, fence, count, value, body = inbox.popleft()
+            if fence:
+                for session in self._sessions:
+                    if (lease := session.leases.by_fence.get(fence)) is None:
+                        continue
+                    if kind == _frames.CHECKPOINT:
+                        session.leases.checkpoint(lease, body)
+                    else:
+                        session.settle(lease, kind, count, value, body, now)
+            elif kind == _frames.ALIVE:
+                for session in self._sessions:
+                    session.pause(bool(count))
+            else:
+                self._drain()
+                if kind == _frames.ABORT:
+                    self._exit_at = now + GOODBYE_SECONDS
+
+    def _drain(self) -> None:
+        self._draining = True
+        for session in self._sessions:
+            session.drain()
+
+    def _check_end(self) -> None:
+        if self._draining:
+            return
+        if self._settings.exit_when_ended and all(session.ended for session in self._sessions):
+            self._link.log(logging.INFO, "all queues have ended")
+            self._drain()
+        elif any(session.finished and not session.ended for session in self._sessions):
+            self._drain()  # An operator has drained one of the sessions.
+
+    def _tick(self, now: float) -> None:
+        if now - self._ticked_at > FROZEN_SECONDS:
+            self._link.last_heard = now
+            self._disconnect()
+        self._ticked_at = now
+        self._check_worker(now)
+        if self._suspended and now != self._checked_at:
+            return
+        for session in self._sessions:
+            session.tick(now)
+        # While a session is disconnected, its prefetched packages may already belong to another worker.
+        current = all(session.attached or not session.leases.by_fence for session in self._sessions)
+        self._link.send(_frames.TICK, value=now + START_WINDOW_SECONDS if current else 0)
+
+    def _check_worker(self, now: float) -> None:
+        """A frozen worker must lose its packages, so the sessions go silent with it."""
+        silence = now - self._link.last_heard
+        if silence < min(STOPPED_CHECK_SECONDS, self._settings.max_silence):
+            self._suspended = False
+        elif now - self._checked_at >= STOPPED_CHECK_SECONDS:
+            self._checked_at = now
+            if not self._suspended and (silence > self._settings.max_silence or self._link.worker_is_stopped()):
+                self._link.log(logging.WARNING, f"disconnected, because the worker was unresponsive for {silence:.0f}s")
+                self._suspended = True
+                self._disconnect()
+
+    def _disconnect(self) -> None:
+        for session in self._sessions:
+            session.disconnect()

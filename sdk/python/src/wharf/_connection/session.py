@@ -1,0 +1,290 @@
+"""One worker session: its `Work` stream, reconnects, heartbeats and credit. See docs/reference/worker-protocol.md."""
+
+from __future__ import annotations
+
+import logging
+import math
+import uuid
+from dataclasses import dataclass
+from typing import Any
+
+import grpc
+
+from .. import _frames, proto
+from .._transport import status
+from .._transport.backoff import Backoff
+from .._transport.node import BATCH_BYTES, Lane, Node
+from .._transport.nodes import Nodes
+from .._transport.operation import Signal
+from .._transport.stream import Stream, StreamEnded
+from ..errors import Error, QueueNotFound, TlsError, Unavailable
+from .credit import Credit
+from .leases import Lease, Leases
+from .link import Link
+
+PING_SECONDS = 1.0
+WELCOME_SECONDS = 5.0
+STALL_SECONDS = 0.25
+WARN_AFTER_SECONDS = 2.0
+WARN_EVERY_SECONDS = 30.0
+LINK_SILENCE_SECONDS = 10
+"""The initial `Hello.max_silence`. Handlers cannot block this process, so it only has to cover the network."""
+SLOW_LINK_SILENCE_SECONDS = 180
+
+_WORK = proto.METHODS["wharf.v1.WorkRequest"]
+_COMPLETE = proto.METHODS["wharf.v1.CompletePackageRequest"]
+_FATAL = ("INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED", "UNIMPLEMENTED")
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The worker's options that concern the connection."""
+
+    name: str
+    labels: dict[str, str]
+    concurrency: int
+    max_in_flight: int | None
+    max_in_flight_bytes: int
+    max_silence: float
+    connect_timeout: float | None
+    exit_when_ended: bool
+
+
+class Session:
+    """Its owner calls `step` whenever the signal is set or `wake_at` is reached, and `tick` periodically."""
+
+    def __init__(
+        self,
+        index: int,
+        queues: list[str],
+        kinds: list[str],
+        settings: Settings,
+        nodes: Nodes,
+        link: Link,
+        signal: Signal,
+    ) -> None:
+        self.leases = Leases(link)
+        self.attached = False
+        self.finished = False
+        self.wake_at = math.inf
+        self._index, self._queues, self._kinds = index, queues, kinds
+        self._settings, self._nodes, self._link, self._signal = settings, nodes, link, signal
+        self._id = str(uuid.uuid4())
+        self._credit = Credit(settings.concurrency, settings.max_in_flight)
+        self._stream: Stream | None = None
+        self._uploads: list[tuple[Lease, Node, Any]] = []
+        self._backoff = Backoff()
+        self._ended: set[str] = set()
+        self._received_fence = self._epoch = 0
+        self._link_silence = LINK_SILENCE_SECONDS
+        self._tls_failures = 0
+        self._draining = self._paused = False
+        self._sent_at = self._progress_at = self._warn_at = 0.0
+        self._detached_at: float | None = None
+
+    @property
+    def ended(self) -> bool:
+        """Whether none of the queues has any more work."""
+        return self._ended.issuperset(self._queues)
+
+    def settle(self, lease: Lease, kind: int, children: int, seconds: float, body: bytes, now: float) -> None:
+        self.leases.settle(lease, kind, children, body)
+        if kind != _frames.RELEASE:
+            self._credit.record(seconds)
+            self._progress_at = now
+
+    def drain(self) -> None:
+        if not self._draining:
+            self._draining = True
+            if self.attached:
+                self._send(proto.WorkRequest(drain={}))
+
+    def pause(self, paused: bool) -> None:
+        """Hands the packages back, and takes no more, while no handler can start."""
+        if paused != self._paused:
+            self._paused = paused
+            if self.attached:
+                self._set_credit()
+
+    def disconnect(self) -> None:
+        if self._stream is not None:
+            self._stream.close()
+        for lease, _, call in self._uploads:
+            call.cancel()
+            lease.upload = None
+        self._stream, self._uploads, self.attached = None, [], False
+
+    def tick(self, now: float) -> None:
+        if not self.attached:
+            return
+        self.leases.check_timers(now)
+        unsettled = self.leases.unsettled()
+        if not unsettled:
+            self._progress_at = now
+        elif now - self._progress_at > STALL_SECONDS:
+            self._credit.stalled(now - self._progress_at)
+        if self.leases.credit_withheld and unsettled < self._settings.concurrency and not self._paused:
+            self._set_credit()
+        if now - self._sent_at >= PING_SECONDS:
+            self._send(proto.WorkRequest(ping={}))
+            self._sent_at = now
+
+    def step(self, now: float) -> None:
+        """Raises an error if the worker must stop."""
+        if not self.attached and (not self._queues or (self._draining and not self.leases.by_fence)):
+            self.disconnect()
+            self.finished, self.wake_at = True, math.inf
+        elif self._stream is not None:
+            stream = self._stream
+            try:
+                self._exchange(stream, now)
+            except Error as error:
+                self._lost(stream, error, now)
+        elif self.wake_at == math.inf or now >= self.wake_at:
+            self._connect(now)
+
+    def _connect(self, now: float) -> None:
+        settings = self._settings
+        hello = proto.Hello(
+            worker=settings.name,
+            session=self._id,
+            queues=self._queues,
+            kinds=self._kinds,
+            labels=settings.labels,
+            max_in_flight=self._credit.value,
+            max_in_flight_bytes=settings.max_in_flight_bytes,
+            concurrency=settings.concurrency,
+            held=[
+                {"queue": lease.queue, "id": lease.id, "fence": lease.fence} for lease in self.leases.by_fence.values()
+            ],
+            max_silence={"seconds": self._link_silence},
+        )
+        self._stream = Stream(self._nodes, self._nodes.pick(), _WORK, self._signal)
+        self._send(proto.WorkRequest(hello=hello))
+        self._sent_at, self.wake_at = now, math.inf
+
+    def _send(self, request: proto.WorkRequest) -> None:
+        assert self._stream is not None
+        request.received_fence = self._received_fence
+        self._stream.send(request.SerializeToString())
+
+    def _exchange(self, stream: Stream, now: float) -> None:
+        while (data := stream.receive()) is not None:
+            self._handle(stream, data, now)
+        if not self.attached:
+            if now - self._sent_at > WELCOME_SECONDS:
+                error = status.unresponsive(stream.node.address)
+                self._nodes.report(stream.node, error)
+                raise error
+            return
+        self._finish_uploads(now)
+        for request in self.leases.requests(now, self._upload):
+            self._send(request)
+        if self._credit.adjust():
+            self._set_credit()
+
+    def _handle(self, stream: Stream, data: bytes, now: float) -> None:
+        response = proto.WorkResponse.FromString(data)
+        match response.WhichOneof("response"):
+            case "deliver":
+                self._deliver(response, data, now)
+            case "settled":
+                for outcome in response.settled.outcomes:
+                    self.leases.answer(outcome.fence, outcome.status, now)
+            case "recall":
+                self._link.send(_frames.RECALL, self._index, response.recall.count)
+            case "revoke":
+                for held in response.revoke.held:
+                    self.leases.revoke(held.fence, response.revoke.reason)
+            case "end_of_work":
+                self._ended.add(response.end_of_work.queue)
+            case "welcome":
+                self._welcome(stream, response.welcome, now)
+            case "goaway":
+                error = Unavailable(response.goaway.reason)
+                self._nodes.report(stream.node, error)
+                self._nodes.follow(response.goaway.leader)
+                raise error
+
+    def _welcome(self, stream: Stream, welcome: proto.Welcome, now: float) -> None:
+        self.attached, self._epoch, self._detached_at, self._backoff = True, welcome.epoch, None, Backoff()
+        self._progress_at = now
+        queues = ", ".join(self._queues)
+        self._link.log(logging.INFO, f"connected to {stream.node.address} for {queues} (epoch {welcome.epoch})")
+        self.leases.resume(welcome.verdicts, now)
+        if self._draining:
+            self._send(proto.WorkRequest(drain={}))
+        elif self._paused:
+            self._set_credit()
+
+    def _deliver(self, response: proto.WorkResponse, data: bytes, now: float) -> None:
+        leases, deliveries = self.leases.by_fence, response.deliver.deliveries
+        if any(delivery.fence in leases for delivery in deliveries):
+            new = [delivery for delivery in deliveries if delivery.fence not in leases]
+            response = proto.WorkResponse(deliver=proto.Deliver(deliveries=new))
+            data, deliveries = response.SerializeToString(), response.deliver.deliveries
+        self._link.send(_frames.DELIVER, self._index, body=data)
+        # On a slow link, much of the lease may have passed while a large message was in transit.
+        delayed = len(data) > BATCH_BYTES
+        for delivery in deliveries:
+            package, fence, duration = delivery.package, delivery.fence, delivery.lease
+            interval = (duration.seconds + duration.nanos / 1e9) / 3
+            leases[fence] = Lease(package.queue, package.id, fence, interval, now if delayed else now + interval)
+            if fence > self._received_fence:
+                self._received_fence = fence
+            if self._ended:
+                self._ended.discard(package.queue)
+
+    def _set_credit(self) -> None:
+        if self._draining:
+            return
+        credit = 0 if self._paused else self._credit.value
+        self._send(proto.WorkRequest(set_credit={"max_in_flight": credit}))
+        self.leases.credit_withheld = False
+        if (surplus := self.leases.unsettled() - credit) > 0:
+            self._link.send(_frames.RECALL, self._index, surplus)
+
+    def _upload(self, lease: Lease) -> None:
+        node = self._nodes.pick(Lane.UPLOADS)
+        request = proto.CompletePackageRequest(completion=lease.completion()).SerializeToString()
+        lease.upload = self._nodes.start(node, _COMPLETE, request, SLOW_LINK_SILENCE_SECONDS)
+        lease.upload.add_done_callback(self._signal.set)
+        self._uploads.append((lease, node, lease.upload))
+
+    def _finish_uploads(self, now: float) -> None:
+        for upload in [upload for upload in self._uploads if upload[2].done()]:
+            self._uploads.remove(upload)
+            lease, node, call = upload
+            lease.upload = None
+            if lease.fence in self.leases.by_fence:
+                error = None if call.code() is grpc.StatusCode.OK else self._nodes.failed(node, call)
+                self.leases.conclude(lease, _frames.DONE, error, now)
+
+    def _lost(self, stream: Stream, error: Error, now: float) -> None:
+        if self.attached:
+            self._link.log(logging.INFO, f"disconnected: {error.message}")
+            if now - stream.last_heard > LINK_SILENCE_SECONDS / 2 and status.is_transient(error):
+                self._link_silence = SLOW_LINK_SILENCE_SECONDS  # A large delivery may have been in transit.
+        self.disconnect()
+        self._tls_failures += isinstance(error, TlsError)
+        if error.code in _FATAL or (not self._epoch and self._tls_failures >= len(self._nodes.config.addresses)):
+            raise error
+        if isinstance(error, StreamEnded):
+            self._draining = True
+        elif isinstance(error, QueueNotFound) and self._epoch and error.metadata.get("queue") in self._queues:
+            self._link.log(logging.WARNING, f"queue {error.metadata['queue']} was deleted")
+            self._queues.remove(error.metadata["queue"])
+        else:
+            self._report_waiting(error, now)
+        self.wake_at = now + self._backoff.pause(error.retry_after)
+
+    def _report_waiting(self, error: Error, now: float) -> None:
+        if self._detached_at is None:
+            self._detached_at = now
+            self._warn_at = now + (WARN_AFTER_SECONDS if self._epoch else 0)
+        if (limit := self._settings.connect_timeout) is not None and now - self._detached_at >= limit:
+            raise error
+        if now >= self._warn_at:
+            self._warn_at = now + WARN_EVERY_SECONDS
+            awaited = "the queue to be created" if isinstance(error, QueueNotFound) else "the cluster"
+            self._link.log(logging.WARNING, f"waiting for {awaited}: {error.message}")

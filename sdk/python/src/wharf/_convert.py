@@ -1,0 +1,98 @@
+"""Converts between protobuf messages and plain Python values, guided by the descriptors."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime, timedelta, timezone
+from typing import Any
+
+from .errors import UsageError
+
+Duration = float | timedelta
+"""A number of seconds, or a timedelta."""
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+
+
+def seconds(duration: Duration) -> float:
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
+def fill(message: Any, values: Mapping[str, Any]) -> None:
+    """Sets the named fields of a message. None leaves a field unset."""
+    fields = message.DESCRIPTOR.fields_by_name
+    for name, value in values.items():
+        if (field := fields.get(name)) is None:
+            raise TypeError(f"unexpected keyword argument {name!r}")
+        if value is None:
+            continue
+        try:
+            _set(message, field, value)
+        except (TypeError, ValueError, OverflowError) as error:
+            raise UsageError(f"invalid {name}: {error}") from None
+
+
+def _set(message: Any, field: Any, value: Any) -> None:
+    target = getattr(message, field.name)
+    if hasattr(target, "extend"):
+        items = [value] if isinstance(value, str) else value
+        target.extend([_enum_number(field, item) for item in items] if field.enum_type else items)
+    elif field.message_type is None:
+        setattr(message, field.name, _enum_number(field, value) if field.enum_type else value)
+    elif field.message_type.GetOptions().map_entry:
+        for key, item in dict(value).items():
+            if not isinstance(key, str) or not isinstance(item, str):
+                raise TypeError(f"keys and values must be strings, unlike those of {key!r}")
+            target[key] = item
+    else:
+        target.SetInParent()
+        match field.message_type.name:
+            case "Duration":
+                target.FromTimedelta(value if isinstance(value, timedelta) else timedelta(seconds=value))
+            case "Timestamp":
+                if not isinstance(value, datetime) or value.utcoffset() is None:
+                    raise ValueError("use a datetime with a time zone")
+                target.FromMicroseconds((value - _EPOCH) // timedelta(microseconds=1))
+            case "Names":
+                fill(target, {"names": value})
+            case _:
+                fill(target, value)
+
+
+def _enum_number(field: Any, name: str) -> int:
+    if (value := field.enum_type.values_by_name.get(name.upper())) is None:
+        raise ValueError(f"{name!r} is not one of {', '.join(list(field.enum_type.values_by_name)[1:])}")
+    return int(value.number)
+
+
+def to_dict(message: Any) -> dict[str, Any]:
+    """Returns every field of a message. Unset messages and unset optional fields become None."""
+    return {field.name: _get(message, field) for field in message.DESCRIPTOR.fields}
+
+
+def _get(message: Any, field: Any) -> Any:
+    value = getattr(message, field.name)
+    if hasattr(value, "extend"):
+        return [_plain(field, item) for item in value]
+    if field.message_type is not None and field.message_type.GetOptions().map_entry:
+        return dict(value)
+    if (field.message_type is not None or field.containing_oneof is not None) and not message.HasField(field.name):
+        return None
+    return _plain(field, value)
+
+
+def _plain(field: Any, value: Any) -> Any:
+    if field.enum_type is not None:
+        known = field.enum_type.values_by_number.get(value)
+        return (known.name if known else str(value)) if value else None
+    if field.message_type is None:
+        return value
+    match field.message_type.name:
+        case "Duration":
+            return timedelta(seconds=value.seconds, microseconds=value.nanos // 1000)
+        case "Timestamp":
+            return _EPOCH + timedelta(seconds=value.seconds, microseconds=value.nanos // 1000)
+        case "Names":
+            return list(value.names)
+        case _:
+            return to_dict(value)

@@ -1,0 +1,33 @@
+"""Converts payloads, results and attribute values to bytes and back. The content type records which form was used."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+JSON = "application/json"
+TEXT = "text/plain; charset=utf-8"
+BINARY = "application/octet-stream"
+
+_to_json = json.JSONEncoder(separators=(",", ":"), allow_nan=False, ensure_ascii=False).encode
+
+
+def encode(value: object) -> tuple[bytes, str]:
+    """Returns the bytes and the content type. Raises TypeError or ValueError if JSON cannot represent the value."""
+    if value is None:
+        return b"", ""
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        # Empty bytes need a content type to be distinguishable from None.
+        return bytes(value), "" if len(value) else BINARY
+    if isinstance(value, str):
+        return value.encode(), TEXT
+    return _to_json(value).encode(), JSON
+
+
+def decode(data: bytes, content_type: str) -> Any:
+    media_type = content_type.partition(";")[0].strip().lower()
+    if media_type == JSON or media_type.endswith("+json"):
+        return json.loads(data)
+    if media_type.startswith("text/"):
+        return data.decode()
+    return data if data or content_type else None

@@ -1,0 +1,63 @@
+"""The protocol between a worker process and its connection process, over a socket pair."""
+
+from __future__ import annotations
+
+import socket
+import struct
+
+# From the worker process.
+CONFIGURE = 1  # body: JSON
+DONE = 2  # fence; count: children; value: handler seconds; body: a Completion without queue, id and fence
+FAIL = 3  # fence; value: handler seconds; body: a Failed without queue, id and fence
+RELEASE = 4  # fence
+CHECKPOINT = 5  # fence; body: the checkpoint
+ALIVE = 6  # count: 1 if every slot is occupied by a handler that ignores its cancellation
+DRAIN = 7
+ABORT = 8
+
+# From the connection process.
+DELIVER = 9  # fence: session index; body: a WorkResponse
+RECALL = 10  # fence: session index; count: packages to release
+REVOKE = 11  # fence; body: the reason
+CHECKPOINTED = 12  # fence; body: a Status
+TICK = 13  # value: the monotonic time until which prefetched packages may be started
+LOG = 14  # count: level; body: the message
+EXIT = 15  # body: a Status
+
+Frame = tuple[int, int, int, float, bytes]
+"""Kind, fence, count, value and body."""
+
+_HEADER = struct.Struct("<BQHdI")
+_READ_BYTES = 256 << 10
+
+
+def pack(kind: int, fence: int = 0, count: int = 0, value: float = 0, body: bytes = b"") -> bytes:
+    return _HEADER.pack(kind, fence, count, value, len(body)) + body
+
+
+class Reader:
+    def __init__(self, source: socket.socket) -> None:
+        self._source = source
+        self._buffer = bytearray()
+
+    def read(self) -> list[Frame]:
+        """Waits for at least one frame. Returns none if the other process has gone."""
+        frames: list[Frame] = []
+        buffer = self._buffer
+        while not frames:
+            try:
+                data = self._source.recv(_READ_BYTES)
+            except OSError:
+                break
+            if not data:
+                break
+            buffer += data
+            offset, available = 0, len(buffer)
+            while (start := offset + _HEADER.size) <= available:
+                kind, fence, count, value, length = _HEADER.unpack_from(buffer, offset)
+                if start + length > available:
+                    break
+                offset = start + length
+                frames.append((kind, fence, count, value, bytes(buffer[start:offset]) if length else b""))
+            del buffer[:offset]
+        return frames

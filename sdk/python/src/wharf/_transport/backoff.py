@@ -1,0 +1,28 @@
+"""Pauses between attempts: short while a failover may be in progress, then doubling."""
+
+from __future__ import annotations
+
+import random
+import time
+
+FIRST = 0.005
+MAX = 1.0
+FAILOVER_SECONDS = 2.0
+MAX_DURING_FAILOVER = 0.04
+
+# The global generator belongs to the application, which may have seeded it.
+_random = random.SystemRandom()
+
+
+class Backoff:
+    def __init__(self) -> None:
+        self._first_failure: float | None = None
+        self._step = FIRST
+
+    def pause(self, requested: float | None = None) -> float:
+        """Returns the next pause, with jitter. It is never shorter than what the server requested."""
+        now = time.monotonic()
+        self._first_failure = self._first_failure or now
+        step = min(self._step, MAX_DURING_FAILOVER if now - self._first_failure < FAILOVER_SECONDS else MAX)
+        self._step = step * 2
+        return max(step * _random.uniform(0.5, 1), requested or 0)

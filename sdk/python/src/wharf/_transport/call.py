@@ -1,0 +1,143 @@
+"""Unary calls: their attempts, pauses and deadline."""
+
+from __future__ import annotations
+
+import enum
+import logging
+import math
+import time
+from dataclasses import dataclass
+from typing import TypeVar
+
+import grpc
+from google.protobuf.message import Message
+
+from .._convert import Duration, seconds
+from ..errors import DeadlineExceeded, Error, TlsError, UsageError
+from . import status
+from .backoff import Backoff
+from .node import BATCH_BYTES, MAX_MESSAGE_BYTES, SLOW_LINK_BYTES_PER_SECOND, Lane
+from .nodes import Nodes, method_of
+from .operation import Operation, Signal, sleep
+
+ATTEMPT_SECONDS = 5.0
+"""Time for the first attempt of a call that can be repeated. It doubles whenever an attempt times out."""
+WAIT_ATTEMPT_SECONDS = 300.0
+POLL_SECONDS = 0.5
+
+R = TypeVar("R", bound=Message)
+log = logging.getLogger("wharf")
+
+
+@dataclass(frozen=True)
+class Context:
+    """What a client's operations share."""
+
+    nodes: Nodes
+    timeout: float
+
+
+class Repeat(enum.Enum):
+    """Whether a request may be sent again after an attempt with an unknown outcome."""
+
+    READ = enum.auto()
+    """Yes, and it changes nothing."""
+    IDEMPOTENT = enum.auto()
+    NEVER = enum.auto()
+
+    @staticmethod
+    def unless_conditional(if_revision: int | None) -> Repeat:
+        """A repeated conditional write would report a mismatch with its own first attempt."""
+        return Repeat.IDEMPOTENT if if_revision is None else Repeat.NEVER
+
+
+class Retries:
+    """Decides whether and when to try again, until a deadline."""
+
+    def __init__(self, nodes: Nodes, timeout: float, repeat: Repeat) -> None:
+        self.deadline = time.monotonic() + timeout
+        self._repeat = repeat
+        self._backoff = Backoff()
+        self._unknown = False
+        self._tls_failures_left = len(nodes.config.addresses)
+
+    def pause(self, error: Error) -> Operation[None]:
+        """Waits before the next attempt, or raises the error."""
+        self._unknown |= error.outcome_unknown
+        self._tls_failures_left -= isinstance(error, TlsError)
+        pause = self._backoff.pause(error.retry_after)
+        safe = self._repeat is not Repeat.NEVER or not error.outcome_unknown
+        if not (status.is_transient(error) and safe and self._tls_failures_left) or pause >= self.left():
+            error.outcome_unknown = self._unknown and self._repeat is not Repeat.READ
+            raise error
+        log.debug("retrying in %.3fs: %s", pause, error)
+        yield from sleep(pause)
+
+    def left(self) -> float:
+        return self.deadline - time.monotonic()
+
+
+def serialize(request: Message) -> bytes:
+    data = request.SerializeToString()
+    if len(data) > MAX_MESSAGE_BYTES:
+        raise UsageError(f"the request has {len(data):,} bytes; the limit is {MAX_MESSAGE_BYTES:,}")
+    return data
+
+
+def invoke(
+    context: Context, request: Message, response: type[R], repeat: Repeat, timeout: Duration | None = None
+) -> Operation[R]:
+    """Makes a call that the server answers promptly. The default timeout is the client's."""
+    limit = context.timeout if timeout is None else seconds(timeout)
+    per_attempt = math.inf if repeat is Repeat.NEVER else ATTEMPT_SECONDS
+    return response.FromString((yield from _retry(context.nodes, request, repeat, limit, per_attempt)))
+
+
+def invoke_waiting(
+    context: Context, request: Message, response: type[R], repeat: Repeat, timeout: Duration | None, subject: str
+) -> Operation[R]:
+    """Makes a call that waits for `subject` to finish. By default there is no timeout."""
+    limit = math.inf if timeout is None else seconds(timeout)
+    try:
+        return response.FromString((yield from _retry(context.nodes, request, repeat, limit, WAIT_ATTEMPT_SECONDS)))
+    except DeadlineExceeded as error:
+        late = DeadlineExceeded(f"{subject} did not finish within {limit:g}s", outcome_unknown=error.outcome_unknown)
+        late.reason = "DEADLINE"
+        raise late from None
+
+
+def _retry(nodes: Nodes, request: Message, repeat: Repeat, timeout: float, per_attempt: float) -> Operation[bytes]:
+    method, data = method_of(request), serialize(request)
+    lane = Lane.UPLOADS if len(data) > BATCH_BYTES else Lane.CALLS
+    waits = per_attempt == WAIT_ATTEMPT_SECONDS
+    per_attempt += len(data) / SLOW_LINK_BYTES_PER_SECOND
+    retries = Retries(nodes, timeout, repeat)
+    while True:
+        node, started, signal = nodes.pick(lane), time.monotonic(), Signal()
+        allowed = max(min(per_attempt, retries.left()), 0.001)
+        call = nodes.start(node, method, data, None if allowed == math.inf else allowed)
+        error = None
+        try:
+            call.add_done_callback(signal.set)
+            while not call.done():
+                yield signal, POLL_SECONDS
+                if not call.done() and repeat is not Repeat.NEVER and nodes.is_unresponsive(node, started):
+                    error = status.unresponsive(node.address)
+                    break
+        finally:
+            call.cancel()
+        if error is not None:
+            nodes.report(node, error)
+        elif call.code() is grpc.StatusCode.OK:
+            nodes.succeeded(node, call)
+            return bytes(call.result())
+        elif call.code() is grpc.StatusCode.DEADLINE_EXCEEDED or time.monotonic() - started >= allowed:
+            error = DeadlineExceeded(f"{node.address} did not respond within {allowed:.3g}s", outcome_unknown=True)
+            # A wait that times out, or a caller in a hurry, says nothing about the node.
+            if not waits and allowed >= ATTEMPT_SECONDS:
+                nodes.report(node, error)
+                per_attempt *= 2
+            error.reason = "DEADLINE"
+        else:
+            error = nodes.failed(node, call)
+        yield from retries.pause(error)

@@ -1,0 +1,215 @@
+"""Chooses the node for each call: the leader if it is known, or else the configured addresses (seeds) in turn.
+
+Only the seeds are trusted to be the right cluster. Behind a tunnel, the leader's advertised address can be unreachable
+or belong to another cluster. It is therefore verified before use, and every request to it names the cluster's id.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+import weakref
+from typing import Any
+
+import grpc
+from google.protobuf.message import Message
+
+from .. import proto
+from .._config import Config
+from ..errors import Error, UsageError
+from . import status
+from .node import Lane, Node, Token
+
+PROBE_AFTER = 1.0
+"""Seconds of silence after which a caller asks whether the node is alive."""
+PROBE_TIMEOUT = 1.5
+AVOID_SEED = 1.0
+AVOID_HINT = 30.0
+_GET_STATUS = proto.METHODS["wharf.v1.GetStatusRequest"]
+
+# A forked child must neither use nor close its parent's channels, and dropping the last reference would close them.
+_inherited: list[object] = []
+
+
+def method_of(request: Message) -> str:
+    try:
+        return proto.METHODS[request.DESCRIPTOR.full_name]
+    except KeyError:
+        raise UsageError(f"{type(request).__name__} is not the request of a Wharf RPC") from None
+
+
+class Nodes:
+    """Safe to use from several threads, and across `fork`."""
+
+    def __init__(self, config: Config) -> None:
+        self.config = config
+        self._token = Token(config)
+        self._cursor = 0
+        self._cluster: str | None = None
+        self._leader: str | None = None
+        self._avoided_until: dict[str, float] = {}
+        self._closed = False
+        self._reset()
+
+    def _reset(self) -> None:
+        self._lock = threading.RLock()
+        self._open: dict[tuple[str, Lane], Node] = {}
+        self._all: weakref.WeakSet[Node] = weakref.WeakSet()
+        self._probes: dict[str, _Probe] = {}
+        self.verifying = False
+        self._pid = os.getpid()
+
+    def _check_fork(self) -> None:
+        if self._pid != os.getpid():
+            _inherited.append((list(self._all), self._probes))
+            self._reset()
+
+    def pick(self, lane: Lane = Lane.CALLS) -> Node:
+        return self.node(self._leader or self.config.addresses[self._cursor], lane)
+
+    def node(self, address: str, lane: Lane = Lane.CALLS) -> Node:
+        self._check_fork()
+        with self._lock:
+            if self._closed:
+                raise UsageError("the client is closed")
+            if (node := self._open.get((address, lane))) is None:
+                node = self._open[address, lane] = Node(self.config, address, lane)
+                self._all.add(node)
+            return node
+
+    def close(self) -> None:
+        self._check_fork()
+        with self._lock:
+            self._closed = True
+            nodes, self._open = list(self._all), {}
+        for node in nodes:
+            node.channel.close()
+
+    def metadata(self, node: Node) -> tuple[tuple[str, str], ...]:
+        pairs = []
+        if token := self._token.get():
+            pairs.append(("authorization", f"Bearer {token}"))
+        if self._cluster and node.address not in self.config.addresses:
+            pairs.append(("wharf-cluster", self._cluster))
+        return tuple(pairs)
+
+    def start(self, node: Node, method: str, request: bytes, timeout: float | None) -> Any:
+        """Starts one attempt of a unary call, and returns its gRPC future."""
+        try:
+            call: Any = node.channel.unary_unary(method)
+            return call.future(request, timeout=timeout, metadata=self.metadata(node))
+        except ValueError:
+            if self._closed:
+                raise UsageError("the client is closed") from None
+            raise
+
+    def succeeded(self, node: Node, call: Any) -> None:
+        self._learn(node, dict(call.initial_metadata() or ()))
+
+    def failed(self, node: Node, call: Any) -> Error:
+        """Returns the error of a failed call, and moves on to another node if this one cannot help."""
+        error = status.from_call(call, node.address)
+        self.report(node, error)
+        if not status.is_transport(error):
+            self._learn(node, dict(call.trailing_metadata() or ()))
+        return error
+
+    def report(self, node: Node, error: Error) -> None:
+        with self._lock:
+            if status.is_transport(error):
+                # A late report about an earlier connection must not affect its replacement.
+                if self._open.get((node.address, node.lane)) is node:
+                    self._disconnect(node.address)
+                    self._avoid(node.address, briefly=error.reason != "WRONG_CLUSTER")
+                    self._leave(node.address)
+            elif error.code == "UNAVAILABLE":
+                self._leave(node.address)
+
+    def follow(self, address: str) -> None:
+        """Takes a hint about the leader's address."""
+        if address == self._leader or not address or not self.config.follow_leader:
+            return
+        with self._lock:
+            if self._closed or time.monotonic() < self._avoided_until.get(address, 0):
+                return
+            if address in self.config.addresses:
+                self._set_leader(address)
+            elif self._cluster and not self.verifying and self.config.may_connect(address):
+                node = self.node(address)
+                call = self.start(node, _GET_STATUS, b"", PROBE_TIMEOUT)
+                self.verifying = True
+                call.add_done_callback(lambda call: self._verified(node, call))
+
+    def is_unresponsive(self, node: Node, silent_since: float) -> bool:
+        """Whether a silent node has failed a probe that another node passed. Call it repeatedly while waiting.
+
+        Silence alone proves nothing: the response may be large and the link slow, or the call may be a long wait.
+        """
+        now = time.monotonic()
+        others = [address for address in self.config.addresses if address != node.address]
+        if now - silent_since < PROBE_AFTER or not others:
+            return False
+        with self._lock:
+            probe = self._probes.get(node.address)
+            if probe and probe.started >= silent_since and probe.node_is_dead():
+                return True
+            if probe is None or (probe.call.done() and now - probe.started >= PROBE_AFTER):
+                self._probes[node.address] = _Probe(self, node.address, others)
+        return False
+
+    def _verified(self, node: Node, call: Any) -> None:
+        metadata = dict((*(call.initial_metadata() or ()), *(call.trailing_metadata() or ())))
+        # The token may lack the permission to read the status, but the response still names the cluster.
+        answered = call.code() in (grpc.StatusCode.OK, grpc.StatusCode.PERMISSION_DENIED)
+        with self._lock:
+            if answered and metadata.get("wharf-cluster") == self._cluster:
+                self._set_leader(node.address)
+            else:
+                self._disconnect(node.address)
+                self._avoid(node.address, briefly=False)
+            self.verifying = False
+
+    def _learn(self, node: Node, metadata: dict[str, str]) -> None:
+        if node.address in self.config.addresses:
+            self._cluster = metadata.get("wharf-cluster", self._cluster)
+        self.follow(metadata.get("wharf-leader", ""))
+
+    def _set_leader(self, address: str | None) -> None:
+        if self._leader and self._leader != address and self._leader not in self.config.addresses:
+            self._disconnect(self._leader)
+        self._leader = address
+
+    def _leave(self, address: str) -> None:
+        if self._leader == address:
+            self._set_leader(None)
+        if self.config.addresses[self._cursor] == address:
+            self._cursor = (self._cursor + 1) % len(self.config.addresses)
+
+    def _avoid(self, address: str, briefly: bool) -> None:
+        now = time.monotonic()
+        self._avoided_until = {other: until for other, until in self._avoided_until.items() if until > now}
+        self._avoided_until[address] = now + (AVOID_SEED if briefly else AVOID_HINT)
+
+    def _disconnect(self, address: str) -> None:
+        for lane in Lane:
+            self._open.pop((address, lane), None)
+
+
+class _Probe:
+    """Asks a silent node and the other seeds for their status at the same time."""
+
+    def __init__(self, nodes: Nodes, address: str, others: list[str]) -> None:
+        self.started = time.monotonic()
+        self.call = nodes.start(nodes.node(address, Lane.PROBES), _GET_STATUS, b"", PROBE_TIMEOUT)
+        # The others get less time, so that a congested link cannot pass for a dead node.
+        self._others = [
+            nodes.start(nodes.node(other, Lane.PROBES), _GET_STATUS, b"", PROBE_TIMEOUT / 3) for other in others
+        ]
+
+    def node_is_dead(self) -> bool:
+        return self.call.done() and not _answered(self.call) and any(map(_answered, self._others))
+
+
+def _answered(call: Any) -> bool:
+    return call.done() and call.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)

@@ -1,0 +1,86 @@
+"""One streaming call, read by a background thread so that its owner can wait for it like for any other signal."""
+
+from __future__ import annotations
+
+import queue
+import threading
+import time
+from collections import deque
+from typing import Any
+
+import grpc
+
+from ..errors import Error
+from . import status
+from .node import Node
+from .nodes import Nodes
+from .operation import Signal
+
+MAX_BUFFERED = 64
+"""Responses that are read ahead. Beyond that, HTTP/2 flow control holds the server back."""
+
+
+class Stream:
+    """Messages are bytes in both directions. The owner limits how many requests it leaves unanswered."""
+
+    def __init__(self, nodes: Nodes, node: Node, method: str, signal: Signal) -> None:
+        self.node = node
+        self.signal = signal
+        self.last_heard = time.monotonic()
+        self._nodes = nodes
+        self._requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
+        self._responses: deque[bytes | Error] = deque()
+        self._space = threading.Semaphore(MAX_BUFFERED)
+        self._closed = False
+        start: Any = node.channel.stream_stream(method)
+        self._call = start(iter(self._requests.get, None), metadata=nodes.metadata(node))
+        threading.Thread(target=self._read, name="wharf-stream", daemon=True).start()
+
+    def send(self, request: bytes) -> None:
+        self._requests.put(request)
+
+    def end_requests(self) -> None:
+        self._requests.put(None)
+
+    def receive(self) -> bytes | None:
+        """Returns the next response, or None if there is none yet. Raises an error once the stream has ended."""
+        if not self._responses:
+            if self._nodes.is_unresponsive(self.node, self.last_heard):
+                error = status.unresponsive(self.node.address)
+                self._nodes.report(self.node, error)
+                raise error
+            return None
+        response = self._responses.popleft()
+        if isinstance(response, Error):
+            raise response
+        self._space.release()
+        return response
+
+    def close(self) -> None:
+        self._closed = True
+        self._call.cancel()
+        self.end_requests()
+        self._space.release()
+
+    def _read(self) -> None:
+        end: Error = StreamEnded(f"{self.node.address} ended the stream")
+        try:
+            for number, response in enumerate(self._call):
+                if number == 0:
+                    self._nodes.succeeded(self.node, self._call)
+                self.last_heard = time.monotonic()
+                self._responses.append(response)
+                self.signal.set()
+                self._space.acquire()
+        except grpc.RpcError:
+            if not self._closed:
+                end = self._nodes.failed(self.node, self._call)
+        finally:
+            self._responses.append(end)
+            self.signal.set()
+
+
+class StreamEnded(Error):
+    """The server ended the stream with the status OK."""
+
+    code = "UNAVAILABLE"

@@ -1,0 +1,130 @@
+"""Calls a handler, and turns every way it can end into a settlement."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import traceback
+from datetime import timedelta
+from typing import TYPE_CHECKING
+
+from .. import _encoding, _tracing, proto
+from .._frames import DONE, FAIL
+from .._transport.node import MAX_MESSAGE_BYTES
+from .delivery import BaseDelivery, PermanentFailure, RetryAfter
+from .handlers import Handler
+
+if TYPE_CHECKING:
+    from opentelemetry.trace import Tracer
+
+MAX_RESULT_BYTES = 8 << 20
+MAX_CHILDREN = 1000
+MAX_COMPLETION_BYTES = MAX_MESSAGE_BYTES - 4096
+MAX_FAILURE_BYTES = 4096
+MAX_SUMMARY_BYTES = 1024
+MAX_RETRY_DELAY = timedelta(days=3650)
+
+Settlement = tuple[int, int, bytes]
+"""The kind, count and body of a frame."""
+
+_NO_RESULT: Settlement = (DONE, 0, b"")
+DISCARDED: Settlement = (FAIL, 0, b"")
+"""Stands in for the settlement of a cancelled attempt, which is never sent."""
+log = logging.getLogger("wharf")
+
+
+class _BadResult(Exception):
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+def run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Settlement:
+    _tracing.current_package.set(delivery._package)
+    try:
+        if tracer is None:
+            return _completed(delivery, handler.function(delivery))
+        with _tracing.consuming(tracer, delivery._message):
+            return _completed(delivery, handler.function(delivery))
+    except BaseException as error:
+        return _raised(delivery, error)
+
+
+async def run_async(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Settlement:
+    _tracing.current_package.set(delivery._package)
+    try:
+        if tracer is None:
+            return _completed(delivery, await handler.function(delivery))
+        with _tracing.consuming(tracer, delivery._message):
+            return _completed(delivery, await handler.function(delivery))
+    except BaseException as error:
+        return _raised(delivery, error)
+
+
+def failure(delivery: BaseDelivery, code: str, message: str) -> Settlement:
+    """Logs and returns a failure that is not an exception of the handler."""
+    log.error("package %s/%s failed on attempt %d: %s", delivery.queue, delivery.id, delivery.attempt, message)
+    return FAIL, 0, proto.Failed(code=code, message=_shorten(message, MAX_FAILURE_BYTES)).SerializeToString()
+
+
+def _completed(delivery: BaseDelivery, value: object) -> Settlement:
+    if value is None and delivery._children is None:
+        return _NO_RESULT
+    try:
+        result, content_type = _encoding.encode(value)
+    except (TypeError, ValueError, RecursionError) as error:
+        problem = str(error)
+        if inspect.iscoroutine(value):
+            value.close()
+            problem = "it is a coroutine; await it, in a handler that is declared with `async def`"
+        raise _BadResult("RESULT_NOT_SERIALIZABLE", f"the result is not bytes, text or JSON: {problem}") from None
+    children = delivery._children or ()
+    if len(result) > MAX_RESULT_BYTES:
+        raise _BadResult("RESULT_TOO_LARGE", f"the result has {len(result):,} bytes; the limit is {MAX_RESULT_BYTES:,}")
+    if len(children) > MAX_CHILDREN:
+        raise _BadResult("TOO_MANY_CHILDREN", f"there are {len(children):,} children; the limit is {MAX_CHILDREN:,}")
+    body = proto.Completion(result=result, result_content_type=content_type, children=children).SerializeToString()
+    if len(body) > MAX_COMPLETION_BYTES:
+        message = f"the result and children have {len(body):,} bytes; the limit is {MAX_COMPLETION_BYTES:,}"
+        raise _BadResult("CHILDREN_TOO_LARGE", message)
+    return DONE, len(children), body
+
+
+def _raised(delivery: BaseDelivery, error: BaseException) -> Settlement:
+    if isinstance(error, _BadResult):
+        return failure(delivery, error.code, str(error))
+    code, summary, trace = type(error).__name__, type(error).__name__, ""
+    failed = proto.Failed(permanent=isinstance(error, PermanentFailure))
+    try:
+        if isinstance(error, (PermanentFailure, RetryAfter)):
+            code = str(error.code or code)
+        if isinstance(error, RetryAfter):
+            failed.retry_delay.FromTimedelta(timedelta(seconds=min(error.delay, MAX_RETRY_DELAY.total_seconds())))
+        # The first frame is this module's. Each part is shortened, so that a huge message cannot displace the frames.
+        parts = traceback.format_exception(type(error), error, error.__traceback__ and error.__traceback__.tb_next)
+        trace = "".join(_shorten(part, MAX_SUMMARY_BYTES) for part in parts)
+        if text := str(error):
+            summary = _shorten(f"{summary}: {text}", MAX_SUMMARY_BYTES)
+    except BaseException:  # An exception's own __str__ can raise anything.
+        summary += " (its message cannot be formatted)"
+    failed.code = _shorten(code, 256)
+    failed.message = f"{summary}\n{_shorten(trace, MAX_FAILURE_BYTES - len(summary.encode()) - 1)}".rstrip()
+    if not delivery.cancelled:
+        level = logging.WARNING if isinstance(error, RetryAfter) else logging.ERROR
+        details = (delivery.queue, delivery.id, delivery.attempt, summary)
+        log.log(
+            level,
+            "package %s/%s failed on attempt %d: %s",
+            *details,
+            exc_info=error if level == logging.ERROR else None,
+        )
+    return FAIL, 0, failed.SerializeToString()
+
+
+def _shorten(text: str, limit: int) -> str:
+    """Returns valid Unicode of at most `limit` bytes, keeping the start and the end."""
+    data = text.encode(errors="backslashreplace")
+    if len(data) > limit:
+        keep = (limit - 5) // 2
+        data = data[:keep] + b" ... " + data[-keep:]
+    return data.decode(errors="ignore")

@@ -1,0 +1,299 @@
+"""One run of a worker: the connection process, the prefetched packages and the running attempts."""
+
+from __future__ import annotations
+
+import json
+import logging
+import math
+import socket
+import subprocess
+import sys
+import threading
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from time import monotonic
+
+from .. import _frames, proto
+from .._config import Config
+from .._connection.session import Settings
+from .._transport import status
+from ..errors import Error, LeaseLost
+from . import attempt
+from .delivery import AsyncDelivery, BaseDelivery, Delivery
+from .handlers import Handler, Handlers
+
+CANCEL_GRACE_SECONDS = 5.0
+"""How long a cancelled handler has to return."""
+EXIT_SECONDS = 5.0
+
+_BOOTSTRAP = "import sys; sys.path[:] = sys.argv[2:]; from wharf._connection.main import main; main(int(sys.argv[1]))"
+log = logging.getLogger("wharf")
+
+
+@dataclass
+class Shutdown:
+    """Requests to stop. They are plain flags, because a signal handler must not take locks."""
+
+    drain: bool = False
+    abort: bool = False
+
+
+class Attempt:
+    """A package that occupies one of the worker's slots."""
+
+    __slots__ = ("cancelled_at", "delivery", "fence", "handler", "started")
+
+    def __init__(self, handler: Handler, delivery: BaseDelivery, fence: int, started: float) -> None:
+        self.handler, self.delivery, self.fence, self.started = handler, delivery, fence, started
+        self.cancelled_at = math.inf
+
+
+class Runtime:
+    """A pool calls `take` and `finish` from its own threads, so no package is handed from thread to thread."""
+
+    def __init__(self, handlers: Handlers, settings: Settings, shutdown: Shutdown, drain_timeout: float) -> None:
+        self.done = threading.Event()
+        self.error: BaseException | None = None
+        self.on_change: Callable[[], object] | None = None
+        """Called, in any thread, when `take` may have something to return or `done` is set."""
+        self._handlers, self._settings, self._shutdown = handlers, settings, shutdown
+        self._drain_timeout = drain_timeout
+        self._lock = threading.Lock()
+        self._available = threading.Condition(self._lock)
+        self._send_lock = threading.Lock()
+        self._prefetched: deque[tuple[int, proto.Delivery]] = deque()
+        self._running: dict[int, Attempt] = {}
+        self._checkpoints: dict[int, deque[Future[None]]] = {}
+        self._may_start_until = 0.0
+        self._abort_at: float | None = None
+        self._aborted = False
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def connect(self, config: Config) -> None:
+        self._channel, theirs = socket.socketpair()
+        self._channel.settimeout(None)
+        with theirs:
+            theirs.settimeout(None)
+            command = [sys.executable, "-c", _BOOTSTRAP, str(theirs.fileno()), *map(str, sys.path)]
+            self._process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, pass_fds=[theirs.fileno()], start_new_session=True
+            )
+        subscriptions = self._handlers.subscriptions()
+        values = {"config": asdict(config), "settings": asdict(self._settings), "subscriptions": subscriptions}
+        self._send(_frames.pack(_frames.CONFIGURE, body=json.dumps(values).encode()))
+        threading.Thread(target=self._read, name="wharf-connection", daemon=True).start()
+
+    def close(self) -> None:
+        """Ends the run at once if it has not ended, and waits for the connection process."""
+        self._shutdown.abort = True
+        if self._process is None:
+            self._end()
+            return
+        if not self.done.wait(EXIT_SECONDS):
+            self._process.kill()
+        self._process.wait()
+        self.done.wait()
+        self._channel.close()
+
+    def fail(self, error: BaseException) -> None:
+        """Stops the worker with an error."""
+        self.error = self.error or error
+        self._shutdown.abort = True
+
+    def take(self, wait: bool) -> Attempt | None:
+        """Starts the oldest prefetched package. With `wait`, returns None only once the run is over."""
+        with self._lock:
+            # After a handler has blocked the process, revocations may be unread. A current tick comes after them.
+            while not self._prefetched or self._shutdown.drain or (now := monotonic()) > self._may_start_until:
+                if not wait or self.done.is_set():
+                    return None
+                self._available.wait()
+            _, message = self._prefetched.popleft()
+            package, fence = message.package, message.fence
+            handler = self._handlers.find(package.queue, package.kind)
+            delivery = (AsyncDelivery if handler.is_async else Delivery)(message, self.save_checkpoint)
+            started = self._running[fence] = Attempt(handler, delivery, fence, now)
+            return started
+
+    def finish(self, running: Attempt, settlement: attempt.Settlement) -> None:
+        with self._lock:
+            del self._running[running.fence]
+            if running.cancelled_at != math.inf:
+                return
+        # Each settlement is written at once, because the next handler may hold the GIL.
+        kind, count, body = settlement
+        self._send(_frames.pack(kind, running.fence, count, monotonic() - running.started, body))
+        if self._checkpoints:
+            self._fail_checkpoints(running.fence, "the handler has returned")
+
+    def release_unstarted(self, running: Attempt) -> None:
+        """Returns a package whose task was cancelled before the handler began. Does nothing after `finish`."""
+        if running.fence in self._running:
+            self.finish(running, (_frames.RELEASE, 0, b""))
+
+    def save_checkpoint(self, fence: int, data: bytes) -> Future[None]:
+        future: Future[None] = Future()
+        future.set_running_or_notify_cancel()
+        with self._lock:
+            if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf:
+                future.set_exception(LeaseLost("the lease has ended"))
+                return future
+            self._checkpoints.setdefault(fence, deque()).append(future)
+        self._send(_frames.pack(_frames.CHECKPOINT, fence, body=data))
+        return future
+
+    def _send(self, data: bytes) -> None:
+        with self._send_lock:
+            try:  # noqa: SIM105 (this runs once per package)
+                self._channel.sendall(data)
+            except OSError:
+                pass  # The reading thread reports that the connection process has gone.
+
+    def _read(self) -> None:
+        reader = _frames.Reader(self._channel)
+        try:
+            while frames := reader.read():
+                if not self._handle(frames):
+                    return
+                with self._lock:
+                    self._available.notify(len(self._prefetched))
+                if self._prefetched and self.on_change:
+                    self.on_change()
+            assert self._process is not None
+            raise Error(f"the worker's connection process exited with status {self._process.wait()}")
+        except BaseException as error:
+            self.fail(error)
+        finally:
+            with suppress(OSError):
+                self._channel.shutdown(socket.SHUT_RDWR)
+            self._end()
+
+    def _handle(self, frames: list[_frames.Frame]) -> bool:
+        """Returns False once the connection process has ended."""
+        ticked = False
+        revoked: dict[int, str] = {}
+        for kind, fence, count, value, body in frames:
+            if kind == _frames.REVOKE:
+                revoked[fence] = body.decode()
+                continue
+            if revoked:
+                self._revoke(revoked)
+                revoked = {}
+            if kind == _frames.DELIVER:
+                deliveries = proto.WorkResponse.FromString(body).deliver.deliveries
+                with self._lock:
+                    self._prefetched.extend([(fence, delivery) for delivery in deliveries])
+            elif kind == _frames.TICK:
+                self._may_start_until, ticked = value, True
+            elif kind == _frames.RECALL:
+                self._release(count, session=fence)
+            elif kind == _frames.CHECKPOINTED:
+                self._checkpointed(fence, proto.Status.FromString(body))
+            elif kind == _frames.LOG:
+                log.log(count, "%s", body.decode())
+            elif kind == _frames.EXIT:
+                if (outcome := proto.Status.FromString(body)).code:
+                    raise status.from_status(outcome)
+                return False
+        self._revoke(revoked)
+        if ticked:
+            self._check_attempts()
+        self._check_shutdown()
+        return True
+
+    def _release(self, count: float, session: int | None = None) -> None:
+        """Releases the newest prefetched packages."""
+        released: list[bytes] = []
+        with self._lock:
+            kept: deque[tuple[int, proto.Delivery]] = deque()
+            for index, message in reversed(self._prefetched):
+                if len(released) < count and session in (None, index):
+                    released.append(_frames.pack(_frames.RELEASE, message.fence))
+                else:
+                    kept.appendleft((index, message))
+            self._prefetched = kept
+        if released:
+            self._send(b"".join(released))
+
+    def _revoke(self, reasons: dict[int, str]) -> None:
+        if not reasons:
+            return
+        with self._lock:
+            self._prefetched = deque(entry for entry in self._prefetched if entry[1].fence not in reasons)
+        for fence, reason in reasons.items():
+            if running := self._cancel(fence, reason):
+                log.warning("package %s/%s lost its lease: %s", running.delivery.queue, running.delivery.id, reason)
+
+    def _cancel(self, fence: int, reason: str) -> Attempt | None:
+        """Signals a running handler and discards its eventual result. Returns it unless it was cancelled before."""
+        with self._lock:
+            if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf:
+                return None
+            running.cancelled_at = monotonic()
+        running.delivery._cancel(reason)
+        self._fail_checkpoints(fence, reason)
+        return running
+
+    def _check_attempts(self) -> None:
+        now, stuck = monotonic(), 0
+        with self._lock:
+            attempts = list(self._running.values())
+        for running in attempts:
+            stuck += now - running.cancelled_at > CANCEL_GRACE_SECONDS
+            timeout = running.handler.timeout
+            if timeout is not None and now - running.started > timeout and self._cancel(running.fence, "timeout"):
+                kind, _, body = attempt.failure(
+                    running.delivery, "timeout", f"the handler timed out after {timeout:g}s"
+                )
+                self._send(_frames.pack(kind, running.fence, 0, timeout, body))
+        self._send(_frames.pack(_frames.ALIVE, count=stuck >= self._settings.concurrency))
+
+    def _check_shutdown(self) -> None:
+        shutdown = self._shutdown
+        if not (shutdown.drain or shutdown.abort):
+            return
+        shutdown.drain = True
+        if self._abort_at is None:
+            self._abort_at = monotonic() + self._drain_timeout
+            log.info("draining: %d packages are running", len(self._running))
+            self._send(_frames.pack(_frames.DRAIN))
+        self._release(math.inf)
+        if not self._aborted and (shutdown.abort or monotonic() > self._abort_at):
+            self._aborted = True
+            for fence in list(self._running):
+                if running := self._cancel(fence, "the worker is stopping"):
+                    log.warning("releasing package %s/%s unfinished", running.delivery.queue, running.delivery.id)
+                    self._send(_frames.pack(_frames.RELEASE, fence))
+            self._send(_frames.pack(_frames.ABORT))
+
+    def _checkpointed(self, fence: int, outcome: proto.Status) -> None:
+        with self._lock:
+            if not (waiting := self._checkpoints.get(fence)):
+                return
+            future = waiting.popleft()
+            if not waiting:
+                del self._checkpoints[fence]
+        if outcome.code:
+            future.set_exception(status.from_status(outcome))
+        else:
+            future.set_result(None)
+
+    def _fail_checkpoints(self, fence: int, reason: str) -> None:
+        with self._lock:
+            waiting = self._checkpoints.pop(fence, ())
+        for future in waiting:
+            future.set_exception(LeaseLost(reason))
+
+    def _end(self) -> None:
+        with self._lock:
+            self._prefetched.clear()
+        for fence in list(self._running):
+            self._cancel(fence, "the worker has stopped")
+        with self._lock:
+            self.done.set()
+            self._available.notify_all()
+        if self.on_change:
+            self.on_change()

@@ -1,0 +1,81 @@
+"""The asyncio pool: a task per package. Blocking handlers of the same worker run in threads."""
+
+from __future__ import annotations
+
+import asyncio
+import queue
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from .. import _tracing
+from . import attempt, threads
+from .runtime import CANCEL_GRACE_SECONDS, Attempt, Runtime
+
+
+class TaskPool:
+    def __init__(self, runtime: Runtime, concurrency: int, has_blocking_handlers: bool) -> None:
+        self._runtime = runtime
+        self._free = concurrency
+        self._loop = asyncio.get_running_loop()
+        self._tracer = _tracing.tracer()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._done = asyncio.Event()
+        self._blocking: queue.SimpleQueue[Attempt | None] = queue.SimpleQueue()
+        self._threads: list[threading.Thread] = []
+        if has_blocking_handlers:
+            self._threads = threads.start(runtime, [self._serve_blocking] * concurrency)
+        runtime.on_change = partial(self._schedule, self._fill)
+
+    async def wait(self) -> None:
+        """Returns when the run is over."""
+        # Python runs a signal handler only when the main thread wakes up.
+        while not self._done.is_set():
+            with suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(self._done.wait(), 0.2)
+
+    async def close(self) -> None:
+        for _ in self._threads:
+            self._blocking.put(None)
+        if self._tasks:
+            await asyncio.wait(self._tasks, timeout=CANCEL_GRACE_SECONDS)
+        await asyncio.to_thread(threads.join, self._threads)
+
+    def _schedule(self, callback: Callable[[], object]) -> None:
+        with suppress(RuntimeError):  # The event loop has closed.
+            self._loop.call_soon_threadsafe(callback)
+
+    def _fill(self) -> None:
+        if self._runtime.done.is_set():
+            self._done.set()
+        while self._free and (running := self._runtime.take(wait=False)) is not None:
+            self._free -= 1
+            if running.handler.is_async:
+                task = self._loop.create_task(self._run(running))
+                self._tasks.add(task)
+                task.add_done_callback(partial(self._task_ended, running))
+            else:
+                self._blocking.put(running)
+
+    async def _run(self, running: Attempt) -> None:
+        task, delivery = asyncio.current_task(), running.delivery
+        assert task is not None
+        delivery._on_cancel = partial(self._schedule, task.cancel)
+        if not delivery.cancelled:
+            self._runtime.finish(running, await attempt.run_async(running.handler, delivery, self._tracer))
+
+    def _task_ended(self, running: Attempt, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        running.delivery._on_cancel = None
+        self._runtime.release_unstarted(running)
+        self._free_slot()
+
+    def _free_slot(self) -> None:
+        self._free += 1
+        self._fill()
+
+    def _serve_blocking(self) -> None:
+        for running in iter(self._blocking.get, None):
+            self._runtime.finish(running, attempt.run(running.handler, running.delivery, self._tracer))
+            self._schedule(self._free_slot)

@@ -1,0 +1,39 @@
+"""The thread pool. Each thread takes its next package itself."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterable
+
+from .. import _tracing
+from . import attempt
+from .runtime import CANCEL_GRACE_SECONDS, Runtime
+
+
+def serve(runtime: Runtime) -> None:
+    tracer = _tracing.tracer()
+    while (running := runtime.take(wait=True)) is not None:
+        runtime.finish(running, attempt.run(running.handler, running.delivery, tracer))
+
+
+def start(runtime: Runtime, targets: Iterable[Callable[[], None]]) -> list[threading.Thread]:
+    """Starts daemon threads, so that a handler that never returns cannot keep the process alive."""
+
+    def guarded(target: Callable[[], None]) -> None:
+        try:
+            target()
+        except BaseException as error:
+            runtime.fail(error)
+
+    threads = []
+    for number, target in enumerate(targets, 1):
+        threads.append(threading.Thread(target=guarded, args=[target], name=f"wharf-worker-{number}", daemon=True))
+        threads[-1].start()
+    return threads
+
+
+def join(threads: list[threading.Thread]) -> None:
+    deadline = time.monotonic() + CANCEL_GRACE_SECONDS + 1
+    for thread in threads:
+        thread.join(max(0, deadline - time.monotonic()))

@@ -1,0 +1,241 @@
+"""The public worker."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import socket
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
+
+from .._config import ConnectOptions, resolve
+from .._connection.credit import MAX_CREDIT
+from .._connection.session import Settings
+from .._convert import Duration, seconds
+from ..errors import UsageError
+from . import processes, threads
+from .handlers import Handlers
+from .runtime import Runtime, Shutdown
+from .tasks import TaskPool
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+F = TypeVar("F", bound=Callable[[Any], Any])
+
+_WAKE_SECONDS = 0.2  # Python runs a signal handler only when the main thread wakes up.
+
+
+class Worker:
+    """Runs handlers for the packages of one or more queues.
+
+        worker = wharf.Worker()
+
+        @worker.handler("thumbnails")
+        def resize(package):
+            return package.json()["n"] * 2
+
+        worker.run()
+
+    A handler's return value completes the package, and an exception fails the attempt. Leases are extended
+    automatically, even while a handler holds the GIL or blocks the event loop.
+    """
+
+    def __init__(
+        self,
+        addr: str | Sequence[str] | None = None,
+        *,
+        concurrency: int = 1,
+        pool: Literal["thread", "process"] = "thread",
+        initializer: Callable[[], object] | None = None,
+        name: str | None = None,
+        labels: Mapping[str, str] | None = None,
+        max_in_flight: int | None = None,
+        max_in_flight_bytes: int = 16 << 20,
+        max_silence: Duration = 300,
+        drain_timeout: Duration = 300,
+        connect_timeout: Duration | None = None,
+        exit_when_ended: bool = True,
+        **options: Unpack[ConnectOptions],
+    ) -> None:
+        """
+        Args:
+            addr: Node addresses, as a list or comma-separated. Default: `WHARF_ADDR`, or else `127.0.0.1:7411`.
+            concurrency: Number of packages that run at once, up to 1,000.
+            pool: With "thread", blocking handlers run in threads and `async def` handlers in asyncio tasks. With
+                "process", all handlers run in child processes.
+            initializer: Called once in each child of a process pool.
+            name: Name in `wharf worker list`. Default: `WHARF_WORKER`, or else the host name and process id.
+            labels: Metadata for `wharf worker list`.
+            max_in_flight: Packages held, running and prefetched together. By default it follows the handlers' speed.
+            max_in_flight_bytes: The same limit in bytes.
+            max_silence: How long a handler may hold the GIL before the worker counts as hung and loses its packages.
+            drain_timeout: How long a drain waits for running handlers before it cancels and releases them.
+            connect_timeout: How long to wait for the cluster, or for a queue to be created. Default: indefinitely.
+            exit_when_ended: Return once all queues are sealed and have no work left.
+            options: See `ConnectOptions`.
+        """
+        if not 1 <= concurrency <= MAX_CREDIT:
+            raise UsageError(f"concurrency is {concurrency}; use 1 to {MAX_CREDIT:,}")
+        if max_in_flight is not None and not concurrency <= max_in_flight <= MAX_CREDIT:
+            raise UsageError(f"max_in_flight is {max_in_flight}; use {concurrency} (the concurrency) to {MAX_CREDIT:,}")
+        if max_in_flight_bytes < 1:
+            raise UsageError(f"max_in_flight_bytes is {max_in_flight_bytes}; it must be positive")
+        if seconds(max_silence) < 1:
+            raise UsageError(f"max_silence is {max_silence}; use at least 1 second")
+        if pool not in ("thread", "process"):
+            raise UsageError(f'pool is {pool!r}; use "thread" or "process"')
+        if initializer is not None and pool != "process":
+            raise UsageError('initializer requires pool="process"')
+        self._config = resolve(addr, options)
+        self._settings = Settings(
+            name=name or os.environ.get("WHARF_WORKER") or f"{socket.gethostname()}-{os.getpid()}",
+            labels={key: str(value) for key, value in (labels or {}).items()},
+            concurrency=concurrency,
+            max_in_flight=max_in_flight,
+            max_in_flight_bytes=max_in_flight_bytes,
+            max_silence=seconds(max_silence),
+            connect_timeout=None if connect_timeout is None else seconds(connect_timeout),
+            exit_when_ended=exit_when_ended,
+        )
+        self._pool, self._initializer, self._drain_timeout = pool, initializer, seconds(drain_timeout)
+        self._handlers = Handlers()
+        self._shutdown = Shutdown()
+        self._active = threading.Lock()
+
+    def handler(self, queue: str, *, kind: str | None = None, timeout: Duration | None = None) -> Callable[[F], F]:
+        """Registers the decorated function, which takes a `Delivery`, or an `AsyncDelivery` if it is `async def`.
+
+        Args:
+            queue: Name of the queue.
+            kind: Handle only this kind. A handler without a kind gets the packages that no other handler matches.
+                Packages without a matching handler are left to other workers.
+            timeout: Fail the attempt after this long. A child process is killed and a task is cancelled. A thread
+                only gets the cancellation signal, and occupies its slot until it returns.
+        """
+        if not isinstance(queue, str):
+            raise UsageError('handler needs a queue name, as in @worker.handler("thumbnails")')
+
+        def register(function: F) -> F:
+            if self._active.locked():
+                raise UsageError("handlers cannot be added while the worker is running")
+            self._handlers.add(queue, kind, function, None if timeout is None else seconds(timeout))
+            return function
+
+        return register
+
+    def run(self, *, handle_signals: bool = True) -> None:
+        """Works until the worker is stopped or drained, or its queues have ended.
+
+        In the main thread, the first SIGTERM or SIGINT drains the worker and the second stops it at once. Raises an
+        error that retrying cannot fix, such as `Unauthenticated`.
+        """
+        if self._uses_tasks():
+            asyncio.run(self.run_async(handle_signals=handle_signals))
+            return
+        with self._running(handle_signals) as runtime:
+            self._run_threads(runtime)
+
+    async def run_async(self, *, handle_signals: bool = True) -> None:
+        """Like `run`, on the current event loop. Cancelling it stops the worker at once."""
+        with self._running(handle_signals) as runtime:
+            if not self._uses_tasks():
+                serving = asyncio.ensure_future(asyncio.to_thread(self._run_threads, runtime))
+                try:
+                    while not serving.done():
+                        await asyncio.wait([serving], timeout=_WAKE_SECONDS)
+                finally:
+                    self.stop(drain=False)
+                    await serving
+                return
+            blocking = not all(handler.is_async for handler in self._handlers.by_key.values())
+            pool = TaskPool(runtime, self._settings.concurrency, blocking)
+            try:
+                runtime.connect(self._config)
+                await pool.wait()
+            finally:
+                await asyncio.to_thread(runtime.close)
+                await pool.close()
+
+    def stop(self, *, drain: bool = True) -> None:
+        """Makes `run` return. It does not block, and is safe in any thread, handler or signal handler.
+
+        With `drain`, running packages finish first. Otherwise they are cancelled and released. No attempt is counted.
+        """
+        self._shutdown.drain = True
+        if not drain:
+            self._shutdown.abort = True
+
+    @contextmanager
+    def background(self) -> Iterator[None]:
+        """Runs the worker in a thread during a `with` block, and drains it afterwards."""
+        shutdown = self._shutdown
+        with ThreadPoolExecutor(1, "wharf-background") as executor:
+            running = executor.submit(self.run)
+            try:
+                yield
+            except BaseException:
+                shutdown.abort = True
+                raise
+            finally:
+                shutdown.drain = True
+                running.result()
+
+    def _uses_tasks(self) -> bool:
+        return self._pool == "thread" and any(handler.is_async for handler in self._handlers.by_key.values())
+
+    def _run_threads(self, runtime: Runtime) -> None:
+        concurrency, pool = self._settings.concurrency, []
+        try:
+            if self._pool == "process":
+                slots = [processes.Slot(runtime, self._handlers, self._initializer) for _ in range(concurrency)]
+                pool = threads.start(runtime, [slot.serve for slot in slots])
+                for slot in slots:
+                    while not slot.started.wait(_WAKE_SECONDS) and not self._shutdown.drain:
+                        pass
+            else:
+                pool = threads.start(runtime, [partial(threads.serve, runtime)] * concurrency)
+            if runtime.error is None and not self._shutdown.drain:
+                runtime.connect(self._config)
+                while not runtime.done.wait(_WAKE_SECONDS):
+                    pass
+        finally:
+            runtime.close()
+            threads.join(pool)
+
+    @contextmanager
+    def _running(self, handle_signals: bool) -> Iterator[Runtime]:
+        if os.name != "posix":
+            raise UsageError("the worker requires Linux or another POSIX system")
+        if not self._handlers.by_key:
+            raise UsageError("the worker has no handlers; register one with @worker.handler(QUEUE)")
+        if self._pool == "process":
+            processes.check_importable(self._handlers, self._initializer)
+        if not self._active.acquire(blocking=False):
+            raise UsageError("the worker is already running")
+        runtime = Runtime(self._handlers, self._settings, self._shutdown, self._drain_timeout)
+        previous = {}
+        try:
+            if handle_signals and threading.current_thread() is threading.main_thread():
+                for number in (signal.SIGTERM, signal.SIGINT):
+                    previous[number] = signal.signal(number, partial(self._on_signal, os.getpid()))
+            yield runtime
+        finally:
+            for number, handler in previous.items():
+                signal.signal(number, signal.SIG_DFL if handler is None else handler)
+            self._shutdown = Shutdown()
+            self._active.release()
+        if runtime.error is not None:
+            raise runtime.error
+
+    def _on_signal(self, pid: int, number: int, _frame: object) -> None:
+        if os.getpid() == pid:
+            self.stop(drain=not self._shutdown.drain)
+        else:  # A process that a handler has forked must still be able to terminate.
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)

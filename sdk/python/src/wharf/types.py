@@ -1,0 +1,309 @@
+"""The values that the client accepts and returns. The files in proto/wharf/v1 document each field in full."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any, TypedDict, TypeVar
+
+from . import _encoding, errors
+from ._convert import Duration
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+_T = TypeVar("_T")
+
+
+class State(str, enum.Enum):
+    """State of a package. It compares equal to its name."""
+
+    SCHEDULED = "SCHEDULED"
+    READY = "READY"
+    LEASED = "LEASED"
+    COMPLETED = "COMPLETED"
+    DEAD = "DEAD"
+    CANCELLED = "CANCELLED"
+    EXPIRED = "EXPIRED"
+
+    def __str__(self) -> str:
+        return self.name
+
+
+class PackageOptions(TypedDict, total=False):
+    """Options of a new package. None means the default."""
+
+    id: str | None
+    """Idempotency key, unique within the queue. Default: a generated UUID."""
+    kind: str | None
+    """Job type, which selects the handler."""
+    labels: Mapping[str, str] | None
+    content_type: str | None
+    """Default: follows from the payload's type."""
+    priority: int | None
+    """0 (lowest) to 9 (highest). Default: the queue's `default_priority`."""
+    delay: Duration | None
+    not_before: datetime | None
+    ttl: Duration | None
+    """Expire the package if it is still waiting this long after submission."""
+    expire_time: datetime | None
+    max_attempts: int | None
+    """Default: the queue's `max_attempts`."""
+    reply_to: str | None
+    """Queue that receives the package's final state and result."""
+    forward_to: str | None
+    """Queue or subject that receives the result on completion."""
+
+
+class Backoff(TypedDict, total=False):
+    """Exponential backoff between attempts. By default it doubles from 1 second to 5 minutes."""
+
+    initial: Duration
+    max: Duration
+    multiplier: float
+
+
+class QueueSettings(TypedDict, total=False):
+    """Settings of a queue. In `update_queue`, None clears a setting that has no default."""
+
+    lease: Duration
+    max_run: Duration | None
+    max_attempts: int
+    backoff: Backoff
+    dead_letter_queue: str | None
+    max_packages: int | None
+    max_bytes: int | None
+    max_payload: int
+    max_result: int
+    max_in_flight: int | None
+    keep_finished: Duration
+    keep_finished_count: int
+    keep_finished_bytes: int
+    dedup_window: Duration
+    history: str
+    default_priority: int
+    expire_after_idle: Duration | None
+    payload_schema: str | None
+    allowed_kinds: Sequence[str] | None
+    allowed_content_types: Sequence[str] | None
+    required_labels: Sequence[str] | None
+
+
+class NewPackage:
+    """A package for `submit_many`. It takes the same arguments as `submit`."""
+
+    __slots__ = ("options", "payload", "queue")
+
+    def __init__(self, queue: str, payload: object = None, **options: Unpack[PackageOptions]) -> None:
+        self.queue = queue
+        self.payload = payload
+        self.options = options
+
+
+@dataclass
+class Receipt:
+    """Confirms that a quorum has a package on disk."""
+
+    queue: str
+    id: str
+    duplicate: bool
+    """True if the queue already had this package, possibly from an automatic retry of the same call."""
+
+
+@dataclass(frozen=True)
+class Failure:
+    """A failed attempt."""
+
+    cause: str
+    message: str
+    code: str
+    time: datetime | None
+    worker: str
+
+
+@dataclass(frozen=True)
+class Package:
+    """A snapshot of a package. `payload` is set only by `get` and `subscribe`, and only while it is stored."""
+
+    queue: str
+    id: str
+    kind: str
+    state: State
+    payload: bytes = field(repr=False)
+    content_type: str
+    labels: dict[str, str]
+    priority: int
+    attempts: int
+    max_attempts: int
+    fence: int
+    worker: str
+    not_before: datetime | None
+    expire_time: datetime | None
+    create_time: datetime | None
+    finish_time: datetime | None
+    reply_to: str
+    forward_to: str
+    moved_to: str
+    checkpoint: bytes = field(repr=False)
+    result_bytes: bytes = field(repr=False)
+    result_content_type: str
+    result_evicted: bool
+    last_failure: Failure | None
+    revision: int
+
+    def text(self) -> str:
+        """The payload as UTF-8 text."""
+        return self.payload.decode()
+
+    def json(self) -> Any:
+        """The payload parsed as JSON."""
+        return json.loads(self.payload)
+
+    def result(self) -> Any:
+        """The handler's return value: parsed JSON, text, bytes or None. Raises `NoResult` if there is none."""
+        detail = f": {self.last_failure.message}" if self.last_failure else ""
+        match self.state:
+            case State.COMPLETED if self.result_evicted:
+                raise errors.ResultEvicted(self, "completed, but its result is no longer stored")
+            case State.COMPLETED:
+                return _encoding.decode(self.result_bytes, self.result_content_type)
+            case State.DEAD:
+                raise errors.PackageFailed(self, f"failed{detail}")
+            case State.CANCELLED:
+                raise errors.PackageCancelled(self, f"was cancelled{detail}")
+            case State.EXPIRED:
+                raise errors.PackageExpired(self, "expired")
+        raise errors.NoResult(self, f"is still {self.state}")
+
+
+@dataclass(frozen=True)
+class Event:
+    """A change of a package's state."""
+
+    revision: int
+    package: Package
+    previous: State | None
+    cause: str | None
+
+
+@dataclass(frozen=True)
+class Message:
+    """A package that was published under a subject."""
+
+    subject: str
+    id: str
+    kind: str
+    payload: bytes = field(repr=False)
+    content_type: str
+    labels: dict[str, str]
+
+    def text(self) -> str:
+        """The payload as UTF-8 text."""
+        return self.payload.decode()
+
+    def json(self) -> Any:
+        """The payload parsed as JSON."""
+        return json.loads(self.payload)
+
+
+@dataclass(frozen=True)
+class QueueStats:
+    """Statistics of a queue. `completed`, `cancelled` and `expired` are totals; the other counts are current."""
+
+    scheduled: int
+    ready: int
+    leased: int
+    completed: int
+    dead: int
+    cancelled: int
+    expired: int
+    bytes: int
+    oldest_ready_age: timedelta | None
+    workers: int
+    submit_rate: float
+    complete_rate: float
+
+
+@dataclass(frozen=True)
+class Queue:
+    """A snapshot of a queue."""
+
+    name: str
+    settings: QueueSettings
+    paused: bool
+    sealed: bool
+    ended: bool
+    stats: QueueStats
+    revision: int
+
+
+@dataclass(frozen=True)
+class WorkerInfo:
+    """A worker session."""
+
+    worker: str
+    session: str
+    status: str
+    queues: list[str]
+    kinds: list[str]
+    labels: dict[str, str]
+    max_in_flight: int
+    concurrency: int
+    leased: int
+    epoch: int
+
+
+@dataclass(frozen=True)
+class Route:
+    """A rule that copies published packages to a queue. One of `exact`, `glob` and `regex` is set."""
+
+    name: str
+    queue: str
+    exact: str | None
+    glob: str | None
+    regex: str | None
+    kinds: list[str]
+    labels: dict[str, str]
+    priority: int | None
+    ttl: timedelta | None
+    alternate: bool
+    revision: int
+
+
+@dataclass(frozen=True)
+class Attribute:
+    """A named value in the cluster's key-value store."""
+
+    name: str
+    value: bytes
+    content_type: str
+    labels: dict[str, str]
+    revision: int
+    update_time: datetime | None
+
+    def text(self) -> str:
+        """The value as UTF-8 text."""
+        return self.value.decode()
+
+    def json(self) -> Any:
+        """The value parsed as JSON."""
+        return json.loads(self.value)
+
+
+@dataclass(frozen=True)
+class AttributeEvent:
+    """A change to an attribute. For a deletion, `attribute` is its last value."""
+
+    revision: int
+    attribute: Attribute
+    deleted: bool
+
+
+def _build(cls: type[_T], values: Mapping[str, Any], **overrides: Any) -> _T:
+    """Creates a dataclass from the fields of a message. Fields that the class lacks are ignored."""
+    merged = {**values, **overrides}
+    return cls(**{field.name: merged[field.name] for field in dataclasses.fields(cls)})  # type: ignore[arg-type]

@@ -1,0 +1,138 @@
+"""Things that stand between a client and a node, all on loopback."""
+
+import socket
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import grpc
+import h2.config
+import h2.connection
+import h2.events
+
+from wharf import proto
+
+ONE_MEGABIT = 125_000
+
+
+class Listener:
+    def __init__(self):
+        self._socket = socket.create_server(("127.0.0.1", 0))
+        self.addr = f"127.0.0.1:{self._socket.getsockname()[1]}"
+        self.connections = []
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def _accept(self):
+        with suppress(OSError):
+            while True:
+                connection = self._socket.accept()[0]
+                self.connections.append(connection)
+                threading.Thread(target=self.serve, args=[connection], daemon=True).start()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        for open_socket in (self._socket, *self.connections):
+            with suppress(OSError):
+                open_socket.shutdown(socket.SHUT_RDWR)
+            open_socket.close()
+
+
+class Tunnel(Listener):
+    """Forwards TCP, optionally at a limited rate in each direction."""
+
+    def __init__(self, target, bytes_per_second=None):
+        self._target, self._rate = target.split(":"), bytes_per_second
+        super().__init__()
+
+    def serve(self, near):
+        with suppress(OSError), socket.create_connection(self._target) as far:
+            threading.Thread(target=self._pipe, args=[far, near], daemon=True).start()
+            self._pipe(near, far)
+
+    def _pipe(self, source, sink):
+        with suppress(OSError):
+            while data := source.recv(8192):
+                sink.sendall(data)
+                if self._rate:
+                    time.sleep(len(data) / self._rate)
+        with suppress(OSError):
+            sink.shutdown(socket.SHUT_RDWR)
+
+
+class ErrorPages(Listener):
+    """Answers each request with the next HTTP status and an HTML page, and then with `response`."""
+
+    def __init__(self, statuses, response):
+        self.statuses, self._response = list(statuses), response.SerializeToString()
+        super().__init__()
+
+    def serve(self, connection):
+        http = h2.connection.H2Connection(h2.config.H2Configuration(client_side=False))
+        http.initiate_connection()
+        with suppress(OSError):
+            while data := connection.recv(65536):
+                for event in http.receive_data(data):
+                    if isinstance(event, h2.events.StreamEnded):
+                        self._answer(http, event.stream_id)
+                connection.sendall(http.data_to_send())
+
+    def _answer(self, http, stream):
+        if self.statuses:
+            http.send_headers(stream, [(":status", str(self.statuses.pop(0))), ("content-type", "text/html")])
+            http.send_data(stream, b"<html>error</html>", end_stream=True)
+        else:
+            http.send_headers(stream, [(":status", "200"), ("content-type", "application/grpc")])
+            http.send_data(stream, b"\0" + len(self._response).to_bytes(4, "big") + self._response)
+            http.send_headers(stream, [("grpc-status", "0")], end_stream=True)
+
+
+class Gateway(grpc.GenericRpcHandler):
+    """A gRPC proxy that can terminate TLS and require a bearer token. Removing a token ends its streams."""
+
+    def __init__(self, target, credentials=None, tokens=None):
+        self.tokens = tokens
+        self.rejected = 0
+        self._channel = grpc.insecure_channel(target)
+        self._server = grpc.server(ThreadPoolExecutor(8), [self])
+        if credentials:
+            self.port = self._server.add_secure_port("127.0.0.1:0", credentials)
+        else:
+            self.port = self._server.add_insecure_port("127.0.0.1:0")
+        self.addr = f"127.0.0.1:{self.port}"
+        self._server.start()
+
+    def service(self, details):
+        def forward(requests, context):
+            self._check(context)
+            call = self._channel.stream_stream(details.method)(requests)
+            context.add_callback(call.cancel)
+            try:
+                for response in call:
+                    self._check(context)
+                    yield response
+            except grpc.RpcError:
+                context.set_trailing_metadata([item for item in call.trailing_metadata() if item[0].endswith("-bin")])
+                context.abort(call.code(), call.details())
+
+        return grpc.stream_stream_rpc_method_handler(forward)
+
+    def _check(self, context):
+        header = dict(context.invocation_metadata()).get("authorization")
+        if self.tokens is not None and header not in [f"Bearer {token}" for token in self.tokens]:
+            self.rejected += 1
+            reason = "TOKEN_EXPIRED" if header == "Bearer expired" else "UNAUTHENTICATED"
+            status = proto.Status(code=16, message="invalid token")
+            info = proto.ErrorInfo(reason=reason).SerializeToString()
+            status.details.add(type_url="type.googleapis.com/google.rpc.ErrorInfo", value=info)
+            context.set_trailing_metadata([("grpc-status-details-bin", status.SerializeToString())])
+            context.abort(grpc.StatusCode.UNAUTHENTICATED, status.message)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self._server.stop(None).wait()
+        self._channel.close()

@@ -1,0 +1,65 @@
+"""Helpers for waiting on conditions and running Python programs."""
+
+import os
+import signal
+import subprocess
+import sys
+import textwrap
+import time
+from contextlib import suppress
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+SOON = 40
+
+
+def until(condition, what="the condition", timeout=SOON):
+    deadline = time.monotonic() + timeout
+    while not (value := condition()):
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+        time.sleep(0.02)
+    return value
+
+
+class Program:
+    """A Python script in its own process group, with its output in a file."""
+
+    def __init__(self, path, source, env, args=()):
+        path.write_text(textwrap.dedent(source))
+        self._log = path.with_suffix(".log")
+        with open(self._log, "wb") as log:
+            self.process = subprocess.Popen(
+                [sys.executable, "-u", path, *args],
+                stdout=log,
+                stderr=log,
+                env={**os.environ, **env},
+                start_new_session=True,
+            )
+
+    @property
+    def output(self):
+        return self._log.read_text(errors="replace")
+
+    def expect(self, text, count=1, timeout=SOON):
+        until(lambda: self.process.poll() is not None or self.output.count(text) >= count, repr(text), timeout)
+        assert self.output.count(text) >= count, self.output
+
+    def wait(self, timeout=SOON):
+        return self.process.wait(timeout)
+
+    def close(self):
+        if self.process.poll() is None:
+            with suppress(ProcessLookupError):
+                os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
+        print(self.output[-3000:])
+
+
+def is_running(pid):
+    with suppress(FileNotFoundError, ProcessLookupError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    return False
+
+
+def children_of(pid):
+    return [int(child) for path in Path(f"/proc/{pid}/task").glob("*/children") for child in path.read_text().split()]

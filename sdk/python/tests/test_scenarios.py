@@ -1,0 +1,233 @@
+"""Failures of nodes, workers and links, against real clusters."""
+
+import asyncio
+import os
+import signal
+import threading
+from collections import Counter
+
+import pytest
+
+import wharf
+from proxies import ONE_MEGABIT, ErrorPages, Tunnel
+from support import SOON, children_of, until
+from wharf import NewPackage, proto
+from wharf.testing import Cluster
+
+GATED = """
+    import os, time, wharf
+
+    worker = wharf.Worker(max_silence=float(os.environ.get("MAX_SILENCE", 300)))
+
+    @worker.handler(os.environ["QUEUE"])
+    def handle(package):
+        print("started", package.id)
+        while not os.path.exists(os.environ["GATE"]):
+            time.sleep(0.02)
+        return os.getpid()
+
+    worker.run()
+"""
+
+BUSY = """
+    import ctypes, os, wharf
+
+    worker = wharf.Worker(max_silence=float(os.environ.get("MAX_SILENCE", 300)))
+
+    def blocking(package):
+        print("started", package.id)
+        ctypes.PyDLL(None).sleep(package.json())  # PyDLL keeps the GIL during the call.
+
+    async def on_the_loop(package):
+        blocking(package)
+
+    worker.handler(os.environ["QUEUE"])(globals()[os.environ["HANDLER"]])
+    worker.run()
+"""
+
+
+@pytest.mark.parametrize("fault", ["kill", "freeze"])
+def test_a_leader_change_reruns_and_loses_nothing(cluster, fault):
+    client, runs, gate = wharf.Client(cluster.addr), Counter(), threading.Event()
+    client.create_queue("jobs")
+    worker = wharf.Worker(cluster.addr, concurrency=4)
+
+    @worker.handler("jobs")
+    def handle(package):
+        runs[package.id] += 1
+        if package.id == "long":
+            gate.wait(SOON)
+
+    def packages():
+        for number in range(6000):
+            if number == 5000:
+                getattr(cluster, fault)(leader)
+            yield NewPackage("jobs", number)
+
+    leader = cluster.leader()
+    with worker.background(), client.watch("jobs", id_prefix="long") as events:
+        long = client.submit("jobs", id="long")
+        until(lambda: runs)
+        client.submit_many(packages())
+        client.call("jobs")
+        gate.set()
+        assert long.wait(SOON).attempts == 1
+        assert [events.next(SOON).package.state for _ in range(3)] == ["READY", "LEASED", "COMPLETED"]
+        client.seal_queue("jobs")
+        assert client.wait_queue("jobs", timeout=SOON).stats.completed == 6002
+    assert (len(runs), set(runs.values())) == (6002, {1})
+
+
+def test_a_pending_call_survives_the_leader(cluster):
+    async def main():
+        client = wharf.AsyncClient(cluster.addr)
+        await client.create_queue("jobs")
+        calling = asyncio.create_task(client.call("jobs", timeout=SOON))
+        while not await client.list_packages("jobs"):
+            await asyncio.sleep(0.01)
+        cluster.kill(cluster.leader())
+        worker = wharf.Worker(cluster.addr)
+        worker.handler("jobs")(lambda _: "ok")
+        with worker.background():
+            assert await calling == "ok"
+        assert len(await client.list_packages("jobs")) == 1
+
+    asyncio.run(main())
+
+
+def test_the_worker_waits_for_the_cluster(caplog):
+    cluster = Cluster()
+    with pytest.raises(wharf.Unreachable) as caught:
+        wharf.Client(cluster.addr).submit("jobs", timeout=1)
+    assert not caught.value.outcome_unknown
+    worker = wharf.Worker(cluster.addr)
+    worker.handler("jobs")(lambda _: "ok")
+    with worker.background():
+        until(lambda: "waiting for the cluster" in caplog.text)
+        with cluster, wharf.Client(cluster.addr) as client:
+            client.create_queue("jobs")
+            assert client.call("jobs") == "ok"
+            worker.stop(drain=False)
+
+
+def test_a_killed_worker_loses_its_package(node, client, queue, program, tmp_path):
+    submitted = client.submit(queue)
+    victim = program(GATED, node.addr, QUEUE=queue, GATE=tmp_path / "never")
+    victim.expect("started")
+    victim.process.kill()
+    successor = program(GATED, node.addr, QUEUE=queue, GATE=tmp_path)
+    assert submitted.result(SOON) == successor.process.pid
+
+
+def test_a_frozen_worker_cannot_use_its_stale_fence(node, client, queue, program, tmp_path):
+    first, prefetched = client.submit(queue), client.submit(queue)
+    frozen = program(GATED, node.addr, QUEUE=queue, GATE=tmp_path / "gate")
+    frozen.expect("started")
+    frozen.process.send_signal(signal.SIGSTOP)
+    successor = program(GATED, node.addr, QUEUE=queue, GATE=tmp_path)
+    assert first.result(SOON) == prefetched.result(SOON) == successor.process.pid
+    (tmp_path / "gate").touch()
+    frozen.process.send_signal(signal.SIGCONT)
+    until(lambda: len(client.list_workers(queue)) == 2, "the frozen worker to reconnect")
+    client.seal_queue(queue)
+    assert frozen.wait() == 0
+    assert first.result() == successor.process.pid
+    assert frozen.output.count("started") == 1
+
+
+@pytest.mark.parametrize("handler", ["blocking", "on_the_loop"])
+@pytest.mark.parametrize(("seconds", "lease"), [(8, 3), pytest.param(70, None, marks=pytest.mark.full)])
+def test_a_handler_that_holds_the_gil_runs_once(node, client, new_queue, program, handler, seconds, lease):
+    queue = new_queue(lease=lease)
+    handles = client.submit_many([NewPackage(queue, 0), NewPackage(queue, seconds, id="busy"), NewPackage(queue, 0)])
+    busy = program(BUSY, node.addr, QUEUE=queue, HANDLER=handler)
+    busy.expect("started busy")
+    idle = program(BUSY, node.addr, QUEUE=queue, HANDLER=handler)
+    client.seal_queue(queue)
+    assert (busy.wait(seconds + SOON), idle.wait()) == (0, 0)
+    assert (busy.output + idle.output).count("started") == 3
+    assert [(package.attempts, package.last_failure) for package in (h.get() for h in handles)] == [(1, None)] * 3
+
+
+def test_a_worker_that_exceeds_max_silence_loses_its_package(node, client, queue, program, tmp_path):
+    submitted = client.submit(queue, 3600)
+    program(BUSY, node.addr, QUEUE=queue, HANDLER="blocking", MAX_SILENCE=1).expect("started")
+    successor = program(GATED, node.addr, QUEUE=queue, GATE=tmp_path)
+    assert submitted.result(SOON) == successor.process.pid
+
+
+def test_sigterm_finishes_the_running_package_and_releases_the_rest(node, client, queue, program, tmp_path):
+    running, waiting = client.submit(queue), client.submit(queue)
+    worker = program(GATED, node.addr, QUEUE=queue, GATE=tmp_path / "gate")
+    worker.expect("started")
+    for pid in (worker.process.pid, *children_of(worker.process.pid)):  # as systemd does
+        os.kill(pid, signal.SIGTERM)
+    until(lambda: waiting.get().state == "READY", "the release")
+    (tmp_path / "gate").touch()
+    assert worker.wait() == 0
+    assert (running.get().state, waiting.get().state, waiting.get().attempts) == ("COMPLETED", "READY", 0)
+    assert client.list_workers(queue) == []
+
+
+def test_a_second_signal_releases_the_running_package(node, client, queue, program, tmp_path):
+    running = client.submit(queue)
+    worker = program(GATED, node.addr, QUEUE=queue, GATE=tmp_path / "never")
+    worker.expect("started")
+    worker.process.terminate()
+    until(lambda: client.list_workers(queue)[0].status == "DRAINING")
+    worker.process.terminate()
+    assert worker.wait() == 0
+    assert (running.get().state, running.get().attempts) == ("READY", 0)
+
+
+def test_the_worker_stops_if_its_connection_process_dies(node, client, queue, program, tmp_path):
+    worker = program(GATED, node.addr, QUEUE=queue, GATE=tmp_path)
+    client.call(queue)
+    [connection] = children_of(worker.process.pid)
+    os.kill(connection, signal.SIGKILL)
+    assert worker.wait() == 1
+    assert "connection process exited" in worker.output
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("size", [750_000, pytest.param(4 << 20, marks=pytest.mark.full)])
+def test_a_slow_link(node, client, new_queue, stack, size):
+    queue, runs = new_queue(max_payload=size, max_result=size), []
+    links = [stack.enter_context(Tunnel(node.addr, ONE_MEGABIT)).addr for _ in range(2)]
+    worker = wharf.Worker(links, follow_leader=False)
+    worker.handler(queue)(lambda package: runs.append(package.id) or package.payload)
+    with worker.background():
+        package = client.submit(queue, bytes(size)).wait(240)
+    assert (len(package.result()), package.attempts, len(runs)) == (size, 1, 1)
+
+
+def test_a_leader_hint_cannot_lead_to_another_cluster(node, client, queue):
+    with Cluster(args=["--advertise-client", node.addr]) as intended, wharf.Client(intended.addr) as pinned:
+        pinned.create_queue(queue)
+        until(lambda: not pinned._context.nodes.verifying)
+        pinned.delete_queue(queue)
+        assert pinned.list_queues(queue) == []
+    assert client.get_queue(queue).name == queue
+
+
+def test_the_client_follows_a_verified_leader_hint(node, queue):
+    with Tunnel(node.addr) as tunnel:
+        client = wharf.Client(tunnel.addr)
+        client.get_queue(queue)
+        until(lambda: not client._context.nodes.verifying)
+    assert client.get_queue(queue).name == queue
+
+
+def test_proxy_errors_are_retried():
+    response = proto.SubmitResponse(results=[{"id": "a"}])
+    with ErrorPages([429, 502, 503, 504], response) as proxy:
+        assert wharf.Client(proxy.addr).submit("jobs").id == "a"
+        assert proxy.statuses == []
+    with ErrorPages([404], response) as proxy, pytest.raises(wharf.Error, match="HTTP 404"):
+        wharf.Client(proxy.addr).submit("jobs")
+
+
+def test_a_call_that_is_not_idempotent_is_not_repeated():
+    with ErrorPages([504], proto.PurgePackagesResponse()) as proxy, pytest.raises(wharf.Unavailable) as caught:
+        wharf.Client(proxy.addr).purge("jobs")
+    assert caught.value.outcome_unknown

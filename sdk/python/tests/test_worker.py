@@ -1,0 +1,288 @@
+import asyncio
+import logging
+import sys
+import threading
+
+import pytest
+
+import wharf
+from support import SOON, until
+from wharf import NewPackage
+
+
+@pytest.fixture
+def work(node, stack):
+    """Runs one handler in the background until the test ends."""
+
+    def start(queue, handler, timeout=None, **options):
+        worker = wharf.Worker(node.addr, **options)
+        worker.handler(queue, timeout=timeout)(handler)
+        stack.enter_context(worker.background())
+        stack.callback(worker.stop, drain=False)
+        return worker
+
+    return start
+
+
+def as_async(handler):
+    async def wrapper(package):
+        return handler(package)
+
+    return wrapper
+
+
+both_kinds = pytest.mark.parametrize("wrap", [lambda handler: handler, as_async], ids=["thread", "task"])
+
+
+def test_the_sample_programs(wharf_client, wharf_node, program):
+    wharf_client.create_queue("thumbnails")
+    source = """
+        import wharf
+
+        worker = wharf.Worker()            # WHARF_ADDR, WHARF_TOKEN, WHARF_CA
+
+        @worker.handler("thumbnails")
+        def resize(package):
+            return package.json()["n"] * 2
+
+        if __name__ == "__main__":
+            worker.run()
+    """
+    program(source, wharf_node.addr)
+    assert wharf.Client().submit("thumbnails", {"n": 21}).result(timeout=20) == 42
+
+
+def test_results_keep_their_type(client, new_queue, work):
+    values = [None, b"", b"\xff", "", "é", 0, False, [1, {"a": None}], bytes(5 << 20)]
+    queue = new_queue(max_result=8 << 20)
+    work(queue, lambda package: values[package.json()])
+    for index, value in enumerate(values):
+        result = client.call(queue, index)
+        assert (type(result), result) == (type(value), value)
+
+
+class Unprintable(Exception):
+    def __str__(self):
+        raise SystemExit
+
+
+def throw(error):
+    raise error
+
+
+def add_children(package, queue, count):
+    for _ in range(count):
+        package.add_child(queue)
+
+
+ENDINGS = {
+    "raises": (lambda _: 1 / 0, "ZeroDivisionError", "in <lambda>"),
+    "huge": (lambda _: throw(ValueError("head" + "€" * 100_000 + "tail")), "ValueError", "€tail"),
+    "surrogate": (lambda _: throw(ValueError("half \ud83d")), "ValueError", "half \\ud83d"),
+    "unprintable": (lambda _: throw(Unprintable()), "Unprintable", "cannot be formatted"),
+    "exits": (lambda _: sys.exit(3), "SystemExit", "SystemExit: 3"),
+    "interrupted": (lambda _: throw(KeyboardInterrupt()), "KeyboardInterrupt", "KeyboardInterrupt"),
+    "cancelled": (lambda _: throw(asyncio.CancelledError()), "CancelledError", "CancelledError"),
+    "unserializable": (lambda _: {1}, "RESULT_NOT_SERIALIZABLE", "set"),
+    "nan": (lambda _: float("nan"), "RESULT_NOT_SERIALIZABLE", "float"),
+    "coroutine": (lambda _: asyncio.sleep(0), "RESULT_NOT_SERIALIZABLE", "async def"),
+    "over-any-limit": (lambda _: bytes(17 << 20), "RESULT_TOO_LARGE", "17,825,792 bytes"),
+    "over-queue-limit": (lambda _: bytes(2000), "BAD_FIELD", "result"),
+    "large-over-queue-limit": (lambda _: bytes(2 << 20), "BAD_FIELD", "result"),
+    "bad-child": (lambda package: add_children(package, "missing", 1), "CHILD_REJECTED", "missing"),
+    "many-children": (lambda package: add_children(package, "missing", 1001), "TOO_MANY_CHILDREN", "1,001"),
+}
+
+
+@both_kinds
+def test_every_bad_ending_fails_one_package(client, new_queue, work, wrap, monkeypatch):
+    # Not caplog, because pytest-xdist cannot transmit a captured log that contains a lone surrogate.
+    records = []
+    monkeypatch.setattr(logging.getLogger("wharf"), "handle", records.append)
+    queue = new_queue(max_attempts=1, max_result=1000)
+    work(queue, wrap(lambda package: ENDINGS[package.id][0](package) if package.id in ENDINGS else "ok"))
+    for id, (_, code, text) in ENDINGS.items():
+        with pytest.raises(wharf.PackageFailed) as caught:
+            client.call(queue, id=id)
+        failure = caught.value.package.last_failure
+        assert (id, failure.code) == (id, code)
+        assert text in failure.message
+    assert client.call(queue) == "ok"
+    assert any(record.exc_info and record.exc_info[0] is ZeroDivisionError for record in records)
+
+
+def test_permanent_failure_and_retry_after(client, new_queue, work):
+    queue = new_queue(backoff={"initial": 3600, "max": 3600})
+
+    def handler(package):
+        if package.id == "permanent":
+            raise wharf.PermanentFailure("no such user", code="USER")
+        if package.attempt == 1:
+            raise wharf.RetryAfter(0.01)
+        return package.attempt
+
+    work(queue, handler)
+    assert client.call(queue) == 2
+    dead = client.submit(queue, id="permanent").wait(SOON)
+    assert (dead.state, dead.attempts, dead.last_failure.code) == ("DEAD", 1, "USER")
+    assert client.retry(queue, "permanent").attempts == 0
+    client.wait(queue, "permanent", timeout=SOON)
+    assert client.redrive_queue(queue) == 1
+
+
+def test_handlers_by_queue_and_kind(node, client, new_queue):
+    some, every = new_queue(), new_queue()
+    worker = wharf.Worker(node.addr)
+    worker.handler(f"default/{some}", kind="a")(lambda _: "some a")
+    worker.handler(every, kind="b")(as_async(lambda _: "every b"))
+    worker.handler(every)(lambda _: "every")
+    unhandled = client.submit(some, kind="b")
+    with worker.background():
+        assert client.call(some, kind="a") == "some a"
+        assert [client.call(every, kind=kind) for kind in "ab"] == ["every", "every b"]
+    assert unhandled.get().fence == 0
+
+
+def test_packages_run_concurrently(client, queue, work):
+    barrier = threading.Barrier(4)
+    work(queue, lambda _: barrier.wait(SOON), concurrency=4)
+    handles = client.submit_many(NewPackage(queue) for _ in range(4))
+    assert sorted(handle.result(SOON) for handle in handles) == [0, 1, 2, 3]
+
+
+def test_checkpoints_and_children(client, new_queue, work):
+    queue, parts = new_queue(backoff={"initial": 0.01}), new_queue()
+
+    def handler(package):
+        package.add_child(parts, package.attempt, kind="part")
+        if not package.checkpoint:
+            package.save_checkpoint("halfway")
+            raise RuntimeError("try again")
+        return package.checkpoint
+
+    work(queue, handler)
+    assert client.call(queue) == b"halfway"
+    [child] = client.list_packages(parts)
+    assert client.get(parts, child.id).json() == 2
+
+
+def test_cancellation_reaches_a_thread(client, queue, work):
+    seen = []
+
+    def handler(package):
+        seen.append("started")
+        seen.append(package.wait_cancelled(SOON))
+        try:
+            package.save_checkpoint("late")
+        except wharf.LeaseLost:
+            seen.append("lost")
+
+    work(queue, handler)
+    submitted = client.submit(queue)
+    until(lambda: seen)
+    submitted.cancel()
+    until(lambda: len(seen) == 3)
+    assert seen == ["started", True, "lost"]
+
+
+def test_a_timeout_cancels_a_task(client, new_queue, work):
+    queue, cancelled = new_queue(backoff={"initial": 0.01}), []
+
+    async def handler(package):
+        if package.checkpoint:
+            return package.attempt
+        await package.save_checkpoint(b"x")
+        try:
+            await asyncio.Event().wait()
+        finally:
+            cancelled.append(package.cancelled)
+
+    work(queue, handler, timeout=2)
+    package = client.submit(queue).wait(SOON)
+    assert (package.result(), package.last_failure.code, cancelled) == (2, "timeout", [True])
+
+
+def test_a_hung_thread_does_not_hold_other_packages(client, new_queue, work):
+    queue, release = new_queue(max_attempts=1), threading.Event()
+    hung, other = client.submit(queue), client.submit(queue)
+    work(queue, lambda _: release.wait(SOON), timeout=0.1, name="hung")
+    assert hung.wait(SOON).last_failure.code == "timeout"
+    until(lambda: other.get().state == "READY", "the release")
+    release.set()
+    assert other.result(SOON) is True
+
+
+@both_kinds
+def test_the_worker_exits_when_its_queue_ends(node, client, queue, wrap):
+    client.submit_many(NewPackage(queue, number) for number in range(3000))
+    client.seal_queue(queue)
+    worker, seen = wharf.Worker(node.addr), []
+    worker.handler(queue)(wrap(lambda package: seen.append(package.json())))
+    worker.run()
+    assert sorted(seen) == list(range(3000))
+    assert client.get_queue(queue).stats.completed == 3000
+    assert client.list_workers(queue) == []
+
+
+def test_an_operator_can_drain_the_worker(node, client, queue):
+    worker = wharf.Worker(node.addr)
+    worker.handler(queue)(lambda _: client.drain_worker(client.list_workers(queue)[0].session).status)
+    submitted = client.submit(queue)
+    worker.run()
+    assert submitted.result(SOON) == "DRAINING"
+
+
+@both_kinds
+def test_cancelling_run_async_stops_the_worker(node, client, queue, wrap):
+    worker = wharf.Worker(node.addr)
+    worker.handler(queue)(wrap(lambda _: "ok"))
+
+    async def main():
+        running = asyncio.create_task(worker.run_async())
+        assert await wharf.AsyncClient(node.addr).call(queue) == "ok"
+        running.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await running
+
+    asyncio.run(main())
+    assert client.list_workers(queue) == []
+
+
+def test_prefetch_follows_the_handler(client, queue, work):
+    slow, started = threading.Event(), []
+
+    def handler(package):
+        if package.kind == "slow":
+            started.append(package.id)
+            slow.wait(SOON)
+
+    def session():
+        return client.list_workers(queue)[0]
+
+    client.submit_many(NewPackage(queue) for _ in range(2000))
+    work(queue, handler)
+    until(lambda: client.get_queue(queue).stats.completed == 2000)
+    assert session().max_in_flight > 30
+    client.submit_many(NewPackage(queue, kind="slow", priority=0) for _ in range(100))
+    until(lambda: started and session().leased <= 3, "the surplus to be released")
+    urgent = client.submit(queue, kind="slow", priority=9)
+    slow.set()
+    urgent.wait(SOON)
+    assert started.index(urgent.id) <= 4
+
+
+def test_the_worker_waits_for_its_queue(node, client, queue, work, caplog):
+    work(f"{queue}-late", lambda _: "ok")
+    until(lambda: "waiting for the queue to be created" in caplog.text)
+    client.create_queue(f"{queue}-late")
+    assert client.call(f"{queue}-late") == "ok"
+
+
+def test_errors_that_stop_the_worker(node):
+    for queue, error in [("missing", wharf.QueueNotFound), ("not a name", wharf.BadField)]:
+        worker = wharf.Worker(node.addr, connect_timeout=0)
+        with pytest.raises(wharf.UsageError, match="no handlers"):
+            worker.run()
+        worker.handler(queue)(print)
+        with pytest.raises(error):
+            worker.run()

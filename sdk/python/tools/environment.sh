@@ -1,0 +1,22 @@
+# Sourced by the SDK's scripts. Sets $sdk and $root, and defines `environment`.
+sdk=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+root=$(cd "$sdk/../.." && pwd)
+
+# environment NAME PYTHON PIP-ARGS...: creates a virtual environment with the SDK unless it is up to date, and sets $bin.
+environment() {
+  local venv=$root/target/python-sdk/$1 python=$2 wanted
+  shift 2
+  wanted=$(cat "$sdk/pyproject.toml" && echo "$sdk $python $*")
+  mkdir -p "$venv"
+  exec 9>"$venv.lock"
+  flock 9
+  if [ "$wanted" != "$(cat "$venv/installed" 2>/dev/null)" ]; then
+    echo "creating $venv" >&2
+    "$python" -m venv --clear "$venv"
+    "$venv/bin/pip" install --quiet --disable-pip-version-check 'pip>=25.1' # for dependency groups
+    "$venv/bin/pip" install --quiet --disable-pip-version-check --editable "$sdk" "$@"
+    echo "$wanted" >"$venv/installed"
+  fi
+  exec 9>&-
+  bin=$venv/bin
+}
