@@ -1,0 +1,41 @@
+"""The example applications. Each checks its own results, and exits with status 1 if one is wrong."""
+
+import runpy
+import subprocess
+import sys
+
+import pytest
+
+from support import ROOT
+
+
+def run_example(name):
+    ran = subprocess.run([sys.executable, ROOT / "examples" / name], stdout=subprocess.PIPE, text=True, timeout=110)
+    assert ran.returncode == 0, ran.stdout
+    return ran.stdout
+
+
+def test_a_frozen_worker_cannot_credit_twice():
+    before_write, after_write = run_example("exactly_once").strip().split("\n\n")
+    assert "the database rejected the write" in before_write
+    assert "already credited" in after_write
+    for output in (before_write, after_write):
+        assert output.count(": credited") == 1
+        assert output.endswith("balance: 500")
+
+
+def test_the_ledger_rejects_a_stale_fence_before_the_successor_writes():
+    module = runpy.run_path(ROOT / "examples/exactly_once/ledger.py")
+    ledger = module["Ledger"](":memory:")
+    assert [ledger.claim("p", fence) for fence in (1, 2, 1)] == [None] * 3
+    with pytest.raises(module["StaleFence"]):
+        ledger.credit("p", 1, "ann", 100)
+    ledger.credit("p", 2, "ann", 500)
+    assert (ledger.claim("p", 3), ledger.balance("ann")) == (500, 500)
+    ledger.close()
+
+
+@pytest.mark.full  # tests/languages.rs also runs these.
+@pytest.mark.parametrize(("name", "kills"), [("orders", 1), ("push_pull", 1), ("exchange", 3)])
+def test_an_application_survives_its_leader(name, kills):
+    assert run_example(name).count("killed the leader") == kills
