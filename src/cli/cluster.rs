@@ -280,6 +280,10 @@ fn trouble(statuses: &[&NodeStatus]) -> Option<String> {
     if leaders == 0 {
         return Some("the cluster has no leader".into());
     }
+    if let Some(alarm) = statuses.iter().flat_map(|status| &status.alarms).find(|alarm| alarm.name == "STATE_DIVERGED")
+    {
+        return Some(alarm.message.clone());
+    }
     let members = statuses.iter().flat_map(|status| &status.members);
     let missing = members.map(|member| member.node).find(|node| !statuses.iter().any(|status| status.node == *node));
     missing.map(|node| format!("node {node} is unreachable"))

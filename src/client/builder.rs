@@ -30,7 +30,13 @@ impl Client {
     /// See [`Builder`].
     pub fn builder(addrs: &str) -> Builder {
         let timeout = Duration::from_millis(limits::CLIENT_CALL_DEADLINE_MS);
-        Builder { addrs: addrs.to_owned(), env: Env::real(), timeout, follow_leader: true, keepalive: Keepalive::TO_NODES }
+        Builder {
+            addrs: addrs.to_owned(),
+            env: Env::real(),
+            timeout,
+            follow_leader: true,
+            keepalive: Keepalive::TO_NODES,
+        }
     }
 
     /// The deadline of each call. Calls that wait take their own.

@@ -191,7 +191,8 @@ impl Client {
         let (mut unknown, mut timeouts) = (false, 0);
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let error = match self.try_once(repeat, Limit::of_attempt(try_for, left, request, timeouts), request).await {
+            let error = match self.try_once(repeat, Limit::of_attempt(try_for, left, request, timeouts), request).await
+            {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };

@@ -274,7 +274,13 @@ pub(super) fn endpoint(addr: &str) -> Result<Endpoint, Error> {
 }
 
 /// Connects to `addr`, which must belong to `cluster` if one is given.
-async fn dial(env: &Env, addr: &str, cluster: Option<String>, link: Link, keepalive: Keepalive) -> Result<Channel, Error> {
+async fn dial(
+    env: &Env,
+    addr: &str,
+    cluster: Option<String>,
+    link: Link,
+    keepalive: Keepalive,
+) -> Result<Channel, Error> {
     let mut endpoint = endpoint(addr)?
         .http2_keep_alive_interval(keepalive.interval)
         .keep_alive_timeout(NO_PING_TIMEOUT)

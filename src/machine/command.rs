@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 pub use wharf_base::proto::internal::command::Op;
 pub use wharf_base::proto::internal::{
-    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, CloseSession, ClusterSettings, Command, Complete,
-    CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
-    DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted,
-    Lease, Names, NewPackage, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim, Redrive,
-    Release, Report, Retry, Route, SealQueue, SetAttribute, SetCluster, SetCredit, Speaker, Submit, SubmitRows, Tick,
-    UpdateQueue, CheckState, RewindClock, SetNodeMemory,
+    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, CheckState, CloseSession, ClusterSettings, Command,
+    Complete, CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute,
+    DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard,
+    LeaderStarted, Lease, Names, NewPackage, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion,
+    Reclaim, Redrive, Release, Report, Retry, RewindClock, Route, SealQueue, SetAttribute, SetCluster, SetCredit,
+    SetNodeMemory, Speaker, Submit, SubmitRows, Tick, UpdateQueue,
 };
 use wharf_base::types::Revision;
 

@@ -334,14 +334,7 @@ impl Machine {
         };
         self.charge(
             slot,
-            &Blame {
-                cause: Cause::TimedOut,
-                message,
-                code: "",
-                worker,
-                permanent: false,
-                retry_delay_ms: None,
-            },
+            &Blame { cause: Cause::TimedOut, message, code: "", worker, permanent: false, retry_delay_ms: None },
         );
         self.after_release(number);
     }

@@ -13,8 +13,8 @@
 //! Absent on purpose: who is leader, which streams live, where bytes are stored.
 
 pub mod alerts;
-pub mod change;
 mod budget;
+pub mod change;
 mod check;
 pub mod command;
 pub mod effect;

@@ -153,7 +153,7 @@ pub struct Limits {
     /// Bytes of the log's tail that stay in memory while a follower is behind. While all keep up, 1 MiB of what is applied stays.
     #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub log_cache: ByteSize,
-    /// Memory that this node may use. `None`: the lowest of its cgroup limit, its rlimits and the host's memory.
+    /// Memory that this node may use. `None`: the lowest of its cgroup limits and rlimits.
     #[serde(serialize_with = "exact_if_set", deserialize_with = "size_if_set")]
     pub memory: Option<ByteSize>,
 }

@@ -174,6 +174,10 @@ pub mod metric {
     pub const RAFT_PEER_LAG: &str = "raft_peer_lag_entries";
     pub const RAFT_PEER_REACHABLE: &str = "raft_peer_reachable";
     pub const RAFT_ELECTIONS: &str = "raft_elections";
+    pub const RAFT_LEADER_CHANGES: &str = "raft_leader_changes";
+    pub const PROCESS_RESIDENT_MEMORY_BYTES: &str = "process_resident_memory_bytes";
+    pub const MEMORY_LIMIT_BYTES: &str = "memory_limit_bytes";
+    pub const MEMORY_BUDGET_BYTES: &str = "memory_budget_bytes";
 
     pub const ALERT_FIRED: &str = "alert_fired";
     pub const ALERT_RAISED: &str = "alert_raised";

@@ -121,10 +121,7 @@ async fn every_metric_is_documented_as_it_is() {
 /// No alarm stands on a healthy node, so the source is asked which there are.
 #[test]
 fn every_alarm_is_documented() {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/server/raft/maintenance.rs");
-    let source = std::fs::read_to_string(source).unwrap();
-    let raised = source.split(".alarm(\"").skip(1).filter_map(|rest| Some(rest.split_once('"')?.0));
-    let raised: BTreeSet<String> = raised.map(str::to_owned).collect();
+    let raised: BTreeSet<String> = wharf::types::alarms::NAMES.iter().map(|name| (*name).to_owned()).collect();
     let text = documentation();
     let row = text.lines().find(|line| line.starts_with("| `wharf_alarm`")).expect("the row is there");
     let told: BTreeSet<String> =

@@ -15,11 +15,12 @@ use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::internal::route::Pattern;
 use wharf_base::proto::internal::{alert, report};
 use wharf_machine::command::{
-    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, CloseSession, ClusterSettings, Command, Complete,
-    Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute,
-    DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted, Lease, Names,
-    NewPackage, Op, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim, Redrive, Release,
-    Report, Retry, Route, SealQueue, SetAttribute, SetCluster, SetCredit, Speaker, Submit, Tick, UpdateQueue,
+    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, CheckState, CloseSession, ClusterSettings, Command,
+    Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
+    DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted,
+    Lease, Names, NewPackage, Op, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim,
+    Redrive, Release, Report, Retry, RewindClock, Route, SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory,
+    Speaker, Submit, Tick, UpdateQueue,
 };
 use wharf_machine::{rows, version};
 
@@ -68,11 +69,14 @@ fn name(op: &Op) -> &'static str {
         Op::CreateAlert(_) => "create_alert",
         Op::DeleteAlert(_) => "delete_alert",
         Op::Report(_) => "report",
+        Op::SetNodeMemory(_) => "set_node_memory",
+        Op::RewindClock(_) => "rewind_clock",
+        Op::CheckState(_) => "check_state",
     }
 }
 
 /// How many commands there are: the tags of `Command.op` in stored.proto.
-const COMMANDS: usize = 38;
+const COMMANDS: usize = 41;
 
 fn labels() -> BTreeMap<String, String> {
     BTreeMap::from([("team".into(), "blue".into()), ("zone".into(), "ä".into())])
@@ -233,6 +237,9 @@ fn samples() -> Vec<Op> {
         Op::Tick(Tick {}),
         Op::Advance(Advance {}),
         Op::Fingerprint(Fingerprint {}),
+        Op::SetNodeMemory(SetNodeMemory { bytes: 1 << 33 }),
+        Op::RewindClock(RewindClock {}),
+        Op::CheckState(CheckState {}),
         Op::CreateRoute(CreateRoute {
             route: Some(Route {
                 name: "team/orders".into(),

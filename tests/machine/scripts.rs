@@ -48,6 +48,7 @@ scripts! { commands:
     close_session reclaim heard cancel retry purge redrive create_queue update_queue delete_queue
     pause_queue seal_queue set_cluster raise_version leader_started tick advance fingerprint
     create_route delete_route publish set_attribute delete_attribute apply_topology create_alert delete_alert report
+    set_node_memory rewind_clock check_state
 }
 
 scripts! { stories:
@@ -55,5 +56,5 @@ scripts! { stories:
     four_equal_workers fair_share priorities reclaim_slow_worker dead_letters dedup keep_finished
     expiry schedule sweeps match_debt children replies onward explained routes idle_queues attributes listeners alerts calls persister monitor rolling_drain worker_dies prefetch_order turns_of_queues
     paused_queue leader_dies_before_sending atomic_limits bytes_credit capped_queue max_run suspects lone_clock nothing_kept
-    lease_calls lease_calls_drain lease_calls_failover lists purge_exact doors
+    lease_calls lease_calls_drain lease_calls_failover lists purge_exact doors bounded_renewals bounded_losses completions_at_budget
 }

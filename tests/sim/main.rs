@@ -3,6 +3,7 @@
 //! A failure prints its seed; `WHARF_SEED=… cargo test --release --workspace --test sim` runs it again.
 
 mod elsewhere;
+mod hosts;
 mod node;
 mod raft;
 mod seeds;

@@ -210,7 +210,7 @@ fn last_index(disk: &SimDisk, node: u64) -> u64 {
     look(disk, node, |log| log.ends().last.map_or(0, |last| last.index))
 }
 
-fn entry(disk: &SimDisk, node: u64, index: u64) -> Option<Entry> {
+pub fn entry(disk: &SimDisk, node: u64, index: u64) -> Option<Entry> {
     let read = look(disk, node, |log| log.read(index..index + 1, u64::MAX)).ok()?;
     read.wait().ok()?.pop()
 }

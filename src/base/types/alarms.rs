@@ -1,4 +1,13 @@
 //! The alarms that a node can raise. `docs/reference/alarms.md` describes each one.
 
 /// The name of every alarm.
-pub const NAMES: &[&str] = &["CLOCK_JUMP", "CLOCK_SKEW", "DISK_FULL", "DISK_STALLED", "LOG_REVERTED", "MEMORY_LIMIT", "NODE_WIPED", "STATE_DIVERGED"];
+pub const NAMES: &[&str] = &[
+    "CLOCK_JUMP",
+    "CLOCK_SKEW",
+    "DISK_FULL",
+    "DISK_STALLED",
+    "LOG_REVERTED",
+    "MEMORY_LIMIT",
+    "NODE_WIPED",
+    "STATE_DIVERGED",
+];

@@ -38,7 +38,13 @@ pub enum Verdict {
 
 impl Silence {
     pub fn new(now: Instant) -> Self {
-        Self { usual: Duration::ZERO, limit: LEAST, doubted_at: now + DOUBT, dead_at: now + LEAST, transfer: Duration::ZERO }
+        Self {
+            usual: Duration::ZERO,
+            limit: LEAST,
+            doubted_at: now + DOUBT,
+            dead_at: now + LEAST,
+            transfer: Duration::ZERO,
+        }
     }
 
     /// An answer is owed from now on.

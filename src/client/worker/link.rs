@@ -182,7 +182,15 @@ async fn greet(client: &Client, node: Node, greeting: Greeting) -> Result<Attach
     };
     match first {
         Some(Response::Welcome(welcome)) => Ok((
-            Box::new(Up { node, requests, responses, heard: Instant::now(), busy: false, probe_at: None, partial_bytes: 0 }),
+            Box::new(Up {
+                node,
+                requests,
+                responses,
+                heard: Instant::now(),
+                busy: false,
+                probe_at: None,
+                partial_bytes: 0,
+            }),
             welcome,
         )),
         Some(Response::Goaway(goaway)) => {

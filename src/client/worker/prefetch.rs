@@ -74,7 +74,11 @@ mod tests {
         let mut credits = |took, count, at| -> Vec<u32> {
             (0..count).filter_map(|_| prefetch.finished(took, at).then(|| prefetch.credit())).collect()
         };
-        assert_eq!(credits(ms(3 * limits::CLIENT_PREFETCH_MS), 10, now), [0; 0], "a slow handler keeps the first credit");
+        assert_eq!(
+            credits(ms(3 * limits::CLIENT_PREFETCH_MS), 10, now),
+            [0; 0],
+            "a slow handler keeps the first credit"
+        );
         assert_eq!(credits(ms(0), 100, now).last(), Some(&64));
         assert_eq!(credits(ms(4_000), 1, now), [3]);
         assert_eq!(credits(ms(0), 100, now), [0; 0], "it has just shrunk");

@@ -17,8 +17,8 @@ use regex_syntax::hir::literal::Extractor;
 use regex_syntax::hir::{Hir, HirKind};
 use wharf_base::types::{QueueName, limits};
 
-/// An expression alone may take twice what it was checked against: later versions of the library may build larger ones.
-const ROOM: usize = 2 * limits::MAX_REGEX_PROGRAM_BYTES;
+/// Far more than an expression was checked against, so that another version of the library still compiles every stored one.
+const ROOM: usize = 64 * limits::MAX_REGEX_PROGRAM_BYTES;
 /// What searches remember of earlier ones: of one expression, and of the set, which begins anew all the time if that is too
 /// little for a thousand.
 const MEMORY_BYTES: usize = 128 << 10;

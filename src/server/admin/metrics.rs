@@ -13,6 +13,7 @@ use wharf_base::types::limits::MAX_QUEUES_IN_METRICS;
 use wharf_machine::view::QueueView;
 
 use super::sample::Sample;
+use crate::node::memory;
 use crate::raft::handle::{MICROS_BUCKETS, Metrics};
 use crate::telemetry::metric;
 
@@ -58,7 +59,7 @@ impl Collector for Latest {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
         let mut write = Write(encoder);
         let labels = [("version", env!("CARGO_PKG_VERSION"))];
-        write.gauges(metric::BUILD_INFO, "The program's version", [(labels, 1)])?;
+        write.gauges(metric::BUILD_INFO, "Version of the binary", [(labels, 1)])?;
         match &*self.0.lock() {
             Some(sample) => write.sample(sample),
             None => Ok(()),
@@ -74,6 +75,7 @@ impl Write<'_> {
         self.queues(sample)?;
         self.state(sample)?;
         self.proposer(&sample.status.metrics)?;
+        self.memory(&sample.status.metrics)?;
         self.raft(sample)?;
         self.alerts(sample)?;
         self.past(sample)?;
@@ -83,7 +85,7 @@ impl Write<'_> {
     fn queues(&mut self, sample: &Sample) -> fmt::Result {
         let shown = &sample.queues[..sample.queues.len().min(MAX_QUEUES_IN_METRICS)];
         let hidden = sample.queues.len() - shown.len();
-        self.gauge(metric::QUEUES_NOT_SHOWN, "Queues left out of the metrics by queue", hidden as u64)?;
+        self.gauge(metric::QUEUES_NOT_SHOWN, "Queues omitted from the per-queue metrics", hidden as u64)?;
 
         let depths = shown.iter().flat_map(|queue| {
             Sample::depths(queue).map(|(state, count)| ([("queue", queue.name.as_str()), ("state", state)], count))
@@ -93,11 +95,11 @@ impl Write<'_> {
             shown.iter().map(move |queue| ([("queue", queue.name.as_str())], value(queue)))
         };
         self.gauges(metric::QUEUE_BYTES, "Bytes of packages by queue", by_queue(|queue| queue.bytes))?;
-        self.gauges(metric::QUEUE_WORKERS, "Sessions that subscribe to the queue", by_queue(|queue| queue.workers))?;
+        self.gauges(metric::QUEUE_WORKERS, "Worker sessions subscribed to the queue", by_queue(|queue| queue.workers))?;
         let ages =
             shown.iter().map(|queue| ([("queue", queue.name.as_str())], queue.oldest_ready_age_ms as f64 / 1000.0));
-        self.gauges(metric::QUEUE_OLDEST_READY_SECONDS, "Age of the package that is ready for longest", ages)?;
-        self.counters(metric::QUEUE_SUBMITTED, "Packages taken", by_queue(|queue| queue.submitted))?;
+        self.gauges(metric::QUEUE_OLDEST_READY_SECONDS, "Age of the oldest ready package", ages)?;
+        self.counters(metric::QUEUE_SUBMITTED, "Packages accepted", by_queue(|queue| queue.submitted))?;
         self.counters(metric::QUEUE_COMPLETED, "Packages completed", by_queue(|queue| queue.completed))?;
         self.counters(metric::QUEUE_CANCELLED, "Packages cancelled", by_queue(|queue| queue.cancelled))?;
         self.counters(metric::QUEUE_EXPIRED, "Packages expired", by_queue(|queue| queue.expired))?;
@@ -108,42 +110,51 @@ impl Write<'_> {
         self.counters(metric::QUEUE_LEASE_ENDS, "Leases that ended without a completion, by cause", ends)?;
         let refused = sample.status.metrics.refused.iter();
         let refused = refused.map(|one| ([("queue", one.queue.as_str()), ("rule", one.rule)], one.packages));
-        self.counters(metric::SUBMIT_REFUSED, "Packages that a rule of their queue did not let in", refused)
+        self.counters(metric::SUBMIT_REFUSED, "Packages rejected by a validation rule of their queue", refused)
     }
 
     fn state(&mut self, sample: &Sample) -> fmt::Result {
         let summary = &sample.summary;
         self.gauge(metric::QUEUES, "Queues", summary.queues)?;
-        self.gauge(metric::PACKAGES, "Packages held, finished ones included", summary.packages)?;
-        self.gauge(metric::PACKAGES_BYTES, "Bytes of packages held", summary.packages_bytes)?;
-        self.gauge(metric::TOMBSTONES, "Ids remembered of packages that are gone", summary.tombstones)?;
-        self.gauge(metric::SESSIONS, "Sessions of workers", summary.sessions)?;
-        self.gauge(metric::LEASES, "Packages in workers' hands", summary.leases)
+        self.gauge(metric::PACKAGES, "Stored packages, including finished ones", summary.packages)?;
+        self.gauge(metric::PACKAGES_BYTES, "Bytes of stored packages", summary.packages_bytes)?;
+        self.gauge(metric::TOMBSTONES, "Ids of removed packages retained for deduplication", summary.tombstones)?;
+        self.gauge(metric::SESSIONS, "Worker sessions", summary.sessions)?;
+        self.gauge(metric::LEASES, "Packages leased to workers", summary.leases)
     }
 
     fn proposer(&mut self, metrics: &Metrics) -> fmt::Result {
         self.counter(metric::PROPOSALS, "Batches proposed", metrics.proposals)?;
         self.counter(metric::COMMANDS, "Commands proposed", metrics.commands)?;
-        self.gauge(metric::COMMANDS_WAITING, "Commands that wait for a batch", metrics.commands_waiting)?;
-        self.gauge(metric::PROPOSALS_IN_FLIGHT, "Batches proposed and not answered", metrics.proposals_in_flight)?;
+        self.gauge(metric::COMMANDS_WAITING, "Commands waiting to be proposed", metrics.commands_waiting)?;
+        self.gauge(metric::PROPOSALS_IN_FLIGHT, "Batches proposed but not yet applied", metrics.proposals_in_flight)?;
         let sizes = buckets(&GROUP_BUCKETS, &metrics.group_sizes, 1.0);
-        self.histogram(metric::GROUP_SIZE, "Commands in a batch", metrics.commands as f64, &sizes)?;
+        self.histogram(metric::GROUP_SIZE, "Commands per batch", metrics.commands as f64, &sizes)?;
         let fsyncs = buckets(&MICROS_BUCKETS, &metrics.fsync_micros_buckets, 1e6);
-        self.histogram(metric::FSYNC_SECONDS, "Time of a log flush", metrics.fsync_micros as f64 / 1e6, &fsyncs)?;
+        self.histogram(metric::FSYNC_SECONDS, "Duration of a log flush", metrics.fsync_micros as f64 / 1e6, &fsyncs)?;
         let applies = buckets(&MICROS_BUCKETS, &metrics.apply_micros_buckets, 1e6);
-        self.histogram(metric::APPLY_SECONDS, "Time of applying a batch", metrics.apply_micros as f64 / 1e6, &applies)?;
+        self.histogram(metric::APPLY_SECONDS, "Time to apply a batch", metrics.apply_micros as f64 / 1e6, &applies)?;
         self.counter(metric::LOG_WRITTEN_BYTES, "Bytes written to the log", metrics.log_bytes_written)?;
         self.counter(metric::SNAPSHOTS_BUILT, "Snapshots built", metrics.snapshots_built)?;
-        self.counter(metric::SNAPSHOTS_INSTALLED, "Snapshots taken from a leader", metrics.snapshots_installed)?;
-        self.counter(metric::RAFT_ELECTIONS, "Elections that this node began", metrics.elections)
+        self.counter(metric::SNAPSHOTS_INSTALLED, "Snapshots received from a leader", metrics.snapshots_installed)?;
+        self.counter(metric::RAFT_ELECTIONS, "Elections started by this node", metrics.elections)?;
+        self.counter(metric::RAFT_LEADER_CHANGES, "Leader changes seen by this node", metrics.leader_changes)
+    }
+
+    fn memory(&mut self, metrics: &Metrics) -> fmt::Result {
+        if let Some(bytes) = memory::resident() {
+            self.gauge(metric::PROCESS_RESIDENT_MEMORY_BYTES, "Resident memory of this process", bytes)?;
+        }
+        self.gauge(metric::MEMORY_LIMIT_BYTES, "Memory limit of this node, or 0 if none", metrics.memory_limit_bytes)?;
+        self.gauge(metric::MEMORY_BUDGET_BYTES, "Effective memory budget for packages", metrics.memory_budget_bytes)
     }
 
     fn raft(&mut self, sample: &Sample) -> fmt::Result {
         let status = &sample.status;
         let leader = status.leader.as_ref().map_or(0, |leader| leader.node);
-        self.gauge(metric::RAFT_TERM, "The Raft term", status.term)?;
-        self.gauge(metric::RAFT_IS_LEADER, "1 on the node that leads", u64::from(sample.leads))?;
-        self.gauge(metric::RAFT_LEADER_NODE, "The node that leads; 0: none known", leader)?;
+        self.gauge(metric::RAFT_TERM, "Current Raft term", status.term)?;
+        self.gauge(metric::RAFT_IS_LEADER, "1 if this node is the leader", u64::from(sample.leads))?;
+        self.gauge(metric::RAFT_LEADER_NODE, "Id of the leader, or 0 if unknown", leader)?;
         self.gauge(metric::RAFT_LAST_LOG_INDEX, "Index of the last log entry", status.last_log_index)?;
         self.gauge(metric::RAFT_COMMITTED_INDEX, "Index up to which the log is committed", status.committed_index)?;
         self.gauge(metric::RAFT_APPLIED_INDEX, "Index up to which the log is applied", status.applied_index)?;
@@ -157,44 +168,44 @@ impl Write<'_> {
             .map(|member| (member.node.to_string(), member.reachable, sample.lag(member)))
             .collect();
         let lags = peers.iter().filter_map(|(node, _, lag)| Some(([("peer", node.as_str())], (*lag)?)));
-        self.gauges(metric::RAFT_PEER_LAG, "Entries that a member lacks; told by the leader", lags)?;
+        self.gauges(metric::RAFT_PEER_LAG, "Replication lag of a member in log entries; reported by the leader", lags)?;
         let reachable = peers.iter().map(|(node, reachable, _)| ([("peer", node.as_str())], u64::from(*reachable)));
         self.gauges(metric::RAFT_PEER_REACHABLE, "1 if this node reaches the member", reachable)
     }
 
     fn alerts(&mut self, sample: &Sample) -> fmt::Result {
         let fired = sample.alerts.iter().map(|view| ([("alert", view.alert.name.as_str())], view.fired));
-        self.counters(metric::ALERT_FIRED, "How often the alert fired", fired)?;
+        self.counters(metric::ALERT_FIRED, "Number of times the alert fired", fired)?;
         let raised = sample.alerts.iter().map(|view| ([("alert", view.alert.name.as_str())], u64::from(view.raised)));
-        self.gauges(metric::ALERT_RAISED, "1 while its threshold is crossed or an alarm stands", raised)?;
+        self.gauges(metric::ALERT_RAISED, "1 while the alert's threshold is exceeded or its alarm is active", raised)?;
         let (delivered, failed) = sample.notified;
-        self.counter(metric::WEBHOOKS_DELIVERED, "Webhooks that answered well", delivered)?;
-        self.counter(metric::WEBHOOKS_FAILED, "Calls of webhooks that did not", failed)
+        self.counter(metric::WEBHOOKS_DELIVERED, "Successful webhook calls", delivered)?;
+        self.counter(metric::WEBHOOKS_FAILED, "Failed webhook calls", failed)
     }
 
     fn past(&mut self, sample: &Sample) -> fmt::Result {
-        self.gauge(metric::WATCHERS, "Watchers, and history, that follow the changes", sample.watchers)?;
+        self.gauge(metric::WATCHERS, "Open watch streams, plus one if history is enabled", sample.watchers)?;
         let (count, bytes) = sample.changes_kept;
-        self.gauge(metric::CHANGES_KEPT, "Changes of packages kept for watchers", count)?;
-        self.gauge(metric::CHANGES_KEPT_BYTES, "Bytes of changes kept for watchers", bytes)?;
+        self.gauge(metric::CHANGES_KEPT, "Package changes buffered for watchers", count)?;
+        self.gauge(metric::CHANGES_KEPT_BYTES, "Bytes of changes buffered for watchers", bytes)?;
         let history = &sample.history;
         self.gauge(metric::HISTORY_READY, "1 if history can be written and read", u64::from(history.ready))?;
         self.gauge(metric::HISTORY_ROWS, "Finished packages in history", history.rows)?;
         self.gauge(metric::HISTORY_BYTES, "Bytes of rows in history", history.bytes)?;
         self.gauge(metric::HISTORY_DISK_BYTES, "Bytes of history on disk", history.disk_bytes)?;
-        self.gauge(metric::HISTORY_COVERED_REVISION, "The revision up to which history came", history.covered)?;
+        self.gauge(metric::HISTORY_COVERED_REVISION, "Last revision recorded in history", history.covered)?;
         self.counter(metric::HISTORY_DROPPED_REVISIONS, "Revisions that history missed", history.dropped)?;
-        self.counter(metric::HISTORY_SET_ASIDE, "Damaged histories that were set aside", history.set_aside)
+        self.counter(metric::HISTORY_SET_ASIDE, "Corrupt history databases that were moved aside", history.set_aside)
     }
 
     fn disk(&mut self, sample: &Sample) -> fmt::Result {
         let disk = &sample.status.disk;
-        self.gauge(metric::DISK_FREE_BYTES, "Free bytes of the data directory's disk", disk.free_bytes)?;
-        self.gauge(metric::DISK_TOTAL_BYTES, "Bytes of the data directory's disk", disk.total_bytes)?;
+        self.gauge(metric::DISK_FREE_BYTES, "Free space on the data directory's file system", disk.free_bytes)?;
+        self.gauge(metric::DISK_TOTAL_BYTES, "Size of the data directory's file system", disk.total_bytes)?;
         self.gauge(metric::DISK_LOG_BYTES, "Bytes of the log", disk.log_bytes)?;
         self.gauge(metric::DISK_SNAPSHOT_BYTES, "Bytes of snapshots", disk.snapshot_bytes)?;
         let alarms = sample.status.alarms.iter().map(|alarm| ([("alarm", alarm.name)], 1));
-        self.gauges(metric::ALARM, "1 for each standing problem", alarms)
+        self.gauges(metric::ALARM, "1 for each active alarm", alarms)
     }
 
     fn gauge(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {

@@ -220,7 +220,8 @@ impl Core {
             Ok(dispatch::Wake::Swept(changed)) => Ok(changed),
             // It goes on under the next leader, or its end was among lost effects.
             Ok(dispatch::Wake::LeaderLost | dispatch::Wake::Look) => {
-                Err(ProposeError::Unknown { why: "the operation continues, but this node cannot report its end" }.into())
+                Err(ProposeError::Unknown { why: "the operation continues, but this node cannot report its end" }
+                    .into())
             }
             Err(_) => Err(Refusal::Deadline),
         }

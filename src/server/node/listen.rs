@@ -134,7 +134,11 @@ impl Connected for Connection {
 macro_rules! delegate_io {
     ($name:ident) => {
         impl AsyncRead for $name {
-            fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+            fn poll_read(
+                mut self: Pin<&mut Self>,
+                cx: &mut Context<'_>,
+                buf: &mut ReadBuf<'_>,
+            ) -> Poll<io::Result<()>> {
                 self.stream.as_mut().poll_read(cx, buf)
             }
         }

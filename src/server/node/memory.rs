@@ -1,4 +1,4 @@
-//! Finds the memory limit that the operating system enforces on this process.
+//! The memory that this process uses, and the limit that the operating system enforces on it.
 
 use std::path::Path;
 
@@ -6,6 +6,12 @@ use rustix::process::{Resource, getrlimit};
 
 /// cgroup v1 reports "no limit" as a number near this.
 const UNLIMITED: u64 = 1 << 62;
+
+/// The resident set size in bytes.
+pub(crate) fn resident() -> Option<u64> {
+    let pages: u64 = std::fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse().ok()?;
+    Some(pages * rustix::param::page_size() as u64)
+}
 
 /// The smallest of the cgroup limits and the resource limits, in bytes.
 pub(super) fn limit() -> Option<u64> {
@@ -21,7 +27,9 @@ fn cgroup_limit(root: &Path, membership: &str) -> Option<u64> {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         let (mount, names): (_, &[&str]) = match controllers {
             "" => (root.to_owned(), &["memory.max", "memory.high"]),
-            _ if controllers.split(',').any(|name| name == "memory") => (root.join("memory"), &["memory.limit_in_bytes"]),
+            _ if controllers.split(',').any(|name| name == "memory") => {
+                (root.join("memory"), &["memory.limit_in_bytes"])
+            }
             _ => return None,
         };
         let groups = Path::new(group.trim_start_matches('/')).ancestors().map(move |group| mount.join(group));

@@ -10,7 +10,7 @@
 //! history's: [`run`] ends the process, and the log tells the next one all it needs.
 
 pub mod listen;
-mod memory;
+pub(crate) mod memory;
 #[cfg(test)]
 mod tests;
 
@@ -18,13 +18,13 @@ use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Server;
 use tonic::service::Routes;
-use futures::TryStreamExt;
+use tonic::transport::Server;
 use wharf_base::env::link::{Keepalive, NO_PING_TIMEOUT, Rate};
 use wharf_base::env::{Env, Listener};
 use wharf_base::types::limits;
@@ -224,7 +224,8 @@ impl Node {
         let notifier = tokio::spawn(notifier.run(leaving.clone()));
         let api = Api::new(started.handle.clone(), to_dispatch, history.clone(), env);
         let peer_routes = api.routes(Mode::Peer).add_service(started.peer);
-        let peer = Port { name: "peer", listener: peer, most, keepalive: config.keepalive.to_peers(), rate: Rate::PEER };
+        let peer =
+            Port { name: "peer", listener: peer, most, keepalive: config.keepalive.to_peers(), rate: Rate::PEER };
         listeners.push(peer.serve(raft::peer_server::configure(Server::builder()), peer_routes, &closing));
         let keepalive = config.keepalive.to_clients();
         let client = Port { name: "client", listener: client, most: most_clients, keepalive, rate: Rate::CLIENT };

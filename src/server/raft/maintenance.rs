@@ -183,7 +183,8 @@ impl Maintenance {
         wiped.sort_unstable();
         let commands: Vec<_> =
             wiped.iter().map(|(node, addr)| format!("wharf cluster replace {node} --peer {addr}")).collect();
-        let message = |nodes| format!("{nodes} restarted with a new data directory; to rejoin, run: {}", commands.join("; "));
+        let message =
+            |nodes| format!("{nodes} restarted with a new data directory; to rejoin, run: {}", commands.join("; "));
         self.alarms.set("NODE_WIPED", list(wiped.iter().map(|(node, _)| *node)).map(message));
     }
 
@@ -239,7 +240,8 @@ impl Maintenance {
         let full = lacks_room(voters.len(), &answering);
         self.proposer.set_disk_full(full);
         let tight = voters.iter().filter(|peer| of(peer) != Room::Ok).map(|peer| peer.node);
-        let message = |nodes| format!("the disk of {nodes} is nearly full{}", if full { ": submits are refused" } else { "" });
+        let message =
+            |nodes| format!("the disk of {nodes} is nearly full{}", if full { ": submits are refused" } else { "" });
         self.alarms.set("DISK_FULL", list(tight).map(message));
         if room == Room::Full && self.standing.borrow().leading.is_some() {
             let no_room: BTreeSet<NodeId> =

@@ -166,6 +166,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         standing: standing_out.clone(),
         one: Arc::default(),
     });
+    let guard = peer_server::CommitGuard { log: log.clone(), fatal: fatal.clone() };
     let maintenance = maintenance::Maintenance {
         raft: raft.clone(),
         log,
@@ -223,6 +224,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         blocking,
         bootstrap_digest: bootstrap::digest(&bootstrap),
         installing: Arc::default(),
+        guard,
     };
     let reads = read_index::Reads::spawn(raft.clone(), standing_out.clone());
     let handle = Handle::new(handle::Inner {

@@ -145,11 +145,13 @@ impl Monitor {
     }
 
     fn check_memory(&self, others: &[PeerView]) {
-        let limits = others.iter().filter_map(|peer| Some(peer.heard?.memory_limit));
-        let bytes = limits.chain([self.peers.health().memory_limit]).filter(|bytes| *bytes > 0).min().unwrap_or(0);
         let machine = self.state.machine.read();
-        let (recorded, is_near, budget) = (machine.node_memory(), machine.is_near_node_memory(), machine.memory_budget());
+        let (recorded, is_near, budget) =
+            (machine.node_memory(), machine.is_near_node_memory(), machine.memory_budget());
         drop(machine);
+        // A member that has not reported yet may be the one whose limit is recorded.
+        let limits = others.iter().map(|peer| peer.heard.map_or(recorded, |heard| heard.memory_limit));
+        let bytes = limits.chain([self.peers.health().memory_limit]).filter(|bytes| *bytes > 0).min().unwrap_or(0);
         if bytes != recorded {
             self.propose(Op::SetNodeMemory(SetNodeMemory { bytes }));
         }

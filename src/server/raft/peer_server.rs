@@ -21,6 +21,8 @@ use wharf_base::types::limits;
 
 use super::apply::machine_adapter::{Raft, State};
 use super::election::failover::Failover;
+use super::fatal::Fatal;
+use super::store::log_store::LogStore;
 use super::store::snapshots::{Blocking, Shelf, Snapshot, meta_to_stored};
 use super::transport::convert;
 use super::transport::network::APPEND_STREAM;
@@ -51,6 +53,26 @@ pub struct Service {
     pub(super) bootstrap_digest: Bytes,
     /// Held while a snapshot is installed.
     pub(super) installing: Arc<tokio::sync::Mutex<()>>,
+    pub(super) guard: CommitGuard,
+}
+
+/// Stops the node before it acknowledges entries that differ from its committed ones.
+#[derive(Clone)]
+pub(super) struct CommitGuard {
+    pub log: LogStore,
+    pub fatal: tokio::sync::mpsc::Sender<Fatal>,
+}
+
+impl CommitGuard {
+    fn admit(&self, request: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+        let request = convert::append(request)?;
+        self.log.check_append(&request).map_err(|why| {
+            // An earlier reason takes precedence.
+            let _ = self.fatal.try_send(Fatal::Raft(why.clone()));
+            Status::data_loss(why)
+        })?;
+        Ok(request)
+    }
 }
 
 impl Service {
@@ -133,7 +155,12 @@ impl Peer for Service {
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         // The first message may come late: the response stream must not wait for it.
-        let requests = Requests { stream: Incoming::requests(request)?, peers: Arc::clone(&self.peers), inbound: None };
+        let requests = Requests {
+            stream: Incoming::requests(request)?,
+            peers: Arc::clone(&self.peers),
+            guard: self.guard.clone(),
+            inbound: None,
+        };
         let (refusals, mut refusal) = tokio::sync::mpsc::channel::<Status>(1);
         let input = futures::stream::unfold(Some((requests, refusals)), |state| async move {
             let (mut requests, refusals) = state?;
@@ -164,7 +191,7 @@ impl Peer for Service {
     async fn append(&self, request: Request<pb::AppendRequest>) -> Result<Response<pb::AppendResponse>, Status> {
         let mut request = request.into_inner();
         self.peers.check(request.envelope.take())?;
-        let response = self.raft.append_entries(convert::append(request)?).await.map_err(stopped)?;
+        let response = self.raft.append_entries(self.guard.admit(request)?).await.map_err(stopped)?;
         Ok(Response::new(convert::append_response_to_proto(&response, self.peers.health())))
     }
 
@@ -255,6 +282,7 @@ impl Peer for Service {
 struct Requests {
     stream: Incoming<pb::AppendRequest>,
     peers: Arc<Peers>,
+    guard: CommitGuard,
     /// Some once the envelope was found good.
     inbound: Option<Inbound>,
 }
@@ -278,6 +306,6 @@ impl Requests {
             let from = self.peers.check(message.envelope.take())?;
             self.inbound = Some(self.peers.inbound(from));
         }
-        Ok(Some(convert::append(message)?))
+        Ok(Some(self.guard.admit(message)?))
     }
 }

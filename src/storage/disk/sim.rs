@@ -148,6 +148,13 @@ impl SimDisk {
         *state = State { boot, operations, slower_by, ..State::default() };
     }
 
+    /// Loses power and continues with the durable content of `copy`.
+    pub fn restore(&self, copy: &SimDisk) {
+        let boot = self.state.lock().boot;
+        *self.state.lock() = State { boot, ..copy.state.lock().clone() };
+        self.crash(Crash::DropUnsynced);
+    }
+
     /// Changing operations so far.
     pub fn operations(&self) -> u64 {
         self.state.lock().operations

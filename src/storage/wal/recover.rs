@@ -67,7 +67,13 @@ struct Stop {
 }
 
 /// Reads the log in `dir`, repairs a torn tail, and makes all of it durable.
-pub fn recover(disk: &dyn Disk, dir: &Path, incarnation: u64, replay: Replay, stop: Option<CleanStop>) -> Result<Recovered, Error> {
+pub fn recover(
+    disk: &dyn Disk,
+    dir: &Path,
+    incarnation: u64,
+    replay: Replay,
+    stop: Option<CleanStop>,
+) -> Result<Recovered, Error> {
     let mut numbers = segment::numbers(disk, dir)?;
     // One that waits to be the next shows, too, that the one before it had its name.
     let waits = segment::unfinished_numbers(disk, dir)?.pop().filter(|number| Some(number) > numbers.last());

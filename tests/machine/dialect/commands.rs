@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use wharf_base::proto::internal::report::{Event, NodeAlarm, SubmitsRefused};
 use wharf_machine::command::{
-    Advance, ApplyTopology, Attribute, Cancel, CloseSession, Complete, Completion, CreateAlert, CreateQueue,
-    CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend,
-    Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted, Lease, NewPackage, Op, OpenSession, PauseQueue,
-    Publish, Purge, RaiseVersion, Reclaim, Redrive, Release, Report, Retry, SealQueue, SetAttribute, SetCluster,
-    SetCredit, Speaker, Submit, Tick, UpdateQueue,
+    Advance, ApplyTopology, Attribute, Cancel, CheckState, CloseSession, Complete, Completion, CreateAlert,
+    CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession,
+    Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted, Lease, NewPackage, Op, OpenSession, PauseQueue,
+    Publish, Purge, RaiseVersion, Reclaim, Redrive, Release, Report, Retry, RewindClock, SealQueue, SetAttribute,
+    SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, Tick, UpdateQueue,
 };
 
 use super::{Pending, Result, Runner};
@@ -192,6 +192,9 @@ impl Runner {
                 self.stage.term += 1;
                 Op::LeaderStarted(LeaderStarted { term: self.stage.term, node: args.number("node")?.unwrap_or(1) })
             }
+            "node_memory" => Op::SetNodeMemory(SetNodeMemory { bytes: args.size("bytes")?.unwrap_or(0) }),
+            "rewind" => Op::RewindClock(RewindClock {}),
+            "check_state" => Op::CheckState(CheckState {}),
             "tick" => Op::Tick(Tick {}),
             "advance" => Op::Advance(Advance {}),
             "fingerprint" => Op::Fingerprint(Fingerprint {}),

@@ -106,6 +106,8 @@ impl Model {
             holder: None,
             deadline: None,
             suspect: false,
+            renewals: 0,
+            losses: 0,
             due: None,
             expire: None,
             settled: None,

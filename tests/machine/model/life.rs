@@ -126,7 +126,7 @@ impl Model {
         }
         let package = self.package(key);
         let (holder, fence) = (package.holder.take(), package.fence);
-        package.deadline = None;
+        (package.deadline, package.renewals) = (None, 0);
         if let Some(session) = holder.and_then(|holder| self.sessions.get_mut(&holder)) {
             session.leases.remove(&fence);
         }

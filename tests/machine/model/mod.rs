@@ -31,6 +31,10 @@ pub struct Package {
     /// In hand: when the lease ends, in ticks.
     pub deadline: Option<u64>,
     pub suspect: bool,
+    /// Reconnects that renewed the current lease since it was last extended.
+    pub renewals: u8,
+    /// Uncounted losses since a worker last reported an outcome.
+    pub losses: u8,
     pub due: Option<Due>,
     pub expire: Option<u64>,
     /// The last lease that its worker ended, and how.
@@ -253,7 +257,7 @@ impl Model {
                 self.speaks(op.speaker.as_ref(), result)?;
                 Ok(())
             }
-            Op::OpenSession(op) => self.open(op, result),
+            Op::OpenSession(op) => self.open(op, result, machine),
             Op::DetachSession(op) => {
                 let Some(name) = self.speaks(op.speaker.as_ref(), result)? else { return Ok(()) };
                 let since = (self.ticks, self.session_grace);
@@ -339,8 +343,10 @@ impl Model {
             Op::DeleteAttribute(op) => self.delete_attribute(op, result),
             Op::Tick(_) => self.tick(machine),
             // What it follows are the rules of the highest version.
-            Op::Advance(_) | Op::Fingerprint(_) | Op::RaiseVersion(_) => Ok(()),
+            Op::Advance(_) | Op::Fingerprint(_) | Op::CheckState(_) | Op::RaiseVersion(_) => Ok(()),
             Op::Redrive(_)
+            | Op::SetNodeMemory(_)
+            | Op::RewindClock(_)
             | Op::UpdateQueue(_)
             | Op::DeleteQueue(_)
             | Op::ApplyTopology(_)

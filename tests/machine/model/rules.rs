@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
-use wharf_base::types::{Cause, State};
+use wharf_base::types::{Cause, State, limits};
 use wharf_machine::command::{NewPackage, OpenSession, Reply};
 use wharf_machine::{Machine, Reject};
 
@@ -59,6 +59,8 @@ impl Model {
             holder: None,
             deadline: None,
             suspect: false,
+            renewals: 0,
+            losses: 0,
             due: due.map(Due::Wall),
             expire: match new.expiry {
                 Some(Expiry::ExpireWall(at)) => Some(at),
@@ -120,7 +122,7 @@ impl Model {
             let package = self.package(key);
             package.attempts += 1;
             package.settled = Some((fence, How::Done));
-            package.suspect = false;
+            (package.suspect, package.losses) = (false, 0);
             self.finish(key, State::Completed)?;
             self.close_the_drained();
             return Ok(vec!["ok"]);
@@ -143,7 +145,7 @@ impl Model {
         self.unlease(key, Some(Cause::Failed));
         let package = self.package(key);
         package.settled = Some((fence, How::Failed));
-        package.suspect = false;
+        (package.suspect, package.losses) = (false, 0);
         self.charge(key, permanent, delay, machine)?;
         self.close_the_drained();
         Ok(vec!["ok"])
@@ -169,6 +171,7 @@ impl Model {
         let package = self.package(key);
         // It never shortens.
         package.deadline = package.deadline.map(|deadline| deadline.max(until));
+        package.renewals = 0;
         vec!["ok"]
     }
 
@@ -247,7 +250,7 @@ impl Model {
             return "NotDead";
         }
         package.attempts = 0;
-        package.suspect = false;
+        (package.suspect, package.losses) = (false, 0);
         package.state = State::Ready;
         // Who tries again means it: a time that has passed is dropped.
         package.expire = package.expire.filter(|at| *at > wall);
@@ -273,9 +276,8 @@ impl Model {
         Ok(())
     }
 
-    pub(super) fn open(&mut self, op: &OpenSession, result: &Result<Reply, Reject>) -> Check {
+    pub(super) fn open(&mut self, op: &OpenSession, result: &Result<Reply, Reject>, machine: &Machine) -> Check {
         ensure!(result.is_ok(), "Hello refused");
-        let now = self.ticks;
         let session = self.sessions.entry(op.session.clone()).or_insert_with(|| Session {
             epoch: 0,
             queues: Vec::new(),
@@ -321,6 +323,14 @@ impl Model {
                 self.unreceived.insert(fence);
             } else {
                 // It came, and the worker has it no more: a new process under the old name.
+                let package = self.package(&key);
+                let ran = package.deadline.is_some();
+                if ran && package.losses > limits::MAX_UNCOUNTED_LOSSES {
+                    self.take_away(&key, Some(Cause::WorkerLost));
+                    self.charge(&key, false, None, machine)?;
+                    continue;
+                }
+                package.losses += u8::from(ran);
                 self.take_away(&key, Some(Cause::Released));
                 self.back(&key)?;
             }
@@ -328,34 +338,43 @@ impl Model {
         let hands = if concurrency == 0 { usize::MAX } else { concurrency };
         let leases: Vec<Key> = self.sessions[&op.session].leases.values().cloned().collect();
         for (place, key) in leases.iter().enumerate() {
-            let lease = self.lease_ms(&key.0);
-            let package = self.package(key);
-            package.deadline = match package.deadline {
-                _ if place >= hands => None,
-                Some(deadline) => Some(deadline.max(now + lease / 2)),
-                None => Some(now + lease),
-            };
+            if place < hands {
+                self.renew(key);
+            } else {
+                let package = self.package(key);
+                (package.deadline, package.renewals) = (None, 0);
+            }
         }
         self.close_the_drained();
         Ok(())
     }
 
+    /// A running lease gets at least half its length, a limited number of times. Any other starts now.
+    fn renew(&mut self, key: &Key) {
+        let (now, lease) = (self.ticks, self.lease_ms(&key.0));
+        let package = self.package(key);
+        match package.deadline {
+            None => package.deadline = Some(now + lease),
+            Some(deadline) if deadline < now + lease / 2 && package.renewals < limits::MAX_LEASE_RENEWALS => {
+                package.deadline = Some(now + lease / 2);
+                package.renewals += 1;
+            }
+            Some(_) => {}
+        }
+    }
+
     /// A call for work: what never came is sent again, with credit for what else it wants.
     fn readmit(&mut self, op: &OpenSession, ran_on: bool) {
-        let now = self.ticks;
         let session = self.sessions.get_mut(&op.session).expect("just opened");
         let leases: Vec<(u64, Key)> = session.leases.iter().map(|(fence, key)| (*fence, key.clone())).collect();
         let unseen = leases.iter().filter(|(fence, _)| *fence > op.received_fence).count() as u32;
         session.max = (leases.len() as u32 + op.max_in_flight.saturating_sub(unseen)).min(1_000);
         for (fence, key) in leases {
-            let lease = self.lease_ms(&key.0);
-            let package = self.package(&key);
-            let half = package.deadline.unwrap_or(0).max(now + lease / 2);
             if fence > op.received_fence {
-                package.deadline = Some(if package.deadline.is_some() { half } else { now + lease });
                 self.unreceived.insert(fence);
-            } else if !ran_on {
-                package.deadline = Some(if package.deadline.is_some() { half } else { now + lease });
+            }
+            if fence > op.received_fence || !ran_on {
+                self.renew(&key);
             }
         }
     }
@@ -376,13 +395,17 @@ impl Model {
     pub(super) fn close(&mut self, name: &str, lost: bool, machine: &Machine) -> Check {
         let Some(session) = self.sessions.get(name).cloned() else { return Ok(()) };
         let in_hand = session.in_hand();
-        let guilty = in_hand
-            .iter()
-            .copied()
-            .find(|fence| *fence <= session.received && self.packages[&session.leases[fence]].suspect);
+        let begun = |fence: &u64| {
+            *fence <= session.received || self.packages[&session.leases[fence]].losses >= limits::MAX_UNCOUNTED_LOSSES
+        };
+        let begun: Vec<u64> = in_hand.iter().copied().filter(begun).collect();
+        let guilty = begun.iter().copied().find(|fence| self.packages[&session.leases[fence]].suspect);
         for (fence, key) in &session.leases {
             self.take_away(key, Some(Cause::WorkerLost));
-            let known = lost && in_hand.contains(fence) && *fence <= session.received;
+            let known = lost && begun.contains(fence);
+            if lost && in_hand.contains(fence) && *fence > session.received && guilty != Some(*fence) {
+                self.package(key).losses += 1;
+            }
             match guilty {
                 Some(guilty) if known && guilty == *fence => self.charge(key, false, None, machine)?,
                 None if known => {

@@ -1,15 +1,19 @@
 //! A firewall between nodes that answers with a TCP reset: connections break and new ones are refused, just as if the process at
 //! the other end were gone. But it lives, and may think that it leads. turmoil itself only drops and holds.
+//!
+//! It can also limit the bandwidth of a link, down to zero.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use turmoil::net::TcpStream;
 use wharf_base::env::BoxStream;
@@ -21,9 +25,25 @@ pub type Way = (IpAddr, IpAddr);
 
 /// Open everywhere until it is told otherwise. Clones share their rules.
 #[derive(Clone, Default)]
-pub struct Firewall(Arc<Mutex<BTreeMap<Way, CancellationToken>>>);
+pub struct Firewall(Arc<Mutex<BTreeMap<Way, CancellationToken>>>, Arc<Mutex<BTreeMap<Way, Throttle>>>);
+
+/// The bandwidth that the connections in one direction share.
+struct Throttle {
+    bytes_per_second: u64,
+    /// The simulated time at which the link is free again.
+    busy_until: Duration,
+}
 
 impl Firewall {
+    /// Limits the bandwidth in one direction. At zero, connections are still accepted but nothing arrives.
+    pub fn throttle(&self, way: Way, bytes_per_second: Option<u64>) {
+        let mut throttles = self.1.lock();
+        match bytes_per_second {
+            Some(bytes_per_second) => throttles.insert(way, Throttle { bytes_per_second, busy_until: Duration::ZERO }),
+            None => throttles.remove(&way),
+        };
+    }
+
     /// These ways are shut from now on, and no others. What broke stays broken.
     pub fn shut(&self, ways: &BTreeSet<Way>) {
         let mut rules = self.0.lock();
@@ -50,7 +70,14 @@ impl Firewall {
     fn guard(&self, stream: TcpStream) -> io::Result<Guarded> {
         let way = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
         let shut = self.0.lock().entry(way).or_default().clone();
-        Ok(Guarded { stream, way, shutting: Box::pin(shut.clone().cancelled_owned()), shut })
+        Ok(Guarded {
+            stream,
+            way,
+            shutting: Box::pin(shut.clone().cancelled_owned()),
+            shut,
+            firewall: self.clone(),
+            pause: None,
+        })
     }
 }
 
@@ -60,6 +87,9 @@ struct Guarded {
     shut: CancellationToken,
     /// Wakes who waits to read.
     shutting: Pin<Box<WaitForCancellationFutureOwned>>,
+    firewall: Firewall,
+    /// Ends when a throttled connection may read again.
+    pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl Guarded {
@@ -74,7 +104,32 @@ impl AsyncRead for Guarded {
         if self.shutting.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(self.reset(io::ErrorKind::ConnectionReset)));
         }
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        const STEP: Duration = Duration::from_millis(10);
+        let this = &mut *self;
+        loop {
+            if let Some(pause) = &mut this.pause {
+                ready!(pause.as_mut().poll(cx));
+                this.pause = None;
+            }
+            let mut throttles = this.firewall.1.lock();
+            let Some(throttle) = throttles.get_mut(&(this.way.1, this.way.0)) else {
+                return Pin::new(&mut this.stream).poll_read(cx, buf);
+            };
+            if throttle.bytes_per_second == 0 {
+                this.pause = Some(Box::pin(sleep(STEP)));
+                continue;
+            }
+            let most = buf.remaining().min((throttle.bytes_per_second as f64 * STEP.as_secs_f64()).ceil() as usize);
+            let mut part = ReadBuf::new(buf.initialize_unfilled_to(most));
+            ready!(Pin::new(&mut this.stream).poll_read(cx, &mut part))?;
+            let (read, now) = (part.filled().len(), turmoil::sim_elapsed().unwrap_or_default());
+            buf.advance(read);
+            // Timers round up, so a link that was busy a moment ago has not been idle.
+            let start = throttle.busy_until.max(now.saturating_sub(STEP));
+            throttle.busy_until = start + Duration::from_secs_f64(read as f64 / throttle.bytes_per_second as f64);
+            this.pause = throttle.busy_until.checked_sub(now).map(|rest| Box::pin(sleep(rest)));
+            return Poll::Ready(Ok(()));
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytesize::ByteSize;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use wharf_base::env::{Clock, Env};
 use wharf_base::types::Wall;
 use wharf_server::config::{self, Advertise, Cluster, Config, Limits, Listen};
@@ -94,7 +94,7 @@ type Handles = Arc<Mutex<BTreeMap<u64, Handle>>>;
 #[derive(Clone)]
 struct Berth {
     node: u64,
-    founders: u64,
+    config: Arc<Mutex<Config>>,
     seed: u64,
     disk: SimDisk,
     skew: Skew,
@@ -104,7 +104,7 @@ struct Berth {
 
 /// A node's process: it runs until its host is crashed, or it cannot go on.
 async fn node(berth: &Berth) -> anyhow::Result<()> {
-    let config = config(berth.node, berth.founders);
+    let config = berth.config.lock().clone();
     config.validate()?;
     // Another start draws other numbers.
     let starts_at = turmoil::sim_elapsed().unwrap_or_default().as_micros() as u64;
@@ -150,6 +150,7 @@ pub struct Stage {
     sim: turmoil::Sim<'static>,
     disks: BTreeMap<u64, SimDisk>,
     skews: BTreeMap<u64, Skew>,
+    configs: BTreeMap<u64, Arc<Mutex<Config>>>,
     firewall: Firewall,
     handles: Handles,
     ended: Ended,
@@ -191,6 +192,7 @@ impl Stage {
             sim,
             disks: BTreeMap::new(),
             skews: BTreeMap::new(),
+            configs: BTreeMap::new(),
             firewall: Firewall::default(),
             handles: Handles::default(),
             ended: Ended::default(),
@@ -209,7 +211,7 @@ impl Stage {
     fn add(&mut self, number: u64, founders: u64) {
         let berth = Berth {
             node: number,
-            founders,
+            config: Arc::new(Mutex::new(config(number, founders))),
             seed: self.seed,
             disk: SimDisk::new(),
             skew: Skew::default(),
@@ -218,6 +220,7 @@ impl Stage {
         };
         self.disks.insert(number, berth.disk.clone());
         self.skews.insert(number, berth.skew.clone());
+        self.configs.insert(number, berth.config.clone());
         let ended = Arc::clone(&self.ended);
         self.sim.host(host(number), move || {
             let (berth, ended) = (berth.clone(), ended.clone());
@@ -312,6 +315,26 @@ impl Stage {
         links.iter().map(|(from, to)| kept_back::count(ip(from), ip(to))).sum()
     }
 
+    /// Surroundings for a client whose links can be throttled.
+    pub fn env(&self, seed: u64) -> Env {
+        world::of_node(seed, Skew::default(), self.firewall.clone())
+    }
+
+    /// See [`Firewall::throttle`].
+    pub fn throttle(&self, from: &str, to: &str, bytes_per_second: Option<u64>) {
+        self.firewall.throttle((self.sim.lookup(from), self.sim.lookup(to)), bytes_per_second);
+    }
+
+    /// The configuration of a node's next start.
+    pub fn config(&self, node: u64) -> MutexGuard<'_, Config> {
+        self.configs[&node].lock()
+    }
+
+    /// A running node.
+    pub fn handle(&self, node: u64) -> Option<Handle> {
+        self.handles.lock().get(&node).cloned()
+    }
+
     pub fn leader(&self) -> Option<u64> {
         let handles = self.handles.lock();
         handles.values().find(|handle| handle.standing().borrow().leading.is_some()).map(Handle::node)
@@ -332,6 +355,12 @@ impl Stage {
     pub fn wipe(&mut self, node: u64) {
         self.crash(node, Crash::DropUnsynced);
         self.disks[&node].wipe();
+    }
+
+    /// Stops a node and replaces its disk's content with an earlier [`SimDisk::fork`].
+    pub fn roll_back(&mut self, node: u64, copy: &SimDisk) {
+        self.end(node);
+        self.disks[&node].restore(copy);
     }
 
     pub fn start(&mut self, node: u64) {

@@ -1,5 +1,5 @@
 //! The door: payloads are checked against the schemas of their queues before anything is proposed
-//! (docs/adr/0014-validation-at-the-door.md). The other rules of a queue are the machine's.
+//! (docs/adr/0014-validation-before-proposal.md). The other rules of a queue are the machine's.
 //!
 //! Invariants: what a schema says is never part of the state; it holds for what comes to the leader after it was set.
 //! Where no queue has a schema, nothing is looked at. A schema is compiled once for as long as it stays what it is;

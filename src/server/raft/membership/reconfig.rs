@@ -42,6 +42,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// What a peer said longer ago than this does not count for its version.
 const VERSION_STALE: Duration = Duration::from_millis(limits::PEER_CLOCK_STALE_MS);
+/// A member whose log flush has taken this long does not count towards a quorum.
+const STALLED: Duration = Duration::from_secs(1);
 
 /// See the module.
 pub struct Reconfig {
@@ -261,10 +263,16 @@ impl Reconfig {
             let own = *node == self.peers.node;
             let peer = heard.get(node).filter(|peer| peer.member.incarnation == member.incarnation);
             let lately = peer.and_then(|peer| peer.heard).filter(|heard| heard.at.elapsed() < VERSION_STALE);
+            let stalled = match own {
+                true => Duration::from_millis(self.peers.health().stalled_ms),
+                false => peer.map_or(Duration::ZERO, PeerView::stalled),
+            };
+            let behind = if own { Some(0) } else { matched(node).map(|at| last.saturating_sub(at)) };
             Seen {
                 member: member.clone(),
                 reachable: own || peer.is_some_and(|peer| peer.reachable),
-                behind: if own { Some(0) } else { matched(node).map(|at| last.saturating_sub(at)) },
+                // A node that cannot flush acknowledges nothing, however much of the log it has.
+                behind: behind.filter(|_| stalled < STALLED),
                 version: if own {
                     Some(self.peers.machine_version())
                 } else {

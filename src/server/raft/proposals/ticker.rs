@@ -44,7 +44,10 @@ pub async fn run(
         let summary = state.machine.read().summary();
         let wall = stamper.wall();
         if is_far_ahead(summary.wall, wall) && summary.machine_version >= version::BOUNDED {
-            tracing::warn!(by_ms = summary.wall.since(wall), "cluster time is ahead of the nodes' clocks; setting it back");
+            tracing::warn!(
+                by_ms = summary.wall.since(wall),
+                "the cluster's wall clock is ahead of the nodes' clocks; setting it back"
+            );
             propose(&proposer, Op::RewindClock(RewindClock {})).await;
             continue;
         }
@@ -61,8 +64,8 @@ pub async fn run(
                 ticked = Instant::now();
             }
             None => {
-                // The calendar may jump ahead: it is looked at in between.
-                let wait = due.map_or(Duration::MAX, |due| due.min(TICK_EVERY));
+                // The wall clock may jump in either direction, so it is checked in between.
+                let wait = due.map_or(TICK_EVERY, |due| due.min(TICK_EVERY));
                 tokio::select! {
                     biased;
                     changed = standing.changed() => if changed.is_err() { return },

@@ -15,6 +15,7 @@ use futures::{Stream, stream};
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_std::LeaderId;
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use prost::Message;
@@ -147,6 +148,31 @@ impl Pieces {
     }
 }
 
+/// Why a node stops when the leader's log differs from its committed entries.
+fn conflict(committed: u64) -> String {
+    format!(
+        "the leader's log conflicts with committed entries on this node, at or before index {committed}: other nodes lost \
+         data or were restored from old copies. This node's log is unchanged and may be the only copy of those entries. \
+         See \"A node has committed entries that the leader lacks\" in docs/operations/troubleshooting.md"
+    )
+}
+
+impl LogStore {
+    /// Fails if a current leader's request contradicts what is committed here. openraft assumes that this cannot happen, and
+    /// skips such entries without comparing them.
+    pub fn check_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), String> {
+        let Some(committed) = self.log.committed() else { return Ok(()) };
+        let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(RaftEntry::log_id));
+        let mut ids = ids.map(id_from_openraft).take_while(|id| id.index <= committed.index);
+        let differs = ids.any(|id| id.term > committed.term || (id.index == committed.index && id != committed));
+        // A deposed leader may have other entries there, and Raft rejects it.
+        if differs && self.log.vote().is_none_or(|vote| vote.term <= request.vote.leader_id.term) {
+            return Err(conflict(committed.index));
+        }
+        Ok(())
+    }
+}
+
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
@@ -191,13 +217,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if let Some((committed, stored)) = self.log.committed().zip(ends.last)
             && first_removed <= committed.index.min(stored.index)
         {
-            return Err(io::Error::other(format!(
-                "the leader's log conflicts with committed entries {first_removed} to {} on this node: other nodes \
-                 lost data or were restored from old copies. This node's log is unchanged and may be the only copy \
-                 of those entries. See \"A node has committed entries that the leader lacks\" in \
-                 docs/operations/troubleshooting.md",
-                committed.index
-            )));
+            return Err(io::Error::other(conflict(committed.index)));
         }
         self.log.truncate_after(last)
     }

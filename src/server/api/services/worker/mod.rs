@@ -178,7 +178,9 @@ async fn first(inbound: &mut impl Requests) -> Result<(OpenSession, Duration), R
         Ok(Ok(Some(request))) => request,
         Ok(ended) => {
             let refusal = ended.err().as_ref().and_then(unreadable);
-            return Err(refusal.unwrap_or_else(|| bad("hello", "must be the first request, but the stream ended without one")));
+            return Err(
+                refusal.unwrap_or_else(|| bad("hello", "must be the first request, but the stream ended without one"))
+            );
         }
     };
     let received = request.received_fence;

@@ -121,7 +121,7 @@ async fn a_proposal_without_an_answer_is_unknown_after_its_deadline_or_soon_afte
         let (proposer, never) = (Arc::clone(&proposer), std::future::pending::<Result<_, &str>>());
         let began = Instant::now();
         tokio::spawn(async move {
-            proposer.follow(term, group, never).await;
+            proposer.follow(term, group, began + PROPOSAL_DEADLINE, never).await;
             began.elapsed().as_millis() as u64
         })
     };
