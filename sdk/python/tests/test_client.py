@@ -203,3 +203,10 @@ def test_both_clients_have_the_same_methods():
 def test_the_pytest_fixtures(wharf_client):
     wharf_client.create_queue("jobs")
     assert [queue.name for queue in wharf.Client().list_queues("j")] == ["jobs"]
+
+
+def test_a_rejected_submit_states_the_problem_once(client, new_queue):
+    with pytest.raises(wharf.ValidationFailed) as caught:
+        client.submit(new_queue(required_labels=["source"]))
+    assert str(caught.value).count("source") == 1
+    assert "atomic" not in str(caught.value)

@@ -54,7 +54,7 @@ def test_a_bad_token_is_not_retried(node, queue):
 
 
 def test_a_token_file_can_be_rotated(node, queue, tmp_path):
-    (tmp_path / "token").write_text("old\n")
+    (tmp_path / "token").write_text("old\r\n", encoding="utf-8-sig")
     with Gateway(node.addr, tokens={"old"}) as gateway:
         client = wharf.Client(gateway.addr, token_file=tmp_path / "token")
         client.submit(queue)

@@ -63,3 +63,9 @@ def test_each_attempt_is_a_span_linked_to_its_producer(node, client, new_queue, 
         assert attempt["parent_id"] == attempt["links"][0]["context"]["span_id"] == producer["context"]["span_id"]
     [child] = client.list_packages(out)
     assert succeeded["context"]["span_id"][2:] in child.labels["wharf.traceparent"]
+
+
+def test_the_context_does_not_affect_deduplication(client, queue, monkeypatch):
+    client.submit(queue, "x", id="a")
+    monkeypatch.setenv("TRACEPARENT", PARENT)
+    assert client.submit(queue, "x", id="a").duplicate

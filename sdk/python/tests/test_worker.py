@@ -8,6 +8,7 @@ import pytest
 import wharf
 from support import SOON, until
 from wharf import NewPackage
+from wharf.testing import free_port
 
 
 @pytest.fixture
@@ -50,6 +51,16 @@ def test_the_sample_programs(wharf_client, wharf_node, program):
     """
     program(source, wharf_node.addr)
     assert wharf.Client().submit("thumbnails", {"n": 21}).result(timeout=20) == 42
+
+
+def test_the_fixtures_redirect_an_existing_worker(request, monkeypatch):
+    monkeypatch.setenv("WHARF_ADDR", f"127.0.0.1:{free_port()}")
+    worker = wharf.Worker()
+    worker.handler("jobs")(lambda _: "ok")
+    client = request.getfixturevalue("wharf_client")
+    client.create_queue("jobs")
+    with worker.background():
+        assert client.call("jobs") == "ok"
 
 
 def test_results_keep_their_type(client, new_queue, work):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import ipaddress
 import os
 import re
@@ -111,7 +112,7 @@ def read_token(path: str) -> str:
 
 def _read(path: str, setting: str) -> bytes:
     try:
-        return Path(path).read_bytes()
+        return Path(path).read_bytes().removeprefix(codecs.BOM_UTF8)
     except OSError as error:
         raise UsageError(f"{setting} (WHARF_{setting.upper()}): cannot read {path}: {error.strerror}") from None
 

@@ -53,7 +53,8 @@ class Error(Exception):
             _BY_CODE[cls.code] = cls
 
     def __str__(self) -> str:
-        text = self.message + "".join(f"; {field}: {problem}" for field, problem in self.violations)
+        unmentioned = [(field, problem) for field, problem in self.violations if problem not in self.message]
+        text = self.message + "".join(f"; {field}: {problem}" for field, problem in unmentioned)
         if self.reason and not self._client_side:
             text += f" ({self.reason})"
         if self.outcome_unknown and self.reason != OutcomeUnknown.reason:

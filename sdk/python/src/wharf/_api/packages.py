@@ -41,17 +41,17 @@ def submit(
     with _tracing.producing(queue, id) as trace:
         request = proto.SubmitRequest()
         fill_package(request.packages.add(id=id), queue, payload, options, trace)
-        # With `atomic`, a rejection fails the call, which keeps track of attempts that had an unknown outcome.
-        request.atomic = True
         try:
-            response = yield from invoke(context, request, proto.SubmitResponse, Repeat.IDEMPOTENT, timeout)
+            response = yield from invoke(context, request, proto.SubmitResponse, Repeat.IDEMPOTENT, timeout, _rejection)
         except Error as error:
             error.metadata.setdefault("id", id)
             raise
         result = response.results[0]
-        if result.error.code:
-            raise status.from_status(result.error)
         return Receipt(result.queue, result.id, result.duplicate)
+
+
+def _rejection(response: proto.SubmitResponse) -> proto.Status:
+    return response.results[0].error
 
 
 def call(

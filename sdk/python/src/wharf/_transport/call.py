@@ -6,12 +6,14 @@ import enum
 import logging
 import math
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeVar
 
 import grpc
 from google.protobuf.message import Message
 
+from .. import proto
 from .._convert import Duration, seconds
 from ..errors import DeadlineExceeded, Error, TlsError, UsageError
 from . import status
@@ -85,12 +87,20 @@ def serialize(request: Message) -> bytes:
 
 
 def invoke(
-    context: Context, request: Message, response: type[R], repeat: Repeat, timeout: Duration | None = None
+    context: Context,
+    request: Message,
+    response: type[R],
+    repeat: Repeat,
+    timeout: Duration | None = None,
+    rejection: Callable[[R], proto.Status] | None = None,
 ) -> Operation[R]:
-    """Makes a call that the server answers promptly. The default timeout is the client's."""
+    """Makes a call that the server answers promptly. The default timeout is the client's.
+
+    `rejection` selects a status inside the response. Unless it is OK, it is handled as the status of the call.
+    """
     limit = context.timeout if timeout is None else seconds(timeout)
     per_attempt = math.inf if repeat is Repeat.NEVER else ATTEMPT_SECONDS
-    return response.FromString((yield from _retry(context.nodes, request, repeat, limit, per_attempt)))
+    return (yield from _retry(context.nodes, request, response, repeat, limit, per_attempt, rejection))
 
 
 def invoke_waiting(
@@ -99,14 +109,22 @@ def invoke_waiting(
     """Makes a call that waits for `subject` to finish. By default there is no timeout."""
     limit = math.inf if timeout is None else seconds(timeout)
     try:
-        return response.FromString((yield from _retry(context.nodes, request, repeat, limit, WAIT_ATTEMPT_SECONDS)))
+        return (yield from _retry(context.nodes, request, response, repeat, limit, WAIT_ATTEMPT_SECONDS))
     except DeadlineExceeded as error:
         late = DeadlineExceeded(f"{subject} did not finish within {limit:g}s", outcome_unknown=error.outcome_unknown)
         late.reason = "DEADLINE"
         raise late from None
 
 
-def _retry(nodes: Nodes, request: Message, repeat: Repeat, timeout: float, per_attempt: float) -> Operation[bytes]:
+def _retry(
+    nodes: Nodes,
+    request: Message,
+    response: type[R],
+    repeat: Repeat,
+    timeout: float,
+    per_attempt: float,
+    rejection: Callable[[R], proto.Status] | None = None,
+) -> Operation[R]:
     method, data = method_of(request), serialize(request)
     lane = Lane.UPLOADS if len(data) > BATCH_BYTES else Lane.CALLS
     waits = per_attempt == WAIT_ATTEMPT_SECONDS
@@ -130,7 +148,11 @@ def _retry(nodes: Nodes, request: Message, repeat: Repeat, timeout: float, per_a
             nodes.report(node, error)
         elif call.code() is grpc.StatusCode.OK:
             nodes.succeeded(node, call)
-            return bytes(call.result())
+            result = response.FromString(call.result())
+            if rejection is None or not rejection(result).code:
+                return result
+            error = status.from_status(rejection(result))
+            nodes.report(node, error)
         elif call.code() is grpc.StatusCode.DEADLINE_EXCEEDED or time.monotonic() - started >= allowed:
             error = DeadlineExceeded(f"{node.address} did not respond within {allowed:.3g}s", outcome_unknown=True)
             # A wait that times out, or a caller in a hurry, says nothing about the node.

@@ -92,7 +92,9 @@ class Worker:
             raise UsageError(f'pool is {pool!r}; use "thread" or "process"')
         if initializer is not None and pool != "process":
             raise UsageError('initializer requires pool="process"')
-        self._config = resolve(addr, options)
+        # The environment is read again by each run, so that a test can redirect a worker that it has imported.
+        self._resolve = partial(resolve, addr, options)
+        self._config = self._resolve()
         self._settings = Settings(
             name=name or os.environ.get("WHARF_WORKER") or f"{socket.gethostname()}-{os.getpid()}",
             labels={key: str(value) for key, value in (labels or {}).items()},
@@ -216,6 +218,7 @@ class Worker:
             raise UsageError("the worker has no handlers; register one with @worker.handler(QUEUE)")
         if self._pool == "process":
             processes.check_importable(self._handlers, self._initializer)
+        self._config = self._resolve()
         if not self._active.acquire(blocking=False):
             raise UsageError("the worker is already running")
         runtime = Runtime(self._handlers, self._settings, self._shutdown, self._drain_timeout)
