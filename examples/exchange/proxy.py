@@ -1,41 +1,28 @@
-"""A proxy for web clients: `GET /NAME` is answered with the dataset of that name, as a fetcher brings it."""
+"""A proxy for web clients: `GET /NAME` asks a fetcher for the dataset of that name and returns it."""
 
-import asyncio
 import os
 import signal
 import sys
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from wharf.v1 import package_pb2
-from wharf.v1.package_pb2_grpc import PackageServiceStub
-from wharf_client import Client, Refused, Unknown
+import wharf
 
-WITHIN = 30  # seconds
-
-
-async def fetch(name: str) -> package_pb2.Package:
-    """Request and response: submitted, worked on and answered in one call, whichever node dies meanwhile."""
-    package = package_pb2.NewPackage(queue="fetch", payload=name.encode(), labels={"source": "web"})
-    async with Client(os.environ["WHARF_ADDR"].split(",")) as client:
-        package.id = f"web-{os.urandom(8).hex()}"
-        request = package_pb2.CallPackageRequest(package=package)
-        # One try has all the time: what is not fetched when it ends is cancelled.
-        return (await client.call(PackageServiceStub, "CallPackage", request, WITHIN, per_try=WITHIN)).package
+client = wharf.Client()
 
 
 class Proxy(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         try:
-            package = asyncio.run(fetch(self.path.strip("/")))
-        except (Refused, Unknown) as error:
+            dataset = client.call("fetch", self.path.strip("/"), labels={"source": "web"}, timeout=30) or b""
+        except wharf.NoResult as error:
+            return self.send_error(HTTPStatus.BAD_GATEWAY, explain=str(error))
+        except wharf.Error as error:
             return self.send_error(HTTPStatus.SERVICE_UNAVAILABLE, explain=str(error))
-        if package.state != package_pb2.COMPLETED:
-            return self.send_error(HTTPStatus.BAD_GATEWAY, explain=package.last_failure.message)
         self.send_response(HTTPStatus.OK)
-        self.send_header("Content-Length", str(len(package.result)))
+        self.send_header("Content-Length", str(len(dataset)))
         self.end_headers()
-        self.wfile.write(package.result)
+        self.wfile.write(dataset)
 
 
 if __name__ == "__main__":
