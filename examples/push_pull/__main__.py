@@ -35,14 +35,15 @@ class Puller:
 
 
 async def push(client: wharf.AsyncClient, cluster: Cluster, victim: Puller) -> None:
-    for number, (id, text) in enumerate(LETTERS.items()):
-        await client.submit("letters", text, id=id)
-        if number == len(LETTERS) // 3:
-            cluster.kill(leader := cluster.leader())
-            print(f"killed the leader, node {leader}")
-        if number == len(LETTERS) // 2:
-            victim.process.kill()
-            print(f"killed a worker while it was running {', '.join(victim.ids('begin'))}")
+    letters = [wharf.NewPackage("letters", text, id=id) for id, text in LETTERS.items()]
+    await client.submit_many(letters[:1000])
+    while not victim.ids("begin"):
+        await asyncio.sleep(0.05)
+    victim.process.kill()
+    print(f"killed a worker while it was running {', '.join(victim.ids('begin'))}")
+    cluster.kill(leader := cluster.leader())
+    print(f"killed the leader, node {leader}")
+    await client.submit_many(letters[1000:])
     await client.seal_queue("letters")
     print(f"submitted {len(LETTERS)} letters and sealed the queue")
 

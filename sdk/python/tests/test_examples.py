@@ -1,21 +1,27 @@
 """The example applications. Each checks its own results, and exits with status 1 if one is wrong."""
 
 import runpy
-import subprocess
 import sys
 
 import pytest
 
 from support import ROOT
 
-
-def run_example(name):
-    ran = subprocess.run([sys.executable, ROOT / "examples" / name], stdout=subprocess.PIPE, text=True, timeout=110)
-    assert ran.returncode == 0, ran.stdout
-    return ran.stdout
+pytestmark = pytest.mark.timeout(300)
 
 
-def test_a_frozen_worker_cannot_credit_twice():
+@pytest.fixture
+def run_example(program):
+    def run(name):
+        command = [sys.executable, "-u", str(ROOT / "examples" / name)]
+        example = program(f"import os; os.execv({command[0]!r}, {command!r})", addr="")
+        assert example.wait(280) == 0
+        return example.output
+
+    return run
+
+
+def test_a_frozen_worker_cannot_credit_twice(run_example):
     before_write, after_write = run_example("exactly_once").strip().split("\n\n")
     assert "the database rejected the write" in before_write
     assert "already credited" in after_write
@@ -37,5 +43,5 @@ def test_the_ledger_rejects_a_stale_fence_before_the_successor_writes():
 
 @pytest.mark.full  # tests/languages.rs also runs these.
 @pytest.mark.parametrize(("name", "kills"), [("orders", 1), ("push_pull", 1), ("exchange", 3)])
-def test_an_application_survives_its_leader(name, kills):
+def test_an_application_survives_its_leader(run_example, name, kills):
     assert run_example(name).count("killed the leader") == kills

@@ -98,7 +98,7 @@ def test_a_pending_call_survives_the_leader(cluster):
 def test_the_worker_waits_for_the_cluster(caplog):
     cluster = Cluster()
     with pytest.raises(wharf.Unreachable) as caught:
-        wharf.Client(cluster.addr).submit("jobs", timeout=1)
+        wharf.Client(cluster.addr).submit("jobs", timeout=2)
     assert not caught.value.outcome_unknown
     worker = wharf.Worker(cluster.addr)
     worker.handler("jobs")(lambda _: "ok")

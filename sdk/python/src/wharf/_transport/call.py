@@ -26,6 +26,8 @@ ATTEMPT_SECONDS = 5.0
 """Time for the first attempt of a call that can be repeated. It doubles whenever an attempt times out."""
 WAIT_ATTEMPT_SECONDS = 300.0
 POLL_SECONDS = 0.5
+MIN_RETRY_SECONDS = 0.5
+"""A retry with less time would probably time out, and so replace a definite error with an unknown outcome."""
 
 R = TypeVar("R", bound=Message)
 log = logging.getLogger("wharf")
@@ -58,6 +60,7 @@ class Retries:
 
     def __init__(self, nodes: Nodes, timeout: float, repeat: Repeat) -> None:
         self.deadline = time.monotonic() + timeout
+        self._margin = min(MIN_RETRY_SECONDS, timeout / 4)
         self._repeat = repeat
         self._backoff = Backoff()
         self._unknown = False
@@ -69,11 +72,13 @@ class Retries:
         self._tls_failures_left -= isinstance(error, TlsError)
         pause = self._backoff.pause(error.retry_after)
         safe = self._repeat is not Repeat.NEVER or not error.outcome_unknown
-        if not (status.is_transient(error) and safe and self._tls_failures_left) or pause >= self.left():
-            error.outcome_unknown = self._unknown and self._repeat is not Repeat.READ
-            raise error
-        log.debug("retrying in %.3fs: %s", pause, error)
-        yield from sleep(pause)
+        if status.is_transient(error) and safe and self._tls_failures_left and self.left() - pause > self._margin:
+            log.debug("retrying in %.3fs: %s", pause, error)
+            yield from sleep(pause)
+            if self.left() > self._margin:
+                return
+        error.outcome_unknown = self._unknown and self._repeat is not Repeat.READ
+        raise error
 
     def left(self) -> float:
         return self.deadline - time.monotonic()
