@@ -1,0 +1,412 @@
+import { positive, resolveConfig } from "../config";
+import { encodeContent, toBytes } from "../content";
+import { clientError, NotFoundError, WharfError, withId } from "../errors";
+import type * as proto from "../generated/proto";
+import type { Rpcs, UnaryRpcs } from "../generated/proto";
+import { MAX_TIMER_MS } from "../limits";
+import { encodePackage, newId, required, toPackage, type Package, type PackageOptions } from "../package";
+import { traceSend, type TraceLabels } from "../tracing";
+import { Nodes } from "../transport/nodes";
+import {
+  IDEMPOTENT,
+  ONCE,
+  READ,
+  unary,
+  unlessConditional,
+  WAIT,
+  type CallOptions,
+  type Policy,
+} from "../transport/unary";
+import { submitAll, type Packages } from "./bulk";
+import { ReconnectingFeed, type Feed } from "./feed";
+import { BatchError, Submitted } from "./submitted";
+import { Submitter, type Submission } from "./submitter";
+import { changedPaths, toAttribute, toQueue } from "./types";
+import type {
+  Attribute,
+  AttributeEvent,
+  ClientOptions,
+  Message,
+  Options,
+  PackageEvent,
+  Queue,
+  QueueChanges,
+} from "./types";
+
+const DEFAULT_TIMEOUT_MS = 30_000;
+/** How long `call` tries to cancel its package after giving up. */
+const CANCEL_TIMEOUT_MS = 2_000;
+
+type Conditional = CallOptions & { ifRevision?: number };
+type PagedRpc = {
+  [M in keyof UnaryRpcs]: Rpcs[M]["response"] extends { nextPageToken: string } ? M : never;
+}[keyof UnaryRpcs];
+
+/**
+ * Submits and manages packages, queues, routes and attributes. It connects on first use, follows the leader, and
+ * retries whatever is safe to repeat. Share one client in a process. An idle client does not keep the process alive.
+ *
+ * @example
+ * const client = new Client();
+ * const submitted = await client.submit("thumbnails", { n: 21 });
+ * console.log(await submitted.result({ timeout: 20_000 }));
+ */
+export class Client {
+  readonly #nodes: Nodes;
+  readonly #submitter: Submitter;
+  readonly #timeout: number;
+
+  constructor(options: ClientOptions = {}) {
+    this.#timeout = positive(options.timeout ?? DEFAULT_TIMEOUT_MS, "timeout");
+    this.#nodes = new Nodes(resolveConfig(options));
+    this.#submitter = new Submitter(this.#nodes);
+  }
+
+  /** Closes the connections. Calls in progress are rejected. */
+  close(): void {
+    this.#nodes.close();
+  }
+
+  // Packages
+
+  /**
+   * Submits a package, and resolves once a quorum has it on disk. Concurrent submits are batched automatically.
+   *
+   * The payload is bytes, a string, or any value that `JSON.stringify` accepts. The id is chosen before the first
+   * attempt, so retries never create a second package. An error has the id in `metadata.id`.
+   */
+  async submit(queue: string, payload?: unknown, options: PackageOptions & CallOptions = {}): Promise<Submitted> {
+    const { timeout = this.#timeout, signal, ...fields } = options;
+    const id = fields.id || newId();
+    positive(timeout, "timeout");
+    signal?.throwIfAborted();
+    const send = (trace: TraceLabels | undefined): Promise<Submitted> =>
+      new Promise((resolve, reject) => {
+        const abort = (): void => {
+          this.#submitter.withdraw(submission);
+          reject(signal?.reason as Error);
+        };
+        const submission: Submission = {
+          id,
+          timeout,
+          bytes: encodePackage({ ...fields, queue, payload, id }, trace),
+          done: (outcome) => {
+            signal?.removeEventListener("abort", abort);
+            if (outcome instanceof Error) reject(outcome);
+            else resolve(new Submitted(this, outcome));
+          },
+        };
+        signal?.addEventListener("abort", abort);
+        this.#submitter.add(submission);
+      });
+    return traceSend(queue, id, send);
+  }
+
+  /**
+   * Submits any number of packages in pipelined batches, reading the input as it goes. The timeout applies to each
+   * package. If some fail, the others are still submitted, and a `BatchError` reports every outcome.
+   *
+   * With `atomic`, up to 1,000 packages are either all accepted or all rejected, and the rejection itself is thrown.
+   */
+  submitMany(packages: Packages, options: CallOptions & { atomic?: boolean } = {}): Promise<Submitted[]> {
+    const { timeout = this.#timeout, signal, atomic } = options;
+    return traceSend(undefined, undefined, async (trace) => {
+      const outcomes = atomic
+        ? await this.#submitAtomically(packages, trace, { timeout, signal })
+        : await submitAll(this.#submitter, packages, trace, positive(timeout, "timeout"), signal);
+      const results = outcomes.map((outcome) => (outcome instanceof Error ? outcome : new Submitted(this, outcome)));
+      if (results.every((result) => result instanceof Submitted)) return results;
+      throw new BatchError(results);
+    });
+  }
+
+  /**
+   * Submits a package and returns its result. Throws a `PackageFailedError` if it does not complete. The package is
+   * cancelled if the timeout (by default the client's) passes or the signal aborts.
+   */
+  async call<T = unknown>(queue: string, payload?: unknown, options: PackageOptions & CallOptions = {}): Promise<T> {
+    const { timeout = this.#timeout, signal, ...fields } = options;
+    signal?.throwIfAborted();
+    // If this process dies, nothing cancels the package. A caller's own id must keep the same content on a retry.
+    if (!fields.id && !fields.expireTime && timeout <= MAX_TIMER_MS) fields.ttl ??= timeout + CANCEL_TIMEOUT_MS;
+    const id = fields.id || newId();
+    return traceSend(queue, id, async (trace) => {
+      // With `goesOn`, the package survives an attempt that is abandoned for another node.
+      const request = {
+        package: encodePackage({ ...fields, queue, payload, id }, trace),
+        goesOn: true,
+        timeout,
+        signal,
+      };
+      const response = await this.#call("PackageService/CallPackage", request, { ...IDEMPOTENT, waits: true }).catch(
+        async (error: unknown) => {
+          if (signal?.aborted || (error instanceof WharfError && error.outcomeUnknown)) {
+            await this.cancel(queue, id, { reason: "the caller stopped waiting", timeout: CANCEL_TIMEOUT_MS }).catch(
+              () => {},
+            );
+          }
+          throw error instanceof WharfError && error !== signal?.reason ? withId(error, id) : error;
+        },
+      );
+      return toPackage(response.package).decodeResult<T>();
+    });
+  }
+
+  /** Waits until a package has finished in any state. By default there is no timeout. */
+  async wait(queue: string, id: string, options?: CallOptions): Promise<Package> {
+    return toPackage((await this.#call("PackageService/WaitPackage", { ...options, queue, id }, WAIT)).package);
+  }
+
+  /** Returns a package's current state, by default with its payload. */
+  async get(
+    queue: string,
+    id: string,
+    options?: Options<proto.GetPackageRequestInit, "queue" | "id">,
+  ): Promise<Package> {
+    const request = { withPayload: true, ...options, queue, id };
+    return toPackage((await this.#call("PackageService/GetPackage", request, READ)).package);
+  }
+
+  /** Lists packages in submission order, without payloads. */
+  async *list(queue: string, options?: Options<proto.ListPackagesRequestInit, "queue">): AsyncGenerator<Package> {
+    for await (const page of this.#pages("PackageService/ListPackages", { ...options, queue }))
+      yield* page.packages.map(toPackage);
+  }
+
+  /** Cancels an unfinished package. If it is running, its handler's signal aborts. */
+  async cancel(queue: string, id: string, options: Conditional & { reason?: string } = {}): Promise<Package> {
+    const request = { ...options, queue, id };
+    return toPackage((await this.#call("PackageService/CancelPackage", request, unlessConditional(options))).package);
+  }
+
+  /** Makes a DEAD package READY again and resets its attempt count. */
+  async retry(queue: string, id: string, options?: Conditional): Promise<Package> {
+    return toPackage((await this.#call("PackageService/RetryPackage", { ...options, queue, id }, ONCE)).package);
+  }
+
+  /** Removes the packages in the given states, by default all but LEASED, and returns their number. */
+  async purge(queue: string, options?: Options<proto.PurgePackagesRequestInit, "queue">): Promise<number> {
+    return (await this.#call("PackageService/PurgePackages", { ...options, queue }, { ...ONCE, waits: true })).purged;
+  }
+
+  /** Streams state changes from now or from `startRevision`, each once and in order, even across failovers. */
+  watch({ timeout = this.#timeout, signal, ...request }: Options<proto.WatchRequestInit> = {}): Promise<
+    Feed<PackageEvent>
+  > {
+    const convert = ({ event }: proto.WatchResponse): PackageEvent | undefined =>
+      event && { ...event, package: toPackage(event.package) };
+    return new ReconnectingFeed(this.#nodes, { method: "PackageService/Watch", request, convert }, signal).open(
+      timeout,
+    );
+  }
+
+  // Publish/subscribe
+
+  /** Atomically copies a package to the queues of matching routes, and sends it to subscribers. Returns the copies. */
+  async publish(
+    subject: string,
+    payload?: unknown,
+    options: PackageOptions & Options<proto.PublishRequestInit, "subject" | "package" | "validateOnly"> = {},
+  ): Promise<Submitted[]> {
+    const { timeout, signal, queues, unroutedOk, ...fields } = options;
+    const id = fields.id || newId();
+    return traceSend(subject, id, async (trace) => {
+      const pkg = encodePackage({ ...fields, queue: "", payload, id }, trace);
+      const request = { subject, package: pkg, queues, unroutedOk, timeout, signal };
+      const { results } = await this.#call("RouteService/Publish", request, IDEMPOTENT);
+      return results.map((result) => new Submitted(this, result));
+    });
+  }
+
+  /**
+   * Streams what is published from now on. A string pattern is a glob, such as `orders.*.created` or `orders.>`.
+   * Delivery is at most once: the stream reconnects by itself, but misses what is published meanwhile.
+   */
+  subscribe(
+    pattern: string | { exact: string } | { regex: string },
+    {
+      timeout = this.#timeout,
+      signal,
+      ...filters
+    }: Options<proto.SubscribeRequestInit, "exact" | "glob" | "regex"> = {},
+  ): Promise<Feed<Message>> {
+    const request = { ...filters, ...(typeof pattern === "string" ? { glob: pattern } : pattern) };
+    const convert = ({ subject, package: pkg }: proto.SubscribeResponse): Message | undefined =>
+      pkg && Object.assign(toPackage(pkg), { subject });
+    return new ReconnectingFeed(this.#nodes, { method: "RouteService/Subscribe", request, convert }, signal).open(
+      timeout,
+    );
+  }
+
+  /** Creates a route from subjects to a queue, or returns an identical one. */
+  async createRoute(
+    route: proto.RouteInit & { name: string; queue: string },
+    options?: CallOptions,
+  ): Promise<proto.Route> {
+    return required((await this.#call("RouteService/CreateRoute", { ...options, route }, IDEMPOTENT)).route, "route");
+  }
+
+  async *listRoutes(options: Options<proto.ListRoutesRequestInit> = {}): AsyncGenerator<proto.Route> {
+    for await (const page of this.#pages("RouteService/ListRoutes", options)) yield* page.routes;
+  }
+
+  deleteRoute(name: string, options: Conditional = {}): Promise<void> {
+    return deletion(this.#call("RouteService/DeleteRoute", { ...options, name }, unlessConditional(options)));
+  }
+
+  // Queues
+
+  /** Creates a queue, or returns it if it has the same settings. An empty name creates a private queue. */
+  async createQueue(name: string, settings: proto.QueueSettingsInit = {}, options?: CallOptions): Promise<Queue> {
+    return toQueue(await this.#call("QueueService/CreateQueue", { ...options, name, settings }, IDEMPOTENT));
+  }
+
+  /** Returns a queue with its settings and statistics. */
+  async getQueue(name: string, options?: Options<proto.GetQueueRequestInit, "name">): Promise<Queue> {
+    return toQueue(await this.#call("QueueService/GetQueue", { ...options, name }, READ));
+  }
+
+  async *listQueues(options: Options<proto.ListQueuesRequestInit> = {}): AsyncGenerator<Queue> {
+    for await (const page of this.#pages("QueueService/ListQueues", options)) yield* page.queues as Queue[];
+  }
+
+  /** Changes the given settings and keeps the others. */
+  async updateQueue(name: string, changes: QueueChanges, options: Conditional = {}): Promise<Queue> {
+    const paths = changedPaths(changes);
+    if (paths.length === 0) throw clientError("updateQueue needs at least one setting");
+    const request = {
+      ...options,
+      queue: { name, settings: changes as proto.QueueSettingsInit },
+      updateMask: { paths },
+    };
+    return toQueue(await this.#call("QueueService/UpdateQueue", request, unlessConditional(options)));
+  }
+
+  /** Deletes a queue. Without `force`, it must have no unfinished or DEAD packages. */
+  deleteQueue(name: string, options?: CallOptions & { force?: boolean }): Promise<void> {
+    const request = { ...options, name, timeout: options?.timeout ?? this.#timeout };
+    return deletion(this.#call("QueueService/DeleteQueue", request, { ...IDEMPOTENT, waits: true }));
+  }
+
+  /** Stops deliveries. Submits and running packages are not affected. */
+  async pauseQueue(name: string, options: Conditional = {}): Promise<Queue> {
+    return toQueue(await this.#call("QueueService/PauseQueue", { ...options, name }, unlessConditional(options)));
+  }
+
+  async resumeQueue(name: string, options: Conditional = {}): Promise<Queue> {
+    return toQueue(await this.#call("QueueService/ResumeQueue", { ...options, name }, unlessConditional(options)));
+  }
+
+  /** Rejects further submits. Once the remaining packages have finished, the queue's workers exit. */
+  async sealQueue(name: string, options: Conditional = {}): Promise<Queue> {
+    return toQueue(await this.#call("QueueService/SealQueue", { ...options, name }, unlessConditional(options)));
+  }
+
+  async unsealQueue(name: string, options: Conditional = {}): Promise<Queue> {
+    return toQueue(await this.#call("QueueService/UnsealQueue", { ...options, name }, unlessConditional(options)));
+  }
+
+  /** Waits until a queue is sealed and has no unfinished packages. By default there is no timeout. */
+  async waitQueue(name: string, options?: CallOptions): Promise<Queue> {
+    return toQueue(await this.#call("QueueService/WaitQueue", { ...options, name }, WAIT));
+  }
+
+  /** Requeues DEAD packages and dead letters, by default where they came from, and returns their number. */
+  async redriveQueue(from: string, options?: Options<proto.RedriveQueueRequestInit, "from">): Promise<number> {
+    return (await this.#call("QueueService/RedriveQueue", { ...options, from }, { ...ONCE, waits: true })).redriven;
+  }
+
+  async *listWorkers(options: Options<proto.ListWorkersRequestInit> = {}): AsyncGenerator<proto.Worker> {
+    for await (const page of this.#pages("QueueService/ListWorkers", options)) yield* page.workers;
+  }
+
+  /** Stops deliveries to a session. Its worker finishes what it holds and exits. */
+  async drainWorker(session: string, options?: CallOptions): Promise<void> {
+    await this.#call("QueueService/DrainWorker", { ...options, session }, IDEMPOTENT);
+  }
+
+  // Attributes
+
+  /** Creates or replaces an attribute. The value is encoded like a payload. `ifRevision: 0` only creates. */
+  async setAttribute(
+    name: string,
+    value: unknown,
+    options: Options<proto.SetAttributeRequestInit, "name" | "value"> = {},
+  ): Promise<Attribute> {
+    const { data, contentType } = encodeContent(value);
+    const request = { ...options, name, value: toBytes(data), contentType: options.contentType ?? contentType };
+    return toAttribute(
+      (await this.#call("AttributeService/SetAttribute", request, unlessConditional(options))).attribute,
+    );
+  }
+
+  async getAttribute(name: string, options?: Options<proto.GetAttributeRequestInit, "name">): Promise<Attribute> {
+    return toAttribute((await this.#call("AttributeService/GetAttribute", { ...options, name }, READ)).attribute);
+  }
+
+  async *listAttributes(options: Options<proto.ListAttributesRequestInit> = {}): AsyncGenerator<Attribute> {
+    for await (const page of this.#pages("AttributeService/ListAttributes", options))
+      yield* page.attributes.map(toAttribute);
+  }
+
+  deleteAttribute(name: string, options: Conditional = {}): Promise<void> {
+    return deletion(this.#call("AttributeService/DeleteAttribute", { ...options, name }, unlessConditional(options)));
+  }
+
+  /** Streams attribute changes from now or from `startRevision`, each once and in order, even across failovers. */
+  watchAttributes(options: Options<proto.WatchAttributesRequestInit> = {}): Promise<Feed<AttributeEvent>> {
+    const { timeout = this.#timeout, signal, ...request } = options;
+    const convert = ({ event }: proto.WatchAttributesResponse): AttributeEvent | undefined =>
+      event && { ...event, attribute: toAttribute(event.attribute) };
+    const method = "AttributeService/WatchAttributes";
+    return new ReconnectingFeed(this.#nodes, { method, request, convert }, signal).open(timeout);
+  }
+
+  // Cluster
+
+  /** Returns the status of one node: the leader if it is known. */
+  status(options?: CallOptions): Promise<proto.GetStatusResponse> {
+    return this.#call("ClusterService/GetStatus", { ...options }, READ);
+  }
+
+  #call<M extends keyof UnaryRpcs>(
+    method: M,
+    options: Rpcs[M]["request"] & CallOptions,
+    policy: Policy,
+  ): Promise<Rpcs[M]["response"]> {
+    const { timeout = policy.waits ? Infinity : this.#timeout, signal, ...request } = options;
+    return unary(this.#nodes, method, request as Rpcs[M]["request"], policy, { timeout, signal });
+  }
+
+  async *#pages<M extends PagedRpc>(
+    method: M,
+    request: Rpcs[M]["request"] & CallOptions,
+  ): AsyncGenerator<Rpcs[M]["response"]> {
+    let pageToken = "";
+    do {
+      const page = await this.#call(method, Object.assign({}, request, { pageToken }), READ);
+      yield page;
+      pageToken = page.nextPageToken;
+    } while (pageToken);
+  }
+
+  async #submitAtomically(
+    input: Packages,
+    trace: TraceLabels | undefined,
+    options: CallOptions,
+  ): Promise<proto.SubmitResult[]> {
+    const packages = [];
+    for await (const pkg of input) packages.push(encodePackage({ ...pkg, id: pkg.id || newId() }, trace));
+    if (packages.length === 0) return [];
+    return (await this.#call("PackageService/Submit", { ...options, packages, atomic: true }, IDEMPOTENT)).results;
+  }
+}
+
+/** If a retry finds nothing to delete, an earlier attempt has succeeded. */
+async function deletion(call: Promise<unknown>): Promise<void> {
+  try {
+    await call;
+  } catch (error) {
+    if (!(error instanceof NotFoundError && error.outcomeUnknown)) throw error;
+  }
+}

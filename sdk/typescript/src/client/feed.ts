@@ -1,0 +1,184 @@
+/** Watches and subscriptions: server streams that reconnect by themselves. */
+
+import { clientError, deadlineError, type WharfError } from "../errors";
+import type { Rpcs } from "../generated/proto";
+import { MAX_TIMER_MS } from "../limits";
+import type { Call } from "../transport/connection";
+import type { Nodes } from "../transport/nodes";
+import { Retry } from "../transport/retry";
+import { encodeRequest } from "../transport/unary";
+
+/** The stream is paused while the application has this much left to read. */
+const BUFFER_ITEMS = 1_000;
+const BUFFER_BYTES = 16 << 20;
+const HEARTBEAT_MS = 10_000;
+/** An established feed fails after the cluster has been unavailable for this long. */
+const RECONNECT_MS = 600_000;
+
+/** A stream to read with `for await`. Leaving the loop closes it. */
+export interface Feed<T> extends AsyncIterableIterator<T> {
+  /** Ends the iteration. */
+  close(): void;
+}
+
+type FeedRpc = "PackageService/Watch" | "AttributeService/WatchAttributes" | "RouteService/Subscribe";
+
+export interface FeedSource<M extends FeedRpc, T> {
+  method: M;
+  request: Rpcs[M]["request"];
+  /** Returns undefined for a heartbeat. */
+  convert(response: Rpcs[M]["response"]): T | undefined;
+}
+
+export class ReconnectingFeed<M extends FeedRpc, T> implements Feed<T> {
+  readonly #retry: Retry;
+  readonly #buffer: { item: T; bytes: number }[] = [];
+  #bufferBytes = 0;
+  #waiters: (() => void)[] = [];
+  #call: Call | undefined;
+  #pause: NodeJS.Timeout | undefined;
+  /** The next revision of a watch. A subscription cannot resume. */
+  #startRevision: number | undefined;
+  /** After REVISION_COMPACTED: the other seeds, which may have older changes. */
+  #untried: string[] | undefined;
+  #opened = false;
+  #ended = false;
+  #lastError: WharfError | undefined;
+  #failure: Error | undefined;
+  readonly #abort = (): void => this.#fail(this.signal?.reason as Error);
+
+  constructor(
+    private readonly nodes: Nodes,
+    private readonly source: FeedSource<M, T>,
+    private readonly signal: AbortSignal | undefined,
+  ) {
+    this.#retry = new Retry(nodes);
+    if (source.method !== "RouteService/Subscribe") {
+      this.#startRevision = (source.request as { startRevision?: number }).startRevision ?? 0;
+    }
+  }
+
+  /** Resolves once the server has confirmed the stream, so that no later change is missed. */
+  async open(timeout: number): Promise<Feed<T>> {
+    this.signal?.throwIfAborted();
+    this.signal?.addEventListener("abort", this.#abort);
+    const expire = (): void => {
+      this.#fail(this.#lastError ?? deadlineError(`${this.source.method} did not start within ${timeout} ms`, false));
+    };
+    const deadline = setTimeout(expire, Math.min(timeout, MAX_TIMER_MS));
+    this.#connect();
+    while (!this.#opened && !this.#ended) await this.#changed();
+    clearTimeout(deadline);
+    if (!this.#opened && this.#failure) throw this.#failure;
+    return this;
+  }
+
+  [Symbol.asyncIterator](): this {
+    return this;
+  }
+
+  async next(): Promise<IteratorResult<T>> {
+    while (this.#buffer.length === 0 && !this.#ended) await this.#changed();
+    const entry = this.#buffer.shift();
+    if (entry) {
+      this.#bufferBytes -= entry.bytes;
+      if (this.#buffer.length === 0) this.#setFlowing(true);
+      return { done: false, value: entry.item };
+    }
+    if (this.#failure) throw this.#failure;
+    return { done: true, value: undefined };
+  }
+
+  return(): Promise<IteratorResult<T>> {
+    this.close();
+    return Promise.resolve({ done: true, value: undefined });
+  }
+
+  close(): void {
+    this.#buffer.length = 0;
+    this.#fail(undefined);
+  }
+
+  #fail(error: Error | undefined): void {
+    this.#ended = true;
+    this.#failure = error;
+    this.#call?.cancel();
+    clearTimeout(this.#pause);
+    this.signal?.removeEventListener("abort", this.#abort);
+    this.#notify();
+  }
+
+  #changed(): Promise<void> {
+    return new Promise((resolve) => this.#waiters.push(resolve));
+  }
+
+  #notify(): void {
+    for (const wake of this.#waiters.splice(0)) wake();
+  }
+
+  #setFlowing(flowing: boolean): void {
+    if (!this.#call) return;
+    this.#call.patience = flowing ? HEARTBEAT_MS + this.nodes.silenceTimeout : Infinity;
+    if (flowing) this.#call.resume();
+    else this.#call.pause();
+  }
+
+  #connect(): void {
+    const { method, request } = this.source;
+    try {
+      const startRevision = this.#startRevision;
+      const bytes = encodeRequest(method, startRevision ? { ...request, startRevision } : request);
+      const seed = this.#untried?.pop();
+      const connection = seed ? this.nodes.connection(seed) : this.nodes.pick();
+      let answered = false;
+      this.#call = connection.open(method, {
+        message: (response, { length }) => {
+          answered = true;
+          this.#receive(response, length);
+        },
+        end: (error) =>
+          this.#broken(error ?? clientError("the stream ended", "UNAVAILABLE"), connection.addr, answered),
+      });
+      this.#call.write(bytes);
+      this.#call.closeSend();
+      this.#setFlowing(true);
+    } catch (error) {
+      this.#fail(error as Error);
+    }
+  }
+
+  #receive(response: Rpcs[M]["response"], bytes: number): void {
+    this.#opened = true;
+    this.#retry.reset();
+    this.#notify();
+    if (this.#startRevision !== undefined) {
+      if (response.revision < this.#startRevision) return;
+      this.#startRevision = response.revision + 1;
+      this.#untried = undefined;
+    }
+    const item = this.source.convert(response);
+    if (item === undefined) return;
+    this.#buffer.push({ item, bytes });
+    this.#bufferBytes += bytes;
+    if (this.#buffer.length >= BUFFER_ITEMS || this.#bufferBytes >= BUFFER_BYTES) this.#setFlowing(false);
+  }
+
+  #broken(error: WharfError, addr: string, answered: boolean): void {
+    this.#call = undefined;
+    this.#lastError = error;
+    if (!this.#canRecover(error, addr, answered) || this.#retry.elapsed > RECONNECT_MS) return this.#fail(error);
+    this.#pause = setTimeout(() => this.#connect(), this.#retry.next(error.retryAfter));
+  }
+
+  #canRecover(error: WharfError, addr: string, answered: boolean): boolean {
+    if (error.reason === "REVISION_COMPACTED") {
+      this.#untried ??= this.nodes.seeds.filter((seed) => seed !== addr);
+      return this.#untried.length > 0;
+    }
+    // A watch resumes without loss. A subscriber must learn that it has missed packages.
+    if (error.reason === "READER_TOO_SLOW") return this.#startRevision !== undefined;
+    // A new stream carries the current token, which may have been rotated.
+    if (error.code === "UNAUTHENTICATED") return answered;
+    return this.#retry.allows(error, addr);
+  }
+}

@@ -1,0 +1,58 @@
+import { WharfError } from "../errors";
+import type { PublishResult } from "../generated/proto";
+import type { Package } from "../package";
+import type { CallOptions } from "../transport/unary";
+import type { Client } from "./client";
+
+/** A package that a quorum has on disk. */
+export class Submitted {
+  readonly queue: string;
+  readonly id: string;
+  /** True if the queue already had this package, possibly from an earlier attempt of the same call. */
+  readonly duplicate: boolean;
+  readonly #client: Client;
+
+  /** @internal */
+  constructor(client: Client, { queue, id, duplicate }: PublishResult) {
+    this.#client = client;
+    this.queue = queue;
+    this.id = id;
+    this.duplicate = duplicate;
+  }
+
+  /** Waits for the result. Throws a `PackageFailedError` if the package ends as DEAD, CANCELLED or EXPIRED. */
+  async result<T = unknown>(options?: CallOptions): Promise<T> {
+    return (await this.wait(options)).decodeResult<T>();
+  }
+
+  /** Waits until the package has finished in any state. */
+  wait(options?: CallOptions): Promise<Package> {
+    return this.#client.wait(this.queue, this.id, options);
+  }
+
+  get(options?: CallOptions): Promise<Package> {
+    return this.#client.get(this.queue, this.id, options);
+  }
+
+  cancel(options?: CallOptions & { reason?: string }): Promise<Package> {
+    return this.#client.cancel(this.queue, this.id, options);
+  }
+}
+
+/** `submitMany` could not submit some packages. The others were accepted. */
+export class BatchError extends WharfError {
+  /** The outcome of each package in input order. If the cluster was unusable, the rest of the input was not read. */
+  readonly results: (Submitted | Error)[];
+
+  constructor(results: (Submitted | Error)[]) {
+    const errors = results.filter((result) => result instanceof Error);
+    const [first] = errors;
+    super({
+      code: first instanceof WharfError ? first.code : "INVALID_ARGUMENT",
+      reason: "BATCH",
+      message: `${errors.length} of ${results.length} packages failed; the first error: ${first?.message}`,
+      outcomeUnknown: errors.some((error) => error instanceof WharfError && error.outcomeUnknown),
+    });
+    this.results = results;
+  }
+}

@@ -1,0 +1,38 @@
+/** Converts between values and bytes with a content type, in the same way as the other SDKs. */
+
+import { isAnyArrayBuffer } from "node:util/types";
+import { asBuffer, EMPTY } from "./wire/fields";
+
+export interface Content {
+  /** A string stands for its UTF-8 bytes. */
+  data: string | Uint8Array;
+  contentType: string;
+}
+
+/** Bytes stay as they are, a string becomes text, `undefined` becomes empty, and any other value becomes JSON. */
+export function encodeContent(value: unknown): Content {
+  if (value === undefined) return { data: EMPTY, contentType: "" };
+  if (typeof value === "string") return { data: value, contentType: "text/plain; charset=utf-8" };
+  if (isAnyArrayBuffer(value)) return { data: new Uint8Array(value), contentType: "" };
+  if (ArrayBuffer.isView(value)) {
+    return { data: new Uint8Array(value.buffer, value.byteOffset, value.byteLength), contentType: "" };
+  }
+  const json = JSON.stringify(value) as string | undefined;
+  if (json === undefined) throw new TypeError(`a value of type ${typeof value} cannot be converted to JSON`);
+  return { data: json, contentType: "application/json" };
+}
+
+export function toBytes(data: string | Uint8Array): Buffer {
+  return typeof data === "string" ? Buffer.from(data) : asBuffer(data);
+}
+
+/** JSON is parsed, text becomes a string, and anything else stays a Buffer. Empty untyped content is `undefined`. */
+export function decodeContent(bytes: Buffer, contentType: string): unknown {
+  if (/^\s*[^;]*[/+]json\s*(;|$)/i.test(contentType))
+    return bytes.length > 0 ? JSON.parse(bytes.toString()) : undefined;
+  if (/^\s*text\//i.test(contentType)) {
+    const charset = /;\s*charset="?([\w-]+)/i.exec(contentType)?.[1]?.toLowerCase() ?? "utf-8";
+    return charset === "utf-8" ? bytes.toString() : new TextDecoder(charset).decode(bytes);
+  }
+  return bytes.length === 0 && contentType === "" ? undefined : bytes;
+}

@@ -1,0 +1,211 @@
+/** The errors that the SDK throws, and those that a handler can throw to control its retry. */
+
+import type { Package } from "./package";
+
+/** gRPC status codes, by number. */
+export const CODES = [
+  "OK",
+  "CANCELLED",
+  "UNKNOWN",
+  "INVALID_ARGUMENT",
+  "DEADLINE_EXCEEDED",
+  "NOT_FOUND",
+  "ALREADY_EXISTS",
+  "PERMISSION_DENIED",
+  "RESOURCE_EXHAUSTED",
+  "FAILED_PRECONDITION",
+  "ABORTED",
+  "OUT_OF_RANGE",
+  "UNIMPLEMENTED",
+  "INTERNAL",
+  "UNAVAILABLE",
+  "DATA_LOSS",
+  "UNAUTHENTICATED",
+] as const;
+
+export type Code = (typeof CODES)[number];
+
+/** The content of a {@link WharfError}, as plain data. */
+export interface ErrorFields {
+  code: Code;
+  reason: string;
+  message: string;
+  metadata?: Record<string, string>;
+  violations?: { field: string; description: string }[];
+  retryAfter?: number;
+  outcomeUnknown?: boolean;
+}
+
+/** A request failed. Test its class or its `reason`, not its message. */
+export class WharfError extends Error {
+  /** gRPC status code. */
+  readonly code: Code;
+  /** Machine-readable reason, such as `QUEUE_SEALED`. Empty if the error came from a proxy or a broken connection. */
+  readonly reason: string;
+  /** Details by name, such as `queue` or `limit`. */
+  readonly metadata: Record<string, string>;
+  /** The invalid fields of the request. */
+  readonly violations: { field: string; description: string }[];
+  /** Delay in milliseconds after which the server suggests retrying. */
+  readonly retryAfter: number | undefined;
+  /** True if the request may have taken effect. Repeat it with the same id to find out. */
+  readonly outcomeUnknown: boolean;
+
+  constructor(fields: ErrorFields) {
+    super(fields.message);
+    this.name = new.target.name;
+    this.code = fields.code;
+    this.reason = fields.reason;
+    this.metadata = fields.metadata ?? {};
+    this.violations = fields.violations ?? [];
+    this.retryAfter = fields.retryAfter;
+    this.outcomeUnknown = fields.outcomeUnknown ?? false;
+  }
+
+  toJSON(): ErrorFields {
+    const { code, reason, message, metadata, violations, retryAfter, outcomeUnknown } = this;
+    return { code, reason, message, metadata, violations, retryAfter, outcomeUnknown };
+  }
+}
+
+/** A field or option is missing, malformed or over a limit. */
+export class InvalidArgumentError extends WharfError {}
+/** The package violates the queue's validation rules. */
+export class ValidationError extends InvalidArgumentError {}
+export class NotFoundError extends WharfError {}
+export class QueueNotFoundError extends NotFoundError {}
+export class PackageNotFoundError extends NotFoundError {}
+export class AttributeNotFoundError extends NotFoundError {}
+/** No route or subscriber matches the subject. */
+export class UnroutableError extends NotFoundError {}
+export class AlreadyExistsError extends WharfError {}
+/** The id is in use by a package with different content. */
+export class IdConflictError extends AlreadyExistsError {}
+export class FailedPreconditionError extends WharfError {}
+export class QueueSealedError extends FailedPreconditionError {}
+export class AlreadyFinishedError extends FailedPreconditionError {}
+/** The lease has ended. The handler's result will be discarded. */
+export class LeaseLostError extends FailedPreconditionError {}
+export class ResourceExhaustedError extends WharfError {}
+export class QueueFullError extends ResourceExhaustedError {}
+/** The object is not at `ifRevision`. */
+export class RevisionMismatchError extends WharfError {}
+/** No node has changes that old. Read the current state and watch from its revision. */
+export class RevisionCompactedError extends WharfError {}
+/** The token is missing, wrong, revoked or expired. */
+export class UnauthenticatedError extends WharfError {}
+export class PermissionDeniedError extends WharfError {}
+/** No node could serve the request before the timeout. */
+export class UnavailableError extends WharfError {}
+/** The TLS handshake failed, for example on an unknown CA or a wrong host name. */
+export class TlsError extends UnavailableError {}
+/** The timeout passed. */
+export class DeadlineError extends WharfError {}
+
+/** A package whose result was requested is DEAD, CANCELLED or EXPIRED. */
+export class PackageFailedError extends WharfError {
+  readonly package: Package;
+
+  constructor(failed: Package) {
+    const cause = failed.lastFailure?.message ? `: ${failed.lastFailure.message}` : "";
+    const message = `package ${failed.id} in queue ${failed.queue} is ${failed.state}${cause}`;
+    super({ code: "FAILED_PRECONDITION", reason: "PACKAGE_FAILED", message });
+    this.package = failed;
+  }
+}
+
+/** The package was completed, but the queue no longer stores its result. */
+export class ResultEvictedError extends WharfError {}
+
+const BY_REASON: Record<string, typeof WharfError | undefined> = {
+  VALIDATION_FAILED: ValidationError,
+  QUEUE_NOT_FOUND: QueueNotFoundError,
+  PACKAGE_NOT_FOUND: PackageNotFoundError,
+  ATTRIBUTE_NOT_FOUND: AttributeNotFoundError,
+  UNROUTABLE: UnroutableError,
+  ID_CONFLICT: IdConflictError,
+  QUEUE_SEALED: QueueSealedError,
+  ALREADY_FINISHED: AlreadyFinishedError,
+  LEASE_LOST: LeaseLostError,
+  QUEUE_FULL: QueueFullError,
+  REVISION_MISMATCH: RevisionMismatchError,
+  REVISION_COMPACTED: RevisionCompactedError,
+  RESULT_EVICTED: ResultEvictedError,
+  TLS: TlsError,
+};
+
+const BY_CODE: Partial<Record<Code, typeof WharfError>> = {
+  INVALID_ARGUMENT: InvalidArgumentError,
+  NOT_FOUND: NotFoundError,
+  ALREADY_EXISTS: AlreadyExistsError,
+  FAILED_PRECONDITION: FailedPreconditionError,
+  RESOURCE_EXHAUSTED: ResourceExhaustedError,
+  UNAUTHENTICATED: UnauthenticatedError,
+  PERMISSION_DENIED: PermissionDeniedError,
+  UNAVAILABLE: UnavailableError,
+  DEADLINE_EXCEEDED: DeadlineError,
+};
+
+/** Creates an error of the most specific class. */
+export function createError(fields: ErrorFields): WharfError {
+  return new (BY_REASON[fields.reason] ?? BY_CODE[fields.code] ?? WharfError)(fields);
+}
+
+/** The SDK rejected a call without sending it. */
+export function clientError(message: string, code: Code = "INVALID_ARGUMENT"): WharfError {
+  return createError({ code, reason: "CLIENT", message });
+}
+
+export function deadlineError(message: string, outcomeUnknown: boolean): WharfError {
+  return createError({ code: "DEADLINE_EXCEEDED", reason: "DEADLINE", message, outcomeUnknown });
+}
+
+export function leaseLostError(message: string): WharfError {
+  return createError({ code: "FAILED_PRECONDITION", reason: "LEASE_LOST", message });
+}
+
+export function withOutcome(error: WharfError, outcomeUnknown: boolean): WharfError {
+  return error.outcomeUnknown === outcomeUnknown ? error : createError({ ...error.toJSON(), outcomeUnknown });
+}
+
+/** Adds the package's id, with which the caller can repeat a request that had an unknown outcome. */
+export function withId(error: WharfError, id: string): WharfError {
+  return createError({ ...error.toJSON(), metadata: { id, ...error.metadata } });
+}
+
+/** True if the same request may succeed in a moment. */
+export function isTransient({ code, reason }: WharfError): boolean {
+  return code === "UNAVAILABLE" || code === "DEADLINE_EXCEEDED" || reason === "OVERLOADED";
+}
+
+export interface FailureOptions extends ErrorOptions {
+  /** Stored as the package's `lastFailure.code`. */
+  code?: string;
+}
+
+/** Thrown by a handler to make the package DEAD without further attempts. */
+export class PermanentError extends Error {
+  override name = "PermanentError";
+  readonly code: string | undefined;
+
+  constructor(message: string, options: FailureOptions = {}) {
+    super(message, options);
+    this.code = options.code;
+  }
+}
+
+/** Thrown by a handler to fail this attempt and start the next after `delay` milliseconds. */
+export class RetryAfterError extends Error {
+  override name = "RetryAfterError";
+  readonly code: string | undefined;
+
+  constructor(
+    readonly delay: number,
+    message = `retry in ${delay} ms`,
+    options: FailureOptions = {},
+  ) {
+    super(message, options);
+    if (!Number.isFinite(delay) || delay < 0) throw new RangeError(`the retry delay must be 0 or more, not ${delay}`);
+    this.code = options.code;
+  }
+}

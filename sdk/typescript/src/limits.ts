@@ -1,0 +1,24 @@
+/** Limits of the protocol, and timing that several parts of the SDK share. */
+
+export const MAX_MESSAGE_BYTES = 16 << 20;
+export const MAX_PAYLOAD_BYTES = 8 << 20;
+export const MAX_CHECKPOINT_BYTES = 64 << 10;
+export const MAX_FAILURE_BYTES = 4_096;
+export const MAX_FAILURE_CODE_BYTES = 256;
+/** Packages, settlements or children in one message. */
+export const MAX_BATCH_ITEMS = 1_000;
+/** Packages that a session can hold. */
+export const MAX_CREDIT = 1_000;
+/** Leases that a `Hello` can list. */
+export const MAX_HELD = 2_000;
+/** Queues multiplied by kinds in one session. */
+export const MAX_SUBSCRIPTIONS = 64;
+
+/** Bytes in a batch, unless it has a single item. This also keeps its labels under the limit of 65,536 items. */
+export const BATCH_BYTES = 256 << 10;
+/** The slowest link that is not mistaken for a dead one: a little under 1 Mbit/s. */
+export const SLOW_LINK_BYTES_PER_MS = 100;
+/** Interval of liveness, lease and deadline checks. */
+export const TICK_MS = 100;
+/** The longest delay that `setTimeout` accepts. */
+export const MAX_TIMER_MS = 2 ** 31 - 1;

@@ -1,0 +1,99 @@
+/** Packages as the application submits and reads them. */
+
+import { randomUUID } from "node:crypto";
+import { decodeContent, encodeContent, toBytes } from "./content";
+import { clientError, createError, PackageFailedError } from "./errors";
+import type * as proto from "./generated/proto";
+import { writeNewPackage } from "./generated/proto";
+import { MAX_PAYLOAD_BYTES } from "./limits";
+import { TRACEPARENT, type TraceLabels } from "./tracing";
+import { encode } from "./wire/fields";
+
+/** Optional fields of a new package, such as `id`, `kind`, `priority` and `delay`. Durations are in milliseconds. */
+export type PackageOptions = Omit<proto.NewPackageInit, "queue" | "payload">;
+
+/** A package to submit. The payload is bytes, a string, or any value that `JSON.stringify` accepts. */
+export interface NewPackage extends PackageOptions {
+  queue: string;
+  payload?: unknown;
+}
+
+/** Methods that decode a payload. */
+export interface Payload {
+  /** Parses the payload as JSON, whatever its content type. */
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any -- like JSON.parse
+  json<T = any>(): T;
+  /** The payload as UTF-8 text. */
+  text(): string;
+  /** The payload by its content type: parsed JSON, a string or a Buffer. */
+  decode<T = unknown>(): T;
+}
+
+/** A stored package. */
+export interface Package extends proto.Package, Payload {
+  /** The result by its content type. Throws if the package is not COMPLETED or its result was evicted. */
+  decodeResult<T = unknown>(): T;
+}
+
+export abstract class PayloadReader implements Payload {
+  declare readonly payload: Buffer;
+  declare readonly contentType: string;
+
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any -- like JSON.parse
+  json<T = any>(): T {
+    return JSON.parse(this.text()) as T;
+  }
+
+  text(): string {
+    return this.payload.toString();
+  }
+
+  decode<T = unknown>(): T {
+    return decodeContent(this.payload, this.contentType) as T;
+  }
+}
+
+class StoredPackage extends PayloadReader {
+  decodeResult<T>(this: Package): T {
+    const name = `package ${this.id} in queue ${this.queue}`;
+    if (["DEAD", "CANCELLED", "EXPIRED"].includes(this.state)) throw new PackageFailedError(this);
+    if (this.state !== "COMPLETED") throw clientError(`${name} is still ${this.state}`, "FAILED_PRECONDITION");
+    if (this.resultEvicted) {
+      const message = `${name} was completed, but its result is no longer stored; raise the queue's keepFinished limits`;
+      throw createError({ code: "NOT_FOUND", reason: "RESULT_EVICTED", message });
+    }
+    return decodeContent(this.result, this.resultContentType) as T;
+  }
+}
+
+/** Unwraps a field that the server always sets. */
+export function required<T>(value: T | undefined, field: string): T {
+  if (value === undefined) throw clientError(`the server's response has no ${field}`, "INTERNAL");
+  return value;
+}
+
+export function toPackage(message: proto.Package | undefined): Package {
+  return Object.assign(new StoredPackage(), required(message, "package"));
+}
+
+/** Returns a version 7 UUID, which sorts by creation time. */
+export function newId(): string {
+  const time = Date.now().toString(16).padStart(12, "0");
+  return `${time.slice(0, 8)}-${time.slice(8)}-7${randomUUID().slice(15)}`;
+}
+
+/** Removes the prefix that the server omits in responses. */
+export function canonicalName(queue: string): string {
+  return queue.replace(/^default\//, "");
+}
+
+/** Encodes a package once for all attempts to send it. A trace context in its own labels takes precedence. */
+export function encodePackage(pkg: NewPackage, trace: TraceLabels | undefined): Buffer {
+  const { data, contentType } = encodeContent(pkg.payload);
+  const payload = toBytes(data);
+  if (payload.length > MAX_PAYLOAD_BYTES) {
+    throw clientError(`the payload has ${payload.length} bytes; no queue accepts more than ${MAX_PAYLOAD_BYTES}`);
+  }
+  const labels = trace && !pkg.labels?.[TRACEPARENT] ? { ...pkg.labels, ...trace } : pkg.labels;
+  return encode(writeNewPackage, { ...pkg, payload, contentType: pkg.contentType ?? contentType, labels });
+}

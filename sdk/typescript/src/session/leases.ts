@@ -1,0 +1,179 @@
+/** The leases of one session: what to send for each, and what to do with the outcome. */
+
+import { isTransient, leaseLostError, type WharfError } from "../errors";
+import type { CompletionInit, Delivery, Verdict, WorkRequestInit } from "../generated/proto";
+import { BATCH_BYTES } from "../limits";
+import { batches, Lease, type Checkpoint, type RequestKind } from "./lease";
+import type { Notify, Settlement } from "./protocol";
+import type { Tickets } from "./tickets";
+
+const RESEND_MS = 50;
+const TEMPORARY = new Set(["RESOURCE_EXHAUSTED", "ABORTED", "INTERNAL", "UNAUTHENTICATED"]);
+const REJECTED = new Set(["INVALID_ARGUMENT", "OUT_OF_RANGE", "PERMISSION_DENIED"]);
+
+/** Sends a large completion outside the stream, where it would hold up heartbeats and extensions. */
+export type Upload = (completion: CompletionInit, signal: AbortSignal) => Promise<unknown>;
+
+export class Leases {
+  readonly byFence = new Map<number, Lease>();
+  /** After a release or revocation, the cluster delivers less until the credit is set again. */
+  creditWithheld = false;
+  readonly #due = new Set<Lease>();
+
+  constructor(
+    private readonly tickets: Tickets,
+    private readonly notify: Notify,
+    private readonly upload: Upload,
+  ) {}
+
+  /** The number of packages that are running or prefetched. */
+  unsettled(): number {
+    let count = 0;
+    for (const lease of this.byFence.values()) if (!lease.settlement) count++;
+    return count;
+  }
+
+  /** Returns the new lease's ticket, or 0 for a retransmission. A `late` delivery is extended at once. */
+  add({ package: pkg, fence, lease = 0 }: Delivery, late: boolean, now: number): number {
+    if (!pkg || this.byFence.has(fence)) return 0;
+    const ticket = this.tickets.issue();
+    this.byFence.set(fence, new Lease(pkg.queue, pkg.id, fence, ticket, lease / 3, late ? now : now + lease / 3));
+    return ticket;
+  }
+
+  settle(lease: Lease, settlement: Settlement): void {
+    lease.settlement = settlement;
+    this.#due.add(lease);
+  }
+
+  checkpoint(lease: Lease, checkpoint: Checkpoint): void {
+    lease.checkpoint = checkpoint;
+    this.#due.add(lease);
+  }
+
+  /** Releases up to `count` of the newest packages that have not started. */
+  recall(count: number): void {
+    for (const lease of [...this.byFence.values()].reverse()) {
+      if (count <= 0) return;
+      if (!this.tickets.claim(lease.ticket)) continue;
+      this.settle(lease, { kind: "release" });
+      count--;
+    }
+  }
+
+  checkTimers(now: number): void {
+    for (const lease of this.byFence.values()) {
+      if (now >= lease.extendAt || lease.settlement || lease.checkpoint) this.#due.add(lease);
+    }
+  }
+
+  /** Batches everything that is due. */
+  *requests(now: number): Generator<WorkRequestInit> {
+    const groups: Record<RequestKind, Lease[]> = { extend: [], done: [], fail: [], release: [] };
+    for (const lease of this.#due) {
+      if (lease.outstanding) continue;
+      lease.outstanding = this.#nextRequest(lease, now);
+      if (lease.outstanding) groups[lease.outstanding].push(lease);
+    }
+    this.#due.clear();
+    if (groups.release.length > 0) this.creditWithheld = true;
+    for (const [kind, leases] of Object.entries(groups)) yield* batches(kind as RequestKind, leases);
+  }
+
+  /** Applies an outcome from the stream. */
+  answer(fence: number, error: WharfError | undefined, now: number): void {
+    const lease = this.byFence.get(fence);
+    const kind = lease?.outstanding;
+    if (!lease || !kind) return;
+    lease.outstanding = undefined;
+    this.#conclude(lease, kind, error, now);
+  }
+
+  /** Handles `Revoke`. If a settlement is on its way, its outcome decides. */
+  revoke(fence: number, reason: string): void {
+    const lease = this.byFence.get(fence);
+    this.creditWithheld = true;
+    if (lease && !lease.upload && (lease.outstanding ?? "extend") === "extend") this.#lose(lease, reason);
+  }
+
+  /** Applies the verdicts of a `Welcome`, and schedules everything that had no outcome to be sent again. */
+  resume(verdicts: Verdict[], now: number): void {
+    for (const { fence, kind } of verdicts) {
+      const lease = this.byFence.get(fence);
+      if (lease && kind === "GONE") this.#lose(lease, "the lease ended while the worker was disconnected");
+      else if (lease && kind === "SETTLED" && lease.settlement) this.#forget(lease);
+      else if (lease && kind === "SETTLED") this.#lose(lease, "the package was settled by another client");
+    }
+    for (const lease of this.byFence.values()) {
+      lease.outstanding = undefined;
+      lease.extendAt = Math.min(lease.extendAt, now + lease.interval / 2);
+    }
+    this.creditWithheld = false;
+    this.checkTimers(now);
+  }
+
+  #nextRequest(lease: Lease, now: number): RequestKind | undefined {
+    const ready = now >= lease.resendAt && !lease.upload;
+    lease.sentCheckpoint = ready ? lease.checkpoint : undefined;
+    if (lease.sentCheckpoint) return "extend";
+    if (ready && lease.settlement) {
+      if (lease.settlement.kind !== "done" || lease.size("done") <= BATCH_BYTES) return lease.settlement.kind;
+      void this.#startUpload(lease);
+    }
+    return now >= lease.extendAt ? "extend" : undefined;
+  }
+
+  async #startUpload(lease: Lease): Promise<void> {
+    const { signal } = (lease.upload = new AbortController());
+    const error = await this.upload(lease.completion(), signal).then(
+      () => undefined,
+      (error: WharfError) => error,
+    );
+    lease.upload = undefined;
+    if (!signal.aborted) this.#conclude(lease, "done", error, performance.now());
+  }
+
+  #conclude(lease: Lease, kind: RequestKind, error: WharfError | undefined, now: number): void {
+    if (!error && kind !== "extend") return this.#forget(lease);
+    this.#due.add(lease);
+    if (!error) {
+      lease.extendAt = now + lease.interval;
+      this.#checkpointed(lease, lease.sentCheckpoint);
+    } else if (isTransient(error) || TEMPORARY.has(error.code) || error.reason === "EPOCH_OVER") {
+      if (kind === "extend") lease.extendAt = now + RESEND_MS;
+      if (kind !== "extend" || lease.sentCheckpoint) lease.resendAt = now + Math.max(RESEND_MS, error.retryAfter ?? 0);
+    } else if (kind === "done" && (REJECTED.has(error.code) || error.reason === "CHILD_REJECTED")) {
+      const message = `the completion was rejected: ${error.message}`;
+      this.notify({ type: "log", level: "error", message: `package ${lease.queue}/${lease.id} failed: ${message}` });
+      this.settle(lease, { kind: "fail", failure: { message, code: error.reason } });
+    } else if (kind === "extend" && lease.sentCheckpoint && REJECTED.has(error.code)) {
+      this.#checkpointed(lease, lease.sentCheckpoint, error);
+    } else if (lease.upload) {
+      lease.extendAt = now + lease.interval; // the upload may be what ended the lease, and its outcome will say so
+    } else {
+      this.#lose(lease, error.message);
+    }
+  }
+
+  #checkpointed(lease: Lease, checkpoint: Checkpoint | undefined, error?: WharfError): void {
+    if (!checkpoint) return;
+    if (lease.checkpoint === checkpoint) lease.checkpoint = undefined;
+    this.notify({ type: "checkpointed", fence: lease.fence, serial: checkpoint.serial, error: error?.toJSON() });
+  }
+
+  #lose(lease: Lease, reason: string): void {
+    this.#forget(lease);
+    this.creditWithheld = true;
+    if (lease.settlement?.kind === "release" || this.tickets.claim(lease.ticket)) return;
+    const message = `the outcome of package ${lease.queue}/${lease.id} is discarded, because its lease has ended: ${reason}`;
+    this.notify({ type: "log", level: "warn", message });
+    this.notify({ type: "revoke", fence: lease.fence, reason });
+  }
+
+  #forget(lease: Lease): void {
+    if (lease.checkpoint) this.#checkpointed(lease, lease.checkpoint, leaseLostError("the lease has ended"));
+    lease.upload?.abort();
+    this.byFence.delete(lease.fence);
+    this.#due.delete(lease);
+  }
+}

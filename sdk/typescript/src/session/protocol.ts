@@ -1,0 +1,72 @@
+/**
+ * The interface between a worker's two threads. The application's thread runs the handlers. The connection thread
+ * holds the sessions, so that heartbeats and lease extensions continue while a handler blocks the event loop.
+ */
+
+import type { MessagePort } from "node:worker_threads";
+import type { Config } from "../config";
+import type { Content } from "../content";
+import type { ErrorFields } from "../errors";
+import type { FailedInit } from "../generated/proto";
+
+/** The queues and kinds of one session. No kinds means all kinds. */
+export interface Subscription {
+  queues: string[];
+  kinds: string[];
+}
+
+/** The worker's options that concern the connection thread. */
+export interface Settings {
+  name: string;
+  labels: Record<string, string>;
+  concurrency: number;
+  maxInFlight: number | undefined;
+  maxInFlightBytes: number;
+  maxSilence: number;
+  connectTimeout: number;
+  exitWhenEnded: boolean;
+}
+
+export interface ThreadData {
+  port: MessagePort;
+  config: Config;
+  settings: Settings;
+  subscriptions: Subscription[];
+  /** The memory of `Tickets`. */
+  tickets: SharedArrayBuffer;
+  /** One counter, which the application's thread increments while its event loop turns. */
+  heartbeat: Int32Array;
+}
+
+export type Settlement =
+  | { kind: "done"; result: Content; children: Uint8Array[] | undefined }
+  | { kind: "fail"; failure: Pick<FailedInit, "message" | "code" | "permanent" | "retryDelay"> }
+  | { kind: "release" };
+
+export type Level = "info" | "warn" | "error";
+
+/** From the application's thread. */
+export type Command =
+  /** `busyMs` is how long the package occupied one of the `concurrency` slots. */
+  | { type: "settle"; fence: number; settlement: Settlement; busyMs: number }
+  | { type: "checkpoint"; fence: number; serial: number; data: Uint8Array }
+  /** While `paused`, no handler can start, so the sessions take no packages. */
+  | { type: "pause"; paused: boolean }
+  | { type: "drain" };
+
+/** From the connection thread. */
+export type Notice =
+  /** An encoded `WorkResponse`, with a ticket for each delivery. The ticket 0 marks a delivery to skip. */
+  | { type: "deliver"; response: Uint8Array; tickets: number[] }
+  | { type: "revoke"; fence: number; reason: string }
+  /** The outcome of the lease's checkpoints up to `serial`. */
+  | { type: "checkpointed"; fence: number; serial: number; error?: ErrorFields }
+  | { type: "log"; level: Level; message: string }
+  | { type: "finished"; error?: ErrorFields };
+
+export type Notify = (notice: Notice) => void;
+
+/** Copies bytes for a message. Posting a view would copy all of the memory behind it, such as Node's Buffer pool. */
+export function isolate(bytes: Uint8Array): Uint8Array {
+  return new Uint8Array(bytes);
+}

@@ -1,0 +1,133 @@
+/** The entry point of a worker's connection thread. */
+
+import { workerData } from "node:worker_threads";
+import { leaseLostError, type WharfError } from "../errors";
+import type { CompletionInit } from "../generated/proto";
+import { TICK_MS } from "../limits";
+import { Nodes } from "../transport/nodes";
+import { IDEMPOTENT, unary } from "../transport/unary";
+import type { Command, Notice, Settings, ThreadData } from "./protocol";
+import { Session, type SessionContext } from "./session";
+import { Tickets } from "./tickets";
+
+/** Under load, settlements accumulate for this long and are then sent in one message. */
+const BATCH_MS = 1;
+
+class ConnectionThread implements SessionContext {
+  readonly nodes: Nodes;
+  readonly settings: Settings;
+  readonly tickets: Tickets;
+  /** Separate connections, so that an upload on a slow link does not delay the streams. */
+  readonly #uploadNodes: Nodes;
+  readonly #sessions: Session[];
+  readonly #timer = setInterval(() => this.#tick(), TICK_MS);
+  #flushQueued = false;
+  #settledAt = 0;
+  #settlements = 0;
+  #heartbeat = 0;
+  #blockedMs = 0;
+  #hung = false;
+  #finished = false;
+
+  constructor(private readonly data: ThreadData) {
+    this.nodes = new Nodes(data.config);
+    this.#uploadNodes = new Nodes(data.config);
+    this.settings = data.settings;
+    this.tickets = new Tickets(data.tickets);
+    this.#sessions = data.subscriptions.map((subscription) => new Session(subscription, this));
+  }
+
+  start(): void {
+    this.data.port.on("message", (command: Command) => {
+      this.#execute(command);
+      this.changed();
+    });
+    this.changed();
+  }
+
+  readonly notify = (notice: Notice): void => this.data.port.postMessage(notice);
+
+  readonly upload = (completion: CompletionInit, signal: AbortSignal): Promise<unknown> =>
+    unary(this.#uploadNodes, "WorkerService/CompletePackage", { completion }, IDEMPOTENT, {
+      timeout: Infinity,
+      signal,
+    });
+
+  changed(): void {
+    if (this.#flushQueued) return;
+    this.#flushQueued = true;
+    const flush = (): void => {
+      this.#flushQueued = false;
+      this.#flush();
+    };
+    if (performance.now() - this.#settledAt < BATCH_MS) setTimeout(flush, BATCH_MS);
+    else setImmediate(flush);
+  }
+
+  fail(error: WharfError): void {
+    this.#finish(error);
+  }
+
+  #execute(command: Command): void {
+    if (command.type === "drain") return this.#sessions.forEach((session) => session.drain());
+    if (command.type === "pause") return this.#sessions.forEach((session) => session.pause(command.paused));
+    const { fence } = command;
+    for (const session of this.#sessions) {
+      const lease = session.leases.byFence.get(fence);
+      if (!lease) continue;
+      if (command.type === "checkpoint") return session.leases.checkpoint(lease, command);
+      this.#settlements++;
+      return session.settle(lease, command.settlement, command.busyMs);
+    }
+    if (command.type === "checkpoint") {
+      this.notify({
+        type: "checkpointed",
+        fence,
+        serial: command.serial,
+        error: leaseLostError("the lease has ended").toJSON(),
+      });
+    }
+  }
+
+  #tick(): void {
+    this.#watchApplication();
+    for (const session of this.#sessions) session.tick(performance.now());
+    this.#flush();
+  }
+
+  #watchApplication(): void {
+    const heartbeat = Atomics.load(this.data.heartbeat, 0);
+    this.#blockedMs = heartbeat === this.#heartbeat ? this.#blockedMs + TICK_MS : 0;
+    this.#heartbeat = heartbeat;
+    if (this.#hung === this.#blockedMs > this.settings.maxSilence) return;
+    this.#hung = !this.#hung;
+    for (const session of this.#sessions) session.suspend(this.#hung);
+    if (this.#hung) {
+      const message = `disconnected: the event loop was blocked for more than maxSilence (${this.settings.maxSilence} ms)`;
+      this.notify({ type: "log", level: "error", message });
+    }
+  }
+
+  #flush(): void {
+    if (this.#finished) return;
+    const now = performance.now();
+    const sessions = this.#sessions;
+    if (this.#settlements > 1) this.#settledAt = now;
+    this.#settlements = 0;
+    const ended = this.settings.exitWhenEnded && sessions.every((session) => session.ended);
+    if (ended || sessions.some((session) => session.draining)) for (const session of sessions) session.drain();
+    for (const session of sessions) session.flush(now);
+    if (sessions.every((session) => session.finished)) this.#finish();
+  }
+
+  #finish(error?: WharfError): void {
+    this.#finished = true;
+    clearInterval(this.#timer);
+    for (const session of this.#sessions) session.disconnect();
+    this.nodes.close();
+    this.#uploadNodes.close();
+    this.notify({ type: "finished", error: error?.toJSON() });
+  }
+}
+
+new ConnectionThread(workerData as ThreadData).start();

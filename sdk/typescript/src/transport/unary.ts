@@ -1,0 +1,115 @@
+/** One unary call with its retries and deadline. */
+
+import { positive } from "../config";
+import { clientError, deadlineError, withOutcome, type WharfError } from "../errors";
+import { RPCS, type Rpcs, type UnaryRpcs } from "../generated/proto";
+import { BATCH_BYTES, MAX_MESSAGE_BYTES, MAX_TIMER_MS } from "../limits";
+import { encode, type Write } from "../wire/fields";
+import type { Call, CallListener, Connection } from "./connection";
+import type { Nodes } from "./nodes";
+import { Retry } from "./retry";
+
+export interface CallOptions {
+  /** Milliseconds for the call and its retries. Default: the client's `timeout`, or no limit for calls that wait. */
+  timeout?: number;
+  /** Aborts the call, which then rejects with the signal's reason. */
+  signal?: AbortSignal;
+}
+
+export interface Policy {
+  /** A `read` changes nothing. A call that is `once` is repeated only if it was certainly not applied. */
+  effect: "read" | "idempotent" | "once";
+  /** The server may take any time to respond. */
+  waits?: boolean;
+}
+
+export const READ: Policy = { effect: "read" };
+export const WAIT: Policy = { effect: "read", waits: true };
+export const IDEMPOTENT: Policy = { effect: "idempotent" };
+export const ONCE: Policy = { effect: "once" };
+
+/** After an unknown outcome, a retry with `ifRevision` would be rejected because of the first attempt's change. */
+export function unlessConditional({ ifRevision }: { ifRevision?: number }): Policy {
+  return ifRevision === undefined ? IDEMPOTENT : ONCE;
+}
+
+export function encodeRequest<M extends keyof Rpcs>(method: M, request: Rpcs[M]["request"]): Buffer {
+  const write: Write<Rpcs[M]["request"]> = RPCS[method].write;
+  const bytes = encode(write, request);
+  if (bytes.length <= MAX_MESSAGE_BYTES) return bytes;
+  throw clientError(`the request has ${bytes.length} bytes; the limit is ${MAX_MESSAGE_BYTES}`);
+}
+
+export function unary<M extends keyof UnaryRpcs>(
+  nodes: Nodes,
+  method: M,
+  request: Rpcs[M]["request"],
+  { effect, waits }: Policy,
+  { timeout, signal }: CallOptions & { timeout: number },
+): Promise<Rpcs[M]["response"]> {
+  return new Promise((resolve, reject: (error: Error) => void) => {
+    signal?.throwIfAborted();
+    const bytes = encodeRequest(method, request);
+    const retry = new Retry(nodes);
+    let connection: Connection | undefined;
+    let call: Call | undefined;
+    let pause: NodeJS.Timeout | undefined;
+    let lastError: WharfError | undefined;
+    let unknown = false;
+
+    const deadline = positive(timeout, "timeout") <= MAX_TIMER_MS ? setTimeout(expire, timeout) : undefined;
+    signal?.addEventListener("abort", abort);
+    attempt();
+
+    function cleanUp(): void {
+      call?.cancel();
+      clearTimeout(pause);
+      clearTimeout(deadline);
+      signal?.removeEventListener("abort", abort);
+    }
+
+    function abort(): void {
+      cleanUp();
+      reject(signal?.reason as Error);
+    }
+
+    function fail(error: WharfError): void {
+      cleanUp();
+      reject(withOutcome(error, effect !== "read" && (unknown || error.outcomeUnknown)));
+    }
+
+    function expire(): void {
+      const sent = call !== undefined && connection?.ready === true;
+      const late = deadlineError(`${method} did not finish within ${timeout} ms`, sent);
+      fail(sent && waits ? late : withOutcome(lastError ?? late, sent));
+    }
+
+    function attempt(): void {
+      let response: Rpcs[M]["response"] | undefined;
+      try {
+        connection = nodes.pick();
+      } catch (error) {
+        return fail(error as WharfError);
+      }
+      const { addr } = connection;
+      const listener: CallListener<Rpcs[M]["response"]> = {
+        message: (message) => (response = message),
+        end(error) {
+          call = undefined;
+          if (!error && response) {
+            cleanUp();
+            return resolve(response);
+          }
+          lastError = error ?? withOutcome(clientError(`${addr} sent no response`, "INTERNAL"), true);
+          unknown ||= lastError.outcomeUnknown;
+          if (!retry.allows(lastError, addr) || (effect === "once" && unknown)) return fail(lastError);
+          pause = setTimeout(attempt, retry.next(lastError.retryAfter));
+        },
+      };
+      call = connection.open(method, listener, waits || bytes.length > BATCH_BYTES);
+      if (!waits && effect !== "once") call.expect(nodes.silenceTimeout);
+      call.write(bytes);
+      call.closeSend();
+    }
+  });
+}

@@ -1,0 +1,156 @@
+/** One call of a handler, from its start to its settlement. */
+
+import { encodeContent, toBytes } from "../content";
+import { clientError, deadlineError, RetryAfterError } from "../errors";
+import type * as proto from "../generated/proto";
+import { MAX_CHECKPOINT_BYTES, MAX_TIMER_MS } from "../limits";
+import { encodePackage, type PackageOptions } from "../package";
+import { isolate, type Level, type Settlement } from "../session/protocol";
+import { traceAttempt, type Trace } from "../tracing";
+import { Delivery, type DeliveryOwner } from "./delivery";
+import type { Registration } from "./handlers";
+import { completed, failed, thrown } from "./settlement";
+
+/** An aborted handler that has not returned after this long no longer counts against the concurrency. */
+const ABORT_GRACE_MS = 5_000;
+
+export interface AttemptOwner {
+  readonly concurrency: number;
+  /** Handles the pending notices of the connection thread, without waiting for the event loop. */
+  poll(): void;
+  settle(fence: number, settlement: Settlement, busyMs: number): void;
+  checkpoint(fence: number, data: Uint8Array): Promise<void>;
+  /** The attempt was aborted, but its handler is still running. */
+  aborted(): void;
+  /** The attempt no longer needs its slot. */
+  vacate(attempt: Attempt): void;
+  log(level: Level, message: string): void;
+}
+
+export class Attempt implements DeliveryOwner {
+  readonly delivery: Delivery;
+  /** Why the attempt was aborted. Its handler's outcome is then ignored. */
+  abortReason: Error | undefined;
+  readonly #trace: Trace;
+  readonly #startedAt = performance.now();
+  #blockedMs = 0;
+  #controller: AbortController | undefined;
+  #children: Uint8Array[] | undefined;
+  #timer: NodeJS.Timeout | undefined;
+  #returned = false;
+
+  constructor(
+    pkg: proto.Package,
+    message: proto.Delivery,
+    private readonly owner: AttemptOwner,
+  ) {
+    this.delivery = new Delivery(pkg, message, this);
+    this.#trace = traceAttempt(pkg, message.attempt);
+  }
+
+  start({ handler, timeout }: Registration): void {
+    if (timeout !== undefined && timeout <= MAX_TIMER_MS)
+      this.#timer = setTimeout(() => this.#timedOut(timeout), timeout);
+    let value: unknown;
+    try {
+      value = this.#trace.run(() => handler(this.delivery));
+      this.#blockedMs = performance.now() - this.#startedAt;
+      if (typeof (value as Partial<Promise<unknown>> | undefined)?.then === "function") {
+        Promise.resolve(value).then(
+          (result) => this.#return(result),
+          (error: unknown) => this.#throw(error),
+        );
+        return;
+      }
+    } catch (error) {
+      return this.#throw(error);
+    }
+    this.#return(value);
+  }
+
+  /** Ends the attempt without waiting for its handler. `settlement` is unset if the lease has already ended. */
+  abort(reason: Error, settlement?: Settlement): void {
+    if (this.abortReason || this.#returned) return;
+    this.abortReason = reason;
+    if (settlement) this.#settle(settlement, "error");
+    this.#trace.end(reason.message);
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => {
+      this.owner.log("warn", `the handler of ${this.#name} ignores its abort signal and is still running`);
+      this.owner.vacate(this);
+    }, ABORT_GRACE_MS).unref();
+    this.owner.aborted();
+    this.#controller?.abort(reason);
+  }
+
+  get signal(): AbortSignal {
+    if (!this.#controller) {
+      this.#controller = new AbortController();
+      if (this.abortReason) this.#controller.abort(this.abortReason);
+    }
+    return this.#controller.signal;
+  }
+
+  isCancelled(): boolean {
+    this.owner.poll();
+    return this.abortReason !== undefined;
+  }
+
+  saveCheckpoint(value: unknown): Promise<void> {
+    this.#checkRunning("saveCheckpoint");
+    const data = toBytes(encodeContent(value).data);
+    if (data.length === 0 || data.length > MAX_CHECKPOINT_BYTES) {
+      throw clientError(`the checkpoint has ${data.length} bytes; use 1 to ${MAX_CHECKPOINT_BYTES}`);
+    }
+    const saved = this.abortReason
+      ? Promise.reject(this.abortReason)
+      : this.owner.checkpoint(this.delivery.fence, isolate(data));
+    saved.catch(() => {}); // a lost lease must not crash the process of a handler that does not wait
+    return saved;
+  }
+
+  addChild(queue: string, payload: unknown, options: PackageOptions | undefined): void {
+    this.#checkRunning("addChild");
+    (this.#children ??= []).push(isolate(encodePackage({ ...options, queue, payload }, this.#trace.labels)));
+  }
+
+  get #name(): string {
+    return `package ${this.delivery.queue}/${this.delivery.id}`;
+  }
+
+  #checkRunning(method: string): void {
+    if (this.#returned) throw clientError(`${method} was called after the handler returned`, "FAILED_PRECONDITION");
+  }
+
+  #timedOut(timeout: number): void {
+    const message = `the handler did not finish within ${timeout} ms`;
+    this.abort(deadlineError(message, false), failed("TIMEOUT", message));
+  }
+
+  #return(value: unknown): void {
+    this.#finish(completed(value, this.#children), "error");
+  }
+
+  #throw(error: unknown): void {
+    this.#finish(thrown(error), error instanceof RetryAfterError ? "warn" : "error");
+  }
+
+  #finish(settlement: Settlement, level: Level): void {
+    this.#returned = true;
+    clearTimeout(this.#timer);
+    if (!this.abortReason) {
+      this.#settle(settlement, level);
+      this.#trace.end(settlement.kind === "fail" ? settlement.failure.message : undefined);
+    }
+    this.owner.vacate(this);
+  }
+
+  #settle(settlement: Settlement, level: Level): void {
+    // Synchronous code occupies every slot, because nothing else runs meanwhile.
+    const busyMs = performance.now() - this.#startedAt + this.#blockedMs * (this.owner.concurrency - 1);
+    this.owner.settle(this.delivery.fence, settlement, busyMs);
+    if (settlement.kind === "fail") {
+      this.owner.log(level, `${this.#name} failed on attempt ${this.delivery.attempt}: ${settlement.failure.message}`);
+    }
+  }
+}

@@ -1,0 +1,216 @@
+/** One run of a worker on the application's thread: it starts the connection thread and schedules the handlers. */
+
+import { MessageChannel, receiveMessageOnPort, Worker as Thread, type MessagePort } from "node:worker_threads";
+import type { Config } from "../config";
+import { clientError, createError, leaseLostError, type ErrorFields } from "../errors";
+import { readWorkResponse, type Delivery } from "../generated/proto";
+import { MAX_TIMER_MS } from "../limits";
+import type { Command, Level, Notice, Settings, Settlement, ThreadData } from "../session/protocol";
+import { Tickets } from "../session/tickets";
+import { decode } from "../wire/fields";
+import { Attempt, type AttemptOwner } from "./attempt";
+import type { Handlers } from "./handlers";
+
+const HEARTBEAT_MS = 250;
+/** After starting handlers for this long, the worker lets the event loop handle I/O and signals. */
+const SLICE_MS = 10;
+/** How long an immediate stop waits for the cluster to confirm the releases. */
+const STOP_MS = 3_000;
+
+/** Receives the worker's messages. `console` and most logging libraries fit. */
+export type Logger = Record<Level, (message: string) => void>;
+
+export interface RuntimeOptions {
+  config: Config;
+  settings: Settings;
+  drainTimeout: number;
+  logger: Logger;
+}
+
+interface PendingCheckpoint {
+  fence: number;
+  serial: number;
+  resolve(): void;
+  reject(error: Error): void;
+}
+
+export class Runtime implements AttemptOwner {
+  /** Settles when the run has ended. */
+  readonly done: Promise<void>;
+  readonly concurrency: number;
+  draining = false;
+  readonly #port: MessagePort;
+  readonly #thread: Thread;
+  readonly #tickets: Tickets;
+  readonly #heartbeat = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
+  readonly #timers: NodeJS.Timeout[] = [];
+  readonly #prefetched: { message: Delivery; ticket: number }[] = [];
+  readonly #running = new Set<Attempt>();
+  readonly #checkpoints = new Set<PendingCheckpoint>();
+  #checkpointSerial = 0;
+  #sliceEnd: number | undefined;
+  #starting = false;
+  #paused = false;
+  #finished = false;
+  #resolve: (outcome: Promise<void>) => void = () => {};
+
+  constructor(
+    private readonly handlers: Handlers,
+    private readonly options: RuntimeOptions,
+  ) {
+    const { config, settings } = options;
+    const subscriptions = handlers.subscriptions();
+    const tickets = Tickets.allocate(subscriptions.length);
+    const { port1, port2: port } = new MessageChannel();
+    const workerData: ThreadData = { port, config, settings, subscriptions, tickets, heartbeat: this.#heartbeat };
+    this.concurrency = settings.concurrency;
+    this.done = new Promise((resolve) => (this.#resolve = resolve));
+    this.#tickets = new Tickets(tickets);
+    // The application's flags, such as loaders, do not apply to the thread.
+    this.#thread = new Thread(require.resolve("../session/thread"), { workerData, transferList: [port], execArgv: [] });
+    this.#thread.on("error", (error) => this.#finish(error));
+    this.#port = port1.on("message", (notice: Notice) => {
+      this.#handle(notice);
+      this.#startHandlers();
+    });
+    this.#timers.push(setInterval(() => Atomics.add(this.#heartbeat, 0, 1), HEARTBEAT_MS));
+  }
+
+  /** Lets the running handlers finish, and gives the other packages back. */
+  drain(): void {
+    if (this.draining) return;
+    this.draining = true;
+    this.#send({ type: "drain" });
+    const { drainTimeout } = this.options;
+    if (drainTimeout > MAX_TIMER_MS) return;
+    this.#timers.push(
+      setTimeout(() => {
+        this.log("warn", `the drain did not finish within ${drainTimeout} ms; stopping`);
+        this.abort();
+      }, drainTimeout),
+    );
+  }
+
+  /** Aborts the running handlers and gives their packages back too. */
+  abort(): void {
+    this.drain();
+    for (const attempt of this.#running) attempt.abort(stoppedError(), { kind: "release" });
+    this.#timers.push(setTimeout(() => this.#finish(), STOP_MS).unref());
+  }
+
+  poll(): void {
+    for (let next; (next = receiveMessageOnPort(this.#port));) {
+      this.#handle(next.message as Notice);
+      queueMicrotask(() => this.#startHandlers());
+    }
+  }
+
+  settle(fence: number, settlement: Settlement, busyMs: number): void {
+    // Not batched here: the next handler may block this thread for minutes.
+    this.#send({ type: "settle", fence, settlement, busyMs });
+  }
+
+  checkpoint(fence: number, data: Uint8Array): Promise<void> {
+    const serial = ++this.#checkpointSerial;
+    this.#send({ type: "checkpoint", fence, serial, data });
+    return new Promise((resolve, reject) => this.#checkpoints.add({ fence, serial, resolve, reject }));
+  }
+
+  aborted(): void {
+    let stuck = this.#running.size >= this.concurrency;
+    if (stuck) for (const attempt of this.#running) stuck &&= attempt.abortReason !== undefined;
+    if (stuck !== this.#paused) this.#send({ type: "pause", paused: (this.#paused = stuck) });
+  }
+
+  vacate(attempt: Attempt): void {
+    this.#running.delete(attempt);
+    if (this.#paused) this.aborted();
+    this.#startHandlers();
+  }
+
+  log(level: Level, message: string): void {
+    this.options.logger[level](`wharf: ${message}`);
+  }
+
+  #send(command: Command): void {
+    this.#port.postMessage(command);
+  }
+
+  #handle(notice: Notice): void {
+    switch (notice.type) {
+      case "deliver":
+        for (const [index, message] of decode(readWorkResponse, notice.response).deliver!.deliveries.entries()) {
+          this.#prefetched.push({ message, ticket: notice.tickets[index]! });
+        }
+        return;
+      case "revoke":
+        return this.#revoke(notice.fence, notice.reason);
+      case "checkpointed":
+        return this.#checkpointed(notice.fence, notice.serial, notice.error);
+      case "log":
+        return this.log(notice.level, notice.message);
+      case "finished":
+        return this.#finish(notice.error && createError(notice.error));
+    }
+  }
+
+  #startHandlers(): void {
+    if (this.#starting) return;
+    this.#starting = true;
+    while (!this.draining && this.#running.size < this.concurrency && this.#prefetched.length > 0 && this.#inSlice()) {
+      const { message, ticket } = this.#prefetched.shift()!;
+      if (this.#tickets.claim(ticket)) this.#start(message);
+    }
+    this.#starting = false;
+  }
+
+  /** False if the event loop must turn first. Otherwise a SIGTERM would wait behind every prefetched package. */
+  #inSlice(): boolean {
+    if (this.#sliceEnd !== undefined) return performance.now() < this.#sliceEnd;
+    this.#sliceEnd = performance.now() + SLICE_MS;
+    // Only the second callback is certain to run after the event loop has polled for I/O.
+    setImmediate(() =>
+      setImmediate(() => {
+        this.#sliceEnd = undefined;
+        this.#startHandlers();
+      }),
+    );
+    return true;
+  }
+
+  #start(message: Delivery): void {
+    const pkg = message.package!;
+    const registration = this.handlers.find(pkg.queue, pkg.kind);
+    if (!registration) return this.settle(message.fence, { kind: "release" }, 0);
+    const attempt = new Attempt(pkg, message, this);
+    this.#running.add(attempt);
+    attempt.start(registration);
+  }
+
+  #revoke(fence: number, reason: string): void {
+    for (const attempt of this.#running) if (attempt.delivery.fence === fence) attempt.abort(leaseLostError(reason));
+  }
+
+  #checkpointed(fence: number, serial: number, error: ErrorFields | undefined): void {
+    for (const pending of this.#checkpoints) {
+      if (pending.fence !== fence || pending.serial > serial) continue;
+      this.#checkpoints.delete(pending);
+      if (error) pending.reject(createError(error));
+      else pending.resolve();
+    }
+  }
+
+  #finish(error?: Error): void {
+    if (this.#finished) return;
+    this.#finished = this.draining = true;
+    for (const timer of this.#timers) clearTimeout(timer);
+    for (const attempt of this.#running) attempt.abort(error ?? stoppedError());
+    for (const pending of this.#checkpoints) pending.reject(error ?? stoppedError());
+    this.#port.close();
+    this.#resolve(this.#thread.terminate().then(() => (error ? Promise.reject(error) : undefined)));
+  }
+}
+
+function stoppedError(): Error {
+  return clientError("the worker has stopped", "CANCELLED");
+}

@@ -1,0 +1,130 @@
+import { hostname } from "node:os";
+import { positive, resolveConfig, type ConnectionOptions } from "../config";
+import { clientError } from "../errors";
+import { MAX_CREDIT } from "../limits";
+import { Handlers, type Handler, type HandlerOptions } from "./handlers";
+import { Runtime, type Logger, type RuntimeOptions } from "./runtime";
+
+const SIGNALS = ["SIGTERM", "SIGINT"] as const;
+const MIN_SILENCE_MS = 1_000;
+const DEFAULT_LOGGER: Logger = { info() {}, warn: (text) => console.warn(text), error: (text) => console.error(text) };
+
+export interface WorkerOptions extends ConnectionOptions {
+  /** Number of handlers that run at once, up to 1,000. Default: 1. */
+  concurrency?: number;
+  /** Name in `wharf worker list`. Default: `WHARF_WORKER`, or the host name and process id. */
+  name?: string;
+  /** Metadata for `wharf worker list`. */
+  labels?: Record<string, string>;
+  /** Packages held, running and prefetched together. By default, the worker prefetches about 100 ms of work. */
+  maxInFlight?: number;
+  /** The same limit in bytes. Default: 16 MiB. */
+  maxInFlightBytes?: number;
+  /** Milliseconds that the event loop may be blocked before the worker gives up its packages. Default: 5 minutes. */
+  maxSilence?: number;
+  /** Milliseconds that a drain waits before it aborts the handlers and releases their packages. Default: 5 minutes. */
+  drainTimeout?: number;
+  /** Milliseconds to wait for the cluster, or for a queue to be created. Default: no limit. */
+  connectTimeout?: number;
+  /** End the run once all queues are sealed and have no work left. Default: true. */
+  exitWhenEnded?: boolean;
+  /** Drain on the first SIGTERM or SIGINT, and stop at once on the second. Default: true. */
+  handleSignals?: boolean;
+  /** Default: warnings and errors go to the console. */
+  logger?: Logger;
+}
+
+/**
+ * Runs handlers for the packages of one or more queues. Leases are extended automatically, even while a handler blocks
+ * the event loop.
+ *
+ * @example
+ * const worker = new Worker({ concurrency: 8 });
+ * worker.handler("thumbnails", (pkg) => pkg.json().n * 2);
+ * await worker.run();
+ */
+export class Worker {
+  readonly #handlers = new Handlers();
+  readonly #options: RuntimeOptions;
+  readonly #handleSignals: boolean;
+  #runtime: Runtime | undefined;
+
+  constructor(options: WorkerOptions = {}) {
+    const { concurrency = 1, maxInFlight, maxInFlightBytes = 16 << 20, maxSilence = 300_000 } = options;
+    checkRange("concurrency", concurrency, 1, MAX_CREDIT);
+    if (maxInFlight !== undefined) checkRange("maxInFlight", maxInFlight, concurrency, MAX_CREDIT);
+    checkRange("maxInFlightBytes", maxInFlightBytes, 1, Number.MAX_SAFE_INTEGER);
+    if (!(maxSilence >= MIN_SILENCE_MS))
+      throw clientError(`maxSilence must be at least ${MIN_SILENCE_MS} ms, not ${maxSilence}`);
+    this.#handleSignals = options.handleSignals ?? true;
+    this.#options = {
+      config: resolveConfig(options),
+      drainTimeout: positive(options.drainTimeout ?? 300_000, "drainTimeout"),
+      logger: options.logger ?? DEFAULT_LOGGER,
+      settings: {
+        name: options.name || process.env.WHARF_WORKER || `${hostname()}-${process.pid}`,
+        labels: { ...options.labels },
+        concurrency,
+        maxInFlight,
+        maxInFlightBytes,
+        maxSilence,
+        connectTimeout: positive(options.connectTimeout ?? Infinity, "connectTimeout"),
+        exitWhenEnded: options.exitWhenEnded ?? true,
+      },
+    };
+  }
+
+  /** Registers a handler. Packages without a matching handler are left to other workers. */
+  handler(queue: string, handler: Handler): this;
+  handler(queue: string, options: HandlerOptions, handler: Handler): this;
+  handler(queue: string, second: Handler | HandlerOptions, third?: Handler): this {
+    const [{ kind, timeout }, handler]: [HandlerOptions, Handler | undefined] =
+      typeof second === "function" ? [{}, second] : [second ?? {}, third];
+    if (typeof queue !== "string" || typeof handler !== "function" || (handler === second && third !== undefined)) {
+      throw clientError("use handler(queue, function) or handler(queue, options, function)");
+    }
+    if (this.#runtime) throw clientError("handlers cannot be added while the worker is running", "FAILED_PRECONDITION");
+    this.#handlers.add(queue, {
+      handler,
+      kind,
+      timeout: timeout === undefined ? undefined : positive(timeout, "timeout"),
+    });
+    return this;
+  }
+
+  /**
+   * Works until the worker is stopped or drained, or its queues have ended. It waits for a cluster that is not up yet,
+   * and rejects only with an error that retrying cannot fix, such as an `UnauthenticatedError`.
+   */
+  async run(): Promise<void> {
+    if (this.#runtime) throw clientError("the worker is already running", "FAILED_PRECONDITION");
+    if (this.#handlers.subscriptions().length === 0)
+      throw clientError("the worker has no handlers; call handler() first");
+    const runtime = (this.#runtime = new Runtime(this.#handlers, this.#options));
+    const onSignal = (): void => (runtime.draining ? runtime.abort() : runtime.drain());
+    if (this.#handleSignals) for (const signal of SIGNALS) process.on(signal, onSignal);
+    try {
+      await runtime.done;
+    } finally {
+      for (const signal of SIGNALS) process.off(signal, onSignal);
+      this.#runtime = undefined;
+    }
+  }
+
+  /**
+   * Ends `run`, and resolves when it has ended. Running handlers finish first, so a handler must not await this. With
+   * `drain: false`, they are aborted and their packages released. No attempt is counted.
+   */
+  async stop({ drain = true }: { drain?: boolean } = {}): Promise<void> {
+    const runtime = this.#runtime;
+    if (drain) runtime?.drain();
+    else runtime?.abort();
+    await runtime?.done.catch(() => {}); // `run` reports the error
+  }
+}
+
+function checkRange(option: string, value: number, min: number, max: number): void {
+  if (!Number.isInteger(value) || value < min || value > max) {
+    throw clientError(`${option} must be an integer from ${min} to ${max}, not ${value}`);
+  }
+}

@@ -1,0 +1,87 @@
+import { randomUUID } from "node:crypto";
+import { createInterface } from "node:readline";
+import { after, before } from "node:test";
+import { fileURLToPath } from "node:url";
+import { Client, Worker } from "wharf";
+import { Cluster, launch, until } from "./cluster.mjs";
+
+export { until };
+
+/** A cluster with a client, and helpers that clean up after the test `t`. */
+export class Fixture {
+  async open(cluster) {
+    this.cluster = await cluster;
+    this.addr = this.cluster.addr;
+    this.client = new Client({ addr: this.addr, timeout: 120_000 });
+    return this;
+  }
+
+  async close() {
+    this.client.close();
+    await this.cluster.close();
+  }
+
+  async queue(settings) {
+    return (await this.client.createQueue(`q-${randomUUID()}`, settings)).name;
+  }
+
+  async leader() {
+    return until(async () => (await this.client.status()).leader);
+  }
+
+  /** Runs a worker in this process. `register` adds its handlers. */
+  worker(t, register, options = {}) {
+    const logs = [];
+    const log = (message) => logs.push(message);
+    const worker = new Worker({
+      addr: this.addr,
+      handleSignals: false,
+      logger: { info: log, warn: log, error: log },
+      ...options,
+    });
+    register(worker);
+    const done = worker.run();
+    t.after(() => worker.stop({ drain: false }));
+    return { worker, logs, done };
+  }
+
+  /** Runs worker.mjs as a process. `events` holds the lines that its handler has printed. */
+  process(t, queue, options = {}) {
+    const script = fileURLToPath(new URL("worker.mjs", import.meta.url));
+    const env = { ...process.env, WHARF_ADDR: this.addr };
+    const child = launch(process.execPath, [script, queue, JSON.stringify(options)], { env });
+    child.events = [];
+    child.logs = "";
+    createInterface(child.stdout).on("line", (line) => child.events.push(line));
+    child.stderr.on("data", (text) => (child.logs += text));
+    child.printed = (line) => until(() => child.events.includes(line));
+    t.after(() => child.kill("SIGKILL"));
+    return child;
+  }
+}
+
+/** One node for all tests of a file. */
+export function sharedNode() {
+  const fixture = new Fixture();
+  before(() => fixture.open(Cluster.start()));
+  after(() => fixture.close());
+  return fixture;
+}
+
+export async function ownCluster(t, size) {
+  const fixture = await new Fixture().open(Cluster.start(size));
+  t.after(() => fixture.close());
+  return fixture;
+}
+
+export async function collect(iterable, limit = Infinity) {
+  const items = [];
+  for await (const item of iterable) if (items.push(item) === limit) break;
+  return items;
+}
+
+export function gate() {
+  let open;
+  const opened = new Promise((resolve) => (open = resolve));
+  return { open, opened };
+}

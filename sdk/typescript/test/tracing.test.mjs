@@ -1,0 +1,45 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { context, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
+import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
+import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-base";
+import { collect, sharedNode } from "./support/fixtures.mjs";
+
+const exporter = new InMemorySpanExporter();
+trace.setGlobalTracerProvider(new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }));
+context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
+const node = sharedNode();
+
+test("each attempt is a span linked to its producer, and children continue the trace", async (t) => {
+  const [queue, next] = [await node.queue({ backoff: { initial: 1 } }), await node.queue()];
+  node.worker(t, (worker) =>
+    worker.handler(queue, async (pkg) => {
+      if (pkg.attempt === 1) throw new Error("first");
+      await Promise.resolve();
+      pkg.addChild(next);
+      return trace.getActiveSpan().spanContext().spanId;
+    }),
+  );
+  const active = await (await node.client.submit(queue)).result();
+  const spans = (name) => exporter.getFinishedSpans().filter((span) => span.name === name);
+  const producer = spans(`send ${queue}`)[0].spanContext();
+  const attempts = spans(`process ${queue}`);
+  assert.deepEqual(
+    attempts.map((span) => span.status.code),
+    [SpanStatusCode.ERROR, SpanStatusCode.UNSET],
+  );
+  for (const span of attempts) {
+    assert.deepEqual([span.kind, span.spanContext().traceId], [SpanKind.CONSUMER, producer.traceId]);
+    assert.equal(span.links[0].context.spanId, producer.spanId);
+  }
+  assert.equal(attempts[1].spanContext().spanId, active);
+  const [child] = await collect(node.client.list(next));
+  assert.equal(child.labels["wharf.traceparent"], `00-${producer.traceId}-${active}-01`);
+});
+
+test("trace context does not affect deduplication", async () => {
+  const queue = await node.queue();
+  const first = await node.client.submit(queue, 1, { id: "a" });
+  assert.match((await first.get()).labels["wharf.traceparent"], /^00-/);
+  assert.equal((await node.client.submit(queue, 1, { id: "a" })).duplicate, true);
+});
