@@ -29,3 +29,13 @@ def test_one_pause_keeps_the_credit_and_a_stall_drops_it():
 
 def test_a_fixed_credit_never_changes():
     assert steps(Credit(1, 64), 1, 10) == []
+
+
+def test_the_credit_recovers_after_a_very_slow_package():
+    credit = Credit(1, None)
+    credit.stalled(3600)
+    credit.record(3600)
+    for _ in range(2000):
+        credit.record(0.0001)
+        credit.adjust()
+    assert credit.value > 100

@@ -282,6 +282,18 @@ def test_prefetch_follows_the_handler(client, queue, work):
     assert started.index(urgent.id) <= 4
 
 
+def test_one_long_package_does_not_stop_prefetch_for_the_other_slots(client, queue, work):
+    def credit():
+        return client.list_workers(queue)[0].max_in_flight
+
+    work(queue, lambda package: package.kind == "long" and package.wait_cancelled(), concurrency=4)
+    client.submit(queue, kind="long")
+    client.submit_many(NewPackage(queue) for _ in range(2000))
+    until(lambda: client.get_queue(queue).stats.completed == 2000)
+    client.call(queue, delay=1)  # Only the long package runs during the delay.
+    assert credit() > 30
+
+
 def test_the_worker_waits_for_its_queue(node, client, queue, work, caplog):
     work(f"{queue}-late", lambda _: "ok")
     until(lambda: "waiting for the queue to be created" in caplog.text)

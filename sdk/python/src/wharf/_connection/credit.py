@@ -8,6 +8,8 @@ MAX_CREDIT = 1000
 PREFETCH_SECONDS = 0.1
 """The session prefetches what the worker finishes in this time, which bounds how long an urgent package waits."""
 MAX_GROWTH = 4
+MAX_SAMPLE_SECONDS = 1.0
+"""Per slot. A longer sample could not lower the prefetch further, and would take many fast packages to outweigh."""
 
 
 class Credit:
@@ -20,6 +22,7 @@ class Credit:
 
     def record(self, seconds: float) -> None:
         """Adds a handler's duration to the moving average."""
+        seconds = min(seconds, MAX_SAMPLE_SECONDS * self._concurrency)
         # Weights decay with handler time rather than per package, so one pause among fast packages changes little.
         decay = math.exp(-seconds / (PREFETCH_SECONDS * self._concurrency))
         self._seconds = self._seconds * decay + seconds
@@ -28,7 +31,7 @@ class Credit:
 
     def stalled(self, seconds: float) -> None:
         """No handler has finished for this long, so the history no longer applies."""
-        self._seconds, self._packages, self._measured = seconds * self._concurrency, 1, True
+        self._seconds, self._packages, self._measured = min(seconds, MAX_SAMPLE_SECONDS) * self._concurrency, 1, True
 
     def adjust(self) -> bool:
         """Updates `value` and returns True if the change is worth a Raft log entry."""

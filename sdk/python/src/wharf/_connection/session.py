@@ -119,7 +119,7 @@ class Session:
             return
         self.leases.check_timers(now)
         unsettled = self.leases.unsettled()
-        if not unsettled:
+        if unsettled < self._settings.concurrency:  # A slot is waiting for packages, so prefetch is not too high.
             self._progress_at = now
         elif now - self._progress_at > STALL_SECONDS:
             self._credit.stalled(now - self._progress_at)
