@@ -148,6 +148,16 @@ describe("scenarios", { concurrency: 5 }, () => {
     assert.deepEqual(await collect(node.client.listWorkers({ queue })), []);
   });
 
+  test("a second signal stops the worker at once and releases the running package", async (t) => {
+    const queue = await node.queue();
+    const submitted = await node.client.submit(queue, { untilSignal: "SIGUSR2" }, { id: "a" });
+    const child = node.process(t, queue);
+    await child.printed("start a");
+    await until(async () => (child.kill("SIGINT"), (await submitted.get()).state === "READY"));
+    const { attempts, lastFailure } = await submitted.get();
+    assert.deepEqual([attempts, lastFailure, child.events], [0, undefined, ["start a"]]);
+  });
+
   test("a handler that blocks the event loop can notice its cancellation", async (t) => {
     const queue = await node.queue();
     const submitted = await node.client.submit(queue, { untilCancelled: true }, { id: "a" });

@@ -235,8 +235,8 @@ export class Session {
     this.disconnect();
     this.context.changed();
     if (!error) return this.drain();
-    if (attached) {
-      // Even after an error that looks fatal, a new stream can succeed: it carries the current token.
+    // A new stream carries the current token, which may have been rotated.
+    if (attached && (error.code === "UNAUTHENTICATED" || !FATAL.has(error.code))) {
       this.#log("info", `disconnected: ${error.message}`);
       if (performance.now() - this.#heardAt > LINK_SILENCE_MS / 2) this.#linkSilence = SLOW_LINK_SILENCE_MS;
     } else if (this.#isFatal(error, addr)) {

@@ -77,6 +77,10 @@ export class Connection {
     return this.#client.getChannel().getConnectivityState(false) === grpc.connectivityState.READY;
   }
 
+  get idle(): boolean {
+    return this.#calls.size === 0;
+  }
+
   /** Starts a call of any type. On the wire, a unary call is a stream with one message each way. */
   open<M extends keyof Rpcs>(method: M, listener: CallListener<Rpcs[M]["response"]>, lengthy = false): Call {
     const metadata = this.owner.requestMetadata(this);

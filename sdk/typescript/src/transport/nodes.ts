@@ -28,6 +28,8 @@ export class Nodes implements ConnectionOwner {
   readonly #token: () => string | undefined;
   /** Holds the seeds, the leader and the hint that is being checked. */
   readonly #connections = new Map<string, Connection>();
+  /** Replaced connections that still have calls. */
+  #retired: Connection[] = [];
   readonly #probing = new Set<string>();
   #cursor = 0;
   #cluster: string | undefined;
@@ -63,7 +65,7 @@ export class Nodes implements ConnectionOwner {
 
   close(): void {
     this.#closed = true;
-    for (const connection of this.#connections.values()) connection.destroy(closedError());
+    for (const connection of [...this.#connections.values(), ...this.#retired]) connection.destroy(closedError());
     this.#connections.clear();
   }
 
@@ -155,8 +157,11 @@ export class Nodes implements ConnectionOwner {
   }
 
   #drop(addr: string): void {
-    this.#connections.get(addr)?.retire();
+    const connection = this.#connections.get(addr);
+    if (!connection) return;
+    connection.retire();
     this.#connections.delete(addr);
+    this.#retired = [...this.#retired, connection].filter(({ idle }) => !idle);
   }
 }
 

@@ -38,7 +38,6 @@ export class Runtime implements AttemptOwner {
   /** Settles when the run has ended. */
   readonly done: Promise<void>;
   readonly concurrency: number;
-  draining = false;
   readonly #port: MessagePort;
   readonly #thread: Thread;
   readonly #tickets: Tickets;
@@ -50,6 +49,7 @@ export class Runtime implements AttemptOwner {
   #checkpointSerial = 0;
   #sliceEnd: number | undefined;
   #starting = false;
+  #draining = false;
   #paused = false;
   #finished = false;
   #resolve: (outcome: Promise<void>) => void = () => {};
@@ -78,8 +78,8 @@ export class Runtime implements AttemptOwner {
 
   /** Lets the running handlers finish, and gives the other packages back. */
   drain(): void {
-    if (this.draining) return;
-    this.draining = true;
+    if (this.#draining) return;
+    this.#draining = true;
     this.#send({ type: "drain" });
     const { drainTimeout } = this.options;
     if (drainTimeout > MAX_TIMER_MS) return;
@@ -157,7 +157,7 @@ export class Runtime implements AttemptOwner {
   #startHandlers(): void {
     if (this.#starting) return;
     this.#starting = true;
-    while (!this.draining && this.#running.size < this.concurrency && this.#prefetched.length > 0 && this.#inSlice()) {
+    while (!this.#draining && this.#running.size < this.concurrency && this.#prefetched.length > 0 && this.#inSlice()) {
       const { message, ticket } = this.#prefetched.shift()!;
       if (this.#tickets.claim(ticket)) this.#start(message);
     }
@@ -202,7 +202,7 @@ export class Runtime implements AttemptOwner {
 
   #finish(error?: Error): void {
     if (this.#finished) return;
-    this.#finished = this.draining = true;
+    this.#finished = this.#draining = true;
     for (const timer of this.#timers) clearTimeout(timer);
     for (const attempt of this.#running) attempt.abort(error ?? stoppedError());
     for (const pending of this.#checkpoints) pending.reject(error ?? stoppedError());

@@ -6,6 +6,8 @@ import { Handlers, type Handler, type HandlerOptions } from "./handlers";
 import { Runtime, type Logger, type RuntimeOptions } from "./runtime";
 
 const SIGNALS = ["SIGTERM", "SIGINT"] as const;
+/** Signals this close together count as one: under `npm start`, Ctrl-C arrives from both the terminal and npm. */
+const REPEATED_SIGNAL_MS = 500;
 const MIN_SILENCE_MS = 1_000;
 const DEFAULT_LOGGER: Logger = { info() {}, warn: (text) => console.warn(text), error: (text) => console.error(text) };
 
@@ -101,7 +103,12 @@ export class Worker {
     if (this.#handlers.subscriptions().length === 0)
       throw clientError("the worker has no handlers; call handler() first");
     const runtime = (this.#runtime = new Runtime(this.#handlers, this.#options));
-    const onSignal = (): void => (runtime.draining ? runtime.abort() : runtime.drain());
+    let firstSignalAt: number | undefined;
+    const onSignal = (): void => {
+      firstSignalAt ??= performance.now();
+      if (performance.now() - firstSignalAt < REPEATED_SIGNAL_MS) runtime.drain();
+      else runtime.abort();
+    };
     if (this.#handleSignals) for (const signal of SIGNALS) process.on(signal, onSignal);
     try {
       await runtime.done;
