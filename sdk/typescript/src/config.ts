@@ -137,7 +137,7 @@ function pem(option: string | Uint8Array | undefined, name: string, fromEnv: str
   const isPath = typeof source === "string" && !source.includes("-----BEGIN ");
   const text = isPath ? read(source, label) : Buffer.from(source).toString();
   if (!text.includes("-----BEGIN ")) throw clientError(`${label}${isPath ? ` (${source})` : ""} is not in PEM format`);
-  return text;
+  return text.replace(/\r\n?/g, "\n");
 }
 
 function read(file: string, option: string): string {
