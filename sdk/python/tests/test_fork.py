@@ -3,12 +3,14 @@ from contextlib import suppress
 
 import pytest
 
-from support import SOON, until
+from support import GRPCIO, SOON, until
 from wharf.testing import free_port
 
 
 @pytest.mark.parametrize("busy", ["", "yes"], ids=["idle", "with-open-stream"])
 def test_a_used_client_works_on_both_sides_of_a_fork(node, client, queue, program, busy):
+    if busy and GRPCIO < (1, 86):
+        pytest.skip("old versions of grpcio crash when a process forks during a call")
     source = """
         import os, wharf
         client, queue = wharf.Client(), os.environ["QUEUE"]

@@ -10,7 +10,7 @@ import pytest
 
 import wharf
 from proxies import ONE_MEGABIT, ErrorPages, Tunnel
-from support import SOON, children_of, until
+from support import GRPCIO, SOON, children_of, until
 from wharf import NewPackage, proto
 from wharf.testing import Cluster
 
@@ -223,7 +223,11 @@ def test_proxy_errors_are_retried():
     with ErrorPages([429, 502, 503, 504], response) as proxy:
         assert wharf.Client(proxy.addr).submit("jobs").id == "a"
         assert proxy.statuses == []
-    with ErrorPages([404], response) as proxy, pytest.raises(wharf.Error, match="HTTP 404"):
+
+
+@pytest.mark.skipif(GRPCIO < (1, 60), reason="old versions of grpcio do not report the HTTP status")
+def test_a_permanent_proxy_error_is_not_retried():
+    with ErrorPages([404], proto.SubmitResponse()) as proxy, pytest.raises(wharf.Error, match="HTTP 404"):
         wharf.Client(proxy.addr).submit("jobs")
 
 

@@ -6,6 +6,7 @@ import trustme
 
 import wharf
 from proxies import Gateway
+from support import GRPCIO
 
 
 @pytest.fixture
@@ -41,7 +42,7 @@ def test_an_untrusted_server_is_an_error(node, queue, pki, tmp_path, name, ca):
     with Gateway(node.addr, pki(name)) as gateway, pytest.raises(wharf.Unreachable) as caught:
         wharf.Client(gateway.addr, ca=tmp_path / ca, timeout=5).get_queue(queue)
     # Old versions of grpcio do not report why a handshake failed.
-    assert isinstance(caught.value, wharf.TlsError) or grpc.__version__ < "1.60"
+    assert isinstance(caught.value, wharf.TlsError) or GRPCIO < (1, 60)
 
 
 def test_a_bad_token_is_not_retried(node, queue):

@@ -23,7 +23,7 @@ _TLS_FAILURE = re.compile(
     r"CERTIFICATE_VERIFY_FAILED|WRONG_VERSION_NUMBER|Peer name|verification (check )?failed", re.I
 )
 _HTTP_STATUS = re.compile(r"http2 header with status: (\d+)")
-_STREAM_RESET = re.compile(r"RST_STREAM|GOAWAY|too_many_pings")
+_STREAM_RESET = re.compile(r"RST_STREAM|GOAWAY|Stream removed|too_many_pings")
 
 
 def from_status(status: proto.Status) -> Error:
