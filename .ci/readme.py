@@ -20,9 +20,13 @@ WAIT_SECONDS = 120
 
 def main() -> int:
     env = dict(os.environ, PATH=os.path.abspath("target/release") + os.pathsep + os.environ["PATH"])
+    return follow("README.md", env)
+
+
+def follow(path: str, env: dict) -> int:
     background = []
     try:
-        for note, code in blocks.of("README.md"):
+        for note, code in blocks.of(path):
             print(f"\n$ {code.strip()}", flush=True)
             if blocks.is_left_out(note):
                 print(f"(not run: {note})", flush=True)
@@ -32,17 +36,21 @@ def main() -> int:
                 begin = time.monotonic()
                 done = subprocess.run(blocks.typed(code), env=env, timeout=LIMIT_SECONDS)
                 if done.returncode != 0:
-                    print(f"README block failed with {done.returncode}", file=sys.stderr)
+                    print(f"{path}: the block failed with {done.returncode}", file=sys.stderr)
                     return 1
                 print(f"(ok, {time.monotonic() - begin:.0f} s)", flush=True)
     finally:
         for process in background:
-            os.killpg(process.pid, signal.SIGINT)
-            try:
-                process.wait(30)
-            except subprocess.TimeoutExpired:
-                os.killpg(process.pid, signal.SIGKILL)
+            stop(process)
     return 0
+
+
+def stop(process: subprocess.Popen) -> None:
+    os.killpg(process.pid, signal.SIGINT)
+    try:
+        process.wait(30)
+    except subprocess.TimeoutExpired:
+        os.killpg(process.pid, signal.SIGKILL)
 
 
 def start(code: str, note: str, env: dict) -> subprocess.Popen:
@@ -60,7 +68,7 @@ def start(code: str, note: str, env: dict) -> subprocess.Popen:
         time.sleep(0.1)
     print(open(log.name, encoding="utf-8").read(), file=sys.stderr)
     os.killpg(process.pid, signal.SIGKILL)
-    sys.exit(f"README block never printed {until!r}")
+    sys.exit(f"the block never printed {until!r}")
 
 
 if __name__ == "__main__":
