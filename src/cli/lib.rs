@@ -30,6 +30,8 @@ mod packages;
 mod persist;
 mod port;
 mod queues;
+#[cfg(test)]
+mod reference;
 mod resource;
 mod routes;
 mod rows;
