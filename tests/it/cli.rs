@@ -54,8 +54,20 @@ pub async fn wharf(addrs: &str, args: &[&str]) -> Ran {
 
 async fn wharf_fed(addrs: &str, args: &[&str], input: &str) -> Ran {
     let mut command = Command::new(binary());
-    command.args(args).env("WHARF_ADDR", addrs).kill_on_drop(true);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.args(args).env("WHARF_ADDR", addrs);
+    run(command, args, input).await
+}
+
+/// Runs a shell script in `dir`, with the binary under test on its `PATH`.
+pub async fn shell(addrs: &str, dir: &Path, script: &str) -> Ran {
+    let path = format!("{}:{}", binary().parent().unwrap().display(), std::env::var("PATH").unwrap_or_default());
+    let mut command = Command::new("sh");
+    command.args(["-c", script]).current_dir(dir).env("PATH", path).env("WHARF_ADDR", addrs);
+    run(command, &[script], "").await
+}
+
+async fn run(mut command: Command, args: &[&str], input: &str) -> Ran {
+    command.kill_on_drop(true).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary is there");
     let mut stdin = child.stdin.take().expect("its input is piped");
     // A verb that reads no input may be gone by now.
@@ -131,7 +143,7 @@ async fn verbs_for_packages() {
     assert_eq!((&made["on"], &made["above"], &made["raised"]), (&"queue-age".into(), &"3600s".into(), &false.into()));
     assert_eq!(wharf(addrs, &["alert", "test", "late", "-o", "json"]).await.json()["fired"], 1);
     assert!(wharf(addrs, &["get", "ops", "late#1", "--payload"]).await.ok().contains("\"event\":\"test\""));
-    assert!(wharf(addrs, &["alert", "list"]).await.ok().contains("above 3600s"));
+    assert!(wharf(addrs, &["alert", "list"]).await.ok().contains("above 1h"));
     wharf(addrs, &["alert", "create", "deep", "--on", "queue-depth", "--to", "ops"]).await.fails(2);
     wharf(addrs, &["alert", "create", "tls", "--on", "worker-lost", "--webhook", "ftp://ops"]).await.fails(2);
     wharf(addrs, &["alert", "delete", "late"]).await.ok();
@@ -216,7 +228,7 @@ async fn a_call_brings_the_result_or_the_error() {
     wharf(addrs, &["queue", "create", QUEUE, "--max-attempts", "1"]).await.ok();
     wharf(addrs, &["call", "no-queue", "x"]).await.fails(4);
     let late = wharf(addrs, &["call", QUEUE, "late", "--id", "late", "--within", "3s"]).await;
-    assert!(late.fails(1).contains("is cancelled"), "{}", late.err);
+    assert!(late.fails(1).contains("was cancelled"), "{}", late.err);
     assert_eq!(wharf(addrs, &["get", QUEUE, "late", "-o", "json"]).await.json()["state"], "CANCELLED");
 
     let program = r#"read x; [ "$x" != bad ] || { echo "no good" >&2; exit 3; }; echo "$x is done""#;
@@ -467,14 +479,14 @@ async fn rules_at_the_door() {
     wharf(addrs, &submit(r#"{"price": 1}"#)).await.ok();
     let refused = wharf(addrs, &submit("{}")).await;
     let told = refused.fails(2);
-    assert!(told.contains("packages[0].payload") && told.contains("must have `price`"), "{told}");
+    assert!(told.starts_with("wharf: payload: ") && told.contains("must have `price`"), "{told}");
     assert!(told.contains("VALIDATION_FAILED"), "{told}");
     let refused = wharf(addrs, &["submit", QUEUE, "--payload", r#"{"price": 1}"#]).await;
     assert!(refused.fails(2).contains("must have `user`"));
 
     std::fs::write(folder.path().join("order.json"), r#"{"$ref": "other.json"}"#).expect("it is writable");
     let update = wharf(addrs, &["queue", "update", QUEUE, "--payload-schema", &file]).await;
-    assert!(update.fails(2).contains("leads out of the schema"));
+    assert!(update.fails(2).contains("is an external reference"));
     let none = ["queue", "update", QUEUE, "--any-payload", "--any-kind", "--no-required-labels"];
     wharf(addrs, &none).await.ok();
     wharf(addrs, &["submit", QUEUE, "--payload", "anything"]).await.ok();

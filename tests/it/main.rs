@@ -25,6 +25,7 @@ mod full_disk;
 mod harness;
 mod history;
 mod idle_waits;
+mod input;
 mod membership;
 mod memory;
 mod metrics;

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::limits;
+use crate::proto::text::escape;
 
 /// A checked queue name in its canonical form: `name` in the namespace `default`, else
 /// `namespace/name`. Cheap to clone.
@@ -22,8 +23,9 @@ pub enum Error {
     #[error("each part of a queue name must be at most {max} bytes, but one is {len}", max = limits::MAX_NAME_BYTES)]
     TooLong { len: usize },
     #[error(
-        "`{0}` is not a valid queue name: use letters, digits, `.`, `_` and `-`, start with a letter or digit, and \
-         put at most one `/` between namespace and name"
+        "`{}` is not a valid queue name: use letters, digits, `.`, `_` and `-`, start with a letter or digit, and \
+         put at most one `/` between namespace and name",
+        escape(.0)
     )]
     Malformed(String),
 }
