@@ -36,7 +36,7 @@ impl Client {
             answer = answer => Ok(answer),
             () = deposed => {
                 self.nodes.lost(node);
-                Err(Error::deadline(format!("{} is silent, and another node leads", node.addr)))
+                Err(Error::deadline(format!("{} is not responding, and another node is the leader", node.addr)))
             }
         }
     }

@@ -294,7 +294,7 @@ impl Pipeline {
         let (requests, receiver) = stream::queue(self.batch);
         // The first request goes ahead: a server may read it before it answers with headers.
         if let Some(first) = self.next_request(Instant::now()) {
-            requests.try_send(first).map_err(|_| Error::unreachable("a new stream has no room"))?;
+            requests.try_send(first).map_err(|_| Error::unreachable("the new stream's send buffer is full"))?;
         }
         let call = stream::open::<wire::Answer>(node.channel.clone(), wire::METHOD, receiver);
         let bound = Duration::from_millis(limits::CLIENT_TRY_MS);
@@ -308,7 +308,7 @@ impl Pipeline {
             }
             Err(_) => {
                 self.client.nodes.lost(&node);
-                return Err(Error::deadline(format!("{} did not take the stream", node.addr)));
+                return Err(Error::deadline(format!("{} did not accept the stream", node.addr)));
             }
         };
         self.client.nodes.learn(answer.metadata());
@@ -367,8 +367,10 @@ impl Pipeline {
     fn gives_up(&mut self, node: &Node, now: Instant) -> Option<&'static str> {
         match self.silence.judge(now) {
             Verdict::Usual => None,
-            Verdict::Doubted => self.client.doubt(node).then_some("the stream fell silent, and another node leads"),
-            Verdict::Dead => Some("the stream fell silent"),
+            Verdict::Doubted => {
+                self.client.doubt(node).then_some("the node stopped responding, and another node is the leader")
+            }
+            Verdict::Dead => Some("the node stopped responding"),
         }
     }
 

@@ -90,7 +90,7 @@ pub struct Applied {
 /// The machine cannot go on: a broken invariant, or bytes of a later version. Halts the node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Broken {
-    #[error("the batch needs machine version {needs}, this program knows up to {knows}: upgrade the node")]
+    #[error("the batch needs machine version {needs}, but this binary supports up to {knows}: upgrade the node")]
     NewerVersion { needs: u32, knows: u32 },
     #[error("unknown command in the batch: upgrade the node")]
     UnknownCommand,

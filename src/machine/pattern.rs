@@ -34,7 +34,7 @@ pub fn destination(text: &str) -> Result<String, Problem> {
 /// Words, each of which `may` stand there.
 fn check_words(text: &str, may: impl Fn(&str) -> bool) -> Result<(), Problem> {
     if text.is_empty() || text.len() > limits::MAX_SUBJECT_BYTES {
-        return Err(format!("must have 1 to {} bytes, has {}", limits::MAX_SUBJECT_BYTES, text.len()));
+        return Err(format!("must be 1 to {} bytes, got {}", limits::MAX_SUBJECT_BYTES, text.len()));
     }
     if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err("must be printable ASCII without spaces".to_owned());
@@ -65,7 +65,7 @@ fn check_glob(glob: &str) -> Result<(), Problem> {
 
 fn check_regex(regex: &str) -> Result<(), Problem> {
     if regex.is_empty() || regex.len() > limits::MAX_REGEX_BYTES {
-        return Err(format!("must have 1 to {} bytes, has {}", limits::MAX_REGEX_BYTES, regex.len()));
+        return Err(format!("must be 1 to {} bytes, got {}", limits::MAX_REGEX_BYTES, regex.len()));
     }
     if !regex.is_ascii() || asks_for_unicode(regex) {
         return Err("must be ASCII, without Unicode classes or the `u` flag".to_owned());

@@ -149,7 +149,7 @@ impl Settings {
             }
             Err(Reject::BadField {
                 field: format!("settings.{field}"),
-                problem: format!("must be {low} to {high}, is {value}"),
+                problem: format!("must be {low} to {high}, got {value}"),
             })
         };
         within("lease", self.lease_ms, 1, DAY_MS)?;
@@ -173,7 +173,7 @@ impl Settings {
         let bad = |field: &str, problem: String| Err(Reject::BadField { field: format!("settings.{field}"), problem });
         let schema = self.payload_schema.len();
         if schema > limits::MAX_SCHEMA_BYTES {
-            return bad("payload_schema", format!("at most {} bytes, has {schema}", limits::MAX_SCHEMA_BYTES));
+            return bad("payload_schema", format!("is {schema} bytes; the limit is {}", limits::MAX_SCHEMA_BYTES));
         }
         for (field, Names { names }, longest) in [
             ("allowed_kinds", &self.allowed_kinds, limits::MAX_WORD_BYTES),
@@ -181,10 +181,10 @@ impl Settings {
             ("required_labels", &self.required_labels, limits::MAX_LABEL_KEY_BYTES),
         ] {
             if names.len() > limits::MAX_NAMES_A_RULE {
-                return bad(field, format!("at most {}, there are {}", limits::MAX_NAMES_A_RULE, names.len()));
+                return bad(field, format!("has {} items; the limit is {}", names.len(), limits::MAX_NAMES_A_RULE));
             }
             if let Some(name) = names.iter().find(|name| name.len() > longest) {
-                return bad(field, format!("at most {longest} bytes each, one has {}", name.len()));
+                return bad(field, format!("has an item of {} bytes; the limit is {longest}", name.len()));
             }
         }
         Ok(())
@@ -247,7 +247,7 @@ impl Cluster {
             if !(1..=DAY_MS).contains(&value) {
                 return Err(Reject::BadField {
                     field: format!("settings.{field}"),
-                    problem: format!("must be 1 ms to a day, is {value} ms"),
+                    problem: format!("must be 1 ms to 1 day, got {value} ms"),
                 });
             }
         }

@@ -132,7 +132,7 @@ pub fn read_whole(disk: &dyn Disk, path: &Path, max_bytes: u64) -> io::Result<Ve
     let file = disk.open(path)?;
     let size = file.size()?;
     if size > max_bytes {
-        let what = format!("{} is {size} bytes, more than {max_bytes}", path.display());
+        let what = format!("{} is {size} bytes; the limit is {max_bytes}", path.display());
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
     }
     let mut bytes = vec![0; size as usize];

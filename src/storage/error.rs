@@ -14,24 +14,23 @@ pub enum Error {
     #[error("{} is damaged at offset {offset}: {what}. {REJOIN}", file.display())]
     Damaged { file: PathBuf, offset: u64, what: String },
     /// A file of a later program.
-    #[error("{} has format version {found}, this program knows up to {known}: upgrade this node", file.display())]
+    #[error("{} has format version {found}, but this binary supports up to {known}: upgrade this node", file.display())]
     NewerFormat { file: PathBuf, found: u32, known: u32 },
     /// The node was there before, its log is not.
     #[error(
-        "{} has an identity but no log: what this node promised to others is lost, and it must not vote under its old \
+        "{} has an identity but no log: this node has lost writes that it acknowledged, so it must not vote under its old \
          identity. {REJOIN}",
         dir.display()
     )]
     NoLog { dir: PathBuf },
     /// The identity was lost, the log or a snapshot was not.
     #[error(
-        "{} has a log or a snapshot but no identity: put the identity file back, or empty the directory if the node \
-         is to start anew",
+        "{} has a log or a snapshot but no identity: restore the identity file, or empty the directory to start as a new node",
         dir.display()
     )]
     NoIdentity { dir: PathBuf },
     /// The directory belongs to another node or cluster.
-    #[error("{} belongs to {found}, but the configuration says {wanted}: check data directory and node number", dir.display())]
+    #[error("{} belongs to {found}, but the configuration says {wanted}: check the data directory and the node id", dir.display())]
     OtherNode { dir: PathBuf, found: String, wanted: String },
     /// Another process has it.
     #[error("{} is in use by another process: stop it first", dir.display())]

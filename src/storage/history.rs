@@ -102,7 +102,7 @@ impl History {
     fn of(kv: Box<dyn Kv>, keep: Keep) -> Result<Self, Error> {
         let number = |name: &str| -> Result<u64, Error> {
             let Some(bytes) = kv.get(&Key::meta(name))? else { return Ok(0) };
-            let bytes = bytes.try_into().map_err(|_| Error::Damaged(format!("`{name}` is no number")))?;
+            let bytes = bytes.try_into().map_err(|_| Error::Damaged(format!("`{name}` is not a number")))?;
             Ok(u64::from_be_bytes(bytes))
         };
         let covered = number(COVERED)?;
@@ -191,7 +191,8 @@ impl History {
         })?;
         let mut more = oldest.len() == limits::HISTORY_TRIM_ROWS;
         for (index, key) in oldest {
-            let place = Key::place_of(&index).ok_or_else(|| Error::Damaged("an index without its time".to_owned()))?;
+            let place =
+                Key::place_of(&index).ok_or_else(|| Error::Damaged("an index entry has no timestamp".to_owned()))?;
             if place.finish.plus(self.keep.age_ms) > now && sums.bytes <= self.keep.bytes {
                 more = false;
                 break;
@@ -265,7 +266,7 @@ impl History {
         }
         let mut bytes = 0;
         for (at, (place, key)) in keys.iter().enumerate() {
-            let place = place.ok_or_else(|| Error::Damaged("an index without its time".to_owned()))?;
+            let place = place.ok_or_else(|| Error::Damaged("an index entry has no timestamp".to_owned()))?;
             if at == query.page_size || bytes > limits::HISTORY_PAGE_BYTES {
                 page.next = at.checked_sub(1).and_then(|last| keys[last].0);
                 break;

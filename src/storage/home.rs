@@ -171,9 +171,11 @@ impl Home {
                 file: self.dir.join("snapshots"),
                 offset: 0,
                 what: format!(
-                    "the log begins after entry {}, the newest whole snapshot ends {}",
+                    "the log begins after entry {}, but {}",
                     purged.index,
-                    covered.map_or("nowhere: there is none".to_owned(), |index| format!("at entry {index}"))
+                    covered.map_or("there is no valid snapshot".to_owned(), |index| format!(
+                        "the newest valid snapshot ends at entry {index}"
+                    ))
                 ),
             }),
             _ => Ok(()),

@@ -54,7 +54,7 @@ impl Identity {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        let damaged = || Error::Damaged { file: path, offset: 0, what: "it is not what was written".to_owned() };
+        let damaged = || Error::Damaged { file: path, offset: 0, what: "invalid format or checksum".to_owned() };
         Self::parse(&bytes).map(Some).ok_or_else(damaged)
     }
 

@@ -174,7 +174,8 @@ impl Snapshots {
     pub fn receive(&self, meta: Meta, state_bytes: u64) -> io::Result<Builder> {
         let free_bytes = self.inner.disk.space(&self.inner.dir)?.free_bytes;
         if free_bytes < state_bytes {
-            let what = format!("a snapshot of {state_bytes} bytes has no room in {free_bytes}");
+            let what =
+                format!("not enough disk space for a snapshot of {state_bytes} bytes: {free_bytes} bytes are free");
             return Err(io::Error::new(io::ErrorKind::StorageFull, what));
         }
         self.build(meta)
@@ -338,7 +339,8 @@ fn digest(before: u32, frame_crc: u32) -> u32 {
 impl Builder {
     /// Here stands the next of its parts.
     pub fn put_part(&mut self) -> io::Result<()> {
-        let part = self.temporary.parts.get(self.parts).ok_or_else(|| io::Error::other("it has no more parts"))?;
+        let part =
+            self.temporary.parts.get(self.parts).ok_or_else(|| io::Error::other("the snapshot has no more parts"))?;
         self.state_bytes += part.reference.state_bytes;
         self.parts += 1;
         if self.frame_bytes() > 0 {
@@ -492,31 +494,31 @@ impl Snapshot {
         let damaged = |what: &str| Error::Damaged { file: path.clone(), offset: 0, what: what.to_owned() };
         let mut head = [0; 16];
         if read_full(&*file, &mut head, 0)? < head.len() || &head[..8] != MAGIC {
-            return Err(damaged("it is no snapshot"));
+            return Err(damaged("not a snapshot file"));
         }
         let (found, len) = (u32_at(&head, 8), u32_at(&head, 12));
         if found > FORMAT {
             return Err(Error::NewerFormat { file: path, found, known: FORMAT });
         }
         if len > MAX_HEADER_BYTES {
-            return Err(damaged("its header is too long"));
+            return Err(damaged("the header is too long"));
         }
         let mut header = vec![0; 16 + len as usize + 4];
         if read_full(&*file, &mut header, 0)? < header.len() {
-            return Err(damaged("its header is cut off"));
+            return Err(damaged("the header is truncated"));
         }
         let crc = u32_at(&header, header.len() - 4);
         header.truncate(header.len() - 4);
         if crc32c::crc32c(&header) != crc {
-            return Err(damaged("its header fails its checksum"));
+            return Err(damaged("the header fails its checksum"));
         }
         let body = (header.len() as u64 + 4, crc);
         let (meta, parts) = decode_header(Bytes::from(header).split_off(16), found)
-            .ok_or_else(|| damaged("its header is too short"))?;
+            .ok_or_else(|| damaged("the header is too short"))?;
         let mut end = [0; END_BYTES];
         let end_at = file_bytes.saturating_sub(END_BYTES as u64).max(body.0);
         if read_full(&*file, &mut end, end_at)? < end.len() {
-            return Err(damaged("its end is cut off"));
+            return Err(damaged("the file is truncated"));
         }
         let state_bytes = u64::from_le_bytes(end[FRAME_HEAD_BYTES..].try_into().expect("eight bytes"));
         let parts = parts.into_iter().map(part_of).collect();

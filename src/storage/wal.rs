@@ -356,7 +356,7 @@ fn read_run(segment: &Segment, first: Place, run: &[Wanted], entries: &mut Vec<E
         let damaged = |what: String| Error::Damaged { file: segment.path.clone(), offset: place.offset.into(), what };
         let entry = record::read_entry(&record, segment.seed).map_err(|what| damaged(what.to_owned()))?;
         if entry.id != *id {
-            return Err(damaged(format!("it holds entry {} instead of {}", entry.id.index, id.index)).into());
+            return Err(damaged(format!("found entry {} instead of {}", entry.id.index, id.index)).into());
         }
         entries.push(entry);
     }

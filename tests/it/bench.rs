@@ -26,7 +26,7 @@ const FIELDS: &[&str] = &[
 async fn bench(args: &[&str], nulls: &[&str]) -> Value {
     // Names nobody: the bench has a cluster of its own unless it is told on its command line.
     let ran = wharf("127.0.0.1:9", &[&["bench", "--json"], args].concat()).await;
-    assert_eq!(ran.err.contains("WHARF_ADDR is left alone"), !args.contains(&"--addr"), "{}", ran.err);
+    assert_eq!(ran.err.contains("ignoring WHARF_ADDR"), !args.contains(&"--addr"), "{}", ran.err);
     let report = ran.json();
     let object = report.as_object().expect("an object");
     let mut names: Vec<&str> = object.keys().map(String::as_str).collect();

@@ -93,7 +93,7 @@ async fn submits_through_followers_while_the_leader_dies() {
 async fn the_leader_logs_once_that_a_member_is_gone_and_that_it_is_back() {
     let mut scene = Scene::new().await;
     let (leader, follower) = (scene.cluster.leader().await.unwrap(), scene.cluster.follower().await.unwrap());
-    let (gone, back) = (format!("does not answer peer={follower}"), format!("answers again peer={follower}"));
+    let (gone, back) = (format!("is unreachable peer={follower}"), format!("is reachable again peer={follower}"));
     let told = |scene: &Scene, what: &str| scene.cluster.log(leader).unwrap().matches(what).count();
     scene.cluster.kill(follower).await.unwrap();
     wait::until("it is missed", SOON, || async { (told(&scene, &gone) > 0).then_some(()) }).await.unwrap();

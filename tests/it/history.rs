@@ -130,6 +130,6 @@ async fn damaged_history_is_set_aside_and_the_node_serves() {
         assert!(known == all || !page.gaps.is_empty(), "{how}: what is missing is told");
     }
     assert!((1..=2).contains(&aside()), "the latest are kept: {}", aside());
-    assert!(scene.cluster.log(1).unwrap().contains("history was damaged: set aside"), "an operator is told");
+    assert!(scene.cluster.log(1).unwrap().contains("history store is corrupt; moved it aside"), "an operator is told");
     scene.cluster.check_agreement().await.unwrap();
 }

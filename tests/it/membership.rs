@@ -354,8 +354,10 @@ async fn verbs_of_membership() {
 
     let asks = wharf(&addr, &["cluster", "remove", "2"]).await;
     assert!(asks.fails(2).contains("--yes"), "{}", asks.fails(2));
-    assert!(wharf(&addr, &["cluster", "remove", "9", "--yes"]).await.fails(4).contains("no member"));
-    assert!(wharf(&addr, &["cluster", "remove", "1", "2", "--yes"]).await.fails(1).contains("no voter would remain"));
+    assert!(wharf(&addr, &["cluster", "remove", "9", "--yes"]).await.fails(4).contains("not a member"));
+    assert!(
+        wharf(&addr, &["cluster", "remove", "1", "2", "--yes"]).await.fails(1).contains("cannot remove the last voter")
+    );
     let left = wharf(&addr, &["cluster", "remove", "2", "--yes", "-o", "json"]).await.json();
     assert_eq!(left.as_array().unwrap().len(), 1, "{left}");
     scene.cluster.forget(2).await.unwrap();

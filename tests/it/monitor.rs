@@ -97,7 +97,7 @@ async fn components_are_started_again_drained_and_end_with_the_work() {
     submit(&scene, QUEUE, PACKAGES).await;
     let mut monitor = Background::start(addrs, &["work", "--manifest", &file], dir.join("log"));
     monitor.says("proxy | no luck").await;
-    monitor.says("proxy: exit 3; again in 500ms").await;
+    monitor.says("proxy: exit 3; restarting in 500ms").await;
     monitor.says(&format!("proxy | serving a b value proxy {addrs}")).await;
     wait_completed(&scene, QUEUE, 20).await;
     let workers = scene.client.list_workers("").await.unwrap();
@@ -107,7 +107,8 @@ async fn components_are_started_again_drained_and_end_with_the_work() {
     monitor.says("draining").await;
     fs::remove_file(hold).unwrap();
     assert_eq!(monitor.ended().await, 0, "{}", monitor.log());
-    for said in ["proxy | told", "proxy: stopped", "fetcher: drained", "2 of 2 ended well, 1 restarts"] {
+    for said in ["proxy | told", "proxy: stopped", "fetcher: drained", "2 of 2 components stopped cleanly, 1 restarts"]
+    {
         assert!(monitor.log().contains(said), "{said}: {}", monitor.log());
     }
     let stats = scene.client.get_queue(QUEUE).await.unwrap().stats.unwrap();
@@ -221,7 +222,7 @@ async fn a_worker_that_is_killed_is_there_again() {
     wait_completed(&scene, QUEUE, 20).await;
     let killed = rustix::process::Pid::from_raw(pid.parse().unwrap()).unwrap();
     rustix::process::kill_process(killed, rustix::process::Signal::KILL).expect("it runs");
-    monitor.says("signal 9; again in").await;
+    monitor.says("signal 9; restarting in").await;
     let both = || async {
         let workers = scene.client.list_workers(QUEUE).await.ok()?;
         let mut names: Vec<_> = workers.into_iter().map(|worker| worker.worker).collect();
@@ -291,7 +292,7 @@ async fn sigterm_to_the_worker_and_its_program_releases_the_package() {
     let args = ["work", "--queue", QUEUE, "--exec", "kill -TERM $PPID $$"];
     let mut worker = Background::start(&scene.cluster.addrs(), &args, scene.cluster.dir().join("work.log"));
     assert_eq!(worker.ended().await, 0, "{}", worker.log());
-    assert!(worker.log().contains("0 completed, 0 failed, 1 given back"), "{}", worker.log());
+    assert!(worker.log().contains("0 completed, 0 failed, 1 released"), "{}", worker.log());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -346,7 +347,7 @@ async fn what_is_given_up_or_does_not_end_is_told_by_the_exit() {
     let pid = line_of(&dir.join("stubborn"), "pid ").await;
     monitor.terminate();
     assert_eq!(monitor.ended().await, 1, "{}", monitor.log());
-    for said in ["stubborn: killed: it did not end within 200ms", "0 of 5 ended well, 1 restarts"] {
+    for said in ["stubborn: killed: did not exit within 200ms", "0 of 5 components stopped cleanly, 1 restarts"] {
         assert!(monitor.log().contains(said), "{said}: {}", monitor.log());
     }
     gone(&pid).await;

@@ -232,7 +232,7 @@ async fn bad_children_fail_their_parents() {
     }
     scene.wait_ended(QUEUE, SOON).await;
     end(run).await;
-    for (id, says) in [("lost", "nowhere"), ("many", "at most 1000"), ("large", "do not fit a message")] {
+    for (id, says) in [("lost", "nowhere"), ("many", "the limit is 1000"), ("large", "exceed the message limit")] {
         let package = scene.client.get_package(QUEUE, id).await.unwrap();
         let failure = package.last_failure.clone().expect("it failed");
         assert!(package.state() == State::Dead && failure.message.contains(says), "{package:?}");

@@ -148,7 +148,7 @@ async fn all_is_kept_once_though_persister_and_leader_are_killed() {
     let log = scene.cluster.dir().join("persist.log");
     let args = ["persist", "--subject", "news.>", "--to", &to, "--rotate-size", "40KiB"];
     let mut persister = Background::start(&addrs, &args, &log);
-    persister.says(&format!("by queue {KEPT}")).await;
+    persister.says(&format!("through queue {KEPT}")).await;
 
     let (client, recorder) = (scene.client.clone(), scene.recorder.clone());
     let publishing = tokio::spawn(async move { publish_to(KEPT, &client, &recorder, 0..PACKAGES).await });
@@ -161,7 +161,7 @@ async fn all_is_kept_once_though_persister_and_leader_are_killed() {
     }
     let mut persister = Background::start(&addrs, &args, &log);
     if open.is_some() {
-        persister.says("torn bytes were cut").await;
+        persister.says("removed a partial line").await;
     }
     wait_lines(&dir, PACKAGES / 5).await;
     let leader = scene.cluster.leader().await.unwrap();
@@ -206,7 +206,7 @@ async fn what_is_completed_has_its_line_whoever_is_killed_whenever() {
     let log = scene.cluster.dir().join("persist.log");
     let args = ["persist", "--subject", "news.*", "--name", "news", "--to", &to, "--rotate-size", "40KiB"];
     let mut persister = Background::start(&addrs, &args, &log);
-    persister.says("by queue news").await;
+    persister.says("through queue news").await;
     let mut publishing = Vec::new();
     for kill in 0..KILLS {
         let client = scene.client.clone();
@@ -223,7 +223,7 @@ async fn what_is_completed_has_its_line_whoever_is_killed_whenever() {
         }
         assert_kept(&scene, "news", &dir).await;
         persister = Background::start(&addrs, &args, &log);
-        persister.says("by queue news").await;
+        persister.says("through queue news").await;
     }
     for published in publishing {
         tokio::time::timeout(4 * SOON, published).await.expect("all are published").unwrap();
@@ -257,7 +257,7 @@ async fn what_is_completed_outlives_the_power_of_its_disk() {
     let log = scene.cluster.dir().join("persist.log");
     let args = ["persist", "--subject", "news.*", "--name", "news", "--to", &to, "--rotate-size", "40KiB"];
     let mut persister = Background::start(&addrs, &args, &log);
-    persister.says("by queue news").await;
+    persister.says("through queue news").await;
     let client = scene.client.clone();
     let publishing = tokio::spawn(async move { publish(&client, 0..PACKAGES).await });
     wait_lines(&dir, PACKAGES / 5).await;
@@ -302,8 +302,8 @@ async fn what_was_written_and_not_completed_is_not_written_again() {
 
     let mut again = Background::start(&proxied, &[&args[..], &["--until-idle"]].concat(), &log);
     assert_eq!(again.ended_within(4 * SOON).await, 0, "{}", again.log());
-    assert!(again.log().contains("100 lines of a run that was killed"), "{}", again.log());
-    assert!(again.log().contains("0 written, 0 files closed, 100 came again"), "{}", again.log());
+    assert!(again.log().contains("recovered 100 lines"), "{}", again.log());
+    assert!(again.log().contains("0 written, 0 files closed, 100 duplicates skipped"), "{}", again.log());
     wait_completed(&scene, "news", PACKAGES as u64).await;
     assert_once(&dir, PACKAGES, news);
 }
@@ -325,7 +325,7 @@ async fn files_are_packed_and_closed_by_age_and_a_run_ends_as_it_is_told() {
     let all = || files(&dir).iter().map(|file| unpacked(file)).sum::<usize>();
 
     let mut persister = Background::start(&addrs, &args, &log);
-    persister.says("by queue persist-news-eu").await;
+    persister.says("through queue persist-news-eu").await;
     publish(&scene.client, 0..50).await;
     let written = || async { (all() == 50).then_some(()) };
     wait::until("50 lines", SOON, written).await.unwrap_or_else(|late| panic!("{late}"));
@@ -336,7 +336,7 @@ async fn files_are_packed_and_closed_by_age_and_a_run_ends_as_it_is_told() {
     publish(&scene.client, 50..100).await;
     let mut persister = Background::start(&addrs, &[&args[..], &["--count", "30"]].concat(), &log);
     assert_eq!(persister.ended().await, 0, "{}", persister.log());
-    assert!(persister.log().contains("50 lines of a run that was killed"), "{}", persister.log());
+    assert!(persister.log().contains("recovered 50 lines"), "{}", persister.log());
     assert!(persister.log().contains("30 completed"), "{}", persister.log());
     let mut persister = Background::start(&addrs, &[&args[..], &["--until-idle"]].concat(), &log);
     assert_eq!(persister.ended().await, 0, "{}", persister.log());
@@ -371,7 +371,7 @@ async fn another_cluster_gets_a_copy_under_the_same_ids() {
     let to = format!("wharf://{}/archive", other.cluster.addrs());
     let args = ["persist", "--regex", "^news", "--name", "copy", "--to", &to];
     let mut persister = Background::start(&addrs, &args, &log);
-    persister.says("by queue copy").await;
+    persister.says("through queue copy").await;
     let client = scene.client.clone();
     let publishing = tokio::spawn(async move { publish(&client, 0..PACKAGES).await });
     let copied = |count: u64| {
@@ -421,10 +421,10 @@ async fn who_waits_for_another_cluster_hears_that_it_is_to_end() {
     let to = format!("wharf://{}/archive", other.cluster.addrs());
     let args = ["persist", "--queue", QUEUE, "--to", &to, "--count", "1", "--timeout", "1s"];
     let mut persister = Background::start(&scene.cluster.addrs(), &args, &log);
-    persister.says("by queue jobs").await;
+    persister.says("through queue jobs").await;
     other.cluster.kill_all().await.unwrap();
     scene.client.submit(NewPackage::new(QUEUE, "x")).await.unwrap();
-    persister.says("wait for the other cluster").await;
+    persister.says("waiting for the destination cluster").await;
     persister.terminate();
     assert_eq!(persister.ended().await, 0, "{}", persister.log());
     assert_eq!(scene.client.get_queue(QUEUE).await.unwrap().stats.unwrap().ready, 1, "it went back");
@@ -449,7 +449,7 @@ async fn a_full_disk_ends_it_and_nothing_is_lost() {
     let log = scene.cluster.dir().join("persist.log");
     let args = ["persist", "--subject", ">", "--name", "all", "--to", &to, "--rotate-size", "100KiB"];
     let mut persister = Background::start(&addrs, &args, &log);
-    persister.says("by queue all").await;
+    persister.says("through queue all").await;
     let large = |_| "x".repeat(8 << 10);
     for n in 0..PACKAGES {
         scene.client.publish("news", NewPackage::new("", large(n)).with_id(id(n))).await.unwrap();
@@ -490,7 +490,7 @@ async fn what_cannot_be_kept_is_refused_at_once() {
     assert!(help.ok().contains("Examples") && help.ok().contains(&limits::PERSIST_IN_FLIGHT.to_string()));
 
     let first = Background::start(addrs, &["persist", "--subject", "a", "--name", "n", "--to", &to], &log);
-    first.says("by queue n").await;
+    first.says("through queue n").await;
     assert!(persist(&["--subject", "b", "--to", "DIR"]).await.fails(1).contains("another persister"));
     assert!(persist(&["--subject", "b", "--name", "n", "--to", "DIR-2"]).await.fails(1).contains("--name"));
     let itself = format!("wharf://{addrs}/n");

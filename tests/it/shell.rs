@@ -121,7 +121,7 @@ async fn a_second_ctrl_c_leaves_a_cluster_that_does_not_answer() {
     interrupt(&call);
     let mut notes = BufReader::new(call.stderr.take().expect("it is piped")).lines();
     let note = timeout(SOON, notes.next_line()).await.expect("it says what it does").unwrap();
-    assert!(note.as_ref().is_some_and(|note| note.contains("again to end at once")), "{note:?}");
+    assert!(note.as_ref().is_some_and(|note| note.contains("again to exit immediately")), "{note:?}");
     interrupt(&call);
     let last = timeout(SOON, async {
         let mut all = String::new();

@@ -76,7 +76,7 @@ pub fn chosen() -> Option<Mutant> {
         let wanted = std::env::var(VARIABLE).ok()?;
         let found = ALL.iter().copied().find(|mutant| name(*mutant) == wanted);
         let names = || ALL.iter().copied().map(name).collect::<Vec<_>>().join(", ");
-        assert!(found.is_some(), "{VARIABLE}={wanted} names no mutant; there are {}", names());
+        assert!(found.is_some(), "{VARIABLE}={wanted} is not a known mutant; the valid names are {}", names());
         found
     });
     *CHOSEN

@@ -422,7 +422,7 @@ impl Bench {
         let done = match (&self.kill_by, stage) {
             (Some(command), stage) => faults::lose_by(command, stage.leader().await?).await?,
             (None, Stage::Own(cluster)) => faults::lose_leader(cluster, self.kill_signal, self.lag).await?,
-            (None, Stage::Foreign { .. }) => unreachable!("there is no plan for that"),
+            (None, Stage::Foreign { .. }) => unreachable!("--kill-leader with --addr requires --kill-by"),
         };
         say.tell(format_args!("{done}"));
         Ok(())

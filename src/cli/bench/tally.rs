@@ -360,7 +360,7 @@ mod tests {
     async fn a_refusal_for_good_ends_the_run_and_one_for_the_moment_is_counted() {
         let tally = Tally::new(1, false);
         let lane = tally.producer();
-        let error = wharf_client::Client::new("nowhere").err().expect("no address");
+        let error = wharf_client::Client::new("nowhere:port").err().expect("no address");
         tally.retried(3, &error);
         tally.retried(4, &error);
         let retries = tally.retries();

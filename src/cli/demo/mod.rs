@@ -182,6 +182,6 @@ mod tests {
         let demo = Demo { packages: 100, nodes: 3, workers: 3, dir: Some(dir.path().to_owned()), json: false };
         let told = demo.run().await.unwrap_err();
         assert_eq!(exit::of(&told), Exit::Usage);
-        assert!(told.to_string().contains("name a new --dir"), "{told}");
+        assert!(told.to_string().contains("use a different --dir"), "{told}");
     }
 }

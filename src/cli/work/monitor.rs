@@ -187,7 +187,7 @@ impl Instance {
                 Next::GivenUp
             };
             let Next::Again(pause) = next else {
-                return self.end(false, format!("gave up: {error}"), &restarts);
+                return self.end(false, format!("given up: {error}"), &restarts);
             };
             if !self.again(&error.to_string(), pause, &restarts).await {
                 return self.end_failing(&error.to_string(), &restarts);
@@ -214,7 +214,9 @@ impl Instance {
                     let what = format!("killed: did not exit within {}", output::duration_text(launch.grace));
                     return self.end(false, what, &restarts);
                 }
-                Err(error) => return self.end(false, format!("gave up: cannot start the program: {error}"), &restarts),
+                Err(error) => {
+                    return self.end(false, format!("given up: cannot start the program: {error}"), &restarts);
+                }
             };
             let what = status_text(status);
             let failed_before = last_failure.take().is_some();
@@ -224,11 +226,11 @@ impl Instance {
                 return if failing { self.end_failing(&what, &restarts) } else { self.end(true, what, &restarts) };
             }
             if status.code().is_some_and(|code| NOT_RUN.contains(&code)) {
-                return self.end(false, format!("gave up: the program cannot be run ({what})"), &restarts);
+                return self.end(false, format!("given up: {what}, the program cannot be run"), &restarts);
             }
             match restarts.ended(status.success(), began.elapsed()) {
                 Next::Done => return self.end(true, what, &restarts),
-                Next::GivenUp => return self.end(false, format!("gave up: {what}"), &restarts),
+                Next::GivenUp => return self.end(false, format!("given up: {what}"), &restarts),
                 Next::Again(pause) => {
                     if !self.again(&what, pause, &restarts).await {
                         return if status.success() {

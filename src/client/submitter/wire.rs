@@ -144,7 +144,7 @@ pub fn became(result: &[u8]) -> Result<Taken<'_>, Error> {
         return Ok(taken);
     }
     let result = SubmitResult::decode_length_delimited(result);
-    result.map_err(|_| malformed("a result that cannot be read")).and_then(submitted).map(Taken::from)
+    result.map_err(|_| malformed("a result cannot be decoded")).and_then(submitted).map(Taken::from)
 }
 
 /// Nearly always a result holds the package's names, and nothing else.

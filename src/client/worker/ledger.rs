@@ -171,7 +171,7 @@ impl Ledger {
         }
         entry.stage = Stage::Settling { result: settle::fitting(result), sent: false };
         for wish in entry.wishes.drain(..) {
-            wish.answer(Err(Error::refused(Code::Cancelled, "the handler has ended")));
+            wish.answer(Err(Error::refused(Code::Cancelled, "the handler has already returned")));
         }
         let may_go = entry.asked.is_none();
         self.clear_due(fence);
@@ -197,12 +197,15 @@ impl Ledger {
     pub fn wish(&mut self, fence: u64, wish: Wish) {
         match self.leases.get_mut(fence) {
             Some(entry) if entry.wishes.len() >= limits::CLIENT_MAX_EXTENSIONS_WAITING => {
-                wish.answer(Err(Error::refused(Code::ResourceExhausted, "too many extensions wait; await each")));
+                wish.answer(Err(Error::refused(
+                    Code::ResourceExhausted,
+                    "too many lease extensions are pending; await each one before the next",
+                )));
             }
             // Whatever fits no message would break stream after stream.
             Some(_) if wish.checkpoint.len() > limits::MAX_CHECKPOINT_BYTES => {
                 let (len, most) = (wish.checkpoint.len(), limits::MAX_CHECKPOINT_BYTES);
-                let message = format!("the checkpoint has {len} bytes, at most {most} are allowed");
+                let message = format!("the checkpoint is {len} bytes; the limit is {most}");
                 wish.answer(Err(Error::refused(Code::InvalidArgument, message)));
             }
             Some(entry) if matches!(entry.stage, Stage::Running(_)) => {
@@ -211,7 +214,7 @@ impl Ledger {
                     self.extend.add(fence, ());
                 }
             }
-            _ => wish.answer(Err(Error::refused(Code::FailedPrecondition, "the lease is gone"))),
+            _ => wish.answer(Err(Error::refused(Code::FailedPrecondition, "the lease was lost"))),
         }
     }
 
@@ -281,7 +284,7 @@ impl Ledger {
         let fence = verdict.fence;
         match verdict.kind() {
             VerdictKind::Unspecified | VerdictKind::Keep => None,
-            VerdictKind::Gone => self.revoke(fence, "gone when the session came back"),
+            VerdictKind::Gone => self.revoke(fence, "the lease ended while the worker was disconnected"),
             VerdictKind::Settled => {
                 let result = match verdict.outcome.filter(|status| status.code != 0) {
                     Some(status) => Err(Error::from_rpc(&status)),
@@ -293,7 +296,7 @@ impl Ledger {
                         self.unsent.remove(fence);
                         self.settled(fence, result, now, true)
                     }
-                    _ => self.revoke(fence, "settled by somebody else under the same session"),
+                    _ => self.revoke(fence, "settled by another process using the same session"),
                 }
             }
         }
@@ -359,7 +362,7 @@ impl Ledger {
             }
             (Some(Refusal::FailInstead), Kind::Done) => {
                 let why = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
-                *ended = Err(Failure::new(format!("the completion was refused: {why}")));
+                *ended = Err(Failure::new(format!("the completion was rejected: {why}")));
                 *sent = false;
                 self.unsent.add(fence, ());
                 return None;
@@ -514,7 +517,7 @@ impl Ledger {
         self.queued.remove(fence);
         self.extend.remove(fence);
         let entry = *self.leases.remove(fence)?;
-        let gone = || Error::refused(Code::FailedPrecondition, format!("the lease is gone: {why}"));
+        let gone = || Error::refused(Code::FailedPrecondition, format!("the lease was lost: {why}"));
         entry.asked.map(|wish| *wish).into_iter().chain(entry.wishes).for_each(|wish| wish.answer(Err(gone())));
         if let Stage::Running(token) = entry.stage {
             token.cancel();

@@ -142,7 +142,7 @@ async fn attach_once(client: &Client, greeting: Greeting) -> Result<Attached, Er
         }
         Err(_) => {
             client.nodes.lost(&node);
-            Err(Error::deadline(format!("{} did not welcome the worker within {bound:?}", node.addr)))
+            Err(Error::deadline(format!("{} did not accept the worker within {bound:?}", node.addr)))
         }
     }
 }
@@ -153,7 +153,7 @@ async fn greet(client: &Client, node: Node, greeting: Greeting) -> Result<Attach
     // The Hello goes ahead: the node reads it before it answers with headers. Silence it minds only of who has pinged.
     for request in [Request::Hello(hello), Request::Ping(Ping {})] {
         let first = Written::of(&WorkRequest { received_fence, request: Some(request) });
-        requests.try_send(first).map_err(|_| Error::unreachable("a new stream has no room"))?;
+        requests.try_send(first).map_err(|_| Error::unreachable("the new stream's send buffer is full"))?;
     }
     let refused = |status: &Status| Error::from_status(status);
     let answer = match stream::open::<WorkResponse>(node.channel.clone(), METHOD, receiver).await {
@@ -177,7 +177,7 @@ async fn greet(client: &Client, node: Node, greeting: Greeting) -> Result<Attach
         }
         None => {
             client.nodes.elsewhere(&node);
-            return Err(Error::unreachable(format_args!("{} ended the stream before its welcome", node.addr)));
+            return Err(Error::unreachable(format_args!("{} closed the stream before sending Welcome", node.addr)));
         }
     };
     match first {
@@ -196,11 +196,11 @@ async fn greet(client: &Client, node: Node, greeting: Greeting) -> Result<Attach
         Some(Response::Goaway(goaway)) => {
             client.nodes.elsewhere(&node);
             client.nodes.led_by(&goaway.leader);
-            Err(Error::unreachable(format_args!("{} sends workers away: {}", node.addr, goaway.reason)))
+            Err(Error::unreachable(format_args!("{} is not accepting workers: {}", node.addr, goaway.reason)))
         }
         _ => {
             client.nodes.elsewhere(&node);
-            Err(Error::unreachable(format_args!("{} answers a Hello with something else", node.addr)))
+            Err(Error::unreachable(format_args!("{} sent an unexpected response to Hello", node.addr)))
         }
     }
 }

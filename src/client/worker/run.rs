@@ -255,7 +255,7 @@ impl Runner {
             self.ledger.cancel_all();
             return Err(error);
         }
-        tracing::debug!(error = %error, "worker cannot attach yet");
+        tracing::debug!(error = %error, "worker cannot connect; retrying");
         let pause = self.backoff.pause(error.retry_after());
         self.attach_after(pause);
         Ok(())
@@ -438,10 +438,10 @@ impl Runner {
         let silent = now.saturating_duration_since(up.heard);
         if silent >= self.client.nodes.keepalive.timeout {
             self.client.nodes.lost(&up.node);
-            self.detach(Error::unreachable("the stream fell silent"), now);
+            self.detach(Error::unreachable("the node stopped responding"), now);
         } else if now >= up.doubted_at() && self.client.doubt(&up.node) {
             self.client.nodes.lost(&up.node);
-            self.detach(Error::unreachable("the stream fell silent, and another node leads"), now);
+            self.detach(Error::unreachable("the node stopped responding, and another node is the leader"), now);
         }
     }
 

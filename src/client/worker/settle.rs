@@ -144,11 +144,14 @@ pub(super) fn fitting(result: Result<Completion, Failure>) -> Result<Completion,
     let completion = result.map_err(shortened)?;
     let (size, children) = (completion.result.len(), completion.children.len());
     let (why, code) = if size > MOST {
-        (format!("the result has {size} bytes; no queue takes more than {MOST}"), "RESULT_TOO_LARGE")
+        (format!("the result is {size} bytes; the limit for any queue is {MOST}"), "RESULT_TOO_LARGE")
     } else if children > CHILDREN {
-        (format!("{children} children; a completion has at most {CHILDREN}"), "TOO_MANY_CHILDREN")
+        (format!("the completion has {children} children; the limit is {CHILDREN}"), "TOO_MANY_CHILDREN")
     } else if size + children_bytes(&completion.children) > MOST_IN_ALL {
-        let why = format!("children and result do not fit a message of {} bytes", limits::MAX_CLIENT_MESSAGE_BYTES);
+        let why = format!(
+            "the children and the result exceed the message limit of {} bytes",
+            limits::MAX_CLIENT_MESSAGE_BYTES
+        );
         (why, "CHILDREN_TOO_LARGE")
     } else {
         return Ok(completion);

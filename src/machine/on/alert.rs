@@ -168,7 +168,7 @@ pub(super) fn check_alert(alert: &mut Stored) -> Result<QueueName> {
     if !alert.queue.is_empty() {
         alert.queue = canonical("queue", &alert.queue)?;
     }
-    let when = alert.when.as_ref().ok_or_else(|| bad("when", "say what it waits for".to_owned()))?;
+    let when = alert.when.as_ref().ok_or_else(|| bad("when", "an event is required".to_owned()))?;
     let (event, about) = Event::of(when);
     let field = event.as_str();
     let about = if about.is_empty() { String::new() } else { canonical(&format!("{field}.queue"), about)? };
@@ -179,11 +179,11 @@ pub(super) fn check_alert(alert: &mut Stored) -> Result<QueueName> {
     };
     let list_field = format!("{field}.{list_field}");
     if list.len() > limits::MAX_NAMES_AN_ALERT {
-        let problem = format!("at most {}, there are {}", limits::MAX_NAMES_AN_ALERT, list.len());
+        let problem = format!("has {} items; the limit is {}", list.len(), limits::MAX_NAMES_AN_ALERT);
         return Err(bad(&list_field, problem));
     }
     if let Some(word) = list.iter().find(|word| word.len() > limits::MAX_WORD_BYTES) {
-        let problem = format!("at most {} bytes each, one has {}", limits::MAX_WORD_BYTES, word.len());
+        let problem = format!("has an item of {} bytes; the limit is {}", word.len(), limits::MAX_WORD_BYTES);
         return Err(bad(&list_field, problem));
     }
     if matches!(when, When::QueueAge(when) if when.above_ms == 0) {
@@ -191,14 +191,14 @@ pub(super) fn check_alert(alert: &mut Stored) -> Result<QueueName> {
     }
     let is_threshold = matches!(event, Event::QueueDepth | Event::QueueAge);
     if is_threshold && about.is_empty() {
-        return Err(bad(&format!("{field}.queue"), "name the queue whose threshold it is".to_owned()));
+        return Err(bad(&format!("{field}.queue"), "is required for a threshold alert".to_owned()));
     }
     check_webhook(&alert.webhook)?;
     if alerts::targets(alert).next().is_none() {
-        return Err(bad("queue", "name a queue or a webhook, or both".to_owned()));
+        return Err(bad("queue", "a destination queue or a webhook is required".to_owned()));
     }
     if is_threshold && alerts::targets(alert).any(|target| target == about) {
-        return Err(bad("queue", "its own firings would count: tell it in another queue".to_owned()));
+        return Err(bad("queue", "a threshold alert cannot send to the queue it monitors".to_owned()));
     }
     if let Some(queue) = meant(&mut alert.when) {
         *queue = about;
@@ -208,7 +208,7 @@ pub(super) fn check_alert(alert: &mut Stored) -> Result<QueueName> {
 
 fn check_webhook(url: &str) -> Result<()> {
     if url.len() > limits::MAX_WEBHOOK_BYTES {
-        let problem = format!("at most {} bytes, has {}", limits::MAX_WEBHOOK_BYTES, url.len());
+        let problem = format!("is {} bytes; the limit is {}", url.len(), limits::MAX_WEBHOOK_BYTES);
         return Err(bad("webhook", problem));
     }
     if url.is_empty() {

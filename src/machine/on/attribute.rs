@@ -83,16 +83,19 @@ fn check(attribute: &Attribute) -> Result<()> {
     let Attribute { name, value, content_type, labels } = attribute;
     if name.is_empty() || name.len() > limits::MAX_ATTRIBUTE_NAME_BYTES {
         let most = limits::MAX_ATTRIBUTE_NAME_BYTES;
-        return bad("name", format!("must have 1 to {most} bytes, has {}", name.len()));
+        return bad("name", format!("must be 1 to {most} bytes, got {}", name.len()));
     }
     if !name.bytes().all(|byte| byte.is_ascii_graphic()) {
         return bad("name", "must be printable ASCII without spaces".to_owned());
     }
     if value.len() > limits::MAX_ATTRIBUTE_BYTES {
-        return bad("value", format!("at most {} bytes, has {}", limits::MAX_ATTRIBUTE_BYTES, value.len()));
+        return bad("value", format!("is {} bytes; the limit is {}", value.len(), limits::MAX_ATTRIBUTE_BYTES));
     }
     if content_type.len() > limits::MAX_WORD_BYTES {
-        return bad("content_type", format!("at most {} bytes, has {}", limits::MAX_WORD_BYTES, content_type.len()));
+        return bad(
+            "content_type",
+            format!("is {} bytes; the limit is {}", content_type.len(), limits::MAX_WORD_BYTES),
+        );
     }
     check_labels(labels).or_else(|problem| bad("labels", problem))
 }

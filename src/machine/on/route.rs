@@ -170,12 +170,12 @@ impl Machine {
             0 => Err(Reject::Unroutable { subject: op.subject.clone() }),
             _ if many > limits::MAX_PACKAGES_A_SUBMIT => Err(Reject::BadField {
                 field: "subject".to_owned(),
-                problem: format!("goes to {many} queues, at most {} at once", limits::MAX_PACKAGES_A_SUBMIT),
+                problem: format!("matches {many} queues; the limit is {}", limits::MAX_PACKAGES_A_SUBMIT),
             }),
             _ if many * bytes > limits::MAX_PUBLISH_BYTES => Err(Reject::BadField {
                 field: "package.payload".to_owned(),
                 problem: format!(
-                    "{bytes} bytes with its labels, for each of {many} queues; at most {} in all",
+                    "is {bytes} bytes with its labels, copied to {many} queues; the total limit is {}",
                     limits::MAX_PUBLISH_BYTES
                 ),
             }),
@@ -284,15 +284,18 @@ pub(super) fn check_route(route: &Stored, version: u32) -> Result<QueueName> {
         pattern::check(route.pattern.as_ref()).map_err(|(field, problem)| bad(field, problem))?;
     }
     if route.kinds.len() > limits::MAX_KINDS_A_ROUTE {
-        let problem = format!("at most {}, there are {}", limits::MAX_KINDS_A_ROUTE, route.kinds.len());
+        let problem = format!("has {} items; the limit is {}", route.kinds.len(), limits::MAX_KINDS_A_ROUTE);
         return Err(bad("kinds", problem));
     }
     if let Some(kind) = route.kinds.iter().find(|kind| kind.len() > limits::MAX_WORD_BYTES) {
-        return Err(bad("kinds", format!("at most {} bytes each, one has {}", limits::MAX_WORD_BYTES, kind.len())));
+        return Err(bad(
+            "kinds",
+            format!("has an item of {} bytes; the limit is {}", kind.len(), limits::MAX_WORD_BYTES),
+        ));
     }
     check_labels(&route.labels).map_err(|problem| bad("labels", problem))?;
     if let Some(priority) = route.priority.filter(|priority| *priority > limits::MAX_PRIORITY) {
-        return Err(bad("priority", format!("must be 0 to {}, is {priority}", limits::MAX_PRIORITY)));
+        return Err(bad("priority", format!("must be 0 to {}, got {priority}", limits::MAX_PRIORITY)));
     }
     if route.ttl_ms == Some(0) {
         return Err(bad("ttl", "must be longer than zero".to_owned()));

@@ -74,7 +74,7 @@ impl Machine {
         if op.result.len() as u64 > most {
             return Err(Reject::BadField {
                 field: format!("completions[{place}].result"),
-                problem: format!("{} bytes, the queue takes at most {most}", op.result.len()),
+                problem: format!("is {} bytes; the queue's max_result is {most}", op.result.len()),
             });
         }
         check_word(op.result_content_type, || format!("completions[{place}].result_content_type"))?;
@@ -107,7 +107,7 @@ impl Machine {
     fn bear(&mut self, parent: Slot, place: usize, children: &[NewPackage], room: &mut Room) -> Result<()> {
         let left = room.children.checked_sub(children.len()).ok_or_else(|| Reject::BadField {
             field: format!("completions[{place}].children"),
-            problem: format!("at most {} in one message", limits::MAX_PACKAGES_A_SUBMIT),
+            problem: format!("exceeds the limit of {} per message", limits::MAX_PACKAGES_A_SUBMIT),
         })?;
         let children: Vec<WrittenPackage<'_>> = written(children);
         let verdicts = self.check_children(parent, place, &children)?;
@@ -170,7 +170,7 @@ impl Machine {
         if op.checkpoint.len() > limits::MAX_CHECKPOINT_BYTES {
             return Err(Reject::BadField {
                 field: format!("extensions[{place}].checkpoint"),
-                problem: format!("{} bytes, at most {}", op.checkpoint.len(), limits::MAX_CHECKPOINT_BYTES),
+                problem: format!("is {} bytes; the limit is {}", op.checkpoint.len(), limits::MAX_CHECKPOINT_BYTES),
             });
         }
         if !op.checkpoint.is_empty() {
@@ -234,7 +234,7 @@ fn check_count(field: &str, count: usize) -> Result<()> {
     }
     Err(Reject::BadField {
         field: field.to_owned(),
-        problem: format!("at most {} in one message, there are {count}", limits::MAX_SETTLEMENTS_A_MESSAGE),
+        problem: format!("has {count} items; the limit is {} per message", limits::MAX_SETTLEMENTS_A_MESSAGE),
     })
 }
 
@@ -242,6 +242,6 @@ fn check_word(text: &str, field: impl FnOnce() -> String) -> Result<()> {
     if text.len() <= limits::MAX_WORD_BYTES {
         return Ok(());
     }
-    let problem = format!("at most {} bytes, has {}", limits::MAX_WORD_BYTES, text.len());
+    let problem = format!("is {} bytes; the limit is {}", text.len(), limits::MAX_WORD_BYTES);
     Err(Reject::BadField { field: field(), problem })
 }

@@ -72,7 +72,7 @@ impl Machine {
             let (most, count) = (limits::MAX_PACKAGES_A_SUBMIT, packages.len());
             return Err(Reject::BadField {
                 field: "packages".to_owned(),
-                problem: format!("at most {most} in one submit, there are {count}"),
+                problem: format!("has {count} items; the limit is {most}"),
             });
         }
         let queue = self.same_queue(packages);
@@ -338,7 +338,7 @@ impl Machine {
         if size > settings.max_payload {
             return Err(Reject::BadField {
                 field: format!("{door}.payload"),
-                problem: format!("{size} bytes, the queue takes at most {}", settings.max_payload),
+                problem: format!("is {size} bytes; the queue's max_payload is {}", settings.max_payload),
             });
         }
         let (mut count, mut bytes, mut kinds, mut known) = (0, 0, 0, false);
@@ -435,13 +435,13 @@ fn check_rules(settings: &Settings, door: Door, new: &WrittenPackage<'_>) -> Res
     };
     let kinds = &settings.allowed_kinds.names;
     if !kinds.is_empty() && !kinds.iter().any(|kind| kind == new.kind) {
-        broken(Rule::Kind, "kind", format!("must be one of {}, is `{}`", listed(kinds), new.kind));
+        broken(Rule::Kind, "kind", format!("must be one of {}, got `{}`", listed(kinds), new.kind));
     }
     let types = &settings.allowed_content_types.names;
     if !types.is_empty()
         && !types.iter().any(|allowed| bare_type(allowed).eq_ignore_ascii_case(bare_type(new.content_type)))
     {
-        let problem = format!("must be one of {}, is `{}`", listed(types), new.content_type);
+        let problem = format!("must be one of {}, got `{}`", listed(types), new.content_type);
         broken(Rule::ContentType, "content_type", problem);
     }
     // What is published gets its subject as a label once it is taken.
@@ -479,17 +479,17 @@ pub(super) fn check_fields(door: Door, new: &WrittenPackage<'_>) -> Result<()> {
     let bad = |field: &str, problem: String| Err(Reject::BadField { field: format!("{door}.{field}"), problem });
     let (id, more) = (&new.named.id, &new.more);
     if id.is_empty() || id.len() > limits::MAX_ID_BYTES {
-        return bad("id", format!("must have 1 to {} bytes, has {}", limits::MAX_ID_BYTES, id.len()));
+        return bad("id", format!("must be 1 to {} bytes, got {}", limits::MAX_ID_BYTES, id.len()));
     }
     for (field, text) in [("kind", new.kind), ("content_type", new.content_type)] {
         if text.len() > limits::MAX_WORD_BYTES {
-            return bad(field, format!("at most {} bytes, has {}", limits::MAX_WORD_BYTES, text.len()));
+            return bad(field, format!("is {} bytes; the limit is {}", text.len(), limits::MAX_WORD_BYTES));
         }
     }
     if let Some(priority) = more.priority
         && priority > limits::MAX_PRIORITY
     {
-        return bad("priority", format!("must be 0 to {}, is {priority}", limits::MAX_PRIORITY));
+        return bad("priority", format!("must be 0 to {}, got {priority}", limits::MAX_PRIORITY));
     }
     if more.max_attempts == Some(0) {
         return bad("max_attempts", "must be at least 1".to_owned());
@@ -503,14 +503,14 @@ pub(super) fn check_fields(door: Door, new: &WrittenPackage<'_>) -> Result<()> {
 /// Labels of a package or a worker; the error is the problem.
 pub(crate) fn check_labels(labels: &BTreeMap<String, String>) -> std::result::Result<(), String> {
     if labels.len() > limits::MAX_LABELS {
-        return Err(format!("at most {}, there are {}", limits::MAX_LABELS, labels.len()));
+        return Err(format!("has {} entries; the limit is {}", labels.len(), limits::MAX_LABELS));
     }
     for (key, value) in labels {
         if key.is_empty() || key.len() > limits::MAX_LABEL_KEY_BYTES {
-            return Err(format!("a key must have 1 to {} bytes", limits::MAX_LABEL_KEY_BYTES));
+            return Err(format!("a key must be 1 to {} bytes", limits::MAX_LABEL_KEY_BYTES));
         }
         if value.len() > limits::MAX_LABEL_VALUE_BYTES {
-            return Err(format!("a value has at most {} bytes", limits::MAX_LABEL_VALUE_BYTES));
+            return Err(format!("a value must be at most {} bytes", limits::MAX_LABEL_VALUE_BYTES));
         }
     }
     Ok(())

@@ -51,7 +51,7 @@ impl Machine {
     fn plan_topology(&self, op: &ApplyTopology) -> Result<Plan> {
         let (count, most) = (op.queues.len() + op.routes.len() + op.alerts.len(), limits::MAX_DECLARED);
         if count > most {
-            return Err(bad("topology", format!("at most {most} queues, routes and alerts, there are {count}")));
+            return Err(bad("topology", format!("has {count} queues, routes and alerts; the limit is {most}")));
         }
         let (queues, routes, alerts) = (self.plan_queues(op)?, plan_routes(op, self.state.version)?, plan_alerts(op)?);
         let mut plan = Plan { queues, routes, alerts, ..Plan::default() };

@@ -93,7 +93,7 @@ pub fn read_state(from: &mut dyn Read, knows: u32) -> Result<State, Broken> {
         return Err(broken("the first record must be the globals"));
     };
     if globals.format != FORMAT {
-        return Err(broken(format!("format {}, this program reads {FORMAT}", globals.format)));
+        return Err(broken(format!("format {}, but this binary supports {FORMAT}", globals.format)));
     }
     if globals.version > knows {
         return Err(Broken::NewerVersion { needs: globals.version, knows });
@@ -372,7 +372,7 @@ fn load_alert(stored: SnapshotAlert) -> Result<(QueueName, Alert), Broken> {
     let alert = stored.alert.ok_or_else(|| broken("an alert without content"))?;
     let name = QueueName::parse(&alert.name).map_err(broken)?;
     if alert.when.is_none() {
-        return Err(broken("an alert that waits for what only a later version knows"));
+        return Err(broken("an alert with an event of a later version"));
     }
     let alert = Alert {
         stored: alert,

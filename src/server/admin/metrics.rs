@@ -13,7 +13,6 @@ use wharf_base::types::limits::MAX_QUEUES_IN_METRICS;
 use wharf_machine::view::QueueView;
 
 use super::sample::Sample;
-use crate::node::memory;
 use crate::raft::handle::{MICROS_BUCKETS, Metrics};
 use crate::telemetry::metric;
 
@@ -75,7 +74,7 @@ impl Write<'_> {
         self.queues(sample)?;
         self.state(sample)?;
         self.proposer(&sample.status.metrics)?;
-        self.memory(&sample.status.metrics)?;
+        self.memory(sample.resident_bytes, &sample.status.metrics)?;
         self.raft(sample)?;
         self.alerts(sample)?;
         self.past(sample)?;
@@ -141,8 +140,8 @@ impl Write<'_> {
         self.counter(metric::RAFT_LEADER_CHANGES, "Leader changes seen by this node", metrics.leader_changes)
     }
 
-    fn memory(&mut self, metrics: &Metrics) -> fmt::Result {
-        if let Some(bytes) = memory::resident() {
+    fn memory(&mut self, resident_bytes: Option<u64>, metrics: &Metrics) -> fmt::Result {
+        if let Some(bytes) = resident_bytes {
             self.gauge(metric::PROCESS_RESIDENT_MEMORY_BYTES, "Resident memory of this process", bytes)?;
         }
         self.gauge(metric::MEMORY_LIMIT_BYTES, "Memory limit of this node, or 0 if none", metrics.memory_limit_bytes)?;
@@ -357,6 +356,7 @@ mod tests {
             watchers: 2,
             changes_kept: (30, 9_000),
             uptime: Duration::from_secs(5),
+            resident_bytes: Some(1 << 20),
         }
     }
 

@@ -82,7 +82,9 @@ fn router(node: Arc<Node>) -> Router {
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .route("/stats.json", get(stats))
-        .fallback(|| async { (StatusCode::NOT_FOUND, "there are /livez, /readyz, /metrics and /stats.json\n") })
+        .fallback(|| async {
+            (StatusCode::NOT_FOUND, "not found; the endpoints are /livez, /readyz, /metrics and /stats.json\n")
+        })
         .with_state(node)
 }
 
@@ -136,7 +138,7 @@ impl axum::serve::Listener for Incoming {
             match self.0.accept().await {
                 Ok(accepted) => return accepted,
                 Err(error) => {
-                    tracing::warn!(%error, "the admin listener could not accept");
+                    tracing::warn!(%error, "the admin listener failed to accept a connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }

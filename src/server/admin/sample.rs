@@ -28,6 +28,7 @@ pub struct Sample {
     pub watchers: u64,
     pub changes_kept: (u64, u64),
     pub uptime: Duration,
+    pub resident_bytes: Option<u64>,
 }
 
 impl Sample {
@@ -50,6 +51,7 @@ impl Sample {
             watchers: changes.readers() as u64,
             changes_kept: (count as u64, bytes as u64),
             uptime,
+            resident_bytes: resident_bytes(),
         }
     }
 
@@ -155,6 +157,12 @@ impl Sample {
             "queues": self.queues.iter().map(queue_json).collect::<Vec<_>>(),
         })
     }
+}
+
+/// The resident set size of this process.
+fn resident_bytes() -> Option<u64> {
+    let pages: u64 = std::fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse().ok()?;
+    Some(pages * rustix::param::page_size() as u64)
 }
 
 fn queue_json(queue: &QueueView) -> Value {

@@ -120,7 +120,10 @@ impl Registry {
             Effect::SessionOpened { session, epoch, attach, verdicts, session_grace_ms } => {
                 // The state gives it nothing more, be the newer one still here or not.
                 if let Some(older) = self.serving(&session).filter(|older| older.attach != attach).cloned() {
-                    older.end(End::Goaway { leader: String::new(), reason: "the session goes on on another stream" });
+                    older.end(End::Goaway {
+                        leader: String::new(),
+                        reason: "the session was resumed on another stream",
+                    });
                     self.forget(&older);
                 }
                 let stream = self.streams.get(&attach).filter(|stream| !stream.outbox.ended());

@@ -1,4 +1,4 @@
-//! The memory that this process uses, and the limit that the operating system enforces on it.
+//! The memory limit that the operating system enforces on this process.
 
 use std::path::Path;
 
@@ -6,12 +6,6 @@ use rustix::process::{Resource, getrlimit};
 
 /// cgroup v1 reports "no limit" as a number near this.
 const UNLIMITED: u64 = 1 << 62;
-
-/// The resident set size in bytes.
-pub(crate) fn resident() -> Option<u64> {
-    let pages: u64 = std::fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as u64)
-}
 
 /// The smallest of the cgroup limits and the resource limits, in bytes.
 pub(super) fn limit() -> Option<u64> {

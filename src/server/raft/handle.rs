@@ -306,7 +306,7 @@ impl Handle {
                     index if index >= applied => return Ok(index),
                     _ => {}
                 },
-                Err(_) => return Err(ProposeError::Unknown { why: "the snapshot was not done in time" }),
+                Err(_) => return Err(ProposeError::Unknown { why: "timed out waiting for the snapshot" }),
             }
         }
     }

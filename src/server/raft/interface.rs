@@ -25,7 +25,7 @@ pub enum ProposeError {
     #[error("disk full")]
     DiskFull,
     /// Certainly not applied: larger than a batch may be.
-    #[error("command of {len} bytes is larger than a batch may be")]
+    #[error("command of {len} bytes exceeds the batch size limit")]
     TooLarge { len: usize },
     /// The node stops.
     #[error("shutting down")]

@@ -95,7 +95,7 @@ impl Service {
 
     async fn receive(&self, mut chunks: Streaming<pb::SnapshotChunk>) -> Result<pb::SnapshotResponse, Status> {
         let first = chunks.message().await?.ok_or_else(|| Status::invalid_argument("no snapshot"))?;
-        let mut head = first.head.ok_or_else(|| Status::invalid_argument("no head before the snapshot"))?;
+        let mut head = first.head.ok_or_else(|| Status::invalid_argument("the snapshot stream has no header"))?;
         let from = self.peers.check(head.envelope.take())?;
         let vote = convert::vote(head.vote.take())?;
         let membership = convert::membership(head.membership.take().unwrap_or_default())?;
@@ -112,14 +112,14 @@ impl Service {
         while let Some(data) = next {
             received += data.len() as u64;
             if received > head.size_bytes {
-                return Err(Status::invalid_argument("the snapshot is longer than its head says"));
+                return Err(Status::invalid_argument("the snapshot is longer than its header declares"));
             }
             let written = self.blocking.run(move || file.write_all(&data).map(|()| file)).await;
             file = written.and_then(|result| result).map_err(failed)?;
             next = chunks.message().await?.map(|chunk| chunk.data);
         }
         if received != head.size_bytes {
-            return Err(Status::data_loss("the snapshot broke off"));
+            return Err(Status::data_loss("the snapshot stream ended early"));
         }
         // Whatever goes wrong once Raft has it ends the node.
         let complete = self.blocking.run(move || file.complete()).await.and_then(|result| result).map_err(failed)?;

@@ -93,7 +93,7 @@ impl RealFile {
         let reserved = retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), 0, len));
         match reserved {
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => self.fill(len),
-            reserved => reserved.map_err(|error| at("make room for", &self.path)(error.into())),
+            reserved => reserved.map_err(|error| at("allocate space for", &self.path)(error.into())),
         }
     }
 
@@ -135,7 +135,7 @@ impl Disk for RealDisk {
                 warn_if_shared(path, &metadata);
                 return Ok(());
             }
-            Ok(_) => return Err(io::Error::other(format!("{} is no directory", path.display()))),
+            Ok(_) => return Err(io::Error::other(format!("{} is not a directory", path.display()))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(at("stat", path)(error)),
         }

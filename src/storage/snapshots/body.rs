@@ -62,7 +62,7 @@ impl Body {
             Frame::State(bytes) => self.frame = bytes,
             Frame::End => self.ended = true,
             Frame::Part if self.parts < self.own.snapshot.parts.len() => self.step_in_part()?,
-            Frame::Part => return Err(self.own.damaged("it has more parts than its header names")),
+            Frame::Part => return Err(self.own.damaged("the snapshot has more parts than its header lists")),
         }
         Ok(())
     }
@@ -76,7 +76,7 @@ impl Body {
                 self.own.state_bytes += frames.state_bytes;
                 self.parts += 1;
             }
-            Frame::End | Frame::Part => return Err(frames.damaged("it is not the part that its snapshot names")),
+            Frame::End | Frame::Part => return Err(frames.damaged("this part does not match the snapshot's header")),
         }
         Ok(())
     }
@@ -120,7 +120,7 @@ impl Frames {
         let file = &*self.snapshot.file;
         let mut head = [0; FRAME_HEAD_BYTES];
         if read_full(file, &mut head, self.at)? < head.len() {
-            return Err(self.damaged("the file ends before the snapshot"));
+            return Err(self.damaged("the snapshot is truncated"));
         }
         let (len, crc) = (u32_at(&head, 0), u32_at(&head, 4));
         let mut bytes = match len {
@@ -138,7 +138,7 @@ impl Frames {
         }
         let behind = self.at + (FRAME_HEAD_BYTES + bytes.len()) as u64;
         if len == 0 && (file.size()? != behind || bytes != self.state_bytes.to_le_bytes()) {
-            return Err(self.damaged("it is not as long as it says"));
+            return Err(self.damaged("the length does not match the recorded length"));
         }
         (self.at, self.count, self.digest) = (behind, self.count + 1, digest(self.digest, crc));
         Ok(match len {

@@ -297,7 +297,7 @@ fn a_part_that_is_hurt_gone_or_another_is_noticed() {
     assert!(refusal(&|disk| disk.remove(&parts[0]).expect("removed")).contains("0000000001.part"));
     let second = disk.content(&parts[1]);
     let swapped = refusal(&|disk| disk.damage(&parts[0], |bytes| bytes.clone_from(&second)));
-    assert!(swapped.contains("it is not the part that its snapshot names"), "{swapped}");
+    assert!(swapped.contains("this part does not match the snapshot's header"), "{swapped}");
 }
 
 #[test]

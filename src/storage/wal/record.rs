@@ -267,7 +267,7 @@ pub fn read(bytes: &[u8], seed: Seed) -> Result<Found<'_>, &'static str> {
     if crc32c::crc32c_append(seed.0, checked) != u32_at(header, 0) && !mutant::is(Mutant::BelieveAnyRecord) {
         return Err("the record fails its checksum");
     }
-    let body = body(kind, &bytes[HEADER_BYTES..end]).ok_or("the record is unreadable in spite of its checksum")?;
+    let body = body(kind, &bytes[HEADER_BYTES..end]).ok_or("the record has a valid checksum but cannot be decoded")?;
     Ok(Found { flush: u64_at(header, 8), last_of_flush: header[17] == LAST_OF_FLUSH, size: size_of(length), body })
 }
 
@@ -275,7 +275,7 @@ pub fn read(bytes: &[u8], seed: Seed) -> Result<Found<'_>, &'static str> {
 pub fn read_entry(bytes: &Bytes, seed: Seed) -> Result<Entry, &'static str> {
     match read(bytes, seed)?.body {
         Body::Entry { id, kind, payload } => Ok(Entry { id, kind, payload: bytes.slice_ref(payload) }),
-        _ => Err("the record is no entry"),
+        _ => Err("the record is not a log entry"),
     }
 }
 

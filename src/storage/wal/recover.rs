@@ -79,13 +79,13 @@ pub fn recover(
     let waits = segment::unfinished_numbers(disk, dir)?.pop().filter(|number| Some(number) > numbers.last());
     let all: Vec<u32> = numbers.iter().copied().chain(waits).collect();
     if let Some(gap) = all.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
-        return Err(damaged(&segment::path(dir, gap[0] + 1), 0, "the segment is missing, later ones are there"));
+        return Err(damaged(&segment::path(dir, gap[0] + 1), 0, "the segment is missing, but later ones exist"));
     }
     let open = |number: u32| -> Result<Segment, Error> {
         let segment = Segment::open(disk, dir, number, incarnation)?;
         // Made whole before it had this name.
         if segment.capacity < record::MAX_SMALL_BYTES as u64 {
-            let what = "the file ends before its first record can: it was cut off";
+            let what = "the file is truncated before the end of its first record";
             return Err(damaged(&segment.path, segment.capacity, what));
         }
         Ok(segment)
@@ -109,7 +109,7 @@ pub fn recover(
         segment.read_all(&mut bytes)?;
         scan.segment(segment, &bytes)?;
         if scan.segments.is_empty() {
-            let what = format!("{}; or it belongs to a log of another identity", scan.stopped.what);
+            let what = format!("{}, or the segment belongs to another node's log", scan.stopped.what);
             return Err(damaged(&scan.stopped.file, 0, what));
         }
         if *number != last && !scan.segments.contains_key(number) {
@@ -120,7 +120,7 @@ pub fn recover(
     scan.check_tail(&bytes, open(last)?.seed)?;
     if !scan.index.is_whole() {
         let first = scan.segments.values().next().map_or(dir, |known| &known.segment.path);
-        return Err(damaged(first, 0, "entries before it are neither there nor purged"));
+        return Err(damaged(first, 0, "earlier entries are missing and were not purged"));
     }
 
     if let Some(stop) = &stop {
@@ -179,7 +179,7 @@ impl Scan {
             // The last record's padding may be cut off.
             let rest = bytes.get(at..).unwrap_or_default();
             if record::is_blank(rest) {
-                break "nothing is written here, though something should be";
+                break "expected a record, but found empty space";
             }
             let found = match record::read(rest, known.segment.seed) {
                 Ok(found) => found,
@@ -219,7 +219,7 @@ impl Scan {
         };
         // No write changes a segment's length, so a torn one does not either.
         if file_bytes < state.size_bytes {
-            let what = format!("the file ends here, but it was made with {} bytes: it was cut off", state.size_bytes);
+            let what = format!("the file is truncated: it was created with {} bytes", state.size_bytes);
             return Err(damaged(path, file_bytes, what));
         }
         if self.segments.is_empty() {
@@ -291,7 +291,7 @@ impl Scan {
     fn check_tail(&self, bytes: &[u8], seed: Seed) -> Result<(), Error> {
         if self.stopped.offset == 0 && !self.complete {
             let before = self.active();
-            return Err(damaged(&before.segment.path, before.used, "the flush at its end is not whole"));
+            return Err(damaged(&before.segment.path, before.used, "the segment's last flush is incomplete"));
         }
         self.check_behind(&self.stopped, bytes, seed)
     }
@@ -346,7 +346,7 @@ impl Scan {
         let mut page = vec![0; before];
         // The next flush writes the page whole.
         if read_full(&*active.file, &mut page, offset - before as u64)? < before {
-            return Err(damaged(&active.path, offset, "the file ends before what was read of it"));
+            return Err(damaged(&active.path, offset, "the file shrank while it was being read"));
         }
 
         // From the last on, so that a crash leaves no gap.

@@ -135,7 +135,7 @@ impl Shared {
         let first = self.fatal.send_if_modified(|fatal| {
             let first = fatal.is_none();
             if first {
-                *fatal = Some(Arc::from(format!("the log has failed and takes nothing any more: {error}")));
+                *fatal = Some(Arc::from(format!("the log has failed and accepts no more writes: {error}")));
             }
             first
         });

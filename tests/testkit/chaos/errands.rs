@@ -147,7 +147,7 @@ const INSTRUCTIONS: [&str; 5] = [
     "put the identity file back",
     "wharf cluster replace",
     "upgrade this node",
-    "check data directory and node number",
+    "check the data directory and the node id",
 ];
 
 /// A node's stored bytes, a fresh snapshot among them, are changed while it is down. Then it goes on and catches up, or it says what to do and gets

@@ -72,14 +72,14 @@ struct Signal {
 
 /// The changes wanted are not kept any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("changes are kept from revision {oldest} on")]
+#[error("the oldest retained change is at revision {oldest}")]
 pub struct Compacted {
     pub oldest: Revision,
 }
 
 /// As many readers as there may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{limit} readers follow the changes already")]
+#[error("the limit of {limit} watchers is reached")]
 pub struct Full {
     pub limit: usize,
 }

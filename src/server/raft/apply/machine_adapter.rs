@@ -173,10 +173,15 @@ impl State {
         let Some(skip) = self.skip.filter(|skip| skip.index == index) else { return false };
         let crc = crc32c::crc32c(bytes);
         if crc == skip.crc {
-            tracing::warn!(index, crc, "passing over a log entry, as configured");
+            tracing::warn!(index, crc, "skipping the log entry named by recovery.skip_entry");
             return true;
         }
-        tracing::error!(index, crc, configured = skip.crc, "recovery.skip_entry names another entry: not skipped");
+        tracing::error!(
+            index,
+            crc,
+            configured = skip.crc,
+            "recovery.skip_entry does not match this entry; not skipping it"
+        );
         false
     }
 
@@ -232,7 +237,7 @@ impl State {
             match state.blocking.run(work).await {
                 Ok(result) => {
                     if !result.violations.is_empty() {
-                        tracing::error!(index, violations = ?result.violations, "the state breaks its invariants");
+                        tracing::error!(index, violations = ?result.violations, "the state violates its invariants");
                     }
                     // Two may overlap: the later index stays.
                     state.fingerprint.send_if_modified(|last| {
@@ -289,7 +294,7 @@ pub(crate) fn naming<R>(index: u64, bytes: &bytes::Bytes, apply: impl FnOnce() -
 /// caught: it may have left the state half changed, and nobody may look at that.
 pub fn died_applying() -> Option<Fatal> {
     let (index, bytes) = APPLYING.try_with(|applying| applying.try_borrow().ok()?.clone()).ok()??;
-    let broken = Broken::Invariant("the machine panicked".to_owned());
+    let broken = Broken::Invariant("the state machine panicked".to_owned());
     Some(Fatal::Broken { index, crc: crc32c::crc32c(&bytes), broken })
 }
 
@@ -422,7 +427,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
             let kept = match snapshot {
                 Snapshot::Kept(kept) => kept,
                 Snapshot::Received(complete) => complete.keep()?,
-                Snapshot::Unwritten => return Err(io::Error::other("it was never written")),
+                Snapshot::Unwritten => return Err(io::Error::other("the snapshot was never written")),
             };
             let machine = Machine::restore_knowing(&mut kept.body(), knows).map_err(io::Error::other)?;
             Ok((kept, machine))
@@ -458,13 +463,13 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = Snapshot;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, Snapshot>> {
-        let frozen = self.frozen.take().ok_or_else(|| io::Error::other("a builder builds once"))?;
+        let frozen = self.frozen.take().ok_or_else(|| io::Error::other("the snapshot builder was already used"))?;
         let (shelf, parts, meta) = (Arc::clone(&self.shelf), Arc::clone(&self.written), meta_to_stored(&self.meta));
         let write = move || shelf.write(meta, &frozen, &parts);
         let written = self.state.blocking.run(write).await.and_then(|kept: io::Result<Kept>| kept);
         let kept = match written {
             Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
-                tracing::warn!(%error, "no room for a snapshot: it is tried again later");
+                tracing::warn!(%error, "not enough disk space for a snapshot; will retry");
                 // Any error would end Raft; a snapshot that covers nothing is passed over.
                 return Ok(openraft::Snapshot { meta: SnapshotMeta::default(), snapshot: Snapshot::Unwritten });
             }

@@ -63,7 +63,7 @@ async fn make(
     let restore = move || files.read_latest(|body| Machine::restore_knowing(body, knows));
     let (found, errors) = state.blocking.run(restore).await.map_err(unusable)?;
     for error in errors {
-        tracing::error!(%error, "a snapshot is damaged: using the one before");
+        tracing::error!(%error, "a snapshot is corrupt; using the previous one");
     }
     let mut applier = Applier::new(Arc::clone(state));
     let resume = |(kept, machine): (Kept, Result<Machine, _>)| {

@@ -73,7 +73,10 @@ impl Failover {
             }
             let now = raft.server_metrics().borrow_watched().clone();
             if Instant::now() >= until || now.vote.leader_id.term != term || self.peers.hears(lost) {
-                tracing::info!(leader = lost, "lost the leader, but too few others did: waiting for the timeout");
+                tracing::info!(
+                    leader = lost,
+                    "the leader is unreachable, but no quorum confirms it; waiting for the election timeout"
+                );
                 return;
             }
             sleep(LOOK_AGAIN).await;
@@ -85,10 +88,10 @@ impl Failover {
         if now.vote.leader_id.term != term || now.current_leader != Some(lost) || !self.may_stand() {
             return;
         }
-        tracing::info!(leader = lost, term, "the leader is gone: standing for election");
+        tracing::info!(leader = lost, term, "the leader is unreachable; starting an election");
         self.gone_vote.arm();
         if let Err(fatal) = raft.trigger().elect(false).await {
-            tracing::debug!(%fatal, "no election: raft stops");
+            tracing::debug!(%fatal, "cannot start an election: Raft is shutting down");
         }
     }
 

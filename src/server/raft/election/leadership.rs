@@ -135,7 +135,7 @@ impl Leadership {
         if !self.stopping.load(Ordering::Relaxed) {
             let running = self.raft.metrics().borrow_watched().running_state.clone();
             let told = self.disk.log_error().or_else(|| running.err().map(|fatal| fatal.to_string()));
-            let why = told.unwrap_or_else(|| "no reason was given".to_owned());
+            let why = told.unwrap_or_else(|| "unknown cause".to_owned());
             // A reason that is already there counts more.
             let _ = self.fatal.try_send(Fatal::Raft(why));
         }

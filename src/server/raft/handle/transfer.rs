@@ -66,9 +66,9 @@ impl Handle {
     pub async fn hand_over(&self) {
         let limit = Duration::from_millis(limits::SHUTDOWN_TRANSFER_MS);
         match self.transfer_leadership(None, limit).await {
-            Ok(to) => tracing::info!(to, "handed leadership over"),
+            Ok(to) => tracing::info!(to, "transferred leadership"),
             Err(TransferError::NotLeader { .. } | TransferError::Alone) => {}
-            Err(error) => tracing::warn!(%error, "stopping as leader"),
+            Err(error) => tracing::warn!(%error, "shutting down without transferring leadership"),
         }
     }
 }
@@ -78,15 +78,15 @@ impl Handle {
 pub enum TransferError {
     #[error("not the leader")]
     NotLeader { leader: Option<Leader> },
-    #[error("node {0} is no voter")]
+    #[error("node {0} is not a voter")]
     NoVoter(NodeId),
     /// It would not take over, and nobody could write until somebody else did.
-    #[error("node {0} cannot be reached")]
+    #[error("node {0} is unreachable")]
     Unreachable(NodeId),
-    #[error("node {0} did not take over in time; nobody can write until the next election")]
+    #[error("node {0} did not become leader in time; writes are unavailable until the next election")]
     TimedOut(NodeId),
-    #[error("node {leader} leads now, not node {to}")]
+    #[error("node {leader} became the leader instead of node {to}")]
     AnotherLeads { to: NodeId, leader: NodeId },
-    #[error("there is no other voter that can be reached")]
+    #[error("no other voter is reachable")]
     Alone,
 }

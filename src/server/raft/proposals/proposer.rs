@@ -475,7 +475,7 @@ impl Proposer {
                 // The term goes with it: a later leadership of this node must not append it.
                 let handed = raft.write(EntryBytes(entry)).with_leader(committed(term)).responder(responder).await;
                 if let Err(fatal) = handed {
-                    tracing::debug!(%fatal, "raft takes no more proposals");
+                    tracing::debug!(%fatal, "Raft no longer accepts proposals");
                 }
                 answers.push(self.follow(term, group, deadline, answer).map(move |()| (now.elapsed(), bytes)));
             };

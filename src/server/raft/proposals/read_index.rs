@@ -44,7 +44,7 @@ impl Reads {
             self.ask.send(answer).await.map_err(|_| ProposeError::ShuttingDown)?;
             answered.await.unwrap_or(Err(ProposeError::ShuttingDown))
         };
-        timeout(deadline, wait).await.unwrap_or(Err(ProposeError::Unknown { why: "no quorum answered in time" }))
+        timeout(deadline, wait).await.unwrap_or(Err(ProposeError::Unknown { why: "no quorum responded in time" }))
     }
 }
 
@@ -107,6 +107,6 @@ mod tests {
         }
         // Nobody answers any more.
         let late = barrier().await;
-        assert_eq!(late, Err(ProposeError::Unknown { why: "no quorum answered in time" }));
+        assert_eq!(late, Err(ProposeError::Unknown { why: "no quorum responded in time" }));
     }
 }

@@ -168,7 +168,7 @@ pub fn stream_result(from: pb::AppendResponse) -> Result<StreamAppendResult<Type
     match Outcome::try_from(from.outcome) {
         Ok(Outcome::Success | Outcome::Partial) => Ok(Ok(optional_log_id(&from.log_id))),
         Ok(Outcome::Conflict) => {
-            let at = from.log_id.as_ref().ok_or(Malformed("a conflict without its place"))?;
+            let at = from.log_id.as_ref().ok_or(Malformed("a conflict without a log id"))?;
             Ok(Err(StreamAppendError::Conflict(log_id(at))))
         }
         Ok(Outcome::HigherVote) => Ok(Err(StreamAppendError::HigherVote(vote(from.vote)?))),

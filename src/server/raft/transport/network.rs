@@ -381,7 +381,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let Snapshot::Kept(kept) = snapshot.snapshot else {
-            return Err(Unreachable::from_string("a snapshot that is not kept yet cannot be sent").into());
+            return Err(Unreachable::from_string("cannot send a snapshot that is not on disk yet").into());
         };
         let _sending = self.network.channels.sending();
         let head = pb::SnapshotHead {

@@ -398,11 +398,11 @@ impl Peers {
         let own = self.cluster_id();
         if own.is_empty() && !envelope.cluster_id.is_empty() {
             self.adopt_cluster(&envelope.cluster_id)
-                .map_err(|error| Status::unavailable(format!("cannot keep the cluster's id: {error}")))?;
+                .map_err(|error| Status::unavailable(format!("cannot persist the cluster id: {error}")))?;
             tracing::info!(from = envelope.from_node, "joined the cluster");
         } else if own != envelope.cluster_id {
             return Err(Status::failed_precondition(format!(
-                "node {me} belongs to another cluster than node {}: check the peer addresses",
+                "node {me} belongs to a different cluster than node {}: check the peer addresses",
                 envelope.from_node
             )));
         }

@@ -170,14 +170,14 @@ fn what_does_not_belong_together_is_refused() {
     run(&log, &(0..30).map(|index| Call::Append(vec![entry(1, index, 30)])).collect::<Vec<_>>());
     drop(log);
     let text = refused(&disk, INCARNATION + 1);
-    assert!(text.contains("0000000001.wal") && text.contains("another identity"), "{text}");
+    assert!(text.contains("0000000001.wal") && text.contains("another node's log"), "{text}");
 
     let gap = disk.fork();
     gap.remove(&segment::path(dir(), 2)).expect("removed");
     assert!(refused(&gap, INCARNATION).contains("0000000002.wal is damaged at offset 0: the segment is missing"));
     let beheaded = disk.fork();
     beheaded.remove(&segment::path(dir(), 1)).expect("removed");
-    assert!(refused(&beheaded, INCARNATION).contains("neither there nor purged"));
+    assert!(refused(&beheaded, INCARNATION).contains("missing and were not purged"));
     let swapped = disk.fork();
     let second = disk.content(&segment::path(dir(), 2));
     swapped.damage(&segment::path(dir(), 3), |bytes| *bytes = second);
