@@ -118,6 +118,7 @@ const PACES: &[(&str, &[&str])] = &[
         &[
             "CLIENT_STREAM_WINDOW_BYTES",
             "CLIENT_STREAM_QUEUE",
+            "CLIENT_FRAME_BYTES",
             "HISTORY_CACHE_BYTES",
             "PEER_STREAM_WINDOW_BYTES",
             "PEER_CONNECTION_WINDOW_BYTES",

@@ -68,7 +68,7 @@ fn meaning(arg: &Arg) -> String {
     let help = arg.get_long_help().or(arg.get_help()).unwrap_or_else(|| panic!("{arg} has no help"));
     let mut parts = vec![sentence(&help.to_string())];
     let mut list = |title: &str, items: Vec<String>| {
-        if !items.is_empty() {
+        if !items.concat().is_empty() {
             parts.push(format!("{title}: `{}`.", items.join("`, `")));
         }
     };

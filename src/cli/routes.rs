@@ -99,6 +99,7 @@ Examples:
   wharf publish orders.eu.created --file order.json --to audit --to billing
   wharf publish fetch.eu --payload URL --reply-to answers --forward-to data.eu
   wharf publish orders.eu.created --payload '{}' --dry-run")]
+#[command(override_usage = "wharf publish [OPTIONS] <SUBJECT> <PAYLOAD|--payload <TEXT>|--file <FILE>>")]
 #[command(group = ArgGroup::new("source").args(["argument", "payload", "file"]).required(true))]
 pub struct Publish {
     /// Dot-separated words, such as orders.eu.created.

@@ -47,6 +47,7 @@ Submitting an id again with the same content reports a duplicate and enqueues no
 content it fails. This holds only while the queue remembers the id: until the package is removed (see
 --keep-finished and --keep-finished-count of `wharf queue create`), plus the queue's --dedup-window,
 60s by default. Rerunning an import after that enqueues its lines again.")]
+#[command(override_usage = "wharf submit [OPTIONS] <QUEUE> <PAYLOAD|--payload <TEXT>|--file <FILE>|--lines>")]
 #[command(group = ArgGroup::new("source").args(["argument", "payload", "file", "lines"]).required(true).multiple(true))]
 pub struct Submit {
     /// Queue name, as `name` or `namespace/name`.

@@ -479,7 +479,7 @@ async fn rules_at_the_door() {
     wharf(addrs, &submit(r#"{"price": 1}"#)).await.ok();
     let refused = wharf(addrs, &submit("{}")).await;
     let told = refused.fails(2);
-    assert!(told.starts_with("wharf: payload: ") && told.contains("must have `price`"), "{told}");
+    assert!(told.starts_with("wharf: payload: ") && told.contains("missing required property `price`"), "{told}");
     assert!(told.contains("VALIDATION_FAILED"), "{told}");
     let refused = wharf(addrs, &["submit", QUEUE, "--payload", r#"{"price": 1}"#]).await;
     assert!(refused.fails(2).contains("must have `user`"));

@@ -151,7 +151,7 @@ async fn a_command_sees_its_package_and_can_refuse_a_retry() {
     let desk = Desk::new().await;
     desk.run("wharf route create r --glob 'mail.>' --queue q").await.ok();
     desk.run("wharf publish mail.eu hello --id m --kind welcome --label user-id=7 && wharf queue seal q").await.ok();
-    desk.refuses("wharf work q --exec 'no-such-program -v'", 1, &["no-such-program: command not found"]).await;
+    desk.refuses("wharf work q --exec 'no-such-program -v'", 2, &["no-such-program: command not found"]).await;
     let untouched = desk.get("q", "m").await;
     assert_eq!((&untouched["state"], &untouched["attempts"]), (&"READY".into(), &0.into()));
 

@@ -200,6 +200,8 @@ fn a_brief_jump_of_most_clocks_raises_an_alarm_and_changes_nothing() {
         State::Ready
     );
     assert!(jumping.iter().all(|node| cluster.has_alarm(*node, "CLOCK_JUMP")));
+    cluster.pass(Duration::from_millis(limits::EVENT_ALARM_MS));
+    assert!(!jumping.iter().any(|node| cluster.has_alarm(*node, "CLOCK_JUMP")));
 }
 
 #[test]

@@ -270,11 +270,11 @@ mod tests {
         assert_eq!(
             shown(&report()),
             [
-                "packages: 14000 of 256 bytes in 1 queue, 1000 a second",
+                "packages: 14000 of 256 bytes in 1 queue, 1000 per second",
                 "published: 1000 packages/s, each confirmed",
                 "cycle: 998 packages/s, each confirmed, delivered and completed",
-                "submit to confirm: p50 1.25 ms, p99 6.50 ms, p99.9 11.38 ms, longest 20.00 ms",
-                "submit to delivery: p50 2.00 ms, p99 6.50 ms, p99.9 11.38 ms, longest 20.00 ms",
+                "submit to confirm: p50 1.25 ms, p99 6.50 ms, p99.9 11.38 ms, max 20.00 ms",
+                "submit to delivery: p50 2.00 ms, p99 6.50 ms, p99.9 11.38 ms, max 20.00 ms",
                 "cpu per package: leader 30.0 µs + followers 20.2 µs + client 10.2 µs = 60.5 µs",
                 "memory: node 1 70 MB, node 3 70 MB",
                 "disk: 73 MB on all nodes",
@@ -297,7 +297,7 @@ mod tests {
             [
                 "packages: 14000 of 256 bytes in 4 queues, as fast as the window allows",
                 "published: 1000 packages/s, each confirmed",
-                "submit to confirm: p50 1.25 ms, p99 6.50 ms, p99.9 11.38 ms, longest 20.00 ms",
+                "submit to confirm: p50 1.25 ms, p99 6.50 ms, p99.9 11.38 ms, max 20.00 ms",
                 "cpu per package: client 3.0 µs",
             ]
         );
@@ -306,10 +306,10 @@ mod tests {
             shown(&calls)[..2],
             [
                 "packages: 14000 of 256 bytes in 9 queues (fan-out), as fast as the window allows",
-                "listeners: 2, which heard 14 packages",
+                "listeners: 2, which received 14 packages",
             ]
         );
-        assert_eq!(shown(&calls)[4], "call to result: p50 1.25 ms, p99 6.50 ms, p99.9 11.38 ms, longest 20.00 ms");
+        assert_eq!(shown(&calls)[4], "call to result: p50 1.25 ms, p99 6.50 ms, p99.9 11.38 ms, max 20.00 ms");
     }
 
     #[test]

@@ -7,7 +7,7 @@ async fn a_worker_reattaches_with_all_it_holds_and_settles_once_more() {
     let mut fake = Fake::start().await;
     let gate = Arc::new(tokio::sync::Semaphore::new(0));
     let handler_gate = gate.clone();
-    let worker = fake.client().worker(["jobs"]).concurrency(2).build();
+    let worker = fake.client().worker(["jobs"]).concurrency(2).max_in_flight(64).build();
     let run = tokio::spawn(worker.run(move |delivery: worker::Delivery| {
         let gate = handler_gate.clone();
         async move {
@@ -182,9 +182,23 @@ async fn a_drained_worker_gives_back_what_it_did_not_start() {
 }
 
 #[tokio::test]
+async fn a_fast_handler_raises_the_default_credit_before_its_completion() {
+    let mut fake = Fake::start().await;
+    let run = tokio::spawn(fake.client().worker(["jobs"]).build().run(|_| async { Ok::<_, Failure>(()) }));
+    let mut stream = fake.stream().await;
+    let hello = stream.hello().await;
+    stream.welcome(&hello, &[]).await;
+    stream.deliver(&[1]).await;
+    let Ask::SetCredit(credit) = stream.next().await.1 else { panic!("expected a SetCredit") };
+    assert!(credit.max_in_flight > hello.max_in_flight, "{credit:?} after {hello:?}");
+    assert_eq!(stream.done().await, [1]);
+    run.abort();
+}
+
+#[tokio::test]
 async fn a_session_that_was_closed_settles_what_is_left_and_ends() {
     let mut fake = Fake::start().await;
-    let worker = fake.client().worker(["jobs"]).build();
+    let worker = fake.client().worker(["jobs"]).max_in_flight(64).build();
     let run = tokio::spawn(worker.run(|_| async { Ok::<_, Failure>(()) }));
     let mut stream = fake.stream().await;
     let hello = stream.hello().await;
@@ -206,7 +220,7 @@ async fn a_session_that_was_closed_settles_what_is_left_and_ends() {
 #[tokio::test]
 async fn a_revoked_handler_is_cancelled_and_a_panic_is_a_failure() {
     let mut fake = Fake::start().await;
-    let worker = fake.client().worker(["jobs"]).build();
+    let worker = fake.client().worker(["jobs"]).max_in_flight(64).build();
     let run = tokio::spawn(worker.run(|delivery: worker::Delivery| async move {
         if delivery.fence == 1 {
             delivery.cancelled().cancelled().await;

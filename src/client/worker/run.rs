@@ -381,13 +381,14 @@ impl Runner {
             // The result of a lost lease goes nowhere.
             Ok((fence, result, took)) => {
                 self.ledger.finish(fence, result);
-                if let Some(prefetch) = &mut self.prefetch {
+                // A draining worker takes no more packages, so its credit is irrelevant.
+                if let Some(prefetch) = self.prefetch.as_mut().filter(|_| self.leaving.is_none()) {
                     self.credit_changed |= prefetch.finished(took, Instant::now());
                     self.ledger.recall(prefetch.surplus(self.ledger.waiting()));
                 }
             }
             // Handlers catch their panics, and only the end of the worker aborts them.
-            Err(error) => tracing::error!(error = %error, "a handler's task broke"),
+            Err(error) => tracing::error!(error = %error, "a handler's task failed"),
         }
     }
 

@@ -171,7 +171,8 @@ fn what_is_rendered_reads_back_the_same() {
 fn every_key_is_known() {
     let advertise = Advertise { client: Some("a:1".into()), peer: Some("a:2".into()), admin: Some("a:3".into()) };
     let recovery = Recovery { skip_entry: Some(SkipEntry { index: 1, crc: 2 }) };
-    let config = Config { advertise, recovery, ..Config::default() };
+    let limits = Limits { memory: Some(ByteSize::gib(1)), ..Limits::default() };
+    let config = Config { advertise, recovery, limits, ..Config::default() };
     let rendered: Vec<String> =
         config.render().lines().filter_map(|l| Some(l.split_once(" = ")?.0.to_owned())).collect();
     assert_eq!(rendered, KEYS);

@@ -320,16 +320,18 @@ fn random_lives_are_remembered() {
         let disk = SimDisk::new();
         let model = MemoryLog::new();
         let mut log = create(&disk, options).expect("created");
-        let mut term = 1;
+        let (mut term, mut committed) = (1, Vec::new());
         for step in 0..60 {
             let Ends { purged, last } = model.ends();
             let (first, next) = (purged.map_or(0, |id| id.index + 1), last.map_or(0, |id| id.index + 1));
             let call = match roll(10) {
                 0 => Call::Vote(vote(term, roll(2) == 0)),
                 1 if next > first => {
-                    // What was purged was committed: a truncation goes back to there at most.
+                    // A truncation never removes committed entries, which include the purged ones.
                     term += 1;
-                    let end = first + roll(next - first + 1);
+                    let held = content(&model).entries.into_iter().rfind(|entry| committed.contains(&entry.id));
+                    let lowest = held.map_or(first, |entry| entry.id.index + 1);
+                    let end = lowest + roll(next - lowest + 1);
                     let kept = model.read(first..end, u64::MAX).and_then(Read::wait).expect("readable");
                     Call::Truncate(kept.last().map(|entry| entry.id).or(purged))
                 }
@@ -338,7 +340,10 @@ fn random_lives_are_remembered() {
                     let gone = model.read(upto..upto + 1, 1).and_then(Read::wait).expect("readable");
                     Call::Purge(gone[0].id)
                 }
-                3 => Call::Committed(id(term, next)),
+                3 => {
+                    committed.push(id(term, next));
+                    Call::Committed(id(term, next))
+                }
                 // A snapshot from the leader, far ahead.
                 4 if roll(4) == 0 => Call::Purge(id(term, next + roll(20))),
                 _ => Call::Append((0..1 + roll(4)).map(|i| entry(term, next + i, roll(200) as usize)).collect()),

@@ -1,5 +1,9 @@
 //! Limits of room: in a queue, and in the memory of all.
 
+use wharf_base::types::limits::{COMPLETION_HEADROOM_DIVISOR, NODE_BASE_MEMORY_BYTES};
+use wharf_machine::command::{RaiseVersion, SetNodeMemory};
+use wharf_machine::version;
+
 use super::*;
 
 #[test]
@@ -42,6 +46,43 @@ fn memory() {
     assert_ok(submit(&mut stage, with("a")));
     let refused = submit(&mut stage, with("b"));
     assert!(matches!(&refused, Err(Reject::MemoryBudget { limit_bytes }) if *limit_bytes == 1 << 20), "{refused:?}");
+}
+
+fn current_stage() -> Stage {
+    let mut stage = stage();
+    assert_ok(one(&mut stage, Op::RaiseVersion(RaiseVersion { version: version::CURRENT })));
+    stage
+}
+
+#[test]
+fn packages_get_a_third_of_a_node_s_memory_above_its_base() {
+    let mut stage = current_stage();
+    assert_ok(one(&mut stage, Op::SetNodeMemory(SetNodeMemory { bytes: NODE_BASE_MEMORY_BYTES + (300 << 20) })));
+    assert_eq!(stage.machine.memory_budget(), 100 << 20);
+}
+
+#[test]
+fn children_may_exceed_the_memory_budget_by_its_headroom() {
+    const BUDGET: u64 = 1 << 20;
+    const MARGIN: u64 = 4 << 10;
+    let mut stage = current_stage();
+    let settings = ClusterSettings { memory_budget_bytes: Some(BUDGET), ..ClusterSettings::default() };
+    assert_ok(one(&mut stage, Op::SetCluster(SetCluster { settings: Some(settings) })));
+    let fence = leased(&mut stage, "parent");
+    let sized = |id: &str, bytes: u64| NewPackage { payload: Bytes::from(vec![0; bytes as usize]), ..package(id) };
+    assert_ok(submit(&mut stage, sized("filler", BUDGET - MARGIN)));
+    let mut complete = |bytes| {
+        let children = vec![sized("child", bytes)];
+        let completion =
+            Completion { queue: "mail".into(), id: "parent".into(), fence, children, ..Completion::default() };
+        match one(&mut stage, Op::Complete(Complete { speaker: None, completions: vec![completion] })) {
+            Ok(Reply::Settled(mut results)) => results.remove(0).map(drop),
+            other => panic!("{other:?}"),
+        }
+    };
+    let headroom = BUDGET / COMPLETION_HEADROOM_DIVISOR;
+    assert_eq!(complete(headroom + 2 * MARGIN), Err(Reject::MemoryBudget { limit_bytes: BUDGET }));
+    assert_ok(complete(headroom));
 }
 
 #[test]

@@ -408,7 +408,11 @@ mod tests {
             Reject::Invalid { queue: queue(), violations: vec![broken(Rule::Kind), broken(Rule::Label)] }
         };
         vec![
-            (Reject::BadField { field: "f".into(), problem: "p".into() }, Code::InvalidArgument, "BAD_FIELD"),
+            (
+                Reject::BadField { field: "id".into(), problem: "must not be empty".into() },
+                Code::InvalidArgument,
+                "BAD_FIELD",
+            ),
             (invalid(), Code::InvalidArgument, "VALIDATION_FAILED"),
             (Reject::QueueNotFound { queue: queue() }, Code::NotFound, "QUEUE_NOT_FOUND"),
             (Reject::PackageNotFound { queue: queue(), id: "i".into() }, Code::NotFound, "PACKAGE_NOT_FOUND"),

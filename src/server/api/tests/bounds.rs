@@ -351,5 +351,5 @@ async fn a_worker_whose_credit_gets_no_answer_is_sent_to_say_hello_again() {
     worker.ask(Ask::SetCredit(v1::SetCredit { max_in_flight: 1 })).await;
     let reason =
         worker.until(|told| if let Tell::Goaway(away) = told { Some(away.reason.clone()) } else { None }).await;
-    assert!(reason.contains("credit"), "{reason}");
+    assert!(reason.contains("SetCredit"), "{reason}");
 }

@@ -153,7 +153,10 @@ async fn a_schema_that_is_none_is_refused_when_it_is_set() {
     assert_eq!((status.code(), reason(&status).as_deref()), (Code::InvalidArgument, Some("BAD_FIELD")));
     broken(&status, &[("settings.payload_schema", "is an external reference")]);
     let large = " ".repeat(limits::MAX_SCHEMA_BYTES) + "true";
-    broken(&node.create("bad", rules(&large, &[], &[])).await.unwrap_err(), &[("settings.payload_schema", "at most")]);
+    broken(
+        &node.create("bad", rules(&large, &[], &[])).await.unwrap_err(),
+        &[("settings.payload_schema", "the limit is 65536")],
+    );
     let wrong = v1::QueueSettings { payload_schema: Some(r#"{"type": 1}"#.into()), ..Default::default() };
     let update = v1::UpdateQueueRequest {
         queue: Some(v1::Queue { name: "strict".into(), settings: Some(wrong), ..Default::default() }),

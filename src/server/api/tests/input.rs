@@ -119,7 +119,7 @@ async fn a_package_cannot_be_due_after_the_year_9999() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn backoffs_and_route_ttls_are_bounded_but_retention_is_not() {
+async fn backoffs_route_ttls_and_retention_are_bounded() {
     let mut node = with_queue().await;
     let route = v1::Route { ttl: Some(FOREVER), ..route("r", Pattern::Exact("s".into())) };
     let created = node.routes.create_route(v1::CreateRouteRequest { route: Some(route.clone()) }).await;
@@ -131,7 +131,7 @@ async fn backoffs_and_route_ttls_are_bounded_but_retention_is_not() {
     let created = node.create("slow", v1::QueueSettings { backoff, ..Default::default() }).await;
     assert_bad(created.unwrap_err(), "settings.backoff.max", OUT_OF_RANGE);
     let kept = node.create("kept", v1::QueueSettings { keep_finished: Some(FOREVER), ..Default::default() }).await;
-    assert_eq!(kept.unwrap().settings.unwrap().keep_finished, Some(FOREVER));
+    assert_bad(kept.unwrap_err(), "settings.keep_finished", "must be 0 to");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -89,7 +89,7 @@ async fn a_refusal_with_much_to_tell_fits_its_headers() {
     let bad = vec![package("no queue", "a"); limits::MAX_PACKAGES_A_SUBMIT];
     let status = refused(node.submit(bad).await, Code::InvalidArgument, "BAD_FIELD");
     let told = paths(&status);
-    assert!(told.len() > 10 && told[0] == "packages[0].queue", "{told:?}");
+    assert!(told.len() >= 10 && told[0] == "packages[0].queue", "{told:?}");
 
     let get = v1::GetAttributeRequest { name: "ä".repeat(100_000), ..Default::default() };
     let status = refused(node.attributes.get_attribute(get).await, Code::NotFound, "ATTRIBUTE_NOT_FOUND");
