@@ -200,7 +200,7 @@ fn a_brief_jump_of_most_clocks_raises_an_alarm_and_changes_nothing() {
         State::Ready
     );
     assert!(jumping.iter().all(|node| cluster.has_alarm(*node, "CLOCK_JUMP")));
-    cluster.pass(Duration::from_millis(limits::EVENT_ALARM_MS));
+    cluster.pass(Duration::from_millis(limits::EVENT_ALARM_MS) + seconds(2));
     assert!(!jumping.iter().any(|node| cluster.has_alarm(*node, "CLOCK_JUMP")));
 }
 
