@@ -12,10 +12,12 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("raft", &[]),
     ("dispatch", &["raft"]),
     ("history", &["raft"]),
-    ("api", &["raft", "dispatch", "history"]),
+    ("auth", &["raft"]),
+    ("tls", &["raft", "auth", "config"]),
+    ("api", &["raft", "dispatch", "history", "auth"]),
     ("notify", &["raft", "dispatch"]),
-    ("admin", &["raft", "history", "notify", "telemetry"]),
-    ("node", &["raft", "dispatch", "history", "api", "admin", "notify", "config", "telemetry"]),
+    ("admin", &["raft", "auth", "tls", "history", "notify", "telemetry"]),
+    ("node", &["raft", "auth", "tls", "dispatch", "history", "api", "admin", "notify", "config", "telemetry"]),
 ];
 
 /// What `wharf-client` must not depend on, directly or not.

@@ -9,5 +9,8 @@ pub mod env;
 pub mod input;
 /// Generated messages and services.
 pub mod proto;
+/// Certificate files and TLS error messages.
+#[doc(hidden)]
+pub mod tls;
 /// Ids, times, names and limits.
 pub mod types;

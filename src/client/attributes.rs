@@ -1,6 +1,5 @@
 //! Attribute methods of [`Client`], and [`AttributeWatch`].
 
-use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use wharf_base::proto::v1::attribute_service_client::AttributeServiceClient;
 use wharf_base::proto::v1::watch_attributes_response::Update;
@@ -14,6 +13,7 @@ use super::call::{Repeat, gone, pages};
 use super::error::malformed;
 use super::follow::{Feed, Follow};
 use super::queues::unless_conditional;
+use super::security::Channel;
 use super::{Attribute, AttributeEvent, Client, Error};
 
 impl Client {

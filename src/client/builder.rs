@@ -11,6 +11,7 @@ use wharf_base::types::limits;
 
 use super::call::FOREVER;
 use super::nodes::{self, Nodes};
+use super::security::{Credentials, Security};
 use super::worker::{self, Worker};
 use super::{Error, SubmitterBuilder, ids};
 
@@ -36,6 +37,7 @@ impl Client {
             timeout,
             follow_leader: true,
             keepalive: Keepalive::TO_NODES,
+            security: Security::default(),
         }
     }
 
@@ -47,6 +49,15 @@ impl Client {
     /// The same client with another deadline for each call.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { nodes: self.nodes.clone(), timeout: timeout.min(FOREVER) }
+    }
+
+    /// A client of the same cluster that sends another token, on connections of its own.
+    pub fn with_token(&self, token: &str) -> Result<Self, Error> {
+        let credentials = self.nodes.credentials.with_token(token)?;
+        for addr in self.addresses() {
+            credentials.check_address(&addr).map_err(|why| Error::refused(Code::InvalidArgument, why))?;
+        }
+        Ok(Self { nodes: Arc::new(self.nodes.with_credentials(credentials)), timeout: self.timeout })
     }
 
     /// A worker of these queues; see [`Worker`].
@@ -62,7 +73,7 @@ impl Client {
     /// A connection to whom this client would ask now, for who speaks another way.
     #[doc(hidden)]
     pub async fn channel(&self) -> Result<Channel, Error> {
-        Ok(self.nodes.pick().await?.channel)
+        Ok(self.nodes.pick().await?.channel.plain)
     }
 
     /// A new id, as the client mints them: a UUID of version 7.
@@ -90,6 +101,7 @@ pub struct Builder {
     timeout: Duration,
     follow_leader: bool,
     keepalive: Keepalive,
+    security: Security,
 }
 
 impl Builder {
@@ -121,19 +133,28 @@ impl Builder {
         self
     }
 
-    /// Checks the addresses. Nothing is connected yet.
-    pub fn build(self) -> Result<Client, Error> {
-        let addrs: Vec<String> =
-            self.addrs.split(',').map(str::trim).filter(|addr| !addr.is_empty()).map(str::to_owned).collect();
+    /// Sets up TLS and credentials. Default: plaintext, without credentials.
+    pub fn security(mut self, security: Security) -> Self {
+        self.security = security;
+        self
+    }
+
+    /// Validates the addresses and reads the credentials. The client connects when it is first used.
+    pub fn build(mut self) -> Result<Client, Error> {
+        let given = self.addrs.split(',').map(str::trim).filter(|addr| !addr.is_empty());
+        self.security.tls |= given.clone().any(|addr| addr.starts_with("https://"));
+        let addrs: Vec<String> = given.map(|addr| addr.strip_prefix("https://").unwrap_or(addr).to_owned()).collect();
         if addrs.is_empty() || addrs.len() > limits::CLIENT_MAX_ADDRESSES {
             let message = format!("give 1 to {} addresses, host:port[,host:port]", limits::CLIENT_MAX_ADDRESSES);
             return Err(Error::refused(Code::InvalidArgument, message));
         }
+        let credentials = Credentials::load(self.security)?;
         for addr in &addrs {
             nodes::endpoint(addr)?;
+            credentials.check_address(addr).map_err(|why| Error::refused(Code::InvalidArgument, why))?;
         }
         let mut nodes = Nodes::new(self.env, addrs, self.follow_leader);
-        nodes.keepalive = self.keepalive;
+        (nodes.keepalive, nodes.credentials) = (self.keepalive, Arc::new(credentials));
         Ok(Client { nodes: Arc::new(nodes), timeout: self.timeout })
     }
 }

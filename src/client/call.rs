@@ -10,7 +10,6 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 use tower::ServiceExt;
 use wharf_base::env::link::Rate;
@@ -22,6 +21,7 @@ use wharf_base::types::limits;
 use super::backoff::Backoff;
 use super::error::{malformed, reason};
 use super::nodes::Node;
+use super::security::Channel;
 use super::{Client, Error};
 
 /// The longest that is waited. A clock cannot count as far as a `Duration` may reach.

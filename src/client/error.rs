@@ -29,6 +29,8 @@ pub(super) mod reason {
     pub const DEADLINE: &str = "DEADLINE";
     /// The SDK's own: one of its limits was reached, or it was shut down.
     pub const CLIENT: &str = "CLIENT";
+    /// The TLS handshake failed with every configured address.
+    pub const TLS_FAILED: &str = "TLS_FAILED";
 }
 
 /// An error returned by the server, the connection or the client itself.
@@ -185,6 +187,10 @@ impl Error {
     /// The SDK itself refuses; nothing was sent.
     pub(super) fn refused(code: Code, message: impl Into<String>) -> Self {
         Self::local(code, reason::CLIENT, message.into())
+    }
+
+    pub(super) fn tls(message: String) -> Self {
+        Self::local(Code::Unavailable, reason::TLS_FAILED, message)
     }
 
     fn local(code: Code, reason: &str, message: String) -> Self {

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use wharf_base::types::limits;
 
 use super::backoff::Backoff;
 use super::error::reason;
 use super::nodes::Node;
+use super::security::Channel;
 use super::{Client, Error};
 
 /// A node that says nothing, not even how far it is, for so long is dead.

@@ -57,6 +57,7 @@
 
 mod alerts;
 mod attributes;
+mod auth;
 mod backoff;
 mod builder;
 mod call;
@@ -72,6 +73,7 @@ mod nodes;
 mod packages;
 mod queues;
 mod routes;
+mod security;
 mod stream;
 mod submitter;
 mod subscribe;
@@ -83,6 +85,7 @@ pub mod worker;
 mod tests;
 
 pub use attributes::AttributeWatch;
+pub use auth::{IssuedToken, NewToken};
 pub use builder::{Builder, Client};
 pub use call_worker::{CallLease, CallWorker, Leases};
 pub use error::Error;
@@ -90,6 +93,7 @@ pub use list::Listing;
 pub use members::{Changed, SafeToStop};
 pub use packages::{Submitted, Taken};
 pub use routes::Published;
+pub use security::Security;
 pub use submitter::{Room, Submitter, SubmitterBuilder, Ticket};
 pub use subscribe::{Heard, Subscription};
 pub use topology::ApplyOptions;
@@ -99,10 +103,10 @@ pub use wharf_base::proto::NotCompleted;
 pub use wharf_base::proto::v1::{
     Alarm, Alert, Attempt, Attribute, AttributeEvent, Backoff as BackoffSettings, Cause, ClusterSettings,
     DeclaredQueue, Difference, Event, ExplainPackageResponse as Explanation, Failure as LastFailure,
-    GetStatusResponse as NodeStatus, History, HistoryEntry, HistoryGap, ListHistoryRequest as HistoryQuery,
-    ListHistoryResponse as HistoryPage, Member, Names, NewPackage, Package, Queue, QueueSettings, QueueStats, Route,
-    State, StateHash, Topology, Worker as WorkerInfo, alert, difference::Of as DifferenceOf, route::Pattern,
-    worker::Status as WorkerStatus,
+    GetAuthResponse as AuthStatus, GetStatusResponse as NodeStatus, History, HistoryEntry, HistoryGap,
+    ListHistoryRequest as HistoryQuery, ListHistoryResponse as HistoryPage, Member, Names, NewPackage, Package,
+    Principal, Queue, QueueSettings, QueueStats, Route, State, StateHash, Topology, Worker as WorkerInfo, alert,
+    difference::Of as DifferenceOf, route::Pattern, worker::Status as WorkerStatus,
 };
 pub use worker::{Completion, Delivery, Failure, Worker};
 // Crates and modules whose types appear in this API.

@@ -6,7 +6,7 @@
 //! Only the seeds are trusted to be the right cluster. A connection to any other address names the cluster's id, and a
 //! node of another cluster rejects its requests.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,13 +16,14 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::{Endpoint, Uri};
 use wharf_base::env::Env;
 use wharf_base::env::link::{Keepalive, Link, NO_PING_TIMEOUT, Rate};
 use wharf_base::types::limits;
 
 use super::Error;
 use super::call::check_cluster;
+use super::security::{Channel, Credentials, Rejected};
 
 /// Response metadata that names the leader's client address.
 pub(super) const LEADER_KEY: &str = "wharf-leader";
@@ -36,6 +37,9 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Nodes {
     env: Env,
     pub keepalive: Keepalive,
+    pub credentials: Arc<Credentials>,
+    /// Seeds whose TLS handshake was rejected since a connection last succeeded.
+    rejected: Mutex<HashSet<String>>,
     follow_leader: bool,
     book: Mutex<Book>,
     /// One connect at a time: whoever waited finds the connection made, or the next address.
@@ -75,12 +79,20 @@ impl Nodes {
         Self {
             env,
             keepalive: Keepalive::TO_NODES,
+            credentials: Arc::default(),
+            rejected: Mutex::default(),
             follow_leader,
             book: Mutex::new(book),
             connecting: tokio::sync::Mutex::new(()),
             asked: Mutex::new(None),
             cluster: Mutex::new(None),
         }
+    }
+
+    /// The same seeds and settings, with new connections that use other credentials.
+    pub fn with_credentials(&self, credentials: Credentials) -> Self {
+        let nodes = Self::new(self.env.clone(), self.seeds(), self.follow_leader);
+        Self { keepalive: self.keepalive, credentials: Arc::new(credentials), ..nodes }
     }
 
     pub fn env(&self) -> &Env {
@@ -202,9 +214,10 @@ impl Nodes {
         let is_seed = self.book.lock().seeds.iter().any(|seed| seed == addr);
         let cluster = self.cluster.lock().clone().filter(|_| !is_seed);
         let link = Link::default();
-        let channel = tokio::time::timeout(bound, dial(&self.env, addr, cluster, link.clone(), self.keepalive))
+        let channel = tokio::time::timeout(bound, self.dial(addr, cluster, link.clone()))
             .await
             .map_err(|_| Error::unreachable(format_args!("{addr} did not answer within {bound:?}")))??;
+        self.rejected.lock().clear();
         let mut book = self.book.lock();
         book.made += 1;
         let node = Node { addr: addr.into(), channel, link, number: book.made };
@@ -262,7 +275,8 @@ impl Book {
 
 /// Checks the form `host:port`.
 pub(super) fn endpoint(addr: &str) -> Result<Endpoint, Error> {
-    let bad = |why: &str| Error::refused(tonic::Code::InvalidArgument, format!("`{addr}` is no address: {why}"));
+    let bad =
+        |why: &str| Error::refused(tonic::Code::InvalidArgument, format!("`{addr}` is not a valid address: {why}"));
     let uri: Uri = format!("http://{addr}").parse().map_err(|_| bad("write host:port"))?;
     if uri.port_u16().is_none() || uri.path() != "/" {
         return Err(bad("write host:port"));
@@ -273,43 +287,55 @@ pub(super) fn endpoint(addr: &str) -> Result<Endpoint, Error> {
         .max_frame_size(limits::CLIENT_FRAME_BYTES))
 }
 
-/// Connects to `addr`, which must belong to `cluster` if one is given.
-async fn dial(
-    env: &Env,
-    addr: &str,
-    cluster: Option<String>,
-    link: Link,
-    keepalive: Keepalive,
-) -> Result<Channel, Error> {
-    let mut endpoint = endpoint(addr)?
-        .http2_keep_alive_interval(keepalive.interval)
-        .keep_alive_timeout(NO_PING_TIMEOUT)
-        .keep_alive_while_idle(true);
-    if let Some(id) = &cluster {
-        endpoint = endpoint.user_agent(format!("{CLUSTER_KEY}/{id}")).map_err(Error::unreachable)?;
-    }
-    let net = env.net.clone();
-    let target: Arc<str> = addr.into();
-    let connector = tower::service_fn(move |_: Uri| {
-        let (net, target, link) = (net.clone(), target.clone(), link.clone());
-        async move {
-            // A channel whose connection broke makes another for the next call, and that may be one that waits for long.
-            let bound = Duration::from_millis(limits::CLIENT_CONNECT_MS);
-            let connected = tokio::time::timeout(bound, net.connect(&target)).await;
-            let stream = connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
-            stream.map(|stream| TokioIo::new(link.watch(stream, keepalive, Rate::CLIENT)))
+impl Nodes {
+    /// Connects to `addr`. With `cluster`, also checks that the node belongs to that cluster.
+    async fn dial(&self, addr: &str, cluster: Option<String>, link: Link) -> Result<Channel, Error> {
+        self.credentials.check_address(addr).map_err(Error::unreachable)?;
+        let (keepalive, bound) = (self.keepalive, Duration::from_millis(limits::CLIENT_CONNECT_MS));
+        let mut endpoint = endpoint(addr)?
+            .http2_keep_alive_interval(keepalive.interval)
+            .keep_alive_timeout(NO_PING_TIMEOUT)
+            .keep_alive_while_idle(true);
+        if let Some(id) = &cluster {
+            endpoint = endpoint.user_agent(format!("{CLUSTER_KEY}/{id}")).map_err(Error::unreachable)?;
         }
-    });
-    let channel = endpoint.connect_with_connector(connector).await.map_err(|error| {
-        let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_else(|| error.to_string());
-        Error::unreachable(format_args!("cannot connect to {addr}: {cause}"))
-    })?;
-    if cluster.is_some() {
-        // Failing here makes the client avoid the address, instead of following the same hint after every call.
-        let checked = check_cluster(channel.clone(), Duration::from_millis(limits::CLIENT_CONNECT_MS)).await;
-        checked.map_err(|error| Error::unreachable(format_args!("cannot use {addr}: {}", error.message())))?;
+        let (net, credentials, target) = (self.env.net.clone(), self.credentials.clone(), Arc::<str>::from(addr));
+        let connector = tower::service_fn(move |_: Uri| {
+            let (net, credentials, target, link) = (net.clone(), credentials.clone(), target.clone(), link.clone());
+            async move {
+                // A channel reconnects by itself for its next call, which may be one that waits for a long time.
+                let connect = async { credentials.secure(&target, net.connect(&target).await?).await };
+                let connected = tokio::time::timeout(bound, connect).await;
+                let stream = connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
+                stream.map(|stream| TokioIo::new(link.watch(stream, keepalive, Rate::CLIENT)))
+            }
+        });
+        let plain = endpoint.connect_with_connector(connector).await.map_err(|error| self.failed(addr, &error))?;
+        if cluster.is_some() {
+            // Failing here makes the client avoid the address, instead of following the same hint after every call. The
+            // token is not sent before the cluster is known to be the right one.
+            let checked = check_cluster(Channel { plain: plain.clone(), credentials: Arc::default() }, bound).await;
+            checked.map_err(|error| Error::unreachable(format_args!("cannot use {addr}: {}", error.message())))?;
+        }
+        Ok(Channel { plain, credentials: self.credentials.clone() })
     }
-    Ok(channel)
+
+    /// The error for a failed connection. It is final once TLS has failed with every seed.
+    fn failed(&self, addr: &str, error: &tonic::transport::Error) -> Error {
+        let causes = || std::iter::successors(std::error::Error::source(error), |cause| cause.source());
+        let cause = causes().next().map_or_else(|| error.to_string(), ToString::to_string);
+        let message = format!("cannot connect to {addr}: {cause}");
+        let mut inner = causes().filter_map(|cause| cause.downcast_ref::<std::io::Error>()?.get_ref());
+        if inner.any(|cause| cause.is::<Rejected>()) {
+            let (seeds, mut rejected) = (self.seeds(), self.rejected.lock());
+            rejected.extend(seeds.iter().find(|seed| *seed == addr).cloned());
+            if seeds.iter().all(|seed| rejected.contains(seed)) {
+                rejected.clear();
+                return Error::tls(message);
+            }
+        }
+        Error::unreachable(message)
+    }
 }
 
 #[cfg(test)]

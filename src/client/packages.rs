@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use prost::Message;
 use tokio::time::{Instant, sleep};
-use tonic::transport::Channel;
 use wharf_base::proto::v1::package_service_client::PackageServiceClient;
 use wharf_base::proto::v1::{
     CallPackageRequest, CancelPackageRequest, ExplainPackageRequest, GetPackageRequest, PurgePackagesRequest,
@@ -16,6 +15,7 @@ use wharf_base::types::limits;
 use super::backoff::Backoff;
 use super::call::Repeat;
 use super::error::{malformed, reason};
+use super::security::Channel;
 use super::{Client, Error, Explanation, HistoryPage, HistoryQuery, NewPackage, Package, State, ids};
 
 /// Confirms that a quorum has stored a package on disk.

@@ -1,6 +1,5 @@
 //! Routing and publishing methods of [`Client`].
 
-use tonic::transport::Channel;
 use wharf_base::proto::v1::route_service_client::RouteServiceClient;
 use wharf_base::proto::v1::{
     CreateRouteRequest, DeleteRouteRequest, GetRouteRequest, ListRoutesRequest, PublishRequest, PublishResult,
@@ -10,6 +9,7 @@ use wharf_base::types::limits;
 use super::call::{Repeat, gone, pages};
 use super::error::malformed;
 use super::queues::unless_conditional;
+use super::security::Channel;
 use super::{Client, Error, NewPackage, Route};
 
 /// Confirms that one queue's copy of a published package is stored on a quorum.

@@ -2,12 +2,13 @@
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 use tonic::{Response, Status};
 use wharf_base::proto::incoming::{Incoming, Read};
 use wharf_base::proto::outgoing;
 use wharf_base::proto::write::Written;
 use wharf_base::types::limits;
+
+use super::security::Channel;
 
 /// Where messages of at most `batch` packages wait for the network. Small ones leave together only if many have room.
 pub(super) fn queue(batch: usize) -> (mpsc::Sender<Written>, mpsc::Receiver<Written>) {

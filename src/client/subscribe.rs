@@ -1,12 +1,12 @@
 //! Live subscriptions to published packages.
 
-use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use wharf_base::proto::v1::subscribe_request::Pattern as Asked;
 use wharf_base::proto::v1::{SubscribeRequest, SubscribeResponse};
 
 use super::follow::{Feed, Follow};
 use super::routes::routes;
+use super::security::Channel;
 use super::{Client, Error, Package, Pattern};
 
 /// An item of a [`Subscription`].

@@ -1,12 +1,12 @@
 //! Resumable watches of package state changes.
 
-use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use wharf_base::proto::v1::watch_response::Update;
 use wharf_base::proto::v1::{WatchRequest, WatchResponse};
 
 use super::follow::{Feed, Follow};
 use super::packages::packages;
+use super::security::Channel;
 use super::{Client, Error, Event, State};
 
 /// A stream of package state changes, created by [`Client::watch`]. It connects on the first call to [`Watch::next`].

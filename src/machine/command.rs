@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 pub use wharf_base::proto::internal::command::Op;
 pub use wharf_base::proto::internal::{
-    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, CheckState, CloseSession, ClusterSettings, Command,
-    Complete, CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute,
+    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, CheckState, CloseSession, ClusterSettings,
+    Command, Complete, CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute,
     DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard,
-    LeaderStarted, Lease, Names, NewPackage, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion,
-    Reclaim, Redrive, Release, Report, Retry, RewindClock, Route, SealQueue, SetAttribute, SetCluster, SetCredit,
-    SetNodeMemory, Speaker, Submit, SubmitRows, Tick, UpdateQueue,
+    LeaderStarted, Lease, Names, NewPackage, OpenSession, PauseQueue, Principal, Publish, Purge, QueueSettings,
+    RaiseVersion, Reclaim, Redrive, Release, Report, Retry, RewindClock, Route, SealQueue, SetAttribute, SetCluster,
+    SetCredit, SetNodeMemory, Speaker, Submit, SubmitRows, Tick, UpdateQueue,
 };
 use wharf_base::types::Revision;
 
@@ -54,6 +54,8 @@ pub enum Reply {
     Sweep(u64),
     /// `SetCluster`: the settings in force.
     Cluster(Arc<ClusterSettings>),
+    /// `ChangeAccess`, if the principal still exists.
+    Principal(Arc<Principal>),
 }
 
 /// What a queue got of a package that was published.

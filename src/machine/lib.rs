@@ -12,6 +12,7 @@
 //!
 //! Absent on purpose: who is leader, which streams live, where bytes are stored.
 
+pub mod access;
 pub mod alerts;
 mod budget;
 pub mod change;
@@ -313,6 +314,7 @@ impl Machine {
             Op::CreateAlert(op) => self.on_create_alert(op),
             Op::DeleteAlert(op) => self.on_delete_alert(op),
             Op::Report(op) => self.on_report(op),
+            Op::ChangeAccess(op) => self.on_change_access(op),
             Op::SetNodeMemory(op) => {
                 self.state.node_memory = op.bytes;
                 Ok(Reply::Done)

@@ -231,6 +231,26 @@ impl Machine {
         self.index.held(number).leases.slots().map(|slot| self.delivery(slot)).collect()
     }
 
+    /// The queues whose dead-letter queue has this canonical name.
+    pub fn dead_letter_sources(&self, queue: &str) -> Vec<QueueName> {
+        self.index.queue_by_name.keys().filter(|source| self.dead_letters_to(source, queue)).cloned().collect()
+    }
+
+    pub(crate) fn dead_letters_to(&self, source: &QueueName, queue: &str) -> bool {
+        let settings = self.index.queue(source.as_str()).map(|number| &self.state.queues.at(number).settings);
+        settings.is_some_and(|settings| settings.dead_letter_queue == queue)
+    }
+
+    /// Whether the pattern of any route matches a subject.
+    pub fn has_route_for(&self, subject: &str) -> bool {
+        crate::pattern::check_subject(subject).is_ok() && !self.index.patterns.matching(subject).is_empty()
+    }
+
+    /// Whether a submit creates its queue.
+    pub fn creates_queues(&self) -> bool {
+        self.state.cluster.auto_create_queues
+    }
+
     /// The fence and holder of a leased package, if it is leased.
     pub fn holder(&self, queue: &str, id: &str) -> Option<(Fence, SessionId)> {
         let slot = self.find(self.queue_no(queue).ok()?, &id.into())?;

@@ -16,6 +16,23 @@ pub enum Reject {
         queue: String,
         violations: Vec<Violation>,
     },
+    /// The principal lacks the permission, or what else `needs` describes.
+    Denied {
+        principal: String,
+        needs: String,
+    },
+    AuthAlreadyEnabled,
+    PrincipalExists {
+        principal: String,
+    },
+    PrincipalNotFound {
+        principal: String,
+    },
+    TooManyPrincipals,
+    /// No other principal could administer the cluster.
+    LastAdmin {
+        principal: String,
+    },
     QueueNotFound {
         queue: String,
     },

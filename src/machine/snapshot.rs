@@ -153,6 +153,9 @@ impl Frozen {
         for (name, detail) in &self.state.node_alarms {
             out.put(Record::NodeAlarm(SnapshotNodeAlarm { name: name.clone(), detail: detail.clone() }))?;
         }
+        for principal in self.state.access.principals.values() {
+            out.put(Record::Principal((**principal).clone()))?;
+        }
         let records = out.records;
         out.put(Record::End(SnapshotEnd { records }))
     }
@@ -282,6 +285,7 @@ fn globals(state: &State) -> SnapshotGlobals {
         free_package: state.packages.free_head(),
         declared: state.declared.0,
         node_memory: state.node_memory,
+        auth_enabled: state.access.enabled,
     }
 }
 
@@ -325,6 +329,7 @@ fn store_session(session: &Session) -> SnapshotSession {
         received: session.received.0,
         open: session.open.0,
         unary: session.unary,
+        owner: session.owner.to_string(),
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use wharf_base::proto::internal;
 use wharf_base::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
 
+use super::access::Access;
 use super::settings::{Cluster, Settings};
 use super::tables::{Slab, slab};
 use super::tombstones::Tombstones;
@@ -56,6 +57,7 @@ pub struct State {
     pub declared: Revision,
     /// The smallest memory limit among the members. 0: none.
     pub node_memory: u64,
+    pub access: Arc<Access>,
     pub sweeps: BTreeMap<u64, Sweep>,
     pub packages: Packages,
     pub queues: Queues,
@@ -91,6 +93,7 @@ impl State {
             next_sweep: 1,
             declared: Revision(0),
             node_memory: 0,
+            access: Arc::default(),
             sweeps: BTreeMap::new(),
             packages: Slab::new(),
             queues: Slab::new(),
@@ -357,6 +360,8 @@ pub struct Happening {
 pub struct Session {
     pub id: Arc<str>,
     pub worker: Arc<str>,
+    /// The principal that opened it. Empty: anonymous.
+    pub owner: Arc<str>,
     pub epoch: Epoch,
     /// By number, each once.
     pub queues: Vec<QueueNo>,

@@ -219,6 +219,11 @@ impl Machine {
         if !dead && !waits {
             return false;
         }
+        // A submitter can forge the origin label, so it must not lead to a queue that the caller was not checked for.
+        let is_source = |origin: &QueueName| self.dead_letters_to(origin, package.body.queue().as_str());
+        if to.is_none() && self.state.access.is_enabled() && origin.as_ref().is_some_and(|origin| !is_source(origin)) {
+            return false;
+        }
         let Some(target) = to.cloned().or(origin) else {
             self.revive(slot);
             return true;

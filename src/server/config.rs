@@ -10,6 +10,7 @@
 
 mod check;
 mod layers;
+mod security;
 #[cfg(test)]
 mod tests;
 
@@ -25,6 +26,7 @@ use figment::providers::{Format, Toml};
 use figment::value::Value;
 pub use layers::env_name;
 use layers::{Layer, Origins, file_problem, read_file};
+pub use security::{Audit, Auth, Tls, TlsMode, Webhooks};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use wharf_base::env::link;
 use wharf_base::input::{self, TextFile, de, quote};
@@ -44,6 +46,18 @@ pub const KEYS: &[&str] = &[
     "advertise.client",
     "advertise.peer",
     "advertise.admin",
+    "tls.mode",
+    "tls.dir",
+    "tls.ca",
+    "tls.cert",
+    "tls.key",
+    "tls.client_ca",
+    "tls.peer_names",
+    "tls.admin",
+    "auth.admin_token_file",
+    "auth.recovery_token_file",
+    "audit.file",
+    "webhooks.allow",
     "cluster.nodes",
     "cluster.join",
     "raft.heartbeat",
@@ -79,6 +93,10 @@ pub struct Config {
     pub insecure: bool,
     pub listen: Listen,
     pub advertise: Advertise,
+    pub tls: Tls,
+    pub auth: Auth,
+    pub audit: Audit,
+    pub webhooks: Webhooks,
     pub cluster: Cluster,
     pub raft: Raft,
     pub limits: Limits,
@@ -248,6 +266,10 @@ impl Default for Config {
             insecure: false,
             listen: Listen::default(),
             advertise: Advertise::default(),
+            tls: Tls::default(),
+            auth: Auth::default(),
+            audit: Audit::default(),
+            webhooks: Webhooks::default(),
             cluster: Cluster::default(),
             raft: Raft::default(),
             limits: Limits::default(),

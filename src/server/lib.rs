@@ -6,6 +6,8 @@
 pub mod admin;
 /// gRPC services: authorize, validate, convert, call.
 pub mod api;
+/// Authentication and the audit log.
+pub mod auth;
 /// One node's configuration, read once.
 pub mod config;
 /// The leader's live worker streams.
@@ -20,3 +22,5 @@ pub mod notify;
 pub mod raft;
 /// Names of fields and metrics; log set-up.
 pub mod telemetry;
+/// TLS for the listeners and between nodes.
+pub mod tls;

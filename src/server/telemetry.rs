@@ -173,6 +173,11 @@ pub mod metric {
     pub const RAFT_APPLY_LAG: &str = "raft_apply_lag_entries";
     pub const RAFT_PEER_LAG: &str = "raft_peer_lag_entries";
     pub const RAFT_PEER_REACHABLE: &str = "raft_peer_reachable";
+    pub const TLS_CERTIFICATE_EXPIRY_SECONDS: &str = "tls_certificate_expiry_seconds";
+    pub const TLS_HANDSHAKE_FAILURES: &str = "tls_handshake_failures";
+    pub const AUTH_ENABLED: &str = "auth_enabled";
+    pub const AUTH_DENIALS: &str = "auth_denials";
+    pub const AUDIT_RECORDS_LOST: &str = "audit_records_lost";
     pub const RAFT_ELECTIONS: &str = "raft_elections";
     pub const RAFT_LEADER_CHANGES: &str = "raft_leader_changes";
     pub const PROCESS_RESIDENT_MEMORY_BYTES: &str = "process_resident_memory_bytes";

@@ -43,7 +43,7 @@ fn create(name: &str, settings: QueueSettings) -> Op {
 }
 
 fn alert(name: &str, when: When) -> Alert {
-    Alert { name: name.into(), when: Some(when), queue: "ops".into(), webhook: String::new() }
+    Alert { name: name.into(), when: Some(when), queue: "ops".into(), ..Alert::default() }
 }
 
 fn make(stage: &mut Stage, alert: Alert) -> Result<Reply, Reject> {

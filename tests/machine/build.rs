@@ -211,7 +211,7 @@ pub fn alert(args: &mut Args) -> Result<Alert> {
         other => return Err(format!("`{other}` is no event").into()),
     };
     let (queue, webhook) = (args.text("to").unwrap_or_default(), args.text("webhook").unwrap_or_default());
-    Ok(Alert { name, when: Some(when), queue, webhook })
+    Ok(Alert { name, when: Some(when), queue, webhook, ..Alert::default() })
 }
 
 /// The hash that the API computes over what the client set.

@@ -11,11 +11,12 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use prost::Message as _;
 use wharf_base::proto::internal::alert::When;
+use wharf_base::proto::internal::change_access::{Change, Create, Disable, Enable, Permit, Revoke, Rotate};
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::internal::route::Pattern;
 use wharf_base::proto::internal::{alert, report};
 use wharf_machine::command::{
-    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, CheckState, CloseSession, ClusterSettings, Command,
+    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, CheckState, CloseSession, ClusterSettings, Command,
     Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
     DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted,
     Lease, Names, NewPackage, Op, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim,
@@ -71,12 +72,17 @@ fn name(op: &Op) -> &'static str {
         Op::Report(_) => "report",
         Op::SetNodeMemory(_) => "set_node_memory",
         Op::RewindClock(_) => "rewind_clock",
+        Op::ChangeAccess(_) => "change_access",
         Op::CheckState(_) => "check_state",
     }
 }
 
 /// How many commands there are: the tags of `Command.op` in stored.proto.
-const COMMANDS: usize = 41;
+const COMMANDS: usize = 42;
+
+fn access(change: Change) -> Op {
+    Op::ChangeAccess(ChangeAccess { name: "ci".into(), change: Some(change) })
+}
 
 fn labels() -> BTreeMap<String, String> {
     BTreeMap::from([("team".into(), "blue".into()), ("zone".into(), "ä".into())])
@@ -206,6 +212,7 @@ fn samples() -> Vec<Op> {
             received_fence: 41,
             attach: 42,
             unary: false,
+            owner: String::new(),
         }),
         Op::DetachSession(DetachSession { speaker: speaker() }),
         Op::DrainSession(DrainSession { session: "w1".into(), epoch: 3 }),
@@ -240,6 +247,7 @@ fn samples() -> Vec<Op> {
         Op::SetNodeMemory(SetNodeMemory { bytes: 1 << 33 }),
         Op::RewindClock(RewindClock {}),
         Op::CheckState(CheckState {}),
+        access(Change::Create(Create { allow: vec!["submit:a/*".into()], hash: "h".into(), lifetime_ms: 1 << 33 })),
         Op::CreateRoute(CreateRoute {
             route: Some(Route {
                 name: "team/orders".into(),
@@ -283,6 +291,7 @@ fn samples() -> Vec<Op> {
                 when: Some(When::PackageDied(alert::PackageDied { queue: queue(), kinds: vec!["letter".into()] })),
                 queue: "team/ops".into(),
                 webhook: "http://ops:9000/hook?key=1".into(),
+                ..Alert::default()
             }),
         }),
         Op::DeleteAlert(DeleteAlert { name: "team/dead".into(), if_revision: None }),
@@ -352,6 +361,13 @@ fn later_samples() -> Vec<(&'static str, Op)> {
         ..Completion::default()
     };
     vec![
+        ("owned", Op::OpenSession(OpenSession { owner: "ci".into(), ..OpenSession::default() })),
+        ("signed", Op::CreateAlert(CreateAlert { alert: Some(Alert { webhook_headers: labels(), webhook_secret: "key".into(), ..Alert::default() }) })),
+        ("enable", access(Change::Enable(Enable { hash: "h".into(), only_first: true }))),
+        ("disable", access(Change::Disable(Disable {}))),
+        ("rotate", access(Change::Rotate(Rotate { hash: "h".into(), overlap_ms: 7, lifetime_ms: Some(0) }))),
+        ("revoke", access(Change::Revoke(Revoke {}))),
+        ("permit", access(Change::Permit(Permit { allow: vec!["admin".into()] }))),
         ("v2", Op::OpenSession(call)),
         ("regex", Op::CreateRoute(by_regex)),
         ("exact", Op::CreateRoute(by_word)),

@@ -109,6 +109,18 @@ fn long(bytes: usize) -> String {
 }
 
 #[test]
+fn principals_are_limited() {
+    use wharf_base::proto::internal::change_access::{Change, Create};
+    let mut stage = Stage::new();
+    let mut create = |n: usize| {
+        let change = Some(Change::Create(Create::default()));
+        one(&mut stage, Op::ChangeAccess(wharf_machine::command::ChangeAccess { name: format!("p{n}"), change }))
+    };
+    assert!((0..limits::MAX_PRINCIPALS).all(|n| create(n).is_ok()));
+    assert_eq!(create(limits::MAX_PRINCIPALS).err(), Some(Reject::TooManyPrincipals));
+}
+
+#[test]
 fn names_of_queues() {
     let mut stage = stage();
     assert_ok(one(&mut stage, create(&long(MAX_NAME_BYTES), QueueSettings::default())));

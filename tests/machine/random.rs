@@ -394,6 +394,7 @@ impl Run {
             received_fence,
             attach: self.attach,
             unary: false,
+            owner: String::new(),
         })
     }
 

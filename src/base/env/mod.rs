@@ -57,6 +57,16 @@ pub trait Net: Send + Sync {
     /// A listener that already listens.
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>>;
+
+    /// Secures a new connection to the peer at `addr`, if peers use TLS.
+    fn secure<'a>(&'a self, _addr: &'a str, stream: BoxStream) -> BoxFuture<'a, io::Result<BoxStream>> {
+        Box::pin(std::future::ready(Ok(stream)))
+    }
+
+    /// The socket addresses of `addr`.
+    fn resolve<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Vec<std::net::SocketAddr>>> {
+        Box::pin(async move { Ok(tokio::net::lookup_host(addr).await?.collect()) })
+    }
 }
 
 /// Accepts connections.

@@ -19,9 +19,8 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use tonic::body::Body;
 use tonic::client::Grpc;
-use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
-use tower::ServiceExt;
+use tonic::{Request, Response, Status, transport};
+use tower::{Service, ServiceExt};
 
 use super::codec::Codec;
 use super::direct::Aside;
@@ -35,7 +34,7 @@ pub(super) const PREFIX_BYTES: usize = 5;
 
 /// Calls a method of which both sides are streams. No answer may be longer than `most_bytes`; of requests the other end is the judge.
 pub async fn call<A: Read>(
-    channel: Channel,
+    channel: impl Service<http::Request<Body>, Response = http::Response<Body>, Error = transport::Error>,
     method: &'static str,
     requests: impl Stream<Item = Written> + Send + Unpin + 'static,
     most_bytes: usize,

@@ -2,6 +2,7 @@
 
 /// The name of every alarm.
 pub const NAMES: &[&str] = &[
+    "CERTIFICATE_EXPIRING",
     "CLOCK_JUMP",
     "CLOCK_SKEW",
     "DISK_FULL",

@@ -570,3 +570,36 @@ pub const SHUTDOWN_CALLS_MS: u64 = 3_000;
 
 /// What the command line reads of a node's answer about its health.
 pub const MAX_HEALTH_ANSWER_BYTES: u64 = 4 << 10;
+
+/// Principals in a cluster.
+pub const MAX_PRINCIPALS: usize = 1_000;
+/// Length of a principal's name.
+pub const MAX_PRINCIPAL_BYTES: usize = 128;
+/// Total length of a principal's permissions.
+pub const MAX_PERMISSIONS_BYTES: usize = 3 << 10;
+/// Length of a token that a user chooses.
+pub const TOKEN_BYTES: std::ops::RangeInclusive<usize> = 20..=256;
+/// How long a rotated token keeps working by default.
+pub const TOKEN_OVERLAP_MS: u64 = 3_600_000;
+/// How often expired credentials, and clients' token files, are checked.
+pub const CREDENTIAL_CHECK_MS: u64 = 500;
+/// How long a node waits for another, or itself, to apply a change of credentials.
+pub const ACCESS_SYNC_MS: u64 = 1_000;
+/// Calls with unknown credentials that wait for this node to catch up. Others are rejected at once.
+pub const MAX_UNVERIFIED_CALLS: usize = 16;
+/// Size of a request that needs no credentials: health checks and reflection.
+pub const MAX_PUBLIC_REQUEST_BYTES: usize = 1 << 10;
+/// A connection that has not finished its TLS handshake by then is closed.
+pub const TLS_HANDSHAKE_MS: u64 = 5_000;
+/// Size of a certificate, key or token file.
+pub const MAX_SECRET_FILE_BYTES: u64 = 4 << 20;
+/// A certificate raises an alarm this long before it expires, or in the last fifth of its lifetime if that is shorter.
+pub const CERTIFICATE_WARNING_MS: u64 = 30 * 86_400_000;
+/// Denials that a node writes to its audit log per second. It counts the rest.
+pub const AUDIT_DENIALS_PER_SECOND: u64 = 20;
+/// Audit records that wait for the disk.
+pub const AUDIT_QUEUE: usize = 16_384;
+/// The audit log is rotated at this size, and one previous file is kept.
+pub const AUDIT_FILE_BYTES: u64 = 128 << 20;
+/// Extra headers of a webhook.
+pub const MAX_WEBHOOK_HEADERS: usize = 16;

@@ -17,6 +17,7 @@ pub mod package_id;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod pages;
+pub mod permission;
 pub mod state;
 pub mod time;
 pub mod webhook;

@@ -14,6 +14,7 @@ use crate::{Machine, Meta, Reject, Reply, Result, version};
 
 impl Machine {
     pub(crate) fn on_open_session(&mut self, meta: Meta, op: &OpenSession) -> Result<Reply> {
+        self.check_owner(&op.session, &op.owner)?;
         let key = self.check_hello(op)?;
         let known = self.index.session_by_id.get(op.session.as_str()).copied();
         let ran_on = known.is_some_and(|number| self.state.sessions.at(number).unary);
@@ -21,6 +22,9 @@ impl Machine {
             Some(number) => self.resume(number, key, meta, op),
             None => self.open(key, meta, op),
         };
+        if self.state.version >= version::ACCESS {
+            self.state.sessions.at_mut(number).owner = op.owner.as_str().into();
+        }
         let verdicts = self.judge(number, op);
         let (session, epoch) = self.address(number);
         self.now.effects.push(Effect::SessionOpened {
@@ -98,6 +102,7 @@ impl Machine {
         let mut session = Session {
             id: op.session.as_str().into(),
             worker: "".into(),
+            owner: "".into(),
             epoch: Epoch(1),
             queues: Vec::new(),
             kinds: Vec::new(),

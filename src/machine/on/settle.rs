@@ -38,10 +38,10 @@ impl Machine {
         check_count("completions", completions.len())?;
         let holder = self.hear_settler(speaker);
         let mut coming = self.warm_completions(holder, completions);
-        let mut room = Room::default();
+        let (mut room, only) = (Room::default(), self.confinement(speaker));
         let settled = completions.iter().enumerate().map(|(place, one)| {
             self.warm_next(&mut coming);
-            self.complete(holder, place, one, &mut room)
+            self.complete(holder, only, place, one, &mut room)
         });
         let settled = settled.collect();
         // Once for all that a worker has done.
@@ -60,6 +60,7 @@ impl Machine {
     fn complete(
         &mut self,
         holder: Option<SessionNo>,
+        only: Option<SessionNo>,
         place: usize,
         op: &WrittenCompletion<'_>,
         room: &mut Room,
@@ -68,6 +69,7 @@ impl Machine {
             Standing::Answered => return Ok(()),
             Standing::Current(slot) => slot,
         };
+        self.check_holder(slot, only)?;
         let package = self.state.packages.at(slot);
         let (queue, forwards) = (package.queue, package.body.forward_to().is_some());
         let most = self.state.queues.at(queue).settings.max_result;
@@ -123,14 +125,16 @@ impl Machine {
     pub(crate) fn on_fail(&mut self, op: &Fail) -> Result<Reply> {
         check_count("failed", op.failed.len())?;
         let holder = self.hear_settler(op.speaker.as_ref());
-        Ok(Reply::Settled(op.failed.iter().map(|failed| self.fail(holder, failed)).collect()))
+        let only = self.confinement(op.speaker.as_ref());
+        Ok(Reply::Settled(op.failed.iter().map(|failed| self.fail(holder, only, failed)).collect()))
     }
 
-    fn fail(&mut self, holder: Option<SessionNo>, op: &Failed) -> Result<()> {
+    fn fail(&mut self, holder: Option<SessionNo>, only: Option<SessionNo>, op: &Failed) -> Result<()> {
         let slot = match self.standing(holder, &op.queue, &op.id.as_str().into(), op.fence, Settlement::Failed)? {
             Standing::Answered => return Ok(()),
             Standing::Current(slot) => slot,
         };
+        self.check_holder(slot, only)?;
         let worker: Arc<str> = self.state.sessions.at(self.state.packages.at(slot).session).worker.clone();
         let session = self.unhold(slot);
         self.settle(slot, Settlement::Failed);
@@ -147,6 +151,16 @@ impl Machine {
         );
         self.after_release(session);
         Ok(())
+    }
+
+    /// `only`: see [`Machine::confinement`].
+    #[inline(always)]
+    fn check_holder(&self, slot: Slot, only: Option<SessionNo>) -> Result<()> {
+        let package = self.state.packages.at(slot);
+        match only {
+            Some(session) if session != package.session => Err(Reject::LeaseLost { current: package.fence }),
+            _ => Ok(()),
+        }
     }
 
     /// A Done or Fail counts even when its speaker is not known any more; if it is, it is alive and

@@ -148,6 +148,9 @@ pub fn read_state(from: &mut dyn Read, knows: u32) -> Result<State, Broken> {
             Record::NodeAlarm(SnapshotNodeAlarm { name, detail }) => {
                 state.node_alarms.insert(name, detail);
             }
+            Record::Principal(principal) => {
+                Arc::make_mut(&mut state.access).principals.insert(principal.name.clone(), Arc::new(principal));
+            }
             Record::End(end) if end.records == records => break,
             Record::End(_) => return Err(broken("records are missing")),
         }
@@ -156,6 +159,7 @@ pub fn read_state(from: &mut dyn Read, knows: u32) -> Result<State, Broken> {
     state.term = globals.term;
     state.version = globals.version;
     state.node_memory = globals.node_memory;
+    Arc::make_mut(&mut state.access).enabled = globals.auth_enabled;
     state.declared = Revision(globals.declared);
     state.cluster =
         Cluster::default().merged(&globals.cluster.unwrap_or_default()).map_err(|r| broken(format!("{r:?}")))?;
@@ -227,6 +231,7 @@ fn load_session(stored: SnapshotSession) -> Session {
         received: Fence(stored.received),
         open: Wall(stored.open),
         unary: stored.unary,
+        owner: stored.owner.into(),
     }
 }
 

@@ -78,12 +78,13 @@ impl Write<'_> {
         self.raft(sample)?;
         self.alerts(sample)?;
         self.past(sample)?;
+        self.security(sample)?;
         self.disk(sample)
     }
 
     fn queues(&mut self, sample: &Sample) -> fmt::Result {
         let shown = &sample.queues[..sample.queues.len().min(MAX_QUEUES_IN_METRICS)];
-        let hidden = sample.queues.len() - shown.len();
+        let hidden = (sample.summary.queues as usize).max(sample.queues.len()) - shown.len();
         self.gauge(metric::QUEUES_NOT_SHOWN, "Queues omitted from the per-queue metrics", hidden as u64)?;
 
         let depths = shown.iter().flat_map(|queue| {
@@ -195,6 +196,19 @@ impl Write<'_> {
         self.gauge(metric::HISTORY_COVERED_REVISION, "Last revision recorded in history", history.covered)?;
         self.counter(metric::HISTORY_DROPPED_REVISIONS, "Revisions that history missed", history.dropped)?;
         self.counter(metric::HISTORY_SET_ASIDE, "Corrupt history databases that were moved aside", history.set_aside)
+    }
+
+    fn security(&mut self, sample: &Sample) -> fmt::Result {
+        let (expires, failures) = sample.tls.map_or((0, 0), |(expires, failures)| (expires.0 / 1_000, failures));
+        self.gauge(
+            metric::TLS_CERTIFICATE_EXPIRY_SECONDS,
+            "Unix time at which the certificate expires, or 0",
+            expires,
+        )?;
+        self.counter(metric::TLS_HANDSHAKE_FAILURES, "TLS handshakes that were rejected", failures)?;
+        self.gauge(metric::AUTH_ENABLED, "1 if authentication is enabled", u64::from(sample.auth_enabled))?;
+        self.counter(metric::AUTH_DENIALS, "Requests and items that were unauthenticated or denied", sample.denials)?;
+        self.counter(metric::AUDIT_RECORDS_LOST, "Audit records that could not be written", sample.audit_lost)
     }
 
     fn disk(&mut self, sample: &Sample) -> fmt::Result {
@@ -357,6 +371,10 @@ mod tests {
             changes_kept: (30, 9_000),
             uptime: Duration::from_secs(5),
             resident_bytes: Some(1 << 20),
+            tls: None,
+            auth_enabled: false,
+            denials: 0,
+            audit_lost: 0,
         }
     }
 

@@ -17,27 +17,42 @@ mod metrics;
 mod sample;
 
 use std::io;
-use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
+use futures::{Stream, StreamExt};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tower::ServiceExt;
+use wharf_base::env::link::Link;
 use wharf_base::env::{BoxStream, Listener};
+use wharf_base::types::permission::Action;
 
 use self::exposition::Form;
 use self::metrics::Registry;
 use self::sample::Sample;
+use crate::auth::audit::Record;
+use crate::auth::{Authenticator, Credential, Failure, Proof, Remote};
+use crate::tls::Tls;
 use crate::{history, notify, raft};
 
 /// How long accepting pauses after it failed, as it does without file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// A connection is closed if the headers of its next request take longer, or are larger.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+const HEADER_BYTES: usize = 64 << 10;
 
 /// What is told of.
 #[derive(Clone)]
@@ -56,23 +71,87 @@ pub async fn serve(
     ready: watch::Receiver<Option<Sources>>,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
-    let node = Arc::new(Node { ready, registry: Registry::new(), started: Instant::now() });
-    axum::serve(Incoming(listener), router(node)).with_graceful_shutdown(shutdown.cancelled_owned()).await
+    let connections = futures::stream::unfold(listener, async |mut listener| {
+        loop {
+            match listener.accept().await {
+                Ok((stream, addr)) => {
+                    return Some(((stream, Remote { addr, link: Link::default(), proof: Proof::Nothing }), listener));
+                }
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            }
+        }
+    });
+    let ready = move || ready.borrow().clone().map(|sources| Served { sources, auth: None, tls: None });
+    serve_connections(connections, ready, shutdown).await;
+    Ok(())
+}
+
+/// [`Sources`], and the node's security.
+#[derive(Clone)]
+pub(crate) struct Served {
+    pub sources: Sources,
+    pub auth: Option<Arc<Authenticator>>,
+    pub tls: Option<Arc<Tls>>,
+}
+
+/// Like [`serve`], for connections that have passed any handshake.
+pub(crate) async fn serve_connections(
+    connections: impl Stream<Item = (BoxStream, Remote)>,
+    ready: impl Fn() -> Option<Served> + Send + Sync + 'static,
+    shutdown: CancellationToken,
+) {
+    let router = router(Arc::new(Node { ready: Box::new(ready), registry: Registry::new(), started: Instant::now() }));
+    let mut connections = pin!(connections.take_until(shutdown.cancelled()));
+    let mut server = http1::Builder::new();
+    // The timeout also closes idle connections.
+    server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEADER_BYTES);
+    while let Some((stream, remote)) = connections.next().await {
+        let router = router.clone();
+        let service = service_fn(move |mut request: http::Request<Incoming>| {
+            request.extensions_mut().insert(remote.clone());
+            router.clone().oneshot(request)
+        });
+        tokio::spawn(
+            shutdown.clone().run_until_cancelled_owned(server.serve_connection(TokioIo::new(stream), service)),
+        );
+    }
 }
 
 struct Node {
-    ready: watch::Receiver<Option<Sources>>,
+    ready: Box<dyn Fn() -> Option<Served> + Send + Sync>,
     registry: Registry,
     started: Instant,
 }
 
 impl Node {
     fn sources(&self) -> Option<Sources> {
-        self.ready.borrow().clone()
+        (self.ready)().map(|served| served.sources)
     }
 
-    fn sample(&self) -> Option<Sample> {
-        Some(Sample::take(&self.sources()?, self.started.elapsed()))
+    /// None: the node is recovering. Callers without credentials see the node's own figures, but no queues or alerts.
+    fn sample(&self, remote: &Remote, headers: &HeaderMap) -> Result<Option<Sample>, (StatusCode, &'static str)> {
+        let Some(Served { sources, auth, tls }) = (self.ready)() else { return Ok(None) };
+        let mut sample = Sample::take(&sources, self.started.elapsed());
+        sample.tls = tls.map(|tls| (tls.expires(), tls.failures()));
+        let Some(auth) = auth else { return Ok(Some(sample)) };
+        (sample.auth_enabled, (sample.denials, sample.audit_lost)) = (auth.is_enforced(), auth.audit.counts());
+        let certificate = if let Proof::Client(certificate) = &remote.proof { Some(certificate) } else { None };
+        match auth.authenticate_now(&Credential::of(headers, certificate)) {
+            Ok(grant) => sample.retain(|name| grant.allows(Action::Read, name)),
+            Err(Failure::Missing | Failure::UnknownCertificate(_)) => sample.retain(|_| false),
+            Err(_) => {
+                let (source, target) = (Some(remote.addr), "the token is unknown or has expired");
+                auth.audit.deny(Record {
+                    source,
+                    method: "metrics",
+                    target,
+                    outcome: "UNAUTHENTICATED",
+                    ..Record::default()
+                });
+                return Err((StatusCode::UNAUTHORIZED, "the token is unknown or has expired\n"));
+            }
+        }
+        Ok(Some(sample))
     }
 }
 
@@ -108,46 +187,27 @@ async fn readyz(State(node): State<Arc<Node>>) -> Response {
     "ok\n".into_response()
 }
 
-async fn metrics(State(node): State<Arc<Node>>, headers: HeaderMap) -> Response {
+async fn metrics(State(node): State<Arc<Node>>, Extension(remote): Extension<Remote>, headers: HeaderMap) -> Response {
+    let sample = match node.sample(&remote, &headers) {
+        Ok(sample) => sample,
+        Err(error) => return error.into_response(),
+    };
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let form = Form::asked(accept.unwrap_or_default());
-    let text = form.of(node.registry.encode(node.sample()));
+    let text = form.of(node.registry.encode(sample));
     ([(header::CONTENT_TYPE, form.content_type())], text).into_response()
 }
 
-async fn stats(State(node): State<Arc<Node>>) -> Response {
-    match node.sample() {
-        Some(sample) => axum::Json(sample.to_json()).into_response(),
-        None => not_ready("recovering\n"),
+async fn stats(State(node): State<Arc<Node>>, Extension(remote): Extension<Remote>, headers: HeaderMap) -> Response {
+    match node.sample(&remote, &headers) {
+        Ok(Some(sample)) => axum::Json(sample.to_json()).into_response(),
+        Ok(None) => not_ready("recovering\n"),
+        Err(error) => error.into_response(),
     }
 }
 
 fn not_ready(why: impl Into<String>) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, why.into()).into_response()
-}
-
-/// The injected listener, as axum wants it.
-struct Incoming(Box<dyn Listener>);
-
-impl axum::serve::Listener for Incoming {
-    type Io = BoxStream;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (BoxStream, SocketAddr) {
-        loop {
-            match self.0.accept().await {
-                Ok(accepted) => return accepted,
-                Err(error) => {
-                    tracing::warn!(%error, "the admin listener failed to accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
-            }
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
-    }
 }
 
 #[cfg(test)]
@@ -165,7 +225,7 @@ mod tests {
         let (history, notified) = (history::Handle::disabled(1), notify::Counts::default());
         let sources = Sources { raft: alone().await, history, notified, leaving: leaving.clone() };
         let (_sender, ready) = watch::channel(Some(sources));
-        let node = Arc::new(Node { ready, registry: Registry::new(), started: Instant::now() });
+        let node = Arc::new(Node { ready: Box::new(move || ready.borrow().clone().map(|sources| Served { sources, auth: None, tls: None })), registry: Registry::new(), started: Instant::now() });
         leaving.cancel();
         let answer = readyz(State(node)).await;
         assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);

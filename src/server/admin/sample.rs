@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wharf_base::types::Cause;
+use wharf_base::types::{Cause, Wall};
 use wharf_machine::Machine;
 use wharf_machine::view::{AlertView, QueueView, Summary};
 
@@ -29,6 +29,11 @@ pub struct Sample {
     pub changes_kept: (u64, u64),
     pub uptime: Duration,
     pub resident_bytes: Option<u64>,
+    /// When the certificate expires, and the failed handshakes.
+    pub tls: Option<(Wall, u64)>,
+    pub auth_enabled: bool,
+    pub denials: u64,
+    pub audit_lost: u64,
 }
 
 impl Sample {
@@ -52,7 +57,18 @@ impl Sample {
             changes_kept: (count as u64, bytes as u64),
             uptime,
             resident_bytes: resident_bytes(),
+            tls: None,
+            auth_enabled: false,
+            denials: 0,
+            audit_lost: 0,
         }
+    }
+
+    /// Removes the queues and alerts that are not `visible`.
+    pub fn retain(&mut self, visible: impl Fn(&str) -> bool) {
+        self.queues.retain(|queue| visible(queue.name.as_str()));
+        self.alerts.retain(|view| visible(&view.alert.name));
+        self.status.metrics.refused.retain(|refused| visible(&refused.queue));
     }
 
     /// A queue's packages by state, as far as it keeps them.

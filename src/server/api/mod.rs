@@ -14,6 +14,7 @@ mod answers;
 mod convert;
 mod deliver;
 pub mod errors;
+mod released;
 mod request;
 mod services;
 #[cfg(test)]
@@ -28,9 +29,9 @@ use admission::rejections::Refused;
 /// The released name of [`errors`].
 pub use errors as status;
 use errors::Refusal;
-pub use request::authorize::{Action, Identity};
+pub use released::{Action, Identity};
 use request::context::Call;
-pub use request::context::{Mode, Remote};
+pub use request::context::Mode;
 use request::forward::unary_service;
 use services::health;
 use services::package::SUBMIT_STREAM;
@@ -48,6 +49,7 @@ use wharf_base::proto::direct::Direct;
 use wharf_base::proto::internal::listening_server::ListeningServer;
 use wharf_base::proto::v1::alert_service_server::AlertServiceServer;
 use wharf_base::proto::v1::attribute_service_server::AttributeServiceServer;
+use wharf_base::proto::v1::auth_service_server::AuthServiceServer;
 use wharf_base::proto::v1::cluster_service_server::ClusterServiceServer;
 use wharf_base::proto::v1::package_service_server::PackageServiceServer;
 use wharf_base::proto::v1::queue_service_server::QueueServiceServer;
@@ -56,8 +58,10 @@ use wharf_base::proto::v1::topology_service_server::TopologyServiceServer;
 use wharf_base::proto::v1::worker_service_server::WorkerServiceServer;
 use wharf_base::types::{Revision, limits};
 use wharf_machine::command::{Command, Op};
-use wharf_machine::{Machine, Outcome, Reply};
+use wharf_machine::{Machine, Outcome, Reject, Reply};
 
+use crate::auth::audit::Audit;
+use crate::auth::{Authenticator, LocalTokens};
 use crate::raft::handle::{Lane, ProposeError};
 use crate::{dispatch, raft};
 
@@ -76,6 +80,7 @@ pub(crate) struct Core {
     raft: raft::Handle,
     dispatch: dispatch::Handle,
     history: crate::history::Handle,
+    auth: Arc<Authenticator>,
     env: Env,
     rates: Rates,
     doors: Doors,
@@ -94,7 +99,19 @@ pub(crate) struct Core {
 
 impl Api {
     pub fn new(raft: raft::Handle, dispatch: dispatch::Handle, history: crate::history::Handle, env: Env) -> Self {
+        let auth = Authenticator::new(raft.clone(), env.clock.clone(), LocalTokens::default(), Audit::default());
+        Self::with_auth(raft, dispatch, history, env, Arc::new(auth))
+    }
+
+    pub fn with_auth(
+        raft: raft::Handle,
+        dispatch: dispatch::Handle,
+        history: crate::history::Handle,
+        env: Env,
+        auth: Arc<Authenticator>,
+    ) -> Self {
         let core = Core {
+            auth,
             raft,
             dispatch,
             history,
@@ -134,8 +151,9 @@ impl Api {
             .add_service(limited!(AttributeServiceServer))
             .add_service(limited!(TopologyServiceServer))
             .add_service(limited!(AlertServiceServer))
-            .add_service(limited!(ClusterServiceServer));
-        let routes = request::oversize::named(routes);
+            .add_service(limited!(ClusterServiceServer))
+            .add_service(limited!(AuthServiceServer));
+        let routes = request::caller::authenticated(request::oversize::named(routes), api.clone());
         match mode {
             Mode::Client => {
                 health::mount(request::cluster_id::checked(routes, self.core.raft.clone()), &self.core.health)
@@ -152,6 +170,7 @@ impl Api {
             () = stop.cancelled() => {}
             () = health::follow(&self.core.health, self.core.raft.standing()) => {}
             () = self.core.mind_the_leader() => {}
+            () = self.core.auth.run() => {}
             () = self.core.sample_rates() => {}
             () = subscribe::run(&self.core) => {}
             () = self.core.write_reports() => {}
@@ -198,6 +217,14 @@ impl Core {
         wharf_machine::check_expressions(&op)?;
         let Outcome { revision, result } = self.raft.propose(lane, Command { op: Some(op) }, call.left()).await?;
         Ok((result?, revision))
+    }
+
+    /// Fails while some member could not apply a command of this machine version.
+    fn require_version(&self, needs: u32) -> Result<(), Refusal> {
+        match self.raft.view(Machine::version) {
+            in_force if in_force < needs => Err(Reject::VersionTooLow { needs, in_force }.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Looks at the state: the latest that a quorum knows, or this node's own if stale will do.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tracing::level_filters::LevelFilter;
 use wharf_base::input::{self, quote};
 
-use super::{Config, Error, Face, Keepalive, Limits, Problem, Raft, ip, is_wildcard, parse_node, split_addr};
+use super::{Config, Error, Face, Keepalive, Limits, Problem, Raft, TlsMode, ip, is_wildcard, parse_node, split_addr};
 
 impl Config {
     /// Everything that is wrong, at once.
@@ -14,6 +14,7 @@ impl Config {
         let mut check = Check::default();
         self.check_identity(&mut check);
         self.check_listen(&mut check);
+        self.check_tls(&mut check);
         self.check_cluster(&mut check);
         self.check_advertise(&mut check);
         self.check_raft(&mut check);
@@ -35,6 +36,19 @@ impl Config {
         if !is_valid {
             let levels = "error, warn, info, debug, trace or off, optionally per module as in `info,wharf::raft=debug`";
             check.fail("log.level", format!("{} is not a valid log level: expected {levels}", quote(level)));
+        }
+    }
+
+    fn check_tls(&self, check: &mut Check) {
+        for (key, file) in ["tls.ca", "tls.cert", "tls.key"].into_iter().zip(self.tls.files()) {
+            if file.is_none() && self.tls.mode() != TlsMode::Off {
+                check.fail(key, "is required for TLS; set it, or set `tls.dir`");
+            }
+        }
+        for name in
+            self.tls.peer_names.iter().filter(|name| wharf_base::tls::server_name(&format!("{name}:0")).is_err())
+        {
+            check.fail("tls.peer_names", format!("{} is not a host name or IP address", quote(name)));
         }
     }
 
@@ -62,12 +76,12 @@ impl Config {
                     key,
                     format!("`{addr}` is already used by another listener of this node; choose another port"),
                 );
-            } else if !self.insecure && !is_loopback(host) {
+            } else if !self.insecure && !is_loopback(host) && self.tls.mode() != TlsMode::Require {
                 check.fail(
                     key,
                     format!(
-                        "`{addr}` is reachable from other machines and Wharf has no TLS; listen on 127.0.0.1, \
-                         or pass --insecure (`insecure = true`) if the network is trusted"
+                        "`{addr}` is reachable from other machines without TLS; set up certificates (`wharf tls init`, \
+                         `tls.dir`), listen on 127.0.0.1, or pass --insecure (`insecure = true`) if the network is trusted"
                     ),
                 );
             }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use futures::{FutureExt, Stream};
+use futures::future::{BoxFuture, ready};
+use futures::{FutureExt, Stream, StreamExt};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -16,7 +16,9 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 use wharf_base::env::link::{Keepalive, Link, Rate};
 use wharf_base::env::{BoxStream, Listener};
 
-use crate::api::Remote;
+use crate::auth::{Proof, Remote};
+use crate::config::Face;
+use crate::tls::Tls;
 
 /// After a failed accept (no file handles left, say) the listener rests for so long.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
@@ -93,16 +95,43 @@ impl Listener for Limited {
     }
 }
 
-/// An accepted connection that is closed once it is dead.
+/// A listener, and how its connections are secured and limited.
+pub(super) struct Port {
+    pub face: Face,
+    pub listener: Box<dyn Listener>,
+    pub most: usize,
+    pub tls: Option<Arc<Tls>>,
+}
+
+impl Port {
+    /// The connections that have passed the handshake, if there is one.
+    pub fn connections(self) -> Pin<Box<dyn Stream<Item = (BoxStream, Remote)> + Send>> {
+        let Self { face, listener, most, tls } = self;
+        let remote = |addr, proof| Remote { addr, link: Link::default(), proof };
+        let accepted = incoming(listener, face.as_str(), most).filter_map(|connection| ready(connection.ok()));
+        let accepted = accepted.map(|connection| (connection.peer, Box::pin(connection) as BoxStream));
+        let Some(tls) = tls.filter(|tls| tls.covers(face)) else {
+            return accepted.map(move |(addr, stream)| (stream, remote(addr, Proof::Nothing))).boxed();
+        };
+        let handshakes = accepted.map(move |(addr, stream)| {
+            let tls = tls.clone();
+            tokio::spawn(async move {
+                tls.accept(face, stream, addr).await.map(|(stream, proof)| (stream, remote(addr, proof)))
+            })
+        });
+        handshakes.buffer_unordered(most).filter_map(|secured| ready(secured.ok().flatten())).boxed()
+    }
+}
+
+/// A gRPC connection that is closed once it is dead.
 pub(super) struct Accepted {
     stream: BoxStream,
     remote: Remote,
 }
 
 impl Accepted {
-    pub fn new(connection: Connection, keepalive: Keepalive, rate: Rate) -> Self {
-        let remote = Remote { addr: connection.peer, link: Link::default() };
-        Self { stream: remote.link.watch(Box::pin(connection), keepalive, rate), remote }
+    pub fn new((stream, remote): (BoxStream, Remote), keepalive: Keepalive, rate: Rate) -> Self {
+        Self { stream: remote.link.watch(stream, keepalive, rate), remote }
     }
 }
 

@@ -11,6 +11,7 @@
 
 pub mod listen;
 pub(crate) mod memory;
+mod secrets;
 #[cfg(test)]
 mod tests;
 
@@ -18,7 +19,8 @@ use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::TryStreamExt;
+use futures::StreamExt;
+use futures::future::OptionFuture;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -33,7 +35,11 @@ use wharf_storage::disk::{Disk, RealDisk};
 use wharf_storage::home::Claim;
 use wharf_storage::wal::{self, Flusher};
 
+use self::listen::Port;
+use self::secrets::Secrets;
 use crate::api::{self, Api, Mode};
+use crate::auth::Authenticator;
+use crate::auth::audit::Audit;
 use crate::config::{self, Config, Face};
 use crate::notify::Notifier;
 use crate::raft::membership::bootstrap::BootstrapNode;
@@ -48,6 +54,8 @@ use crate::{admin, dispatch, history, notify};
 pub enum Error {
     #[error("cannot listen on {addr} ({key}): {error}")]
     Bind { key: &'static str, addr: String, error: std::io::Error },
+    #[error(transparent)]
+    Config(#[from] config::Error),
     #[error(transparent)]
     Storage(#[from] wharf_storage::Error),
     #[error(transparent)]
@@ -80,8 +88,13 @@ impl Surroundings {
     }
 }
 
+/// Validates the certificate and token files that a configuration names.
+pub fn check_files(config: &Config) -> Result<(), config::Error> {
+    secrets::load(config, Env::real().clock.wall()).map(drop)
+}
+
 /// Runs a node until SIGTERM or SIGINT has drained it. A second signal ends it at once. At SIGHUP the
-/// configuration is read `again`, for what may change while it runs: the log's level.
+/// configuration is read `again`, for what may change while it runs: the log level, certificates and token files.
 pub async fn run(
     config: Config,
     level: telemetry::Level,
@@ -114,7 +127,7 @@ async fn run_in(
         tokio::select! {
             error = node.failed() => break Err(error),
             () = signals.next() => break Ok(()),
-            Some(()) = hangup.recv() => reload(&config, &mut in_force, &level, again()),
+            Some(()) = hangup.recv() => reload(&config, &mut in_force, &level, again().inspect(|read| node.reload(read))),
         }
     };
     let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Stopping]);
@@ -124,7 +137,7 @@ async fn run_in(
             () = signals.next() => tracing::warn!("stopped at once by a second signal"),
         },
         Err(error) => {
-            tracing::error!(%error, "the node cannot go on");
+            tracing::error!(%error, "the node cannot continue");
             node.halt().await;
             return Err(error);
         }
@@ -139,11 +152,12 @@ fn reload(started: &Config, in_force: &mut String, level: &telemetry::Level, aga
         Ok(read) => read,
         Err(error) => return tracing::error!(%error, "SIGHUP: nothing was changed"),
     };
-    let others = Config { log: config::Log { level: started.log.level.clone(), ..read.log.clone() }, ..read.clone() };
-    if others != *started {
-        tracing::warn!("SIGHUP: more than log.level differs from the start; the rest takes a restart");
+    let log = config::Log { level: started.log.level.clone(), ..read.log.clone() };
+    let others = Config { log, tls: started.tls.clone(), auth: started.auth.clone(), ..read.clone() };
+    if others != *started || (read.tls.mode(), read.tls.admin) != (started.tls.mode(), started.tls.admin) {
+        tracing::warn!("SIGHUP: some changed settings take effect only after a restart");
     }
-    let tell = || tracing::info!(from = *in_force, to = read.log.level, "SIGHUP: log.level read anew");
+    let tell = || tracing::info!(from = *in_force, to = read.log.level, "SIGHUP: reloaded log.level");
     // Said while it can be heard: before a quieter level, after a louder one.
     let heard = tracing::enabled!(tracing::Level::INFO);
     if heard {
@@ -160,6 +174,7 @@ fn reload(started: &Config, in_force: &mut String, level: &telemetry::Level, aga
 /// A running node. Dropping it leaves its tasks to the runtime; see [`Node::stop`].
 pub struct Node {
     handle: Handle,
+    secrets: Secrets,
     fatal: mpsc::Receiver<Fatal>,
     /// Listeners that serve; one ends only when it is told to.
     listeners: Vec<(&'static str, JoinHandle<()>)>,
@@ -178,6 +193,7 @@ impl Node {
     /// Binds, recovers, takes part and serves.
     pub async fn start(config: &Config, around: Surroundings) -> Result<Self, Error> {
         let Surroundings { env, disk, flusher, blocking, stretch_len } = around;
+        let (tls, tokens) = secrets::load(config, env.clock.wall())?;
         let client = bind(&env, "listen.client", &config.listen.client).await?;
         let peer = bind(&env, "listen.peer", &config.listen.peer).await?;
         let admin = bind(&env, "listen.admin", &config.listen.admin).await?;
@@ -199,16 +215,18 @@ impl Node {
         let (leaving, closing, ended) = (CancellationToken::new(), CancellationToken::new(), CancellationToken::new());
         let (ready, is_ready) = watch::channel(None);
         let (most_clients, most) = listen::connection_limits(config.limits.connections);
-        let admin = Box::new(listen::Limited::new(admin, most));
-        let mut listeners = vec![("admin", tokio::spawn(serve_admin(admin, is_ready, ended.clone())))];
+        let port = |face, listener, most| Port { face, listener, most, tls: tls.clone() };
+        let mut listeners =
+            vec![("admin", tokio::spawn(serve_admin(port(Face::Admin, admin, most), is_ready, ended.clone())))];
 
         let claim = claim_home(config, &env, disk, flusher, blocking).await?;
+        let audit = start_audit(config, &env, blocking)?;
         let options = raft::Options {
             node: config.node,
             bootstrap: bootstrap_list(config, &member),
             member,
             machine_version: machine::version::CURRENT,
-            env: env.clone(),
+            env: Env { net: tls.as_ref().map_or(env.net.clone(), |tls| tls.for_peers(env.net.clone())), ..env.clone() },
             claim,
             blocking,
             skip_entry: config.recovery.skip_entry.map(|skip| SkipEntry { index: skip.index, crc: skip.crc }),
@@ -221,25 +239,35 @@ impl Node {
         let history = start_history(config, &started.handle, &env, blocking, &leaving);
         let notified = notify::Counts::default();
         let notifier = Notifier::new(started.handle.clone(), to_dispatch.clone(), env.clone(), notified.clone());
-        let notifier = tokio::spawn(notifier.run(leaving.clone()));
-        let api = Api::new(started.handle.clone(), to_dispatch, history.clone(), env);
-        let peer_routes = api.routes(Mode::Peer).add_service(started.peer);
-        let peer =
-            Port { name: "peer", listener: peer, most, keepalive: config.keepalive.to_peers(), rate: Rate::PEER };
-        listeners.push(peer.serve(raft::peer_server::configure(Server::builder()), peer_routes, &closing));
-        let keepalive = config.keepalive.to_clients();
-        let client = Port { name: "client", listener: client, most: most_clients, keepalive, rate: Rate::CLIENT };
-        listeners.push(client.serve(api::server(), api.routes(Mode::Client), &closing));
+        let notifier = tokio::spawn(notifier.allowing(config.webhooks.allow.clone()).run(leaving.clone()));
+        let mut auth = Authenticator::new(started.handle.clone(), env.clock.clone(), tokens, audit);
+        auth.peers_authenticated = tls.as_ref().is_some_and(|tls| tls.is_required());
+        let secrets = Secrets { tls: tls.clone(), auth: Arc::new(auth), clock: env.clock.clone() };
+        let api =
+            Api::with_auth(started.handle.clone(), to_dispatch, history.clone(), env.clone(), secrets.auth.clone());
+        let routes = api.routes(Mode::Peer).add_service(started.peer);
+        let server = raft::peer_server::configure(Server::builder());
+        listeners.push(serve_grpc(port(Face::Peer, peer, most), server, routes, config.keepalive.to_peers(), &closing));
+        let (client, routes) = (port(Face::Client, client, most_clients), api.routes(Mode::Client));
+        listeners.push(serve_grpc(client, api::server(), routes, config.keepalive.to_clients(), &closing));
         let services = tokio::spawn({
-            let leaving = leaving.clone();
-            async move { api.run(leaving).await }
+            let (leaving, tls, raft) = (leaving.clone(), tls.clone(), started.handle.clone());
+            async move {
+                tokio::select! {
+                    biased;
+                    () = api.run(leaving) => {}
+                    Some(()) = OptionFuture::from(tls.as_ref().map(|tls| tls.run(&raft, &*env.clock))) => {}
+                }
+            }
         });
         let sources = admin::Sources { raft: started.handle.clone(), history, notified, leaving: leaving.clone() };
+        let sources = admin::Served { sources, auth: Some(secrets.auth.clone()), tls };
         // Nobody listens only when the admin listener failed, which `failed` tells.
         let _ = ready.send(Some(sources));
         tracing::info!({ field::NODE } = config.node, "recovered and listening");
         Ok(Self {
             handle: started.handle,
+            secrets,
             fatal: started.fatal,
             listeners,
             pump,
@@ -251,7 +279,12 @@ impl Node {
         })
     }
 
-    /// The door to the replicated state.
+    /// Reads the certificates and token files again. Whatever is invalid is logged, and its previous value stays.
+    pub fn reload(&self, config: &Config) {
+        self.secrets.reload(config);
+    }
+
+    /// Access to the replicated state.
     pub fn handle(&self) -> &Handle {
         &self.handle
     }
@@ -310,7 +343,7 @@ async fn end(listeners: Vec<(&'static str, JoinHandle<()>)>, deadline: tokio::ti
     for (name, task) in listeners {
         let abort = task.abort_handle();
         if tokio::time::timeout_at(deadline, task).await.is_err() {
-            tracing::warn!(listener = name, "connections were cut: they did not end in time");
+            tracing::warn!(listener = name, "closing connections that did not finish in time");
             abort.abort();
         }
     }
@@ -393,42 +426,40 @@ fn start_history(
     history::Handle::start(raft, home, keep, env, leaving.clone())
 }
 
-/// A gRPC listener and the limits of its connections.
-struct Port {
-    name: &'static str,
-    listener: Box<dyn Listener>,
-    most: usize,
+/// A simulation writes no real files.
+fn start_audit(config: &Config, env: &Env, blocking: Blocking) -> std::io::Result<Audit> {
+    let path = config.audit.file.clone().unwrap_or_else(|| config.data_dir.join("audit.log"));
+    match blocking {
+        Blocking::Threads => Audit::start(path, config.audit.file.is_some(), config.node, env.clock.clone()),
+        Blocking::Inline => Ok(Audit::default()),
+    }
+}
+
+fn serve_grpc(
+    port: Port,
+    server: Server,
+    routes: Routes,
     keepalive: Keepalive,
-    rate: Rate,
+    closing: &CancellationToken,
+) -> (&'static str, JoinHandle<()>) {
+    let (name, rate) = (port.face.as_str(), if port.face == Face::Peer { Rate::PEER } else { Rate::CLIENT });
+    let connections =
+        port.connections().map(move |new| std::io::Result::Ok(listen::Accepted::new(new, keepalive, rate)));
+    let server = server
+        .http2_keepalive_interval(Some(keepalive.interval))
+        .http2_keepalive_timeout(Some(NO_PING_TIMEOUT))
+        .add_routes(routes);
+    let closed = closing.clone().cancelled_owned();
+    let task = tokio::spawn(async move {
+        if let Err(error) = server.serve_with_incoming_shutdown(connections, closed).await {
+            tracing::error!(listener = name, %error, "the listener failed");
+        }
+    });
+    (name, task)
 }
 
-impl Port {
-    fn serve(self, server: Server, routes: Routes, closing: &CancellationToken) -> (&'static str, JoinHandle<()>) {
-        let Self { name, listener, most, keepalive, rate } = self;
-        let connections = listen::incoming(listener, name, most)
-            .map_ok(move |connection| listen::Accepted::new(connection, keepalive, rate));
-        let server = server
-            .http2_keepalive_interval(Some(keepalive.interval))
-            .http2_keepalive_timeout(Some(NO_PING_TIMEOUT))
-            .add_routes(routes);
-        let closed = closing.clone().cancelled_owned();
-        let task = tokio::spawn(async move {
-            if let Err(error) = server.serve_with_incoming_shutdown(connections, closed).await {
-                tracing::error!(listener = name, %error, "the listener failed");
-            }
-        });
-        (name, task)
-    }
-}
-
-async fn serve_admin(
-    listener: Box<dyn Listener>,
-    ready: watch::Receiver<Option<admin::Sources>>,
-    ended: CancellationToken,
-) {
-    if let Err(error) = admin::serve(listener, ready, ended).await {
-        tracing::error!(listener = "admin", %error, "the listener failed");
-    }
+async fn serve_admin(port: Port, ready: watch::Receiver<Option<admin::Served>>, ended: CancellationToken) {
+    admin::serve_connections(port.connections(), move || ready.borrow().clone(), ended).await
 }
 
 /// SIGTERM and SIGINT.

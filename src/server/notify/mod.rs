@@ -12,6 +12,7 @@
 
 mod alarms;
 mod post;
+mod targets;
 mod tls;
 
 use std::collections::BTreeSet;
@@ -66,13 +67,19 @@ pub struct Notifier {
     env: Env,
     counts: Counts,
     trust: tls::Trust,
+    allow: Vec<ipnet::IpNet>,
     /// Alerts whose webhook did not answer well the last time, and the session if it was refused: told once.
     failing: Mutex<BTreeSet<String>>,
 }
 
 impl Notifier {
     pub fn new(raft: raft::Handle, dispatch: dispatch::Handle, env: Env, counts: Counts) -> Self {
-        Self { raft, dispatch, env, counts, trust: tls::Trust::default(), failing: Mutex::default() }
+        Self { raft, dispatch, env, counts, trust: tls::Trust::default(), allow: Vec::new(), failing: Mutex::default() }
+    }
+
+    /// Restricts webhooks to these networks, unless there are none.
+    pub fn allowing(self, allow: Vec<ipnet::IpNet>) -> Self {
+        Self { allow, ..self }
     }
 
     /// Calls and reports while this node leads, until `stop`.
@@ -216,11 +223,18 @@ impl Notifier {
     async fn post(&self, alert: &str, id: &str, delivery: &Delivery) -> Result<u16, post::Failure> {
         // As the alert is now: one that was made anew with another URL gets what waited for it.
         let view = self.raft.view(|machine| machine.alert_named(alert));
-        let url = view.map(|view| view.alert.webhook).unwrap_or_default();
-        let hook = Webhook::parse(&url).map_err(|_| post::Failure::NoWebhook)?;
+        let alert = view.map(|view| view.alert).unwrap_or_default();
+        let hook = Webhook::parse(&alert.webhook).map_err(|_| post::Failure::NoWebhook)?;
         // An alert that is deleted and made anew counts from 1 again.
         let id = format!("{id}@{}", delivery.body.create().0);
-        let firing = post::Firing { id: &id, attempt: delivery.attempt, payload: delivery.body.share_payload() };
+        let firing = post::Firing {
+            id: &id,
+            attempt: delivery.attempt,
+            payload: delivery.body.share_payload(),
+            headers: alert.webhook_headers,
+            secret: &alert.webhook_secret,
+            targets: targets::Targets { allow: &self.allow, deny_link_local: self.raft.access().borrow().is_enabled() },
+        };
         post::post(&self.env, &self.trust, &hook, firing).await
     }
 

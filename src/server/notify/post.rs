@@ -1,27 +1,35 @@
 //! One call of a webhook.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::response::Parts;
-use http::{Request, header};
+use http::{HeaderName, Request, header};
 use http_body_util::Full;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use ring::hmac;
 use tokio::time::timeout;
-use wharf_base::env::Env;
+use wharf_base::env::{BoxStream, Env};
 use wharf_base::types::{Wall, Webhook, limits};
 
+use super::targets::Targets;
 use super::tls::{self, Trust};
 
 /// What is told.
+#[derive(Default)]
 pub struct Firing<'a> {
     /// The same each time that it is called, and no other's ever, so that a receiver knows a repeat.
     pub id: &'a str,
     /// 1 for the first.
     pub attempt: u32,
     pub payload: Bytes,
+    pub headers: BTreeMap<String, String>,
+    /// The key of its signature. Empty: none.
+    pub secret: &'a str,
+    pub targets: Targets<'a>,
 }
 
 /// Why a call did not count. Shows no more of the URL than its host.
@@ -31,6 +39,8 @@ pub enum Failure {
     NoWebhook,
     #[error("cannot connect to {addr}: {error}")]
     Connect { addr: String, error: io::Error },
+    #[error("{addr} is not a permitted webhook target; see `webhooks.allow` in the node's configuration")]
+    Forbidden { addr: String },
     #[error("TLS handshake with {addr} failed: {error}")]
     Tls { addr: String, error: tls::Error },
     #[error("request to {addr} failed: {error}")]
@@ -73,17 +83,45 @@ fn retry_after_ms(value: &str, now: Wall) -> Option<u64> {
     Some(u64::try_from(at.as_millisecond()).ok()?.saturating_sub(now.0))
 }
 
+/// `t=SECONDS,v1=HEX`, where HEX is the HMAC-SHA256 of `SECONDS.BODY`.
+fn sign(secret: &str, now: Wall, body: &[u8]) -> String {
+    let (key, seconds) = (hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), now.0 / 1_000);
+    let tag = hmac::sign(&key, &[format!("{seconds}.").as_bytes(), body].concat());
+    tag.as_ref().iter().fold(format!("t={seconds},v1="), |text, byte| text + &format!("{byte:02x}"))
+}
+
+async fn connect(env: &Env, addr: &str, targets: Targets<'_>) -> Result<BoxStream, Failure> {
+    let failed = |error| Failure::Connect { addr: addr.to_owned(), error };
+    if !targets.is_restricted() {
+        return env.net.connect(addr).await.map_err(failed);
+    }
+    let mut last = Failure::Forbidden { addr: addr.to_owned() };
+    for resolved in env.net.resolve(addr).await.map_err(failed)?.iter().filter(|to| targets.permits(to.ip())) {
+        match env.net.connect(&resolved.to_string()).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last = failed(error),
+        }
+    }
+    Err(last)
+}
+
 async fn exchange(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) -> Result<Parts, Failure> {
     let addr = hook.addr();
-    let request = Request::post(hook.target())
+    let mut request = Request::post(hook.target())
         .header(header::HOST, hook.host())
         .header(header::USER_AGENT, concat!("wharf/", env!("CARGO_PKG_VERSION")))
         .header(header::CONTENT_TYPE, "application/json")
         .header(header::CONNECTION, "close")
         .header("wharf-firing", firing.id)
         .header("wharf-attempt", firing.attempt)
-        .body(Full::new(firing.payload))?;
-    let mut stream = env.net.connect(&addr).await.map_err(|error| Failure::Connect { addr: addr.clone(), error })?;
+        .body(Full::new(firing.payload.clone()))?;
+    let signature = (!firing.secret.is_empty()).then(|| sign(firing.secret, env.clock.wall(), &firing.payload));
+    for (name, value) in firing.headers.into_iter().chain(signature.map(|value| ("wharf-signature".to_owned(), value)))
+    {
+        let name = HeaderName::try_from(name).map_err(http::Error::from)?;
+        request.headers_mut().insert(name, value.try_into().map_err(http::Error::from)?);
+    }
+    let mut stream = connect(env, &addr, firing.targets).await?;
     if hook.is_secure() {
         let secure = trust.secure(hook.name(), stream).await;
         stream = secure.map_err(|error| Failure::Tls { addr: addr.clone(), error })?;
@@ -126,7 +164,7 @@ mod tests {
             let _ = stream.write_all(&with).await;
             String::from_utf8_lossy(&asked[..len]).into_owned()
         });
-        let firing = Firing { id: "a#1", attempt: 2, payload: Bytes::from_static(b"{}") };
+        let firing = Firing { id: "a#1", attempt: 2, payload: Bytes::from_static(b"{}"), ..Firing::default() };
         let answer = post(&env, &Trust::default(), &hook, firing).await;
         (answer, serving.await.unwrap())
     }
@@ -147,6 +185,24 @@ mod tests {
         ] {
             let told = answer(answered).await.0.unwrap_err().to_string();
             assert!(told.contains(says) && !told.contains("secret"), "{told}");
+        }
+    }
+
+    #[test]
+    fn the_signature_is_what_other_libraries_compute() {
+        // printf '1700000000.{}' | openssl dgst -sha256 -hmac 0123456789abcdef
+        let expected = "t=1700000000,v1=e4f8e2ecae2295b2ddb2f0b5584c8275e226c0ebe9b3b819e70156bb67122e3e";
+        assert_eq!(sign("0123456789abcdef", Wall(1_700_000_000_999), b"{}"), expected);
+    }
+
+    #[tokio::test]
+    async fn the_allow_list_applies_to_the_resolved_address() {
+        let env = Env::real();
+        let listener = env.net.bind("127.0.0.1:0").await.unwrap();
+        let addr = format!("localhost:{}", listener.local_addr().unwrap().port());
+        for (net, permitted) in [("127.0.0.1/32", true), ("127.0.0.2/32", false)] {
+            let result = connect(&env, &addr, Targets { allow: &[net.parse().unwrap()], deny_link_local: true }).await;
+            assert_eq!((result.is_ok(), matches!(result, Err(Failure::Forbidden { .. }))), (permitted, !permitted));
         }
     }
 
@@ -184,7 +240,7 @@ mod tests {
         let listener = env.net.bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let hook = Webhook::parse(&url).unwrap();
-        let firing = Firing { id: "a#1", attempt: 1, payload: Bytes::new() };
+        let firing = Firing { id: "a#1", attempt: 1, ..Firing::default() };
         let late = post(&env, &Trust::default(), &hook, firing).await;
         assert!(matches!(late, Err(Failure::Late { ms: limits::NOTIFY_ANSWER_MS, .. })), "{late:?}");
     }

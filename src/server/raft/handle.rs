@@ -132,6 +132,16 @@ impl Handle {
         self.inner.state.routes.load(Ordering::Relaxed)
     }
 
+    /// Whether a submit creates its queue, without locking the state.
+    pub fn creates_queues(&self) -> bool {
+        self.inner.state.creates_queues.load(Ordering::Relaxed)
+    }
+
+    /// The principals, as this node has applied them.
+    pub fn access(&self) -> watch::Receiver<Arc<wharf_machine::access::Access>> {
+        self.inner.state.access.subscribe()
+    }
+
     /// Some queue has a schema for its payloads. Cheap: every submit asks.
     pub fn knows_schemas(&self) -> bool {
         self.inner.state.schemas.load(Ordering::Acquire) > 0

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use wharf_base::proto::internal::report::{Event, NodeAlarm, SubmitsRefused};
 use wharf_machine::command::{
-    Advance, ApplyTopology, Attribute, Cancel, CheckState, CloseSession, Complete, Completion, CreateAlert,
+    Advance, ApplyTopology, Attribute, Cancel, ChangeAccess, CheckState, CloseSession, Complete, Completion, CreateAlert,
     CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession,
     Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted, Lease, NewPackage, Op, OpenSession, PauseQueue,
     Publish, Purge, RaiseVersion, Reclaim, Redrive, Release, Report, Retry, RewindClock, SealQueue, SetAttribute,
@@ -12,6 +12,24 @@ use wharf_machine::command::{
 
 use super::{Pending, Result, Runner};
 use crate::build::{self, Args};
+
+fn access(args: &mut Args) -> Result<ChangeAccess> {
+    use wharf_base::proto::internal::change_access::{Change, Create, Disable, Enable, Permit, Revoke, Rotate};
+    let (verb, name) = (args.word("change")?, args.word("principal")?);
+    let hash = Bytes::from(args.text("hash").unwrap_or_default());
+    let allow = args.text("allow").into_iter().collect();
+    let lifetime_ms = args.millis("expires")?;
+    let change = match verb.as_str() {
+        "enable" => Change::Enable(Enable { hash, only_first: args.flag("only_first")? }),
+        "disable" => Change::Disable(Disable {}),
+        "create" => Change::Create(Create { allow, hash, lifetime_ms: lifetime_ms.unwrap_or(0) }),
+        "rotate" => Change::Rotate(Rotate { hash, overlap_ms: args.millis("overlap")?.unwrap_or(0), lifetime_ms }),
+        "revoke" => Change::Revoke(Revoke {}),
+        "permit" => Change::Permit(Permit { allow }),
+        other => return Err(format!("unknown change `{other}`").into()),
+    };
+    Ok(ChangeAccess { name, change: Some(change) })
+}
 
 impl Runner {
     fn speaker(&mut self, session: &str, args: &mut Args) -> Result<Speaker> {
@@ -195,6 +213,7 @@ impl Runner {
             "node_memory" => Op::SetNodeMemory(SetNodeMemory { bytes: args.size("bytes")?.unwrap_or(0) }),
             "rewind" => Op::RewindClock(RewindClock {}),
             "check_state" => Op::CheckState(CheckState {}),
+            "access" => Op::ChangeAccess(access(args)?),
             "tick" => Op::Tick(Tick {}),
             "advance" => Op::Advance(Advance {}),
             "fingerprint" => Op::Fingerprint(Fingerprint {}),
@@ -327,6 +346,7 @@ impl Runner {
             received_fence,
             attach: self.attach,
             unary: false,
+            owner: args.text("owner").unwrap_or_default(),
             session: session.clone(),
         };
         let worker = self.workers.entry(session).or_default();

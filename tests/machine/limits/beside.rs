@@ -24,7 +24,7 @@ fn what_a_topology_declares() {
         name: format!("a{n}"),
         when: Some(When::PackageDied(PackageDied::default())),
         queue: "mail".into(),
-        webhook: String::new(),
+        ..Alert::default()
     };
     let alerts = |from: usize, to: usize| {
         Op::ApplyTopology(ApplyTopology { alerts: (from..to).map(died).collect(), ..ApplyTopology::default() })

@@ -346,6 +346,7 @@ impl Model {
             Op::Advance(_) | Op::Fingerprint(_) | Op::CheckState(_) | Op::RaiseVersion(_) => Ok(()),
             Op::Redrive(_)
             | Op::SetNodeMemory(_)
+            | Op::ChangeAccess(_)
             | Op::RewindClock(_)
             | Op::UpdateQueue(_)
             | Op::DeleteQueue(_)

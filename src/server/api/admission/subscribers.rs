@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 use wharf_base::proto::internal::listening_client::ListeningClient;
 use wharf_base::proto::internal::listening_server::Listening;
-use wharf_base::proto::internal::{HeardRequest, HeardResponse, Spoken};
+use wharf_base::proto::internal::{AppliedRevision, HeardRequest, HeardResponse, Spoken};
 use wharf_base::types::limits;
 use wharf_machine::command::{NewPackage, Publish};
 use wharf_machine::{result_of, under};
@@ -74,5 +74,9 @@ impl Listening for Api {
     async fn heard(&self, request: Request<HeardRequest>) -> Result<Response<HeardResponse>, Status> {
         let heard = self.core.listeners.hear(&request.into_inner().spoken);
         Ok(Response::new(HeardResponse { heard }))
+    }
+
+    async fn applied(&self, request: Request<AppliedRevision>) -> Result<Response<AppliedRevision>, Status> {
+        Ok(Response::new(AppliedRevision { revision: self.core.auth.applied(request.get_ref().revision).await }))
     }
 }

@@ -20,7 +20,7 @@ use wharf_machine::Reject;
 pub use self::truncate::BatchBudget;
 use crate::raft::handle::{ProposeError, TransferError};
 use crate::raft::membership::Error as MembershipError;
-use crate::{dispatch, history};
+use crate::{auth, dispatch, history};
 
 /// A change of leader is over in tens of milliseconds: whoever asks again should not be later.
 const FAILOVER_RETRY_MS: u64 = 20;
@@ -75,6 +75,8 @@ pub enum Refusal {
     Transfer(TransferError),
     /// The members stay as they are.
     Change(MembershipError),
+    /// The caller is not, or no longer, authenticated.
+    Unauthenticated(auth::Failure),
     Denied {
         who: String,
         action: &'static str,
@@ -86,6 +88,12 @@ pub enum Refusal {
 impl From<Reject> for Refusal {
     fn from(reject: Reject) -> Self {
         Self::Reject(reject)
+    }
+}
+
+impl From<auth::Failure> for Refusal {
+    fn from(failure: auth::Failure) -> Self {
+        Self::Unauthenticated(failure)
     }
 }
 
@@ -312,6 +320,7 @@ fn parts(refusal: &Refusal) -> Parts {
         .retry_ms(FAILOVER_RETRY_MS),
         Refusal::Transfer(error) => membership::of_transfer(error),
         Refusal::Change(error) => membership::of_change(error),
+        Refusal::Unauthenticated(failure) => of_authentication(failure),
         Refusal::Denied { who, action } => Parts::new(
             Code::PermissionDenied,
             "DENIED",
@@ -322,6 +331,37 @@ fn parts(refusal: &Refusal) -> Parts {
             "INTERNAL",
             format!("internal error: {what}. This is a bug in Wharf; please report it"),
         ),
+    }
+}
+
+fn of_authentication(failure: &auth::Failure) -> Parts {
+    let unauthenticated = |message: &str| Parts::new(Code::Unauthenticated, "UNAUTHENTICATED", message);
+    match failure {
+        auth::Failure::Missing => unauthenticated(
+            "this cluster requires authentication. Send a token (WHARF_TOKEN, or the metadata `authorization: Bearer \
+             TOKEN`) or a client certificate",
+        ),
+        auth::Failure::Unknown => unauthenticated("the token is unknown or has been revoked. Ask an administrator for one"),
+        auth::Failure::UnknownCertificate(name) => unauthenticated(&format!(
+            "the client certificate's common name `{name}` is not a principal. Create it with `wharf token create`"
+        )),
+        auth::Failure::Expired(name) => Parts::new(
+            Code::Unauthenticated,
+            "TOKEN_EXPIRED",
+            format!("this credential of `{name}` has expired. Use a newer one, or run `wharf token rotate`"),
+        ),
+        auth::Failure::Changed => Parts::new(
+            Code::Unavailable,
+            "CREDENTIALS_CHANGED",
+            "the caller's token or permissions have changed. Reconnect with the current token",
+        )
+        .retry_ms(FAILOVER_RETRY_MS),
+        auth::Failure::Unverified => Parts::new(
+            Code::Unavailable,
+            "NO_LEADER",
+            "this node does not know the credential, and cannot ask the leader about it now. Retry, or use another node",
+        )
+        .retry_ms(FAILOVER_RETRY_MS),
     }
 }
 

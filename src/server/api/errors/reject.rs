@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tonic::Code;
-use wharf_base::types::{Revision, State};
+use wharf_base::types::{Revision, State, limits};
 use wharf_machine::Reject;
 
 use super::{Parts, listed, truncate};
@@ -39,6 +39,36 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             parts.details.set_bad_request(broken);
             parts
         }
+        Reject::Denied { principal, needs } => {
+            Parts::new(Code::PermissionDenied, "DENIED", format!("permission denied: `{principal}` needs {needs}"))
+                .meta("principal", principal)
+        }
+        Reject::AuthAlreadyEnabled => Parts::new(
+            FailedPrecondition,
+            "AUTH_ALREADY_ENABLED",
+            "authentication is already enabled. For a new admin token, run `wharf token rotate admin`",
+        ),
+        Reject::PrincipalExists { principal } => Parts::new(
+            AlreadyExists,
+            "PRINCIPAL_EXISTS",
+            format!("principal `{principal}` already exists. Rotate its token, or choose another name"),
+        ),
+        Reject::PrincipalNotFound { principal } => Parts::new(
+            NotFound,
+            "PRINCIPAL_NOT_FOUND",
+            format!("principal `{principal}` does not exist. See `wharf token list`"),
+        ),
+        Reject::TooManyPrincipals => Parts::new(
+            ResourceExhausted,
+            "TOO_MANY_PRINCIPALS",
+            format!("the cluster has reached its limit of {} principals. Revoke unused ones", limits::MAX_PRINCIPALS),
+        )
+        .quota("principals"),
+        Reject::LastAdmin { principal } => Parts::new(
+            FailedPrecondition,
+            "LAST_ADMIN",
+            format!("`{principal}` is the only administrator. Create another first, or rotate its token instead"),
+        ),
         Reject::QueueNotFound { queue } => Parts::new(
             NotFound,
             "QUEUE_NOT_FOUND",

@@ -1,51 +1,273 @@
-//! Who calls and whether they may: a seam. Every call has an identity and passes here before anything
-//! else; today there is one identity, and it may do everything.
+//! Checks a caller's permissions, records denials and changes in the audit log, and ends calls whose grant has ended.
+//! `rules` says which checks each RPC needs.
 
-use tonic::metadata::{MetadataMap, MetadataValue};
+use std::task::Poll;
 
-use crate::api::errors::Refusal;
+use futures::{FutureExt, StreamExt};
+use tonic::Status;
+use wharf_base::proto::v1;
+use wharf_base::types::permission::{Action, Needed};
+use wharf_base::types::{QueueName, limits};
+use wharf_machine::Reject;
+use wharf_machine::alerts::NOTIFIER;
 
-/// Who calls. Travels with a forwarded call.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Identity {
-    /// Nobody asked who it is.
-    #[default]
-    Anonymous,
+use super::context::Call;
+use super::forward::Rpc;
+use crate::api::errors::{self, Refusal};
+use crate::api::text::cut;
+use crate::api::{BoxStream, Core};
+use crate::auth::Grant;
+
+pub type Verdict = Result<(), Reject>;
+
+/// Checks the permissions of one call. Names need not be valid or canonical yet.
+#[derive(Clone, Copy)]
+pub struct Check<'a> {
+    pub core: &'a Core,
+    pub call: &'a Call,
 }
 
-/// What a call does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
-    Submit,
-    Read,
-    /// Cancel, retry, purge, redrive.
-    Change,
-    Work,
-    ManageQueues,
-    ManageCluster,
-}
-
-/// Metadata that carries the identity from node to node; read on the peer listener only.
-const IDENTITY: &str = "wharf-identity";
-
-impl Identity {
-    /// As a follower wrote it.
-    pub fn from_hop(_metadata: &MetadataMap) -> Self {
-        Self::Anonymous
+impl<'a> Check<'a> {
+    fn grant(self) -> &'a Grant {
+        self.call.grant()
     }
 
-    /// For the leader to read.
-    pub fn onto_hop(&self, metadata: &mut MetadataMap) {
-        let name = match self {
-            Self::Anonymous => MetadataValue::from_static("anonymous"),
+    fn audited(self, verdict: Verdict) -> Verdict {
+        if let Err(Reject::Denied { needs, .. }) = &verdict {
+            self.core.auth.audit.deny(self.call.caller.record(&format!("needs {needs}"), "DENIED"));
+        }
+        verdict
+    }
+
+    fn deny(self, needs: String) -> Verdict {
+        self.audited(Err(Reject::Denied { principal: self.grant().name().to_owned(), needs }))
+    }
+
+    fn lacks(self, action: Action, name: &str) -> Verdict {
+        let name = cut(name.to_owned(), 2 * limits::MAX_NAME_BYTES);
+        self.deny(format!("the permission `{}`", Needed(action, &name)))
+    }
+
+    pub fn need(self, action: Action, name: &str) -> Verdict {
+        if self.grant().allows(action, name) { Ok(()) } else { self.lacks(action, name) }
+    }
+
+    pub fn admin(self) -> Verdict {
+        self.need(Action::Admin, "")
+    }
+
+    /// The action on anything at all. The response is then filtered.
+    pub fn some(self, action: Action) -> Verdict {
+        if self.grant().permissions().allows_some(action) { Ok(()) } else { self.lacks(action, "PATTERN") }
+    }
+
+    /// The action on `queue`, or on some queue if that is empty.
+    pub fn one_or_some(self, action: Action, queue: &str) -> Verdict {
+        if queue.is_empty() { self.some(action) } else { self.need(action, queue) }
+    }
+
+    /// The action on every name with this prefix.
+    pub fn prefix(self, action: Action, prefix: &str) -> Verdict {
+        let allowed = self.grant().permissions().allows_prefix(action, prefix);
+        if allowed { Ok(()) } else { self.lacks(action, &format!("{prefix}*")) }
+    }
+
+    fn exists(self, queue: &str) -> bool {
+        self.core.raft.view(|machine| machine.queue_name(canonical(queue)).is_some())
+    }
+
+    /// Adding a package to a queue, which may create the queue.
+    pub fn submit(self, queue: &str) -> Verdict {
+        self.need(Action::Submit, queue)?;
+        let creates =
+            self.core.raft.creates_queues() && !self.grant().allows(Action::Manage, queue) && !self.exists(queue);
+        if creates { self.lacks(Action::Manage, queue) } else { Ok(()) }
+    }
+
+    /// Making a route, alert or dead-letter setting deliver to a queue, if there is one.
+    pub fn deliver(self, queue: &str) -> Verdict {
+        if queue.is_empty() || self.grant().allows(Action::Manage, queue) { Ok(()) } else { self.submit(queue) }
+    }
+
+    /// Moving packages between queues, which must not reveal their payloads to the caller.
+    pub fn transfer(self, from: &str, to: &str) -> Verdict {
+        self.deliver(to)?;
+        let sees = |queue| [Action::Work, Action::ReadPayload].iter().any(|action| self.grant().allows(*action, queue));
+        if !to.is_empty() && sees(to) && !sees(from) { self.lacks(Action::ReadPayload, from) } else { Ok(()) }
+    }
+
+    /// A new package, and where its result goes.
+    #[inline]
+    pub fn package(self, package: &v1::NewPackage) -> Verdict {
+        if self.grant().is_admin() {
+            return Ok(());
+        }
+        self.submit(&package.queue)?;
+        self.destinations(package)
+    }
+
+    pub fn destinations(self, package: &v1::NewPackage) -> Verdict {
+        if !package.reply_to.is_empty() {
+            self.submit(&package.reply_to)?;
+        }
+        let to = package.forward_to.as_str();
+        if to.is_empty() {
+            return Ok(());
+        }
+        let is_created = || {
+            let is_routed = self.core.raft.view(|machine| machine.has_route_for(to));
+            self.core.raft.creates_queues() && QueueName::canonical(to).is_ok() && !is_routed
         };
-        metadata.insert(IDENTITY, name);
+        if self.exists(to) || is_created() { self.submit(to) } else { self.need(Action::Publish, to) }
+    }
+
+    /// A completion and its children.
+    #[inline]
+    pub fn completion(self, completion: &v1::Completion) -> Verdict {
+        self.need(Action::Work, &completion.queue)?;
+        completion.children.iter().enumerate().try_for_each(|(index, child)| {
+            self.package(child).map_err(|cause| Reject::ChildRejected { index: index as u32, cause: Box::new(cause) })
+        })
+    }
+
+    /// Opening or resuming a worker session. The state machine checks the owner again.
+    pub fn session<'q>(self, session: &str, queues: impl IntoIterator<Item = &'q String>) -> Verdict {
+        self.some(Action::Work)?;
+        queues.into_iter().try_for_each(|queue| self.need(Action::Work, queue))?;
+        match self.grant().is_enforced() {
+            true if session == NOTIFIER => self.deny("another session id".to_owned()),
+            true => self.audited(self.core.raft.view(|machine| machine.check_owner(session, self.grant().owner()))),
+            false => Ok(()),
+        }
+    }
+
+    /// Settling a lease by a unary call.
+    pub fn lease(self, queue: &str, id: &str, fence: u64) -> Verdict {
+        self.need(Action::Work, queue)?;
+        if !self.grant().is_enforced() {
+            return Ok(());
+        }
+        self.audited(self.core.raft.view(|machine| match machine.holder(canonical(queue), id) {
+            Some((current, session)) if current.0 == fence => machine.check_owner(&session, self.grant().owner()),
+            // A fence is a revision. One from the future could be granted to someone else before this call is applied.
+            held if fence > machine.revision().0 => {
+                Err(Reject::LeaseLost { current: held.map(|(current, _)| current).unwrap_or_default() })
+            }
+            _ => Ok(()),
+        }))
+    }
+
+    pub fn queue(self, name: &str, settings: Option<&v1::QueueSettings>) -> Verdict {
+        self.need(Action::Manage, name)?;
+        self.transfer(name, settings.map_or("", |settings| &settings.dead_letter_queue))
+    }
+
+    /// Without `to`, packages return to the queues whose dead-letter queue `from` is.
+    pub fn redrive(self, from: &str, to: &str) -> Verdict {
+        self.need(Action::Manage, from)?;
+        if !to.is_empty() || self.grant().is_admin() {
+            return self.transfer(from, to);
+        }
+        let sources = self.core.raft.view(|machine| machine.dead_letter_sources(canonical(from)));
+        sources.iter().try_for_each(|source| self.transfer(from, source.as_str()))
+    }
+
+    pub fn drain(self, session: &str) -> Verdict {
+        self.some(Action::Manage)?;
+        let queues =
+            self.core.raft.view(|machine| machine.session(session).map(|view| view.queues).unwrap_or_default());
+        queues.iter().try_for_each(|queue| self.need(Action::Manage, queue.as_str()))
+    }
+
+    pub fn route(self, route: &v1::Route) -> Verdict {
+        use v1::route::Pattern;
+        self.need(Action::Manage, &route.name)?;
+        self.deliver(&route.queue)?;
+        match &route.pattern {
+            Some(Pattern::Exact(subjects) | Pattern::Glob(subjects)) => self.need(Action::Subscribe, subjects),
+            Some(Pattern::Regex(_)) | None => self.need(Action::Subscribe, ">"),
+        }
+    }
+
+    pub fn alert(self, alert: &v1::Alert) -> Verdict {
+        use v1::alert::When;
+        self.need(Action::Manage, &alert.name)?;
+        self.deliver(&alert.queue)?;
+        let monitored = match &alert.when {
+            Some(When::PackageDied(when)) => &when.queue,
+            Some(When::QueueDepth(when)) => &when.queue,
+            Some(When::QueueAge(when)) => &when.queue,
+            Some(When::WorkerLost(when)) => &when.queue,
+            Some(When::SubmitRefused(when)) => &when.queue,
+            Some(When::NodeAlarm(_)) | None => return Ok(()),
+        };
+        if monitored.is_empty() { self.prefix(Action::Read, "") } else { self.need(Action::Read, monitored) }
     }
 }
 
-/// Refuses what this identity may not do.
-pub fn authorize(identity: &Identity, _action: Action) -> Result<(), Refusal> {
-    match identity {
-        Identity::Anonymous => Ok(()),
+fn canonical(queue: &str) -> &str {
+    QueueName::canonical(queue).unwrap_or(queue)
+}
+
+/// Runs a unary call on this node: checks its rule, audits it, and removes what the caller may not see.
+pub async fn execute<R: Rpc>(request: &R, core: &Core, call: &Call) -> Result<R::Response, Refusal> {
+    request.check(Check { core, call })?;
+    let is_audited = call.grant().is_enforced() || core.auth.audit.is_always_on() || R::PATH.contains(".AuthService/");
+    let target = (is_audited && !call.caller.abandoned).then(|| request.change()).flatten();
+    let mut entry = target.map(|target| Entry { core, call, target, outcome: "unknown".to_owned(), revision: None });
+    let mut result = request.run(core, call).await;
+    match (&mut entry, &result) {
+        (Some(entry), Ok(response)) => (entry.outcome, entry.revision) = ("ok".to_owned(), Some(R::revision(response))),
+        (Some(entry), Err(refusal)) => entry.outcome = errors::reason(&refusal.clone().into()).unwrap_or_default(),
+        (None, _) => {}
     }
+    if let (Ok(response), true) = (&mut result, call.grant().is_enforced()) {
+        R::redact(response, call.grant());
+    }
+    result
+}
+
+/// An audit record that is written even if the caller cancels the call.
+struct Entry<'a> {
+    core: &'a Core,
+    call: &'a Call,
+    target: String,
+    outcome: String,
+    revision: Option<u64>,
+}
+
+impl Drop for Entry<'_> {
+    fn drop(&mut self) {
+        let mut record = self.call.caller.record(&self.target, &self.outcome);
+        record.revision = self.revision;
+        self.core.auth.audit.write(record);
+    }
+}
+
+/// Ends a call that waits once its grant has ended.
+pub async fn while_granted<T>(call: &Call, wait: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    tokio::select! {
+        biased;
+        result = wait => result,
+        why = call.grant().ended() => Err(Refusal::from(why).into()),
+    }
+}
+
+/// Ends a stream of responses once its grant has ended.
+pub fn guarded<T: 'static>(call: &Call, responses: BoxStream<T>) -> BoxStream<T> {
+    let (grant, mut responses) = (call.caller.grant.clone(), Some(responses));
+    let mut ended = Box::pin({
+        let grant = grant.clone();
+        async move { grant.ended().await }
+    });
+    Box::pin(futures::stream::poll_fn(move |cx| {
+        let Some(open) = &mut responses else { return Poll::Ready(None) };
+        let why = match grant.check().map(|()| open.poll_next_unpin(cx)) {
+            Ok(Poll::Pending) => std::task::ready!(ended.poll_unpin(cx)),
+            Ok(ready) => return ready,
+            Err(why) => why,
+        };
+        responses = None;
+        Poll::Ready(Some(Err(Refusal::from(why).into())))
+    }))
 }

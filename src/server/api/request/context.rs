@@ -1,11 +1,15 @@
 //! One call: who makes it, by which listener, and how long it may take.
 
+use std::sync::Arc;
+
 use tokio::time::{Duration, Instant};
+use tonic::Request;
 use tonic::metadata::MetadataMap;
-use wharf_base::env::link::Link;
 use wharf_base::types::limits;
 
-use super::authorize::Identity;
+use super::caller::Caller;
+use crate::api::errors::Refusal;
+use crate::auth::Grant;
 
 /// Marks a call that a follower forwarded. Read on the peer listener only.
 pub const HOP: &str = "wharf-hop";
@@ -22,17 +26,10 @@ pub enum Mode {
     Peer,
 }
 
-/// The connection that a request arrived on. It is among the request's extensions.
-#[derive(Clone, Debug)]
-pub struct Remote {
-    pub addr: std::net::SocketAddr,
-    pub link: Link,
-}
-
 /// See the module.
 #[derive(Clone, Debug)]
 pub struct Call {
-    pub identity: Identity,
+    pub caller: Arc<Caller>,
     /// It came from another node already.
     pub forwarded: bool,
     began: Instant,
@@ -44,12 +41,26 @@ pub struct Call {
 const WAY_BACK: Duration = Duration::from_millis(50);
 
 impl Call {
-    pub fn new(metadata: &MetadataMap, mode: Mode) -> Self {
+    pub fn of<T>(request: &Request<T>, mode: Mode) -> Result<Self, Refusal> {
+        let caller = request.extensions().get().cloned().ok_or(Refusal::Internal("a request was not authenticated"))?;
+        Ok(Self::new(caller, request.metadata(), mode))
+    }
+
+    #[cfg(test)]
+    pub fn unrestricted() -> Self {
+        Self::new(Caller::unrestricted().into(), &MetadataMap::new(), Mode::Client)
+    }
+
+    pub fn grant(&self) -> &Grant {
+        &self.caller.grant
+    }
+
+    fn new(caller: Arc<Caller>, metadata: &MetadataMap, mode: Mode) -> Self {
         let began = Instant::now();
         let timeout = metadata.get(GRPC_TIMEOUT).and_then(|value| value.to_str().ok()).and_then(parse_timeout);
         let forwarded = mode == Mode::Peer;
         Self {
-            identity: if forwarded { Identity::from_hop(metadata) } else { Identity::Anonymous },
+            caller,
             forwarded,
             began,
             deadline: timeout.and_then(|timeout| began.checked_add(timeout - WAY_BACK.min(timeout / 10))),
@@ -122,17 +133,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_call_without_a_deadline_has_one_unless_it_waits() {
-        let call = Call::new(&MetadataMap::new(), Mode::Client);
+        let call = Call::new(Caller::unrestricted().into(), &MetadataMap::new(), Mode::Client);
         assert_eq!(call.left(), Duration::from_millis(limits::DEFAULT_CALL_DEADLINE_MS));
         assert_eq!(call.waits_until(), None);
         let mut metadata = MetadataMap::new();
         metadata.insert(GRPC_TIMEOUT, "100m".parse().unwrap());
-        let call = Call::new(&metadata, Mode::Client);
+        let call = Call::new(Caller::unrestricted().into(), &metadata, Mode::Client);
         assert_eq!(call.left(), Duration::from_millis(90));
         assert_eq!(call.waits_until(), Some(call.ends()));
         assert_eq!(call.leader_wait_ends(), call.ends());
         metadata.insert(GRPC_TIMEOUT, "1H".parse().unwrap());
-        let call = Call::new(&metadata, Mode::Client);
+        let call = Call::new(Caller::unrestricted().into(), &metadata, Mode::Client);
         let wait = call.leader_wait_ends() - Instant::now();
         assert_eq!(wait, Duration::from_millis(limits::LEADER_WAIT_MS), "a leader is not waited for as long");
     }

@@ -19,13 +19,13 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
-use wharf_base::proto::Unary;
 use wharf_base::proto::codec::Raw;
 use wharf_base::types::{NodeId, limits};
 
-use super::authorize::{Action, authorize};
+use super::authorize::{Check, execute, guarded, while_granted};
 use super::context::{Call, HOP};
 use super::oversize::unreadable;
+use super::rules::{Rule, UnaryRule};
 use crate::api::errors::{self, Refusal};
 use crate::api::{Api, BoxStream, Core};
 use crate::raft::handle::{ProposeError, Standing};
@@ -56,10 +56,8 @@ impl Place {
     }
 }
 
-/// A unary call: its right, where it is answered, and how.
-pub trait Rpc: Unary {
-    const ACTION: Action;
-
+/// A unary call: where it is answered, and how.
+pub trait Rpc: UnaryRule {
     fn place(&self) -> Place {
         Place::Leader
     }
@@ -117,25 +115,38 @@ pub struct Way {
 impl Api {
     /// Answers a unary call, here or at the leader.
     pub(crate) async fn unary<R: Rpc>(&self, request: Request<R>) -> Result<Response<R::Response>, Status> {
-        let call = Call::new(request.metadata(), self.mode);
-        authorize(&call.identity, R::ACTION)?;
-        self.with_leader(self.route(&call, request.into_inner()).await.map(Response::new))
+        let call = Call::of(&request, self.mode)?;
+        let result = match R::WAITS {
+            true => while_granted(&call, self.route(&call, request.into_inner())).await,
+            // A change is not interrupted, because its outcome would be unknown.
+            false => self.route(&call, request.into_inner()).await,
+        };
+        self.with_leader(result.map(Response::new))
     }
 
-    /// Answers with a stream of what this node learns, wherever it is asked for.
-    pub(crate) fn told_here<Q, A>(
+    /// Serves a stream of what this node applies.
+    pub(crate) fn told_here<Q: Rule, A: 'static>(
         &self,
         request: Request<Q>,
-        serve: impl FnOnce(&Arc<Core>, Q) -> Result<Response<A>, Refusal>,
-    ) -> Result<Response<A>, Status> {
-        let call = Call::new(request.metadata(), self.mode);
-        authorize(&call.identity, Action::Read)?;
-        self.with_leader(serve(&self.core, request.into_inner()).map_err(Status::from))
+        serve: impl FnOnce(&Arc<Core>, &Call, Q) -> Result<BoxStream<A>, Refusal>,
+    ) -> Result<Response<BoxStream<A>>, Status> {
+        let call = Call::of(&request, self.mode)?;
+        request.get_ref().check(Check { core: &self.core, call: &call }).map_err(Refusal::from)?;
+        self.streamed(&call, serve(&self.core, &call, request.into_inner()).map_err(Status::from))
+    }
+
+    /// The response of a streaming call.
+    pub(crate) fn streamed<A: 'static>(
+        &self,
+        call: &Call,
+        stream: Result<BoxStream<A>, Status>,
+    ) -> Result<Response<BoxStream<A>>, Status> {
+        self.with_leader(stream.map(|stream| Response::new(guarded(call, stream))))
     }
 
     pub(crate) async fn route<R: Rpc>(&self, call: &Call, request: R) -> Result<R::Response, Status> {
         if request.place() == Place::Anybody {
-            return Ok(request.run(&self.core, call).await?);
+            return Ok(execute(&request, &self.core, call).await?);
         }
         let mut standing = self.core.raft.standing();
         let read = request.place() == Place::LeaderRead;
@@ -145,7 +156,7 @@ impl Api {
             let tried = Instant::now();
             let ends = if R::WAITS { call.waits_until() } else { Some(call.ends()) };
             match self.route_at(&now, call) {
-                Some(Route::Here) => match request.run(&self.core, call).await {
+                Some(Route::Here) => match execute(&request, &self.core, call).await {
                     Err(Refusal::Propose(ProposeError::NotLeader { .. })) => {}
                     // A read that was not confirmed read nothing.
                     Err(Refusal::Propose(ProposeError::Unknown { .. })) if read => {}
@@ -243,7 +254,7 @@ impl Api {
         call: &Call,
         inbound: impl futures::Stream<Item = Result<Q, Status>> + Send + 'static,
         path: &'static str,
-    ) -> Result<Response<BoxStream<A>>, Status>
+    ) -> Result<BoxStream<A>, Status>
     where
         Q: Message + Default + Send + 'static,
         A: Message + Default + Send + 'static,
@@ -272,7 +283,7 @@ impl Api {
         });
         let last = async move { refusal.lock().take().map(|refusal| Err(refusal.into())) };
         let last = futures::stream::once(last).filter_map(futures::future::ready);
-        Ok(Response::new(Box::pin(answers.chain(last))))
+        Ok(Box::pin(answers.chain(last)))
     }
 }
 
@@ -295,9 +306,8 @@ async fn client(channel: Channel) -> Result<Grpc<Channel>, Status> {
 }
 
 fn onward<T>(call: &Call, message: T) -> Request<T> {
-    let mut request = Request::new(message);
+    let mut request = Request::from_parts(call.caller.onto_hop(), Default::default(), message);
     request.metadata_mut().insert(HOP, tonic::metadata::MetadataValue::from_static("1"));
-    call.identity.onto_hop(request.metadata_mut());
     request
 }
 

@@ -79,6 +79,26 @@ impl TextPage {
         Ok(Self { tokens, size, after })
     }
 
+    /// Lists until it has one visible item more than a page, or the list ends. `visible` may remove parts of an item.
+    pub fn fill<T>(
+        &self,
+        list: impl Fn(Option<&str>, usize) -> Vec<T>,
+        text: impl Fn(&T) -> &str,
+        visible: impl Fn(&mut T) -> bool,
+    ) -> Vec<T> {
+        let (mut found, mut after) = (Vec::new(), self.after.clone());
+        loop {
+            let mut more = list(after.as_deref(), self.size + 1);
+            let is_last = more.len() <= self.size;
+            after = more.last().map(|last| text(last).to_owned());
+            more.retain_mut(&visible);
+            found.append(&mut more);
+            if is_last || found.len() > self.size {
+                return found;
+            }
+        }
+    }
+
     /// Cuts what was looked for beyond the page, which says that there is more; gives the next token.
     pub fn cut<T>(&self, found: &mut Vec<T>, text: impl Fn(&T) -> &str, weight: impl Fn(&T) -> usize) -> String {
         let mut bytes = 0;

@@ -5,15 +5,14 @@ use wharf_base::proto::internal::report::Event;
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::alert as public;
 use wharf_base::proto::v1::alert_service_server::AlertService;
-use wharf_base::types::{alarms, limits};
+use wharf_base::types::{Webhook, alarms, limits};
 use wharf_machine::command::{Alert, CreateAlert, DeleteAlert, Op, Report};
 use wharf_machine::view::AlertView;
-use wharf_machine::{Machine, Reply};
+use wharf_machine::{Machine, Reply, version};
 
 use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::Rpc;
 use crate::api::text::cut;
@@ -32,7 +31,8 @@ unary_service! {
 
 /// An alert for a reader, without how it stands.
 pub fn shown(alert: Alert) -> v1::Alert {
-    let Alert { name, queue, webhook, when } = alert;
+    let Alert { name, queue, webhook, mut webhook_headers, webhook_secret, when } = alert;
+    webhook_headers.values_mut().for_each(|value| *value = REDACTED.to_owned());
     use public::When as To;
     use stored::When as Of;
     v1::Alert {
@@ -49,14 +49,27 @@ pub fn shown(alert: Alert) -> v1::Alert {
         }),
         queue,
         webhook,
+        webhook_headers,
+        webhook_secret: if webhook_secret.is_empty() { "" } else { REDACTED }.to_owned(),
         ..v1::Alert::default()
     }
 }
 
 /// An alert as a client wants it; the machine checks the rest.
-pub fn stored(alert: v1::Alert, at: At, problems: &mut Problems) -> Alert {
-    let v1::Alert { name, queue, webhook, raised: _, fired: _, last_fire_time: _, waiting: _, revision: _, when } =
-        alert;
+pub fn stored(core: &Core, alert: v1::Alert, at: At, problems: &mut Problems) -> Result<Alert, Refusal> {
+    let v1::Alert {
+        name,
+        queue,
+        webhook,
+        webhook_headers,
+        webhook_secret,
+        raised: _,
+        fired: _,
+        last_fire_time: _,
+        waiting: _,
+        revision: _,
+        when,
+    } = alert;
     use public::When as Of;
     use stored::When as To;
     let when = when.map(|when| match when {
@@ -71,7 +84,79 @@ pub fn stored(alert: v1::Alert, at: At, problems: &mut Problems) -> Alert {
         Of::SubmitRefused(when) => To::SubmitRefused(stored::SubmitRefused { queue: when.queue }),
         Of::NodeAlarm(when) => To::NodeAlarm(stored::NodeAlarm { names: alarm_names(when.names, at, problems) }),
     });
-    Alert { name, when, queue, webhook }
+    let mut alert = Alert { name, when, queue, webhook, webhook_headers, webhook_secret };
+    if !alert.webhook_headers.is_empty() || !alert.webhook_secret.is_empty() {
+        core.require_version(version::ACCESS)?;
+    }
+    if let Ok(existing) = core.raft.view(|machine| machine.alert_named(&alert.name)) {
+        restore_secrets(&mut alert, &existing.alert);
+    }
+    check_webhook(&alert, at, problems);
+    Ok(alert)
+}
+
+/// Stands for a secret in responses, and for the stored one in requests.
+const REDACTED: &str = "<redacted>";
+
+/// A webhook URL without its path and query, which can hold a token.
+pub fn redact_url(url: &str) -> String {
+    match Webhook::parse(url) {
+        Ok(hook) if hook.target() != "/" => {
+            format!("{}://{}/{REDACTED}", if hook.is_secure() { "https" } else { "http" }, hook.host())
+        }
+        _ => url.to_owned(),
+    }
+}
+
+/// Fills in redacted values, but never sends them to another URL.
+fn restore_secrets(alert: &mut Alert, existing: &Alert) {
+    if alert.webhook != existing.webhook && alert.webhook != redact_url(&existing.webhook) {
+        return;
+    }
+    alert.webhook.clone_from(&existing.webhook);
+    if alert.webhook_secret == REDACTED && !existing.webhook_secret.is_empty() {
+        alert.webhook_secret.clone_from(&existing.webhook_secret);
+    }
+    for (name, value) in alert.webhook_headers.iter_mut().filter(|(_, value)| *value == REDACTED) {
+        existing.webhook_headers.get(name).inspect(|stored| value.clone_from(stored));
+    }
+}
+
+/// The problems never quote a value.
+fn check_webhook(alert: &Alert, at: At, problems: &mut Problems) {
+    const RESERVED: [&str; 7] =
+        ["host", "connection", "content-length", "transfer-encoding", "upgrade", "te", "expect"];
+    const UNKNOWN: &str = "is redacted, and no alert with this name and URL has a value for it; give the real value";
+    let Alert { webhook, webhook_headers: headers, webhook_secret: secret, .. } = alert;
+    if webhook.contains(REDACTED) {
+        problems.bad(at, "webhook", UNKNOWN);
+    } else if webhook.is_empty() && !(headers.is_empty() && secret.is_empty()) {
+        problems.bad(at, "webhook", "is required with `webhook_headers` or `webhook_secret`");
+    }
+    if secret == REDACTED {
+        problems.bad(at, "webhook_secret", UNKNOWN);
+    } else if !secret.is_empty() && !(16..=limits::MAX_WORD_BYTES).contains(&secret.len()) {
+        problems.bad(at, "webhook_secret", format_args!("must be 16 to {} bytes", limits::MAX_WORD_BYTES));
+    }
+    let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+    if headers.len() > limits::MAX_WEBHOOK_HEADERS || bytes > 2 * limits::MAX_WEBHOOK_BYTES {
+        let (count, bytes) = (limits::MAX_WEBHOOK_HEADERS, 2 * limits::MAX_WEBHOOK_BYTES);
+        return problems.bad(at, "webhook_headers", format_args!("must be at most {count} headers and {bytes} bytes"));
+    }
+    for (name, value) in headers {
+        let Ok(name) = http::HeaderName::try_from(name) else {
+            problems.bad(at, "webhook_headers", "has an invalid header name");
+            continue;
+        };
+        let field = format!("webhook_headers[{name}]");
+        if RESERVED.contains(&name.as_str()) || name.as_str().starts_with("wharf-") {
+            problems.bad(at, field, "is set by Wharf");
+        } else if value == REDACTED {
+            problems.bad(at, field, UNKNOWN);
+        } else if http::HeaderValue::try_from(value).is_err() {
+            problems.bad(at, field, "must not contain line breaks or other control characters");
+        }
+    }
 }
 
 /// Returns alarm names in upper case. An alert on an unknown alarm would never fire, so that is a problem.
@@ -89,11 +174,9 @@ fn alarm_names(mut names: Vec<String>, at: At, problems: &mut Problems) -> Vec<S
 }
 
 impl Rpc for v1::CreateAlertRequest {
-    const ACTION: Action = Action::ManageQueues;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
-        let alert = stored(self.alert.clone().unwrap_or_default(), At::In("alert"), &mut problems);
+        let alert = stored(core, self.alert.clone().unwrap_or_default(), At::In("alert"), &mut problems)?;
         problems.check()?;
         match core.propose(Lane::Settle, Op::CreateAlert(CreateAlert { alert: Some(alert) }), call).await? {
             (Reply::Alert(view), revision) => {
@@ -139,8 +222,6 @@ resource_rpcs! {
 }
 
 impl Rpc for v1::TestAlertRequest {
-    const ACTION: Action = Action::ManageQueues;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let report = Report { event: Some(Event::Test(self.name.clone())) };
         match core.propose(Lane::Settle, Op::Report(report), call).await? {

@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use futures::stream;
 use tokio::time::{Duration, Instant, sleep_until};
-use tonic::{Response, Status};
+use tonic::Status;
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::attribute_service_server::AttributeService;
 use wharf_base::proto::v1::watch_attributes_response::Update;
 use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::permission::Action;
 use wharf_base::types::{Revision, limits};
 use wharf_machine::command::{Attribute, DeleteAttribute, Op, SetAttribute};
 use wharf_machine::view::AttributeView;
 use wharf_machine::{AttributeChange, Machine, Reject, Reply};
 
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
 use crate::api::request::paging::TextPage;
@@ -67,8 +67,6 @@ fn has(view: &AttributeView, labels: &BTreeMap<String, String>) -> bool {
 }
 
 impl Rpc for v1::SetAttributeRequest {
-    const ACTION: Action = Action::Submit;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let Self { name, value, content_type, labels, if_revision } = self.clone();
         let attribute = Some(Attribute { name, value, content_type, labels });
@@ -84,8 +82,6 @@ impl Rpc for v1::SetAttributeRequest {
 }
 
 impl Rpc for v1::GetAttributeRequest {
-    const ACTION: Action = Action::Read;
-
     fn place(&self) -> Place {
         Place::of_read(self.stale_ok)
     }
@@ -97,8 +93,6 @@ impl Rpc for v1::GetAttributeRequest {
 }
 
 impl Rpc for v1::ListAttributesRequest {
-    const ACTION: Action = Action::Read;
-
     fn place(&self) -> Place {
         Place::of_read(self.stale_ok)
     }
@@ -109,7 +103,9 @@ impl Rpc for v1::ListAttributesRequest {
         let look = |machine: &Machine| {
             // All that there may be is not too many to look at.
             let mut views = machine.attributes_after(&self.prefix, page.after.as_deref(), limits::MAX_ATTRIBUTES);
-            views.retain(|view| has(view, &self.labels));
+            views.retain(|view| {
+                has(view, &self.labels) && call.grant().allows(Action::ReadAttribute, &view.attribute.name)
+            });
             views.truncate(page.size + 1);
             views
         };
@@ -121,8 +117,6 @@ impl Rpc for v1::ListAttributesRequest {
 }
 
 impl Rpc for v1::DeleteAttributeRequest {
-    const ACTION: Action = Action::Submit;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let Self { name, if_revision } = self.clone();
         let delete = DeleteAttribute { name, if_revision };
@@ -135,8 +129,9 @@ impl Rpc for v1::DeleteAttributeRequest {
 /// Serves a watch, wherever it is asked for.
 fn watch(
     core: &Arc<Core>,
+    call: &Call,
     request: v1::WatchAttributesRequest,
-) -> Result<Response<BoxStream<v1::WatchAttributesResponse>>, Refusal> {
+) -> Result<BoxStream<v1::WatchAttributesResponse>, Refusal> {
     let start = match request.start_revision {
         0 => core.raft.changes().latest().0 + 1,
         start => start,
@@ -145,12 +140,22 @@ fn watch(
     let mut reader = ring.read(Revision(start)).map_err(|full| Refusal::TooManyWatchers(full.limit))?;
     let found = reader.take()?.into();
     let told = start - 1;
-    let watch = Watch { core: core.clone(), request, reader, found, told, next_bookmark: Instant::now(), over: false };
-    Ok(Response::new(Box::pin(stream::unfold(watch, Watch::next))))
+    let watch = Watch {
+        core: core.clone(),
+        call: call.clone(),
+        request,
+        reader,
+        found,
+        told,
+        next_bookmark: Instant::now(),
+        over: false,
+    };
+    Ok(Box::pin(stream::unfold(watch, Watch::next)))
 }
 
 struct Watch {
     core: Arc<Core>,
+    call: Call,
     request: v1::WatchAttributesRequest,
     reader: Reader<AttributeChange>,
     /// Read and not told yet.
@@ -176,6 +181,7 @@ impl Watch {
             while let Some(change) = self.found.pop_front() {
                 if change.attribute.attribute.name.starts_with(&self.request.prefix)
                     && has(&change.attribute, &self.request.labels)
+                    && self.call.grant().allows(Action::ReadAttribute, &change.attribute.attribute.name)
                 {
                     self.told = change.revision.0;
                     return Ok(event(&change));

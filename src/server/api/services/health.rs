@@ -10,7 +10,7 @@ use wharf_base::proto::DESCRIPTOR_SET;
 use crate::raft::handle::Standing;
 
 /// The node as a whole, and each service by name.
-const SERVICES: [&str; 9] = [
+const SERVICES: [&str; 10] = [
     "",
     "wharf.v1.PackageService",
     "wharf.v1.WorkerService",
@@ -20,11 +20,14 @@ const SERVICES: [&str; 9] = [
     "wharf.v1.TopologyService",
     "wharf.v1.AlertService",
     "wharf.v1.ClusterService",
+    "wharf.v1.AuthService",
 ];
 
-/// Adds health and reflection (v1 and v1alpha).
+/// Adds health and reflection (v1 and v1alpha). They need no credentials, so their requests must be small.
 pub fn mount(routes: Routes, reporter: &HealthReporter) -> Routes {
-    let mut routes = routes.add_service(HealthServer::new(HealthService::from_health_reporter(reporter.clone())));
+    const MOST: usize = wharf_base::types::limits::MAX_PUBLIC_REQUEST_BYTES;
+    let health = HealthServer::new(HealthService::from_health_reporter(reporter.clone()));
+    let mut routes = routes.add_service(health.max_decoding_message_size(MOST));
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(DESCRIPTOR_SET)
@@ -32,7 +35,11 @@ pub fn mount(routes: Routes, reporter: &HealthReporter) -> Routes {
     };
     // The descriptors are made by the build; if they cannot be read, calls still can be served.
     match (reflection().build_v1(), reflection().build_v1alpha()) {
-        (Ok(v1), Ok(v1alpha)) => routes = routes.add_service(v1).add_service(v1alpha),
+        (Ok(v1), Ok(v1alpha)) => {
+            routes = routes
+                .add_service(v1.max_decoding_message_size(MOST))
+                .add_service(v1alpha.max_decoding_message_size(MOST))
+        }
         (Err(error), _) | (_, Err(error)) => {
             tracing::error!(%error, "gRPC reflection is disabled: cannot read the descriptor set")
         }

@@ -2,6 +2,7 @@
 
 pub mod alert;
 pub mod attribute;
+mod auth;
 pub mod cluster;
 pub mod health;
 pub mod package;

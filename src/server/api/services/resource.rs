@@ -1,6 +1,7 @@
 //! The Get, List and Delete RPCs that named resources (queues, routes, alerts) share.
 
 use wharf_base::types::Revision;
+use wharf_base::types::permission::Action;
 use wharf_machine::Machine;
 
 use crate::api::Core;
@@ -41,7 +42,10 @@ pub async fn list<R: Resource>(
 ) -> Result<(Vec<R::Message>, String, Revision), Refusal> {
     // Names in the default namespace are stored without it, and a prefix need not parse as a name.
     let prefix = prefix.strip_prefix("default/").unwrap_or(prefix);
-    let look = |machine: &Machine| R::list(machine, prefix, page.after.as_deref(), page.size + 1);
+    let look = |machine: &Machine| {
+        let list = |after: Option<&str>, count| R::list(machine, prefix, after, count);
+        page.fill(list, R::name, |view| call.grant().allows(Action::Read, view.name()))
+    };
     let (mut views, revision) = core.read(stale_ok, call, look).await?;
     let next_page_token = page.cut(&mut views, R::name, R::size_bytes);
     Ok((views.iter().map(|view| view.message(core)).collect(), next_page_token, revision))
@@ -59,15 +63,12 @@ macro_rules! resource_rpcs {
         const _: () = {
             use $crate::api::Core;
             use $crate::api::errors::Refusal;
-            use $crate::api::request::authorize::Action;
             use $crate::api::request::context::Call;
             use $crate::api::request::forward::{Place, Rpc};
             use $crate::api::request::paging::TextPage;
             use $crate::api::services::resource::{self, Resource};
 
             impl Rpc for v1::$get {
-                const ACTION: Action = Action::Read;
-
                 fn place(&self) -> Place {
                     Place::of_read(self.stale_ok)
                 }
@@ -81,8 +82,6 @@ macro_rules! resource_rpcs {
             }
 
             impl Rpc for v1::$list {
-                const ACTION: Action = Action::Read;
-
                 fn place(&self) -> Place {
                     Place::of_read(self.stale_ok)
                 }
@@ -97,8 +96,6 @@ macro_rules! resource_rpcs {
             }
 
             $(impl Rpc for v1::$delete {
-                const ACTION: Action = Action::ManageQueues;
-
                 async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
                     let Self { name, if_revision } = self.clone();
                     let (_, revision) = core.propose(Lane::Settle, Op::$op($op { name, if_revision }), call).await?;

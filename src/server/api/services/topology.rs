@@ -11,7 +11,6 @@ use wharf_machine::view::Difference;
 use super::{alert, route};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
 use crate::api::{Core, convert, unary_service};
@@ -27,8 +26,6 @@ unary_service! {
 }
 
 impl Rpc for v1::ApplyTopologyRequest {
-    const ACTION: Action = Action::ManageQueues;
-
     fn place(&self) -> Place {
         if self.validate_only { Place::LeaderRead } else { Place::Leader }
     }
@@ -46,8 +43,8 @@ impl Rpc for v1::ApplyTopologyRequest {
         }
         let stored = |(place, of)| route::stored(of, At::Item("topology.routes", place), &mut problems);
         let routes = routes.into_iter().enumerate().map(stored).collect();
-        let stored = |(place, of)| alert::stored(of, At::Item("topology.alerts", place), &mut problems);
-        let alerts = alerts.into_iter().enumerate().map(stored).collect();
+        let stored = |(place, of)| alert::stored(core, of, At::Item("topology.alerts", place), &mut problems);
+        let alerts = alerts.into_iter().enumerate().map(stored).collect::<Result<_, _>>()?;
         problems.check()?;
         let (prune, only_first, prefix) = (self.prune, self.only_first, self.prefix.clone());
         let apply = ApplyTopology { queues: declared, routes, alerts, prune, prefix, only_first };

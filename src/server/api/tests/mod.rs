@@ -1,5 +1,6 @@
 //! The API over real gRPC, on nodes within this process: logs in memory, sockets on loopback.
 
+mod access;
 mod across;
 mod alerts;
 mod bounds;
@@ -10,6 +11,7 @@ mod lists;
 mod muted;
 mod past;
 mod refusals;
+mod rules;
 mod sizes;
 mod streams;
 mod telling;
@@ -67,6 +69,7 @@ struct Node {
     dispatch: dispatch::Handle,
     history: crate::history::Handle,
     addr: String,
+    peer_addr: String,
     channel: Channel,
     packages: PackageServiceClient<Channel>,
     queues: QueueServiceClient<Channel>,
@@ -92,6 +95,10 @@ impl Drop for Node {
 
 /// `running` of `size` nodes that form a cluster.
 async fn nodes(size: usize, running: usize) -> Vec<Node> {
+    nodes_of_version(size, running, 1).await
+}
+
+async fn nodes_of_version(size: usize, running: usize, machine_version: u32) -> Vec<Node> {
     let mut listeners = Vec::new();
     for _ in 0..size {
         #[allow(clippy::disallowed_methods, reason = "the ports must be known before the nodes start")]
@@ -111,12 +118,12 @@ async fn nodes(size: usize, running: usize) -> Vec<Node> {
         .collect();
     let mut nodes = Vec::new();
     for (at, (client, peer)) in listeners.into_iter().enumerate().take(running) {
-        nodes.push(start(&list, at, client, peer).await);
+        nodes.push(start(&list, at, client, peer, machine_version).await);
     }
     nodes
 }
 
-async fn start(list: &[BootstrapNode], at: usize, client: TcpListener, peer: TcpListener) -> Node {
+async fn start(list: &[BootstrapNode], at: usize, client: TcpListener, peer: TcpListener, machine_version: u32) -> Node {
     let this = &list[at];
     let (env, mute) = muted::env();
     let disk = SimDisk::new();
@@ -129,7 +136,7 @@ async fn start(list: &[BootstrapNode], at: usize, client: TcpListener, peer: Tcp
             incarnation: 0,
         },
         bootstrap: list.to_vec(),
-        machine_version: 1,
+        machine_version,
         env: env.clone(),
         claim: claim(&disk, this.node),
         blocking: Blocking::Threads,
@@ -170,6 +177,7 @@ async fn start(list: &[BootstrapNode], at: usize, client: TcpListener, peer: Tcp
         dispatch,
         history,
         addr,
+        peer_addr: this.peer_addr.clone(),
         packages: PackageServiceClient::new(channel.clone()),
         queues: QueueServiceClient::new(channel.clone()),
         cluster: ClusterServiceClient::new(channel.clone()),

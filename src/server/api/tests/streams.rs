@@ -11,6 +11,7 @@ use wharf_base::proto::incoming::{Incoming, Read};
 use wharf_base::types::limits;
 
 use super::*;
+use crate::api::request::context::Call;
 use crate::api::errors::reason;
 use crate::api::request::coalesce::FEW;
 use crate::api::services::package::{submit, watch};
@@ -62,7 +63,7 @@ async fn a_submit_stream_is_read_only_as_far_as_its_answers_are_taken_and_nothin
         v1::SubmitStreamRequest { seq, packages, atomic: false }
     });
     let (inbound, read) = counted(futures::stream::iter(requests));
-    let mut answers = submit::serve(node.api.core.clone(), inbound).into_inner();
+    let mut answers = submit::serve(node.api.core.clone(), Call::unrestricted(), inbound);
     // One more is read, and waits for its place.
     eventually("as many as may be under way", async || read.load(Ordering::SeqCst) == MOST + 1).await;
     assert_eq!(settled(&mut node, &read).await, MOST + 1, "all are answered, none is taken");
@@ -93,7 +94,7 @@ async fn submits_that_arrive_together_share_a_command_and_each_has_its_own_answe
         vec![job("e")],
     ];
     let requests = (0..).zip(all).map(|(seq, packages)| v1::SubmitStreamRequest { seq, packages, atomic: seq == 4 });
-    let answers = submit::serve(node.api.core.clone(), counted(futures::stream::iter(requests)).0).into_inner();
+    let answers = submit::serve(node.api.core.clone(), Call::unrestricted(), counted(futures::stream::iter(requests)).0);
     let mut answers: Vec<_> = timeout(WAIT, answers.map(|answer| received(&answer.unwrap())).collect()).await.unwrap();
     answers.sort_by_key(|answer| answer.seq);
     let word = |result: &v1::SubmitResult| match (&result.error, result.duplicate) {
@@ -148,7 +149,7 @@ async fn among_many_each_is_refused_by_its_own_place() {
         let mut packages: Vec<_> = (0..MANY).map(new).collect();
         change(&mut packages[35]);
         let request = counted(futures::stream::iter([v1::SubmitStreamRequest { seq: 7, packages, atomic: false }]));
-        let mut answers = submit::serve(node.api.core.clone(), request.0).into_inner();
+        let mut answers = submit::serve(node.api.core.clone(), Call::unrestricted(), request.0);
         let answer = received(&timeout(WAIT, answers.next()).await.unwrap().unwrap().unwrap());
         assert_eq!((answer.seq, answer.results.len()), (7, MANY));
         only_refusal(answer.results.into_iter().map(|result| result.error))
@@ -195,7 +196,7 @@ async fn opened(node: &Node, requests: Vec<Ask>) -> (Arc<Live>, Arc<AtomicUsize>
     let requests = requests.into_iter().map(|ask| v1::WorkRequest { received_fence: 0, request: Some(ask) });
     let (inbound, read) = counted(futures::stream::iter(requests).chain(futures::stream::pending()));
     let (opened, live) = oneshot::channel();
-    tokio::spawn(serve(node.api.core.clone(), inbound, opened));
+    tokio::spawn(serve(node.api.core.clone(), Call::unrestricted(), inbound, opened));
     let Ok(Ok(live)) = live.await else { panic!("the Hello is good") };
     (live, read)
 }
@@ -291,7 +292,7 @@ async fn a_watcher_that_takes_nothing_has_so_many_events_on_their_way_and_is_cut
     node.raft.changes().bound(Bounds { count: 2 * MOST, bytes: usize::MAX });
     let request = v1::WatchRequest { queue: "jobs".into(), ..Default::default() };
     let others = node.raft.changes().readers();
-    let Ok(events) = watch::serve(&node.api.core, request) else { panic!("it may watch") };
+    let Ok(events) = watch::serve(&node.api.core, &Call::unrestricted(), request) else { panic!("it may watch") };
     let began = Instant::now();
     for n in 0..2 {
         let packages = (0..MOST).map(|at| package("jobs", &format!("p{n}-{at}"))).collect();
@@ -299,7 +300,7 @@ async fn a_watcher_that_takes_nothing_has_so_many_events_on_their_way_and_is_cut
     }
     eventually("it is cut off", async || node.raft.changes().readers() == others).await;
     assert!(began.elapsed() >= Duration::from_millis(limits::WATCH_STALL_MS), "{:?}", began.elapsed());
-    let mut told: Vec<_> = events.into_inner().collect().await;
+    let mut told: Vec<_> = events.collect().await;
     let status = told.pop().expect("a last word").unwrap_err();
     assert_eq!(reason(&status).as_deref(), Some("READER_TOO_SLOW"), "{status:?}");
     assert!(told.len() == MOST && told.iter().all(Result::is_ok), "what was on its way comes: {}", told.len());
@@ -315,7 +316,7 @@ async fn a_watcher_that_takes_nothing_has_so_many_bytes_on_their_way() {
     let states = vec![v1::State::Completed as i32];
     let request = v1::WatchRequest { queue: "jobs".into(), states, ..Default::default() };
     let others = node.raft.changes().readers();
-    let Ok(events) = watch::serve(&node.api.core, request) else { panic!("it may watch") };
+    let Ok(events) = watch::serve(&node.api.core, &Call::unrestricted(), request) else { panic!("it may watch") };
     let mut worker = node.worker(hello("s", "jobs")).await;
     worker.welcome().await;
     for n in 0..=MOST {
@@ -332,7 +333,7 @@ async fn a_watcher_that_takes_nothing_has_so_many_bytes_on_their_way() {
         node.submit(vec![package("jobs", &format!("later-{n}"))]).await.unwrap();
     }
     eventually("it is cut off", async || node.raft.changes().readers() == others).await;
-    let mut told: Vec<_> = events.into_inner().collect().await;
+    let mut told: Vec<_> = events.collect().await;
     let status = told.pop().expect("a last word").unwrap_err();
     assert_eq!(reason(&status).as_deref(), Some("READER_TOO_SLOW"), "{status:?}");
     assert_eq!(told.len(), 1 + MOST, "a bookmark, and what was on its way");
@@ -343,8 +344,7 @@ async fn a_watcher_that_hears_nothing_of_many_changes_is_told_how_far_it_is() {
     let mut node = single().await;
     node.create("jobs", v1::QueueSettings::default()).await.unwrap();
     let request = v1::WatchRequest { queue: "jobs".into(), id_prefix: "none".into(), ..Default::default() };
-    let Ok(events) = watch::serve(&node.api.core, request) else { panic!("it may watch") };
-    let mut events = events.into_inner();
+    let Ok(mut events) = watch::serve(&node.api.core, &Call::unrestricted(), request) else { panic!("it may watch") };
     let begin = timeout(WAIT, events.next()).await.unwrap().unwrap().unwrap().revision;
     for n in 0..=limits::WATCH_BOOKMARK_AFTER / 1000 {
         let packages = (0..1000).map(|at| package("jobs", &format!("p{n}-{at}"))).collect();

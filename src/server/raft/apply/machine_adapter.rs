@@ -20,6 +20,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use wharf_base::types::mutant::{self, Mutant};
 use wharf_base::types::{NodeId, Revision, limits};
+use wharf_machine::access::Access;
 use wharf_machine::command::{Batch, Command, Op};
 use wharf_machine::{Applied, AttributeChange, Broken, Effect, Frozen, Machine, Meta, Publication};
 use wharf_storage::Log;
@@ -57,6 +58,8 @@ pub struct State {
     /// Queues with a schema, so that calls need not look at the machine while there is none.
     pub schemas: AtomicU64,
     pub routes: AtomicUsize,
+    pub creates_queues: AtomicBool,
+    pub access: watch::Sender<Arc<Access>>,
     /// The state's machine version, for the proposer.
     pub version: Arc<AtomicU32>,
     /// How many changes of packages the last batch made.
@@ -103,6 +106,8 @@ impl State {
             blocking,
             schemas: AtomicU64::new(0),
             routes: AtomicUsize::new(0),
+            creates_queues: AtomicBool::new(false),
+            access: watch::Sender::default(),
             version: Arc::default(),
             last_changes: AtomicUsize::new(0),
             applied: Notify::new(),
@@ -161,6 +166,10 @@ impl State {
         self.schemas.store(machine.schemas(), Ordering::Release);
         self.version.store(machine.version(), Ordering::Relaxed);
         self.routes.store(machine.route_count(), Ordering::Relaxed);
+        self.creates_queues.store(machine.creates_queues(), Ordering::Relaxed);
+        if !Arc::ptr_eq(&self.access.borrow(), machine.access()) {
+            self.access.send_replace(machine.access().clone());
+        }
     }
 
     /// Some client waits at this node for what it applies.

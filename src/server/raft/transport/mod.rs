@@ -3,6 +3,7 @@
 mod acks;
 pub(crate) mod commit_notices;
 pub(crate) mod convert;
+mod greeting;
 pub(crate) mod lazy_replication;
 pub(crate) mod network;
 pub(crate) mod peers;

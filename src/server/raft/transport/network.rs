@@ -22,7 +22,6 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
-use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -36,6 +35,7 @@ use wharf_base::types::{NodeId, limits};
 use super::acks::Acked;
 use super::commit_notices;
 use super::convert::{self, Malformed};
+use super::greeting::greet;
 use super::lazy_replication::{self, Follower, Spares};
 use super::peers::Peers;
 use crate::raft::store::snapshots::{self, Blocking, Snapshot};
@@ -133,12 +133,9 @@ impl Channels {
                 if just_now && purpose == Purpose::Forward {
                     return Err(late());
                 }
-                // Nothing is sent before the peer's HTTP/2 settings have arrived. Otherwise a leader that receives nothing
-                // would keep sending heartbeats through a proxy, and its followers would elect no other.
                 let connect = async {
-                    let mut stream = BufReader::with_capacity(1, net.connect(&addr).await?);
-                    stream.fill_buf().await?;
-                    Ok(Link::default().watch(Box::pin(stream), keepalive, Rate::PEER))
+                    let stream = greet(net.secure(&addr, net.connect(&addr).await?).await?).await?;
+                    Ok(Link::default().watch(stream, keepalive, Rate::PEER))
                 };
                 let Ok(connected) = timeout(Duration::from_millis(limits::PEER_CONNECT_MS), connect).await else {
                     *silent.lock() = Some(Instant::now());

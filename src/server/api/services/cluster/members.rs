@@ -8,7 +8,6 @@ use wharf_base::types::{NodeId, limits};
 use crate::api::Core;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
 use crate::raft::handle::Status;
@@ -34,8 +33,6 @@ pub(crate) fn members(status: &Status) -> Vec<v1::Member> {
 }
 
 impl Rpc for v1::AddMemberRequest {
-    const ACTION: Action = Action::ManageCluster;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         if self.node == 0 {
@@ -52,8 +49,6 @@ impl Rpc for v1::AddMemberRequest {
 }
 
 impl Rpc for v1::PromoteMemberRequest {
-    const ACTION: Action = Action::ManageCluster;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let changed = core.raft.promote_members(&some_nodes(&self.nodes)?, call.left()).await?;
         let members = members(&core.raft.status());
@@ -62,8 +57,6 @@ impl Rpc for v1::PromoteMemberRequest {
 }
 
 impl Rpc for v1::RemoveMemberRequest {
-    const ACTION: Action = Action::ManageCluster;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         core.raft.remove_members(&some_nodes(&self.nodes)?, self.force, call.left()).await?;
         let members = members(&core.raft.status());
@@ -72,8 +65,6 @@ impl Rpc for v1::RemoveMemberRequest {
 }
 
 impl Rpc for v1::SafeToStopRequest {
-    const ACTION: Action = Action::Read;
-
     fn place(&self) -> Place {
         Place::LeaderRead
     }

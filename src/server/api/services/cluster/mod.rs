@@ -13,7 +13,6 @@ use wharf_machine::command::{Fingerprint, Op, SetCluster};
 use self::members::members;
 use crate::api::admission::validate::Problems;
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
 use crate::api::{Core, convert, unary_service};
@@ -34,8 +33,6 @@ unary_service! {
 }
 
 impl Rpc for v1::GetStatusRequest {
-    const ACTION: Action = Action::Read;
-
     fn place(&self) -> Place {
         Place::Anybody
     }
@@ -115,8 +112,6 @@ impl Core {
 }
 
 impl Rpc for v1::TransferLeadershipRequest {
-    const ACTION: Action = Action::ManageCluster;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let to = Some(self.to).filter(|to| *to != 0);
         let leader = core.raft.transfer_leadership(to, call.left()).await.map_err(|error| match error {
@@ -128,8 +123,6 @@ impl Rpc for v1::TransferLeadershipRequest {
 }
 
 impl Rpc for v1::TakeSnapshotRequest {
-    const ACTION: Action = Action::ManageCluster;
-
     fn place(&self) -> Place {
         Place::Anybody
     }
@@ -143,8 +136,6 @@ impl Rpc for v1::TakeSnapshotRequest {
 }
 
 impl Rpc for v1::FingerprintRequest {
-    const ACTION: Action = Action::ManageCluster;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let before = core.raft.fingerprint().borrow().as_ref().map_or(0, |found| found.index);
         let (_, revision) = core.propose(Lane::Settle, Op::Fingerprint(Fingerprint {}), call).await?;
@@ -155,8 +146,6 @@ impl Rpc for v1::FingerprintRequest {
 }
 
 impl Rpc for v1::SetClusterRequest {
-    const ACTION: Action = Action::ManageCluster;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let settings = convert::new_cluster(&self.settings.unwrap_or_default(), &mut problems);

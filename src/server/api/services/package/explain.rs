@@ -8,15 +8,12 @@ use wharf_machine::explain::Why;
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
 use crate::api::text::shell_quote;
 use crate::api::{Core, convert};
 
 impl Rpc for v1::ExplainPackageRequest {
-    const ACTION: Action = Action::Read;
-
     fn place(&self) -> Place {
         Place::LeaderRead
     }

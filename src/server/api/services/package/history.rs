@@ -7,15 +7,12 @@ use wharf_base::types::{Wall, limits};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
 use crate::api::{Core, convert};
 use crate::history::{self, Attempt, Failure, Finished, Gap, Query, Refused};
 
 impl Rpc for v1::ListHistoryRequest {
-    const ACTION: Action = Action::Read;
-
     fn place(&self) -> Place {
         Place::Anybody
     }

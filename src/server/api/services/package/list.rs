@@ -12,15 +12,12 @@ use wharf_machine::{Listed, Machine, Reject, Wanted};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
 use crate::api::request::paging::{self, Tokens};
 use crate::api::{Core, convert};
 
 impl Rpc for v1::ListPackagesRequest {
-    const ACTION: Action = Action::Read;
-
     fn place(&self) -> Place {
         Place::of_read(self.stale_ok)
     }

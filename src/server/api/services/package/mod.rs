@@ -12,15 +12,18 @@ use tonic_types::{StatusExt, pb};
 use wharf_base::proto::incoming::Incoming;
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::package_service_server::PackageService;
+use wharf_base::types::permission::Action;
 use wharf_base::types::{QueueName, State, limits};
 use wharf_machine::command::{Cancel, NewPackage, Op, Purge, Retry};
 use wharf_machine::{Machine, Reject, Reply};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::{self, Refusal};
-use crate::api::request::authorize::{Action, authorize};
+use crate::api::request::authorize::{Check, while_granted};
+use crate::api::request::caller::Caller;
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Route, Rpc};
+use crate::api::request::rules::{Rule, UnaryRule};
 use crate::api::text::cut;
 use crate::api::{Api, BoxStream, Core, convert};
 use crate::dispatch::{Waiter, Wake};
@@ -41,15 +44,15 @@ impl PackageService for Api {
         &self,
         request: Request<Streaming<v1::SubmitStreamRequest>>,
     ) -> Result<Response<Self::SubmitStreamStream>, Status> {
-        let call = Call::new(request.metadata(), self.mode);
-        authorize(&call.identity, Action::Submit)?;
+        let call = Call::of(&request, self.mode)?;
+        Check { core: &self.core, call: &call }.some(Action::Submit).map_err(Refusal::from)?;
         let requests = Incoming::requests(request)?;
         let stream = match self.place(&call).await {
-            Ok(Route::Here) => Ok(submit::serve(self.core.clone(), requests)),
+            Ok(Route::Here) => Ok(submit::serve(self.core.clone(), call.clone(), requests)),
             Ok(Route::There(way)) => self.hop_stream(way, &call, requests, SUBMIT_STREAM).await,
             Err(refusal) => Err(refusal.into()),
         };
-        self.with_leader(stream)
+        self.streamed(&call, stream)
     }
 
     async fn get_package(
@@ -63,9 +66,10 @@ impl PackageService for Api {
         &self,
         request: Request<v1::WaitPackageRequest>,
     ) -> Result<Response<v1::WaitPackageResponse>, Status> {
-        let call = Call::new(request.metadata(), self.mode);
-        authorize(&call.identity, Action::Read)?;
-        self.with_leader(self.wait_here(&call, request.into_inner()).await.map(Response::new))
+        let call = self.authorized(&request)?;
+        let mut result = while_granted(&call, self.wait_here(&call, request.into_inner())).await;
+        result.iter_mut().for_each(|response| v1::WaitPackageRequest::redact(response, call.grant()));
+        self.with_leader(result.map(Response::new))
     }
 
     async fn list_packages(
@@ -79,10 +83,10 @@ impl PackageService for Api {
         &self,
         request: Request<v1::CallPackageRequest>,
     ) -> Result<Response<v1::CallPackageResponse>, Status> {
-        let call = Call::new(request.metadata(), self.mode);
-        authorize(&call.identity, Action::Submit)?;
-        authorize(&call.identity, Action::Read)?;
-        self.with_leader(self.submit_and_wait(&call, request.into_inner()).await.map(Response::new))
+        let call = self.authorized(&request)?;
+        self.with_leader(
+            while_granted(&call, self.submit_and_wait(&call, request.into_inner())).await.map(Response::new),
+        )
     }
 
     async fn cancel_package(
@@ -121,13 +125,18 @@ impl PackageService for Api {
     }
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let call = Call::new(request.metadata(), self.mode);
-        authorize(&call.identity, Action::Read)?;
-        self.with_leader(watch::serve(&self.core, request.into_inner()).map_err(Status::from))
+        self.told_here(request, watch::serve)
     }
 }
 
 impl Api {
+    /// The call of a request that this node serves itself.
+    fn authorized(&self, request: &Request<impl Rule>) -> Result<Call, Refusal> {
+        let call = Call::of(request, self.mode)?;
+        request.get_ref().check(Check { core: &self.core, call: &call })?;
+        Ok(call)
+    }
+
     /// Waits on this node, whether it leads or not; only looks go to the leader. While it waits it keeps
     /// little: there may be many.
     async fn wait_here(&self, call: &Call, request: v1::WaitPackageRequest) -> Result<v1::WaitPackageResponse, Status> {
@@ -217,8 +226,8 @@ impl Api {
             return Box::pin(self.route(call, request)).await;
         }
         package.id.clone_from(&checked.id);
-        let awaited = Awaited::new(self, call, &checked.queue, &checked.id, goes_on);
-        let answer = self.take_and_wait(call, package, checked.queue).await;
+        let mut awaited = Awaited::new(self, call, &checked.queue, &checked.id, goes_on);
+        let answer = self.take_and_wait(call, package, checked.queue, &mut awaited.may_cancel).await;
         // Its time may have been over before anybody knew whether the package was taken.
         let is_over = call.waits_until().is_some_and(|until| until <= Instant::now());
         let answer = answer.map_err(|status| match status.code() {
@@ -237,6 +246,7 @@ impl Api {
         call: &Call,
         package: v1::NewPackage,
         queue: String,
+        may_cancel: &mut bool,
     ) -> Result<v1::CallPackageResponse, Status> {
         let (name, id) = (key(&queue, &package.id)?, package.id.clone());
         // Before the package is there, so that its end needs no look beforehand.
@@ -247,6 +257,7 @@ impl Api {
         if let Some(error) = taken.error {
             return Err(of_call(error));
         }
+        *may_cancel |= !taken.duplicate;
         // One that was there before may have ended before.
         let open = (!taken.duplicate).then_some(revision);
         match self.wait_on(call, &name, &id, waiter, open).await {
@@ -284,7 +295,6 @@ fn of_call(error: pb::Status) -> Status {
 /// Only for calls that cannot be: the leader refuses them, and counts them as it does submits. All others wait at the
 /// node that was asked.
 impl Rpc for v1::CallPackageRequest {
-    const ACTION: Action = Action::Submit;
     const WAITS: bool = true;
 
     async fn run(&self, core: &Core, _: &Call) -> Result<Self::Response, Refusal> {
@@ -300,14 +310,17 @@ struct Awaited {
     api: Api,
     call: Call,
     cancel: Option<v1::CancelPackageRequest>,
+    /// The caller may manage the queue, or this call is known to have created the package.
+    may_cancel: bool,
 }
 
 impl Awaited {
     fn new(api: &Api, call: &Call, queue: &str, id: &str, goes_on: bool) -> Self {
+        let may_cancel = call.grant().allows(Action::Manage, queue);
         let (queue, id) = (queue.to_owned(), id.to_owned());
         let reason = "the caller stopped waiting".to_owned();
         let cancel = (!goes_on).then_some(v1::CancelPackageRequest { queue, id, reason, if_revision: None });
-        Self { api: api.clone(), call: call.clone(), cancel }
+        Self { api: api.clone(), call: call.clone(), cancel, may_cancel }
     }
 
     fn keep(mut self) {
@@ -318,12 +331,13 @@ impl Awaited {
 /// The caller is gone, or its time is over.
 impl Drop for Awaited {
     fn drop(&mut self) {
-        let Some(cancel) = self.cancel.take() else { return };
-        // A node that stops ends calls which their callers repeat at another.
-        if self.api.core.leaving.is_cancelled() {
+        let Some(cancel) = self.cancel.take().filter(|_| self.may_cancel) else { return };
+        // The caller repeats a call that ended because the node stops or its credentials changed.
+        if self.api.core.leaving.is_cancelled() || self.call.grant().check().is_err() {
             return;
         }
-        let (api, call) = (self.api.clone(), self.call.afterwards());
+        let (api, mut call) = (self.api.clone(), self.call.afterwards());
+        std::sync::Arc::<Caller>::make_mut(&mut call.caller).abandoned = true;
         tokio::spawn(async move {
             let mut answer = api.route(&call, cancel.clone()).await;
             if matches!(&answer, Err(status) if status.code() == Code::NotFound) {
@@ -352,8 +366,6 @@ fn key(queue: &str, id: &str) -> Result<QueueName, Refusal> {
 }
 
 impl Rpc for v1::GetPackageRequest {
-    const ACTION: Action = Action::Read;
-
     fn place(&self) -> Place {
         Place::of_read(self.stale_ok)
     }
@@ -380,8 +392,6 @@ pub(crate) async fn wait(mut waiter: Waiter, until: Option<Instant>) -> Result<(
 }
 
 impl Rpc for v1::CancelPackageRequest {
-    const ACTION: Action = Action::Change;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let queue = key(&self.queue, &self.id)?;
         let cancel = Cancel {
@@ -404,8 +414,6 @@ impl Rpc for v1::CancelPackageRequest {
 }
 
 impl Rpc for v1::RetryPackageRequest {
-    const ACTION: Action = Action::Change;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let queue = key(&self.queue, &self.id)?.as_str().to_owned();
         let retry = Retry { queue, id: self.id.clone(), if_revision: self.if_revision };
@@ -422,8 +430,6 @@ async fn changed(core: &Core, call: &Call, op: Op) -> Result<(Option<v1::Package
 }
 
 impl Rpc for v1::PurgePackagesRequest {
-    const ACTION: Action = Action::Change;
-
     fn place(&self) -> Place {
         if self.validate_only { Place::LeaderRead } else { Place::Leader }
     }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Response, Status};
+use tonic::Status;
 use wharf_base::env::Env;
 use wharf_base::proto::incoming::Incoming;
 use wharf_base::proto::v1;
@@ -25,7 +25,7 @@ use crate::api::admission::rejections;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::answers::{Results, bounded};
 use crate::api::errors::{self, Refusal};
-use crate::api::request::authorize::Action;
+use crate::api::request::authorize::{Check, Verdict};
 use crate::api::request::coalesce::{FEW, Inbound, Joinable, Share};
 use crate::api::request::context::Call;
 use crate::api::request::forward::Rpc;
@@ -34,15 +34,18 @@ use crate::api::{BoxStream, Core, convert};
 use crate::raft::handle::{Lane, ProposeError, Responder, Sink};
 
 impl Rpc for v1::SubmitRequest {
-    const ACTION: Action = Action::Submit;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<v1::SubmitResponse, Refusal> {
         let mut shape = Problems::default();
         shape.items("packages", self.packages.len(), limits::MAX_PACKAGES_A_SUBMIT, true);
         if let Err(refusal) = shape.check() {
             return Err(core.report_refusal(&[v1::SubmitResult::default()], refusal).await);
         }
-        let Prepared { mut submit, mut results, refused } = prepare(self.packages.clone(), self.atomic, &core.env);
+        let authorize = |package: &v1::NewPackage| Check { core, call }.package(package);
+        let Prepared { mut submit, mut results, refused, denied } =
+            prepare(self.packages.clone(), self.atomic, &core.env, authorize);
+        if let Some(denied) = denied.filter(|_| submit.packages.is_empty()) {
+            return Err(denied.into());
+        }
         if submit.packages.is_empty()
             && let Err(refusal) = refused.check()
         {
@@ -139,16 +142,29 @@ struct Prepared {
     results: Results,
     /// What is wrong with the packages that do not go there.
     refused: Problems,
+    /// The first denial.
+    denied: Option<Reject>,
 }
 
-fn prepare(packages: Vec<v1::NewPackage>, atomic: bool, env: &Env) -> Prepared {
+fn prepare(
+    packages: Vec<v1::NewPackage>,
+    atomic: bool,
+    env: &Env,
+    authorize: impl Fn(&v1::NewPackage) -> Verdict,
+) -> Prepared {
     let count = packages.len();
     let mut results = Results::with_capacity(count);
-    let mut refused = Problems::default();
+    let (mut refused, mut denied) = (Problems::default(), None);
     // Of one package after the other; nearly all have none.
     let mut problems = Problems::default();
     // `collect` puts them where the packages stood that they are made of.
     let good = packages.into_iter().enumerate().filter_map(|(index, package)| {
+        if let Err(reject) = authorize(&package) {
+            let error = Some(errors::message(reject.clone().into()));
+            denied.get_or_insert(reject);
+            results.told().push(v1::SubmitResult { queue: package.queue, id: package.id, duplicate: false, error });
+            return None;
+        }
         let at = At::Item("packages", index);
         let package = convert::new_package(package, at, &mut problems, || convert::mint_id(env));
         if problems.is_empty() {
@@ -165,7 +181,7 @@ fn prepare(packages: Vec<v1::NewPackage>, atomic: bool, env: &Env) -> Prepared {
         good.clear();
         refuse_open(results.told(), Refusal::AtomicRefused);
     }
-    Prepared { submit: Submit { packages: good, atomic }, results, refused }
+    Prepared { submit: Submit { packages: good, atomic }, results, refused, denied }
 }
 
 impl Joinable for v1::SubmitStreamRequest {
@@ -197,18 +213,19 @@ impl Iterator for Answers {
 /// Serves a submit stream on the leader.
 pub fn serve(
     core: Arc<Core>,
+    call: Call,
     inbound: Incoming<v1::SubmitStreamRequest>,
-) -> Response<BoxStream<v1::SubmitStreamResponse>> {
+) -> BoxStream<v1::SubmitStreamResponse> {
     const BOUND: usize = limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM;
     // Each answer has a place or more; one more for the last word.
     let (outbound, answers) = mpsc::channel::<Result<Answers, Status>>(BOUND + 1);
     let pending = Arc::new(Pending { core: core.clone(), outbound, waiting: Mutex::default() });
-    tokio::spawn(read(core, Inbound::new(inbound), pending));
+    tokio::spawn(read(core, call, Inbound::new(inbound), pending));
     let answers = ReceiverStream::new(answers).map_ok(|answers| stream::iter(answers.map(Ok))).try_flatten();
-    Response::new(Box::pin(answers))
+    Box::pin(answers)
 }
 
-async fn read(core: Arc<Core>, mut inbound: Inbound<v1::SubmitStreamRequest>, pending: Arc<Pending>) {
+async fn read(core: Arc<Core>, call: Call, mut inbound: Inbound<v1::SubmitStreamRequest>, pending: Arc<Pending>) {
     let places = Arc::new(Semaphore::new(limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM));
     let mut token = 0;
     let mut standing = core.raft.standing();
@@ -226,18 +243,21 @@ async fn read(core: Arc<Core>, mut inbound: Inbound<v1::SubmitStreamRequest>, pe
             Ok(None) => break None,
             Err(status) => break unreadable(&status),
         };
+        if let Err(why) = call.grant().check() {
+            break Some(why.into());
+        }
         let others = inbound.joining(&request, places.available_permits());
         // A place for each result.
         let results =
             |request: &v1::SubmitStreamRequest| request.packages.len().clamp(1, limits::MAX_PACKAGES_A_SUBMIT);
         let count = results(&request) + others.iter().map(results).sum::<usize>();
         let Ok(place) = places.clone().acquire_many_owned(count as u32).await else { return };
-        let (mut submit, first) = admit(&core, request).await;
+        let (mut submit, first) = admit(&core, &call, request).await;
         submit.packages.reserve(count - submit.packages.len());
         let mut waiting = Waiting { requests: Vec::with_capacity(1 + others.len()), place };
         waiting.requests.push(first);
         for request in others {
-            let (more, asked) = admit(&core, request).await;
+            let (more, asked) = admit(&core, &call, request).await;
             submit.packages.extend(more.packages);
             waiting.requests.push(asked);
         }
@@ -261,9 +281,9 @@ async fn read(core: Arc<Core>, mut inbound: Inbound<v1::SubmitStreamRequest>, pe
 }
 
 /// What of a stream's request goes to the machine, and what waits for the answer.
-async fn admit(core: &Core, request: v1::SubmitStreamRequest) -> (Submit, Asked) {
+async fn admit(core: &Core, call: &Call, request: v1::SubmitStreamRequest) -> (Submit, Asked) {
     let seq = request.seq;
-    let (mut submit, mut results) = prepare_alone(request, &core.env);
+    let (mut submit, mut results) = prepare_alone(request, &core.env, |package| Check { core, call }.package(package));
     if let Err(refusal) = screen(core, &mut submit, &mut results).await {
         submit.packages.clear();
         refuse_open(results.told(), refusal);
@@ -273,7 +293,11 @@ async fn admit(core: &Core, request: v1::SubmitStreamRequest) -> (Submit, Asked)
 }
 
 /// A stream's request. One that cannot be read at all gets one result that says so.
-fn prepare_alone(request: v1::SubmitStreamRequest, env: &Env) -> (Submit, Results) {
+fn prepare_alone(
+    request: v1::SubmitStreamRequest,
+    env: &Env,
+    authorize: impl Fn(&v1::NewPackage) -> Verdict,
+) -> (Submit, Results) {
     let mut shape = Problems::default();
     shape.items("packages", request.packages.len(), limits::MAX_PACKAGES_A_SUBMIT, true);
     if let Err(refusal) = shape.check() {
@@ -281,7 +305,7 @@ fn prepare_alone(request: v1::SubmitStreamRequest, env: &Env) -> (Submit, Result
         results.told().push(v1::SubmitResult { error: Some(errors::message(refusal)), ..Default::default() });
         return (Submit::default(), results);
     }
-    let Prepared { submit, results, .. } = prepare(request.packages, request.atomic, env);
+    let Prepared { submit, results, .. } = prepare(request.packages, request.atomic, env, authorize);
     (submit, results)
 }
 
@@ -382,11 +406,11 @@ mod tests {
     #[test]
     fn a_bad_package_is_refused_alone_unless_the_request_is_atomic() {
         let packages = vec![package("q"), package("no queue"), package("r")];
-        let mut prepared = prepare(packages.clone(), false, &Env::real());
+        let mut prepared = prepare(packages.clone(), false, &Env::real(), |_| Ok(()));
         assert_eq!(codes(&mut prepared.results), [0, tonic::Code::InvalidArgument as i32, 0]);
         assert_eq!(prepared.submit.packages.len(), 2);
 
-        let mut prepared = prepare(packages, true, &Env::real());
+        let mut prepared = prepare(packages, true, &Env::real(), |_| Ok(()));
         let (bad, other) = (tonic::Code::InvalidArgument as i32, tonic::Code::FailedPrecondition as i32);
         assert_eq!(codes(&mut prepared.results), [other, bad, other]);
         assert!(prepared.submit.packages.is_empty());
@@ -398,7 +422,10 @@ mod tests {
         for count in [0, limits::MAX_PACKAGES_A_SUBMIT + 1] {
             let packages = vec![package("q"); count];
             let request = v1::SubmitStreamRequest { seq: 1, packages, atomic: false };
-            assert_eq!(codes(&mut prepare_alone(request, &Env::real()).1), [tonic::Code::InvalidArgument as i32]);
+            assert_eq!(
+                codes(&mut prepare_alone(request, &Env::real(), |_| Ok(())).1),
+                [tonic::Code::InvalidArgument as i32]
+            );
         }
     }
 }

@@ -13,14 +13,18 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Duration, Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Response, Status};
+use tonic::Status;
 use wharf_base::proto::v1;
+use wharf_base::types::permission::Action;
 use wharf_base::types::{QueueName, Revision, State, limits};
 use wharf_machine::Change;
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
+use crate::api::request::context::Call;
+use crate::api::request::rules;
 use crate::api::{BoxStream, Core, convert};
+use crate::auth::Grant;
 use crate::raft::apply::changes::{Compacted, Reader};
 use crate::raft::handle::ProposeError;
 
@@ -62,7 +66,11 @@ impl Filter {
 }
 
 /// Begins a watch on this node.
-pub fn serve(core: &Arc<Core>, request: v1::WatchRequest) -> Result<Response<BoxStream<v1::WatchResponse>>, Refusal> {
+pub fn serve(
+    core: &Arc<Core>,
+    call: &Call,
+    request: v1::WatchRequest,
+) -> Result<BoxStream<v1::WatchResponse>, Refusal> {
     let start = Revision(request.start_revision);
     let filter = Filter::of(request)?;
     let changes = core.raft.changes();
@@ -72,14 +80,14 @@ pub fn serve(core: &Arc<Core>, request: v1::WatchRequest) -> Result<Response<Box
     let room = Arc::new(Semaphore::new(limits::WATCH_QUEUE_BYTES));
     let last_word = Arc::new(Mutex::new(None));
     let told = reader.next().0 - 1;
-    let watcher = Watcher { core: core.clone(), filter, reader, events, room, told };
+    let watcher = Watcher { core: core.clone(), grant: call.caller.grant.clone(), filter, reader, events, room, told };
     tokio::spawn(watcher.run(last_word.clone()));
     // The reason for the end comes after all that was on its way.
     let end = futures::stream::once(async move { last_word.lock().take().map(Err) });
     let stream = ReceiverStream::new(outbound)
         .map(|(response, _room)| Ok(response))
         .chain(end.filter_map(futures::future::ready));
-    Ok(Response::new(Box::pin(stream)))
+    Ok(Box::pin(stream))
 }
 
 impl From<Compacted> for Refusal {
@@ -103,6 +111,7 @@ impl<R: Into<Refusal>> From<R> for End {
 
 struct Watcher {
     core: Arc<Core>,
+    grant: Arc<Grant>,
     filter: Filter,
     reader: Reader,
     /// Each with its part of the room.
@@ -128,8 +137,11 @@ impl Watcher {
         let mut bookmark_at = Instant::now() + BOOKMARK_EVERY;
         loop {
             let taken = self.reader.take()?;
-            for change in taken.iter().filter(|change| self.filter.takes(change)) {
-                self.send(event(&change), change.bytes()).await?;
+            for change in taken.iter() {
+                if !self.filter.takes(&change) || !self.grant.allows(Action::Read, change.queue().as_str()) {
+                    continue;
+                }
+                self.send(event(&change, &self.grant), change.bytes()).await?;
                 self.told = change.revision.0;
             }
             if taken.upto().0 >= self.told.saturating_add(limits::WATCH_BOOKMARK_AFTER) {
@@ -182,13 +194,14 @@ impl Watcher {
     }
 }
 
-fn event(change: &Change<'_>) -> v1::WatchResponse {
+fn event(change: &Change<'_>, grant: &Grant) -> v1::WatchResponse {
     let revision = change.revision.0;
-    let event = v1::Event {
+    let mut event = v1::Event {
         revision,
         package: Some(convert::package(&change.package(), false)),
         from: change.from.map_or(0, |from| from as i32),
         cause: change.lease_end.map_or(0, |end| end.cause as i32),
     };
+    rules::payloads(&mut event.package, grant);
     v1::WatchResponse { update: Some(v1::watch_response::Update::Event(event)), revision }
 }

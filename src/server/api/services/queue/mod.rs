@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::queue_service_server::QueueService;
+use wharf_base::types::permission::Action;
 use wharf_base::types::{QueueName, limits};
 use wharf_machine::command::{CreateQueue, DeleteQueue, DrainSession, Op, PauseQueue, Redrive, SealQueue, UpdateQueue};
 use wharf_machine::view::{QueueView, SessionView};
@@ -15,7 +16,6 @@ use super::package::wait;
 use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
 use crate::api::request::paging::TextPage;
@@ -65,8 +65,6 @@ impl Core {
 }
 
 impl Rpc for v1::CreateQueueRequest {
-    const ACTION: Action = Action::ManageQueues;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let mut settings = self.settings.clone().unwrap_or_default();
@@ -128,8 +126,6 @@ resource_rpcs! {
 }
 
 impl Rpc for v1::UpdateQueueRequest {
-    const ACTION: Action = Action::ManageQueues;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let wanted = self.queue.clone().unwrap_or_default();
@@ -147,8 +143,6 @@ impl Rpc for v1::UpdateQueueRequest {
 }
 
 impl Rpc for v1::DeleteQueueRequest {
-    const ACTION: Action = Action::ManageQueues;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let delete = DeleteQueue { name: named(&self.name)?.as_str().to_owned(), force: self.force };
         let (reply, revision) = core.propose(Lane::Settle, Op::DeleteQueue(delete), call).await?;
@@ -162,8 +156,6 @@ impl Rpc for v1::DeleteQueueRequest {
 macro_rules! switch {
     ($request:ident, $response:ident, $op:ident { $field:ident: $value:literal }) => {
         impl Rpc for v1::$request {
-            const ACTION: Action = Action::ManageQueues;
-
             async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
                 let name = named(&self.name)?.as_str().to_owned();
                 let op = Op::$op($op { name, $field: $value, if_revision: self.if_revision });
@@ -180,7 +172,6 @@ switch!(SealQueueRequest, SealQueueResponse, SealQueue { sealed: true });
 switch!(UnsealQueueRequest, UnsealQueueResponse, SealQueue { sealed: false });
 
 impl Rpc for v1::WaitQueueRequest {
-    const ACTION: Action = Action::Read;
     const WAITS: bool = true;
 
     fn place(&self) -> Place {
@@ -203,8 +194,6 @@ impl Rpc for v1::WaitQueueRequest {
 }
 
 impl Rpc for v1::RedriveQueueRequest {
-    const ACTION: Action = Action::Change;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let from = problems.queue(At::Top, "from", &self.from);
@@ -221,8 +210,6 @@ impl Rpc for v1::RedriveQueueRequest {
 }
 
 impl Rpc for v1::ListWorkersRequest {
-    const ACTION: Action = Action::Read;
-
     fn place(&self) -> Place {
         Place::of_read(self.stale_ok)
     }
@@ -238,7 +225,12 @@ impl Rpc for v1::ListWorkersRequest {
                 if let Some(queue) = &queue {
                     machine.queue(queue)?;
                 }
-                Ok::<_, Refusal>(machine.sessions_after(queue.as_deref(), page.after.as_deref(), page.size + 1))
+                let list = |after: Option<&str>, count| machine.sessions_after(queue.as_deref(), after, count);
+                let visible = |view: &mut SessionView| {
+                    view.queues.retain(|queue| call.grant().allows(Action::Read, queue.as_str()));
+                    !view.queues.is_empty() || call.grant().is_admin()
+                };
+                Ok::<_, Refusal>(page.fill(list, |view| &view.session, visible))
             })
             .await?;
         let mut views = found?;
@@ -249,8 +241,6 @@ impl Rpc for v1::ListWorkersRequest {
 }
 
 impl Rpc for v1::DrainWorkerRequest {
-    const ACTION: Action = Action::ManageQueues;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         problems.at_most(At::Top, "session", self.session.len(), limits::MAX_WORD_BYTES);

@@ -15,7 +15,6 @@ use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::content_hash;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
 use crate::api::{Core, convert, unary_service};
@@ -75,8 +74,6 @@ pub fn stored(route: v1::Route, at: At, problems: &mut Problems) -> Route {
 }
 
 impl Rpc for v1::CreateRouteRequest {
-    const ACTION: Action = Action::ManageQueues;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let route = stored(self.route.clone().unwrap_or_default(), At::In("route"), &mut problems);
@@ -124,8 +121,6 @@ resource_rpcs! {
 }
 
 impl Rpc for v1::PublishRequest {
-    const ACTION: Action = Action::Submit;
-
     fn place(&self) -> Place {
         if self.validate_only { Place::LeaderRead } else { Place::Leader }
     }

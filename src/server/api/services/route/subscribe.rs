@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::{Duration, Instant, sleep_until};
-use tonic::{Response, Status};
+use tonic::Status;
 use wharf_base::proto::internal::Spoken;
 use wharf_base::proto::internal::route::Pattern as Stored;
 use wharf_base::proto::v1;
@@ -25,6 +25,7 @@ use wharf_machine::pattern::{self, Patterns};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
+use crate::api::request::context::Call;
 use crate::api::{BoxStream, Core, convert};
 use crate::raft;
 use crate::raft::apply::ring::Entry;
@@ -186,8 +187,9 @@ pub async fn run(core: &Core) {
 /// Serves a subscription, wherever it is asked for.
 pub fn serve(
     core: &Arc<Core>,
+    _: &Call,
     request: v1::SubscribeRequest,
-) -> Result<Response<BoxStream<v1::SubscribeResponse>>, Refusal> {
+) -> Result<BoxStream<v1::SubscribeResponse>, Refusal> {
     let pattern = request.pattern.map(|pattern| match pattern {
         Pattern::Exact(text) => Stored::Exact(text),
         Pattern::Glob(text) => Stored::Glob(text),
@@ -213,7 +215,7 @@ pub fn serve(
     let name = core.listeners.add(&core.raft, pattern, listener)?;
     let place = Place { core: core.clone(), name };
     let subscription = Subscription { place, heard, waiting, next_heartbeat: Instant::now(), over: false };
-    Ok(Response::new(Box::pin(stream::unfold(subscription, Subscription::next))))
+    Ok(Box::pin(stream::unfold(subscription, Subscription::next)))
 }
 
 /// Among the listeners, for as long as it lives.

@@ -17,7 +17,6 @@ use wharf_machine::{Machine, Reject};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::Rpc;
 use crate::api::services::worker;
@@ -26,7 +25,6 @@ use crate::dispatch::{Attachment, End, NotLeading, Taken};
 use crate::raft::handle::{Lane, ProposeError};
 
 impl Rpc for v1::LeasePackagesRequest {
-    const ACTION: Action = Action::Work;
     const WAITS: bool = true;
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -39,7 +37,12 @@ impl Rpc for v1::LeasePackagesRequest {
         let received =
             self.received_fence.unwrap_or_else(|| core.raft.view(|machine| machine.received(&self.session).0));
         attachment.stream().received(received);
-        let epoch = open(core, &attachment, OpenSession { received_fence: received, ..hello }).await?;
+        let epoch = open(
+            core,
+            &attachment,
+            OpenSession { received_fence: received, owner: call.grant().owner().to_owned(), ..hello },
+        )
+        .await?;
         let wanted = Asked { session: &self.session, epoch, received, max: self.max as usize };
         let found = wanted.wait(core, &attachment, until).await?;
         if !found.gone {

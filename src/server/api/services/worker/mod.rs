@@ -29,6 +29,7 @@ use wharf_base::proto::v1::work_request::Request as Asked;
 use wharf_base::proto::v1::work_response::Response as Told;
 use wharf_base::proto::v1::worker_service_server::WorkerService;
 use wharf_base::types::limits;
+use wharf_base::types::permission::Action;
 use wharf_machine::command::{Command, Op, OpenSession};
 use wharf_machine::effect::{Verdict, VerdictKind};
 use wharf_machine::{Outcome, Reply};
@@ -38,12 +39,14 @@ use self::reader::Reader;
 use super::package::submit::placed;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::{self, Refusal};
-use crate::api::request::authorize::{Action, authorize};
+use crate::api::request::authorize::Check;
 use crate::api::request::coalesce::Inbound;
-use crate::api::request::context::{Call, Remote};
+use crate::api::request::context::Call;
 use crate::api::request::forward::Route;
 use crate::api::request::oversize::unreadable;
+use crate::api::request::rules::Rule;
 use crate::api::{Api, BoxStream, Core, answers, convert, deliver};
+use crate::auth::Remote;
 use crate::dispatch::{self, Attachment, End, Message, Settled, Stream, Taken};
 use crate::raft::handle::{Lane, ProposeError, Sink};
 
@@ -57,22 +60,22 @@ impl WorkerService for Api {
     type WorkStream = BoxStream<v1::WorkResponse>;
 
     async fn work(&self, request: Request<Streaming<v1::WorkRequest>>) -> Result<Response<Self::WorkStream>, Status> {
-        let call = Call::new(request.metadata(), self.mode);
-        authorize(&call.identity, Action::Work)?;
+        let call = Call::of(&request, self.mode)?;
+        Check { core: &self.core, call: &call }.some(Action::Work).map_err(Refusal::from)?;
         let link = request.extensions().get::<Remote>().filter(|_| !call.forwarded).map(|remote| remote.link.clone());
         let requests = Presence::new(Incoming::requests(request)?, link);
         let stream = match self.place(&call).await {
             Ok(Route::Here) => {
                 // The answer begins before the Hello is read: some clients wait for that.
                 let (opened, opening) = oneshot::channel();
-                tokio::spawn(serve(self.core.clone(), requests, opened));
+                tokio::spawn(serve(self.core.clone(), call.clone(), requests, opened));
                 let writer: Self::WorkStream = Box::pin(Writer::Opening(opening));
-                Ok(Response::new(writer))
+                Ok(writer)
             }
             Ok(Route::There(way)) => self.hop_stream(way, &call, requests, WORK).await,
             Err(refusal) => Err(refusal.into()),
         };
-        self.with_leader(stream)
+        self.streamed(&call, stream)
     }
 
     async fn lease_packages(
@@ -137,10 +140,12 @@ impl<S: futures::Stream<Item = Result<v1::WorkRequest, Status>> + Unpin> Request
 
 pub(crate) async fn serve(
     core: Arc<Core>,
+    call: Call,
     mut inbound: impl Requests,
     opened: oneshot::Sender<Result<Arc<Live>, Status>>,
 ) {
-    let (hello, max_silence) = match first(&mut inbound).await {
+    let check = Check { core: &core, call: &call };
+    let (hello, max_silence) = match first(&mut inbound, check).await {
         Ok(hello) => hello,
         Err(refusal) => {
             // The client may be gone; then nobody waits for the reason.
@@ -162,7 +167,7 @@ pub(crate) async fn serve(
         return;
     }
     let mut inbound = Inbound::new(inbound);
-    if let Err(refusal) = work(&core, &live, &attachment, hello, &mut inbound).await {
+    if let Err(refusal) = work(check, &live, &attachment, hello, &mut inbound).await {
         *live.refusal.lock() = Some(refusal.into());
         live.stream.end(End::Refused);
     }
@@ -171,7 +176,7 @@ pub(crate) async fn serve(
 }
 
 /// The Hello, which must come first and soon, and how long its worker may be silent.
-async fn first(inbound: &mut impl Requests) -> Result<(OpenSession, Duration), Refusal> {
+async fn first(inbound: &mut impl Requests, check: Check<'_>) -> Result<(OpenSession, Duration), Refusal> {
     let until = Instant::now() + Duration::from_millis(limits::WORKER_SILENCE_MS);
     let request = match timeout_at(until, inbound.try_next()).await {
         Err(_) => return Err(Refusal::Silent),
@@ -186,8 +191,9 @@ async fn first(inbound: &mut impl Requests) -> Result<(OpenSession, Duration), R
     let received = request.received_fence;
     match request.request {
         Some(Asked::Hello(hello)) => {
-            let max_silence = presence::max_silence(&hello);
-            Ok((open_session(hello, received)?, max_silence))
+            hello.check(check)?;
+            let (max_silence, owner) = (presence::max_silence(&hello), check.call.grant().owner().to_owned());
+            Ok((OpenSession { owner, ..open_session(hello, received)? }, max_silence))
         }
         _ => Err(bad("hello", "must be the first request of the stream")),
     }
@@ -245,6 +251,7 @@ pub fn subscription(hello: v1::Hello, at: At, problems: &mut Problems) -> OpenSe
     let held = hello.held.into_iter().enumerate();
     let held = held.map(|(index, held)| settle::held(held, At::Item("hello.held", index), problems)).collect();
     OpenSession {
+        owner: String::new(),
         session: hello.session,
         worker: hello.worker,
         queues,
@@ -260,13 +267,13 @@ pub fn subscription(hello: v1::Hello, at: At, problems: &mut Problems) -> OpenSe
 
 /// Opens the session and reads until the client or the stream ends.
 async fn work(
-    core: &Core,
+    check: Check<'_>,
     live: &Arc<Live>,
     attachment: &Attachment,
     hello: OpenSession,
     inbound: &mut Inbound<v1::WorkRequest, impl Requests>,
 ) -> Result<(), Refusal> {
-    let stream = attachment.stream();
+    let (core, stream) = (check.core, attachment.stream());
     stream.received(hello.received_fence);
     let credit = if hello.max_in_flight == 0 { limits::DEFAULT_MAX_IN_FLIGHT } else { hello.max_in_flight };
     let op = Op::OpenSession(OpenSession { attach: stream.attach, ..hello });
@@ -279,7 +286,7 @@ async fn work(
     if timeout_at(Instant::now() + wait, stream.bound()).await.map_err(|_| unbound)?.is_none() {
         return Ok(());
     }
-    let mut reader = Reader::new(core, live, credit);
+    let mut reader = Reader::new(check, live, credit);
     loop {
         stream.reading();
         let next = tokio::select! {
@@ -291,6 +298,7 @@ async fn work(
             }
             next = inbound.next() => next,
         };
+        check.call.grant().check()?;
         stream.heard();
         match next {
             Ok(Some(request)) => {

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::work_request::Request as Asked;
 use wharf_base::types::limits;
+use wharf_base::types::permission::Action;
 use wharf_machine::Reject;
 use wharf_machine::command::{Command, Complete, DrainSession, Extend, Fail, Heard, Op, Release, SetCredit};
 
@@ -15,6 +16,7 @@ use super::release_delay::Rounds;
 use super::{HEARD, Live, Owed, PLACES, bad, settle};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
+use crate::api::request::authorize::{Check, Verdict};
 use crate::api::request::coalesce::{FEW, Joinable, Share};
 use crate::api::{Core, answers};
 use crate::dispatch::{self, Message, Settled};
@@ -33,6 +35,7 @@ impl Joinable for v1::WorkRequest {
 /// Turns requests into commands.
 pub struct Reader<'a> {
     core: &'a Core,
+    check: Check<'a>,
     live: &'a Arc<Live>,
     pub places: Arc<Semaphore>,
     token: u64,
@@ -47,9 +50,19 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(core: &'a Core, live: &'a Arc<Live>, credit: u32) -> Self {
+    pub fn new(check: Check<'a>, live: &'a Arc<Live>, credit: u32) -> Self {
         let places = Arc::new(Semaphore::new(PLACES as usize));
-        Self { core, live, places, token: 0, credit, credit_due: None, released: false, rounds: Rounds::default() }
+        Self {
+            core: check.core,
+            check,
+            live,
+            places,
+            token: 0,
+            credit,
+            credit_due: None,
+            released: false,
+            rounds: Rounds::default(),
+        }
     }
 
     /// When to call [`Self::send_credit`].
@@ -133,6 +146,9 @@ impl<'a> Reader<'a> {
         let each = [done].into_iter().chain(others).flat_map(|done| done.completions.into_iter().enumerate());
         for (index, item) in each {
             batch.name(index, &item.queue, &item.id, item.fence);
+            if batch.denies(self.check.completion(&item)) {
+                continue;
+            }
             let at = At::Item("done.completions", index);
             let item = settle::completion(item, at, &mut batch.problems, self.core);
             if let Some(item) = batch.add(item)
@@ -150,6 +166,9 @@ impl<'a> Reader<'a> {
         let mut batch = Batch::new("fail.failed", fail.failed.len())?;
         for (index, item) in fail.failed.into_iter().enumerate() {
             batch.name(index, &item.queue, &item.id, item.fence);
+            if batch.denies(self.check.need(Action::Work, &item.queue)) {
+                continue;
+            }
             let item = settle::failed(item, At::Item("fail.failed", index), &mut batch.problems);
             batch.add(item);
         }
@@ -161,6 +180,9 @@ impl<'a> Reader<'a> {
         let mut batch = Batch::new("extend.extensions", extend.extensions.len())?;
         for (index, item) in extend.extensions.into_iter().enumerate() {
             batch.name(index, &item.queue, &item.id, item.fence);
+            if batch.denies(self.check.need(Action::Work, &item.queue)) {
+                continue;
+            }
             let item = settle::extension(item, At::Item("extend.extensions", index), &mut batch.problems);
             batch.add(item);
         }
@@ -172,6 +194,9 @@ impl<'a> Reader<'a> {
         let mut batch = Batch::new("release.held", release.held.len())?;
         for (index, item) in release.held.into_iter().enumerate() {
             batch.name(index, &item.queue, &item.id, item.fence);
+            if batch.denies(self.check.need(Action::Work, &item.queue)) {
+                continue;
+            }
             let item = settle::held(item, At::Item("release.held", index), &mut batch.problems);
             batch.add(item);
         }
@@ -250,6 +275,12 @@ impl<T> Batch<T> {
         self.owed.indexes.push(index);
         self.last = self.owed.settled.written.len();
         answers::taken(queue, id, fence, &mut self.owed.settled);
+    }
+
+    /// Rejects the item that was named last, if it is denied.
+    #[inline]
+    fn denies(&mut self, verdict: Verdict) -> bool {
+        verdict.map_err(|reject| self.refuse(dispatch::Refusal::Reject(reject))).is_err()
     }
 
     /// The item, if it is not refused for its problems.

@@ -8,7 +8,6 @@ use wharf_machine::{Reject, Reply};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::Action;
 use crate::api::request::context::Call;
 use crate::api::request::forward::Rpc;
 use crate::api::text::cut;
@@ -89,8 +88,6 @@ pub fn held(item: v1::Held, at: At, problems: &mut Problems) -> Lease {
 macro_rules! settle_by_call {
     ($request:ident, $response:ident, $field:ident, $check:expr, $($judge:ident,)? |$item:ident| $op:expr) => {
         impl Rpc for v1::$request {
-            const ACTION: Action = Action::Work;
-
             async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
                 let mut problems = Problems::default();
                 let check: fn(_, At, &mut Problems, &Core) -> _ = $check;
@@ -126,8 +123,6 @@ settle_by_call!(
 );
 
 impl Rpc for v1::ReleasePackageRequest {
-    const ACTION: Action = Action::Work;
-
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let lease = held(self.held.clone().unwrap_or_default(), At::In("held"), &mut problems);

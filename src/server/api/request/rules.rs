@@ -1,0 +1,208 @@
+//! The permissions that each RPC requires, what the audit log records of it, and what is removed from its response.
+//!
+//! An RPC without a rule does not compile. Lists filter their items themselves, so that pages stay full. `Submit`,
+//! `SubmitStream` and `Work` also check each item, so that one denied item does not fail the others.
+
+use wharf_base::proto::{Unary, v1};
+use wharf_base::types::QueueName;
+use wharf_base::types::permission::Action::{self, *};
+
+use super::authorize::{Check, Verdict};
+use crate::api::services::alert::redact_url;
+use crate::auth::Grant;
+
+/// What a request requires.
+pub trait Rule {
+    fn check(&self, check: Check<'_>) -> Verdict;
+}
+
+/// The rest of a unary RPC's rule.
+pub trait UnaryRule: Rule + Unary {
+    /// What an administrative change applies to. None: it is not audited.
+    fn change(&self) -> Option<String> {
+        None
+    }
+
+    fn revision(response: &Self::Response) -> u64;
+
+    fn redact(_response: &mut Self::Response, _grant: &Grant) {}
+}
+
+/// `r` is the request and `c` the check. `audit` gives a target or an optional one.
+macro_rules! rules {
+    ($r:ident, $c:ident; $($request:ident: $rule:expr $(, audit $target:expr)? $(, redact $redact:expr)?;)*) => {$(
+        rules!(stream $r, $c; $request: $rule);
+
+        #[allow(unused_variables, reason = "not every rule needs its request")]
+        impl UnaryRule for v1::$request {
+            $(fn change(&self) -> Option<String> {
+                let $r = self;
+                $target.into()
+            })?
+
+            fn revision(response: &Self::Response) -> u64 {
+                response.revision
+            }
+
+            $(fn redact(response: &mut Self::Response, grant: &Grant) {
+                let redact: fn(&mut Self::Response, &Grant) = $redact;
+                redact(response, grant)
+            })?
+        }
+    )*};
+    (stream $r:ident, $c:ident; $request:ident: $rule:expr) => {
+        #[allow(unused_variables, reason = "not every rule needs its request")]
+        impl Rule for v1::$request {
+            fn check(&self, $c: Check<'_>) -> Verdict {
+                let $r = self;
+                $rule
+            }
+        }
+    };
+}
+
+rules! { r, c;
+    SubmitRequest: c.some(Submit);
+    GetPackageRequest: c.need(Read, &r.queue), redact |response, grant| payloads(&mut response.package, grant);
+    ListPackagesRequest: c.need(Read, &r.queue), redact |response, grant| payloads(&mut response.packages, grant);
+    WaitPackageRequest: c.need(Read, &r.queue), redact |response, grant| payloads(&mut response.package, grant);
+    CallPackageRequest: present(&r.package, |new| c.package(new).and_then(|()| c.need(ReadPayload, &new.queue)));
+    CancelPackageRequest: c.need(if c.call.caller.abandoned { Submit } else { Manage }, &r.queue),
+        audit format!("{} {}", r.queue, r.id), redact |response, grant| payloads(&mut response.package, grant);
+    RetryPackageRequest: c.need(Manage, &r.queue),
+        audit format!("{} {}", r.queue, r.id), redact |response, grant| payloads(&mut response.package, grant);
+    PurgePackagesRequest: c.need(Manage, &r.queue), audit (!r.validate_only).then(|| r.queue.clone());
+    ListHistoryRequest: c.need(Read, &r.queue),
+        redact |response, grant| payloads(response.entries.iter_mut().flat_map(|entry| &mut entry.package), grant);
+    ExplainPackageRequest: c.need(Read, &r.queue);
+
+    LeasePackagesRequest: c.session(&r.session, &r.queues);
+    CompletePackageRequest:
+        present(&r.completion, |done| c.lease(&done.queue, &done.id, done.fence).and_then(|()| c.completion(done)));
+    FailPackageRequest: present(&r.failed, |lease| c.lease(&lease.queue, &lease.id, lease.fence));
+    ExtendPackageRequest: present(&r.extension, |lease| c.lease(&lease.queue, &lease.id, lease.fence));
+    ReleasePackageRequest: present(&r.held, |lease| c.lease(&lease.queue, &lease.id, lease.fence));
+
+    CreateQueueRequest: match r.name.as_str() {
+        "" => c.prefix(Manage, &QueueName::private("")).and_then(|()| c.queue(&QueueName::private("*"), r.settings.as_ref())),
+        name => c.queue(name, r.settings.as_ref()),
+    }, audit r.name.clone();
+    GetQueueRequest: c.need(Read, &r.name);
+    ListQueuesRequest: c.some(Read);
+    UpdateQueueRequest: present(&r.queue, |queue| c.queue(&queue.name, queue.settings.as_ref())),
+        audit r.queue.as_ref().map(|queue| queue.name.clone());
+    DeleteQueueRequest: c.need(Manage, &r.name), audit r.name.clone();
+    PauseQueueRequest: c.need(Manage, &r.name), audit r.name.clone();
+    ResumeQueueRequest: c.need(Manage, &r.name), audit r.name.clone();
+    SealQueueRequest: c.need(Manage, &r.name), audit r.name.clone();
+    UnsealQueueRequest: c.need(Manage, &r.name), audit r.name.clone();
+    WaitQueueRequest: c.need(Read, &r.name);
+    RedriveQueueRequest: c.redrive(&r.from, &r.to), audit format!("{} {}", r.from, r.to).trim_end().to_owned();
+    ListWorkersRequest: c.one_or_some(Read, &r.queue);
+    DrainWorkerRequest: c.drain(&r.session), audit r.session.clone();
+
+    CreateRouteRequest: present(&r.route, |route| c.route(route)), audit r.route.as_ref().map(|route| route.name.clone());
+    GetRouteRequest: c.need(Read, &r.name);
+    ListRoutesRequest: c.some(Read);
+    DeleteRouteRequest: c.need(Manage, &r.name), audit r.name.clone();
+    PublishRequest: publish(r, c), redact |response, grant| {
+        let knows = |queue: &str| [Read, Submit, Work].iter().any(|action| grant.allows(*action, queue));
+        response.results.iter_mut().filter(|result| !knows(&result.queue)).for_each(|result| result.queue.clear());
+    };
+
+    SetAttributeRequest: c.need(WriteAttribute, &r.name);
+    GetAttributeRequest: c.need(ReadAttribute, &r.name);
+    ListAttributesRequest: c.some(ReadAttribute);
+    DeleteAttributeRequest: c.need(WriteAttribute, &r.name);
+
+    CreateAlertRequest: present(&r.alert, |alert| c.alert(alert)),
+        audit r.alert.as_ref().map(|alert| alert.name.clone()), redact |response, _| urls(&mut response.alert);
+    GetAlertRequest: c.need(Read, &r.name), redact |response, _| urls(&mut response.alert);
+    ListAlertsRequest: c.some(Read), redact |response, _| urls(&mut response.alerts);
+    DeleteAlertRequest: c.need(Manage, &r.name), audit r.name.clone();
+    TestAlertRequest: c.need(Manage, &r.name), audit r.name.clone(), redact |response, _| urls(&mut response.alert);
+
+    ApplyTopologyRequest: topology(r, c), audit (!r.validate_only).then(|| declared(r)), redact |response, _| {
+        for difference in &mut response.differences {
+            if let Some(v1::difference::Of::Alert(alert)) = &mut difference.of {
+                urls(alert.before.iter_mut().chain(&mut alert.after));
+            }
+        }
+    };
+
+    // Clients need the status to find the leader.
+    GetStatusRequest: if r.fingerprint_index.is_some() { c.admin() } else { Ok(()) };
+    SafeToStopRequest: c.admin();
+    TransferLeadershipRequest: c.admin(), audit format!("node {}", r.to);
+    TakeSnapshotRequest: c.admin(), audit String::new();
+    FingerprintRequest: c.admin();
+    SetClusterRequest: c.admin(), audit r.settings.filter(|new| *new != Default::default()).map(|new| format!("{new:?}"));
+    AddMemberRequest: c.admin(), audit format!("node {} at {}", r.node, r.peer_addr);
+    PromoteMemberRequest: c.admin(), audit format!("nodes {:?}", r.nodes);
+    RemoveMemberRequest: c.admin(), audit format!("nodes {:?}", r.nodes);
+
+    GetAuthRequest: Ok(());
+    EnableAuthRequest: c.admin(), audit String::new();
+    DisableAuthRequest: c.admin(), audit String::new();
+    CreateTokenRequest: c.admin(), audit format!("{} {}", r.name, r.allow.join(" "));
+    ListTokensRequest: c.admin();
+    RotateTokenRequest: c.admin(), audit r.name.clone();
+    RevokeTokenRequest: c.admin(), audit r.name.clone();
+    SetPermissionsRequest: c.admin(), audit format!("{} {}", r.name, r.allow.join(" "));
+}
+
+rules!(stream r, c; Hello: c.session(&r.session, r.queues.iter().chain(r.held.iter().map(|held| &held.queue))));
+rules!(stream r, c; WatchRequest: c.one_or_some(Read, &r.queue));
+rules!(stream r, c; WatchAttributesRequest: c.some(ReadAttribute));
+rules!(stream r, c; SubscribeRequest: match &r.pattern {
+    Some(v1::subscribe_request::Pattern::Exact(subjects) | v1::subscribe_request::Pattern::Glob(subjects)) => {
+        c.need(Subscribe, subjects)
+    }
+    Some(v1::subscribe_request::Pattern::Regex(_)) | None => c.need(Subscribe, ">"),
+});
+
+/// An absent field is checked as an empty one, which only a permission on `*` matches.
+fn present<T: Default>(field: &Option<T>, check: impl Fn(&T) -> Verdict) -> Verdict {
+    field.as_ref().map_or_else(|| check(&T::default()), &check)
+}
+
+fn publish(request: &v1::PublishRequest, check: Check<'_>) -> Verdict {
+    check.need(Action::Publish, &request.subject)?;
+    request.queues.iter().try_for_each(|queue| check.submit(queue))?;
+    present(&request.package, |package| check.destinations(package))
+}
+
+fn topology(request: &v1::ApplyTopologyRequest, check: Check<'_>) -> Verdict {
+    if request.prune {
+        check.prefix(Manage, &request.prefix)?
+    } else {
+        check.some(Manage)?
+    }
+    present(&request.topology, |topology| {
+        topology.queues.iter().try_for_each(|queue| check.queue(&queue.name, queue.settings.as_ref()))?;
+        topology.routes.iter().try_for_each(|route| check.route(route))?;
+        topology.alerts.iter().try_for_each(|alert| check.alert(alert))
+    })
+}
+
+fn declared(request: &v1::ApplyTopologyRequest) -> String {
+    let pruned = request.prune.then(|| format!("prune:{}*", request.prefix));
+    let names = request.topology.iter().flat_map(|topology| {
+        let queues = topology.queues.iter().map(|queue| format!("queue:{}", queue.name));
+        let routes = topology.routes.iter().map(|route| format!("route:{}", route.name));
+        queues.chain(routes).chain(topology.alerts.iter().map(|alert| format!("alert:{}", alert.name)))
+    });
+    pruned.into_iter().chain(names).collect::<Vec<_>>().join(" ")
+}
+
+/// Removes what only `read-payload` may see.
+pub fn payloads<'a>(packages: impl IntoIterator<Item = &'a mut v1::Package>, grant: &Grant) {
+    for package in packages.into_iter().filter(|package| !grant.allows(ReadPayload, &package.queue)) {
+        (package.payload, package.checkpoint, package.result) = Default::default();
+        package.redacted = true;
+    }
+}
+
+fn urls<'a>(alerts: impl IntoIterator<Item = &'a mut v1::Alert>) {
+    alerts.into_iter().for_each(|alert| alert.webhook = redact_url(&alert.webhook));
+}

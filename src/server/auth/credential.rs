@@ -1,0 +1,73 @@
+//! What a caller presents: a token in a header, or a certificate on its connection.
+
+use std::net::SocketAddr;
+
+use http::HeaderMap;
+use http::header::AUTHORIZATION;
+use wharf_base::env::link::Link;
+use wharf_base::types::Wall;
+use wharf_machine::access::Access;
+
+/// Tokens are random, so a fast hash is enough.
+pub type TokenHash = [u8; 32];
+
+pub fn hash(token: &[u8]) -> TokenHash {
+    blake3::hash(token).into()
+}
+
+/// The connection that a request arrived on. It is among the request's extensions.
+#[derive(Clone, Debug)]
+pub struct Remote {
+    pub addr: SocketAddr,
+    pub link: Link,
+    pub proof: Proof,
+}
+
+/// What the TLS handshake proved about the other side.
+#[derive(Clone, Debug, Default)]
+pub enum Proof {
+    #[default]
+    Nothing,
+    Client(Certificate),
+    Node,
+}
+
+/// A verified client certificate.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Certificate {
+    pub common_name: String,
+    pub expires: Wall,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Credential {
+    None,
+    Token(TokenHash),
+    Certificate(Certificate),
+}
+
+impl Credential {
+    /// A token takes precedence. An `authorization` header of another scheme counts as an unknown token.
+    pub fn of(headers: &HeaderMap, certificate: Option<&Certificate>) -> Self {
+        let Some(header) = headers.get(AUTHORIZATION).map(|header| header.as_bytes()) else {
+            return certificate.cloned().map_or(Self::None, Self::Certificate);
+        };
+        let bearer = header.split_at_checked(7).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"bearer "));
+        Self::Token(hash(bearer.map_or(&[][..], |(_, token)| token.trim_ascii())))
+    }
+}
+
+/// Tokens from this node's configuration.
+#[derive(Clone, Copy, Default)]
+pub struct LocalTokens {
+    /// The admin token of a cluster that has never had authentication.
+    pub admin: Option<TokenHash>,
+    /// An admin token for as long as it is configured.
+    pub recovery: Option<TokenHash>,
+}
+
+impl LocalTokens {
+    pub(super) fn is_enforced(&self, access: &Access) -> bool {
+        access.enabled.unwrap_or(self.admin.is_some())
+    }
+}

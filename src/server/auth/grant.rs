@@ -1,0 +1,169 @@
+//! What an authenticated caller may do, for as long as its credential is valid.
+
+use std::sync::OnceLock;
+
+use tokio_util::sync::CancellationToken;
+use wharf_base::types::Wall;
+use wharf_base::types::permission::{ADMIN, ANONYMOUS, Action, Permissions};
+use wharf_machine::access::Access;
+use wharf_machine::command::Principal;
+
+use super::credential::{Credential, LocalTokens};
+
+/// The principal of `auth.recovery_token_file`. No other can have this name.
+const RECOVERY: &str = "(recovery)";
+const NEVER: Wall = Wall(u64::MAX);
+
+/// Why a caller is not, or no longer, authenticated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Failure {
+    Missing,
+    Unknown,
+    /// With the certificate's common name.
+    UnknownCertificate(String),
+    /// With the principal's name.
+    Expired(String),
+    /// The grant has ended, but the caller may get another.
+    Changed,
+    /// The credential is unknown here, and this node cannot tell whether it is up to date.
+    Unverified,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Grant {
+    name: String,
+    permissions: Permissions,
+    is_admin: bool,
+    is_enforced: bool,
+    by_token: bool,
+    why: OnceLock<Failure>,
+    ended: CancellationToken,
+}
+
+impl Grant {
+    fn new(name: &str, permissions: Permissions, is_enforced: bool, by_token: bool) -> Self {
+        let permissions = if is_enforced { permissions } else { Permissions::admin() };
+        let (name, is_admin) = (name.to_owned(), permissions.allows_some(Action::Admin));
+        Self {
+            name,
+            permissions,
+            is_admin,
+            is_enforced,
+            by_token,
+            why: OnceLock::new(),
+            ended: CancellationToken::new(),
+        }
+    }
+
+    /// The grant of every caller while authentication is disabled.
+    pub fn unrestricted() -> Self {
+        Self::new(ANONYMOUS, Permissions::admin(), false, false)
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The name as sessions store it: empty for anonymous callers.
+    pub fn owner(&self) -> &str {
+        if self.name == ANONYMOUS { "" } else { &self.name }
+    }
+
+    pub fn permissions(&self) -> &Permissions {
+        &self.permissions
+    }
+
+    /// Also true while authentication is disabled.
+    pub fn is_admin(&self) -> bool {
+        self.is_admin
+    }
+
+    pub fn is_enforced(&self) -> bool {
+        self.is_enforced
+    }
+
+    pub fn allows(&self, action: Action, name: &str) -> bool {
+        self.is_admin || self.permissions.allows(action, name)
+    }
+
+    /// Fails once the grant has ended.
+    pub fn check(&self) -> Result<(), Failure> {
+        self.why.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Waits until the grant ends.
+    pub async fn ended(&self) -> Failure {
+        self.ended.cancelled().await;
+        self.why.get().cloned().unwrap_or(Failure::Changed)
+    }
+
+    pub(super) fn end(&self, why: Failure) {
+        self.why.get_or_init(|| why);
+        self.ended.cancel();
+    }
+
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        (&self.name, &self.permissions, self.is_enforced) == (&other.name, &other.permissions, other.is_enforced)
+    }
+
+    /// Whether its principal is still valid, with another token.
+    pub(super) fn outlives_token(&self, access: &Access, now: Wall) -> bool {
+        self.by_token && access.principals.get(&self.name).is_some_and(|principal| now < time(principal.expire))
+    }
+}
+
+fn time(expire: u64) -> Wall {
+    if expire == 0 { NEVER } else { Wall(expire) }
+}
+
+/// Returns the grant for a credential, and when it expires.
+pub(super) fn resolve(
+    access: &Access,
+    local: &LocalTokens,
+    credential: &Credential,
+    now: Wall,
+) -> Result<(Grant, Wall), Failure> {
+    let (is_enforced, by_token) = (local.is_enforced(access), matches!(credential, Credential::Token(_)));
+    let grant = |name: &str, permissions| Grant::new(name, permissions, is_enforced, by_token);
+    // A permission of a later version grants nothing here.
+    let of = |principal: &Principal| {
+        let known: Vec<_> = principal.allow.iter().filter(|one| Permissions::parse(&[one]).is_ok()).collect();
+        grant(&principal.name, Permissions::parse(&known).unwrap_or_default())
+    };
+    let found = match credential {
+        Credential::None => Err(Failure::Missing),
+        Credential::Token(hash) if local.recovery == Some(*hash) => Ok((grant(RECOVERY, Permissions::admin()), NEVER)),
+        Credential::Token(hash) if local.admin == Some(*hash) && access.enabled.is_none() => {
+            Ok((grant(ADMIN, Permissions::admin()), NEVER))
+        }
+        Credential::Token(hash) => {
+            let by_hash = access.principals.values().find_map(|principal| {
+                let tokens =
+                    [(&principal.hash, principal.expire), (&principal.previous_hash, principal.previous_expire)];
+                tokens
+                    .into_iter()
+                    .find(|(stored, _)| stored[..] == hash[..])
+                    .map(|(_, expire)| (of(principal), time(expire)))
+            });
+            by_hash.ok_or(Failure::Unknown)
+        }
+        Credential::Certificate(certificate) => {
+            let principal = access.principals.get(&certificate.common_name).filter(|found| found.name != ANONYMOUS);
+            let found = principal.map(|principal| (of(principal), time(principal.expire).min(certificate.expires)));
+            found.ok_or_else(|| Failure::UnknownCertificate(certificate.common_name.clone()))
+        }
+    };
+    let failure = match found {
+        Ok((grant, until)) if now < until => return Ok((grant, until)),
+        Ok((grant, _)) => Failure::Expired(grant.name),
+        Err(failure) => failure,
+    };
+    let anonymous = access.principals.get(ANONYMOUS).filter(|anonymous| !anonymous.allow.is_empty());
+    match (anonymous, &failure) {
+        _ if !is_enforced => Ok((Grant::unrestricted(), NEVER)),
+        // A wrong token is an error, not a request for anonymous access.
+        (Some(anonymous), Failure::Missing | Failure::UnknownCertificate(_)) => Ok((of(anonymous), NEVER)),
+        _ => Err(failure),
+    }
+}
