@@ -16,8 +16,8 @@ use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::internal::route::Pattern;
 use wharf_base::proto::internal::{alert, report};
 use wharf_machine::command::{
-    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, CheckState, CloseSession, ClusterSettings, Command,
-    Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
+    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, CheckState, CloseSession, ClusterSettings,
+    Command, Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
     DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted,
     Lease, Names, NewPackage, Op, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim,
     Redrive, Release, Report, Retry, RewindClock, Route, SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory,
@@ -362,7 +362,12 @@ fn later_samples() -> Vec<(&'static str, Op)> {
     };
     vec![
         ("owned", Op::OpenSession(OpenSession { owner: "ci".into(), ..OpenSession::default() })),
-        ("signed", Op::CreateAlert(CreateAlert { alert: Some(Alert { webhook_headers: labels(), webhook_secret: "key".into(), ..Alert::default() }) })),
+        (
+            "signed",
+            Op::CreateAlert(CreateAlert {
+                alert: Some(Alert { webhook_headers: labels(), webhook_secret: "key".into(), ..Alert::default() }),
+            }),
+        ),
         ("enable", access(Change::Enable(Enable { hash: "h".into(), only_first: true }))),
         ("disable", access(Change::Disable(Disable {}))),
         ("rotate", access(Change::Rotate(Rotate { hash: "h".into(), overlap_ms: 7, lifetime_ms: Some(0) }))),

@@ -12,9 +12,9 @@ use wharf_base::types::limits::{
     MAX_CLASSES, MAX_CODE_BYTES, MAX_DECLARED, MAX_GRANTS_A_BATCH, MAX_ID_BYTES, MAX_IN_FLIGHT_CEILING,
     MAX_KINDS_A_QUEUE, MAX_KINDS_A_ROUTE, MAX_LABEL_KEY_BYTES, MAX_LABEL_VALUE_BYTES, MAX_LABELS, MAX_LANES_A_CLASS,
     MAX_MESSAGE_BYTES, MAX_NAME_BYTES, MAX_NAMES_A_RULE, MAX_PACKAGES_A_SUBMIT, MAX_PAYLOAD_CEILING_BYTES,
-    MAX_PRIORITY, MAX_PUBLISH_BYTES, MAX_REGEX_BYTES, MAX_REGEX_PROGRAM_BYTES, MAX_REGEX_ROUTES, MAX_ROUTES,
-    MAX_SCHEMA_BYTES, MAX_SETTLEMENTS_A_MESSAGE, MAX_SUBJECT_BYTES, MAX_TICK_STEP_MS, MAX_VIOLATIONS, MAX_WORD_BYTES,
-    OLDEST_EVERY,
+    MAX_PRINCIPALS, MAX_PRIORITY, MAX_PUBLISH_BYTES, MAX_REGEX_BYTES, MAX_REGEX_PROGRAM_BYTES, MAX_REGEX_ROUTES,
+    MAX_ROUTES, MAX_SCHEMA_BYTES, MAX_SETTLEMENTS_A_MESSAGE, MAX_SUBJECT_BYTES, MAX_TICK_STEP_MS, MAX_VIOLATIONS,
+    MAX_WORD_BYTES, OLDEST_EVERY,
 };
 use wharf_machine::command::{
     ApplyTopology, Attribute, ClusterSettings, Complete, Completion, CreateQueue, CreateRoute, DeleteAttribute,
@@ -116,8 +116,8 @@ fn principals_are_limited() {
         let change = Some(Change::Create(Create::default()));
         one(&mut stage, Op::ChangeAccess(wharf_machine::command::ChangeAccess { name: format!("p{n}"), change }))
     };
-    assert!((0..limits::MAX_PRINCIPALS).all(|n| create(n).is_ok()));
-    assert_eq!(create(limits::MAX_PRINCIPALS).err(), Some(Reject::TooManyPrincipals));
+    assert!((0..MAX_PRINCIPALS).all(|n| create(n).is_ok()));
+    assert_eq!(create(MAX_PRINCIPALS).err(), Some(Reject::TooManyPrincipals));
 }
 
 #[test]

@@ -129,7 +129,10 @@ pub fn outcome(outcome: &Outcome, ids: &[String]) -> String {
         Ok(Reply::Principal(one)) => {
             let after = |time: u64| time.saturating_sub(one.create);
             let (expire, previous) = (after(one.expire), after(one.previous_expire));
-            format!("{} {:?} {:?} until +{expire}ms, {:?} until +{previous}ms", one.name, one.allow, one.hash, one.previous_hash)
+            format!(
+                "{} {:?} {:?} until +{expire}ms, {:?} until +{previous}ms",
+                one.name, one.allow, one.hash, one.previous_hash
+            )
         }
         Ok(Reply::Cluster(settings)) => cluster(settings),
     };

@@ -225,7 +225,11 @@ mod tests {
         let (history, notified) = (history::Handle::disabled(1), notify::Counts::default());
         let sources = Sources { raft: alone().await, history, notified, leaving: leaving.clone() };
         let (_sender, ready) = watch::channel(Some(sources));
-        let node = Arc::new(Node { ready: Box::new(move || ready.borrow().clone().map(|sources| Served { sources, auth: None, tls: None })), registry: Registry::new(), started: Instant::now() });
+        let node = Arc::new(Node {
+            ready: Box::new(move || ready.borrow().clone().map(|sources| Served { sources, auth: None, tls: None })),
+            registry: Registry::new(),
+            started: Instant::now(),
+        });
         leaving.cancel();
         let answer = readyz(State(node)).await;
         assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use wharf_base::proto::internal::report::{Event, NodeAlarm, SubmitsRefused};
 use wharf_machine::command::{
-    Advance, ApplyTopology, Attribute, Cancel, ChangeAccess, CheckState, CloseSession, Complete, Completion, CreateAlert,
-    CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession,
-    Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted, Lease, NewPackage, Op, OpenSession, PauseQueue,
-    Publish, Purge, RaiseVersion, Reclaim, Redrive, Release, Report, Retry, RewindClock, SealQueue, SetAttribute,
-    SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, Tick, UpdateQueue,
+    Advance, ApplyTopology, Attribute, Cancel, ChangeAccess, CheckState, CloseSession, Complete, Completion,
+    CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession,
+    DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted, Lease, NewPackage, Op,
+    OpenSession, PauseQueue, Publish, Purge, RaiseVersion, Reclaim, Redrive, Release, Report, Retry, RewindClock,
+    SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, Tick, UpdateQueue,
 };
 
 use super::{Pending, Result, Runner};

@@ -77,7 +77,8 @@ impl Secured {
     async fn worker(&self, token: &str, hello: v1::Hello) -> Worker {
         let (requests, outbound) = mpsc::channel(64);
         let mut client = WorkerServiceClient::new(self.follower().channel.clone());
-        let answers = client.work(authorized(ReceiverStream::new(outbound), token)).await.expect("a stream").into_inner();
+        let answers =
+            client.work(authorized(ReceiverStream::new(outbound), token)).await.expect("a stream").into_inner();
         let mut worker = Worker { requests, answers, received: 0, passed: Vec::new() };
         worker.ask(Ask::Hello(hello)).await;
         worker
@@ -127,7 +128,10 @@ async fn packages_reach_only_permitted_destinations() {
     let completion = v1::Completion { queue: "a/in".into(), id: "1".into(), fence, children, ..Default::default() };
     worker.ask(Ask::Done(v1::Done { completions: vec![completion.clone()] })).await;
     assert!(worker.settled().await[0].status.as_ref().unwrap().message.contains("submit:secret"));
-    assert_denied(cluster.call(token, v1::CompletePackageRequest { completion: Some(completion) }).await, "submit:secret");
+    assert_denied(
+        cluster.call(token, v1::CompletePackageRequest { completion: Some(completion) }).await,
+        "submit:secret",
+    );
     let secret = cluster.call(ADMIN, v1::GetQueueRequest { name: "secret".into(), stale_ok: false }).await.unwrap();
     assert_eq!(secret.queue.unwrap().stats.unwrap().ready, 0);
 }
@@ -149,7 +153,12 @@ async fn a_manager_cannot_configure_a_way_to_other_queues_or_payloads() {
     assert_denied(cluster.call(token, redrive("a/mine")).await, "read-payload:a/dead");
 
     use v1::route::Pattern::{Glob, Regex};
-    let route = |queue: &str, pattern| v1::Route { name: "a/r".into(), queue: queue.into(), pattern: Some(pattern), ..Default::default() };
+    let route = |queue: &str, pattern| v1::Route {
+        name: "a/r".into(),
+        queue: queue.into(),
+        pattern: Some(pattern),
+        ..Default::default()
+    };
     for (route, needs) in [
         (route("secret", Glob("a.>".into())), "submit:secret"),
         (route("a/in", Glob("*.b".into())), "subscribe:*.b"),
@@ -159,7 +168,10 @@ async fn a_manager_cannot_configure_a_way_to_other_queues_or_payloads() {
         let topology = Some(v1::Topology { routes: vec![route], ..Default::default() });
         assert_denied(cluster.call(token, v1::ApplyTopologyRequest { topology, ..Default::default() }).await, needs);
     }
-    assert_denied(cluster.call(token, v1::ApplyTopologyRequest { prune: true, ..Default::default() }).await, "manage:*");
+    assert_denied(
+        cluster.call(token, v1::ApplyTopologyRequest { prune: true, ..Default::default() }).await,
+        "manage:*",
+    );
     let when = Some(v1::alert::When::PackageDied(Default::default()));
     let alert = Some(v1::Alert { name: "a/all".into(), queue: "a/in".into(), when, ..Default::default() });
     assert_denied(cluster.call(token, v1::CreateAlertRequest { alert }).await, "read:*");
@@ -175,9 +187,11 @@ async fn a_session_and_its_leases_belong_to_one_principal() {
     let fence = worker.delivered().await[0].fence;
 
     assert_eq!(cluster.worker(other, hello("s", "q")).await.refused().await.code(), Code::PermissionDenied);
-    let lease = v1::LeasePackagesRequest { session: "s".into(), queues: vec!["q".into()], max: 1, ..Default::default() };
+    let lease =
+        v1::LeasePackagesRequest { session: "s".into(), queues: vec!["q".into()], max: 1, ..Default::default() };
     assert_denied(cluster.call(other, lease).await, "own the worker session");
-    let release = |fence| v1::ReleasePackageRequest { held: Some(v1::Held { queue: "default/q".into(), id: "p".into(), fence }) };
+    let release =
+        |fence| v1::ReleasePackageRequest { held: Some(v1::Held { queue: "default/q".into(), id: "p".into(), fence }) };
     assert_denied(cluster.call(other, release(fence)).await, "own the worker session");
     let mut thief = cluster.worker(other, hello("t", "q")).await;
     thief.done("q", "p", fence).await;
@@ -210,7 +224,8 @@ async fn responses_show_only_what_the_caller_may_read() {
     let waited = cluster.call(token, v1::WaitPackageRequest { queue: queue.clone(), id: id.clone() }).await.unwrap();
     let get = v1::GetPackageRequest { queue: queue.clone(), id, with_payload: true, stale_ok: false };
     assert_eq!(cluster.call(ADMIN, get.clone()).await.unwrap().package.unwrap().result, "result");
-    let mut seen: Vec<_> = [waited.package, cluster.call(token, get).await.unwrap().package].into_iter().flatten().collect();
+    let mut seen: Vec<_> =
+        [waited.package, cluster.call(token, get).await.unwrap().package].into_iter().flatten().collect();
     seen.extend(cluster.call(token, v1::ListPackagesRequest { queue, ..Default::default() }).await.unwrap().packages);
     loop {
         if let Some(v1::watch_response::Update::Event(event)) = watch.message().await.unwrap().unwrap().update {
@@ -220,7 +235,10 @@ async fn responses_show_only_what_the_caller_may_read() {
             }
         }
     }
-    assert!(seen.iter().all(|one| one.queue == "b" && one.redacted && one.payload.is_empty() && one.result.is_empty()), "{seen:?}");
+    assert!(
+        seen.iter().all(|one| one.queue == "b" && one.redacted && one.payload.is_empty() && one.result.is_empty()),
+        "{seen:?}"
+    );
     assert_eq!(cluster.call(token, v1::ListWorkersRequest::default()).await.unwrap().workers[0].queues, ["b"]);
 
     for name in ["hidden", "open/x"] {
@@ -263,9 +281,14 @@ async fn streams_end_when_their_credential_does() {
     cluster.queues(&["q"]).await;
     let whoami = async |token: &str| cluster.call(token, v1::GetAuthRequest {}).await.map(|auth| auth.principal);
     let old = &cluster.token("w", &["work,read:q"]).await;
-    let rotate = |overlap_ms: Option<u64>| v1::RotateTokenRequest { name: "w".into(), overlap: overlap_ms.map(convert::duration), expires: None };
+    let rotate = |overlap_ms: Option<u64>| v1::RotateTokenRequest {
+        name: "w".into(),
+        overlap: overlap_ms.map(convert::duration),
+        expires: None,
+    };
     let rotated = cluster.call(ADMIN, rotate(None)).await.unwrap();
-    let (created, until) = rotated.principal.map(|w| (w.create_time.unwrap(), w.previous_expire_time.unwrap())).unwrap();
+    let (created, until) =
+        rotated.principal.map(|w| (w.create_time.unwrap(), w.previous_expire_time.unwrap())).unwrap();
     assert!((until.seconds - created.seconds) as u64 >= limits::TOKEN_OVERLAP_MS / 1_000);
     assert_eq!((whoami(old).await.unwrap(), whoami(&rotated.token).await.unwrap()), ("w".into(), "w".into()));
 
@@ -281,7 +304,10 @@ async fn streams_end_when_their_credential_does() {
     assert_eq!((waited.unwrap_err().code(), revoked.is_ok()), (Code::Unauthenticated, true));
     assert_eq!([end_of(watch).await, end_of(worker.answers).await], ["UNAUTHENTICATED"; 2]);
 
-    let permit = |allow: &[&str]| v1::SetPermissionsRequest { name: "anonymous".into(), allow: allow.iter().map(|one| (*one).into()).collect() };
+    let permit = |allow: &[&str]| v1::SetPermissionsRequest {
+        name: "anonymous".into(),
+        allow: allow.iter().map(|one| (*one).into()).collect(),
+    };
     cluster.call(ADMIN, permit(&["read:q"])).await.unwrap();
     assert_eq!((whoami("").await.unwrap(), whoami(old).await.is_err()), ("anonymous".into(), true));
     let watch = cluster.follower().packages.clone().watch(v1::WatchRequest::default()).await.unwrap().into_inner();
@@ -289,7 +315,8 @@ async fn streams_end_when_their_credential_does() {
     assert_eq!(end_of(watch).await, "UNAUTHENTICATED");
 
     let expires = Some(convert::duration(3_000));
-    let brief = v1::CreateTokenRequest { name: "brief".into(), allow: vec!["read:q".into()], expires, certificate_only: false };
+    let brief =
+        v1::CreateTokenRequest { name: "brief".into(), allow: vec!["read:q".into()], expires, certificate_only: false };
     let brief = authorized(v1::WatchRequest::default(), &cluster.call(ADMIN, brief).await.unwrap().token);
     // On a stalled machine it may have expired already.
     let reason = match cluster.follower().packages.clone().watch(brief).await {
@@ -307,5 +334,8 @@ async fn authentication_waits_for_the_machine_version_and_checks_its_token() {
     assert_eq!(enable(&ADMIN[..*limits::TOKEN_BYTES.start() - 1]).await.code(), Code::InvalidArgument);
     let service = "s".repeat(limits::MAX_PUBLIC_REQUEST_BYTES);
     let mut health = tonic_health::pb::health_client::HealthClient::new(node.channel.clone());
-    assert_eq!(health.check(tonic_health::pb::HealthCheckRequest { service }).await.unwrap_err().code(), Code::OutOfRange);
+    assert_eq!(
+        health.check(tonic_health::pb::HealthCheckRequest { service }).await.unwrap_err().code(),
+        Code::OutOfRange
+    );
 }

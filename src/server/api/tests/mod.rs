@@ -123,7 +123,13 @@ async fn nodes_of_version(size: usize, running: usize, machine_version: u32) -> 
     nodes
 }
 
-async fn start(list: &[BootstrapNode], at: usize, client: TcpListener, peer: TcpListener, machine_version: u32) -> Node {
+async fn start(
+    list: &[BootstrapNode],
+    at: usize,
+    client: TcpListener,
+    peer: TcpListener,
+    machine_version: u32,
+) -> Node {
     let this = &list[at];
     let (env, mute) = muted::env();
     let disk = SimDisk::new();

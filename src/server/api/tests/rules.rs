@@ -151,16 +151,25 @@ async fn verdict(channel: &Channel, case: &Case, token: Option<&str>) -> Code {
 async fn every_rpc_enforces_its_rule_on_every_port() {
     let descriptors = prost_types::FileDescriptorSet::decode(DESCRIPTOR_SET).unwrap();
     let services = descriptors.file.iter().flat_map(|file| &file.service);
-    let paths = services.flat_map(|service| service.method.iter().map(|rpc| format!("/wharf.v1.{}/{}", service.name(), rpc.name())));
-    assert_eq!(paths.collect::<BTreeSet<_>>(), cases().into_iter().map(|case| case.path).collect(), "every RPC needs a case");
+    let paths = services
+        .flat_map(|service| service.method.iter().map(|rpc| format!("/wharf.v1.{}/{}", service.name(), rpc.name())));
+    assert_eq!(
+        paths.collect::<BTreeSet<_>>(),
+        cases().into_iter().map(|case| case.path).collect(),
+        "every RPC needs a case"
+    );
 
     let cluster = Secured::start(3).await;
     let peer_port = Channel::from_shared(format!("http://{}", cluster.leader().peer_addr)).unwrap().connect_lazy();
-    let ports = [("leader", &cluster.leader().channel), ("follower", &cluster.follower().channel), ("peer", &peer_port)];
+    let ports =
+        [("leader", &cluster.leader().channel), ("follower", &cluster.follower().channel), ("peer", &peer_port)];
     let mut tokens: BTreeMap<Vec<String>, String> = BTreeMap::new();
     for case in cases() {
         let on = |actions: &[&str], name: &str| -> Vec<String> {
-            actions.iter().map(|action| if *action == "admin" { "admin".to_owned() } else { format!("{action}:{name}") }).collect()
+            actions
+                .iter()
+                .map(|action| if *action == "admin" { "admin".to_owned() } else { format!("{action}:{name}") })
+                .collect()
         };
         let mut permissions = Vec::new();
         for needed in case.needs {
@@ -185,7 +194,12 @@ async fn every_rpc_enforces_its_rule_on_every_port() {
         for (token, code) in expected {
             for (port, channel) in ports {
                 let allow = tokens.iter().find(|(_, known)| Some(*known) == token.as_ref()).map(|(allow, _)| allow);
-                assert_eq!(verdict(channel, &case, token.as_deref()).await, code, "{} on the {port} with {allow:?}", case.path);
+                assert_eq!(
+                    verdict(channel, &case, token.as_deref()).await,
+                    code,
+                    "{} on the {port} with {allow:?}",
+                    case.path
+                );
             }
         }
     }

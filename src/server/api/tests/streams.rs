@@ -11,9 +11,9 @@ use wharf_base::proto::incoming::{Incoming, Read};
 use wharf_base::types::limits;
 
 use super::*;
-use crate::api::request::context::Call;
 use crate::api::errors::reason;
 use crate::api::request::coalesce::FEW;
+use crate::api::request::context::Call;
 use crate::api::services::package::{submit, watch};
 use crate::api::services::worker::{HEARD, Live, Writer, serve};
 use crate::dispatch::Message;
@@ -94,7 +94,8 @@ async fn submits_that_arrive_together_share_a_command_and_each_has_its_own_answe
         vec![job("e")],
     ];
     let requests = (0..).zip(all).map(|(seq, packages)| v1::SubmitStreamRequest { seq, packages, atomic: seq == 4 });
-    let answers = submit::serve(node.api.core.clone(), Call::unrestricted(), counted(futures::stream::iter(requests)).0);
+    let answers =
+        submit::serve(node.api.core.clone(), Call::unrestricted(), counted(futures::stream::iter(requests)).0);
     let mut answers: Vec<_> = timeout(WAIT, answers.map(|answer| received(&answer.unwrap())).collect()).await.unwrap();
     answers.sort_by_key(|answer| answer.seq);
     let word = |result: &v1::SubmitResult| match (&result.error, result.duplicate) {
