@@ -68,9 +68,18 @@ async fn nodes_come_back_from_recycled_segments_and_shared_tombstones() {
     let (away, mut missed) = (scene.cluster.follower().await.unwrap(), 0);
     let mut segments = Segments::default();
     for round in 0..4 {
-        flood(&scene, round * STRETCH..(round + 1) * STRETCH).await;
-        for node in scene.cluster.ids() {
-            segments.look(&scene.cluster.dir().join(format!("node-{node}/data/log")));
+        // A segment can be recycled and freed again within one round.
+        let observe = async {
+            loop {
+                for node in scene.cluster.ids() {
+                    segments.look(&scene.cluster.dir().join(format!("node-{node}/data/log")));
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::select! {
+            () = flood(&scene, round * STRETCH..(round + 1) * STRETCH) => {}
+            () = observe => {}
         }
         for node in scene.cluster.ids().into_iter().filter(|node| (round, *node) != (1, away)) {
             scene.client.take_snapshot(scene.cluster.addr(node).unwrap()).await.expect("a snapshot is written");

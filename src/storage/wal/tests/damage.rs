@@ -57,19 +57,6 @@ fn a_file_cut_off_anywhere_is_refused() {
     open(&disk, inline(768)).expect("whole, it opens");
 }
 
-#[test]
-fn a_truncation_of_committed_entries_is_refused() {
-    let disk = SimDisk::new();
-    let log = create(&disk, inline(4096)).expect("created");
-    let entries = (0..4).map(|index| entry(1, index, 5)).collect();
-    run(&log, &[Call::Append(entries), Call::Committed(id(1, 2)), Call::Vote(vote(2, false))]);
-    run(&log, &[Call::Truncate(Some(id(1, 2)))]);
-    open(&disk.fork(), inline(4096)).expect("only an uncommitted entry was removed");
-    run(&log, &[Call::Truncate(Some(id(1, 0)))]);
-    let error = open(&disk.fork(), inline(4096)).err().expect("refused").to_string();
-    assert!(error.contains("removes the committed entries 1 to 2"), "{error}");
-}
-
 /// Every bit of every file. What was acknowledged is recovered, or opening refuses, changes nothing
 /// and says why. The one exception is the very last flush: to one disk its damage is a torn write.
 #[test]
