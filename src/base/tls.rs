@@ -118,11 +118,18 @@ pub fn explain(error: &io::Error) -> Option<String> {
         Error::NoCertificatesPresented => "it presented no certificate".to_owned(),
         Error::AlertReceived(UnknownCA | DecryptError) => "it does not trust the CA of our certificate".to_owned(),
         Error::AlertReceived(CertificateExpired) => "it rejected our certificate as expired".to_owned(),
-        Error::AlertReceived(CertificateRequired | AccessDenied | UnsupportedCertificate) => {
+        _ if needs_node_certificate(error) => {
             "it requires another kind of certificate; a peer port accepts only node certificates".to_owned()
         }
         error => format!("{:.400}", error.to_string()),
     })
+}
+
+/// Whether the other side ended the handshake as a peer port does for a client.
+pub fn needs_node_certificate(error: &io::Error) -> bool {
+    use AlertDescription::*;
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(Error::AlertReceived(CertificateRequired | AccessDenied | UnsupportedCertificate)))
 }
 
 /// A new token of 256 random bits.

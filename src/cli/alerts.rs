@@ -1,14 +1,18 @@
 //! `wharf alert …`.
 
+use std::collections::BTreeMap;
+use std::path::Path;
+
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
+use wharf_base::types::Webhook;
 use wharf_client::{self as client, Client};
 
 use super::args::{self, Output};
 use super::exit::{Exit, Failure};
 use super::output::{self, Period, Row};
 use super::resource;
-use super::rule::{Above, On, Rule};
+use super::rule::{Above, On, REPEATED_HEADER, Rule, SecretFiles};
 
 /// Manage alerts, which send notifications to a queue or a webhook.
 #[derive(Args, Debug)]
@@ -28,6 +32,8 @@ Examples:
   wharf alert create lost --on worker-lost --to ops
   wharf alert create refused --on submit-refused --of orders --to ops
   wharf alert create disks --on node-alarm --alarm DISK_FULL --webhook http://ops.example:9000/hook
+  wharf alert create signed --on package-died --webhook https://ops.example/hook \\
+    --webhook-secret-file hook.secret --webhook-header-file Authorization=hook.auth
   wharf alert test backlog
   wharf work ops --exec 'mail -s wharf ops@example.org'")]
 pub struct AlertVerb {
@@ -37,7 +43,7 @@ pub struct AlertVerb {
 
 #[derive(Subcommand, Debug)]
 enum Verbs {
-    Create(Create),
+    Create(Box<Create>),
     /// List alerts.
     List(resource::List),
     /// Show an alert.
@@ -56,8 +62,37 @@ struct Create {
     name: String,
     #[command(flatten)]
     rule: Rule,
+    /// Add a header to each webhook call. Can be repeated.
+    #[arg(long, value_name = "NAME: VALUE", requires = "webhook")]
+    webhook_header: Vec<String>,
+    /// Add a header whose value is in a file, which keeps it off the command line. Can be repeated.
+    #[arg(long, value_name = "NAME=FILE", requires = "webhook", value_parser = args::label)]
+    webhook_header_file: Vec<(String, String)>,
     #[command(flatten)]
     output: Output,
+}
+
+impl Create {
+    fn alert(&self) -> anyhow::Result<client::Alert> {
+        let usage = |problem: &str| Failure::new(Exit::Usage, as_flags(problem));
+        let mut rule = self.rule.clone();
+        // Not parsed by clap, whose errors quote the value.
+        for header in &self.webhook_header {
+            let (name, value) =
+                header.split_once(':').ok_or_else(|| usage("--webhook-header: expected 'NAME: VALUE'"))?;
+            rule.webhook_headers.insert(name.trim().to_owned(), value.trim().to_owned());
+        }
+        let files = self.webhook_header_file.iter().map(|(name, file)| (name.trim().to_owned(), file.into()));
+        rule.webhook_header_files = files.collect();
+        let given = self.webhook_header.len() + self.webhook_header_file.len();
+        if rule.webhook_headers.len() + rule.webhook_header_files.len() < given {
+            return Err(usage(REPEATED_HEADER).into());
+        }
+        let files = SecretFiles::of(&rule);
+        let mut alert = client::Alert { name: self.name.clone(), ..client::Alert::try_from(rule).map_err(usage)? };
+        files.read(Path::new(""), &mut alert)?;
+        Ok(alert)
+    }
 }
 
 /// An alert as it is printed.
@@ -78,6 +113,10 @@ struct Alert {
     to: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     webhook: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    webhook_headers: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    webhook_secret: Option<String>,
     raised: bool,
     fired: u64,
     waiting: u64,
@@ -98,13 +137,29 @@ impl From<client::Alert> for Alert {
     fn from(alert: client::Alert) -> Self {
         let (name, revision) = (alert.name.clone(), alert.revision);
         let (raised, fired, waiting, last) = (alert.raised, alert.fired, alert.waiting, alert.last_fire_time);
-        let Rule { on, of, above, kinds, alarms, to, webhook } = alert.into();
+        let Rule { on, of, above, kinds, alarms, to, webhook, webhook_headers, webhook_secret, .. } = alert.into();
         let above = above.map(|above| match above {
             Above::Packages(packages) => Threshold::Packages(packages.to_string()),
             Above::Age(age) => Threshold::Age(Period::of(prost_types::Duration::from(age))),
         });
         let last_fire_time = last.and_then(output::time);
-        Self { name, on, of, above, kinds, alarms, to, webhook, raised, fired, waiting, last_fire_time, revision }
+        Self {
+            name,
+            on,
+            of,
+            above,
+            kinds,
+            alarms,
+            to,
+            webhook,
+            webhook_headers,
+            webhook_secret,
+            raised,
+            fired,
+            waiting,
+            last_fire_time,
+            revision,
+        }
     }
 }
 
@@ -119,7 +174,7 @@ impl Row for Alert {
         let kinds = self.kinds.iter().map(|kind| format!("kind {kind}"));
         let only: Vec<String> =
             self.of.clone().into_iter().chain(above).chain(kinds).chain(self.alarms.iter().cloned()).collect();
-        let to: Vec<&str> = [&self.to, &self.webhook].into_iter().flatten().map(String::as_str).collect();
+        let to: Vec<String> = self.to.clone().into_iter().chain(self.webhook.as_deref().map(Webhook::redact)).collect();
         let on = self.on.and_then(|on| on.to_possible_value());
         vec![
             self.name.clone(),
@@ -143,9 +198,7 @@ impl AlertVerb {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         match self.verb {
             Verbs::Create(verb) => {
-                let alert = client::Alert::try_from(verb.rule)
-                    .map_err(|problem| Failure::new(Exit::Usage, as_flags(problem)))?;
-                let alert = client.create_alert(client::Alert { name: verb.name, ..alert }).await?;
+                let alert = client.create_alert(verb.alert()?).await?;
                 output::one(verb.output.output, &Alert::from(alert))?;
             }
             Verbs::List(verb) => verb.print::<Alert>(client.list_alerts(&verb.prefix).await?)?,

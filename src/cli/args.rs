@@ -5,10 +5,14 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use wharf_base::input::{self, TextFile};
+use wharf_base::types::permission::{self, Permissions};
 use wharf_base::types::{QueueName, limits};
-use wharf_client::{Client, Error, State};
+use wharf_client::{Builder, Client, Error, State};
 
 use super::output::Format;
+use super::security;
+
+const HTTPS: &str = "https://";
 
 /// Where the cluster is.
 #[derive(Args, Clone, Debug)]
@@ -30,12 +34,28 @@ pub struct Target {
     #[arg(long, global = true, default_value = "10s", value_name = "DURATION", value_parser = duration)]
     #[arg(help_heading = "Connection options")]
     pub timeout: Duration,
+    #[command(flatten)]
+    pub security: security::Flags,
 }
 
 impl Target {
     /// A client of it.
     pub fn client(&self) -> Result<Client, Error> {
-        Client::builder(&self.addr.join(",")).timeout(self.timeout).build()
+        self.builder().build()
+    }
+
+    pub fn builder(&self) -> Builder {
+        Client::builder(&self.addr.join(",")).timeout(self.timeout).security(self.security.security())
+    }
+
+    /// The same settings for these addresses. Drops empty ones, and turns `https://` into the TLS flag.
+    pub fn at(&self, addrs: &[String]) -> Self {
+        let mut target = Self { addr: Vec::new(), ..self.clone() };
+        for addr in addrs.iter().filter(|addr| !addr.is_empty()) {
+            target.security.tls |= addr.starts_with(HTTPS);
+            target.addr.push(addr.trim_start_matches(HTTPS).to_owned());
+        }
+        target
     }
 }
 
@@ -87,9 +107,23 @@ pub fn addr(text: &str) -> Result<String, String> {
     for_flag(text, input::address(text, input::CLIENT_PORT))
 }
 
+/// A client address that keeps its `https://`, for [`Target::at`].
+pub fn url(text: &str) -> Result<String, String> {
+    match without_https(text) {
+        Some(rest) => Ok(format!("{HTTPS}{}", addr(rest)?)),
+        None => addr(text),
+    }
+}
+
+/// The rest of an address whose scheme asks for TLS.
+pub fn without_https(text: &str) -> Option<&str> {
+    let (scheme, rest) = text.trim().split_once("://")?;
+    ["https", "grpcs"].iter().any(|secure| scheme.eq_ignore_ascii_case(secure)).then_some(rest)
+}
+
 /// An empty entry, as after a trailing comma, is removed once the whole list is known.
 fn addr_in_list(text: &str) -> Result<String, String> {
-    if text.trim().is_empty() { Ok(String::new()) } else { addr(text) }
+    if text.trim().is_empty() { Ok(String::new()) } else { url(text) }
 }
 
 pub fn peer_addr(text: &str) -> Result<String, String> {
@@ -129,6 +163,14 @@ pub fn program(text: &str) -> Result<String, String> {
 /// A queue's name, canonical.
 pub fn queue(text: &str) -> Result<String, String> {
     QueueName::parse(text).map(|name| name.as_str().to_owned()).map_err(|error| error.to_string())
+}
+
+pub fn principal(text: &str) -> Result<String, String> {
+    permission::check_name(text).map(|()| text.to_owned())
+}
+
+pub fn permission(text: &str) -> Result<String, String> {
+    Permissions::parse(&[text]).map(|_| text.to_owned())
 }
 
 /// 0 to 9.

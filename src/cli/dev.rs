@@ -9,7 +9,7 @@ use wharf_base::env::Env;
 
 use super::exit::{Exit, Failure};
 use super::local::{self, Cluster, Options};
-use super::output;
+use super::{output, security};
 
 /// How long the nodes may take to form a cluster.
 const READY_WITHIN: Duration = Duration::from_secs(30);
@@ -22,6 +22,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 Examples:
   wharf dev                        three nodes in a temporary directory
   wharf dev --nodes 1
+  wharf dev --secure               with TLS and authentication
   wharf dev --dir ./cluster        keep the data between runs")]
 pub struct Dev {
     /// Number of nodes.
@@ -34,6 +35,9 @@ pub struct Dev {
     /// 2.
     #[arg(long, default_value_t = 7411, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..))]
     port: u16,
+    /// Enable TLS and authentication, with a new CA and admin token. A --dir keeps them for all later runs.
+    #[arg(long)]
+    secure: bool,
     /// Log level: error, warn, info, debug or trace.
     #[arg(long, default_value = "info", value_name = "LEVEL")]
     log_level: String,
@@ -55,6 +59,7 @@ impl Dev {
             dir: self.dir,
             first_port: Some(self.port),
             log_level: self.log_level,
+            secure: self.secure,
             ..Options::default()
         };
         let mut cluster = Cluster::start(options).await?;
@@ -83,9 +88,11 @@ impl Dev {
 }
 
 fn tell(cluster: &Cluster) -> anyhow::Result<()> {
+    let admin = cluster.security();
+    let scheme = if admin.uses_tls() { "https" } else { "http" };
     for node in cluster.nodes() {
         output::line(format_args!(
-            "node {}  client {}  peers {}  http://{}/metrics  log {}",
+            "node {}  client {}  peers {}  {scheme}://{}/metrics  log {}",
             node.id,
             node.client_addr,
             node.peer_addr,
@@ -93,12 +100,13 @@ fn tell(cluster: &Cluster) -> anyhow::Result<()> {
             node.log_file().display()
         ))?;
     }
-    let addrs = cluster.addrs();
+    let export = |(name, value): (String, String)| format!("\n  export {name}={}", output::quoted(&value));
+    let (addrs, exports) = (cluster.addrs(), security::environment(&admin).into_iter().map(export).collect::<String>());
     output::note_lines(format_args!(
         "
 The cluster is ready. In another terminal, try:
 
-  export WHARF_ADDR={addrs}
+  export WHARF_ADDR={addrs}{exports}
   wharf cluster status
   wharf queue create jobs
   wharf submit jobs hello
@@ -121,7 +129,7 @@ mod tests {
     async fn a_port_that_is_taken_is_told_before_anything_starts() {
         let other = Env::real().net.bind("127.0.0.1:0").await.unwrap();
         let port = other.local_addr().unwrap().port();
-        let dev = Dev { nodes: 1, dir: None, port, log_level: "info".into() };
+        let dev = Dev { nodes: 1, dir: None, port, secure: false, log_level: "info".into() };
         let told = dev.run().await.unwrap_err();
         assert!(told.to_string().contains(&port.to_string()), "{told}");
         assert!(exit::next(&told).is_some_and(|next| next.contains("--port")), "{told}");

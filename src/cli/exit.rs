@@ -8,6 +8,8 @@ use wharf_client as client;
 
 /// The SDK's reason when no connection could be made.
 const UNREACHABLE: &str = "UNREACHABLE";
+/// The SDK's reason when the TLS handshake failed with every address.
+pub(crate) const TLS_FAILED: &str = "TLS_FAILED";
 
 /// What the process tells whoever started it. Part of the interface: scripts rely on the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +65,16 @@ pub fn of(error: &anyhow::Error) -> Exit {
 /// The next command that an error names, or that its kind suggests.
 pub fn next(error: &anyhow::Error) -> Option<String> {
     let told = error.chain().find_map(|cause| cause.downcast_ref::<Failure>()?.next.clone());
+    let reason = error.chain().find_map(|cause| cause.downcast_ref()).map_or("", client::Error::reason);
     told.or_else(|| match of(error) {
+        _ if reason == TLS_FAILED => Some(
+            "check that --ca (WHARF_CA) is this cluster's CA, and that --addr is a name in its certificates".into(),
+        ),
+        _ if reason == "TLS_REQUIRED" => Some("export WHARF_CA=FILE, with the cluster's ca.crt".into()),
+        _ if matches!(reason, "UNAUTHENTICATED" | "TOKEN_EXPIRED") => {
+            Some("set WHARF_TOKEN or --token-file to a valid token from `wharf token create`".into())
+        }
+        Exit::Denied => Some("`wharf auth status` shows your permissions; `wharf token update` changes them".into()),
         Exit::Unreachable => {
             Some("start a cluster with `wharf dev`, or set --addr or WHARF_ADDR to a running one".into())
         }
@@ -105,7 +116,7 @@ fn of_answer(code: Code, reason: &str, unknown: bool) -> Exit {
         Code::Ok => Exit::Ok,
         Code::NotFound => Exit::NotFound,
         Code::InvalidArgument => Exit::Usage,
-        Code::Unavailable if reason == UNREACHABLE => Exit::Unreachable,
+        Code::Unavailable if reason == UNREACHABLE || reason == TLS_FAILED => Exit::Unreachable,
         Code::Unavailable | Code::DeadlineExceeded => Exit::TryAgain,
         Code::PermissionDenied | Code::Unauthenticated => Exit::Denied,
         _ => Exit::Failed,
@@ -122,6 +133,7 @@ mod tests {
         assert_eq!(exit_of(Code::NotFound, "QUEUE_NOT_FOUND", false), 4);
         assert_eq!(exit_of(Code::InvalidArgument, "", false), 2);
         assert_eq!(exit_of(Code::Unavailable, "UNREACHABLE", false), 69);
+        assert_eq!(exit_of(Code::Unavailable, "TLS_FAILED", false), 69);
         assert_eq!(exit_of(Code::Unavailable, "NO_LEADER", false), 75);
         assert_eq!(exit_of(Code::Unavailable, "OUTCOME_UNKNOWN", true), 75);
         assert_eq!(exit_of(Code::Unavailable, "UNREACHABLE", true), 75, "an earlier try may have been carried out");

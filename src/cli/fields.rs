@@ -6,6 +6,8 @@ use wharf_client::Error;
 const RENAMED: &[(&str, &str, &str)] = &[
     ("labels", "label", "labels"),
     ("kinds", "kind", "kinds"),
+    ("webhook_headers", "webhook-header", "webhook_headers"),
+    ("webhook_secret", "webhook-secret-file", "webhook_secret"),
     ("names", "alarm", "alarms"),
     ("queues", "to", "queues"),
     ("worker", "name", "name"),

@@ -7,8 +7,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 use wharf_base::env::Env;
 use wharf_base::types::limits::MAX_HEALTH_ANSWER_BYTES;
+use wharf_client::Security;
 
-use super::args::{admin_addr, duration};
+use super::args::{admin_addr, duration, without_https};
 use super::exit::{Exit, Failure};
 use super::output;
 
@@ -30,9 +31,9 @@ Examples:
 
 Exit codes: 0 ready, 3 not ready, 69 unreachable.")]
 pub struct Health {
-    /// The node's admin address.
-    #[arg(long, default_value = "127.0.0.1:7413", value_name = "HOST:PORT", value_parser = admin_addr)]
-    admin: String,
+    /// The node's admin address. With http://, the check uses plaintext even if --ca is set.
+    #[arg(long, default_value = "127.0.0.1:7413", value_name = "HOST:PORT", value_parser = admin)]
+    admin: Admin,
     /// Check liveness instead of readiness.
     #[arg(long)]
     live: bool,
@@ -41,11 +42,30 @@ pub struct Health {
     wait: Duration,
 }
 
+#[derive(Clone, Debug)]
+struct Admin {
+    addr: String,
+    /// What its scheme says, if it has one.
+    tls: Option<bool>,
+}
+
+fn admin(text: &str) -> Result<Admin, String> {
+    let is_http = text.trim().to_ascii_lowercase().starts_with("http://");
+    match without_https(text) {
+        Some(rest) => Ok(Admin { addr: admin_addr(rest)?, tls: Some(true) }),
+        None => Ok(Admin { addr: admin_addr(text)?, tls: is_http.then_some(false) }),
+    }
+}
+
 impl Health {
-    pub async fn run(self) -> anyhow::Result<Exit> {
+    pub async fn run(self, mut security: Security) -> anyhow::Result<Exit> {
+        match self.admin.tls {
+            Some(false) => security = Security::default(),
+            tls => security.tls |= tls.is_some(),
+        }
         let deadline = Instant::now() + self.wait;
         loop {
-            match self.ask().await {
+            match self.ask(&security).await {
                 Ok(()) => break,
                 Err(error) if Instant::now() + ASK_EVERY >= deadline => return Err(error),
                 Err(_) => sleep(ASK_EVERY).await,
@@ -55,13 +75,14 @@ impl Health {
         Ok(Exit::Ok)
     }
 
-    async fn ask(&self) -> anyhow::Result<()> {
+    async fn ask(&self, security: &Security) -> anyhow::Result<()> {
+        let addr = &self.admin.addr;
         let path = if self.live { "/livez" } else { "/readyz" };
         let silent = |why: &dyn std::fmt::Display| {
-            Failure::new(Exit::Unreachable, format!("cannot reach a node's admin port at {}: {why}", self.admin))
+            Failure::new(Exit::Unreachable, format!("cannot reach a node's admin port at {addr}: {why}"))
                 .next("wharf health --admin HOST:PORT, with the node's listen.admin")
         };
-        let answer = match timeout(ANSWER_WITHIN, get(&self.admin, path, MAX_HEALTH_ANSWER_BYTES)).await {
+        let answer = match timeout(ANSWER_WITHIN, get(addr, security, path, MAX_HEALTH_ANSWER_BYTES)).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => return Err(silent(&error).into()),
             Err(_) => return Err(silent(&format_args!("no response within {ANSWER_WITHIN:?}")).into()),
@@ -70,19 +91,21 @@ impl Health {
         match head.split(' ').nth(1).unwrap_or_default() {
             "200" => Ok(()),
             "503" => {
-                let why = format!("{} is not ready: {}", self.admin, body.trim_end());
+                let why = format!("{addr} is not ready: {}", body.trim_end());
                 Err(Failure::new(Exit::NotReady, why).next("wharf health --wait 60s").into())
             }
+            "400" if body.contains("TLS") => Err(silent(&"it requires TLS").next("wharf health --ca FILE").into()),
             _ => Err(silent(&"the response is not from an admin port (7413 by default)").into()),
         }
     }
 }
 
 /// One request by hand: an HTTP client would be the only use of one.
-pub(super) async fn get(addr: &str, path: &str, most_bytes: u64) -> std::io::Result<String> {
-    let mut stream = Env::real().net.connect(addr).await?;
+pub(super) async fn get(addr: &str, security: &Security, path: &str, most_bytes: u64) -> std::io::Result<String> {
+    let mut stream = security.secure(addr, Env::real().net.connect(addr).await?).await?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
     let mut answer = Vec::new();
     stream.take(most_bytes).read_to_end(&mut answer).await?;
     Ok(String::from_utf8_lossy(&answer).into_owned())
@@ -96,7 +119,7 @@ mod tests {
     /// What the verb makes of an answer.
     async fn of(answer: Vec<u8>, wait: Duration) -> Result<Exit, Exit> {
         let mut listener = Env::real().net.bind("127.0.0.1:0").await.unwrap();
-        let admin = listener.local_addr().unwrap().to_string();
+        let admin = admin(&listener.local_addr().unwrap().to_string()).unwrap();
         let serving = tokio::spawn(async move {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
@@ -105,7 +128,7 @@ mod tests {
                 let _ = stream.write_all(&answer).await;
             }
         });
-        let exit = Health { admin, live: false, wait }.run().await.map_err(|error| exit::of(&error));
+        let exit = Health { admin, live: false, wait }.run(Security::default()).await.map_err(|error| exit::of(&error));
         serving.abort();
         exit
     }

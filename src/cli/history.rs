@@ -36,7 +36,7 @@ pub struct HistoryVerb {
     #[arg(long, default_value_t = 100, value_name = "N")]
     limit: usize,
     /// Read the history of the node at this client address.
-    #[arg(long, value_name = "HOST:PORT", value_parser = args::addr)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = args::url)]
     at: Option<String>,
     #[command(flatten)]
     output: Output,
@@ -74,15 +74,11 @@ impl When {
 impl HistoryVerb {
     /// Whom it asks.
     pub fn target(&self, target: &Target) -> Target {
-        let addr = self.at.clone().map_or_else(|| target.addr.clone(), |at| vec![at]);
-        Target { addr, ..target.clone() }
+        target.at(if self.at.is_some() { self.at.as_slice() } else { &target.addr })
     }
 
-    pub async fn run(self, client: &Client, target: &Target) -> anyhow::Result<Exit> {
-        let client = match &self.at {
-            Some(at) => Client::builder(at).timeout(target.timeout).follow_leader(false).build()?,
-            None => client.clone(),
-        };
+    pub async fn run(self, target: &Target) -> anyhow::Result<Exit> {
+        let client = self.target(target).builder().follow_leader(self.at.is_none()).build()?;
         let mut query = HistoryQuery {
             queue: self.queue.clone(),
             id: self.id.clone(),

@@ -9,7 +9,9 @@ mod alerts;
 pub mod allocator;
 mod args;
 mod attributes;
+mod auth;
 mod bench;
+mod bootstrap;
 mod call;
 mod cluster;
 mod consent;
@@ -37,10 +39,13 @@ mod routes;
 mod rows;
 mod rule;
 mod runtime;
+mod security;
 mod serve;
 mod settings;
 mod submit;
 mod subscribe;
+pub mod tls;
+mod token;
 mod topology;
 mod watch;
 mod work;
@@ -121,6 +126,9 @@ enum Verb {
     Alert(alerts::AlertVerb),
     Worker(cluster::WorkerVerb),
     Cluster(cluster::ClusterVerb),
+    Tls(tls::TlsVerb),
+    Auth(auth::AuthVerb),
+    Token(token::TokenVerb),
     Check(cluster::Check),
     Health(health::Health),
     Config(serve::ConfigVerb),
@@ -146,6 +154,8 @@ impl Verb {
             Verb::Work(_) | Verb::DemoWorker(_) | Verb::Watchdog => None,
             // An admin port is no client port.
             Verb::Health(_) | Verb::Completion { .. } => None,
+            Verb::Tls(_) => None,
+            Verb::Token(verb) if !verb.needs_cluster() => None,
             Verb::History(verb) => Some(verb.target(target)),
             _ => Some(target.clone()),
         }
@@ -198,6 +208,9 @@ pub fn obey(matches: &ArgMatches) -> ExitCode {
     let told = Told {
         patient: matches.value_source("timeout") != Some(ValueSource::DefaultValue),
         addr: matches.value_source("addr"),
+        client_flag: security::Flags::IDS
+            .into_iter()
+            .find(|id| matches.value_source(id) == Some(ValueSource::CommandLine)),
     };
     let cli = Cli::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
     let has_long_errors = cli.verb.has_long_errors();
@@ -242,10 +255,17 @@ struct Told {
     patient: bool,
     /// Where the cluster's address comes from.
     addr: Option<ValueSource>,
+    /// A TLS or token flag on the command line.
+    client_flag: Option<&'static str>,
 }
 
 fn run(mut cli: Cli, told: Told) -> anyhow::Result<Exit> {
-    cli.target.addr.retain(|addr| !addr.is_empty());
+    cli.target = cli.target.at(&cli.target.addr);
+    if let (Some(id), Verb::Serve(_) | Verb::Config(_) | Verb::Dev(_)) = (told.client_flag, &cli.verb) {
+        // Ignoring it would leave a node in plaintext that seems to be secured.
+        let failure = Failure::new(Exit::Usage, format!("--{} applies only to clients", id.replace('_', "-")));
+        return Err(failure.next("wharf serve --tls-dir DIR --admin-token-file FILE, or wharf dev --secure").into());
+    }
     if cli.target.addr.is_empty() {
         return Err(Failure::new(Exit::Usage, "--addr or WHARF_ADDR lists no address; expected HOST:PORT").into());
     }
@@ -267,13 +287,13 @@ fn run(mut cli: Cli, told: Told) -> anyhow::Result<Exit> {
         }
         let called = called.or_else(|| matches!(cli.verb, Verb::Work(_)).then(|| cli.target.clone()));
         let running = dispatch(cli.verb, &cli.target, told);
-        let Some(Target { addr, .. }) = called else { return running.await };
+        let Some(called) = called else { return running.await };
         let result = tokio::select! {
             result = running => result,
-            wrong_port = port::watch(&addr) => Err(wrong_port.into()),
+            wrong_port = port::watch(&called) => Err(wrong_port.into()),
         };
         match result {
-            Err(error) if port::is_suspect(&error) => Err(port::check(&addr).await.map_or(error, Into::into)),
+            Err(error) if port::is_suspect(&error) => Err(port::check(&called).await.map_or(error, Into::into)),
             result => result,
         }
     });
@@ -299,7 +319,7 @@ async fn dispatch(verb: Verb, target: &Target, told: Told) -> anyhow::Result<Exi
         Verb::Retry(verb) => verb.run(&client()?).await,
         Verb::Explain(verb) => verb.run(&client()?).await,
         Verb::Purge(verb) => verb.run(&client()?).await,
-        Verb::History(verb) => verb.run(&client()?, target).await,
+        Verb::History(verb) => verb.run(target).await,
         Verb::Watch(verb) => verb.run(&client()?).await,
         Verb::Work(verb) => verb.run(&client()?).await,
         Verb::Become(verb) => verb.run(),
@@ -316,7 +336,10 @@ async fn dispatch(verb: Verb, target: &Target, told: Told) -> anyhow::Result<Exi
         Verb::Worker(verb) => verb.run(&client()?).await,
         Verb::Cluster(verb) => verb.run(&client()?, target).await,
         Verb::Check(verb) => verb.run(&client()?, target).await,
-        Verb::Health(verb) => verb.run().await,
+        Verb::Tls(verb) => verb.run(),
+        Verb::Auth(verb) => verb.run(&client()?).await,
+        Verb::Token(verb) => verb.run(client).await,
+        Verb::Health(verb) => verb.run(target.security.security()).await,
         Verb::Config(verb) => verb.run(),
         Verb::Completion { shell } => {
             let mut script: Vec<u8> = Vec::new();

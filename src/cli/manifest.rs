@@ -13,7 +13,7 @@ use wharf_client::{
 };
 
 use super::exit::{Exit, Failure};
-use super::rule::Rule;
+use super::rule::{Rule, SecretFiles};
 use super::{args, exit, fields, output};
 
 /// A manifest as it stands in its file.
@@ -119,25 +119,26 @@ pub struct Route {
 /// What is told when something happens, and where.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(try_from = "Rule", into = "Rule")]
-pub struct Alert(ClientAlert);
+pub struct Alert(ClientAlert, SecretFiles);
 
 impl TryFrom<Rule> for Alert {
     type Error = <ClientAlert as TryFrom<Rule>>::Error;
 
     fn try_from(rule: Rule) -> Result<Self, Self::Error> {
-        rule.try_into().map(Self)
+        let files = SecretFiles::of(&rule);
+        Ok(Self(rule.try_into()?, files))
     }
 }
 
 impl From<Alert> for Rule {
-    fn from(Alert(alert): Alert) -> Self {
+    fn from(Alert(alert, _): Alert) -> Self {
         alert.into()
     }
 }
 
 impl From<ClientAlert> for Alert {
     fn from(alert: ClientAlert) -> Self {
-        Self(alert)
+        Self(alert, SecretFiles::default())
     }
 }
 
@@ -197,7 +198,11 @@ impl Manifest {
                 return Err(invalid(file.error_in(&["route", name], message)).into());
             }
         }
-        for (name, Alert(alert)) in &manifest.alerts {
+        for (name, Alert(alert, files)) in &mut manifest.alerts {
+            files.read(path.parent().unwrap_or(Path::new("")), alert).map_err(|error| input::Error {
+                io: error.io,
+                ..file.error_in(&["alert", name], format_args!("alert `{name}`: {error}"))
+            })?;
             if alert.queue.is_empty() && alert.webhook.is_empty() {
                 let error = file.error_in(&["alert", name], format_args!("alert `{name}` needs `to` or `webhook`"));
                 return Err(error.into());
@@ -251,7 +256,8 @@ impl Manifest {
             .iter()
             .map(|(name, queue)| DeclaredQueue { name: name.clone(), settings: Some(queue.clone().into()) });
         let routes = self.routes.iter().map(|(name, route)| ClientRoute { name: name.clone(), ..route.clone().into() });
-        let alerts = self.alerts.iter().map(|(name, Alert(alert))| ClientAlert { name: name.clone(), ..alert.clone() });
+        let alerts =
+            self.alerts.iter().map(|(name, Alert(alert, _))| ClientAlert { name: name.clone(), ..alert.clone() });
         Topology { queues: queues.collect(), routes: routes.collect(), alerts: alerts.collect() }
     }
 }

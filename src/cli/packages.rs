@@ -199,8 +199,16 @@ pub fn answer(package: client::Package, output: Output) -> anyhow::Result<Exit> 
     Ok(Exit::Ok)
 }
 
+/// Fails if the cluster withheld the payload and result.
+fn readable(package: &client::Package, what: &str) -> Result<(), Failure> {
+    let message =
+        || format!("reading the {what} of {} needs the permission `read-payload:{}`", name(package), package.queue);
+    if package.redacted { Err(Failure::new(Exit::Denied, message())) } else { Ok(()) }
+}
+
 /// The payload of a package, unless it is gone: an empty one would be a lie.
 fn payload(package: &client::Package) -> Result<&[u8], Failure> {
+    readable(package, "payload")?;
     let state = package.state();
     let is_gone = matches!(state, State::Completed | State::Cancelled | State::Expired) || !package.moved_to.is_empty();
     if is_gone && package.payload.is_empty() {
@@ -212,6 +220,7 @@ fn payload(package: &client::Package) -> Result<&[u8], Failure> {
 
 /// The same for its result.
 fn result(package: &client::Package) -> Result<&[u8], Failure> {
+    readable(package, "result")?;
     let failure = match package.state() {
         State::Completed if !package.result_evicted => return Ok(&package.result),
         State::Completed => {

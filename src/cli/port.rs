@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use tonic::Code;
+use wharf_base::tls;
 use wharf_base::types::limits::MAX_HEALTH_ANSWER_BYTES;
-use wharf_client::Client;
 
+use super::args::Target;
 use super::exit::{Exit, Failure};
 use super::health;
 
@@ -14,9 +15,9 @@ use super::health;
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Resolves only if the addresses are wrong. The client would otherwise retry until its timeout.
-pub async fn watch(addrs: &[String]) -> Failure {
+pub async fn watch(target: &Target) -> Failure {
     sleep(PATIENCE).await;
-    match check(addrs).await {
+    match check(target).await {
         Some(failure) => failure,
         None => std::future::pending().await,
     }
@@ -29,20 +30,27 @@ pub fn is_suspect(error: &anyhow::Error) -> bool {
 }
 
 /// An error if every address is known not to be a client port.
-pub async fn check(addrs: &[String]) -> Option<Failure> {
+pub async fn check(target: &Target) -> Option<Failure> {
     let mut problems = Vec::new();
-    for addr in addrs {
-        problems.push(format!("{addr} {}", problem(addr).await?));
+    for addr in &target.addr {
+        problems.push(format!("{addr} {}", problem(target, addr).await?));
     }
     let message = format!("wrong port in --addr or WHARF_ADDR: {}", problems.join("; "));
     Some(Failure::new(Exit::Unreachable, message).next("use the node's client port (listen.client, 7411 by default)"))
 }
 
-async fn problem(addr: &str) -> Option<&'static str> {
-    let error = Client::new(addr).ok()?.status_of(addr, PATIENCE).await.err()?;
+async fn problem(target: &Target, addr: &str) -> Option<&'static str> {
+    let error = target.client().ok()?.status_of(addr, PATIENCE).await.err()?;
     if error.code() == Code::Unimplemented {
         return Some("does not serve the client API; it may be a node's peer port");
     }
-    let response = timeout(PATIENCE, health::get(addr, "/livez", MAX_HEALTH_ANSWER_BYTES)).await.ok()?.ok()?;
-    response.starts_with("HTTP/1.1 200").then_some("speaks HTTP, not gRPC; it may be a node's admin port")
+    let security = target.security.security();
+    match timeout(PATIENCE, health::get(addr, &security, "/livez", MAX_HEALTH_ANSWER_BYTES)).await.ok()? {
+        Ok(response) => {
+            response.starts_with("HTTP/1.1 200").then_some("speaks HTTP, not gRPC; it may be a node's admin port")
+        }
+        Err(error) => {
+            tls::needs_node_certificate(&error).then_some("requires a node certificate; it may be a node's peer port")
+        }
+    }
 }

@@ -31,6 +31,8 @@ pub struct Package {
     fence: u64,
     #[serde(flatten)]
     payload: Option<Payload>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    redacted: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
     content_type: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -158,6 +160,7 @@ impl From<client::Package> for Package {
             max_attempts: package.max_attempts,
             fence: package.fence,
             payload: Payload::of(&package.payload),
+            redacted: package.redacted,
             content_type: package.content_type,
             labels: package.labels.into_iter().collect(),
             reply_to: package.reply_to,
@@ -207,7 +210,8 @@ impl Row for Package {
             }
         };
         let text = |value: &Option<String>| value.clone().unwrap_or_default();
-        let payload = self.payload.as_ref().map(Payload::line);
+        let withheld = self.redacted.then(|| "(needs the permission read-payload)".to_owned());
+        let payload = withheld.or(self.payload.as_ref().map(Payload::line));
         let result = self.result.as_ref().map(|result| match result {
             ResultBytes::Result(text) => one_line(text),
             ResultBytes::ResultBase64(base64) => format!("base64:{}", one_line(base64)),

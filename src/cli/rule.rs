@@ -1,8 +1,11 @@
 //! The rule of an alert as people write it: by flags, or as an entry of a manifest.
 
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
-use wharf_base::input::de;
+use wharf_base::input::{self, TextFile, de};
 use wharf_client::Alert;
 use wharf_client::alert::{NodeAlarm, PackageDied, QueueAge, QueueDepth, SubmitRefused, When, WorkerLost};
 
@@ -42,6 +45,51 @@ pub struct Rule {
     #[arg(long, value_name = "URL")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub webhook: Option<String>,
+    #[arg(skip)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub webhook_headers: BTreeMap<String, String>,
+    #[arg(skip)]
+    #[serde(default, skip_serializing)]
+    pub webhook_header_files: BTreeMap<String, PathBuf>,
+    #[arg(skip)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub webhook_secret: Option<String>,
+    /// Sign each webhook call with the key in this file (16 to 256 bytes), in the header wharf-signature.
+    #[arg(long, value_name = "FILE", requires = "webhook")]
+    #[serde(skip_serializing)]
+    pub webhook_secret_file: Option<PathBuf>,
+}
+
+/// The files that hold a webhook's secrets.
+#[derive(Clone, Debug, Default)]
+pub struct SecretFiles {
+    secret: Option<PathBuf>,
+    headers: BTreeMap<String, PathBuf>,
+}
+
+impl SecretFiles {
+    pub fn of(rule: &Rule) -> Self {
+        Self { secret: rule.webhook_secret_file.clone(), headers: rule.webhook_header_files.clone() }
+    }
+
+    /// Reads them into an alert. Paths are relative to `dir`.
+    pub fn read(&self, dir: &Path, alert: &mut Alert) -> Result<(), input::Error> {
+        let read = |path: &Path| {
+            let file = TextFile::read(&dir.join(path))?;
+            match file.text().trim() {
+                // An empty key would silently turn signing off.
+                "" => Err(input::Error::new(file.name(), None, "the file is empty")),
+                text => Ok(text.to_owned()),
+            }
+        };
+        if let Some(path) = &self.secret {
+            alert.webhook_secret = read(path)?;
+        }
+        for (name, path) in &self.headers {
+            alert.webhook_headers.insert(name.clone(), read(path)?);
+        }
+        Ok(())
+    }
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize, ValueEnum)]
@@ -78,11 +126,33 @@ fn above(text: &str) -> Result<Above, String> {
     text.parse().map(Above::Packages).or_else(|_| args::duration(text).map(|age| Above::Age(Span(age))))
 }
 
+pub const REPEATED_HEADER: &str = "a webhook header is given more than once";
+
+/// Leaves out the [`SecretFiles`].
 impl TryFrom<Rule> for Alert {
     type Error = &'static str;
 
     fn try_from(rule: Rule) -> Result<Self, Self::Error> {
-        let Rule { on, of, above, kinds, alarms, to, webhook } = rule;
+        let Rule {
+            on,
+            of,
+            above,
+            kinds,
+            alarms,
+            to,
+            webhook,
+            webhook_headers,
+            webhook_header_files,
+            webhook_secret,
+            webhook_secret_file,
+        } = rule;
+        if webhook_secret.is_some() && webhook_secret_file.is_some() {
+            return Err("set `webhook_secret` or `webhook_secret_file`, not both");
+        }
+        let names: Vec<_> = webhook_headers.keys().chain(webhook_header_files.keys()).collect();
+        if (1..names.len()).any(|at| names[..at].iter().any(|name| name.eq_ignore_ascii_case(names[at]))) {
+            return Err(REPEATED_HEADER);
+        }
         let on = on.ok_or("an alert needs an event in `on`")?;
         if !matches!(on, On::QueueDepth | On::QueueAge) && above.is_some() {
             return Err("`above` applies only to queue-depth and queue-age");
@@ -112,14 +182,21 @@ impl TryFrom<Rule> for Alert {
             (On::NodeAlarm, _) => When::NodeAlarm(NodeAlarm { names: alarms }),
         };
         let (queue, webhook) = (to.unwrap_or_default(), webhook.unwrap_or_default());
-        Ok(Self { when: Some(when), queue, webhook, ..Self::default() })
+        let webhook_secret = webhook_secret.unwrap_or_default();
+        Ok(Self { when: Some(when), queue, webhook, webhook_headers, webhook_secret, ..Self::default() })
     }
 }
 
 impl From<Alert> for Rule {
     fn from(alert: Alert) -> Self {
         let some = |text: String| Some(text).filter(|text| !text.is_empty());
-        let rule = Self { to: some(alert.queue), webhook: some(alert.webhook), ..Self::default() };
+        let rule = Self {
+            to: some(alert.queue),
+            webhook: some(alert.webhook),
+            webhook_headers: alert.webhook_headers,
+            webhook_secret: some(alert.webhook_secret),
+            ..Self::default()
+        };
         let on = |on, queue| Self { on: Some(on), of: some(queue), ..rule.clone() };
         match alert.when {
             None => rule,
@@ -160,6 +237,8 @@ mod tests {
     fn what_does_not_go_together_says_so() {
         for (text, says) in [
             ("to = \"ops\"", "`on`"),
+            ("webhook_secret = \"a\"\nwebhook_secret_file = \"b\"", "not both"),
+            ("webhook_headers.a = \"1\"\nwebhook_header_files.A = \"b\"", "more than once"),
             ("on = \"queue-depth\"\nabove = 1", "`of`"),
             ("on = \"queue-depth\"\nof = \"jobs\"\nabove = \"5m\"", "number"),
             ("on = \"queue-age\"\nof = \"jobs\"\nabove = 5", "duration"),

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
 use figment::value::Value;
-use wharf_client::Client;
 use wharf_server::config::{Config, Flags};
 use wharf_server::{node, telemetry};
 use wharf_storage::Identity;
@@ -14,7 +13,7 @@ use super::args::Output;
 use super::exit::{Exit, Failure};
 use super::manifest::Manifest;
 use super::output::Format;
-use super::{output, topology};
+use super::{bootstrap, output};
 
 /// Run one node of a cluster.
 #[derive(Args, Debug)]
@@ -23,13 +22,15 @@ Examples:
   wharf serve --data-dir ./data                          a single node on loopback
   wharf serve --config /etc/wharf/wharf.toml
   wharf serve --node 1 --data-dir ./1 --cluster-node 1=127.0.0.1:7412 --cluster-node 2=127.0.0.1:7422 …
+  wharf serve --data-dir ./data --tls-dir tls/node-1 --admin-token-file admin.token
   wharf serve --node 4 --data-dir ./4 --join             then: wharf cluster add-node 4 --peer HOST:PORT
 
 Flags override environment variables (WHARF_LISTEN_CLIENT for listen.client), which override the file.
 
 SIGTERM shuts down gracefully: the node transfers leadership, closes its streams and flushes its log.
-A second SIGTERM exits immediately. SIGHUP reloads log.level, unless the configuration is invalid.
-Other settings require a restart.")]
+A second SIGTERM exits immediately. SIGHUP reloads the certificates, the CAs, the token files and
+log.level without closing connections. If a file is invalid, the node logs an error and keeps the
+previous values. Other settings, including tls.mode, require a restart.")]
 pub struct Serve {
     #[command(flatten)]
     node: NodeFlags,
@@ -47,7 +48,7 @@ pub struct ConfigVerb {
 
 #[derive(Subcommand, Debug)]
 enum ConfigVerbs {
-    /// Validate the configuration. Exits with 78 if it is invalid.
+    /// Validate the configuration, and the certificate and token files that it names. Exits with 78 if it is invalid.
     #[command(after_help = "\
 Example:
   wharf config check --config /etc/wharf/wharf.toml")]
@@ -104,6 +105,15 @@ struct NodeFlags {
     /// Join an existing cluster: wait for `wharf cluster add-node` instead of bootstrapping.
     #[arg(long, conflicts_with = "cluster_nodes")]
     join: bool,
+    /// Use TLS, with ca.crt, tls.crt and tls.key from this directory. See `wharf tls init`.
+    #[arg(long, value_name = "DIR")]
+    tls_dir: Option<PathBuf>,
+    /// Stage of a rolling move to TLS [default: require if a certificate is configured]
+    #[arg(long, value_name = "MODE", value_parser = ["off", "accept", "dial", "require"])]
+    tls_mode: Option<String>,
+    /// Start a new cluster with authentication enabled, and the admin token in this file. See `wharf token generate`.
+    #[arg(long, value_name = "FILE")]
+    admin_token_file: Option<PathBuf>,
     /// Allow listening on non-loopback addresses without TLS.
     #[arg(long)]
     insecure: bool,
@@ -128,8 +138,9 @@ impl Serve {
         match self.bootstrap.as_deref().map(Manifest::read).transpose() {
             Ok(None) => {}
             Ok(Some(manifest)) => {
-                let client = Client::new(&config.listen.client.to_string())?;
-                tokio::spawn(topology::bootstrap(client, manifest));
+                // The client reads the same files, but its errors name no key.
+                node::check_files(&config)?;
+                tokio::spawn(bootstrap::apply(bootstrap::client(&config)?, manifest));
             }
             // The file is for a new cluster: what became of it since keeps no node from coming back.
             Err(error) if is_member(&config) => {
@@ -149,6 +160,7 @@ impl Serve {
 /// Names the flag that helps where a first start often ends.
 fn explain(error: node::Error, data_dir: &Path) -> anyhow::Error {
     let next = match &error {
+        node::Error::Config(invalid) => return invalid.clone().into(),
         node::Error::Bind { key, .. } => {
             format!("wharf serve --{} HOST:PORT, with a free address", key.replace('.', "-"))
         }
@@ -171,7 +183,7 @@ impl ConfigVerb {
     pub fn run(self) -> anyhow::Result<Exit> {
         match self.verb {
             ConfigVerbs::Check { node } => {
-                node.check()?;
+                node::check_files(&node.check()?).map_err(|error| Failure::new(Exit::BadConfig, error.to_string()))?;
                 output::note("the configuration is valid");
             }
             ConfigVerbs::Show { node, output: Output { output: format } } => {
@@ -199,7 +211,11 @@ impl NodeFlags {
     fn flags(self) -> Flags {
         let mut flags = Flags::new();
         let mut text = |key, value: Option<String>| flags.extend(value.map(|value| (key, Value::from(value))));
-        text("data_dir", self.data_dir.map(|dir| dir.to_string_lossy().into_owned()));
+        let path = |path: Option<PathBuf>| path.map(|path| path.to_string_lossy().into_owned());
+        text("data_dir", path(self.data_dir));
+        text("tls.dir", path(self.tls_dir));
+        text("tls.mode", self.tls_mode);
+        text("auth.admin_token_file", path(self.admin_token_file));
         text("listen.client", self.listen_client);
         text("listen.peer", self.listen_peer);
         text("listen.admin", self.listen_admin);

@@ -2,16 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use wharf_base::input;
-use wharf_base::types::QueueName;
-use wharf_client::{
-    self as client, ApplyOptions, Client, DeclaredQueue, Difference, DifferenceOf, QueueSettings, Topology,
-};
+use wharf_base::types::{QueueName, Webhook};
+use wharf_client::{ApplyOptions, Client, DeclaredQueue, Difference, DifferenceOf, QueueSettings, Topology};
 
 use super::args::Output;
 use super::exit::{Exit, Failure};
@@ -39,7 +36,13 @@ Example file:
   glob = \"news.>\"
   queue = \"fetch\"
   [alert]
-  late = { on = \"queue-age\", of = \"fetch\", above = \"5m\", to = \"dead\" }")]
+  late = { on = \"queue-age\", of = \"fetch\", above = \"5m\", to = \"dead\" }
+  [alert.died]
+  on = \"package-died\"
+  webhook = \"https://ops.example/hook\"
+  webhook_headers = { X-Team = \"shop\" }
+  webhook_header_files = { Authorization = \"hook.auth\" }    # paths are relative to this file
+  webhook_secret_file = \"hook.secret\"")]
 pub struct Apply {
     /// Topology file, or - for standard input.
     #[arg(short = 'f', long = "file", value_name = "FILE")]
@@ -57,7 +60,9 @@ pub struct Apply {
 /// Print all queues, routes and alerts as a topology file for `wharf apply`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Private queues are omitted, along with the routes and alerts that refer to them.
+Private queues are omitted, along with the routes and alerts that refer to them. Webhook secrets and
+header values appear as <redacted>, and so do URL paths while authentication is enabled. Applying the
+file to the same cluster keeps the stored values; for another cluster, fill them in.
 
 Examples:
   wharf export > exchange.toml
@@ -178,6 +183,7 @@ impl Row {
             (Value::String(text), _) if DURATIONS.contains(&field) => {
                 input::duration(text).map_or_else(|_| text.clone(), output::duration_text)
             }
+            (Value::String(url), _) if field == "webhook" => Webhook::redact(url),
             (Value::String(text), _) => text.clone(),
             (other, _) => other.to_string(),
         };
@@ -244,7 +250,11 @@ async fn defaults(client: &Client) -> anyhow::Result<manifest::Queue> {
     let queue = DeclaredQueue { name: QueueName::private(&client.mint_id()), settings: None };
     let topology = Topology { queues: vec![queue], ..Topology::default() };
     let options = ApplyOptions { dry_run: true, ..ApplyOptions::default() };
-    let differences = client.apply_topology(topology, options).await?;
+    let differences = match client.apply_topology(topology, options).await {
+        // A caller that may only read exports every setting.
+        Err(error) if error.code() == tonic::Code::PermissionDenied => Vec::new(),
+        differences => differences?,
+    };
     let settings = differences.into_iter().find_map(|difference| match difference.of {
         Some(DifferenceOf::Queue(queue)) => queue.after,
         _ => None,
@@ -257,41 +267,4 @@ fn without(queue: manifest::Queue, usual: &manifest::Queue) -> anyhow::Result<ma
     let usual = fields(usual);
     let kept = fields(&queue).into_iter().filter(|(field, value)| usual.get(field) != Some(value)).collect();
     Ok(serde_json::from_value(Value::Object(kept))?)
-}
-
-/// Applies a manifest to the cluster at an address, if none was ever applied to it. Tries until it is known.
-pub async fn bootstrap(client: Client, manifest: Manifest) {
-    const EVERY: Duration = Duration::from_secs(1);
-    let mut told = String::new();
-    loop {
-        let options = ApplyOptions { prefix: manifest.prefix.clone(), only_first: true, ..ApplyOptions::default() };
-        match client.apply_topology(manifest.topology(), options).await {
-            Ok(differences) if differences.is_empty() => {
-                tracing::info!("skipped --bootstrap: the cluster already has a topology");
-                return;
-            }
-            Ok(differences) => {
-                tracing::info!(changes = differences.len(), "applied the --bootstrap topology");
-                return;
-            }
-            Err(error) if is_passing(&error) => {
-                if told != error.reason() {
-                    told = error.reason().to_owned();
-                    tracing::debug!(%error, "waiting for the cluster before applying the --bootstrap topology");
-                }
-                tokio::time::sleep(EVERY).await;
-            }
-            Err(error) => {
-                let error = manifest.locate(&error);
-                tracing::error!(%error, "the --bootstrap topology was rejected; fix the file and run `wharf apply`");
-                return;
-            }
-        }
-    }
-}
-
-/// It may work in a while.
-fn is_passing(error: &client::Error) -> bool {
-    use super::exit;
-    error.is_unknown() || matches!(exit::of_client(error), Exit::Unreachable | Exit::TryAgain | Exit::NotReady)
 }

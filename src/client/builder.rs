@@ -60,6 +60,11 @@ impl Client {
         Ok(Self { nodes: Arc::new(self.nodes.with_credentials(credentials)), timeout: self.timeout })
     }
 
+    /// The TLS settings and credentials that the client was built with.
+    pub fn security(&self) -> &Security {
+        &self.nodes.credentials.security
+    }
+
     /// A worker of these queues; see [`Worker`].
     pub fn worker<S: Into<String>>(&self, queues: impl IntoIterator<Item = S>) -> worker::Builder {
         Worker::builder(self.clone(), queues)

@@ -184,7 +184,7 @@ impl<T: Clone> Reloaded<T> {
 /// A [`Security`] whose files have been read.
 #[derive(Default)]
 pub(super) struct Credentials {
-    security: Security,
+    pub security: Security,
     connector: Reloaded<Option<TlsConnector>>,
     authorization: Reloaded<Option<HeaderValue>>,
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use wharf_base::types::NodeId;
 use wharf_cli::local::{self, Host, Usage};
-use wharf_client::{self as client, Client, NodeStatus};
+use wharf_client::{self as client, Client, NodeStatus, Security};
 use wharf_server::config::Config;
 
 use super::history::{Fault, Recorder};
@@ -50,6 +50,8 @@ pub struct Options {
     pub flags: Arc<dyn Fn(NodeId) -> Vec<OsString> + Send + Sync>,
     /// What the first nodes find in their environment besides.
     pub env: Vec<(String, OsString)>,
+    /// Sets up TLS and authentication. The cluster's clients are administrators.
+    pub secure: bool,
 }
 
 impl Options {
@@ -62,6 +64,7 @@ impl Options {
             configure: Arc::new(|_| {}),
             flags: Arc::new(|_| Vec::new()),
             env: Vec::new(),
+            secure: false,
         }
     }
 }
@@ -127,6 +130,7 @@ impl Cluster {
             configure: Arc::new(configure),
             flags: options.flags,
             hosts: (1..=options.nodes).map(|node| (node, host.clone())).collect(),
+            secure: options.secure,
             ..local::Options::default()
         };
         let inner = local::Cluster::start(nodes).await.map_err(process)?;
@@ -135,7 +139,7 @@ impl Cluster {
                 proxy.set_target(&*node.client_addr);
             }
         }
-        let control = Client::builder(&inner.addrs()).follow_leader(false).build()?;
+        let control = Client::builder(&inner.addrs()).security(inner.security()).follow_leader(false).build()?;
         let mut cluster = Self { inner, proxies, frozen: BTreeSet::new(), control, recorder: None };
         cluster.wait_ready().await?;
         Ok(cluster)
@@ -175,13 +179,28 @@ impl Cluster {
     /// A new client, with connections of its own. Goes past the proxies.
     pub fn client(&self) -> Result<Client, Error> {
         // With proxies the leader's address is its proxy's.
-        Ok(Client::builder(&self.addrs()).follow_leader(self.proxies.is_empty()).build()?)
+        Ok(Client::builder(&self.addrs()).security(self.security()).follow_leader(self.proxies.is_empty()).build()?)
     }
 
     /// A client of these nodes only, though others lead.
     pub fn client_of(&self, nodes: &[NodeId]) -> Result<Client, Error> {
         let addrs = nodes.iter().map(|node| self.addr(*node)).collect::<Result<Vec<_>, _>>()?;
-        Ok(Client::builder(&addrs.join(",")).follow_leader(false).build()?)
+        Ok(Client::builder(&addrs.join(",")).security(self.security()).follow_leader(false).build()?)
+    }
+
+    /// The TLS settings and token of an administrator.
+    pub fn security(&self) -> Security {
+        self.inner.security()
+    }
+
+    /// The address of a node's admin port.
+    pub fn admin_addr(&self, node: NodeId) -> Result<&str, Error> {
+        Ok(&self.inner.node(node).map_err(process)?.admin_addr)
+    }
+
+    /// SIGHUP.
+    pub fn reload(&self, node: NodeId) -> Result<(), Error> {
+        self.inner.reload(node).map_err(process)
     }
 
     /// Waits until every started node knows a leader and the cluster serves.
@@ -292,7 +311,7 @@ impl Cluster {
     }
 
     fn ask_anew(&mut self) -> Result<(), Error> {
-        self.control = Client::builder(&self.inner.addrs()).follow_leader(false).build()?;
+        self.control = Client::builder(&self.inner.addrs()).security(self.security()).follow_leader(false).build()?;
         Ok(())
     }
 

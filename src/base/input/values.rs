@@ -102,7 +102,7 @@ pub fn address(text: &str, default_port: u16) -> Result<String, String> {
         None => text.trim(),
         Some((scheme, rest)) => match scheme.to_lowercase().as_str() {
             "http" | "grpc" | "tcp" | "wharf" => rest,
-            "https" | "grpcs" => return Err(invalid("TLS is not supported; use HOST:PORT")),
+            "https" | "grpcs" => return Err(invalid("use HOST:PORT here; TLS has its own settings")),
             _ => return Err(expected()),
         },
     };

@@ -78,6 +78,19 @@ impl Webhook {
         &self.authority
     }
 
+    /// Stands for a secret in responses, and for the stored one in requests.
+    pub const REDACTED: &str = "<redacted>";
+
+    /// A URL without its path and query, which can hold a token.
+    pub fn redact(url: &str) -> String {
+        match Self::parse(url) {
+            Ok(hook) if hook.target() != "/" => {
+                format!("{}://{}/{}", if hook.is_secure() { "https" } else { "http" }, hook.host(), Self::REDACTED)
+            }
+            _ => url.to_owned(),
+        }
+    }
+
     /// Path and query. Not for logs.
     pub fn target(&self) -> &str {
         &self.target

@@ -21,21 +21,22 @@ pub struct Audience {
 }
 
 impl Audience {
-    /// So many, at all nodes in turn; returns when each has heard something. `addrs` as `Client` takes them.
-    pub async fn gather(addrs: &str, listeners: u64, subject: &str) -> anyhow::Result<Self> {
+    /// So many, at all nodes in turn; returns when each has heard something.
+    pub async fn gather(cluster: &Client, listeners: u64, subject: &str) -> anyhow::Result<Self> {
         let mut audience = Self { crew: JoinSet::new(), heard: Arc::default() };
         if listeners == 0 {
             return Ok(audience);
         }
         // By itself a client would take all of them to the leader.
-        let nodes = addrs.split(',').map(|addr| Client::builder(addr).follow_leader(false).build());
+        let only = |addr: String| Client::builder(&addr).security(cluster.security().clone()).follow_leader(false);
+        let nodes = cluster.addresses().into_iter().map(|addr| only(addr).build());
         let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
         let hearing = Arc::new(Semaphore::new(0));
         for node in nodes.iter().cycle().take(listeners as usize) {
             let heard = audience.heard.clone();
             audience.crew.spawn(listen(node.clone(), subject.to_owned(), hearing.clone(), heard));
         }
-        audience.crew.spawn(announce(Client::new(addrs)?, subject.to_owned()));
+        audience.crew.spawn(announce(cluster.clone(), subject.to_owned()));
         tokio::select! {
             all = hearing.acquire_many(listeners as u32) => all?.forget(),
             Some(ended) = audience.crew.join_next() => ended?.context("a listener ended")?,

@@ -59,7 +59,8 @@ async fn round(client: &Client, queue: &str, members: &[Member]) -> anyhow::Resu
     client.purge_packages(queue, &[State::Ready], false).await?;
     for Member { admin_addr, client_addr, .. } in members {
         let silent = || format!("no metrics from {admin_addr}");
-        let answer = health::get(admin_addr, "/metrics", METRICS_BYTES).await.with_context(silent)?;
+        let answer =
+            health::get(admin_addr, client.security(), "/metrics", METRICS_BYTES).await.with_context(silent)?;
         anyhow::ensure!(answer.starts_with("HTTP/1.1 200"), silent());
         client.take_snapshot(client_addr).await?;
     }

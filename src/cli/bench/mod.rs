@@ -94,6 +94,7 @@ Examples:
   wharf bench --unary 64                         one package per request, 64 concurrent callers
   wharf bench --calls 16 --rate 500 --duration 20s   request-reply latency
   wharf bench --fanout 100 --count 1000000       publish each package to 100 queues
+  wharf bench --secure                           with TLS and authentication
   wharf bench --listeners 1000                   with 1,000 subscribers
   wharf bench --addr host:7411 --json | jq .cycle_per_s")]
 pub struct Bench {
@@ -174,6 +175,9 @@ pub struct Bench {
     /// Create the nodes' temporary directory here, on the disk to measure.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+    /// Start the nodes with TLS and authentication.
+    #[arg(long)]
+    secure: bool,
     /// Print one JSON object instead of a table.
     #[arg(long)]
     json: bool,
@@ -211,6 +215,9 @@ impl Bench {
         let usage = |message: &str| Err(Failure::new(Exit::Usage, message).into());
         if self.kill_leader && self.kill_by.is_none() && named {
             return usage("--kill-leader with --addr requires --kill-by");
+        }
+        if self.secure && named {
+            return usage("--secure works only with local nodes; with --addr, pass --ca and --token-file");
         }
         if self.restart && named {
             return usage("--restart works only with local nodes; remove --addr");
@@ -274,9 +281,10 @@ impl Bench {
         if named {
             let client = target.client()?;
             client.check_reachable(Duration::from_millis(limits::CLIENT_REFUSED_MS)).await?;
-            return Ok(Stage::Foreign { client, addrs: target.addr.join(",") });
+            return Ok(Stage::Foreign { client });
         }
-        let mut options = Options { nodes: self.nodes, temporary_below: self.dir.clone(), ..Options::default() };
+        let mut options =
+            Options { nodes: self.nodes, temporary_below: self.dir.clone(), secure: self.secure, ..Options::default() };
         if self.chores.is_some() {
             // Or a short run would never purge its log.
             options.configure = Arc::new(|config| config.raft.log_keep = ByteSize::mib(1));
@@ -305,11 +313,11 @@ impl Bench {
         prepare(&client, queues, plan).await.context("cannot prepare the benchmark queues")?;
         if plan.waiting > 0 {
             say.tell(format_args!("node {leader} is the leader; submitting a backlog of {} packages", plan.waiting));
-            publish_waiting(plan, waiting, &client, stage.addrs(), &say).await?;
+            publish_waiting(plan, waiting, &client, &say).await?;
             say.phase(steps, step);
         }
         let news = format!("{}.{NEWS}", subject(queues));
-        let audience = Audience::gather(&stage.addrs(), self.listeners, &news).await?;
+        let audience = Audience::gather(&client, self.listeners, &news).await?;
         match plan.until {
             Some(until) => say.tell(format_args!("node {leader} is the leader; publishing for {until:?}")),
             None => say.tell(format_args!("node {leader} is the leader; publishing {} packages", plan.count)),
@@ -321,8 +329,7 @@ impl Bench {
         };
         let before = stage.used()?;
         let tally = Arc::new(Tally::new(plan.count, self.kill_leader));
-        let scene =
-            Scene { plan: plan.clone(), tally: tally.clone(), addrs: stage.addrs().into(), queues: queues.into() };
+        let scene = Scene { plan: plan.clone(), tally: tally.clone(), cluster: client.clone(), queues: queues.into() };
         let watch = Watch { plan, tally: &tally, say: &say };
         let mut consumers = if at_once { scene.consume()? } else { Crew::new() };
         let mut producers = scene.produce()?;
@@ -506,18 +513,12 @@ fn run_name() -> String {
 }
 
 /// Publishes what waits while the rest is measured.
-async fn publish_waiting(
-    plan: &Plan,
-    queue: &str,
-    client: &Client,
-    addrs: String,
-    say: &output::Narrator,
-) -> anyhow::Result<()> {
+async fn publish_waiting(plan: &Plan, queue: &str, client: &Client, say: &output::Narrator) -> anyhow::Result<()> {
     let (plan, queues) = (Arc::new(plan.of_waiting()), vec![queue.to_owned()]);
     prepare(client, &queues, &plan).await.context("cannot prepare the backlog queue")?;
     say.phase(plan.count, "backlog packages confirmed");
     let tally = Arc::new(Tally::new(plan.count, false));
-    let scene = Scene { plan: plan.clone(), tally: tally.clone(), addrs: addrs.into(), queues: queues.into() };
+    let scene = Scene { plan: plan.clone(), tally: tally.clone(), cluster: client.clone(), queues: queues.into() };
     let mut producers = scene.produce()?;
     Watch { plan: &plan, tally: &tally, say }.guard(all(&mut producers)).await
 }

@@ -19,7 +19,7 @@ const BLOCK_BYTES: u64 = 512;
 /// See the module.
 pub enum Stage {
     Own(Box<Cluster>),
-    Foreign { client: Client, addrs: String },
+    Foreign { client: Client },
 }
 
 /// What all processes had used at one moment.
@@ -30,13 +30,6 @@ pub struct Used {
 }
 
 impl Stage {
-    pub fn addrs(&self) -> String {
-        match self {
-            Self::Own(cluster) => cluster.addrs(),
-            Self::Foreign { addrs, .. } => addrs.clone(),
-        }
-    }
-
     pub fn client(&self) -> anyhow::Result<Client> {
         match self {
             Self::Own(cluster) => cluster.client(),

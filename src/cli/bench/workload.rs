@@ -27,8 +27,8 @@ const NAME: &str = "wharf-bench";
 pub struct Scene {
     pub plan: Arc<Plan>,
     pub tally: Arc<Tally>,
-    /// The addresses, as `Client` takes them.
-    pub addrs: Arc<str>,
+    /// Supplies the addresses and credentials. Producers and consumers open their own connections.
+    pub cluster: Client,
     /// Names, by number.
     pub queues: Arc<[String]>,
 }
@@ -66,7 +66,8 @@ impl Scene {
     }
 
     fn client(&self) -> Result<Client, Error> {
-        Client::builder(&self.addrs).timeout(CONFIRM_WITHIN).build()
+        let builder = Client::builder(&self.cluster.addresses().join(","));
+        builder.security(self.cluster.security().clone()).timeout(CONFIRM_WITHIN).build()
     }
 
     async fn stream(self, client: Client, producer: u64, filler: Bytes) -> anyhow::Result<()> {

@@ -9,6 +9,7 @@
 
 mod ports;
 mod process;
+mod secure;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -23,11 +24,12 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 use wharf_base::env::Env;
 use wharf_base::types::NodeId;
-use wharf_client::{Client, NodeStatus};
+use wharf_client::{Client, NodeStatus, Security};
 use wharf_server::config::{self, Config};
 
 pub use self::ports::{fixed as fixed_ports, free as free_ports, taken as taken_port};
 pub use self::process::{Process, Usage, die_with};
+use self::secure::Secrets;
 use super::exit::{Exit, Failure};
 
 /// How often a condition is looked at while waiting for it.
@@ -57,6 +59,8 @@ pub struct Options {
     pub flags: Arc<dyn Fn(NodeId) -> Vec<OsString> + Send + Sync>,
     /// Where nodes are, that are not on loopback.
     pub hosts: BTreeMap<NodeId, Host>,
+    /// Sets up TLS and authentication. A directory that has had them keeps them.
+    pub secure: bool,
 }
 
 /// Another place for a node than loopback, on this machine.
@@ -84,6 +88,7 @@ impl Default for Options {
             configure,
             flags: Arc::new(|_| Vec::new()),
             hosts: BTreeMap::new(),
+            secure: false,
         }
     }
 }
@@ -94,6 +99,7 @@ pub struct Cluster {
     nodes: Vec<Node>,
     dir: Dir,
     options: Options,
+    secrets: Option<Secrets>,
 }
 
 /// One node, running or not.
@@ -140,11 +146,14 @@ impl Cluster {
             Some(first) => ports::fixed(first, options.nodes)?,
             None => ports::free(&Env::real(), options.nodes).await?,
         };
-        let mut cluster = Self { program, nodes: Vec::new(), dir, options };
+        let mut cluster = Self { program, nodes: Vec::new(), dir, options, secrets: None };
         for (id, ports) in (1..).zip(ports) {
             cluster.place(id, ports);
         }
         cluster.check_founders()?;
+        if cluster.options.secure || Secrets::are_in(cluster.dir()) {
+            cluster.secrets = Some(Secrets::open(cluster.dir())?);
+        }
         cluster.configure()?;
         for id in cluster.ids() {
             cluster.restart(id)?;
@@ -232,7 +241,22 @@ impl Cluster {
 
     /// A client of all nodes.
     pub fn client(&self) -> anyhow::Result<Client> {
-        Ok(Client::new(&self.addrs())?)
+        Ok(Client::builder(&self.addrs()).security(self.security()).build()?)
+    }
+
+    /// The TLS settings and token of an administrator.
+    pub fn security(&self) -> Security {
+        self.secrets.as_ref().map(Secrets::admin).unwrap_or_default()
+    }
+
+    /// SIGHUP: the node reads its certificates and token files again.
+    pub fn reload(&self, id: NodeId) -> anyhow::Result<()> {
+        Ok(self.node(id)?.process()?.hang_up()?)
+    }
+
+    /// Replaces a node's certificate and key. The node uses them after [`Self::reload`] or a restart.
+    pub fn renew(&self, id: NodeId) -> anyhow::Result<()> {
+        self.secrets.as_ref().context("the cluster has no certificates")?.issue(self.node(id)?).map(drop)
     }
 
     /// Waits until every running node knows a leader.
@@ -243,7 +267,8 @@ impl Cluster {
             while self.nodes[at].process.is_some() {
                 self.check_alive()?;
                 let status = client.status_of(&self.nodes[at].client_addr, ANSWER_WITHIN).await;
-                if status.is_ok_and(|status| status.leader != 0) {
+                // Someone may have enabled authentication, or replaced the token, in an earlier run.
+                if status.map_or_else(|error| error.reason() == "UNAUTHENTICATED", |status| status.leader != 0) {
                     break;
                 }
                 self.check_deadline(deadline, at)?;
@@ -399,6 +424,9 @@ impl Cluster {
             admin: node.admin_addr.clone(),
         };
         config.log.level.clone_from(&self.options.log_level);
+        if let Some(secrets) = &self.secrets {
+            secrets.configure(node, &mut config)?;
+        }
         more(&mut config);
         (self.options.configure)(&mut config);
         create_private(&node.dir)?;

@@ -60,6 +60,11 @@ impl Process {
         self.signal(Signal::TERM)
     }
 
+    /// SIGHUP.
+    pub fn hang_up(&self) -> std::io::Result<()> {
+        self.signal(Signal::HUP)
+    }
+
     /// SIGSTOP.
     pub fn freeze(&self) -> std::io::Result<()> {
         self.signal(Signal::STOP)

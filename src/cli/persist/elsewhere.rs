@@ -1,20 +1,52 @@
 //! A queue of another cluster: packages are submitted there with the ids they have here.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
+use clap::Args;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
-use wharf_client::{Client, Error, Failure, NewPackage, Package, Submitted};
+use wharf_client::{Client, Error, Failure, NewPackage, Package, Security, Submitted};
 
-use crate::exit::{Exit, Failure as CliFailure};
+use crate::exit::{self, Exit, Failure as CliFailure};
 use crate::output;
 
 /// What the other cluster cannot take now is tried again after this, unless it names another time.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Labels with this before them are the cluster's own words.
 const OURS: &str = "wharf.";
+
+/// TLS and credentials for the other cluster.
+#[derive(Args, Debug)]
+pub struct Credentials {
+    /// Like --ca, for the cluster in --to.
+    #[arg(long, value_name = "FILE")]
+    to_ca: Option<PathBuf>,
+    /// Like --tls, for the cluster in --to.
+    #[arg(long)]
+    to_tls: bool,
+    /// Like --cert, for the cluster in --to.
+    #[arg(long, value_name = "FILE", requires = "to_key")]
+    to_cert: Option<PathBuf>,
+    /// Like --key, for the cluster in --to.
+    #[arg(long, value_name = "FILE", requires = "to_cert")]
+    to_key: Option<PathBuf>,
+    /// Like --token-file, for the cluster in --to.
+    #[arg(long, value_name = "FILE")]
+    to_token_file: Option<PathBuf>,
+}
+
+impl Credentials {
+    pub fn security(&self, insecure_token: bool) -> Security {
+        let mut security = Security::default();
+        (security.ca, security.tls) = (self.to_ca.clone(), self.to_tls);
+        (security.cert, security.key) = (self.to_cert.clone(), self.to_key.clone());
+        (security.token_file, security.insecure_token) = (self.to_token_file.clone(), insecure_token);
+        security
+    }
+}
 
 /// See the module.
 pub struct Elsewhere {
@@ -49,7 +81,15 @@ impl Elsewhere {
         queue: &str,
         hurry: CancellationToken,
     ) -> anyhow::Result<Self> {
-        client.get_queue(queue).await?;
+        match client.get_queue(queue).await {
+            // The permission `submit` is enough.
+            Err(error) if error.code() == Code::PermissionDenied => {}
+            Err(error) if error.code() == Code::Unauthenticated || error.reason() == exit::TLS_FAILED => {
+                let failure = CliFailure::new(exit::of_client(&error), error.to_string());
+                return Err(failure.next("give the destination its own --to-ca and --to-token-file").into());
+            }
+            found => drop(found?),
+        }
         if from == queue && here.status().await?.cluster_id == client.status().await?.cluster_id {
             let message = format!("cannot copy queue {queue} to itself: --to names the same cluster");
             return Err(CliFailure::new(Exit::Usage, message).into());

@@ -52,7 +52,8 @@ batches and completed after fsync. After a crash, the next run removes any parti
 redelivered packages that are among the last 100,000 lines.
 
 To another cluster: packages keep their ids, so the destination deduplicates retries. A package whose
-id conflicts there becomes DEAD. If the destination is unavailable, the persister waits.
+id conflicts there becomes DEAD. If the destination is unavailable, the persister waits. It never
+receives this cluster's credentials: use --to-ca, --to-token-file and the other --to-* flags.
 
 SIGTERM or Ctrl-C writes the packages in progress and closes the file. A disk error stops the
 persister. To stop capturing permanently, run `wharf route delete NAME`, then `wharf queue delete NAME`.
@@ -70,6 +71,8 @@ pub struct Persist {
     /// A directory for this persister only (created if missing), or wharf://HOST:PORT[,HOST:PORT]/QUEUE.
     #[arg(long, value_name = "DIR|URL", value_parser = target)]
     to: To,
+    #[command(flatten)]
+    credentials: elsewhere::Credentials,
     /// Name of the queue and the route [default: persist- followed by the words of the pattern]
     #[arg(long, value_name = "NAME", value_parser = args::queue, conflicts_with = "queue")]
     name: Option<String>,
@@ -206,7 +209,8 @@ impl Persist {
                 Keeper::Folder(Box::new(Folder::open(dir, rotation, self.zstd, Env::real())?))
             }
             To::Elsewhere { addrs, queue } => {
-                let other = Client::builder(addrs).timeout(client.timeout()).build()?;
+                let security = self.credentials.security(client.security().insecure_token);
+                let other = Client::builder(addrs).timeout(client.timeout()).security(security).build()?;
                 let elsewhere = Elsewhere::open(client, from, other, queue, stop.hurry.clone()).await;
                 Keeper::Elsewhere(elsewhere.with_context(|| format!("destination {addrs}"))?)
             }

@@ -88,6 +88,10 @@ async fn tell(client: Client, mut standings: watch::Receiver<Standings>) {
                 continue;
             }
             let set = client.set_attribute(Attribute::new(name(part), value.clone()), None).await;
+            if set.as_ref().is_err_and(is_denied) {
+                let needed = format!("write-attribute:{MONITORS}*");
+                return output::note(format_args!("`wharf worker list` shows the components only with `{needed}`"));
+            }
             if let Ok(set) = set
                 && std::mem::take(&mut is_first)
             {
@@ -99,6 +103,10 @@ async fn tell(client: Client, mut standings: watch::Receiver<Standings>) {
     for part in 0..told.len() {
         let _ = client.delete_attribute(&name(part), None).await;
     }
+}
+
+fn is_denied(error: &Error) -> bool {
+    error.code() == tonic::Code::PermissionDenied
 }
 
 /// The values of the attributes that tell it.
@@ -123,7 +131,10 @@ async fn clear(client: &Client, latest: &Attribute) {
 
 /// The components of all monitors.
 pub async fn components(client: &Client) -> Result<Vec<Component>, Error> {
-    let monitors = client.list_attributes(MONITORS, &[]).await?;
+    let monitors = match client.list_attributes(MONITORS, &[]).await {
+        Err(error) if is_denied(&error) => Vec::new(),
+        monitors => monitors?,
+    };
     let of_one = |monitor: Attribute| {
         let told = monitor.update_time.and_then(output::time).unwrap_or_default();
         // What cannot be read no monitor of this version wrote.

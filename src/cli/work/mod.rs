@@ -53,6 +53,10 @@ Environment of the command:
   TRACEPARENT, TRACESTATE                             the package's W3C trace context, if any
   WHARF_CHILDREN                                      a file for child packages
 
+The command does not inherit the worker's credentials (WHARF_TOKEN, WHARF_TOKEN_FILE, WHARF_CERT,
+WHARF_KEY). If it calls Wharf itself, set them in the command, or in a manifest's `env`. A manifest's
+`command` programs are clients, so they do inherit them.
+
 Child packages are submitted atomically with the completion. Write one JSON object per line:
   echo '{\"queue\": \"pages\", \"payload\": \"one\"}' >> \"$WHARF_CHILDREN\"
 The keys match the flags of `wharf submit`: queue, id, kind, payload or payload_base64, content_type,

@@ -23,6 +23,7 @@ use super::restarts::{Next, Restarts};
 use super::{NOT_RUN, Serving, abandoned, drain_signal, ending};
 use crate::exit::{Exit, Failure};
 use crate::output;
+use crate::security;
 
 /// How long components may take to end.
 pub const GRACE: Duration = Duration::from_secs(30);
@@ -116,6 +117,9 @@ impl Monitor {
             ("WHARF_WORKER".to_owned(), name.clone()),
             ("WHARF_COMPONENT".to_owned(), component.name.clone()),
         ];
+        let is_client = matches!(component.runs, Runs::Command(_));
+        let settings = security::environment(client.security()).into_iter();
+        env.extend(settings.filter(|(name, _)| is_client || !security::CREDENTIALS.contains(&name.as_str())));
         env.extend(component.env.clone());
         let dir = self.manifest.dir.clone();
         let runs = match &component.runs {

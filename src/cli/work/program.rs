@@ -104,6 +104,9 @@ impl Program {
         if let Some(dir) = &self.dir {
             command.current_dir(dir);
         }
+        for name in crate::security::CREDENTIALS {
+            command.env_remove(name);
+        }
         command.envs(self.env.iter().map(|(key, value)| (key, value)));
         for (name, value) in environment::of(&delivery.package) {
             match value {

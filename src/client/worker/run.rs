@@ -251,7 +251,9 @@ impl Runner {
             self.attach_after(Duration::ZERO);
             return Ok(());
         }
-        if is_for_good(&error) || self.give_up_at.is_some_and(|at| at <= now) {
+        // Later, it may be a certificate that is being replaced.
+        let is_misconfigured = self.attached_at.is_none() && error.reason() == reason::TLS_FAILED;
+        if is_for_good(&error) || is_misconfigured || self.give_up_at.is_some_and(|at| at <= now) {
             self.ledger.cancel_all();
             return Err(error);
         }

@@ -117,6 +117,7 @@ fn flag_name(key: &str) -> String {
     match key {
         "cluster.nodes" => "cluster-node".into(),
         "cluster.join" => "join".into(),
+        "auth.admin_token_file" => "admin-token-file".into(),
         _ => key.replace(['.', '_'], "-"),
     }
 }

@@ -4,11 +4,10 @@
 //! `SubmitStream` and `Work` also check each item, so that one denied item does not fail the others.
 
 use wharf_base::proto::{Unary, v1};
-use wharf_base::types::QueueName;
 use wharf_base::types::permission::Action::{self, *};
+use wharf_base::types::{QueueName, Webhook};
 
 use super::authorize::{Check, Verdict};
-use crate::api::services::alert::redact_url;
 use crate::auth::Grant;
 
 /// What a request requires.
@@ -204,5 +203,5 @@ pub fn payloads<'a>(packages: impl IntoIterator<Item = &'a mut v1::Package>, gra
 }
 
 fn urls<'a>(alerts: impl IntoIterator<Item = &'a mut v1::Alert>) {
-    alerts.into_iter().for_each(|alert| alert.webhook = redact_url(&alert.webhook));
+    alerts.into_iter().for_each(|alert| alert.webhook = Webhook::redact(&alert.webhook));
 }

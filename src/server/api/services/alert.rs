@@ -95,22 +95,11 @@ pub fn stored(core: &Core, alert: v1::Alert, at: At, problems: &mut Problems) ->
     Ok(alert)
 }
 
-/// Stands for a secret in responses, and for the stored one in requests.
-const REDACTED: &str = "<redacted>";
-
-/// A webhook URL without its path and query, which can hold a token.
-pub fn redact_url(url: &str) -> String {
-    match Webhook::parse(url) {
-        Ok(hook) if hook.target() != "/" => {
-            format!("{}://{}/{REDACTED}", if hook.is_secure() { "https" } else { "http" }, hook.host())
-        }
-        _ => url.to_owned(),
-    }
-}
+const REDACTED: &str = Webhook::REDACTED;
 
 /// Fills in redacted values, but never sends them to another URL.
 fn restore_secrets(alert: &mut Alert, existing: &Alert) {
-    if alert.webhook != existing.webhook && alert.webhook != redact_url(&existing.webhook) {
+    if alert.webhook != existing.webhook && alert.webhook != Webhook::redact(&existing.webhook) {
         return;
     }
     alert.webhook.clone_from(&existing.webhook);

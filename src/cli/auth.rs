@@ -1,0 +1,125 @@
+//! `wharf auth`: enables and disables authentication, and shows who the caller is.
+
+use clap::{ArgGroup, Args, Subcommand};
+use serde::Serialize;
+use wharf_base::types::permission::ANONYMOUS;
+use wharf_client::{AuthStatus, Client};
+
+use super::args::{self, Output};
+use super::exit::{self, Exit, Failure};
+use super::output::{self, Row};
+
+/// Enable, disable or inspect authentication.
+#[derive(Args, Debug)]
+pub struct AuthVerb {
+    #[command(subcommand)]
+    verb: Verbs,
+}
+
+#[derive(Subcommand, Debug)]
+enum Verbs {
+    /// Enable authentication, and print the first admin token.
+    #[command(after_help = "\
+Callers without credentials are denied from then on. On a cluster that is in use, first give clients
+their tokens (`wharf token create`), or grant permissions with `wharf auth anonymous`.
+
+Example:
+  (umask 077; wharf auth enable > admin.token)
+  export WHARF_TOKEN_FILE=$PWD/admin.token")]
+    Enable,
+    /// Disable authentication, so that everyone has every permission. Tokens are kept.
+    Disable,
+    /// Show whether authentication is enabled, and your principal and permissions.
+    #[command(alias = "whoami")]
+    Status(Output),
+    Anonymous(Anonymous),
+}
+
+/// Replace the permissions of callers without credentials.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  wharf auth anonymous --allow 'submit,work:*'     while clients are moving to tokens
+  wharf auth anonymous --none")]
+#[command(group = ArgGroup::new("permissions").args(["allow", "none"]).required(true))]
+struct Anonymous {
+    /// A permission; see `wharf token --help`. Can be repeated.
+    #[arg(long, value_name = "PERMISSION", value_parser = args::permission)]
+    allow: Vec<String>,
+    /// Remove all their permissions.
+    #[arg(long)]
+    none: bool,
+}
+
+#[derive(Serialize)]
+struct Status {
+    enabled: bool,
+    principal: String,
+    allow: Vec<String>,
+    peers_authenticated: bool,
+}
+
+impl Row for Status {
+    const HEAD: &'static [&'static str] = &["authentication", "principal", "permissions", "peer port"];
+
+    fn cells(&self) -> Vec<String> {
+        let enabled = if self.enabled { "enabled" } else { "disabled" };
+        let peers = if self.peers_authenticated { "mutual TLS" } else { "not authenticated" };
+        vec![enabled.into(), self.principal.clone(), self.allow.join(" "), peers.into()]
+    }
+}
+
+impl AuthVerb {
+    pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
+        match self.verb {
+            Verbs::Enable => enable(client).await?,
+            Verbs::Disable => {
+                client.disable_auth().await?;
+                output::note("authentication is disabled; everyone has every permission");
+            }
+            Verbs::Status(Output { output: format }) => {
+                let AuthStatus { enabled, principal, allow, peers_authenticated, revision: _ } =
+                    client.auth_status().await?;
+                output::one(format, &Status { enabled, principal, allow, peers_authenticated })?;
+            }
+            Verbs::Anonymous(verb) => {
+                let allow = client.set_permissions(ANONYMOUS, verb.allow).await?.allow;
+                let allow = if allow.is_empty() { "none".to_owned() } else { allow.join(" ") };
+                output::note(format_args!("permissions of callers without credentials: {allow}"));
+            }
+        }
+        Ok(Exit::Ok)
+    }
+}
+
+async fn enable(client: &Client) -> anyhow::Result<()> {
+    let status = match client.auth_status().await {
+        Ok(status) if !status.enabled => status,
+        Err(error) if !matches!(error.reason(), "UNAUTHENTICATED" | "TOKEN_EXPIRED") => return Err(error.into()),
+        _ => {
+            let failure = Failure::new(Exit::Failed, "authentication is already enabled");
+            return Err(failure
+                .next("use the admin token; if it is lost, set auth.recovery_token_file on a node")
+                .into());
+        }
+    };
+    let token = client.new_token();
+    let admin = client.with_token(&token)?;
+    // First, so that the cluster is never locked with a token that could not be written.
+    output::line(&token)?;
+    admin.enable_auth(&token).await.map_err(|error| {
+        let next = match error.is_unknown() {
+            true => "keep the printed token, and run `wharf auth status` with it to see whether it is in force",
+            false => "discard the printed token, which is not valid",
+        };
+        Failure::new(exit::of_client(&error), error.to_string()).next(next)
+    })?;
+    output::note("authentication is enabled; store the admin token now, because it cannot be shown again");
+    if !status.peers_authenticated {
+        output::note(
+            "warning: the peer port does not require TLS, so anyone who reaches it can bypass authentication; see \
+             `wharf tls init`",
+        );
+    }
+    Ok(())
+}
