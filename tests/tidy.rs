@@ -9,15 +9,19 @@ use std::path::{Path, PathBuf};
 const IMPORTS: &[(&str, &[&str])] = &[
     ("config", &[]),
     ("telemetry", &[]),
-    ("raft", &[]),
+    ("backup", &[]),
+    ("raft", &["backup"]),
     ("dispatch", &["raft"]),
     ("history", &["raft"]),
     ("auth", &["raft"]),
     ("tls", &["raft", "auth", "config"]),
-    ("api", &["raft", "dispatch", "history", "auth"]),
+    ("api", &["backup", "raft", "dispatch", "history", "auth"]),
     ("notify", &["raft", "dispatch"]),
     ("admin", &["raft", "auth", "tls", "history", "notify", "telemetry"]),
-    ("node", &["raft", "auth", "tls", "dispatch", "history", "api", "admin", "notify", "config", "telemetry"]),
+    (
+        "node",
+        &["backup", "raft", "auth", "tls", "dispatch", "history", "api", "admin", "notify", "config", "telemetry"],
+    ),
 ];
 
 /// What `wharf-client` must not depend on, directly or not.
@@ -91,6 +95,7 @@ const PACES: &[(&str, &[&str])] = &[
             "LEADER_UNHEARD_MS",
             "CLIENT_DOUBT_AGAIN_MS",
             "CLIENT_WATCH_SILENCE_MS",
+            "BACKUP_STALL_MS",
         ],
     ),
     (

@@ -15,6 +15,7 @@ const PUBLIC: &[&str] = &[
     "wharf/v1/alert.proto",
     "wharf/v1/cluster.proto",
     "wharf/v1/auth.proto",
+    "wharf/v1/backup.proto",
 ];
 const INTERNAL: &[&str] =
     &["wharf/internal/v1/stored.proto", "wharf/internal/v1/snapshot.proto", "wharf/internal/v1/peer.proto"];

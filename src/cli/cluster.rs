@@ -7,6 +7,7 @@ use serde::Serialize;
 use wharf_client::{self as client, Client, NodeStatus, StateHash};
 
 use super::args::{Output, Target};
+use super::backup::recover;
 use super::exit::{Exit, Failure};
 use super::output::{Format, Row};
 use super::{members, output, rows, settings, work};
@@ -38,6 +39,9 @@ enum ClusterVerbs {
     SafeToStop(members::SafeToStop),
     Snapshot(members::Snapshot),
     Set(settings::Set),
+    /// Complete an upgrade that `upgrade.hold_version` is holding. It cannot be rolled back afterwards.
+    Finalize,
+    Recover(recover::Recover),
 }
 
 /// List and drain workers.
@@ -87,6 +91,10 @@ pub struct Check {
 }
 
 impl ClusterVerb {
+    pub fn is_offline(&self) -> bool {
+        matches!(self.verb, ClusterVerbs::Recover(_))
+    }
+
     pub async fn run(self, client: &Client, target: &Target) -> anyhow::Result<Exit> {
         match self.verb {
             ClusterVerbs::Status { output } => status(client, target, output).await,
@@ -103,6 +111,8 @@ impl ClusterVerb {
             ClusterVerbs::SafeToStop(verb) => verb.run(client).await,
             ClusterVerbs::Snapshot(verb) => verb.run(client).await,
             ClusterVerbs::Set(verb) => verb.run(client).await,
+            ClusterVerbs::Finalize => recover::finalize(client).await,
+            ClusterVerbs::Recover(verb) => verb.run(),
         }
     }
 }

@@ -10,6 +10,7 @@ pub mod allocator;
 mod args;
 mod attributes;
 mod auth;
+mod backup;
 mod bench;
 mod bootstrap;
 mod call;
@@ -129,6 +130,7 @@ enum Verb {
     Tls(tls::TlsVerb),
     Auth(auth::AuthVerb),
     Token(token::TokenVerb),
+    Backup(backup::BackupVerb),
     Check(cluster::Check),
     Health(health::Health),
     Config(serve::ConfigVerb),
@@ -156,6 +158,8 @@ impl Verb {
             Verb::Health(_) | Verb::Completion { .. } => None,
             Verb::Tls(_) => None,
             Verb::Token(verb) if !verb.needs_cluster() => None,
+            Verb::Backup(verb) if !verb.needs_cluster() => None,
+            Verb::Cluster(verb) if verb.is_offline() => None,
             Verb::History(verb) => Some(verb.target(target)),
             _ => Some(target.clone()),
         }
@@ -335,6 +339,7 @@ async fn dispatch(verb: Verb, target: &Target, told: Told) -> anyhow::Result<Exi
         Verb::Alert(verb) => verb.run(&client()?).await,
         Verb::Worker(verb) => verb.run(&client()?).await,
         Verb::Cluster(verb) => verb.run(&client()?, target).await,
+        Verb::Backup(verb) => verb.run(target).await,
         Verb::Check(verb) => verb.run(&client()?, target).await,
         Verb::Tls(verb) => verb.run(),
         Verb::Auth(verb) => verb.run(&client()?).await,

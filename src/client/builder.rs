@@ -150,7 +150,10 @@ impl Builder {
         self.security.tls |= given.clone().any(|addr| addr.starts_with("https://"));
         let addrs: Vec<String> = given.map(|addr| addr.strip_prefix("https://").unwrap_or(addr).to_owned()).collect();
         if addrs.is_empty() || addrs.len() > limits::CLIENT_MAX_ADDRESSES {
-            let message = format!("give 1 to {} addresses, host:port[,host:port]", limits::CLIENT_MAX_ADDRESSES);
+            let message = format!(
+                "expected 1 to {} addresses of the form HOST:PORT, separated by commas",
+                limits::CLIENT_MAX_ADDRESSES
+            );
             return Err(Error::refused(Code::InvalidArgument, message));
         }
         let credentials = Credentials::load(self.security)?;

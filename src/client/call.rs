@@ -60,7 +60,7 @@ pub(super) fn fits_a_message(bytes: usize) -> Result<(), Error> {
     if bytes <= MOST {
         return Ok(());
     }
-    let message = format!("a message of {bytes} bytes: no node takes more than {MOST}. Send less at once");
+    let message = format!("the message of {bytes} bytes exceeds the limit of {MOST} bytes. Send smaller batches");
     Err(Error::refused(Code::InvalidArgument, message))
 }
 
@@ -206,7 +206,7 @@ impl Client {
             if !repeatable || Instant::now() + pause >= deadline {
                 return Err(if repeat == Repeat::Read { error.certain() } else { error.or_unknown(unknown) });
             }
-            tracing::debug!(error = %error, pause_ms = pause.as_millis() as u64, "call is tried again");
+            tracing::debug!(error = %error, pause_ms = pause.as_millis() as u64, "retrying the call");
             sleep(pause).await;
         }
     }

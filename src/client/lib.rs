@@ -59,6 +59,7 @@ mod alerts;
 mod attributes;
 mod auth;
 mod backoff;
+mod backup;
 mod builder;
 mod call;
 mod call_worker;
@@ -86,6 +87,7 @@ mod tests;
 
 pub use attributes::AttributeWatch;
 pub use auth::{IssuedToken, NewToken};
+pub use backup::Backup;
 pub use builder::{Builder, Client};
 pub use call_worker::{CallLease, CallWorker, Leases};
 pub use error::Error;

@@ -43,7 +43,7 @@ pub(super) struct Nodes {
     follow_leader: bool,
     book: Mutex<Book>,
     /// One connect at a time: whoever waited finds the connection made, or the next address.
-    connecting: tokio::sync::Mutex<()>,
+    connecting: Arc<tokio::sync::Mutex<()>>,
     /// When the others were last asked about a node in doubt.
     asked: Mutex<Option<Instant>>,
     /// The cluster's id, once a node has returned it.
@@ -83,7 +83,7 @@ impl Nodes {
             rejected: Mutex::default(),
             follow_leader,
             book: Mutex::new(book),
-            connecting: tokio::sync::Mutex::new(()),
+            connecting: Arc::default(),
             asked: Mutex::new(None),
             cluster: Mutex::new(None),
         }
@@ -134,16 +134,22 @@ impl Nodes {
     }
 
     /// The node to ask now, connected.
-    pub async fn pick(&self) -> Result<Node, Error> {
+    pub async fn pick(self: &Arc<Self>) -> Result<Node, Error> {
         if let Some(node) = self.book.lock().preferred().1 {
             return Ok(node);
         }
-        let _one_at_a_time = self.connecting.lock().await;
+        let one_at_a_time = self.connecting.clone().lock_owned().await;
         let addr = match self.book.lock().preferred() {
             (_, Some(node)) => return Ok(node),
             (addr, None) => addr,
         };
-        self.connect(&addr).await.inspect_err(|_| self.book.lock().unreachable(&addr, Instant::now()))
+        // The connection outlives this caller. Behind a backlog, whoever has the turn is about to time out.
+        let nodes = self.clone();
+        let connect = tokio::spawn(async move {
+            let _turn = one_at_a_time;
+            nodes.connect(&addr).await.inspect_err(|_| nodes.book.lock().unreachable(&addr, Instant::now()))
+        });
+        connect.await.map_err(Error::unreachable)?
     }
 
     /// The leader, if it is known and is not this node.
@@ -392,6 +398,16 @@ mod tests {
         assert_eq!(error.reason(), crate::error::reason::UNREACHABLE);
         assert!(error.message().contains(&nobody) && !error.is_unknown(), "{error}");
         nodes(&[&nobody, &there]).check_reachable(within).await.expect("one of them is");
+    }
+
+    #[tokio::test]
+    async fn callers_that_give_up_early_do_not_cancel_the_connection() {
+        let env = Env::real();
+        let listener = env.net.bind("127.0.0.1:0").await.expect("a free port");
+        let nodes = Arc::new(Nodes::new(env, vec![listener.local_addr().expect("bound").to_string()], true));
+        assert!(futures::FutureExt::now_or_never(nodes.pick()).is_none());
+        drop(nodes.connecting.lock().await);
+        assert_eq!(nodes.book.lock().made, 1);
     }
 
     #[test]

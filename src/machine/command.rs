@@ -8,9 +8,9 @@ pub use wharf_base::proto::internal::{
     Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, CheckState, CloseSession, ClusterSettings,
     Command, Complete, CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute,
     DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard,
-    LeaderStarted, Lease, Names, NewPackage, OpenSession, PauseQueue, Principal, Publish, Purge, QueueSettings,
-    RaiseVersion, Reclaim, Redrive, Release, Report, Retry, RewindClock, Route, SealQueue, SetAttribute, SetCluster,
-    SetCredit, SetNodeMemory, Speaker, Submit, SubmitRows, Tick, UpdateQueue,
+    LeaderStarted, Lease, Names, NewPackage, NoteBackup, OpenSession, PauseQueue, Principal, Publish, Purge,
+    QueueSettings, RaiseVersion, Reclaim, Redrive, Release, Report, Restore, Retry, RewindClock, Route, SealQueue,
+    SetAttribute, SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, SubmitRows, Tick, UpdateQueue,
 };
 use wharf_base::types::Revision;
 

@@ -14,6 +14,7 @@
 
 pub mod access;
 pub mod alerts;
+mod backup;
 mod budget;
 pub mod change;
 mod check;
@@ -315,6 +316,11 @@ impl Machine {
             Op::DeleteAlert(op) => self.on_delete_alert(op),
             Op::Report(op) => self.on_report(op),
             Op::ChangeAccess(op) => self.on_change_access(op),
+            Op::Restore(op) => self.on_restore(&entry::written(&op.packages)),
+            Op::NoteBackup(_) => {
+                self.state.last_backup = self.state.wall;
+                Ok(Reply::Done)
+            }
             Op::SetNodeMemory(op) => {
                 self.state.node_memory = op.bytes;
                 Ok(Reply::Done)

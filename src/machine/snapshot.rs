@@ -285,6 +285,7 @@ fn globals(state: &State) -> SnapshotGlobals {
         free_package: state.packages.free_head(),
         declared: state.declared.0,
         node_memory: state.node_memory,
+        last_backup: state.last_backup.0,
         auth_enabled: state.access.enabled,
     }
 }

@@ -58,6 +58,8 @@ pub struct State {
     /// The smallest memory limit among the members. 0: none.
     pub node_memory: u64,
     pub access: Arc<Access>,
+    /// 0: never.
+    pub last_backup: Wall,
     pub sweeps: BTreeMap<u64, Sweep>,
     pub packages: Packages,
     pub queues: Queues,
@@ -94,6 +96,7 @@ impl State {
             declared: Revision(0),
             node_memory: 0,
             access: Arc::default(),
+            last_backup: Wall(0),
             sweeps: BTreeMap::new(),
             packages: Slab::new(),
             queues: Slab::new(),

@@ -78,6 +78,7 @@ pub const KEYS: &[&str] = &[
     "history.max_size",
     "log.level",
     "log.format",
+    "upgrade.hold_version",
     "recovery.skip_entry",
 ];
 
@@ -103,6 +104,7 @@ pub struct Config {
     pub keepalive: Keepalive,
     pub history: History,
     pub log: Log,
+    pub upgrade: Upgrade,
     pub recovery: Recovery,
 }
 
@@ -245,6 +247,13 @@ pub enum LogFormat {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
+pub struct Upgrade {
+    /// Keeps the machine version until `wharf cluster finalize`, so that an upgrade can be rolled back.
+    pub hold_version: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
 pub struct Recovery {
     /// The way out of a log entry that halts every node: skip it, on all nodes alike.
     pub skip_entry: Option<SkipEntry>,
@@ -276,6 +285,7 @@ impl Default for Config {
             keepalive: Keepalive::default(),
             history: History::default(),
             log: Log::default(),
+            upgrade: Upgrade::default(),
             recovery: Recovery::default(),
         }
     }

@@ -8,6 +8,8 @@ pub mod admin;
 pub mod api;
 /// Authentication and the audit log.
 pub mod auth;
+/// Backup files, and data directories that start from one.
+pub mod backup;
 /// One node's configuration, read once.
 pub mod config;
 /// The leader's live worker streams.

@@ -178,6 +178,7 @@ pub mod metric {
     pub const AUTH_ENABLED: &str = "auth_enabled";
     pub const AUTH_DENIALS: &str = "auth_denials";
     pub const AUDIT_RECORDS_LOST: &str = "audit_records_lost";
+    pub const LAST_BACKUP_SECONDS: &str = "last_backup_seconds";
     pub const RAFT_ELECTIONS: &str = "raft_elections";
     pub const RAFT_LEADER_CHANGES: &str = "raft_leader_changes";
     pub const PROCESS_RESIDENT_MEMORY_BYTES: &str = "process_resident_memory_bytes";

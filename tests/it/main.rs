@@ -8,6 +8,7 @@
 
 mod alerts;
 mod background;
+mod backup;
 mod bench;
 mod bootstrap;
 mod calls;

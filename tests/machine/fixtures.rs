@@ -19,9 +19,9 @@ use wharf_machine::command::{
     Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, CheckState, CloseSession, ClusterSettings,
     Command, Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
     DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted,
-    Lease, Names, NewPackage, Op, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim,
-    Redrive, Release, Report, Retry, RewindClock, Route, SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory,
-    Speaker, Submit, Tick, UpdateQueue,
+    Lease, Names, NewPackage, NoteBackup, Op, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion,
+    Reclaim, Redrive, Release, Report, Restore, Retry, RewindClock, Route, SealQueue, SetAttribute, SetCluster,
+    SetCredit, SetNodeMemory, Speaker, Submit, Tick, UpdateQueue,
 };
 use wharf_machine::{rows, version};
 
@@ -73,12 +73,14 @@ fn name(op: &Op) -> &'static str {
         Op::SetNodeMemory(_) => "set_node_memory",
         Op::RewindClock(_) => "rewind_clock",
         Op::ChangeAccess(_) => "change_access",
+        Op::Restore(_) => "restore",
+        Op::NoteBackup(_) => "note_backup",
         Op::CheckState(_) => "check_state",
     }
 }
 
 /// How many commands there are: the tags of `Command.op` in stored.proto.
-const COMMANDS: usize = 42;
+const COMMANDS: usize = 44;
 
 fn access(change: Change) -> Op {
     Op::ChangeAccess(ChangeAccess { name: "ci".into(), change: Some(change) })
@@ -247,6 +249,8 @@ fn samples() -> Vec<Op> {
         Op::SetNodeMemory(SetNodeMemory { bytes: 1 << 33 }),
         Op::RewindClock(RewindClock {}),
         Op::CheckState(CheckState {}),
+        Op::Restore(Restore { packages: vec![NewPackage { queue: queue(), id: "p".into(), ..NewPackage::default() }] }),
+        Op::NoteBackup(NoteBackup {}),
         access(Change::Create(Create { allow: vec!["submit:a/*".into()], hash: "h".into(), lifetime_ms: 1 << 33 })),
         Op::CreateRoute(CreateRoute {
             route: Some(Route {

@@ -10,5 +10,6 @@ pub const NAMES: &[&str] = &[
     "LOG_REVERTED",
     "MEMORY_LIMIT",
     "NODE_WIPED",
+    "NO_QUORUM",
     "STATE_DIVERGED",
 ];

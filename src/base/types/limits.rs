@@ -603,3 +603,12 @@ pub const AUDIT_QUEUE: usize = 16_384;
 pub const AUDIT_FILE_BYTES: u64 = 128 << 20;
 /// Extra headers of a webhook.
 pub const MAX_WEBHOOK_HEADERS: usize = 16;
+
+/// Data in one frame of a backup file, and in one message of its stream.
+pub const BACKUP_FRAME_BYTES: usize = 256 << 10;
+/// A backup is abandoned when neither side has made progress for this long.
+pub const BACKUP_STALL_MS: u64 = 60_000;
+/// A node raises an alarm after this long without a leader or a quorum of reachable voters.
+pub const NO_QUORUM_MS: u64 = 10_000;
+/// More than any cluster advances its revision in a millisecond. A restored cluster starts at this rate times the time.
+pub const REVISIONS_PER_MS: u64 = 10_000;

@@ -5,10 +5,11 @@
 use tokio::time::Instant;
 use wharf_base::proto::v1::cluster_service_server::ClusterService;
 use wharf_base::proto::v1::{
-    AddMemberRequest, AddMemberResponse, FingerprintRequest, FingerprintResponse, GetStatusRequest, GetStatusResponse,
-    PromoteMemberRequest, PromoteMemberResponse, RemoveMemberRequest, RemoveMemberResponse, SafeToStopRequest,
-    SafeToStopResponse, SetClusterRequest, SetClusterResponse, TakeSnapshotRequest, TakeSnapshotResponse,
-    TransferLeadershipRequest, TransferLeadershipResponse,
+    AddMemberRequest, AddMemberResponse, FinalizeUpgradeRequest, FinalizeUpgradeResponse, FingerprintRequest,
+    FingerprintResponse, GetStatusRequest, GetStatusResponse, PromoteMemberRequest, PromoteMemberResponse,
+    RemoveMemberRequest, RemoveMemberResponse, SafeToStopRequest, SafeToStopResponse, SetClusterRequest,
+    SetClusterResponse, TakeSnapshotRequest, TakeSnapshotResponse, TransferLeadershipRequest,
+    TransferLeadershipResponse,
 };
 use wharf_base::types::limits;
 
@@ -58,6 +59,13 @@ impl ClusterService for FakeNode {
 
     async fn remove_member(&self, _: Request<RemoveMemberRequest>) -> Result<Response<RemoveMemberResponse>, Status> {
         Err(Status::unimplemented("not scripted"))
+    }
+
+    async fn finalize_upgrade(
+        &self,
+        _: Request<FinalizeUpgradeRequest>,
+    ) -> Result<Response<FinalizeUpgradeResponse>, Status> {
+        Err(Status::unimplemented(""))
     }
 
     async fn safe_to_stop(&self, _: Request<SafeToStopRequest>) -> Result<Response<SafeToStopResponse>, Status> {

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use wharf_base::types::mutant::{self, Mutant};
-use wharf_base::types::{QueueName, limits};
+use wharf_base::types::{QueueName, State as Phase, limits};
 
 use crate::command::Submitted;
 use crate::entry::WrittenPackage;
@@ -46,6 +46,8 @@ struct PlannedQueue<'a> {
 pub(super) enum Door {
     /// A client, as this one of its call.
     Client(usize),
+    /// The same from a backup: a tombstone of its id does not count.
+    Restore(usize),
     /// A client, under a subject.
     Publisher,
     /// A worker, as this child of this completion, of a package in this queue.
@@ -160,6 +162,18 @@ impl Machine {
         Ok(verdict)
     }
 
+    pub(crate) fn on_restore(&mut self, packages: &[WrittenPackage<'_>]) -> Result<Reply> {
+        let each = packages.iter().take(limits::MAX_PACKAGES_A_SUBMIT).enumerate().map(|(place, new)| {
+            let number = self.queue_no(new.queue)?;
+            let is_done = self.find_grave(number, &new.named).is_some_and(|grave| grave.phase == Phase::Completed);
+            if is_done || self.find(number, &new.named).is_some() {
+                return Ok(Submitted { duplicate: true });
+            }
+            self.submit_one(Door::Restore(place), Some(number), new)
+        });
+        Ok(Reply::Submitted(each.collect()))
+    }
+
     /// `queue`: the number of its queue, if that is known already.
     #[inline(always)]
     fn submit_one(&mut self, door: Door, queue: Option<QueueNo>, new: &WrittenPackage<'_>) -> Result<Submitted> {
@@ -264,7 +278,9 @@ impl Machine {
             if mutant::is(Mutant::ForgetDuplicates) {
                 return Ok(Verdict::Take(Home::Queue(number)));
             }
-            if let Some(content_hash) = self.content_under(number, &new.named) {
+            if let Some(content_hash) = self.content_under(number, &new.named)
+                && !matches!(door, Door::Restore(_))
+            {
                 return repeated(new, content_hash);
             }
         }
@@ -397,7 +413,7 @@ impl Door {
 impl fmt::Display for Door {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Door::Client(place) => write!(f, "packages[{place}]"),
+            Door::Client(place) | Door::Restore(place) => write!(f, "packages[{place}]"),
             Door::Publisher => f.write_str("package"),
             Door::Child { completion, place, .. } => write!(f, "completions[{completion}].children[{place}]"),
         }

@@ -158,6 +158,7 @@ pub fn read_state(from: &mut dyn Read, knows: u32) -> Result<State, Broken> {
     state.index = globals.index;
     state.term = globals.term;
     state.version = globals.version;
+    state.last_backup = Wall(globals.last_backup);
     state.node_memory = globals.node_memory;
     Arc::make_mut(&mut state.access).enabled = globals.auth_enabled;
     state.declared = Revision(globals.declared);

@@ -217,6 +217,8 @@ impl Write<'_> {
         self.gauge(metric::DISK_TOTAL_BYTES, "Size of the data directory's file system", disk.total_bytes)?;
         self.gauge(metric::DISK_LOG_BYTES, "Bytes of the log", disk.log_bytes)?;
         self.gauge(metric::DISK_SNAPSHOT_BYTES, "Bytes of snapshots", disk.snapshot_bytes)?;
+        let last_backup = sample.last_backup.map_or(0, |wall| wall.0 / 1_000);
+        self.gauge(metric::LAST_BACKUP_SECONDS, "Unix time of the last confirmed backup, or 0", last_backup)?;
         let alarms = sample.status.alarms.iter().map(|alarm| ([("alarm", alarm.name)], 1));
         self.gauges(metric::ALARM, "1 for each active alarm", alarms)
     }
@@ -373,6 +375,7 @@ mod tests {
             resident_bytes: Some(1 << 20),
             tls: None,
             auth_enabled: false,
+            last_backup: None,
             denials: 0,
             audit_lost: 0,
         }

@@ -32,6 +32,7 @@ pub struct Sample {
     /// When the certificate expires, and the failed handshakes.
     pub tls: Option<(Wall, u64)>,
     pub auth_enabled: bool,
+    pub last_backup: Option<Wall>,
     pub denials: u64,
     pub audit_lost: u64,
 }
@@ -59,6 +60,7 @@ impl Sample {
             resident_bytes: resident_bytes(),
             tls: None,
             auth_enabled: false,
+            last_backup: handle.view(Machine::last_backup),
             denials: 0,
             audit_lost: 0,
         }

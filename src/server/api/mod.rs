@@ -33,6 +33,7 @@ pub use released::{Action, Identity};
 use request::context::Call;
 pub use request::context::Mode;
 use request::forward::unary_service;
+pub use services::backup::to_restore;
 use services::health;
 use services::package::SUBMIT_STREAM;
 use services::queue::rates::{self, Rates};
@@ -50,6 +51,7 @@ use wharf_base::proto::internal::listening_server::ListeningServer;
 use wharf_base::proto::v1::alert_service_server::AlertServiceServer;
 use wharf_base::proto::v1::attribute_service_server::AttributeServiceServer;
 use wharf_base::proto::v1::auth_service_server::AuthServiceServer;
+use wharf_base::proto::v1::backup_service_server::BackupServiceServer;
 use wharf_base::proto::v1::cluster_service_server::ClusterServiceServer;
 use wharf_base::proto::v1::package_service_server::PackageServiceServer;
 use wharf_base::proto::v1::queue_service_server::QueueServiceServer;
@@ -88,6 +90,8 @@ pub(crate) struct Core {
     releases: release_delay::ByPackage,
     /// Looks of calls that wait for packages.
     looks: Semaphore,
+    /// Held by the backup under way.
+    backing_up: Arc<Semaphore>,
     listeners: subscribe::Listeners,
     health: tonic_health::server::HealthReporter,
     /// The node stops: streams end.
@@ -121,6 +125,7 @@ impl Api {
             refused: Refused::default(),
             releases: release_delay::ByPackage::default(),
             looks: Semaphore::new(limits::WAIT_LOOKS_AT_ONCE),
+            backing_up: Arc::new(Semaphore::new(1)),
             listeners: subscribe::Listeners::default(),
             health: tonic_health::server::HealthReporter::new(),
             leaving: CancellationToken::new(),
@@ -152,7 +157,8 @@ impl Api {
             .add_service(limited!(TopologyServiceServer))
             .add_service(limited!(AlertServiceServer))
             .add_service(limited!(ClusterServiceServer))
-            .add_service(limited!(AuthServiceServer));
+            .add_service(limited!(AuthServiceServer))
+            .add_service(limited!(BackupServiceServer));
         let routes = request::caller::authenticated(request::oversize::named(routes), api.clone());
         match mode {
             Mode::Client => {

@@ -40,6 +40,7 @@ use self::secrets::Secrets;
 use crate::api::{self, Api, Mode};
 use crate::auth::Authenticator;
 use crate::auth::audit::Audit;
+use crate::backup::seed::{self, Seed};
 use crate::config::{self, Config, Face};
 use crate::notify::Notifier;
 use crate::raft::membership::bootstrap::BootstrapNode;
@@ -56,6 +57,8 @@ pub enum Error {
     Bind { key: &'static str, addr: String, error: std::io::Error },
     #[error(transparent)]
     Config(#[from] config::Error),
+    #[error(transparent)]
+    Seed(#[from] seed::Error),
     #[error(transparent)]
     Storage(#[from] wharf_storage::Error),
     #[error(transparent)]
@@ -134,7 +137,7 @@ async fn run_in(
     match stopped {
         Ok(()) => tokio::select! {
             () = node.stop() => {}
-            () = signals.next() => tracing::warn!("stopped at once by a second signal"),
+            () = signals.next() => tracing::warn!("received a second signal; stopping immediately"),
         },
         Err(error) => {
             tracing::error!(%error, "the node cannot continue");
@@ -219,6 +222,10 @@ impl Node {
         let mut listeners =
             vec![("admin", tokio::spawn(serve_admin(port(Face::Admin, admin, most), is_ready, ended.clone())))];
 
+        let seed = match blocking {
+            Blocking::Threads => Seed::find(&config.data_dir)?,
+            Blocking::Inline => None,
+        };
         let claim = claim_home(config, &env, disk, flusher, blocking).await?;
         let audit = start_audit(config, &env, blocking)?;
         let options = raft::Options {
@@ -232,7 +239,7 @@ impl Node {
             skip_entry: config.recovery.skip_entry.map(|skip| SkipEntry { index: skip.index, crc: skip.crc }),
             tuning: tuning(config, stretch_len, blocking),
         };
-        let started = raft::start(options).await?;
+        let started = raft::start_seeded(options, seed).await?;
 
         let (to_dispatch, pump) = dispatch::new(started.handle.clone(), &env);
         let pump = tokio::spawn(pump.run(leaving.clone()));
@@ -301,7 +308,7 @@ impl Node {
         tokio::select! {
             fatal = self.fatal.recv() => match fatal {
                 Some(fatal) => fatal.into(),
-                None => Fatal::Raft("its tasks ended".to_owned()).into(),
+                None => Fatal::Raft("its tasks ended unexpectedly".to_owned()).into(),
             },
             (name, _, _) = ended => Error::Listener(name),
         }
@@ -403,6 +410,7 @@ fn tuning(config: &Config, stretch_len: u64, blocking: Blocking) -> Tuning {
         stretch_len,
         keepalive: config.keepalive.to_peers(),
         memory_limit_bytes: memory_limit.unwrap_or(0),
+        holds_version: config.upgrade.hold_version,
     }
 }
 

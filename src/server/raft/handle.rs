@@ -142,6 +142,11 @@ impl Handle {
         self.inner.state.access.subscribe()
     }
 
+    /// Raises the machine version even if it is held. Returns the members that keep it from going further.
+    pub async fn finalize(&self) -> Result<Vec<NodeId>, rules::Error> {
+        self.inner.reconfig.finalize().await
+    }
+
     /// Some queue has a schema for its payloads. Cheap: every submit asks.
     pub fn knows_schemas(&self) -> bool {
         self.inner.state.schemas.load(Ordering::Acquire) > 0

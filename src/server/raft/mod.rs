@@ -47,6 +47,7 @@ pub(crate) use machine_adapter::naming as applying;
 pub use membership::bootstrap;
 use membership::bootstrap::{Bootstrap, BootstrapNode};
 use membership::reconfig;
+use membership::seeding::Seeding;
 use parking_lot::Mutex;
 use proposals::{proposer, read_index, ticker};
 pub use settings::{SkipEntry, Tuning};
@@ -64,6 +65,8 @@ use wharf_base::proto::direct::Direct;
 use wharf_base::proto::internal::peer_server::PeerServer;
 use wharf_base::types::{NodeId, limits};
 use wharf_storage::home::Claim;
+
+use crate::backup::seed::Seed;
 
 /// What a node's Raft is made of.
 pub struct Options {
@@ -94,11 +97,20 @@ pub struct Started {
 
 /// Starts Raft: recovers the state from snapshot and log, then takes part.
 pub async fn start(options: Options) -> Result<Started, Fatal> {
-    let random = Arc::clone(&options.env.random);
-    runtime::scope(random, start_in_scope(options)).await
+    start_seeded(options, None).await
 }
 
-async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
+/// Like [`start`]. A cluster that this node helps to form begins with the seed's state.
+pub async fn start_seeded(mut options: Options, seed: Option<Seed>) -> Result<Started, Fatal> {
+    if seed.as_ref().is_some_and(|seed| seed.header.alone) {
+        let Member { peer_addr, client_addr, admin_addr, .. } = options.member.clone();
+        options.bootstrap = vec![BootstrapNode { node: options.node, peer_addr, client_addr, admin_addr }];
+    }
+    let random = Arc::clone(&options.env.random);
+    runtime::scope(random, start_in_scope(options, seed)).await
+}
+
+async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started, Fatal> {
     let Options { node, mut member, bootstrap, machine_version, env, claim, blocking, skip_entry, tuning } = options;
     let (fatal, fatal_out) = mpsc::channel(1);
     let counters = Arc::new(counters::Counters::default());
@@ -115,7 +127,9 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
     let adapter = machine_adapter::Adapter::new(applier, Arc::clone(&shelf), disk.log());
     let peers = Arc::new(Peers::new(node, member, home, machine_version, env));
     peers.set_room(disk.look(state.machine.read().snapshot_bytes(u64::MAX)));
-    peers.report(|health| health.memory_limit = tuning.memory_limit_bytes);
+    peers.report(|health| {
+        (health.memory_limit, health.holds_version) = (tuning.memory_limit_bytes, tuning.holds_version)
+    });
     let first_term = disk.log().vote().map_or(0, |vote| vote.term);
     let channels = Arc::new(network::Channels::new(Arc::clone(&peers), tuning.keepalive));
     let gone_vote = Arc::new(network::GoneVote::default());
@@ -198,6 +212,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         peers: Arc::clone(&peers),
         channels: Arc::clone(&channels),
         nodes: bootstrap.clone(),
+        seed: seed.clone().map(|seed| Seeding { seed, shelf: Arc::clone(&shelf), blocking }),
     };
 
     tokio::spawn(leadership.run());
@@ -225,6 +240,7 @@ async fn start_in_scope(options: Options) -> Result<Started, Fatal> {
         bootstrap_digest: bootstrap::digest(&bootstrap),
         installing: Arc::default(),
         guard,
+        seed: seed.as_ref().map(Seed::origin).unwrap_or_default(),
     };
     let reads = read_index::Reads::spawn(raft.clone(), standing_out.clone());
     let handle = Handle::new(handle::Inner {

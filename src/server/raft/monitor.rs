@@ -67,10 +67,12 @@ impl Monitor {
     pub async fn run(self) {
         let metrics = self.raft.metrics();
         let (mut stall, mut diverged, mut checked) = (Stall::default(), BTreeSet::new(), Instant::now());
+        let mut has_quorum = Instant::now();
         while metrics.borrow_watched().running_state.is_ok() {
             sleep(EVERY).await;
             let others: Vec<_> = self.peers.members().into_iter().filter(|peer| peer.node != self.peers.node).collect();
             self.check_disks(&others, stall.check(self.disk.flushing())).await;
+            self.check_quorum(&mut has_quorum);
             self.check_clocks();
             self.check_logs();
             self.check_states(&others, &mut diverged, &mut checked);
@@ -106,6 +108,23 @@ impl Monitor {
             // It is tried again at the next check.
             let _ = timeout(EVERY, self.raft.trigger().transfer_leader(to)).await;
         }
+    }
+
+    /// `last`: when this node last had a leader, or could reach enough voters to elect one.
+    fn check_quorum(&self, last: &mut Instant) {
+        let voters: Vec<_> = self.peers.members().into_iter().filter(|peer| peer.voter).collect();
+        let lost: Vec<_> = voters.iter().filter(|peer| !peer.reachable).map(|peer| peer.node).collect();
+        if self.standing.borrow().leader.is_some() || voters.is_empty() || 2 * lost.len() < voters.len() {
+            *last = Instant::now();
+        }
+        let message = |nodes| {
+            format!(
+                "there is no quorum without {nodes}; start them, or if their data is lost for good, stop this node and run \
+                 `wharf cluster recover`"
+            )
+        };
+        let is_due = last.elapsed() >= Duration::from_millis(limits::NO_QUORUM_MS);
+        self.alarms.set("NO_QUORUM", list(lost).filter(|_| is_due).map(message));
     }
 
     fn check_clocks(&self) {

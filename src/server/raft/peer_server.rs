@@ -54,6 +54,8 @@ pub struct Service {
     /// Held while a snapshot is installed.
     pub(super) installing: Arc<tokio::sync::Mutex<()>>,
     pub(super) guard: CommitGuard,
+    /// See `Seed::origin`.
+    pub(super) seed: Bytes,
 }
 
 /// Stops the node before it acknowledges entries that differ from its committed ones.
@@ -273,6 +275,7 @@ impl Peer for Service {
             health: Some(self.peers.health()),
             member: Some(convert::member_to_proto(self.peers.node, &self.peers.own)),
             known_incarnation: known,
+            seed: self.seed.clone(),
             membership: committed.log_id().as_ref().map(convert::log_id_to_proto),
         }))
     }

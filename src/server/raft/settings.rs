@@ -23,6 +23,8 @@ pub struct Tuning {
     pub keepalive: Keepalive,
     /// The memory that this process may use. 0: no limit.
     pub memory_limit_bytes: u64,
+    /// The machine version is raised only on request.
+    pub holds_version: bool,
 }
 
 impl Tuning {
@@ -44,6 +46,7 @@ impl Default for Tuning {
             stretch_len: limits::TOMBSTONES_A_STRETCH,
             keepalive: Keepalive::TO_PEERS,
             memory_limit_bytes: 0,
+            holds_version: false,
         }
     }
 }

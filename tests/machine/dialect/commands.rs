@@ -5,9 +5,9 @@ use wharf_base::proto::internal::report::{Event, NodeAlarm, SubmitsRefused};
 use wharf_machine::command::{
     Advance, ApplyTopology, Attribute, Cancel, ChangeAccess, CheckState, CloseSession, Complete, Completion,
     CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession,
-    DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted, Lease, NewPackage, Op,
-    OpenSession, PauseQueue, Publish, Purge, RaiseVersion, Reclaim, Redrive, Release, Report, Retry, RewindClock,
-    SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, Tick, UpdateQueue,
+    DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted, Lease, NewPackage, NoteBackup,
+    Op, OpenSession, PauseQueue, Publish, Purge, RaiseVersion, Reclaim, Redrive, Release, Report, Restore, Retry,
+    RewindClock, SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, Tick, UpdateQueue,
 };
 
 use super::{Pending, Result, Runner};
@@ -214,6 +214,11 @@ impl Runner {
             "rewind" => Op::RewindClock(RewindClock {}),
             "check_state" => Op::CheckState(CheckState {}),
             "access" => Op::ChangeAccess(access(args)?),
+            "restore" => match self.submit(args, &mut ids)? {
+                Op::Submit(submit) => Op::Restore(Restore { packages: submit.packages }),
+                other => other,
+            },
+            "note_backup" => Op::NoteBackup(NoteBackup {}),
             "tick" => Op::Tick(Tick {}),
             "advance" => Op::Advance(Advance {}),
             "fingerprint" => Op::Fingerprint(Fingerprint {}),

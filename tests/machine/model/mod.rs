@@ -346,6 +346,8 @@ impl Model {
             Op::Advance(_) | Op::Fingerprint(_) | Op::CheckState(_) | Op::RaiseVersion(_) => Ok(()),
             Op::Redrive(_)
             | Op::SetNodeMemory(_)
+            | Op::Restore(_)
+            | Op::NoteBackup(_)
             | Op::ChangeAccess(_)
             | Op::RewindClock(_)
             | Op::UpdateQueue(_)

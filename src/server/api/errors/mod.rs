@@ -51,6 +51,7 @@ pub enum Refusal {
         limit: usize,
     },
     TooManyWatchers(usize),
+    BackupUnderWay,
     History(history::Refused),
     /// A watch from so far back that this node no longer knows what happened since.
     RevisionCompacted {
@@ -263,6 +264,13 @@ fn parts(refusal: &Refusal) -> Parts {
         .quota("watchers")
         .retry_ms(1_000)
         .meta("limit", limit),
+        Refusal::BackupUnderWay => Parts::new(
+            Code::ResourceExhausted,
+            "BACKUP_UNDER_WAY",
+            "this node is already streaming a backup. Retry when it has finished",
+        )
+        .quota("backups")
+        .retry_ms(1_000),
         Refusal::RevisionCompacted { oldest } => Parts::new(
             Code::OutOfRange,
             "REVISION_COMPACTED",

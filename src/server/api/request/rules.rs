@@ -140,6 +140,11 @@ rules! { r, c;
     PromoteMemberRequest: c.admin(), audit format!("nodes {:?}", r.nodes);
     RemoveMemberRequest: c.admin(), audit format!("nodes {:?}", r.nodes);
 
+    FinalizeUpgradeRequest: c.admin(), audit String::new();
+    ConfirmBackupRequest: c.admin();
+    RestorePackagesRequest: c.admin(),
+        audit r.packages.first().and_then(|first| Some(format!("{} ({})", first.package.as_ref()?.queue, r.packages.len())));
+
     GetAuthRequest: Ok(());
     EnableAuthRequest: c.admin(), audit String::new();
     DisableAuthRequest: c.admin(), audit String::new();
@@ -151,6 +156,7 @@ rules! { r, c;
 }
 
 rules!(stream r, c; Hello: c.session(&r.session, r.queues.iter().chain(r.held.iter().map(|held| &held.queue))));
+rules!(stream r, c; CreateBackupRequest: c.admin());
 rules!(stream r, c; WatchRequest: c.one_or_some(Read, &r.queue));
 rules!(stream r, c; WatchAttributesRequest: c.some(ReadAttribute));
 rules!(stream r, c; SubscribeRequest: match &r.pattern {

@@ -10,7 +10,7 @@ use wharf_base::proto::DESCRIPTOR_SET;
 use crate::raft::handle::Standing;
 
 /// The node as a whole, and each service by name.
-const SERVICES: [&str; 10] = [
+const SERVICES: [&str; 11] = [
     "",
     "wharf.v1.PackageService",
     "wharf.v1.WorkerService",
@@ -21,6 +21,7 @@ const SERVICES: [&str; 10] = [
     "wharf.v1.AlertService",
     "wharf.v1.ClusterService",
     "wharf.v1.AuthService",
+    "wharf.v1.BackupService",
 ];
 
 /// Adds health and reflection (v1 and v1alpha). They need no credentials, so their requests must be small.

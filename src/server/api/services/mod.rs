@@ -3,6 +3,7 @@
 pub mod alert;
 pub mod attribute;
 mod auth;
+pub mod backup;
 pub mod cluster;
 pub mod health;
 pub mod package;

@@ -4,7 +4,7 @@
 //! The one with the lowest number forms it, once every listed node has answered, is configured
 //! with the same list and belongs to none; it learned their incarnations on the way, so that only
 //! these very data directories take part. The others adopt the cluster when it speaks to them. A node
-//! without a list waits to be added.
+//! without a list waits to be added. If some nodes have a seed, the lowest of those forms the cluster from it.
 //!
 //! Invariants: the cluster's id is durable before Raft is initialized, so a crash in between goes
 //! on with the same one. A node that the cluster knows under another incarnation was wiped: it takes
@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 use wharf_base::proto::internal as pb;
 use wharf_base::types::{NodeId, limits};
 
+use super::seeding::{self, Seeding};
 use crate::raft::apply::machine_adapter::Raft;
 pub use crate::raft::fatal::Refused;
 use crate::raft::transport::convert;
@@ -61,6 +62,7 @@ pub struct Bootstrap {
     pub peers: Arc<Peers>,
     pub channels: Arc<Channels>,
     pub nodes: Vec<BootstrapNode>,
+    pub(crate) seed: Option<Seeding>,
 }
 
 impl Bootstrap {
@@ -70,8 +72,11 @@ impl Bootstrap {
         loop {
             // A node that only voted knows nobody yet: if it moved, the others must hear of it.
             let voted = match self.raft.is_initialized().await {
-                Ok(_) if self.knows_members() => break,
-                Ok(voted) => voted,
+                Ok(_) if self.knows_members() => {
+                    self.seed.iter().for_each(|seeding| seeding.seed.remove());
+                    break;
+                }
+                Ok(voted) => voted && !seeding::was_interrupted(&self.raft),
                 Err(_) => break,
             };
             let round = self.round(&digest, voted).await?;
@@ -110,12 +115,17 @@ impl Bootstrap {
             return Ok(match self.peers.refused() {
                 _ if voted => Round::Waiting(format!("waiting for the leader's log; if this node has moved: {add}")),
                 Some(why) => Round::Refused(why),
+                None if self.seed.is_some() => Round::Refused(
+                    "this data directory was restored from a backup, so it must form a new cluster: remove `--join`"
+                        .to_owned(),
+                ),
                 None => Round::Waiting(format!("waiting to be added: {add}")),
             });
         }
         let others = self.nodes.iter().filter(|node| node.node != own);
         let mut probes: FuturesUnordered<_> = others.map(|node| self.probe(node, digest)).collect();
         let mut met = BTreeMap::from([(own, self.peers.own.clone())]);
+        let mut seeds: BTreeMap<_, _> = self.seed.iter().map(|seeding| (own, seeding.seed.origin())).collect();
         let mut problem = voted.then(|| "this node belongs to a cluster: waiting for its leader".to_owned());
         while let Some((node, answer)) = probes.next().await {
             let answer = match answer {
@@ -135,15 +145,21 @@ impl Bootstrap {
             } else if answer.bootstrap_digest != *digest {
                 problem.get_or_insert(format!("node {node} is configured with a different list of cluster nodes"));
             } else {
+                seeds.extend((!answer.seed.is_empty()).then(|| (node, answer.seed.clone())));
                 met.insert(node, told(answer));
             }
         }
         if let Some(problem) = problem {
             return Ok(Round::Waiting(problem));
         }
-        let lowest = self.nodes.iter().map(|node| node.node).min();
+        if seeds.values().any(|seed| Some(seed) != seeds.values().next()) {
+            let why =
+                "the nodes were restored from different backups; restore the same one, or restore on one node only";
+            return Ok(Round::Refused(why.to_owned()));
+        }
+        let lowest = seeds.keys().next().copied().or_else(|| self.nodes.iter().map(|node| node.node).min());
         if lowest != Some(own) {
-            return Ok(Round::Waiting("waiting for the node with the lowest number to form the cluster".to_owned()));
+            return Ok(Round::Waiting(format!("waiting for node {} to form the cluster", lowest.unwrap_or(own))));
         }
         self.form(met).await
     }
@@ -164,6 +180,10 @@ impl Bootstrap {
         };
         let members: BTreeMap<NodeId, Arc<Member>> = self.nodes.iter().filter_map(member).collect();
         tracing::info!(nodes = members.len(), "forming the cluster");
+        if let Some(seeding) = &self.seed {
+            let formed = seeding.form(&self.raft, members, self.peers.env().clock.wall()).await;
+            return formed.map(|()| Round::Formed).map_err(|error| Refused::Failed(format!("cannot restore: {error}")));
+        }
         match self.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(Round::Formed),
             Err(error) => Err(Refused::Failed(format!("cannot form the cluster: {error}"))),

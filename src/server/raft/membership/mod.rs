@@ -3,6 +3,7 @@
 pub mod bootstrap;
 pub(crate) mod reconfig;
 pub(crate) mod rules;
+pub(crate) mod seeding;
 #[cfg(test)]
 mod tests;
 

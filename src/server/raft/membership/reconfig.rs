@@ -173,7 +173,7 @@ impl Reconfig {
                 self.finish().await;
             } else if !view.under_way() {
                 self.follow_moves(&view, &mut complained).await;
-                self.raise_version().await;
+                self.raise_version_unless_held().await;
             }
         }
     }
@@ -218,6 +218,26 @@ impl Reconfig {
                 tracing::warn!(node, %error, "cannot update the member's addresses; will retry");
             }
         }
+    }
+
+    /// A new cluster is at version 1, and has nothing to roll back to.
+    async fn raise_version_unless_held(&self) {
+        let holds = |peer: &PeerView| peer.heard.is_some_and(|heard| heard.holds_version);
+        let is_held = self.peers.health().holds_version || self.peers.members().iter().any(holds);
+        if !is_held || self.state_version() == 1 {
+            self.raise_version().await;
+        }
+    }
+
+    /// Raises the machine version as far as possible. Returns the members that keep it from going further.
+    pub async fn finalize(&self) -> Result<Vec<NodeId>, Error> {
+        drop(self.begin()?);
+        self.raise_version().await;
+        let members = self.view().members;
+        let highest = members.values().filter_map(|seen| seen.version).max().unwrap_or(0);
+        let is_done = self.state_version() >= highest;
+        let lags = |version: Option<u32>| version.is_none_or(|version| version < highest);
+        Ok(members.iter().filter(|(_, seen)| !is_done && lags(seen.version)).map(|(node, _)| *node).collect())
     }
 
     /// Holds the lock, so that no node joins that could not follow.

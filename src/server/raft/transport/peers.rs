@@ -37,6 +37,7 @@ pub struct Heard {
     pub stalled: Duration,
     /// 0: none.
     pub memory_limit: u64,
+    pub holds_version: bool,
     /// The index and hash of its latest state check.
     pub checked: (u64, u64),
     pub at: Instant,
@@ -227,6 +228,7 @@ impl Peers {
                 clock: Reading { system: Wall(health.wall_ms), steady: Wall(steady) },
                 stalled: Duration::from_millis(health.stalled_ms),
                 memory_limit: health.memory_limit,
+                holds_version: health.holds_version,
                 checked: (health.checked_index, health.checked_hash),
                 room: Room::of(health.disk),
                 machine_version: health.machine_version,

@@ -16,7 +16,7 @@ use crate::api::errors::Refusal;
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
 use crate::api::{Core, convert, unary_service};
-use crate::raft::handle::{FingerprintResult, Lane, ProposeError, TransferError};
+use crate::raft::handle::{FingerprintResult, Lane, MICROS_BUCKETS, ProposeError, TransferError};
 
 unary_service! {
     ClusterService {
@@ -29,6 +29,7 @@ unary_service! {
         async fn promote_member(PromoteMemberRequest) -> PromoteMemberResponse;
         async fn remove_member(RemoveMemberRequest) -> RemoveMemberResponse;
         async fn safe_to_stop(SafeToStopRequest) -> SafeToStopResponse;
+        async fn finalize_upgrade(FinalizeUpgradeRequest) -> FinalizeUpgradeResponse;
     }
 }
 
@@ -42,7 +43,7 @@ impl Rpc for v1::GetStatusRequest {
             core.fingerprinted(call, |found| found.index >= index).await?;
         }
         let status = core.raft.status();
-        let summary = core.raft.view(|machine| machine.summary());
+        let (summary, last_backup) = core.raft.view(|machine| (machine.summary(), machine.last_backup()));
         let state_hash = core.raft.fingerprint().borrow().clone().map(|found| v1::StateHash {
             index: found.index,
             hash: found.hash,
@@ -86,7 +87,32 @@ impl Rpc for v1::GetStatusRequest {
             sessions: summary.sessions,
             uptime: Some(convert::duration(core.began.elapsed().as_millis() as u64)),
             revision: summary.revision.0,
+            last_backup_time: last_backup.map(convert::timestamp),
+            time: Some(convert::timestamp(core.env.clock.wall())),
+            packages_bytes: summary.packages_bytes,
+            memory_budget_bytes: status.metrics.memory_budget_bytes,
+            fsync_p99: p99(&status.metrics.fsync_micros_buckets).map(wharf_base::proto::durations::duration),
         })
+    }
+}
+
+/// The upper bound of the bucket that holds the 99th percentile. The last bucket has none, so it counts as twice its lower.
+fn p99(buckets: &[u64]) -> Option<Duration> {
+    let (total, mut sum): (u64, u64) = (buckets.iter().sum(), 0);
+    let bucket = buckets.iter().position(|count| {
+        sum += count;
+        total > 0 && sum * 100 >= total * 99
+    })?;
+    Some(Duration::from_micros(
+        MICROS_BUCKETS.get(bucket).copied().unwrap_or(2 * MICROS_BUCKETS[MICROS_BUCKETS.len() - 1]),
+    ))
+}
+
+impl Rpc for v1::FinalizeUpgradeRequest {
+    async fn run(&self, core: &Core, _: &Call) -> Result<Self::Response, Refusal> {
+        let waiting_for = core.raft.finalize().await?;
+        let machine_version = core.raft.view(|machine| machine.version());
+        Ok(v1::FinalizeUpgradeResponse { machine_version, waiting_for, revision: core.revision() })
     }
 }
 
@@ -100,7 +126,7 @@ impl Core {
         let mut latest = self.raft.fingerprint();
         let found = latest.wait_for(|found| found.as_ref().is_some_and(&wanted));
         match tokio::time::timeout_at(call.ends(), found).await {
-            Ok(Ok(found)) => found.clone().ok_or(Refusal::Internal("a fingerprint went away")),
+            Ok(Ok(found)) => found.clone().ok_or(Refusal::Internal("a fingerprint is missing")),
             Ok(Err(_)) => Err(ProposeError::ShuttingDown.into()),
             Err(_) => Err(Refusal::Deadline),
         }
@@ -154,7 +180,7 @@ impl Rpc for v1::SetClusterRequest {
             (Reply::Cluster(settings), revision) => {
                 Ok(v1::SetClusterResponse { settings: Some(convert::cluster(&settings)), revision: revision.0 })
             }
-            _ => Err(Refusal::Internal("the cluster's change was answered by something else")),
+            _ => Err(Refusal::Internal("unexpected state machine reply to a change of settings")),
         }
     }
 }

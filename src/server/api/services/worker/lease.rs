@@ -99,7 +99,7 @@ async fn open(core: &Core, attachment: &Attachment, hello: OpenSession) -> Resul
     core.raft.propose(Lane::Settle, Command { op: Some(op) }, settle_time()).await?.result?;
     // The effect that binds the call to the session comes from the same apply.
     let bound = timeout_at(Instant::now() + settle_time(), stream.bound()).await;
-    let lost = ProposeError::Unknown { why: "the session was opened, but this was not told" };
+    let lost = ProposeError::Unknown { why: "the session was opened, but the confirmation was lost" };
     bound.ok().flatten().ok_or(lost.into())
 }
 

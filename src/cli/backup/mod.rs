@@ -1,0 +1,228 @@
+//! `wharf backup …`, and `wharf cluster recover`.
+
+mod create;
+mod queue;
+pub mod recover;
+
+use std::fs::File;
+use std::io::{self, BufReader};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use wharf_machine::Machine;
+use wharf_server::backup::{self, Header, seed};
+
+use super::args::{self, Output, Target};
+use super::exit::{Exit, Failure};
+use super::output::{self, Format, Row};
+
+/// Create, verify and restore backups.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  wharf backup create wharf.backup
+  wharf backup create - | ssh vault 'cat > wharf.backup'
+  wharf backup verify wharf.backup
+  wharf backup restore wharf.backup --data-dir /var/lib/wharf    seed a new cluster
+  wharf backup restore wharf.backup --queue orders               undo a purge in the running cluster")]
+pub struct BackupVerb {
+    #[command(subcommand)]
+    verb: Verbs,
+}
+
+#[derive(Subcommand, Debug)]
+enum Verbs {
+    Create(create::Create),
+    /// Check a backup without a cluster, and show what it holds. Exits with 3 if it cannot be restored.
+    Verify {
+        /// Backup file, or - for standard input.
+        file: PathBuf,
+        #[command(flatten)]
+        output: Output,
+    },
+    Restore(Restore),
+}
+
+/// Seed a new cluster from a backup, or restore one queue into a running cluster.
+///
+/// With --data-dir, restore on one or more of the new nodes and then start them all as usual. The cluster gets a new id and
+/// higher fences, and leased packages become ready again.
+///
+/// With --queue, the queue's unfinished packages are submitted again, and the queue is created if it is missing. Packages
+/// that the queue still holds, or remembers as completed, are skipped.
+#[derive(Args, Debug)]
+#[command(group = clap::ArgGroup::new("into").required(true).args(["data_dir", "queue"]))]
+struct Restore {
+    /// Backup file, or - for standard input.
+    file: PathBuf,
+    /// New or empty data directory of a node.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Pause every queue, until `wharf queue resume`.
+    #[arg(long, conflicts_with = "queue")]
+    paused: bool,
+    /// Queue to restore into the running cluster.
+    #[arg(long, value_parser = args::queue)]
+    queue: Option<String>,
+    /// Restore into this queue instead.
+    #[arg(long, value_name = "QUEUE", value_parser = args::queue, conflicts_with = "data_dir")]
+    to: Option<String>,
+    /// Also submit the queue's dead packages again.
+    #[arg(long, conflicts_with = "data_dir")]
+    dead: bool,
+}
+
+impl BackupVerb {
+    pub fn needs_cluster(&self) -> bool {
+        matches!(&self.verb, Verbs::Create(_) | Verbs::Restore(Restore { queue: Some(_), .. }))
+    }
+
+    pub async fn run(self, target: &Target) -> anyhow::Result<Exit> {
+        match self.verb {
+            Verbs::Create(verb) => verb.run(&target.client()?).await,
+            Verbs::Verify { file, output } => verify(&file, output.output),
+            Verbs::Restore(Restore { file, queue: Some(queue), to, dead, .. }) => {
+                queue::restore(&target.client()?, &read(&file)?.1, &queue, to.as_deref().unwrap_or(&queue), dead).await
+            }
+            Verbs::Restore(Restore { file, data_dir, paused, .. }) => {
+                let dir = data_dir.context("--data-dir is required")?;
+                seed::check_empty(&dir)?;
+                let (header, state) = read(&file)?;
+                seed::restore(&dir, header, &state, paused)
+                    .with_context(|| format!("cannot restore into {}", dir.display()))?;
+                let (packages, queues) = (state.summary().packages, state.summary().queues);
+                output::note(format_args!("restored {packages} packages in {queues} queues into {}", dir.display()));
+                output::note("make sure that the old cluster is stopped, then start every node of the new one");
+                Ok(Exit::Ok)
+            }
+        }
+    }
+}
+
+fn read(file: &Path) -> anyhow::Result<(Header, Machine)> {
+    let read = match file == Path::new("-") {
+        true => backup::read(io::stdin().lock()),
+        false => File::open(file).map_err(Into::into).and_then(|file| backup::read(BufReader::new(file))),
+    };
+    let unusable =
+        |exit, why: &dyn std::fmt::Display| Failure::new(exit, format!("cannot use {}: {why}", file.display()));
+    let (header, state) = read.map_err(|error| match error {
+        backup::Error::Io(_) => unusable(Exit::Failed, &error),
+        _ => unusable(Exit::NotReady, &error),
+    })?;
+    match state.check().first() {
+        Some(violation) => {
+            Err(unusable(Exit::NotReady, &format_args!("its state is inconsistent: {violation}")).into())
+        }
+        None => Ok((header, state)),
+    }
+}
+
+fn time(ms: u64) -> String {
+    jiff::Timestamp::from_millisecond(ms as i64).map(|time| time.to_string()).unwrap_or_default()
+}
+
+/// What a backup holds.
+#[derive(Serialize)]
+struct Contents {
+    create_time: String,
+    cluster_id: String,
+    version: String,
+    machine_version: u32,
+    revision: u64,
+    packages: u64,
+    routes: usize,
+    alerts: usize,
+    attributes: usize,
+    principals: usize,
+    auth_enabled: bool,
+    queues: Vec<Queue>,
+}
+
+#[derive(Serialize)]
+struct Queue {
+    name: String,
+    scheduled: u64,
+    ready: u64,
+    leased: u64,
+    dead: u64,
+}
+
+impl Row for Contents {
+    const HEAD: &'static [&'static str] = &[
+        "created",
+        "cluster",
+        "release",
+        "machine version",
+        "revision",
+        "queues",
+        "packages",
+        "routes",
+        "alerts",
+        "attributes",
+        "principals",
+        "authentication",
+    ];
+
+    fn cells(&self) -> Vec<String> {
+        let auth = if self.auth_enabled { "enabled" } else { "disabled" };
+        let cells: [&dyn ToString; 12] = [
+            &self.create_time,
+            &self.cluster_id,
+            &self.version,
+            &self.machine_version,
+            &self.revision,
+            &self.queues.len(),
+            &self.packages,
+            &self.routes,
+            &self.alerts,
+            &self.attributes,
+            &self.principals,
+            &auth,
+        ];
+        cells.map(ToString::to_string).into()
+    }
+}
+
+impl Row for Queue {
+    const HEAD: &'static [&'static str] = &["QUEUE", "SCHEDULED", "READY", "LEASED", "DEAD"];
+
+    fn cells(&self) -> Vec<String> {
+        let counts = [self.scheduled, self.ready, self.leased, self.dead].map(|count| count.to_string());
+        [self.name.clone()].into_iter().chain(counts).collect()
+    }
+}
+
+fn verify(file: &Path, format: Format) -> anyhow::Result<Exit> {
+    let (header, state) = read(file)?;
+    let queues = state.queues("").into_iter().map(|view| Queue {
+        name: view.name.to_string(),
+        scheduled: view.scheduled,
+        ready: view.ready,
+        leased: view.leased,
+        dead: view.dead,
+    });
+    let contents = Contents {
+        create_time: time(header.create),
+        cluster_id: header.cluster_id.iter().map(|byte| format!("{byte:02x}")).collect(),
+        version: header.version,
+        machine_version: header.machine_version,
+        revision: header.revision,
+        packages: state.summary().packages,
+        routes: state.route_count(),
+        alerts: state.alerts_after("", None, usize::MAX).len(),
+        attributes: state.attributes_after("", None, usize::MAX).len(),
+        principals: state.access().principals.len(),
+        auth_enabled: state.access().is_enabled(),
+        queues: queues.collect(),
+    };
+    output::one(format, &contents)?;
+    if format == Format::Table && !contents.queues.is_empty() {
+        output::line("")?;
+        output::list(format, &contents.queues)?;
+    }
+    output::note("the backup is intact");
+    Ok(Exit::Ok)
+}

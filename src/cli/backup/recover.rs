@@ -1,0 +1,84 @@
+//! `wharf cluster recover` and `wharf cluster finalize`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use wharf_base::env::Env;
+use wharf_client::Client;
+use wharf_server::backup::seed::{self, Survivor};
+
+use crate::consent::Consent;
+use crate::exit::{Exit, Failure};
+use crate::output;
+
+/// Make a stopped node the only voter of a new cluster, after a majority of nodes is lost for good.
+///
+/// If several nodes survive, run this with --dry-run on each, and recover the one whose last entry has the highest term, and
+/// then the highest index. The new cluster has a new id and higher fences, and leased packages become ready again. The
+/// node's old files are kept in the data directory. It is safe to interrupt.
+#[derive(Args, Debug)]
+pub struct Recover {
+    /// Data directory of the stopped node.
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Pause every queue, until `wharf queue resume`.
+    #[arg(long)]
+    paused: bool,
+    #[command(flatten)]
+    consent: Consent,
+}
+
+impl Recover {
+    pub fn run(self) -> anyhow::Result<Exit> {
+        let survivor = match Survivor::open(&self.data_dir) {
+            Err(done @ seed::Error::Seeded(_)) => {
+                output::note(done);
+                return Ok(Exit::Ok);
+            }
+            survivor => survivor?,
+        };
+        let (identity, summary) = (survivor.identity(), survivor.state.summary());
+        let position = |id: Option<wharf_storage::LogId>| {
+            id.map_or("none".to_owned(), |id| format!("term {}, index {}", id.term, id.index))
+        };
+        let members = survivor.membership.members.iter().map(|member| {
+            let is_voter = survivor.membership.configs.iter().any(|config| config.nodes.contains(&member.node));
+            format!("{}={}{}", member.node, member.peer_addr, if is_voter { "" } else { " (learner)" })
+        });
+        output::pairs(&[
+            ("node", identity.node.to_string()),
+            ("cluster", identity.cluster.map(|id| id.to_string()).unwrap_or_default()),
+            ("members", members.collect::<Vec<_>>().join(", ")),
+            ("last entry", position(survivor.last)),
+            ("known committed", position(survivor.committed)),
+            ("last write", super::time(summary.wall.0)),
+            ("queues", summary.queues.to_string()),
+            ("packages", summary.packages.to_string()),
+            ("leases to return", summary.leases.to_string()),
+        ])?;
+        output::note_lines(
+            "Whatever the other nodes confirmed after this node's last write will be lost, and packages completed since then\n\
+             will run again. Never start the other nodes on their old data: together they could elect a second leader.",
+        );
+        if self.consent.dry_run {
+            return Ok(Exit::Ok);
+        }
+        self.consent.ask(&format!("make node {} the only voter of a new cluster", identity.node))?;
+        let old = survivor.recover(Env::real().clock.wall(), self.paused)?;
+        output::note(format_args!("recovered; the old files are in {} and can be deleted later", old.display()));
+        output::note("start this node, then add empty nodes with `wharf serve --join` and `wharf cluster add-node`");
+        Ok(Exit::Ok)
+    }
+}
+
+pub async fn finalize(client: &Client) -> anyhow::Result<Exit> {
+    let done = client.finalize_upgrade().await?;
+    if done.waiting_for.is_empty() {
+        output::line(format_args!("machine version {}", done.machine_version))?;
+        return Ok(Exit::Ok);
+    }
+    let nodes: Vec<_> = done.waiting_for.iter().map(|node| format!("node {node}")).collect();
+    let (nodes, version) = (nodes.join(", "), done.machine_version);
+    let message = format!("the machine version stays at {version} until these are upgraded and running: {nodes}");
+    Err(Failure::new(Exit::NotReady, message).next("wharf cluster status").into())
+}

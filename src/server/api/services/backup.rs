@@ -1,0 +1,220 @@
+//! BackupService.
+
+use std::cell::Cell;
+use std::io::{self, Write};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+use wharf_base::proto::v1;
+use wharf_base::proto::v1::backup_service_server::BackupService;
+use wharf_base::types::{Wall, limits};
+use wharf_machine::command::{NewPackage, NoteBackup, Op, Restore};
+use wharf_machine::{Machine, Reply, version};
+
+use super::package::submit::placed;
+use crate::api::admission::validate::{At, Problems};
+use crate::api::answers::bounded;
+use crate::api::errors::{self, Refusal};
+use crate::api::request::authorize::Check;
+use crate::api::request::context::Call;
+use crate::api::request::forward::Rpc;
+use crate::api::request::rules::Rule;
+use crate::api::{Api, BoxStream, Core, convert};
+use crate::backup::{self, Header};
+use crate::raft::handle::{Lane, ProposeError};
+
+#[tonic::async_trait]
+impl BackupService for Api {
+    type CreateBackupStream = BoxStream<v1::CreateBackupResponse>;
+
+    async fn create_backup(
+        &self,
+        request: Request<v1::CreateBackupRequest>,
+    ) -> Result<Response<Self::CreateBackupStream>, Status> {
+        let call = Call::of(&request, self.mode)?;
+        request.get_ref().check(Check { core: &self.core, call: &call }).map_err(Refusal::from)?;
+        self.streamed(&call, self.back_up(&call).await)
+    }
+
+    async fn confirm_backup(
+        &self,
+        request: Request<v1::ConfirmBackupRequest>,
+    ) -> Result<Response<v1::ConfirmBackupResponse>, Status> {
+        self.unary(request).await
+    }
+
+    async fn restore_packages(
+        &self,
+        request: Request<v1::RestorePackagesRequest>,
+    ) -> Result<Response<v1::RestorePackagesResponse>, Status> {
+        self.unary(request).await
+    }
+}
+
+impl Api {
+    async fn back_up(&self, call: &Call) -> Result<BoxStream<v1::CreateBackupResponse>, Status> {
+        let core = &self.core;
+        let turn = core.backing_up.clone().try_acquire_owned().map_err(|_| Refusal::BackupUnderWay)?;
+        // Any linearizable read gives a revision that includes every confirmed change. Every release has this one.
+        let confirmed = self.route(call, v1::ListQueuesRequest { page_size: 1, ..Default::default() }).await?.revision;
+        if core.auth.applied(confirmed).await < confirmed {
+            return Err(Refusal::from(ProposeError::NotLeader { leader: None }).into());
+        }
+        let (state, revision, machine_version, total) = core.raft.view(|machine| {
+            (machine.freeze(), machine.revision().0, machine.version(), machine.snapshot_bytes(u64::MAX))
+        });
+        let header = Header {
+            cluster_id: core.raft.cluster_id(),
+            node: core.raft.node(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            machine_version,
+            revision,
+            create: core.env.clock.wall().0,
+            ..Header::default()
+        };
+        if call.grant().is_enforced() || core.auth.audit.is_always_on() {
+            let mut record = call.caller.record("", "ok");
+            record.revision = Some(revision);
+            core.auth.audit.write(record);
+        }
+        let (sender, responses) = mpsc::channel(4);
+        let written = tokio::task::spawn_blocking(move || {
+            let (_turn, percent) = (turn, Cell::new(0));
+            let progress = |bytes: u64| percent.set((bytes * 100 / total.max(1)).min(99) as u32);
+            backup::write(&header, &state, Responses { sender, percent: &percent, revision }, progress)
+        });
+        let end = futures::stream::once(written).filter_map(async |written| match written {
+            Ok(Ok(())) => None,
+            Ok(Err(_)) => Some(Err(Refusal::Lagging.into())),
+            Err(_) => Some(Err(Refusal::from(ProposeError::ShuttingDown).into())),
+        });
+        Ok(Box::pin(ReceiverStream::new(responses).map(Ok).chain(end)))
+    }
+}
+
+/// Sends what a blocking thread writes. It fails only if the client is gone or has stopped reading.
+struct Responses<'a> {
+    sender: mpsc::Sender<v1::CreateBackupResponse>,
+    percent: &'a Cell<u32>,
+    revision: u64,
+}
+
+impl Write for Responses<'_> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let (percent, revision) = (self.percent.get(), self.revision);
+        let response = v1::CreateBackupResponse { data: Bytes::copy_from_slice(data), percent, revision };
+        let send = self.sender.send_timeout(response, Duration::from_millis(limits::BACKUP_STALL_MS));
+        tokio::runtime::Handle::current()
+            .block_on(send)
+            .map(|()| data.len())
+            .map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Rpc for v1::ConfirmBackupRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        // During an upgrade, when backups matter most, the time is just not recorded.
+        if core.require_version(version::BACKUP).is_ok() {
+            core.propose(Lane::Settle, Op::NoteBackup(NoteBackup {}), call).await?;
+        }
+        Ok(v1::ConfirmBackupResponse { revision: core.revision() })
+    }
+}
+
+impl Rpc for v1::RestorePackagesRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        problems.items("packages", self.packages.len(), limits::MAX_PACKAGES_A_SUBMIT, true);
+        let each = self.packages.iter().cloned().enumerate().map(|(index, restored)| {
+            let (at, package) = (At::Below("packages", index, "package"), restored.package.unwrap_or_default());
+            problems.id(at, &package.id);
+            NewPackage {
+                content_hash: restored.content_hash,
+                ..convert::new_package(package, at, &mut problems, String::new)
+            }
+        });
+        let mut packages: Vec<_> = each.collect();
+        problems.check()?;
+        core.require_version(version::BACKUP)?;
+        core.vouch(&mut packages).await;
+        let names: Vec<_> = packages.iter().map(|new| (new.queue.clone(), new.id.clone())).collect();
+        tokio::time::timeout_at(call.ends(), core.raft.ready(Lane::Submit))
+            .await
+            .map_err(|_| ProposeError::Overloaded)?;
+        let (Reply::Submitted(each), revision) =
+            core.propose(Lane::Submit, Op::Restore(Restore { packages }), call).await?
+        else {
+            return Err(Refusal::Internal("unexpected state machine reply to a restore"));
+        };
+        let results = names.into_iter().zip(each).enumerate().map(|(index, ((queue, id), result))| v1::SubmitResult {
+            queue,
+            id,
+            duplicate: result.as_ref().is_ok_and(|submitted| submitted.duplicate),
+            error: result.err().map(|reject| errors::message(placed(reject, index).into())),
+        });
+        Ok(v1::RestorePackagesResponse { results: bounded(results.collect()), revision: revision.0 })
+    }
+}
+
+/// A queue's settings in a backup, and its packages for `RestorePackages`. None: there is no such queue.
+pub fn to_restore<'a>(
+    state: &'a Machine,
+    queue: &'a str,
+    dead: bool,
+) -> Option<(v1::QueueSettings, impl Iterator<Item = v1::RestoredPackage> + 'a)> {
+    use v1::new_package as public;
+    let time = |ms| convert::timestamp(Wall(ms));
+    let packages = state.to_restore(queue, dead).ok()?.map(move |new| {
+        let NewPackage {
+            queue,
+            id,
+            kind,
+            payload,
+            content_type,
+            labels,
+            priority,
+            schedule,
+            expiry,
+            max_attempts,
+            content_hash,
+            reply_to,
+            forward_to,
+            forward_heard: _,
+        } = new;
+        let schedule = schedule.map(|schedule| match schedule {
+            Schedule::NotBeforeWall(ms) => public::Schedule::NotBefore(time(ms)),
+            Schedule::DelayMs(ms) => public::Schedule::Delay(convert::duration(ms)),
+        });
+        let expiry = expiry.map(|expiry| match expiry {
+            Expiry::ExpireWall(ms) => public::Expiry::ExpireTime(time(ms)),
+            Expiry::TtlMs(ms) => public::Expiry::Ttl(convert::duration(ms)),
+        });
+        let group_key = String::new();
+        let package = v1::NewPackage {
+            queue,
+            id,
+            kind,
+            payload,
+            content_type,
+            labels,
+            priority,
+            group_key,
+            schedule,
+            expiry,
+            max_attempts,
+            reply_to,
+            forward_to,
+        };
+        v1::RestoredPackage { package: Some(package), content_hash }
+    });
+    Some((convert::settings(&state.queue(queue).ok()?.settings), packages))
+}

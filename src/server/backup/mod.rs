@@ -1,0 +1,240 @@
+//! The backup file format.
+//!
+//! ```text
+//! "WHARFBAK" | format u32
+//! length u32 | crc32c u32 | bytes     a frame; the first holds a `BackupHeader`
+//! ...                                 the others hold one zstd stream of the state's canonical form
+//! 0 u32      | 0 u32      | BLAKE3 of all earlier bytes
+//! ```
+//!
+//! Integers are little endian. The canonical form (`snapshot.proto`) has every payload inline, and does not depend on how a
+//! node stores its state.
+//!
+//! Invariants: a frame is checked before it is decompressed. A file counts only once its final hash has been checked.
+
+pub mod seed;
+
+use std::io::{self, BufWriter, Read, Write};
+
+use prost::Message;
+pub use wharf_base::proto::internal::BackupHeader as Header;
+use wharf_base::types::limits::BACKUP_FRAME_BYTES;
+use wharf_machine::{Frozen, Machine, version};
+
+const MAGIC: &[u8; 8] = b"WHARFBAK";
+pub const FORMAT: u32 = 1;
+
+/// Why a backup cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("it is not a Wharf backup")]
+    NotABackup,
+    #[error("it is truncated after {0} bytes")]
+    Truncated(u64),
+    #[error("it is damaged: {0}")]
+    Damaged(String),
+    #[error("it was made by a newer release of Wharf ({0}); upgrade this binary")]
+    Newer(String),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Writes a backup. `progress` is told the uncompressed bytes so far.
+pub fn write(header: &Header, state: &Frozen, to: impl Write, progress: impl FnMut(u64)) -> io::Result<()> {
+    let mut frames = FrameWriter { to, hash: blake3::Hasher::new() };
+    frames.put(&[MAGIC, &FORMAT.to_le_bytes()])?;
+    frames.write_all(&header.encode_to_vec())?;
+    let compressed = zstd::Encoder::new(BufWriter::with_capacity(BACKUP_FRAME_BYTES, frames), 1)?;
+    // Records are small, and zstd has a cost per call.
+    let mut records = BufWriter::with_capacity(BACKUP_FRAME_BYTES, Counted { to: compressed, bytes: 0, progress });
+    state.write(&mut records)?;
+    let compressed = records.into_inner().map_err(io::IntoInnerError::into_error)?.to;
+    let mut frames = compressed.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?;
+    frames.put(&[&[0; 8]])?;
+    frames.to.write_all(frames.hash.finalize().as_bytes())?;
+    frames.to.flush()
+}
+
+/// Reads a whole backup into memory.
+pub fn read(from: impl Read) -> Result<(Header, Machine), Error> {
+    let (header, mut frames) = FrameReader::open(from)?;
+    if header.machine_version > version::CURRENT {
+        let (needs, knows) = (header.machine_version, version::CURRENT);
+        return Err(Error::Newer(format!("machine version {needs}; this binary supports {knows}")));
+    }
+    let restored = Machine::restore(&mut zstd::Decoder::new(&mut frames)?);
+    // What is wrong with the file explains what is wrong with its content.
+    frames.finish()?;
+    Ok((header, restored.map_err(|broken| Error::Damaged(broken.to_string()))?))
+}
+
+/// Checks that a backup is complete and intact, without reading the state in it.
+pub fn check(from: impl Read) -> Result<Header, Error> {
+    let (header, frames) = FrameReader::open(from)?;
+    frames.finish().map(|()| header)
+}
+
+struct Counted<W, P> {
+    to: W,
+    bytes: u64,
+    progress: P,
+}
+
+impl<W: Write, P: FnMut(u64)> Write for Counted<W, P> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let written = self.to.write(data)?;
+        self.bytes += written as u64;
+        (self.progress)(self.bytes);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
+    }
+}
+
+/// Each write is one frame.
+struct FrameWriter<W> {
+    to: W,
+    hash: blake3::Hasher,
+}
+
+impl<W: Write> FrameWriter<W> {
+    fn put(&mut self, pieces: &[&[u8]]) -> io::Result<()> {
+        let bytes = pieces.concat();
+        self.hash.update(&bytes);
+        self.to.write_all(&bytes)
+    }
+}
+
+impl<W: Write> Write for FrameWriter<W> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let data = &data[..data.len().min(BACKUP_FRAME_BYTES)];
+        if !data.is_empty() {
+            self.put(&[&(data.len() as u32).to_le_bytes(), &crc32c::crc32c(data).to_le_bytes(), data])?;
+        }
+        Ok(data.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
+    }
+}
+
+struct FrameReader<R> {
+    from: R,
+    offset: u64,
+    hash: blake3::Hasher,
+    frame: io::Cursor<Vec<u8>>,
+    /// Set at the end of the file, or at the first error.
+    end: Option<Result<(), Error>>,
+}
+
+impl<R: Read> FrameReader<R> {
+    fn open(from: R) -> Result<(Header, Self), Error> {
+        let mut reader = Self { from, offset: 0, hash: blake3::Hasher::new(), frame: io::Cursor::default(), end: None };
+        match reader.exactly(MAGIC.len()) {
+            Ok(magic) if magic == MAGIC => {}
+            Ok(_) | Err(Error::Truncated(_)) => return Err(Error::NotABackup),
+            Err(error) => return Err(error),
+        }
+        match reader.number()? {
+            FORMAT => {}
+            0 => return Err(Error::NotABackup),
+            format => return Err(Error::Newer(format!("backup format {format}; this binary reads {FORMAT}"))),
+        }
+        let header = reader.next_frame()?.and_then(|frame| Header::decode(&frame[..]).ok());
+        Ok((header.ok_or_else(|| Error::Damaged("its header is invalid".to_owned()))?, reader))
+    }
+
+    fn exactly(&mut self, len: usize) -> Result<Vec<u8>, Error> {
+        let mut bytes = Vec::with_capacity(len);
+        self.offset += (&mut self.from).take(len as u64).read_to_end(&mut bytes)? as u64;
+        self.hash.update(&bytes);
+        if bytes.len() < len { Err(Error::Truncated(self.offset)) } else { Ok(bytes) }
+    }
+
+    fn number(&mut self) -> Result<u32, Error> {
+        Ok(self.exactly(4)?.iter().rev().fold(0, |number, byte| number << 8 | u32::from(*byte)))
+    }
+
+    /// None: the file has ended, and is intact.
+    fn next_frame(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        let at = self.offset;
+        let damaged = |what| Err(Error::Damaged(format!("{what} at byte {at}")));
+        let (len, crc) = (self.number()? as usize, self.number()?);
+        if len > BACKUP_FRAME_BYTES {
+            return damaged("invalid frame length");
+        }
+        if len > 0 {
+            let frame = self.exactly(len)?;
+            return if crc32c::crc32c(&frame) == crc {
+                Ok(Some(frame))
+            } else {
+                damaged("checksum mismatch in the frame")
+            };
+        }
+        let expected = self.hash.finalize();
+        match (self.exactly(blake3::OUT_LEN)? == expected.as_bytes(), self.exactly(1).is_ok()) {
+            (false, _) => damaged("mismatch of the file's checksum"),
+            (true, true) => damaged("extra data after the end marker"),
+            (true, false) => Ok(None),
+        }
+    }
+
+    /// Reads and checks the rest.
+    fn finish(mut self) -> Result<(), Error> {
+        io::copy(&mut self, &mut io::sink())?;
+        self.end.unwrap_or(Ok(()))
+    }
+}
+
+/// An error reads as the end; [`FrameReader::finish`] reports it.
+impl<R: Read> Read for FrameReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.frame.position() == self.frame.get_ref().len() as u64 && self.end.is_none() {
+            match self.next_frame() {
+                Ok(Some(frame)) => self.frame = io::Cursor::new(frame),
+                end => self.end = Some(end.map(drop)),
+            }
+        }
+        self.frame.read(buffer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn file(machine_version: u32) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let header = Header { node: 1, machine_version, ..Header::default() };
+        write(&header, &Machine::new().freeze(), &mut bytes, drop).expect("written");
+        bytes
+    }
+
+    #[test]
+    fn every_truncation_and_every_changed_byte_is_detected() {
+        let whole = file(1);
+        assert_eq!(read(&whole[..]).expect("intact").1.freeze().hash(), Machine::new().freeze().hash());
+        for at in 0..whole.len() {
+            assert!(matches!(read(&whole[..at]), Err(Error::Truncated(_) | Error::NotABackup)), "cut at {at}");
+            let mut changed = whole.clone();
+            changed[at] ^= 4;
+            assert!(read(&changed[..]).is_err() && check(&changed[..]).is_err(), "changed at {at}");
+        }
+        assert!(matches!(check(&[&whole[..], b"x"].concat()[..]), Err(Error::Damaged(_))));
+    }
+
+    #[test]
+    fn a_newer_backup_and_an_oversized_frame_are_named() {
+        assert!(matches!(read(&file(version::CURRENT + 1)[..]), Err(Error::Newer(_))));
+        let patched = |at: usize, number: u32| {
+            let mut bytes = file(1);
+            bytes[at..at + 4].copy_from_slice(&number.to_le_bytes());
+            check(&bytes[..]).expect_err("refused").to_string()
+        };
+        assert!(patched(8, FORMAT + 1).contains("newer release"));
+        assert!(patched(12, BACKUP_FRAME_BYTES as u32 + 1).contains("frame length"));
+    }
+}
