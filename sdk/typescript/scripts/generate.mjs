@@ -1,7 +1,8 @@
 // Generates src/generated/proto.ts from proto/: types, encoders, decoders and the table of RPCs.
 //
-// Messages use JavaScript's own types. A Duration is milliseconds, a Timestamp is a Date, a 64-bit integer is a number
-// and an enum value is its name. Message `X` gives the type `X` for what is received and `XInit` for what is sent.
+// Messages use JavaScript's own types. A Duration is milliseconds, a Timestamp is a Date, a 64-bit integer is a number,
+// a fixed64 (a hash) is a bigint, and an enum value is its name. Message `X` gives the type `X` for what is received
+// and `XInit` for what is sent.
 
 import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -24,6 +25,7 @@ const BUILT_IN = {
   uint32: { type: "number", wire: VARINT, zero: "0", codec: "Uint32" },
   int64: { type: "number", wire: VARINT, zero: "0", codec: "Int64" },
   uint64: { type: "number", wire: VARINT, zero: "0", codec: "Uint64" },
+  fixed64: { type: "bigint", wire: FIXED64, zero: "0n", codec: "Fixed64" },
   double: { type: "number", wire: FIXED64, zero: "0", codec: "Double" },
   ".google.protobuf.Duration": { type: "number", wire: DELIMITED, codec: "Duration", note: "In milliseconds." },
   ".google.protobuf.Timestamp": { type: "Date", wire: DELIMITED, codec: "Timestamp" },

@@ -38,12 +38,14 @@ class Alert(_Message):
     node_alarm: Alert.NodeAlarm
     queue: _b.str
     webhook: _b.str
+    webhook_headers: _t.MutableMapping[_b.str, _b.str]
+    webhook_secret: _b.str
     raised: _b.bool
     fired: _b.int
     last_fire_time: _t.Any
     waiting: _b.int
     revision: _b.int
-    def __init__(self, *, name: _t.Any = ..., package_died: _t.Any = ..., queue_depth: _t.Any = ..., queue_age: _t.Any = ..., worker_lost: _t.Any = ..., submit_refused: _t.Any = ..., node_alarm: _t.Any = ..., queue: _t.Any = ..., webhook: _t.Any = ..., raised: _t.Any = ..., fired: _t.Any = ..., last_fire_time: _t.Any = ..., waiting: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+    def __init__(self, *, name: _t.Any = ..., package_died: _t.Any = ..., queue_depth: _t.Any = ..., queue_age: _t.Any = ..., worker_lost: _t.Any = ..., submit_refused: _t.Any = ..., node_alarm: _t.Any = ..., queue: _t.Any = ..., webhook: _t.Any = ..., webhook_headers: _t.Any = ..., webhook_secret: _t.Any = ..., raised: _t.Any = ..., fired: _t.Any = ..., last_fire_time: _t.Any = ..., waiting: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
 class CreateAlertRequest(_Message):
     alert: Alert
@@ -139,7 +141,8 @@ class Package(_Message):
     last_failure: Failure
     create_revision: _b.int
     revision: _b.int
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., kind: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., priority: _t.Any = ..., group_key: _t.Any = ..., not_before: _t.Any = ..., expire_time: _t.Any = ..., max_attempts: _t.Any = ..., reply_to: _t.Any = ..., forward_to: _t.Any = ..., state: _t.Any = ..., attempts: _t.Any = ..., fence: _t.Any = ..., worker: _t.Any = ..., session: _t.Any = ..., lease_expire_time: _t.Any = ..., create_time: _t.Any = ..., finish_time: _t.Any = ..., checkpoint: _t.Any = ..., result: _t.Any = ..., result_content_type: _t.Any = ..., result_evicted: _t.Any = ..., moved_to: _t.Any = ..., last_failure: _t.Any = ..., create_revision: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+    redacted: _b.bool
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., kind: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., priority: _t.Any = ..., group_key: _t.Any = ..., not_before: _t.Any = ..., expire_time: _t.Any = ..., max_attempts: _t.Any = ..., reply_to: _t.Any = ..., forward_to: _t.Any = ..., state: _t.Any = ..., attempts: _t.Any = ..., fence: _t.Any = ..., worker: _t.Any = ..., session: _t.Any = ..., lease_expire_time: _t.Any = ..., create_time: _t.Any = ..., finish_time: _t.Any = ..., checkpoint: _t.Any = ..., result: _t.Any = ..., result_content_type: _t.Any = ..., result_evicted: _t.Any = ..., moved_to: _t.Any = ..., last_failure: _t.Any = ..., create_revision: _t.Any = ..., revision: _t.Any = ..., redacted: _t.Any = ...) -> None: ...
 
 class NewPackage(_Message):
     queue: _b.str
@@ -444,6 +447,124 @@ class WatchAttributesResponse(_Message):
     revision: _b.int
     def __init__(self, *, event: _t.Any = ..., bookmark: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
+class Principal(_Message):
+    name: _b.str
+    allow: _c.RepeatedScalarFieldContainer[_b.str]
+    has_token: _b.bool
+    create_time: _t.Any
+    expire_time: _t.Any
+    previous_expire_time: _t.Any
+    revision: _b.int
+    def __init__(self, *, name: _t.Any = ..., allow: _t.Any = ..., has_token: _t.Any = ..., create_time: _t.Any = ..., expire_time: _t.Any = ..., previous_expire_time: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class GetAuthRequest(_Message):
+    def __init__(self) -> None: ...
+
+class GetAuthResponse(_Message):
+    enabled: _b.bool
+    principal: _b.str
+    allow: _c.RepeatedScalarFieldContainer[_b.str]
+    peers_authenticated: _b.bool
+    revision: _b.int
+    def __init__(self, *, enabled: _t.Any = ..., principal: _t.Any = ..., allow: _t.Any = ..., peers_authenticated: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class EnableAuthRequest(_Message):
+    token: _b.str
+    def __init__(self, *, token: _t.Any = ...) -> None: ...
+
+class EnableAuthResponse(_Message):
+    token: _b.str
+    revision: _b.int
+    def __init__(self, *, token: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class DisableAuthRequest(_Message):
+    def __init__(self) -> None: ...
+
+class DisableAuthResponse(_Message):
+    revision: _b.int
+    def __init__(self, *, revision: _t.Any = ...) -> None: ...
+
+class CreateTokenRequest(_Message):
+    name: _b.str
+    allow: _c.RepeatedScalarFieldContainer[_b.str]
+    expires: _t.Any
+    certificate_only: _b.bool
+    def __init__(self, *, name: _t.Any = ..., allow: _t.Any = ..., expires: _t.Any = ..., certificate_only: _t.Any = ...) -> None: ...
+
+class CreateTokenResponse(_Message):
+    token: _b.str
+    principal: Principal
+    revision: _b.int
+    def __init__(self, *, token: _t.Any = ..., principal: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ListTokensRequest(_Message):
+    def __init__(self) -> None: ...
+
+class ListTokensResponse(_Message):
+    principals: _c.RepeatedCompositeFieldContainer[Principal]
+    revision: _b.int
+    def __init__(self, *, principals: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class RotateTokenRequest(_Message):
+    name: _b.str
+    overlap: _t.Any
+    expires: _t.Any
+    def __init__(self, *, name: _t.Any = ..., overlap: _t.Any = ..., expires: _t.Any = ...) -> None: ...
+
+class RotateTokenResponse(_Message):
+    token: _b.str
+    principal: Principal
+    revision: _b.int
+    def __init__(self, *, token: _t.Any = ..., principal: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class RevokeTokenRequest(_Message):
+    name: _b.str
+    def __init__(self, *, name: _t.Any = ...) -> None: ...
+
+class RevokeTokenResponse(_Message):
+    revision: _b.int
+    def __init__(self, *, revision: _t.Any = ...) -> None: ...
+
+class SetPermissionsRequest(_Message):
+    name: _b.str
+    allow: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, name: _t.Any = ..., allow: _t.Any = ...) -> None: ...
+
+class SetPermissionsResponse(_Message):
+    principal: Principal
+    revision: _b.int
+    def __init__(self, *, principal: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class CreateBackupRequest(_Message):
+    def __init__(self) -> None: ...
+
+class CreateBackupResponse(_Message):
+    data: _b.bytes
+    percent: _b.int
+    revision: _b.int
+    def __init__(self, *, data: _t.Any = ..., percent: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ConfirmBackupRequest(_Message):
+    def __init__(self) -> None: ...
+
+class ConfirmBackupResponse(_Message):
+    revision: _b.int
+    def __init__(self, *, revision: _t.Any = ...) -> None: ...
+
+class RestoredPackage(_Message):
+    package: NewPackage
+    content_hash: _b.int
+    def __init__(self, *, package: _t.Any = ..., content_hash: _t.Any = ...) -> None: ...
+
+class RestorePackagesRequest(_Message):
+    packages: _c.RepeatedCompositeFieldContainer[RestoredPackage]
+    def __init__(self, *, packages: _t.Any = ...) -> None: ...
+
+class RestorePackagesResponse(_Message):
+    results: _c.RepeatedCompositeFieldContainer[SubmitResult]
+    revision: _b.int
+    def __init__(self, *, results: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
 class Member(_Message):
     node: _b.int
     client_addr: _b.str
@@ -507,7 +628,12 @@ class GetStatusResponse(_Message):
     revision: _b.int
     change_under_way: _b.bool
     waiting: _b.str
-    def __init__(self, *, cluster_id: _t.Any = ..., node: _t.Any = ..., version: _t.Any = ..., machine_version: _t.Any = ..., leader: _t.Any = ..., leader_client_addr: _t.Any = ..., term: _t.Any = ..., last_log_index: _t.Any = ..., committed_index: _t.Any = ..., applied_index: _t.Any = ..., snapshot_index: _t.Any = ..., purged_index: _t.Any = ..., members: _t.Any = ..., disk: _t.Any = ..., alarms: _t.Any = ..., state_hash: _t.Any = ..., queues: _t.Any = ..., packages: _t.Any = ..., sessions: _t.Any = ..., uptime: _t.Any = ..., revision: _t.Any = ..., change_under_way: _t.Any = ..., waiting: _t.Any = ...) -> None: ...
+    last_backup_time: _t.Any
+    time: _t.Any
+    packages_bytes: _b.int
+    memory_budget_bytes: _b.int
+    fsync_p99: _t.Any
+    def __init__(self, *, cluster_id: _t.Any = ..., node: _t.Any = ..., version: _t.Any = ..., machine_version: _t.Any = ..., leader: _t.Any = ..., leader_client_addr: _t.Any = ..., term: _t.Any = ..., last_log_index: _t.Any = ..., committed_index: _t.Any = ..., applied_index: _t.Any = ..., snapshot_index: _t.Any = ..., purged_index: _t.Any = ..., members: _t.Any = ..., disk: _t.Any = ..., alarms: _t.Any = ..., state_hash: _t.Any = ..., queues: _t.Any = ..., packages: _t.Any = ..., sessions: _t.Any = ..., uptime: _t.Any = ..., revision: _t.Any = ..., change_under_way: _t.Any = ..., waiting: _t.Any = ..., last_backup_time: _t.Any = ..., time: _t.Any = ..., packages_bytes: _t.Any = ..., memory_budget_bytes: _t.Any = ..., fsync_p99: _t.Any = ...) -> None: ...
 
 class TransferLeadershipRequest(_Message):
     to: _b.int
@@ -595,6 +721,15 @@ class SafeToStopResponse(_Message):
     reason: _b.str
     revision: _b.int
     def __init__(self, *, safe: _t.Any = ..., reason: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class FinalizeUpgradeRequest(_Message):
+    def __init__(self) -> None: ...
+
+class FinalizeUpgradeResponse(_Message):
+    machine_version: _b.int
+    waiting_for: _c.RepeatedScalarFieldContainer[_b.int]
+    revision: _b.int
+    def __init__(self, *, machine_version: _t.Any = ..., waiting_for: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
 class Backoff(_Message):
     initial: _t.Any

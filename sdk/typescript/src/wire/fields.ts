@@ -78,6 +78,16 @@ export function writeUint64(writer: Writer, value: number, field: string): void 
   writer.uint64(integer(value, field, 0, Number.MAX_SAFE_INTEGER));
 }
 
+export function writeFixed64(writer: Writer, value: bigint, field: string): void {
+  if (typeof value !== "bigint" || value !== BigInt.asUintN(64, value))
+    throw invalid(field, "an unsigned 64-bit bigint", value);
+  writer.fixed32(Number(BigInt.asUintN(32, value))).fixed32(Number(value >> 32n));
+}
+
+export function readFixed64(reader: Reader): bigint {
+  return BigInt(reader.fixed32()) | (BigInt(reader.fixed32()) << 32n);
+}
+
 export function writeDouble(writer: Writer, value: number, field: string): void {
   if (typeof value !== "number") throw invalid(field, "a number", value);
   writer.double(value);
