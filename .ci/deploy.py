@@ -78,7 +78,11 @@ def compose(files: str, tools: str, binary: str) -> None:
     good(path, text, check)
     refused(path, text.replace("depends_on:", "depend_on:"), check)
     refused(path, text.replace("condition: service_healthy", "condition: service_fine"), check)
+    secrets = create_secrets(files, tools, binary)
     for name, environment in environments(tools):
+        environment = {key: value.replace("/secrets/node", f"{secrets}/{name}") for key, value in environment.items()}
+        assert "WHARF_INSECURE" not in environment and os.path.exists(environment["WHARF_AUTH_ADMIN_TOKEN_FILE"]), name
+        subprocess.run([binary, "config", "check"], env=environment, check=True)
         done = subprocess.run([binary, "config", "show"], env=environment, capture_output=True, text=True)
         assert done.returncode == 0, f"{name}: {done.stderr}"
         assert f"node = {name.removeprefix('node')}\n" in done.stdout, f"{name} is another node: {done.stdout}"
@@ -86,14 +90,32 @@ def compose(files: str, tools: str, binary: str) -> None:
     print("the compose file: fits its schema, and its nodes' configurations are good")
 
 
-def environments(tools: str) -> list[tuple[str, dict]]:
-    """Name and environment of each node, read by the YAML parser that came with check-jsonschema."""
+def create_secrets(files: str, tools: str, binary: str) -> str:
+    """Runs the script of the service `secrets` twice, on directories in place of its volumes. Returns their parent."""
+    service, secrets = services(tools)["secrets"], os.path.join(files, "secrets")
+    for volume in service["volumes"]:
+        os.makedirs(volume.split(":")[1].replace("/secrets", secrets))
+    script = service["command"][0].replace("$$", "$").replace("/secrets", secrets).replace("wharf ", f"{binary} ")
+    tokens = set()
+    for _ in range(2):
+        subprocess.run([*service["entrypoint"], script], check=True, stdout=subprocess.DEVNULL)
+        tokens.add(read(os.path.join(secrets, "admin", "admin.token")))
+    assert len(tokens) == 1, "a restart replaced the admin token"
+    return secrets
+
+
+def services(tools: str) -> dict:
+    """The compose file's services, read by the YAML parser that came with check-jsonschema."""
     script = """import json, sys
 from ruamel.yaml import YAML
-services = YAML(typ="safe").load(open(sys.argv[1]))["services"]
-print(json.dumps([[name, service["environment"]] for name, service in services.items() if name.startswith("node")]))"""
+print(json.dumps(YAML(typ="safe").load(open(sys.argv[1]))["services"]))"""
     out = subprocess.run([os.path.join(tools, "python"), "-c", script, COMPOSE], capture_output=True, text=True, check=True)
-    found = json.loads(out.stdout)
+    return json.loads(out.stdout)
+
+
+def environments(tools: str) -> list[tuple[str, dict]]:
+    """Name and environment of each node."""
+    found = [(name, service["environment"]) for name, service in services(tools).items() if name.startswith("node")]
     assert len(found) == 3, found
     return found
 

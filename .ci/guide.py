@@ -115,6 +115,8 @@ def follow(network: "Network") -> None:
         print(f"\n$ {code.strip()}", flush=True)
         if blocks.is_left_out(note):
             print(f"(not run: {note})", flush=True)
+            if "tls/node-" in code:
+                copy_secrets(network)
             continue
         if not note.startswith("on "):
             raise Failed(f"{GUIDE} says nowhere on which host to run this block")
@@ -125,6 +127,15 @@ def follow(network: "Network") -> None:
         if "wharf cluster status" in code and not firewalled:
             firewalled = True
             strangers_stay_outside(network)
+
+
+def copy_secrets(network: "Network") -> None:
+    """Stands in for the guide's scp of the certificates and the admin token."""
+    desk = os.path.join(network.hosts["desk"].dir, "home")
+    for name in ("1", "2", "3"):
+        home = os.path.join(network.hosts[name].dir, "home")
+        shutil.copytree(os.path.join(desk, "tls", f"node-{name}"), home, dirs_exist_ok=True)
+        shutil.copy(os.path.join(desk, "admin.token"), home)
 
 
 def strangers_stay_outside(network: "Network") -> None:
@@ -227,7 +238,8 @@ class Host:
         enter = ["nsenter", "--target", self.pid, "--mount", "--pid", "--uts", "--ipc", "--net", "--cgroup", "--wdns=/root"]
         try:
             done = subprocess.run(
-                [*enter, "env", "-i", f"PATH={PATH}", "HOME=/root", "LANG=C.UTF-8", *blocks.typed(code)],
+                [*enter, "env", "-i", f"PATH={PATH}", "HOME=/root", "LANG=C.UTF-8", "BASH_ENV=/root/.profile",
+                 *blocks.typed(code)],
                 stdin=subprocess.DEVNULL, stdout=to, stderr=subprocess.STDOUT, timeout=BLOCK_SECONDS,
             )
         except subprocess.TimeoutExpired:
