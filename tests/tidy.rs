@@ -69,6 +69,8 @@ const PACES: &[(&str, &[&str])] = &[
         "how often something is looked at or said: what it leads to has its tests",
         &[
             "RECALL_EVERY_MS",
+            "CREDENTIAL_CHECK_MS",
+            "ACCESS_SYNC_MS",
             "LOG_RETRY_MS",
             "HISTORY_FLUSH_MS",
             "HISTORY_COVER_MS",

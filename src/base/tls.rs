@@ -63,6 +63,9 @@ pub fn roots(path: &Path) -> Result<RootCertStore, String> {
 pub fn unusable(cert: &Path, key: &Path, error: &Error) -> String {
     match error {
         Error::InconsistentKeys(_) => format!("{} is not the key of {}", key.display(), cert.display()),
+        Error::InvalidCertificate(error @ CertificateError::UnknownIssuer) => {
+            format!("{} {}; append any intermediate certificates to it", cert.display(), fault(error))
+        }
         Error::InvalidCertificate(error) => format!("{} {}", cert.display(), fault(error)),
         error => format!(
             "{} is not a supported RSA (2048 bits or more), P-256, P-384 or Ed25519 key: {error}",

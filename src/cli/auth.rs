@@ -99,7 +99,7 @@ async fn enable(client: &Client) -> anyhow::Result<()> {
         _ => {
             let failure = Failure::new(Exit::Failed, "authentication is already enabled");
             return Err(failure
-                .next("use the admin token; if it is lost, set auth.recovery_token_file on a node")
+                .next("use the admin token; if it is lost, set auth.recovery_token_file on every node")
                 .into());
         }
     };

@@ -273,6 +273,8 @@ impl Client {
             self.nodes.lost(node);
         } else if matches!(error.reason(), reason::NO_LEADER | reason::OUTCOME_UNKNOWN) {
             self.nodes.elsewhere(node);
+        } else if error.reason() == reason::CREDENTIALS_CHANGED {
+            self.nodes.credentials.expire_token();
         }
     }
 }

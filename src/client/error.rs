@@ -29,6 +29,7 @@ pub(super) mod reason {
     pub const DEADLINE: &str = "DEADLINE";
     /// The SDK's own: one of its limits was reached, or it was shut down.
     pub const CLIENT: &str = "CLIENT";
+    pub const CREDENTIALS_CHANGED: &str = "CREDENTIALS_CHANGED";
     /// The TLS handshake failed with every configured address.
     pub const TLS_FAILED: &str = "TLS_FAILED";
 }

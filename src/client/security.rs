@@ -214,6 +214,11 @@ impl Credentials {
         Ok(())
     }
 
+    /// Makes the next call read the token file, because the server has said that the token is out of date.
+    pub fn expire_token(&self) {
+        self.authorization.0.lock().1 = None;
+    }
+
     pub async fn secure(&self, addr: &str, stream: BoxStream) -> io::Result<BoxStream> {
         let Security { ca, cert, .. } = &self.security;
         let connector = self.connector.get(ca.is_some() || cert.is_some(), || self.security.connector());

@@ -1,4 +1,4 @@
-//! `wharf chaos`, as anybody runs it: real processes on hosts of their own, four mixtures of faults of half a minute
+//! `wharf chaos`, as anybody runs it: real processes on hosts of their own, five mixtures of faults of half a minute
 //! or less. What this machine or user cannot do is told; in CI that is a failure.
 
 use std::path::Path;
@@ -90,6 +90,14 @@ fn five_nodes_are_cut_apart_in_every_way() {
 fn power_disks_clocks_and_memory_fail() {
     let _turn = TURN.lock();
     judge(conclusive(&["--for", "30s", "--only", "power_loss,full_disk,syncs_fail,clock_step,memory,kill,transfer"]));
+}
+
+#[test]
+fn a_secured_cluster_rotates_its_certificates() {
+    let _turn = TURN.lock();
+    // Listed twice, so that it is drawn twice as often.
+    let kinds = "certificates,certificates,kill,freeze,rolling_restart,members,transfer,worker_kill,single,reset";
+    judge(conclusive(&["--for", "30s", "--only", kinds]));
 }
 
 #[test]

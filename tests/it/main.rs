@@ -7,6 +7,7 @@
 //! `WHARF_RUNS=20` repeats the faults of the failover tests.
 
 mod alerts;
+mod auth;
 mod background;
 mod backup;
 mod bench;
@@ -38,8 +39,10 @@ mod refusals;
 mod restarts;
 mod retries;
 mod scenarios;
+mod secured;
 mod shell;
 mod signals;
+mod tls;
 mod tunnel;
 mod watch;
 mod workers;

@@ -61,6 +61,13 @@ pub struct Kept {
     pub repeated: u64,
 }
 
+impl Drop for Folder {
+    fn drop(&mut self) {
+        // Closing is not enough while a child that is being spawned holds a copy of the descriptor.
+        let _ = flock(&self.handle, FlockOperation::Unlock);
+    }
+}
+
 impl Folder {
     /// Makes the directory if need be, makes whole what a killed run left in it, and learns what has its line.
     pub fn open(dir: &Path, rotation: Rotation, zstd: bool, env: Env) -> anyhow::Result<Self> {

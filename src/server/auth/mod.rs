@@ -86,6 +86,11 @@ impl Authenticator {
         Self { raft, clock, grants, unverified, audit, peers_authenticated: false }
     }
 
+    /// The tokens from this node's files.
+    pub fn local_tokens(&self) -> LocalTokens {
+        self.grants.lock().local
+    }
+
     /// Replaces the tokens from this node's files.
     pub fn set_local_tokens(&self, local: LocalTokens) {
         let mut grants = self.grants.lock();

@@ -1,12 +1,12 @@
 //! The certificates and tokens that a node reads from files, at startup and on SIGHUP.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 
 use wharf_base::env::Clock;
 use wharf_base::types::Wall;
 
-use crate::auth::{self, Authenticator, LocalTokens};
+use crate::auth::{self, Authenticator, LocalTokens, TokenHash};
 use crate::config::{self, Config, Problem};
 use crate::tls::Tls;
 
@@ -19,16 +19,25 @@ pub(super) fn load(config: &Config, now: Wall) -> Result<(Option<Arc<Tls>>, Loca
 }
 
 fn tokens(config: &Config) -> Result<LocalTokens, Problem> {
-    let read = |key: &str, file: &Option<PathBuf>| {
-        let token = file.as_deref().map(wharf_base::tls::token_file).transpose();
-        let token = token.map_err(|message| Problem { key: key.to_owned(), message })?;
-        Ok(token.map(|token| auth::hash(token.as_bytes())))
-    };
-    let recovery = read("auth.recovery_token_file", &config.auth.recovery_token_file)?;
+    Ok(LocalTokens { admin: admin_token(config)?, recovery: recovery_token(config)? })
+}
+
+fn token(key: &str, file: Option<&Path>) -> Result<Option<TokenHash>, Problem> {
+    let token = file.map(wharf_base::tls::token_file).transpose();
+    let token = token.map_err(|message| Problem { key: key.to_owned(), message })?;
+    Ok(token.map(|token| auth::hash(token.as_bytes())))
+}
+
+fn admin_token(config: &Config) -> Result<Option<TokenHash>, Problem> {
+    token("auth.admin_token_file", config.auth.admin_token_file.as_deref())
+}
+
+fn recovery_token(config: &Config) -> Result<Option<TokenHash>, Problem> {
+    let recovery = token("auth.recovery_token_file", config.auth.recovery_token_file.as_deref())?;
     if recovery.is_some() {
         tracing::warn!("auth.recovery_token_file is set; remove it once an admin token has been restored");
     }
-    Ok(LocalTokens { admin: read("auth.admin_token_file", &config.auth.admin_token_file)?, recovery })
+    Ok(recovery)
 }
 
 /// What a running node can reload.
@@ -45,9 +54,15 @@ impl Secrets {
             Some(Err(error)) => tracing::error!(%error, "SIGHUP: keeping the previous certificates"),
             None => {}
         }
-        match tokens(config) {
-            Ok(tokens) => self.auth.set_local_tokens(tokens),
-            Err(error) => tracing::error!(%error, "SIGHUP: keeping the previous token files"),
-        }
+        // Each falls back to the safer state: without its admin token, a new cluster would be open to everyone.
+        let admin = admin_token(config).unwrap_or_else(|error| {
+            tracing::error!(%error, "SIGHUP: keeping the previous admin token");
+            self.auth.local_tokens().admin
+        });
+        let recovery = recovery_token(config).unwrap_or_else(|error| {
+            tracing::error!(%error, "SIGHUP: the recovery token no longer works");
+            None
+        });
+        self.auth.set_local_tokens(LocalTokens { admin, recovery });
     }
 }

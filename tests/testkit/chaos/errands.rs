@@ -56,6 +56,25 @@ pub async fn snapshot(client: Client, addr: String, until: Instant) -> anyhow::R
     again_until(until, || async { Ok(format!("at index {}", client.take_snapshot(&addr).await?)) }).await
 }
 
+/// Replaces a running node's certificate, and waits until it has loaded the new one.
+pub async fn renew(client: Client, nodes: Nodes, id: NodeId, until: Instant) -> anyhow::Result<String> {
+    let log = nodes.lock().await.node(id)?.log_file();
+    let reloads = || crate::cluster::tail(&log, usize::MAX).matches("reloaded the certificates").count();
+    let before = reloads();
+    again_until(until, || async {
+        if reloads() > before {
+            return Ok("it reloaded them".to_owned());
+        }
+        let nodes = nodes.lock().await;
+        // A process that is still starting might read a mismatched pair of files, or die of the signal.
+        client.status_of(&nodes.node(id)?.client_addr, ANSWERS_WITHIN).await?;
+        nodes.renew(id)?;
+        nodes.reload(id)?;
+        anyhow::bail!("it has not reloaded them")
+    })
+    .await
+}
+
 /// Waits until a node tells the time to which its clock was stepped.
 pub async fn see_clock(nodes: Nodes, id: NodeId, by_ms: i64, until: Instant) -> anyhow::Result<String> {
     again_until(until, || async {

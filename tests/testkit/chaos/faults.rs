@@ -326,6 +326,7 @@ impl Faults {
                     errands::damage(crew.client.clone(), nodes(), crew.recorder.clone(), node, fault.measure as u64);
                 errand(Some(node), work)
             }
+            Kind::Certificates => errand(Some(node), errands::renew(crew.client.clone(), nodes(), node, until)),
             Kind::Snapshot => {
                 let addr = crew.nodes.lock().await.node(node)?.client_addr.clone();
                 errand(Some(node), errands::snapshot(crew.client.clone(), addr, until))

@@ -85,6 +85,8 @@ pub enum Kind {
     WorkerFreeze,
     /// A node's stored bytes are changed while it is down; only if asked for, and beside no other harm to nodes
     Damage,
+    /// A node gets a new certificate and SIGHUP; only if asked for, and the whole run then uses TLS and authentication
+    Certificates,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,9 +147,13 @@ impl Kind {
             Kind::Memory => dice.ms(1_000, 3_000),
             Kind::WorkerFreeze => dice.ms(300, 6_000),
             // These end by themselves, mostly within this.
-            Kind::Transfer | Kind::Snapshot | Kind::ClockStep | Kind::Members | Kind::RollingRestart | Kind::Damage => {
-                Duration::from_secs(8)
-            }
+            Kind::Certificates
+            | Kind::Transfer
+            | Kind::Snapshot
+            | Kind::ClockStep
+            | Kind::Members
+            | Kind::RollingRestart
+            | Kind::Damage => Duration::from_secs(8),
             _ => dice.ms(300, 3_000),
         }
     }
@@ -222,6 +228,11 @@ impl Plan {
         self
     }
 
+    /// Whether the cluster uses TLS and authentication.
+    pub fn is_secure(&self) -> bool {
+        self.kinds.contains(&Kind::Certificates)
+    }
+
     /// The words that run it again, after the program's name.
     pub fn args(&self) -> Vec<String> {
         let Self { seed, nodes, rate, suffer, kinds, .. } = self;
@@ -273,7 +284,7 @@ mod tests {
     #[test]
     fn names_are_those_of_the_command_line() {
         use clap::ValueEnum;
-        for kind in Kind::ALL.into_iter().chain([Kind::Damage]) {
+        for kind in Kind::ALL.into_iter().chain([Kind::Damage, Kind::Certificates]) {
             assert_eq!(Kind::from_str(&kind.name(), false), Ok(kind));
         }
     }

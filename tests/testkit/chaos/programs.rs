@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use wharf_cli::local::Process;
-use wharf_client::Client;
+use wharf_client::{Client, Security};
 
 use crate::history::{Event, Fault, Recorder};
 use crate::kept::Kept;
@@ -34,14 +34,17 @@ pub struct Programs {
 
 impl Programs {
     /// What they write goes to `dir`.
-    pub fn start(dir: &Path, addrs: &str, history: &Path) -> anyhow::Result<Self> {
+    pub fn start(dir: &Path, addrs: &str, security: &Security, history: &Path) -> anyhow::Result<Self> {
         let program = std::env::current_exe()?;
         let manifest = dir.join("workers.toml");
         std::fs::write(&manifest, component::manifest(&program, history))?;
-        let args: [OsString; 5] =
-            ["work".into(), "--manifest".into(), manifest.into(), "--addr".into(), addrs.to_owned().into()];
+        let mut connection: Vec<OsString> = vec!["--addr".into(), addrs.into()];
+        for (flag, file) in [("--ca", &security.ca), ("--token-file", &security.token_file)] {
+            connection.extend(file.iter().flat_map(|file| [flag.into(), file.into()]));
+        }
+        let args = ["work".into(), "--manifest".into(), manifest.into()].into_iter().chain(connection.clone());
         let monitor = Process::spawn(&program, args, &dir.join("monitor.log"))?;
-        let persister = Persister { program, addrs: addrs.to_owned(), dir: dir.to_owned() };
+        let persister = Persister { program, connection, dir: dir.to_owned() };
         let (stop, stopped) = watch::channel(false);
         Ok(Self { persisting: tokio::spawn(persister.clone().run(stopped)), persister, stop, monitor })
     }
@@ -81,7 +84,8 @@ async fn is_idle(client: &Client) -> bool {
 #[derive(Clone)]
 struct Persister {
     program: PathBuf,
-    addrs: String,
+    /// The flags that name the cluster and the credentials.
+    connection: Vec<OsString>,
     dir: PathBuf,
 }
 
@@ -99,9 +103,9 @@ impl Persister {
     }
 
     fn start(&self) -> anyhow::Result<Process> {
-        let words = ["persist", "--queue", ROUTED, "--rotate-size", ROTATE_SIZE, "--timeout", PATIENCE, "--addr"];
+        let words = ["persist", "--queue", ROUTED, "--rotate-size", ROTATE_SIZE, "--timeout", PATIENCE];
         let words = words.map(OsString::from).into_iter();
-        let args = words.chain([self.addrs.clone().into(), "--to".into(), self.files().into()]);
+        let args = words.chain(self.connection.clone()).chain(["--to".into(), self.files().into()]);
         Process::spawn(&self.program, args, &self.dir.join("persister.log"))
     }
 

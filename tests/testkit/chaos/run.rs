@@ -10,7 +10,8 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use wharf_base::env::Env;
 use wharf_cli::local;
-use wharf_client::{Client, QueueSettings};
+use wharf_cli::tls::authority::Authority;
+use wharf_client::{Client, NewToken, QueueSettings, Security};
 use wharf_server::config::Config;
 
 use super::crew::Crew;
@@ -85,12 +86,13 @@ impl Run {
             log_level: "info,openraft=warn".into(),
             configure: Arc::new(configure),
             hosts: ground.hosts(),
+            secure: plan.is_secure(),
             ..local::Options::default()
         };
         let mut nodes = local::Cluster::start(nodes).await?;
         nodes.ready(READY_WITHIN).await?;
         let addrs = nodes.addrs();
-        let client = Client::new(&addrs)?;
+        let (client, admin) = (nodes.client()?, nodes.security());
         // Everything is read again in the end.
         let keep = QueueSettings {
             keep_finished_count: Some(100_000_000),
@@ -102,7 +104,7 @@ impl Run {
         }
         let history: PathBuf = dir.join(HISTORY);
         let recorder = Recorder::open(&history, "chaos", &Env::real())?;
-        let specs: Vec<WorkerSpec> = (1..=plan.workers).map(|worker| spec(worker, &addrs, &history)).collect();
+        let specs: Vec<WorkerSpec> = (1..=plan.workers).map(|worker| spec(worker, &addrs, &admin, &history)).collect();
         let lacking = ground.lacking().iter().filter(|(kind, _)| plan.kinds.contains(kind));
         let seen = Seen {
             version: env!("CARGO_PKG_VERSION").into(),
@@ -131,13 +133,14 @@ impl Run {
             nodes: (1..).zip(addrs.split(',').map(str::to_owned)).collect(),
             node: 1 + plan.seed % plan.nodes,
         };
+        let security = if plan.is_secure() { certified(&client, dir).await? } else { Security::default() };
         let connect = |node: Option<u64>| match node.and_then(|node| addrs.split(',').nth(node as usize - 1)) {
-            Some(addr) => Client::builder(addr).follow_leader(false).build(),
+            Some(addr) => Client::builder(addr).security(security.clone()).follow_leader(false).build(),
             // Each has connections of its own.
-            None => Client::new(&addrs),
+            None => Client::builder(&addrs).security(security.clone()).build(),
         };
         let crowd = crowd.start(connect, &recorder)?;
-        let programs = Programs::start(dir, &addrs, &history)?;
+        let programs = Programs::start(dir, &addrs, &admin, &history)?;
         let faults = Faults::new(plan.clone(), crew);
         Ok(Self { plan: plan.clone(), faults, client, recorder, crowd, programs, seen })
     }
@@ -220,7 +223,16 @@ impl End<'_> {
     }
 }
 
-fn spec(worker: u64, addrs: &str, history: &Path) -> WorkerSpec {
+/// The crowd authenticates with a certificate, and the other processes with a token.
+async fn certified(admin: &Client, dir: &Path) -> anyhow::Result<Security> {
+    admin.create_token(NewToken::new("crowd", ["admin"]).certificate_only()).await?;
+    let files = Authority::open(&dir.join("tls"))?.client("crowd", Duration::from_secs(365 * 86_400))?;
+    let mut security = Security::default();
+    [security.ca, security.cert, security.key] = wharf_base::tls::FILES.map(|file| Some(files.join(file)));
+    Ok(security)
+}
+
+fn spec(worker: u64, addrs: &str, admin: &Security, history: &Path) -> WorkerSpec {
     let name = format!("worker-{worker}");
     let handling = if worker.is_multiple_of(2) { Handling::FailFirst { retry_ms: 50 } } else { Handling::Complete };
     WorkerSpec {
@@ -228,6 +240,8 @@ fn spec(worker: u64, addrs: &str, history: &Path) -> WorkerSpec {
         max_in_flight: 32,
         work_ms: 10,
         handling,
+        ca: admin.ca.clone(),
+        token_file: admin.token_file.clone(),
         ..WorkerSpec::new(&name, addrs, QUEUE, history)
     }
 }

@@ -30,6 +30,7 @@ Examples:
   sudo wharf chaos                       60 seconds, three nodes, every kind of fault
   sudo wharf chaos --nodes 5 --for 2m --seed 7
   wharf chaos --only kill,freeze         these kinds alone
+  wharf chaos --only certificates,kill   with TLS and authentication
   wharf chaos check wharf-chaos-7        judges a run again, from its folder
   wharf chaos check history.jsonl        judges a history alone (docs/histories.md)
 
@@ -135,6 +136,11 @@ impl Run {
         let seed = self.seed.unwrap_or_else(|| wharf_base::env::Env::real().random.next() >> 32);
         let kinds = if self.only.is_empty() { Kind::ALL.to_vec() } else { self.only.clone() };
         let plan = Plan::draw(seed, self.nodes, self.rate, self.suffer, &kinds);
+        let steps_clocks = kinds.contains(&Kind::ClockStep);
+        anyhow::ensure!(
+            !(plan.is_secure() && steps_clocks),
+            "clock_step would invalidate the certificates; remove one"
+        );
         if self.plan {
             tell_plan(&plan);
             return Ok(None);

@@ -38,6 +38,8 @@ pub struct WorkerSpec {
     pub name: String,
     pub addrs: String,
     pub follow_leader: bool,
+    pub ca: Option<PathBuf>,
+    pub token_file: Option<PathBuf>,
     pub queues: Vec<String>,
     pub concurrency: u32,
     pub max_in_flight: u32,
@@ -66,6 +68,8 @@ impl WorkerSpec {
             name: name.to_owned(),
             addrs: addrs.to_owned(),
             follow_leader: true,
+            ca: None,
+            token_file: None,
             queues: vec![queue.to_owned()],
             concurrency: 1,
             max_in_flight: 64,
@@ -104,7 +108,10 @@ impl WorkerSpec {
         recorder: Recorder,
         drain: impl Future<Output = ()> + Send + 'static,
     ) -> Result<Summary, Error> {
-        let client = Client::builder(&self.addrs).env(env).follow_leader(self.follow_leader).build()?;
+        let mut security = wharf_client::Security::default();
+        (security.ca, security.token_file) = (self.ca.clone(), self.token_file.clone());
+        let client =
+            Client::builder(&self.addrs).env(env).security(security).follow_leader(self.follow_leader).build()?;
         let builder = client
             .worker(self.queues.clone())
             .name(&self.name)
