@@ -1,0 +1,198 @@
+#!/usr/bin/env python3
+"""Tests deploy/prometheus and deploy/grafana against a secured cluster and a real Prometheus, on loopback.
+
+Usage: monitoring.py BINARY. It needs prometheus and promtool on PATH.
+"""
+
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import urllib.parse
+import urllib.request
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+from support import REPOSITORY, background, eventually, run
+
+PROMETHEUS = REPOSITORY / "deploy/prometheus"
+DASHBOARD = REPOSITORY / "deploy/grafana/wharf.json"
+RUNBOOK = REPOSITORY / "docs/operations/runbook.md"
+NODES = (1, 2, 3)
+# What Grafana substitutes in the dashboard's queries.
+VARIABLES = {"$job": "wharf", "$queue": ".*", "$__rate_interval": "1m"}
+
+Object = dict[str, Any]
+
+
+def main() -> int:
+    with tempfile.TemporaryDirectory(prefix="wharf-monitoring-") as directory, ExitStack() as stack:
+        files = Path(directory)
+        unit_tests = ["promtool", "test", "rules", str(PROMETHEUS / "alerts.test.yml")]
+        tests = stack.enter_context(background(unit_tests, files / "promtool.log"))
+        cluster = Cluster(stack, files, Path(sys.argv[1]).resolve())
+        cluster.load()
+        prometheus = Prometheus(stack, cluster)
+        eventually(lambda: len(prometheus.query("wharf_uptime_seconds")) < len(NODES) and prometheus.get("targets"))
+        rules = [rule for group in prometheus.get("rules")["groups"] for rule in group["rules"]]
+        check_documentation(rules)
+        check_dashboard(cluster, prometheus)
+        check_rules(rules, prometheus)
+        check_outage(cluster, prometheus)
+        assert tests.wait() == 0, "promtool's unit tests failed"
+        print("promtool's unit tests pass")
+    return 0
+
+
+def free_addresses(count: int) -> list[str]:
+    with ExitStack() as stack:
+        listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
+
+
+class Cluster:
+    def __init__(self, stack: ExitStack, files: Path, binary: Path) -> None:
+        self.stack, self.files, self.binary = stack, files, binary
+        addresses = iter(free_addresses(3 * len(NODES)))
+        clients, peers, self.admins = ({node: next(addresses) for node in NODES} for _ in range(3))
+        self.env = {"PATH": os.environ["PATH"]}
+        self.wharf("tls init localhost localhost localhost")
+        (files / "admin.token").write_text(self.wharf("token generate"))
+        (files / "wharf.toml").write_text('[limits]\nmemory = "1 GiB"\nlog_segment = "4 MiB"\n')
+        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        for node in NODES:
+            command = [
+                *(binary, "serve", "--config", files / "wharf.toml", f"--node={node}"),
+                *(f"--data-dir={files}/data-{node}", f"--tls-dir={files}/tls/node-{node}"),
+                *(f"--listen-client={clients[node]}", f"--listen-peer={peers[node]}"),
+                *(f"--listen-admin={self.admins[node]}", f"--admin-token-file={files}/admin.token"),
+                *(f"--cluster-node={member}={address}" for member, address in peers.items()),
+            ]
+            self.nodes[node] = self.start(command, f"node-{node}")
+        self.env |= {
+            "WHARF_ADDR": ",".join(clients.values()),
+            "WHARF_CA": f"{files}/tls/ca.crt",
+            "WHARF_TOKEN_FILE": f"{files}/admin.token",
+        }
+        for admin in self.admins.values():
+            self.wharf(f"health --admin {admin} --wait 60s")
+
+    def start(self, command: list[Any], name: str) -> subprocess.Popen[bytes]:
+        return self.stack.enter_context(background(command, self.files / f"{name}.log", self.env))
+
+    def wharf(self, arguments: str, stdin: str = "") -> str:
+        return run([self.binary, *arguments.split()], self.env, self.files, stdin)
+
+    def load(self) -> None:
+        """Creates a queue with a worker and a queue without one, and takes a backup."""
+        self.wharf("queue create jobs --max-attempts 1")
+        self.wharf("queue create abandoned")
+        self.wharf("submit abandoned hello")
+        self.start([self.binary, "work", "jobs", "--exec", "grep -q good"], "worker")
+        self.wharf("backup create wharf.backup")
+
+
+class Prometheus:
+    """Runs the shipped configuration, with only the targets and the intervals changed."""
+
+    def __init__(self, stack: ExitStack, cluster: Cluster) -> None:
+        home = shutil.copytree(PROMETHEUS, cluster.files / "prometheus")
+        shutil.copy(cluster.files / "tls/ca.crt", home / "wharf-ca.crt")
+        (home / "wharf.token").write_text(cluster.wharf("token create prometheus --allow read:*"))
+        config = home / "prometheus.yml"
+        run(["promtool", "check", "config", "--lint-fatal", config])
+        text = config.read_text().replace("_interval: 15s", "_interval: 1s")
+        for node, admin in cluster.admins.items():
+            text = text.replace(f"wharf{node}:7413", admin)
+        config.write_text(text)
+        assert ":7413" not in text, "a target is not a node of this test"
+        (self.address,) = free_addresses(1)
+        flags = [f"--config.file={config}", f"--storage.tsdb.path={home}/data", f"--web.listen-address={self.address}"]
+        stack.enter_context(background(["prometheus", *flags], cluster.files / "prometheus.log"))
+
+    def get(self, path: str, **parameters: str) -> Any:
+        url = f"http://{self.address}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=30) as response:
+            return json.load(response)["data"]
+
+    def query(self, expression: str) -> list[Object]:
+        """Returns the series whose value is a number."""
+        return [one for one in self.get("query", query=expression)["result"] if one["value"][1] != "NaN"]
+
+    def alerts(self) -> set[str]:
+        """Returns the pending and firing alerts, each with its queue or alarm if it has one."""
+        labels = [alert["labels"] for alert in self.get("alerts")["alerts"]]
+        return {f"{one['alertname']} {one.get('queue') or one.get('alarm', '')}".strip() for one in labels}
+
+
+def anchors(page: Path) -> set[str]:
+    headings = re.findall(r"^#+ (.*)$", page.read_text(), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def check_link(base: Path, link: str) -> None:
+    path, _, anchor = link.partition("#")
+    page = base / path if path else RUNBOOK
+    assert page.exists() and (not anchor or anchor in anchors(page)), f"broken link: {link}"
+
+
+def check_documentation(rules: list[Object]) -> None:
+    tested = re.findall(r"^ +- alertname: (\w+)$", (PROMETHEUS / "alerts.test.yml").read_text(), re.MULTILINE)
+    entries = re.findall(r"^### (\w+)$", RUNBOOK.read_text(), re.MULTILINE)
+    names = {rule["name"] for rule in rules}
+    assert names == set(tested), f"rules and unit tests differ: {names ^ set(tested)}"
+    assert names == set(entries), f"rules and runbook entries differ: {names ^ set(entries)}"
+    for rule in rules:
+        check_link(REPOSITORY, rule["annotations"]["runbook_url"])
+    for link in re.findall(r"\]\(([^)]+)\)", RUNBOOK.read_text()):
+        check_link(RUNBOOK.parent, link)
+    print(f"each of {len(rules)} rules has a unit test and a runbook entry, and the runbook's links resolve")
+
+
+def dashboard_queries() -> list[str]:
+    dashboard = json.loads(DASHBOARD.read_text())
+    queries = [target["expr"] for panel in dashboard["panels"] if panel["type"] != "row" for target in panel["targets"]]
+    for variable in dashboard["templating"]["list"]:
+        if variable["type"] == "query":
+            queries.append(re.sub(r"^label_values\((.*), (\w+)\)$", r"count by (\2) (\1)", variable["query"]))
+    return [re.sub(r"\$\w+", lambda name: VARIABLES[name[0]], query) for query in queries]
+
+
+def check_dashboard(cluster: Cluster, prometheus: Prometheus) -> None:
+    """`wharf_alarm` exists only during an alarm, so `check_outage` covers its queries."""
+
+    def empty() -> list[str]:
+        # Quantiles need new observations between two scrapes.
+        cluster.wharf("submit jobs --lines", "good\ngood\nbad\n")
+        return [query for query in dashboard_queries() if "wharf_alarm" not in query and not prometheus.query(query)]
+
+    eventually(empty)
+
+
+def check_rules(rules: list[Object], prometheus: Prometheus) -> None:
+    selectors = {one for rule in rules for one in re.findall(r"\b(?:wharf_\w+|up\b)(?:\{.*?\})?", rule["query"])}
+    eventually(lambda: [one for one in selectors if "wharf_alarm" not in one and not prometheus.query(one)])
+    expected = {"WharfQueueWithoutWorkers abandoned", "WharfDeadPackages jobs"}
+    # These two depend on the machine that runs the test.
+    eventually(lambda: (prometheus.alerts() - {"WharfDiskLow", "WharfSlowFsync"}) ^ expected)
+    print("the rules' metrics exist, and a healthy cluster alerts only on its abandoned queue and its dead packages")
+
+
+def check_outage(cluster: Cluster, prometheus: Prometheus) -> None:
+    for node in NODES[1:]:
+        cluster.nodes[node].kill()
+    expected = {"WharfNodeDown", "WharfNoLeader", "WharfPeerUnreachable", "WharfCriticalAlarm NO_QUORUM"}
+    eventually(lambda: expected - prometheus.alerts())
+    eventually(
+        lambda: [query for query in dashboard_queries() if "wharf_alarm" in query and not prometheus.query(query)]
+    )
+    print(f"losing the quorum raises its alerts, and all {len(dashboard_queries())} dashboard queries returned data")
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,48 @@
+"""Helpers for the scripts that run a cluster: commands, background processes and polling."""
+
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+REPOSITORY = Path(__file__).resolve().parent.parent
+WAIT_SECONDS = 120
+
+Command = Sequence[str | Path]
+
+
+def run(command: Command, env: Mapping[str, str] | None = None, cwd: Path | None = None, stdin: str = "") -> str:
+    """Returns the standard output of a command that must succeed."""
+    done = subprocess.run(command, env=env, cwd=cwd, input=stdin, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+@contextmanager
+def background(command: Command, log: Path, env: Mapping[str, str] | None = None) -> Iterator[subprocess.Popen[bytes]]:
+    """Runs a process until the block ends, and prints the end of its log if the block fails."""
+    with log.open("ab") as file:
+        process = subprocess.Popen(command, env=env, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+    try:
+        yield process
+    except Exception:
+        print(f"-- {log.name}", *log.read_text().splitlines()[-10:], sep="\n")
+        raise
+    finally:
+        process.kill()
+        process.wait()
+
+
+def eventually(problem: Callable[[], object]) -> None:
+    """Polls until `problem` returns a false value. An OSError counts as a problem."""
+    deadline = time.monotonic() + WAIT_SECONDS
+    while True:
+        try:
+            found = problem()
+        except OSError as error:
+            found = error
+        if not found:
+            return
+        assert time.monotonic() < deadline, found
+        time.sleep(0.25)
