@@ -1,0 +1,32 @@
+# A three-node Wharf cluster with TLS and authentication. See docs/operations/kubernetes.md.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+
+# The certificate must name this namespace.
+namespace: wharf
+
+resources:
+  - statefulset.yaml
+  - services.yaml
+  - disruption-budget.yaml
+
+images:
+  - name: wharf
+    # Your build of deploy/docker/Dockerfile.
+    newName: registry.example.org/wharf
+    newTag: 0.1.0
+
+# Generated names end in a hash of the content, so changing one of these files restarts the pods one at a time.
+configMapGenerator:
+  - name: wharf-config
+    files: [wharf.toml]
+
+secretGenerator:
+  - name: wharf-tls
+    type: kubernetes.io/tls
+    files:
+      - secrets/node-1/ca.crt
+      - secrets/node-1/tls.crt
+      - secrets/node-1/tls.key
+  - name: wharf-admin-token
+    files: [secrets/admin.token]
