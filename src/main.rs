@@ -4,6 +4,7 @@
 static ALLOCATOR: wharf::allocator::Allocator = wharf::allocator::Allocator;
 
 fn main() -> std::process::ExitCode {
+    wharf::cli::set_version(concat!(env!("CARGO_PKG_VERSION"), " (", env!("WHARF_BUILT_FROM"), ")"));
     #[cfg(feature = "testkit")]
     return wharf::testkit::verbs::main();
     #[cfg(not(feature = "testkit"))]

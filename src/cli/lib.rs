@@ -19,6 +19,7 @@ mod consent;
 mod content;
 mod demo;
 mod dev;
+mod doctor;
 pub mod exit;
 mod explain;
 mod fields;
@@ -51,9 +52,12 @@ mod topology;
 mod watch;
 mod work;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::OnceLock;
 use std::time::Duration;
 
+use anyhow::Context;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -132,6 +136,7 @@ enum Verb {
     Token(token::TokenVerb),
     Backup(backup::BackupVerb),
     Check(cluster::Check),
+    Doctor(doctor::Doctor),
     Health(health::Health),
     Config(serve::ConfigVerb),
     /// Print a shell completion script.
@@ -139,6 +144,12 @@ enum Verb {
     Completion {
         /// Shell to generate the script for.
         shell: clap_complete::Shell,
+    },
+    /// Write the man pages into a directory.
+    #[command(after_help = "Example:\n  wharf man /usr/local/share/man/man1")]
+    Man {
+        /// Directory for the pages. It is created if it is missing.
+        dir: PathBuf,
     },
 }
 
@@ -155,7 +166,7 @@ impl Verb {
             // A worker may be started before it.
             Verb::Work(_) | Verb::DemoWorker(_) | Verb::Watchdog => None,
             // An admin port is no client port.
-            Verb::Health(_) | Verb::Completion { .. } => None,
+            Verb::Health(_) | Verb::Completion { .. } | Verb::Man { .. } => None,
             Verb::Tls(_) => None,
             Verb::Token(verb) if !verb.needs_cluster() => None,
             Verb::Backup(verb) if !verb.needs_cluster() => None,
@@ -191,9 +202,16 @@ fn refused(mut error: clap::Error) -> clap::Error {
     }
 }
 
+static VERSION: OnceLock<&str> = OnceLock::new();
+
+/// Sets what `--version` prints. The binary supplies the commit, so that a new commit does not rebuild this crate.
+pub fn set_version(version: &'static str) {
+    VERSION.get_or_init(|| version);
+}
+
 /// What the arguments may be.
 pub fn command() -> clap::Command {
-    lenient(Cli::command())
+    lenient(Cli::command().version(*VERSION.get().unwrap_or(&env!("CARGO_PKG_VERSION"))))
 }
 
 /// Makes enum values ignore case, and treats an empty environment variable as unset.
@@ -341,6 +359,7 @@ async fn dispatch(verb: Verb, target: &Target, told: Told) -> anyhow::Result<Exi
         Verb::Cluster(verb) => verb.run(&client()?, target).await,
         Verb::Backup(verb) => verb.run(target).await,
         Verb::Check(verb) => verb.run(&client()?, target).await,
+        Verb::Doctor(verb) => verb.run(&client()?, target).await,
         Verb::Tls(verb) => verb.run(),
         Verb::Auth(verb) => verb.run(&client()?).await,
         Verb::Token(verb) => verb.run(client).await,
@@ -352,6 +371,10 @@ async fn dispatch(verb: Verb, target: &Target, told: Told) -> anyhow::Result<Exi
             output::raw(&script)?;
             Ok(Exit::Ok)
         }
+        Verb::Man { dir } => std::fs::create_dir_all(&dir)
+            .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))
+            .map(|()| Exit::Ok)
+            .with_context(|| format!("cannot write to {}", dir.display())),
     }
 }
 

@@ -128,6 +128,7 @@ impl CallWorker {
     /// Completes, fails or releases a package. Fails with `LEASE_LOST` if the lease has ended.
     pub async fn settle(&self, lease: &CallLease, result: Result<Completion, Failure>) -> Result<(), Error> {
         let (queue, id) = (&lease.package.queue, &lease.package.id);
+        let result = result.map(|completion| completion.traced(lease.package.trace_context()));
         match Settlement::of(queue, id, lease.fence, result) {
             Settlement::Done(completion) => {
                 let request = v1::CompletePackageRequest { completion: Some(completion) };

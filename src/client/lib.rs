@@ -100,7 +100,7 @@ pub use submitter::{Room, Submitter, SubmitterBuilder, Ticket};
 pub use subscribe::{Heard, Subscription};
 pub use topology::ApplyOptions;
 pub use watch::Watch;
-pub use wharf_base::proto::NotCompleted;
+pub use wharf_base::proto::{NotCompleted, TraceContext};
 // Generated from `proto/wharf/v1`, where their fields are documented.
 pub use wharf_base::proto::v1::{
     Alarm, Alert, Attempt, Attribute, AttributeEvent, Backoff as BackoffSettings, Cause, ClusterSettings,

@@ -19,10 +19,12 @@ pub mod read;
 mod streams;
 #[doc(hidden)]
 pub mod text;
+mod trace;
 #[doc(hidden)]
 pub mod write;
 
 pub use package::NotCompleted;
+pub use trace::TraceContext;
 
 /// The public API, `wharf.v1`.
 pub mod v1 {

@@ -12,18 +12,18 @@ use crate::proto::v1::new_package::{Expiry, Schedule};
 use crate::types::{Wall, limits};
 
 impl NewPackage {
-    /// A package for `queue`. The client mints its id if none is set.
+    /// Creates a package for `queue`. The client generates an id if none is set.
     pub fn new(queue: impl Into<String>, payload: impl Into<Bytes>) -> Self {
         Self { queue: queue.into(), payload: payload.into(), ..Default::default() }
     }
 
-    /// Unique in its queue; submitting the same twice makes one package.
+    /// Sets the id, which is unique in its queue. Submitting the same package twice stores it once.
     pub fn with_id(mut self, id: impl Into<String>) -> Self {
         self.id = id.into();
         self
     }
 
-    /// Workers may ask for certain kinds only.
+    /// Sets the kind. Workers can subscribe to specific kinds.
     pub fn with_kind(mut self, kind: impl Into<String>) -> Self {
         self.kind = kind.into();
         self
@@ -39,45 +39,45 @@ impl NewPackage {
         self
     }
 
-    /// 0 to 9, 9 first; the queue's default if not set.
+    /// Sets the priority, from 0 (lowest) to 9 (highest). Default: the queue's setting.
     pub fn with_priority(mut self, priority: u32) -> Self {
         self.priority = Some(priority);
         self
     }
 
-    /// Leases that may count before the package is dead; the queue's default if not set.
+    /// Sets the number of attempts after which the package is dead. Default: the queue's setting.
     pub fn with_max_attempts(mut self, attempts: u32) -> Self {
         self.max_attempts = Some(attempts);
         self
     }
 
-    /// A queue that gets word of the package's end, whatever it is: a package with its id and labels, with the result
-    /// as its payload.
+    /// Sets the queue that receives a reply when the package finishes, in any state. The reply has the same id and labels,
+    /// and the result as its payload.
     pub fn with_reply_to(mut self, queue: impl Into<String>) -> Self {
         self.reply_to = queue.into();
         self
     }
 
-    /// A queue that gets the result as a package, in the step that completes this one; or, where no queue has that name, the
-    /// subject under which it is published then.
+    /// Sets the queue that receives the result as a new package, atomically with the completion. If no queue has that name,
+    /// the result is published with it as the subject.
     pub fn with_forward_to(mut self, to: impl Into<String>) -> Self {
         self.forward_to = to.into();
         self
     }
 
-    /// Not due before this much time has passed since it was taken.
+    /// Delays delivery by this long after the submit.
     pub fn with_delay(mut self, delay: Duration) -> Self {
         self.schedule = Some(Schedule::Delay(duration(delay)));
         self
     }
 
-    /// Not due before this moment.
+    /// Delays delivery until this time.
     pub fn with_not_before(mut self, at: Wall) -> Self {
         self.schedule = Some(Schedule::NotBefore(timestamp(at)));
         self
     }
 
-    /// Expires this much time after it was taken, unless it is leased or finished by then.
+    /// Expires the package this long after the submit, unless it is leased or finished by then.
     pub fn with_ttl(mut self, ttl: Duration) -> Self {
         self.expiry = Some(Expiry::Ttl(duration(ttl)));
         self
@@ -90,7 +90,7 @@ impl NewPackage {
         if self.expiry.is_some() { self } else { self.with_ttl(within * 2) }
     }
 
-    /// Expires at this moment, unless it is leased or finished by then.
+    /// Expires the package at this time, unless it is leased or finished by then.
     pub fn with_expire_time(mut self, at: Wall) -> Self {
         self.expiry = Some(Expiry::ExpireTime(timestamp(at)));
         self
@@ -98,7 +98,7 @@ impl NewPackage {
 }
 
 impl Package {
-    /// Of a finished package: itself, with its result; or what its worker said against it, as an error.
+    /// Returns a finished package if it was completed, and otherwise the reason why not.
     ///
     /// `client.call_package(request, within).await?.completed()?` is a call whose failures are all errors.
     pub fn completed(self) -> Result<Self, NotCompleted> {
@@ -106,15 +106,15 @@ impl Package {
     }
 }
 
-/// Why a finished package has no result: it failed for good, expired or was cancelled.
+/// Why a finished package has no result: it is dead, expired or cancelled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotCompleted {
     pub queue: String,
     pub id: String,
     pub state: State,
-    /// What its last worker said, or who cancelled it. Empty: nobody said anything.
+    /// The last failure message, or who cancelled the package. Can be empty.
     pub message: String,
-    /// The worker's own code for that, or none.
+    /// The worker's error code. Can be empty.
     pub code: String,
 }
 

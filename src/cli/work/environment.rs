@@ -1,13 +1,10 @@
-//! The variables that describe a package to the `--exec` command, and the trace context that its children inherit.
+//! The variables that describe a package to the `--exec` command.
 
 use std::collections::BTreeMap;
 
-use wharf_base::types::limits;
-use wharf_client::{NewPackage, Package};
+use wharf_client::{Package, TraceContext};
 
 const LABEL_PREFIX: &str = "WHARF_LABEL_";
-/// The labels that carry W3C trace context, and their variables.
-const TRACE: [(&str, &str); 2] = [("wharf.traceparent", "TRACEPARENT"), ("wharf.tracestate", "TRACESTATE")];
 /// Linux refuses to start a program with a variable of 128 KiB.
 const MAX_VARIABLE_BYTES: usize = 127 << 10;
 
@@ -32,19 +29,10 @@ pub fn of(package: &Package) -> BTreeMap<String, Option<String>> {
         let name = key.to_ascii_uppercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
         set(&format!("{LABEL_PREFIX}{name}"), Some(value));
     }
-    for (key, name) in TRACE {
+    for (key, name) in TraceContext::LABELS.into_iter().zip(["TRACEPARENT", "TRACESTATE"]) {
         set(name, label(key));
     }
     variables
-}
-
-/// Copies the parent's trace labels to a child that does not set them and has room for them.
-pub fn inherit_trace(parent: &Package, child: &mut NewPackage) {
-    for (key, _) in TRACE {
-        if let Some(value) = parent.labels.get(key).filter(|_| child.labels.len() < limits::MAX_LABELS) {
-            child.labels.entry(key.to_owned()).or_insert_with(|| value.clone());
-        }
-    }
 }
 
 #[cfg(test)]
@@ -70,13 +58,5 @@ mod tests {
         ] {
             assert_eq!(variables[name].as_deref(), value, "{name}");
         }
-    }
-
-    #[test]
-    fn children_inherit_the_trace_labels_they_do_not_set() {
-        let parent = package(&[("wharf.traceparent", "00-a"), ("wharf.tracestate", "k=v"), ("user", "ann")]);
-        let mut child = NewPackage::new("q", "").with_label("wharf.traceparent", "00-b");
-        inherit_trace(&parent, &mut child);
-        assert_eq!(child.labels, package(&[("wharf.traceparent", "00-b"), ("wharf.tracestate", "k=v")]).labels);
     }
 }

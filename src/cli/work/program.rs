@@ -76,8 +76,7 @@ impl Program {
             return Err(Failure::release());
         }
         let completion = ran.judge(&self.no_retry_exit_codes)?;
-        let mut children = children.read().await?;
-        children.iter_mut().for_each(|child| environment::inherit_trace(&delivery.package, child));
+        let children = children.read().await?;
         Ok(Completion { children, ..completion })
     }
 

@@ -91,12 +91,11 @@ impl Worker {
         self.options.completed.clone()
     }
 
-    /// Works until all its queues have ended, or until it was drained.
+    /// Runs until all of the worker's queues have ended or been deleted, or until it is drained.
     ///
-    /// The handler is called once for each package, `concurrency` at a time. A panic in it is a
-    /// failure of its package. Errors: the cluster refuses the worker for good (an unknown queue,
-    /// no permission), or could not be reached for too long; handlers that still run are dropped.
-    /// One of several queues that is deleted later has ended.
+    /// The handler is called once per package, `concurrency` at a time. A panic in it fails that package. It returns an
+    /// error, and drops running handlers, if the cluster rejects the worker (an unknown queue, no permission) or stays
+    /// unreachable for too long.
     pub async fn run<H, R, C, F>(self, handler: H) -> Result<Summary, Error>
     where
         H: Fn(Delivery) -> R + Send + Sync + 'static,
@@ -107,19 +106,16 @@ impl Worker {
         let handler = Arc::new(handler);
         let handle = move |delivery: Delivery| {
             let handler = handler.clone();
-            async move { handler(delivery).await.map(Into::into).map_err(Into::into) }.boxed()
+            let trace = delivery.trace_context();
+            async move { handler(delivery).await.map(|done| done.into().traced(trace)).map_err(Into::into) }.boxed()
         };
         self.run_with(Handle::Spawned(Box::new(handle))).await
     }
 
-    /// The same with a handler that answers at once and waits for nothing. It runs in the worker's own
-    /// loop, one package after the other, which costs a fraction of a task a package; whatever arrived
-    /// together is answered in one message.
+    /// Like [`Builder::run`], for a handler that never blocks and takes microseconds. It runs in the worker's own loop,
+    /// which is cheaper than a task per package.
     ///
-    /// While it runs the worker hears nothing, sends no sign of life and extends no lease: for handlers
-    /// of microseconds, such as those that hand packages on. All that the session holds counts as being
-    /// worked on, whatever [`Builder::concurrency`] says. A panic in the handler is a failure of its
-    /// package.
+    /// While the handler runs, the worker sends no heartbeats and extends no leases. [`Builder::concurrency`] is ignored.
     pub async fn run_inline<H, C, F>(mut self, mut handler: H) -> Result<Summary, Error>
     where
         H: FnMut(Delivery) -> Result<C, F> + Send + 'static,
@@ -128,7 +124,10 @@ impl Worker {
     {
         self.options.concurrency = self.options.credit();
         self.options.max_in_flight = Some(self.options.credit());
-        let handle = move |delivery: Delivery| handler(delivery).map(Into::into).map_err(Into::into);
+        let handle = move |delivery: Delivery| {
+            let trace = delivery.trace_context();
+            handler(delivery).map(|done| done.into().traced(trace)).map_err(Into::into)
+        };
         self.run_with(Handle::Inline(Box::new(handle))).await
     }
 

@@ -12,21 +12,20 @@ use wharf_base::proto::durations::std_duration;
 use wharf_base::proto::v1;
 
 use super::event::Lease;
-use crate::{Error, NewPackage, Package};
+use crate::{Error, NewPackage, Package, TraceContext};
 
-/// A package in hand. Dereferences to the [`Package`].
+/// A leased package. Dereferences to the [`Package`].
 #[derive(Debug)]
 pub struct Delivery {
     /// Boxed as it was read: it is large, and deliveries are moved from hand to hand.
     pub package: Box<Package>,
-    /// The lease's number. Hand it to other systems as a fencing token: of two holders of one
-    /// package the later has the higher.
+    /// The fencing token to pass to other systems. A later lease of the same package always has a higher one.
     pub fence: u64,
-    /// 1 for the first.
+    /// The attempt number, starting at 1.
     pub attempt: u32,
     /// How long the lease lasts unless it is extended, which the worker does by itself.
     pub lease: Duration,
-    /// What an earlier holder left with [`Self::extend`]; empty if none did.
+    /// The checkpoint that an earlier attempt saved with [`Self::extend`]. Empty if there is none.
     pub checkpoint: Bytes,
     /// Made when it is asked for, if nobody will cancel it.
     cancelled: OnceLock<CancellationToken>,
@@ -51,13 +50,13 @@ impl Delivery {
         }
     }
 
-    /// The lease, as events name it.
+    /// Identifies the lease, as in worker events.
     pub fn lease_name(&self) -> Lease {
         Lease { queue: self.package.queue.as_str().into(), id: self.package.id.as_str().into(), fence: self.fence }
     }
 
-    /// Cancelled once the lease is gone. What the handler does then is for nothing; it is dropped a
-    /// few seconds later.
+    /// A token that is cancelled when the lease is lost. The handler's result is then ignored, and its future is
+    /// dropped a few seconds later.
     pub fn cancelled(&self) -> &CancellationToken {
         self.cancelled.get_or_init(CancellationToken::new)
     }
@@ -95,12 +94,12 @@ pub(super) struct Ask {
     pub reply: oneshot::Sender<Result<(), Error>>,
 }
 
-/// A handler's success: a result and packages to make with it. Bytes, text and `()` convert.
+/// A handler's result, with optional child packages. Bytes, text and `()` convert into it.
 #[derive(Clone, Debug, Default)]
 pub struct Completion {
     pub result: Bytes,
     pub content_type: String,
-    /// Submitted in the completion's own step: either both happen or none.
+    /// Submitted atomically with the completion. They inherit the parent's trace context.
     pub children: Vec<NewPackage>,
 }
 
@@ -116,6 +115,14 @@ impl Completion {
 
     pub fn with_child(mut self, child: NewPackage) -> Self {
         self.children.push(child);
+        self
+    }
+
+    /// Passes the parent's trace context on to the children.
+    pub(crate) fn traced(mut self, parent: Option<TraceContext>) -> Self {
+        if let Some(parent) = parent {
+            parent.pass_on(&mut self.children);
+        }
         self
     }
 }
@@ -146,7 +153,7 @@ pub struct Failure {
     pub(super) then: Then,
 }
 
-/// What is to become of the package.
+/// What happens to a failed package.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Then {
     Retry(Option<Duration>),
@@ -155,7 +162,7 @@ pub(super) enum Then {
 }
 
 impl Failure {
-    /// Counts as an attempt; tried again by the queue's backoff.
+    /// Counts as an attempt. The package is retried after the queue's backoff.
     pub fn new(message: impl Into<String>) -> Self {
         Self { message: message.into(), code: String::new(), then: Then::Retry(None) }
     }
@@ -165,7 +172,7 @@ impl Failure {
         Self { then: Then::Die, ..Self::new(message) }
     }
 
-    /// Not a failure: gives the package back to its old place, without an attempt counted.
+    /// Returns the package to its position in the queue, without counting an attempt.
     pub fn release() -> Self {
         Self { then: Then::Release, ..Self::new(String::new()) }
     }
@@ -176,7 +183,7 @@ impl Failure {
         self
     }
 
-    /// Tried again after this instead of the queue's backoff.
+    /// Retries after this delay instead of the queue's backoff.
     pub fn with_retry_delay(mut self, delay: Duration) -> Self {
         self.then = Then::Retry(Some(delay));
         self

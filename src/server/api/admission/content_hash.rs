@@ -7,7 +7,7 @@ use wharf_machine::command::NewPackage;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 /// W3C trace context. It differs between the retries of one submit, so it is not content.
-const TRACE_LABELS: [&str; 2] = ["wharf.traceparent", "wharf.tracestate"];
+const TRACE_LABELS: [&str; 2] = wharf_base::proto::TraceContext::LABELS;
 
 /// For submits: over what the client set in a package, but for its queue, id and trace context.
 pub fn content(package: &NewPackage) -> u64 {
