@@ -16,7 +16,7 @@ ARG WHARF_COMMIT
 # The manifests name tests and benches. They are not built here, but their files must exist.
 RUN mkdir -p tests/it tests/compat benches && touch tests/it/main.rs tests/compat/main.rs tests/tidy.rs tests/languages.rs benches/machine.rs benches/log.rs benches/encoding.rs benches/timing.rs \
  && cargo build --profile dist --locked --bin wharf \
- && mkdir /data
+ && mkdir -p /state/wharf
 
 FROM debian:bookworm-slim AS worker
 COPY --from=build /wharf/target/dist/wharf /usr/local/bin/wharf
@@ -26,13 +26,13 @@ ENTRYPOINT ["/usr/local/bin/wharf", "work"]
 FROM gcr.io/distroless/cc-debian12:nonroot
 COPY --from=build /wharf/target/dist/wharf /usr/local/bin/wharf
 # A new volume inherits this owner and mode.
-COPY --from=build --chown=65532:65532 --chmod=0700 /data /var/lib/wharf
+COPY --from=build --chown=65532:65532 --chmod=0700 /state /var/lib
 USER 65532:65532
 VOLUME /var/lib/wharf
 EXPOSE 7411 7412 7413
 # Check liveness instead of readiness, because a restart does not fix a network partition.
 # With TLS, set WHARF_CA in the container's environment for this check.
-HEALTHCHECK --interval=10s --timeout=5s --start-period=5m --start-interval=1s \
+HEALTHCHECK --interval=5s --timeout=5s --start-period=5m --retries=6 \
   CMD ["/usr/local/bin/wharf", "health", "--live"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/local/bin/wharf"]
