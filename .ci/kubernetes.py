@@ -264,7 +264,7 @@ def connect(cluster: Cluster) -> None:
     (port,) = cluster.get("Service")["spec"]["ports"]
     pod.wharf("queue create orders/new")
     token = pod.wharf("token create shop --allow submit:orders/*").decode().strip()
-    # The service's name resolves to the first pod, so this makes it redirect.
+    # The service's name resolves to the first pod, so make another pod the leader.
     pod.wharf("cluster transfer --to 2")
     client = {"WHARF_ADDR": f"wharf.wharf.svc:{port['port']}", "WHARF_TOKEN_FILE": ""}
     pod.wharf("submit orders/new --id first hello", **client, WHARF_TOKEN=token)

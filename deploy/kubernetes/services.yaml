@@ -1,4 +1,4 @@
-# Gives each pod a stable DNS name, which peers and redirected clients use.
+# Gives each pod a stable DNS name, which its peers use, and clients when it is the leader.
 apiVersion: v1
 kind: Service
 metadata:
