@@ -3,9 +3,10 @@
 
 A block after `<!-- run: background -->` is started and left running until the end; the next
 block starts once the text after `until:` has appeared in its output. A block after
-`<!-- run: no, because … -->` is not run.
+`<!-- run: no, because … -->` is not run. The Python program runs last, on the same cluster.
 """
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -16,14 +17,32 @@ import blocks
 
 LIMIT_SECONDS = 70 * 60
 WAIT_SECONDS = 120
+PYTHON = "sdk/python/run"
 
 
 def main() -> int:
     env = dict(os.environ, PATH=os.path.abspath("target/release") + os.pathsep + os.environ["PATH"])
-    return follow("README.md", env)
+    return follow("README.md", env, then=python_program)
 
 
-def follow(path: str, env: dict) -> int:
+def python_program(path: str, env: dict) -> int:
+    """Runs the page's two `python` blocks: a worker, and a client that must print 42."""
+    with open(path, encoding="utf-8") as page:
+        worker, client = re.findall(r"```python\n(.*?)```", page.read(), re.S)
+    with tempfile.TemporaryDirectory(prefix="wharf-readme-") as directory:
+        script = os.path.join(directory, "worker.py")
+        with open(script, "w", encoding="utf-8") as file:
+            file.write(worker)
+        process = subprocess.Popen([PYTHON, script], env=env, start_new_session=True)
+        try:
+            done = subprocess.run([PYTHON, "-c", client], env=env, stdout=subprocess.PIPE, text=True, timeout=LIMIT_SECONDS)
+        finally:
+            stop(process)
+    print(f"\n(the Python program printed {done.stdout!r})", flush=True)
+    return 0 if done.stdout == "42\n" else 1
+
+
+def follow(path: str, env: dict, then=None) -> int:
     background = []
     try:
         for note, code in blocks.of(path):
@@ -39,10 +58,10 @@ def follow(path: str, env: dict) -> int:
                     print(f"{path}: the block failed with {done.returncode}", file=sys.stderr)
                     return 1
                 print(f"(ok, {time.monotonic() - begin:.0f} s)", flush=True)
+        return then(path, env) if then else 0
     finally:
         for process in background:
             stop(process)
-    return 0
 
 
 def stop(process: subprocess.Popen) -> None:
