@@ -3,15 +3,11 @@
 import socket
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-import grpc
 import h2.config
 import h2.connection
 import h2.events
-
-from wharf import proto
 
 ONE_MEGABIT = 125_000
 
@@ -87,52 +83,3 @@ class ErrorPages(Listener):
             http.send_headers(stream, [(":status", "200"), ("content-type", "application/grpc")])
             http.send_data(stream, b"\0" + len(self._response).to_bytes(4, "big") + self._response)
             http.send_headers(stream, [("grpc-status", "0")], end_stream=True)
-
-
-class Gateway(grpc.GenericRpcHandler):
-    """A gRPC proxy that can terminate TLS and require a bearer token. Removing a token ends its streams."""
-
-    def __init__(self, target, credentials=None, tokens=None):
-        self.tokens = tokens
-        self.rejected = 0
-        self._channel = grpc.insecure_channel(target)
-        self._server = grpc.server(ThreadPoolExecutor(8), [self])
-        if credentials:
-            self.port = self._server.add_secure_port("127.0.0.1:0", credentials)
-        else:
-            self.port = self._server.add_insecure_port("127.0.0.1:0")
-        self.addr = f"127.0.0.1:{self.port}"
-        self._server.start()
-
-    def service(self, details):
-        def forward(requests, context):
-            self._check(context)
-            call = self._channel.stream_stream(details.method)(requests)
-            context.add_callback(call.cancel)
-            try:
-                for response in call:
-                    self._check(context)
-                    yield response
-            except grpc.RpcError:
-                context.set_trailing_metadata([item for item in call.trailing_metadata() if item[0].endswith("-bin")])
-                context.abort(call.code(), call.details())
-
-        return grpc.stream_stream_rpc_method_handler(forward)
-
-    def _check(self, context):
-        header = dict(context.invocation_metadata()).get("authorization")
-        if self.tokens is not None and header not in [f"Bearer {token}" for token in self.tokens]:
-            self.rejected += 1
-            reason = "TOKEN_EXPIRED" if header == "Bearer expired" else "UNAUTHENTICATED"
-            status = proto.Status(code=16, message="invalid token")
-            info = proto.ErrorInfo(reason=reason).SerializeToString()
-            status.details.add(type_url="type.googleapis.com/google.rpc.ErrorInfo", value=info)
-            context.set_trailing_metadata([("grpc-status-details-bin", status.SerializeToString())])
-            context.abort(grpc.StatusCode.UNAUTHENTICATED, status.message)
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        self._server.stop(None).wait()
-        self._channel.close()

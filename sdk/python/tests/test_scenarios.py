@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import signal
 import threading
 from collections import Counter
@@ -46,11 +47,13 @@ BUSY = """
 """
 
 
-@pytest.mark.parametrize("fault", ["kill", "freeze"])
-def test_a_leader_change_reruns_and_loses_nothing(cluster, fault):
-    client, runs, gate = wharf.Client(cluster.addr), Counter(), threading.Event()
+@pytest.mark.parametrize(("fault", "secure"), [("kill", False), ("kill", True), ("freeze", False)])
+def test_a_leader_change_reruns_and_loses_nothing(stack, fault, secure):
+    cluster, runs, gate = stack.enter_context(Cluster(nodes=3, secure=secure)), Counter(), threading.Event()
+    client = wharf.Client(cluster.addr, ca=cluster.ca, token=cluster.token)
     client.create_queue("jobs")
-    worker = wharf.Worker(cluster.addr, concurrency=4)
+    token = cluster.run("token", "create", "worker", "--allow", "work:jobs") if secure else None
+    worker = wharf.Worker(cluster.addr, concurrency=4, ca=cluster.ca, token=token)
 
     @worker.handler("jobs")
     def handle(package):
@@ -93,6 +96,50 @@ def test_a_pending_call_survives_the_leader(cluster):
         assert len(await client.list_packages("jobs")) == 1
 
     asyncio.run(main())
+
+
+def test_a_running_client_and_worker_reconnect_to_a_restored_cluster(stack):
+    cluster, fences, gate = stack.enter_context(Cluster(secure=True)), [], threading.Event()
+    options = {"ca": cluster.ca, "token": cluster.token}
+    client, worker = wharf.Client(cluster.addr, **options), wharf.Worker(cluster.addr, **options)
+    client.create_queue("jobs")
+    worker.handler("jobs")(lambda package: fences.append(package.fence) or (gate.wait(SOON) and package.fence))
+
+    def cluster_id():
+        return client.rpc(proto.GetStatusRequest(), proto.GetStatusResponse, idempotent=True).cluster_id
+
+    with worker.background(), client.watch("jobs", states=["COMPLETED"]) as events:
+        running, old_id = client.submit("jobs"), cluster_id()
+        until(lambda: fences)
+        cluster.run("backup", "create", "backup")
+        cluster.kill(1)
+        shutil.rmtree(cluster.directory / "1")
+        cluster.run("backup", "restore", "backup", "--data-dir", "1")
+        cluster.start(1)
+        assert cluster_id() != old_id
+        gate.set()
+        assert running.result(SOON) > fences[0]
+        assert client.call("jobs") == fences[2]
+        with pytest.raises(wharf.RevisionCompacted):
+            events.next(SOON)
+
+
+def test_a_revoked_token_ends_the_worker_and_a_watch(stack, program, tmp_path):
+    cluster = stack.enter_context(Cluster(secure=True))
+    client = wharf.Client(cluster.addr, ca=cluster.ca, token=cluster.token)
+    client.create_queue("jobs")
+    submitted, token = client.submit("jobs"), cluster.run("token", "create", "app", "--allow", "work,read:jobs")
+    settings = {"QUEUE": "jobs", "WHARF_CA": cluster.ca}
+    revoked = program(GATED, cluster.addr, GATE=tmp_path / "never", WHARF_TOKEN=token, **settings)
+    revoked.expect("started")
+    with wharf.Client(cluster.addr, ca=cluster.ca, token=token).watch("jobs", states=["DEAD"]) as events:
+        cluster.run("token", "revoke", "app")
+        with pytest.raises(wharf.Unauthenticated, match="revoked"):
+            events.next(SOON)
+    assert revoked.wait() == 1
+    assert "has been revoked" in revoked.output
+    successor = program(GATED, cluster.addr, GATE=tmp_path, WHARF_TOKEN=cluster.token, **settings)
+    assert submitted.result(SOON) == successor.process.pid
 
 
 def test_the_worker_waits_for_the_cluster(caplog):

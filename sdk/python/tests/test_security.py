@@ -1,74 +1,171 @@
-"""TLS and tokens, against a proxy that enforces them in front of a node."""
+"""TLS, tokens and permissions, against a secured node."""
 
-import grpc
+import json
+import threading
+import uuid
+
 import pytest
-import trustme
 
 import wharf
-from proxies import Gateway
-from support import GRPCIO
+from proxies import Tunnel
+from support import GRPCIO, SOON, until
+from wharf import NewPackage, proto
+from wharf.testing import Cluster
+
+
+@pytest.fixture(scope="module")
+def secure():
+    with Cluster(secure=True) as cluster:
+        yield cluster
 
 
 @pytest.fixture
-def pki(tmp_path):
-    ca = trustme.CA()
-    ca.cert_pem.write_to_path(tmp_path / "ca.pem")
-    trustme.CA().cert_pem.write_to_path(tmp_path / "other.pem")
-    identity = ca.issue_cert("client")
-    identity.cert_chain_pems[0].write_to_path(tmp_path / "cert.pem")
-    identity.private_key_pem.write_to_path(tmp_path / "key.pem")
-
-    def credentials(name="127.0.0.1", mutual=False):
-        server = ca.issue_cert(name)
-        pair = server.private_key_pem.bytes(), server.cert_chain_pems[0].bytes()
-        return grpc.ssl_server_credentials([pair], ca.cert_pem.bytes() if mutual else None, mutual)
-
-    return credentials
+def client(secure, monkeypatch):
+    """The admin. Every other client of the test finds the address and the CA in the environment."""
+    monkeypatch.setenv("WHARF_ADDR", secure.addr)
+    monkeypatch.setenv("WHARF_CA", secure.ca)
+    with wharf.Client(token=secure.token) as client:
+        yield client
 
 
-def test_mutual_tls_and_a_token_from_the_environment(node, queue, pki, tmp_path, monkeypatch):
-    with Gateway(node.addr, pki(mutual=True), tokens={"good"}) as gateway:
-        for name in ("ca", "cert", "key"):
-            monkeypatch.setenv(f"WHARF_{name.upper()}", str(tmp_path / f"{name}.pem"))
-        monkeypatch.setenv("WHARF_TOKEN", "good")
-        worker = wharf.Worker(gateway.addr)
-        worker.handler(queue)(lambda _: "ok")
-        with worker.background():
-            assert wharf.Client(gateway.addr).call(queue) == "ok"
+@pytest.fixture
+def name():
+    return f"p-{uuid.uuid4().hex[:12]}"
 
 
-@pytest.mark.parametrize(("name", "ca"), [("127.0.0.1", "other.pem"), ("other.invalid", "ca.pem")])
-def test_an_untrusted_server_is_an_error(node, queue, pki, tmp_path, name, ca):
-    with Gateway(node.addr, pki(name)) as gateway, pytest.raises(wharf.Unreachable) as caught:
-        wharf.Client(gateway.addr, ca=tmp_path / ca, timeout=5).get_queue(queue)
+@pytest.fixture
+def token(secure):
+    def create(allow, *flags, name=None):
+        return secure.run("token", "create", name or uuid.uuid4().hex, "--allow", allow, *flags)
+
+    return create
+
+
+def test_least_privilege_is_enough(secure, client, new_queue, token, name, monkeypatch):
+    queue, large = new_queue(max_result=2 << 20), bytes(1 << 20)
+    monkeypatch.setenv("WHARF_TOKEN", token(f"work:{queue}", name=name))
+    worker = wharf.Worker()
+
+    @worker.handler(queue)
+    def handle(package):
+        package.save_checkpoint(b"half")
+        return large if package.id == "large" else package.json() * 2
+
+    producer = wharf.Client(token=token(f"submit:{queue}"))
+    caller = wharf.Client(token=token(f"submit,read-payload:{queue}"))
+    with worker.background():
+        sent = [producer.submit(queue, 1), *producer.submit_many([NewPackage(queue, 2)])]
+        assert [client.wait(queue, one.id, timeout=SOON).result() for one in sent] == [2, 4]
+        assert caller.submit(queue, 21).result(SOON) == 42
+        assert caller.call(queue, id="large") == large
+    audit = [json.loads(line) for line in (secure.directory / "1" / "audit.log").read_text().splitlines()]
+    assert [record for record in audit if record["principal"] == name] == []
+
+
+def test_a_denial_names_the_permission(client, queue, new_queue, token):
+    other, producer = new_queue(), wharf.Client(token=token(f"submit:{queue}"))
+    with pytest.raises(wharf.PermissionDenied, match=f"read:{queue}") as caught:
+        producer.submit(queue).result(SOON)
+    assert (caught.value.reason, caught.value.outcome_unknown) == ("DENIED", False)
+    with pytest.raises(wharf.BatchError, match=f"submit:{other}") as caught:
+        producer.submit_many([NewPackage(queue), NewPackage(other)])
+    assert {index: type(error) for index, error in caught.value.errors.items()} == {1: wharf.PermissionDenied}
+    worker = wharf.Worker(token=token(f"work:{other}"))
+    worker.handler(queue)(lambda _: None)
+    with pytest.raises(wharf.PermissionDenied, match=f"work:{queue}"):
+        worker.run()
+
+
+def test_a_denied_child_fails_its_parent(client, new_queue, token):
+    queue, other = new_queue(max_attempts=1), new_queue()
+    worker = wharf.Worker(token=token(f"work:{queue}"))
+    worker.handler(queue)(lambda package: package.add_child(other))
+    with worker.background(), pytest.raises(wharf.PackageFailed, match=f"submit:{other}"):
+        client.call(queue)
+
+
+def test_redacted_content_is_an_error(secure, client, queue, token):
+    worker = wharf.Worker(token=secure.token)
+    worker.handler(queue)(lambda _: "secret")
+    with worker.background():
+        package = wharf.Client(token=token(f"submit,read:{queue}")).submit(queue, [1]).wait(SOON)
+    assert (package.state, package.redacted) == ("COMPLETED", True)
+    for read in (package.text, package.json, package.result):
+        with pytest.raises(wharf.Redacted, match=f"read-payload:{queue}"):
+            read()
+
+
+def test_a_client_certificate_names_a_principal(secure, client, queue, token, name, monkeypatch):
+    token(f"submit,work,read-payload:{queue}", "--certificate-only", name=name)
+    secure.run("tls", "issue", "--client", name)
+    monkeypatch.setenv("WHARF_CERT", str(secure.directory / "tls" / f"client-{name}" / "tls.crt"))
+    monkeypatch.setenv("WHARF_KEY", str(secure.directory / "tls" / f"client-{name}" / "tls.key"))
+    worker = wharf.Worker()
+    worker.handler(queue)(lambda _: "ok")
+    with worker.background():
+        assert wharf.Client().call(queue) == "ok"
+
+
+def test_a_wrong_ca_is_an_error(secure, client, tmp_path):
+    secure.run("tls", "init", "--dir", str(tmp_path / "other"), "127.0.0.1")
+    with pytest.raises(wharf.Unreachable) as caught:
+        wharf.Client(ca=tmp_path / "other" / "ca.crt", timeout=5).get_queue("jobs")
     # Old versions of grpcio do not report why a handshake failed.
-    assert isinstance(caught.value, wharf.TlsError) or GRPCIO < (1, 60)
+    assert caught.value.reason == "TLS_FAILED" or GRPCIO < (1, 60)
 
 
-def test_a_bad_token_is_not_retried(node, queue):
-    with Gateway(node.addr, tokens={"good"}) as gateway:
-        with pytest.raises(wharf.Unauthenticated):
-            wharf.Client(gateway.addr).submit(queue)
-        with pytest.raises(wharf.TokenExpired):
-            wharf.Client(gateway.addr, token="expired").watch(queue)
-        assert gateway.rejected == 2
+def test_plaintext_on_a_tls_port_is_an_error(secure):
+    with pytest.raises(wharf.TlsRequired, match="WHARF_CA"):
+        wharf.Client(secure.addr).submit("jobs")
+    worker = wharf.Worker(secure.addr)
+    worker.handler("jobs")(lambda _: None)
+    with pytest.raises(wharf.TlsRequired):
+        worker.run()
 
 
-def test_a_token_file_can_be_rotated(node, queue, tmp_path):
-    (tmp_path / "token").write_text("old\r\n", encoding="utf-8-sig")
-    with Gateway(node.addr, tokens={"old"}) as gateway:
-        client = wharf.Client(gateway.addr, token_file=tmp_path / "token")
-        client.submit(queue)
-        (tmp_path / "next").write_text("new\n")
-        (tmp_path / "next").rename(tmp_path / "token")
-        gateway.tokens = {"new"}
-        assert client.get_queue(queue).stats.ready == 1
+def test_a_missing_wrong_or_expired_token_is_an_error(client, queue, token):
+    with pytest.raises(wharf.Unauthenticated, match="WHARF_TOKEN"):
+        wharf.Client().submit(queue)
+    with pytest.raises(wharf.Unauthenticated, match="unknown"):
+        wharf.Client(token="wrong").submit(queue)
+    with pytest.raises(wharf.TokenExpired):
+        wharf.Client(token=token(f"read:{queue}", "--expires", "1s")).watch(queue).next(SOON)
 
 
-def test_a_revoked_token_stops_the_worker(node, client, queue):
-    client.submit(queue)
-    with Gateway(node.addr, tokens={"good"}) as gateway:
-        worker = wharf.Worker(gateway.addr, token="good")
-        worker.handler(queue)(lambda _: gateway.tokens.clear())
-        with pytest.raises(wharf.Unauthenticated):
-            worker.run()
+def test_streams_survive_new_permissions_and_a_rotated_token(secure, client, queue, token, name, tmp_path, monkeypatch):
+    file, runs, gate = tmp_path / "token", [], threading.Event()
+    old = token(f"work,read:{queue}", name=name)
+    file.write_text(f"{old}\r\n", encoding="utf-8-sig")
+    monkeypatch.setenv("WHARF_TOKEN", "overridden")
+    monkeypatch.setenv("WHARF_TOKEN_FILE", str(file))
+    worker = wharf.Worker()
+    worker.handler(queue)(lambda package: runs.append(package.id) or gate.wait(SOON))
+    with worker.background(), wharf.Client().watch(queue, states=["LEASED", "COMPLETED"]) as events:
+        running = client.submit(queue)
+        assert events.next(SOON).package.state == "LEASED"
+        secure.run("token", "update", name, "--allow", f"work,read-payload:{queue}")
+        file.write_text(secure.run("token", "rotate", name))
+        # A second rotation ends the first token at once.
+        secure.run("token", "rotate", name)
+        gate.set()
+        assert events.next(SOON).package.state == "COMPLETED"
+    assert (runs, running.get().attempts) == ([running.id], 1)
+    with pytest.raises(wharf.Unauthenticated):
+        wharf.Client(token=old).get_queue(queue)
+
+
+def test_a_leader_hint_is_followed_with_a_token(secure, client, queue, token):
+    with Tunnel(secure.addr) as tunnel:
+        producer = wharf.Client(tunnel.addr, token=token(f"submit:{queue}"))
+        producer.submit(queue)
+        until(lambda: not producer._context.nodes.verifying)
+    assert not producer.submit(queue).duplicate
+
+
+def test_a_leader_hint_to_another_secured_cluster_is_not_followed(stack):
+    other = stack.enter_context(Cluster())
+    other.run("auth", "enable")
+    with Cluster(args=["--advertise-client", other.addr]) as intended, wharf.Client(intended.addr) as pinned:
+        pinned.rpc(proto.GetStatusRequest(), proto.GetStatusResponse)
+        until(lambda: not pinned._context.nodes.verifying)
+        assert pinned._context.nodes.pick().address == intended.addr

@@ -25,6 +25,16 @@ def test_the_context_travels_without_opentelemetry(node, client, new_queue):
     assert [package.labels for package in client.list_packages(out)] == [labels, labels, {}, {}]
 
 
+def test_the_context_passes_through_an_exec_worker(node, client, new_queue):
+    queue, out = new_queue(), new_queue()
+    labels = {"wharf.traceparent": PARENT, "wharf.tracestate": "a=b"}
+    submitted = client.submit(queue, json.dumps({"queue": out}), labels=labels)
+    client.seal_queue(queue)
+    node.run("work", queue, "--exec", 'cat >"$WHARF_CHILDREN"; printf %s "$TRACEPARENT $TRACESTATE"')
+    assert submitted.get().result_bytes.decode() == f"{PARENT} a=b"
+    assert [child.labels for child in client.list_packages(out)] == [labels]
+
+
 def test_the_context_of_wharf_work_is_inherited(client, queue, monkeypatch):
     monkeypatch.setenv("TRACEPARENT", PARENT)
     assert client.submit(queue).get().labels == {"wharf.traceparent": PARENT}

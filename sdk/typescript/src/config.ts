@@ -56,11 +56,12 @@ export function resolveConfig(
   const secure =
     ca || cert || entries.some((entry) => /^https:/i.test(entry)) || (options.tls ?? flag(env, "WHARF_TLS"));
   const explicit = options.token || options.tokenFile;
-  const token = (explicit ? options.token : env.WHARF_TOKEN)?.trim() || undefined;
+  const tokenFile = (explicit ? options.tokenFile : env.WHARF_TOKEN_FILE) || undefined;
+  const token = tokenFile ? undefined : (explicit ? options.token : env.WHARF_TOKEN)?.trim() || undefined;
   const config: Config = {
     addrs: [...new Set(entries.map(parseAddress))],
     token: token && checkToken(token, explicit ? "token" : "WHARF_TOKEN"),
-    tokenFile: token ? undefined : options.tokenFile || env.WHARF_TOKEN_FILE || undefined,
+    tokenFile,
     tls: secure ? { ca, cert, key } : undefined,
     insecureToken: options.insecureToken ?? flag(env, "WHARF_INSECURE_TOKEN"),
     followLeader: options.followLeader ?? true,

@@ -94,7 +94,13 @@ export class RevisionMismatchError extends WharfError {}
 export class RevisionCompactedError extends WharfError {}
 /** The token is missing, wrong, revoked or expired. */
 export class UnauthenticatedError extends WharfError {}
+export class TokenExpiredError extends UnauthenticatedError {}
+/** The client used plaintext on a port that requires TLS. */
+export class TlsRequiredError extends UnauthenticatedError {}
+/** The caller lacks a permission. The reason is `DENIED`. */
 export class PermissionDeniedError extends WharfError {}
+/** A package's payload or result was withheld, because the caller lacks the permission `read-payload`. */
+export class RedactedError extends PermissionDeniedError {}
 /** No node could serve the request before the timeout. */
 export class UnavailableError extends WharfError {}
 /** The TLS handshake failed, for example on an unknown CA or a wrong host name. */
@@ -131,7 +137,10 @@ const BY_REASON: Record<string, typeof WharfError | undefined> = {
   REVISION_MISMATCH: RevisionMismatchError,
   REVISION_COMPACTED: RevisionCompactedError,
   RESULT_EVICTED: ResultEvictedError,
-  TLS: TlsError,
+  REDACTED: RedactedError,
+  TOKEN_EXPIRED: TokenExpiredError,
+  TLS_REQUIRED: TlsRequiredError,
+  TLS_FAILED: TlsError,
 };
 
 const BY_CODE: Partial<Record<Code, typeof WharfError>> = {

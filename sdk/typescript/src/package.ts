@@ -29,7 +29,7 @@ export interface Payload {
   decode<T = unknown>(): T;
 }
 
-/** A stored package. */
+/** A stored package. If it is `redacted`, the methods that decode its content throw a `RedactedError`. */
 export interface Package extends proto.Package, Payload {
   /** The result by its content type. Throws if the package is not COMPLETED or its result was evicted. */
   decodeResult<T = unknown>(): T;
@@ -54,6 +54,14 @@ export abstract class PayloadReader implements Payload {
 }
 
 class StoredPackage extends PayloadReader {
+  override text(this: Package): string {
+    return readable(this).payload.toString();
+  }
+
+  override decode<T>(this: Package): T {
+    return decodeContent(readable(this).payload, this.contentType) as T;
+  }
+
   decodeResult<T>(this: Package): T {
     const name = `package ${this.id} in queue ${this.queue}`;
     if (["DEAD", "CANCELLED", "EXPIRED"].includes(this.state)) throw new PackageFailedError(this);
@@ -62,8 +70,14 @@ class StoredPackage extends PayloadReader {
       const message = `${name} was completed, but its result is no longer stored; raise the queue's keepFinished limits`;
       throw createError({ code: "NOT_FOUND", reason: "RESULT_EVICTED", message });
     }
-    return decodeContent(this.result, this.resultContentType) as T;
+    return decodeContent(readable(this).result, this.resultContentType) as T;
   }
+}
+
+function readable(pkg: Package): Package {
+  if (!pkg.redacted) return pkg;
+  const message = `the content of package ${pkg.id} in queue ${pkg.queue} needs the permission \`read-payload:${pkg.queue}\``;
+  throw createError({ code: "PERMISSION_DENIED", reason: "REDACTED", message });
 }
 
 /** Unwraps a field that the server always sets. */

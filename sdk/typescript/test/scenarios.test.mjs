@@ -2,6 +2,9 @@
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { rmSync } from "node:fs";
+import { join } from "node:path";
 import { describe, test } from "node:test";
 import { Client } from "wharf";
 import { collect, gate, ownCluster, sharedNode, until } from "./support/fixtures.mjs";
@@ -76,17 +79,19 @@ describe("scenarios", { concurrency: 5 }, () => {
     assert.deepEqual([runs, finished.attempts], [1, 1]);
   });
 
-  for (const [failure, strike] of [
+  for (const [failure, strike, secure] of [
     ["killed", "kill"],
+    ["killed, with TLS and tokens", "kill", true],
     ["frozen", "freeze"],
   ]) {
     test(`leader ${failure}: nothing is lost or run twice, and a watch continues`, async (t) => {
-      const three = await ownCluster(t, 3);
+      const three = await ownCluster(t, 3, { secure });
       const queue = await three.queue();
       const feed = await three.client.watch({ queue, states: ["COMPLETED"] });
       const [runs, failover] = [[], gate()];
       const handler = (pkg) => (runs.push(pkg.json()), failover.opened);
-      const { done } = three.worker(t, (worker) => worker.handler(queue, handler), { concurrency: 4 });
+      const credentials = secure && (await three.principal(`work:${queue}`)).options;
+      const { done } = three.worker(t, (worker) => worker.handler(queue, handler), { ...credentials, concurrency: 4 });
       async function* packages() {
         for (let payload = 0; payload < 400; payload++) {
           if (payload === 100) await until(() => runs.length === 4);
@@ -127,6 +132,46 @@ describe("scenarios", { concurrency: 5 }, () => {
       assert.match(lastFailure.message, message);
     }
     assert.equal(await node.client.call(queue, -1), "fine");
+  });
+
+  test("revoked token: the worker and a watch end with the reason, and the package runs elsewhere", async (t) => {
+    const secure = await ownCluster(t, 1, { secure: true });
+    const queue = await secure.queue();
+    const { name, options } = await secure.principal(`work,read:${queue}`);
+    const feed = await new Client(options).watch({ queue });
+    const [submitted, started] = [await secure.client.submit(queue), gate()];
+    const handler = (pkg) => (started.open(), once(pkg.signal, "abort"));
+    const { done } = secure.worker(t, (worker) => worker.handler(queue, handler), options);
+    await started.opened;
+    const revoked = { name: "UnauthenticatedError", message: /revoked/ };
+    await Promise.all([
+      assert.rejects(done, revoked),
+      assert.rejects(collect(feed), revoked),
+      secure.cluster.run("token", "revoke", name),
+    ]);
+    secure.worker(t, (worker) => worker.handler(queue, () => "rescued"), secure.cluster.admin);
+    assert.equal(await submitted.result(), "rescued");
+  });
+
+  test("restored cluster: a running client and worker reconnect to the new cluster id", async (t) => {
+    const one = await ownCluster(t, 1);
+    const [queue, finish, fences] = [await one.queue(), gate(), []];
+    const handler = (pkg) => (fences.push(pkg.fence), finish.opened.then(() => pkg.fence));
+    one.worker(t, (worker) => worker.handler(queue, handler));
+    const feed = await one.client.watch({ queue });
+    const running = await one.client.submit(queue);
+    await until(() => fences.length);
+    const { clusterId } = await one.client.status();
+    await one.cluster.run("backup", "create", "backup");
+    await one.cluster.kill(1);
+    rmSync(join(one.cluster.directory, "1"), { recursive: true });
+    await one.cluster.run("backup", "restore", "backup", "--data-dir", "1");
+    one.cluster.start(1);
+    assert.notEqual((await one.client.status()).clusterId, clusterId);
+    finish.open();
+    assert.ok((await running.result()) > fences[0]);
+    assert.equal(await (await one.client.submit(queue)).result(), fences[2]);
+    await assert.rejects(collect(feed), { name: "RevisionCompactedError" });
   });
 
   test("drain: SIGTERM finishes the running package and releases the rest", async (t) => {

@@ -25,7 +25,7 @@ class ConnectOptions(TypedDict, total=False):
     token: str | None
     """Bearer token. Default: `WHARF_TOKEN`."""
     token_file: str | os.PathLike[str] | None
-    """File that contains the token. It is read again when it changes. Default: `WHARF_TOKEN_FILE`."""
+    """File that contains the token. It overrides `token`, and is reread when it changes. Default: `WHARF_TOKEN_FILE`."""
     ca: str | os.PathLike[str] | None
     """PEM file of trusted certificates. Default: `WHARF_CA`, or else the system's."""
     cert: str | os.PathLike[str] | None
@@ -76,8 +76,8 @@ def resolve(addr: str | Sequence[str] | None, options: ConnectOptions) -> Config
     https = any(part.startswith("https://") for part in parts)
     config = Config(
         addresses=tuple(dict.fromkeys(map(_address, parts))),
-        token=token and _checked_token(token, "token (WHARF_TOKEN)"),
-        token_file="" if token else token_file,
+        token=_checked_token(token, "token (WHARF_TOKEN)") if token and not token_file else "",
+        token_file=token_file,
         ca=ca,
         cert=cert,
         key=key,

@@ -241,10 +241,23 @@ class TokenExpired(Unauthenticated):
     reason = "TOKEN_EXPIRED"
 
 
+class TlsRequired(Unauthenticated):
+    """The client used plaintext on a port that requires TLS."""
+
+    reason = "TLS_REQUIRED"
+
+
 class PermissionDenied(Error):
-    """The caller lacks a permission."""
+    """The caller lacks a permission. The reason is `DENIED`."""
 
     code = "PERMISSION_DENIED"
+
+
+class Redacted(PermissionDenied):
+    """A package's payload or result was withheld, because the caller lacks the permission `read-payload`."""
+
+    reason = "REDACTED"
+    _client_side = True
 
 
 class Unavailable(Error):
@@ -280,7 +293,7 @@ class DeadlineExceeded(Error, TimeoutError):
 class TlsError(Unreachable):
     """The TLS handshake failed, for example because of an unknown CA or a wrong host name."""
 
-    reason = "TLS"
+    reason = "TLS_FAILED"
 
 
 class UsageError(Error, ValueError):

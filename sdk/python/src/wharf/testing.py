@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import secrets
 import shutil
 import signal
 import socket
@@ -43,10 +44,17 @@ class Cluster:
         nodes: Number of nodes.
         binary: Path of `wharf`. Default: `WHARF_BIN`, or else `wharf` on `PATH`.
         args: Further arguments for `wharf serve`.
+        secure: Enable TLS and authentication. Connect with `ca=cluster.ca` and a token from `cluster.run("token",
+            "create", ...)`, or with the admin token `cluster.token`.
     """
 
     def __init__(
-        self, nodes: int = 1, *, binary: str | os.PathLike[str] | None = None, args: Sequence[str] = ()
+        self,
+        nodes: int = 1,
+        *,
+        binary: str | os.PathLike[str] | None = None,
+        args: Sequence[str] = (),
+        secure: bool = False,
     ) -> None:
         wanted = os.fspath(binary or os.environ.get("WHARF_BIN") or "wharf")
         if (found := shutil.which(wanted)) is None:
@@ -55,7 +63,23 @@ class Cluster:
         self._count, self._args = nodes, list(args)
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
         self._directory: Path | None = None
+        self.token = secrets.token_hex(24) if secure else ""
         self._choose_ports()
+
+    @property
+    def directory(self) -> Path:
+        """The temporary directory. It has a data directory per node, named by its number, and the CA in `tls`."""
+        if self._directory is None:
+            self._directory = Path(tempfile.mkdtemp(prefix="wharf-"))
+            if self.token:
+                (self._directory / "admin.token").write_text(self.token)
+                self.run("tls", "init", *["127.0.0.1"] * self._count)
+        return self._directory
+
+    @property
+    def ca(self) -> str:
+        """The CA certificate's file. Empty unless the cluster is secure."""
+        return str(self.directory / "tls" / "ca.crt") if self.token else ""
 
     @property
     def addr(self) -> str:
@@ -68,22 +92,33 @@ class Cluster:
 
     def admin_url(self, node: int) -> str:
         """The base URL of a node's health and metrics endpoints."""
-        return f"http://127.0.0.1:{self._ports[node][2]}"
+        return f"{'https' if self.token else 'http'}://127.0.0.1:{self._ports[node][2]}"
+
+    def run(self, *args: str) -> str:
+        """Runs a `wharf` command in `directory` as the cluster's admin, and returns its standard output."""
+        settings = {"WHARF_ADDR": self.addr, **({"WHARF_CA": self.ca, "WHARF_TOKEN": self.token} if self.token else {})}
+        done = subprocess.run(
+            [self.binary, *args], cwd=self.directory, env=_environment() | settings, capture_output=True, text=True
+        )
+        if done.returncode:
+            raise Error(f"`wharf {' '.join(args)}` exited with status {done.returncode}: {done.stderr.strip()}")
+        return done.stdout.strip()
 
     def start(self, node: int) -> None:
         """Starts a node that is not running, with the data that it had before."""
         if node in self._processes:
             raise UsageError(f"node {node} is already running")
-        self._directory = self._directory or Path(tempfile.mkdtemp(prefix="wharf-"))
         client, peer, admin = (f"127.0.0.1:{port}" for port in self._ports[node])
-        command = [self.binary, "serve", "--node", str(node), "--data-dir", str(self._directory / str(node))]
+        command = [self.binary, "serve", "--node", str(node), "--data-dir", str(self.directory / str(node))]
         command += ["--listen-client", client, "--listen-peer", peer, "--listen-admin", admin, *self._args]
         for other, (_, port, _) in self._ports.items():
             command += ["--cluster-node", f"{other}=127.0.0.1:{port}"]
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("WHARF_")}
-        with open(self._directory / f"{node}.log", "ab") as log:
+        if self.token:
+            command += ["--tls-dir", str(self.directory / "tls" / f"node-{node}")]
+            command += ["--admin-token-file", str(self.directory / "admin.token")]
+        with open(self.directory / f"{node}.log", "ab") as log:
             self._processes[node] = subprocess.Popen(
-                _dying_with_parent(command), stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment
+                _dying_with_parent(command), stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=_environment()
             )
 
     def kill(self, node: int) -> None:
@@ -149,7 +184,8 @@ class Cluster:
 
     def _status(self, node: int) -> proto.GetStatusResponse:
         # Not a Client, which would take credentials for another cluster from the environment.
-        with closing(Nodes(Config([self.address(node)], follow_leader=False))) as nodes:
+        config = Config([self.address(node)], self.token, ca=self.ca, tls=bool(self.token), follow_leader=False)
+        with closing(Nodes(config)) as nodes:
             return run(invoke(Context(nodes, 0.5), proto.GetStatusRequest(), proto.GetStatusResponse, Repeat.READ))
 
     def _choose_ports(self) -> None:
@@ -166,6 +202,10 @@ def free_port() -> int:
         with socket.socket() as probe, suppress(OSError):
             probe.bind(("127.0.0.1", port))
             return port
+
+
+def _environment() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if not name.startswith("WHARF_")}
 
 
 def _dying_with_parent(command: list[str]) -> list[str]:

@@ -127,7 +127,11 @@ class Failure:
 
 @dataclass(frozen=True)
 class Package:
-    """A snapshot of a package. `payload` is set only by `get` and `subscribe`, and only while it is stored."""
+    """A snapshot of a package. `payload` is set only by `get` and `subscribe`, and only while it is stored.
+
+    Without the permission `read-payload`, `redacted` is true and `payload`, `checkpoint` and `result_bytes` are empty.
+    `text`, `json` and `result` then raise `Redacted`.
+    """
 
     queue: str
     id: str
@@ -154,14 +158,15 @@ class Package:
     result_evicted: bool
     last_failure: Failure | None
     revision: int
+    redacted: bool
 
     def text(self) -> str:
         """The payload as UTF-8 text."""
-        return self.payload.decode()
+        return self._readable(self.payload).decode()
 
     def json(self) -> Any:
         """The payload parsed as JSON."""
-        return json.loads(self.payload)
+        return json.loads(self._readable(self.payload))
 
     def result(self) -> Any:
         """The handler's return value: parsed JSON, text, bytes or None. Raises `NoResult` if there is none."""
@@ -170,7 +175,7 @@ class Package:
             case State.COMPLETED if self.result_evicted:
                 raise errors.ResultEvicted(self, "completed, but its result is no longer stored")
             case State.COMPLETED:
-                return _encoding.decode(self.result_bytes, self.result_content_type)
+                return _encoding.decode(self._readable(self.result_bytes), self.result_content_type)
             case State.DEAD:
                 raise errors.PackageFailed(self, f"failed{detail}")
             case State.CANCELLED:
@@ -178,6 +183,12 @@ class Package:
             case State.EXPIRED:
                 raise errors.PackageExpired(self, "expired")
         raise errors.NoResult(self, f"is still {self.state}")
+
+    def _readable(self, content: bytes) -> bytes:
+        if self.redacted:
+            needed = f"read-payload:{self.queue}"
+            raise errors.Redacted(f"the content of package {self.queue}/{self.id} needs the permission `{needed}`")
+        return content
 
 
 @dataclass(frozen=True)
@@ -203,11 +214,11 @@ class Message:
 
     def text(self) -> str:
         """The payload as UTF-8 text."""
-        return self.payload.decode()
+        return self._readable(self.payload).decode()
 
     def json(self) -> Any:
         """The payload parsed as JSON."""
-        return json.loads(self.payload)
+        return json.loads(self._readable(self.payload))
 
 
 @dataclass(frozen=True)

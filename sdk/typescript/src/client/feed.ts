@@ -130,14 +130,9 @@ export class ReconnectingFeed<M extends FeedRpc, T> implements Feed<T> {
       const bytes = encodeRequest(method, startRevision ? { ...request, startRevision } : request);
       const seed = this.#untried?.pop();
       const connection = seed ? this.nodes.connection(seed) : this.nodes.pick();
-      let answered = false;
       this.#call = connection.open(method, {
-        message: (response, { length }) => {
-          answered = true;
-          this.#receive(response, length);
-        },
-        end: (error) =>
-          this.#broken(error ?? clientError("the stream ended", "UNAVAILABLE"), connection.addr, answered),
+        message: (response, { length }) => this.#receive(response, length),
+        end: (error) => this.#broken(error ?? clientError("the stream ended", "UNAVAILABLE"), connection.addr),
       });
       this.#call.write(bytes);
       this.#call.closeSend();
@@ -163,22 +158,20 @@ export class ReconnectingFeed<M extends FeedRpc, T> implements Feed<T> {
     if (this.#buffer.length >= BUFFER_ITEMS || this.#bufferBytes >= BUFFER_BYTES) this.#setFlowing(false);
   }
 
-  #broken(error: WharfError, addr: string, answered: boolean): void {
+  #broken(error: WharfError, addr: string): void {
     this.#call = undefined;
     this.#lastError = error;
-    if (!this.#canRecover(error, addr, answered) || this.#retry.elapsed > RECONNECT_MS) return this.#fail(error);
+    if (!this.#canRecover(error, addr) || this.#retry.elapsed > RECONNECT_MS) return this.#fail(error);
     this.#pause = setTimeout(() => this.#connect(), this.#retry.next(error.retryAfter));
   }
 
-  #canRecover(error: WharfError, addr: string, answered: boolean): boolean {
+  #canRecover(error: WharfError, addr: string): boolean {
     if (error.reason === "REVISION_COMPACTED") {
       this.#untried ??= this.nodes.seeds.filter((seed) => seed !== addr);
       return this.#untried.length > 0;
     }
     // A watch resumes without loss. A subscriber must learn that it has missed packages.
     if (error.reason === "READER_TOO_SLOW") return this.#startRevision !== undefined;
-    // A new stream carries the current token, which may have been rotated.
-    if (error.code === "UNAUTHENTICATED") return answered;
     return this.#retry.allows(error, addr);
   }
 }

@@ -160,9 +160,7 @@ export class Submitter {
       this.#markSent();
     this.#closeStream();
     this.#lastError = error;
-    // A new stream carries the current token, which may have been rotated.
-    const rotated = answered && error.code === "UNAUTHENTICATED";
-    if (!rotated && !this.#retry.allows(error, connection.addr)) return this.#failAll(error);
+    if (!this.#retry.allows(error, connection.addr)) return this.#failAll(error);
     this.#unsent = new Set(this.#pending.keys());
     this.#pause = setTimeout(() => {
       this.#pause = undefined;

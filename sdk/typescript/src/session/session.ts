@@ -235,8 +235,7 @@ export class Session {
     this.disconnect();
     this.context.changed();
     if (!error) return this.drain();
-    // A new stream carries the current token, which may have been rotated.
-    if (attached && (error.code === "UNAUTHENTICATED" || !FATAL.has(error.code))) {
+    if (attached && !FATAL.has(error.code)) {
       this.#log("info", `disconnected: ${error.message}`);
       if (performance.now() - this.#heardAt > LINK_SILENCE_MS / 2) this.#linkSilence = SLOW_LINK_SILENCE_MS;
     } else if (this.#isFatal(error, addr)) {
@@ -260,7 +259,7 @@ export class Session {
 
   #isFatal(error: WharfError, addr: string): boolean {
     if (FATAL.has(error.code) || this.#retry.elapsed >= this.context.settings.connectTimeout) return true;
-    return error.reason === "TLS" && !this.#everAttached && !this.#retry.allows(error, addr);
+    return error.reason === "TLS_FAILED" && !this.#everAttached && !this.#retry.allows(error, addr);
   }
 
   #log(level: Level, message: string): void {

@@ -152,7 +152,7 @@ export class Connection {
     if (tlsFailure) {
       return createError({
         code: "UNAVAILABLE",
-        reason: "TLS",
+        reason: "TLS_FAILED",
         message: `TLS with ${this.addr} failed: ${tlsFailure}`,
       });
     }

@@ -1,12 +1,12 @@
 /** TLS and tokens. */
 
+import { statSync } from "node:fs";
 import { isIP, type Socket } from "node:net";
 import * as tls from "node:tls";
 import { CallCredentials, ChannelCredentials, type experimental } from "@grpc/grpc-js";
 import { readToken, type Config } from "../config";
 import { clientError } from "../errors";
 
-const TOKEN_FILE_CACHE_MS = 1_000;
 const NETWORK_ERRORS = new Set(["ECONNRESET", "EPIPE", "ETIMEDOUT"]);
 
 export function createTlsContext(config: Config): tls.SecureContext | undefined {
@@ -23,15 +23,16 @@ export function createTlsContext(config: Config): tls.SecureContext | undefined 
 
 /** Returns a function that gives the current token. */
 export function tokenSource({ token, tokenFile }: Config): () => string | undefined {
-  let readAt = -Infinity;
+  let version: string | undefined;
   return () => {
-    if (tokenFile && performance.now() - readAt > TOKEN_FILE_CACHE_MS) {
-      try {
-        token = readToken(tokenFile);
-      } catch {
-        // The file is being replaced. It was valid at startup, so the previous token stays in use.
-      }
-      readAt = performance.now();
+    if (!tokenFile) return token;
+    try {
+      const { ino, mtimeMs, size } = statSync(tokenFile);
+      const current = `${ino} ${mtimeMs} ${size}`;
+      if (current !== version) token = readToken(tokenFile);
+      version = current;
+    } catch {
+      // The file is being replaced. It was valid at startup, so the previous token stays in use.
     }
     return token;
   };

@@ -71,7 +71,8 @@ export class Nodes implements ConnectionOwner {
 
   requestMetadata({ addr }: Connection): Metadata {
     const metadata = new Metadata();
-    const token = this.#token();
+    // A hinted address gets the token only once it has passed its check.
+    const token = (addr === this.#leader || this.seeds.includes(addr)) && this.#token();
     if (token) metadata.set("authorization", `Bearer ${token}`);
     if (this.#cluster && !this.seeds.includes(addr)) metadata.set(CLUSTER_KEY, this.#cluster);
     return metadata;
@@ -127,8 +128,8 @@ export class Nodes implements ConnectionOwner {
     this.#checking = true;
     const { status, error } = await this.#status(addr);
     this.#checking = false;
-    // A node of another cluster would have rejected the cluster id or the token first.
-    if (status?.clusterId === this.#cluster || error?.reason === "PERMISSION_DENIED") return this.#setLeader(addr);
+    // A node of another cluster rejects the cluster id before it asks for credentials.
+    if (status?.clusterId === this.#cluster || error?.reason === "UNAUTHENTICATED") return this.#setLeader(addr);
     this.#drop(addr);
     this.#avoid(addr, AVOID_UNUSABLE_MS);
   }
@@ -168,7 +169,7 @@ export class Nodes implements ConnectionOwner {
 /** True if the connection is at fault, as opposed to a node that answered with an error. */
 function isConnectionFailure({ code, reason }: WharfError): boolean {
   if (code === "DEADLINE_EXCEEDED") return true;
-  return code === "UNAVAILABLE" && ["", "UNREACHABLE", "TLS", "WRONG_CLUSTER"].includes(reason);
+  return code === "UNAVAILABLE" && ["", "UNREACHABLE", "TLS_FAILED", "WRONG_CLUSTER"].includes(reason);
 }
 
 export function closedError(): WharfError {

@@ -1,14 +1,17 @@
 // Real Wharf nodes on loopback.
 
-import { spawn } from "node:child_process";
-import { randomInt } from "node:crypto";
+import { execFile, spawn } from "node:child_process";
+import { randomInt, randomUUID } from "node:crypto";
 import { once } from "node:events";
-import { closeSync, mkdtempSync, openSync, readFileSync, rmSync } from "node:fs";
+import { closeSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
 
 const BINARY = process.env.WHARF_BIN ?? fileURLToPath(new URL("../../../../target/release/wharf", import.meta.url));
 const START_ATTEMPTS = 3;
@@ -52,24 +55,40 @@ export async function freePort() {
   }
 }
 
+function isReady(port, ca) {
+  const options = { host: "127.0.0.1", port, path: "/readyz", agent: false, ca: ca && readFileSync(ca) };
+  return new Promise((resolve) =>
+    (ca ? https : http)
+      .get(options, (response) => resolve(response.resume().statusCode === 200))
+      .on("error", () => resolve(false)),
+  );
+}
+
 export class Cluster {
-  #directory = mkdtempSync(join(tmpdir(), "wharf-ts-"));
+  directory = mkdtempSync(join(tmpdir(), "wharf-ts-"));
+  /** For a secure cluster: the options `ca` and `token` of its admin. */
+  admin = {};
   #ports = [];
   #processes = new Map();
 
   /** Chooses the ports without starting the nodes, which are numbered from 1. */
-  static async plan(size) {
+  static async plan(size, { secure } = {}) {
     const cluster = new Cluster();
     const ports = new Set();
     while (ports.size < 3 * size) ports.add(await freePort());
     const all = [...ports];
     while (all.length > 0) cluster.#ports.push(all.splice(0, 3));
+    if (secure) {
+      await cluster.run("tls", "init", ...Array(size).fill("127.0.0.1"));
+      cluster.admin = { ca: join(cluster.directory, "tls/ca.crt"), token: randomUUID() };
+      writeFileSync(join(cluster.directory, "admin.token"), cluster.admin.token);
+    }
     return cluster;
   }
 
-  static async start(size = 1) {
+  static async start(size = 1, options = {}) {
     for (let attempt = 1; ; attempt++) {
-      const cluster = await Cluster.plan(size);
+      const cluster = await Cluster.plan(size, options);
       try {
         for (let node = 1; node <= size; node++) cluster.start(node);
         await until(() => cluster.#ready());
@@ -90,13 +109,21 @@ export class Cluster {
     return `127.0.0.1:${this.#ports[node - 1][0]}`;
   }
 
+  /** Runs a `wharf` command in the cluster's directory as its admin, and returns the standard output. */
+  async run(...args) {
+    const env = { WHARF_ADDR: this.addr, WHARF_CA: this.admin.ca, WHARF_TOKEN: this.admin.token };
+    return (await promisify(execFile)(BINARY, args, { cwd: this.directory, env })).stdout.trim();
+  }
+
   start(node) {
     const [client, peer, admin] = this.#ports[node - 1].map((port) => `127.0.0.1:${port}`);
-    const args = ["serve", "--node", `${node}`, "--data-dir", join(this.#directory, `${node}`)];
+    const args = ["serve", "--node", `${node}`, "--data-dir", join(this.directory, `${node}`)];
     args.push("--listen-client", client, "--listen-peer", peer, "--listen-admin", admin);
     args.push(...this.#ports.flatMap(([, port], index) => ["--cluster-node", `${index + 1}=127.0.0.1:${port}`]));
-    const log = openSync(join(this.#directory, `${node}.log`), "a");
-    this.#processes.set(node, launch(BINARY, args, { stdio: ["ignore", log, log], env: { PATH: process.env.PATH } }));
+    if (this.admin.ca) args.push("--tls-dir", `tls/node-${node}`, "--admin-token-file", "admin.token");
+    const log = openSync(join(this.directory, `${node}.log`), "a");
+    const options = { cwd: this.directory, stdio: ["ignore", log, log], env: { PATH: process.env.PATH } };
+    this.#processes.set(node, launch(BINARY, args, options));
     closeSync(log);
   }
 
@@ -114,16 +141,14 @@ export class Cluster {
 
   async close() {
     await Promise.allSettled([...this.#processes.keys()].map((node) => this.kill(node)));
-    rmSync(this.#directory, { recursive: true, force: true });
+    rmSync(this.directory, { recursive: true, force: true });
   }
 
   async #ready() {
     for (const [node, child] of this.#processes) {
       if (child.exitCode !== null)
-        throw new Error(`node ${node} exited: ${readFileSync(join(this.#directory, `${node}.log`))}`);
-      const response = await fetch(`http://127.0.0.1:${this.#ports[node - 1][2]}/readyz`).catch(() => undefined);
-      await response?.arrayBuffer();
-      if (!response?.ok) return false;
+        throw new Error(`node ${node} exited: ${readFileSync(join(this.directory, `${node}.log`))}`);
+      if (!(await isReady(this.#ports[node - 1][2], this.admin.ca))) return false;
     }
     return true;
   }

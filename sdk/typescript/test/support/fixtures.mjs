@@ -12,7 +12,7 @@ export class Fixture {
   async open(cluster) {
     this.cluster = await cluster;
     this.addr = this.cluster.addr;
-    this.client = new Client({ addr: this.addr, timeout: 120_000 });
+    this.client = new Client({ addr: this.addr, ...this.cluster.admin, timeout: 120_000 });
     return this;
   }
 
@@ -25,6 +25,13 @@ export class Fixture {
     return (await this.client.createQueue(`q-${randomUUID()}`, settings)).name;
   }
 
+  /** Creates a principal. `options` connects as it. */
+  async principal(...allow) {
+    const name = `p-${randomUUID()}`;
+    const token = await this.cluster.run("token", "create", name, ...allow.flatMap((one) => ["--allow", one]));
+    return { name, options: { addr: this.addr, ca: this.cluster.admin.ca, token } };
+  }
+
   async leader() {
     return until(async () => (await this.client.status()).leader);
   }
@@ -35,6 +42,7 @@ export class Fixture {
     const log = (message) => logs.push(message);
     const worker = new Worker({
       addr: this.addr,
+      ca: this.cluster.admin.ca,
       handleSignals: false,
       logger: { info: log, warn: log, error: log },
       ...options,
@@ -61,15 +69,15 @@ export class Fixture {
 }
 
 /** One node for all tests of a file. */
-export function sharedNode() {
+export function sharedNode(options) {
   const fixture = new Fixture();
-  before(() => fixture.open(Cluster.start()));
+  before(() => fixture.open(Cluster.start(1, options)));
   after(() => fixture.close());
   return fixture;
 }
 
-export async function ownCluster(t, size) {
-  const fixture = await new Fixture().open(Cluster.start(size));
+export async function ownCluster(t, size, options) {
+  const fixture = await new Fixture().open(Cluster.start(size, options));
   t.after(() => fixture.close());
   return fixture;
 }

@@ -3,10 +3,10 @@ import { connect, createServer } from "node:net";
 import { Transform } from "node:stream";
 
 /** Listens on loopback until the test ends, and returns the port. */
-export async function listen(t, server) {
+export async function listen(t, server, host = "127.0.0.1") {
   const sockets = new Set();
   server.on("connection", (socket) => sockets.add(socket));
-  await once(server.listen(0, "127.0.0.1"), "listening");
+  await once(server.listen(0, host), "listening");
   t.after(() => {
     server.close();
     for (const socket of sockets) socket.destroy();

@@ -119,7 +119,8 @@ class _Pipeline:
                         return DeadlineExceeded(message, outcome_unknown=True)
                 except Error as error:
                     # Whatever ended an established stream, its other batches may have been applied.
-                    error.outcome_unknown |= error.code == "UNAVAILABLE" and error.reason not in ("UNREACHABLE", "TLS")
+                    error.outcome_unknown |= error.code == "UNAVAILABLE" and error.reason not in status.NEVER_SENT
+                    error.outcome_unknown |= error.code == "UNAUTHENTICATED" and bool(self._results)
                     return error
             return None
         finally:

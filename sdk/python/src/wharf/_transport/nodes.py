@@ -86,19 +86,19 @@ class Nodes:
         for node in nodes:
             node.channel.close()
 
-    def metadata(self, node: Node) -> tuple[tuple[str, str], ...]:
+    def metadata(self, node: Node, with_token: bool = True) -> tuple[tuple[str, str], ...]:
         pairs = []
-        if token := self._token.get():
+        if with_token and (token := self._token.get()):
             pairs.append(("authorization", f"Bearer {token}"))
         if self._cluster and node.address not in self.config.addresses:
             pairs.append(("wharf-cluster", self._cluster))
         return tuple(pairs)
 
-    def start(self, node: Node, method: str, request: bytes, timeout: float | None) -> Any:
+    def start(self, node: Node, method: str, request: bytes, timeout: float | None, with_token: bool = True) -> Any:
         """Starts one attempt of a unary call, and returns its gRPC future."""
         try:
             call: Any = node.channel.unary_unary(method)
-            return call.future(request, timeout=timeout, metadata=self.metadata(node))
+            return call.future(request, timeout=timeout, metadata=self.metadata(node, with_token))
         except ValueError:
             if self._closed:
                 raise UsageError("the client is closed") from None
@@ -137,7 +137,7 @@ class Nodes:
                 self._set_leader(address)
             elif self._cluster and not self.verifying and self.config.may_connect(address):
                 node = self.node(address)
-                call = self.start(node, _GET_STATUS, b"", PROBE_TIMEOUT)
+                call = self.start(node, _GET_STATUS, b"", PROBE_TIMEOUT, with_token=False)
                 self.verifying = True
                 call.add_done_callback(lambda call: self._verified(node, call))
 
@@ -160,10 +160,14 @@ class Nodes:
 
     def _verified(self, node: Node, call: Any) -> None:
         metadata = dict((*(call.initial_metadata() or ()), *(call.trailing_metadata() or ())))
-        # The token may lack the permission to read the status, but the response still names the cluster.
-        answered = call.code() in (grpc.StatusCode.OK, grpc.StatusCode.PERMISSION_DENIED)
+        # The request had no token, because the node was not trusted yet. A node of another cluster rejects the
+        # cluster id before it asks for credentials.
+        if call.code() is grpc.StatusCode.OK:
+            trusted = metadata.get("wharf-cluster") == self._cluster
+        else:
+            trusted = status.from_call(call, node.address).reason == "UNAUTHENTICATED"
         with self._lock:
-            if answered and metadata.get("wharf-cluster") == self._cluster:
+            if trusted:
                 self._set_leader(node.address)
             else:
                 self._disconnect(node.address)

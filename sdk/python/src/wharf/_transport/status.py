@@ -15,7 +15,8 @@ from ..errors import Error
 _CODE_NAMES = {code.value[0]: code.name for code in grpc.StatusCode}
 _CODE_NUMBERS = {name: number for number, name in _CODE_NAMES.items()}
 _MAYBE_APPLIED = {"CANCELLED", "DATA_LOSS", "DEADLINE_EXCEEDED", "INTERNAL", "UNAVAILABLE", "UNKNOWN"}
-_NOT_APPLIED = {"NO_LEADER", "OVERLOADED", "SHUTTING_DOWN", "VERSION_TOO_LOW", "WRONG_CLUSTER", "UNREACHABLE", "TLS"}
+NEVER_SENT = ("UNREACHABLE", "TLS_FAILED")
+_NOT_APPLIED = {"NO_LEADER", "OVERLOADED", "SHUTTING_DOWN", "VERSION_TOO_LOW", "WRONG_CLUSTER"}
 
 # grpcio reports these conditions only in the text of the error.
 _NOT_CONNECTED = re.compile(r"failed to connect to all addresses|DNS resolution failed|errors resolving", re.I)
@@ -40,7 +41,7 @@ def from_status(status: proto.Status) -> Error:
             case "google.rpc.BadRequest":
                 violations = proto.BadRequest.FromString(detail.value).field_violations
                 details["violations"] = [(violation.field, violation.description) for violation in violations]
-    unknown = code in _MAYBE_APPLIED and reason not in _NOT_APPLIED
+    unknown = code in _MAYBE_APPLIED and reason not in _NOT_APPLIED and reason not in NEVER_SENT
     return errors._create(code, reason, status.message or code, outcome_unknown=unknown, **details)
 
 
@@ -84,7 +85,7 @@ def unresponsive(address: str) -> Error:
 
 def is_transport(error: Error) -> bool:
     """Whether the connection failed, as opposed to the node rejecting the request."""
-    return error.reason in ("UNREACHABLE", "TLS", "WRONG_CLUSTER") or (
+    return error.reason in ("UNREACHABLE", "TLS_FAILED", "WRONG_CLUSTER") or (
         not error.reason and error.code in _MAYBE_APPLIED
     )
 
