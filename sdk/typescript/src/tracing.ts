@@ -59,6 +59,13 @@ function toLabels(parent: string, state: string | undefined): TraceLabels {
     : { [TRACEPARENT]: parent };
 }
 
+/** The context that `wharf work --exec` passes to its command. */
+function fromEnvironment(): TraceLabels | undefined {
+  const parent = process.env.TRACEPARENT;
+  if (!parent || parent.length > MAX_LABEL_BYTES) return undefined;
+  return toLabels(parent, process.env.TRACESTATE);
+}
+
 function attributes(operation: string, destination: string | undefined, id: string | undefined): Api.Attributes {
   return {
     "messaging.system": "wharf",
@@ -75,7 +82,7 @@ export async function traceSend<T>(
   id: string | undefined,
   send: (labels: TraceLabels | undefined) => Promise<T>,
 ): Promise<T> {
-  if (!api || !tracer) return send(undefined);
+  if (!api || !tracer) return send(fromEnvironment());
   const options = { kind: api.SpanKind.PRODUCER, attributes: attributes("send", destination, id) };
   const trace = traced(
     api,
@@ -83,7 +90,7 @@ export async function traceSend<T>(
     api.context.active(),
   );
   try {
-    const result = await send(trace.labels);
+    const result = await send(trace.labels ?? fromEnvironment());
     trace.end();
     return result;
   } catch (error) {

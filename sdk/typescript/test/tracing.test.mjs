@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { fileURLToPath } from "node:url";
 import { context, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
 import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-base";
@@ -42,4 +43,16 @@ test("trace context does not affect deduplication", async () => {
   const first = await node.client.submit(queue, 1, { id: "a" });
   assert.match((await first.get()).labels["wharf.traceparent"], /^00-/);
   assert.equal((await node.client.submit(queue, 1, { id: "a" })).duplicate, true);
+});
+
+test("a program under `wharf work --exec` continues the trace without a tracer provider", async () => {
+  const [queue, next] = [await node.queue(), await node.queue()];
+  const sdk = JSON.stringify(fileURLToPath(new URL("..", import.meta.url)));
+  const parent = await node.client.submit(queue, `new (require(${sdk}).Client)().submit("${next}")`);
+  const { labels } = await parent.get();
+  await node.client.sealQueue(queue);
+  await node.cluster.run("work", queue, "--exec", `'${process.execPath}' -`);
+  const [child] = await collect(node.client.list(next));
+  assert.match(labels["wharf.traceparent"], /^00-/);
+  assert.deepEqual(child.labels, labels);
 });

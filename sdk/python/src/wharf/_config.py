@@ -25,7 +25,7 @@ class ConnectOptions(TypedDict, total=False):
     token: str | None
     """Bearer token. Default: `WHARF_TOKEN`."""
     token_file: str | os.PathLike[str] | None
-    """File that contains the token. It overrides `token`, and is reread when it changes. Default: `WHARF_TOKEN_FILE`."""
+    """File with the token. It overrides `token`, and is read again when it changes. Default: `WHARF_TOKEN_FILE`."""
     ca: str | os.PathLike[str] | None
     """PEM file of trusted certificates. Default: `WHARF_CA`, or else the system's."""
     cert: str | os.PathLike[str] | None

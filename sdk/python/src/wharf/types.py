@@ -214,11 +214,11 @@ class Message:
 
     def text(self) -> str:
         """The payload as UTF-8 text."""
-        return self._readable(self.payload).decode()
+        return self.payload.decode()
 
     def json(self) -> Any:
         """The payload parsed as JSON."""
-        return json.loads(self._readable(self.payload))
+        return json.loads(self.payload)
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,7 @@ const START_ATTEMPTS = 3;
 
 // The developer's own cluster and credentials must not reach the tests.
 for (const name of Object.keys(process.env))
-  if (name.startsWith("WHARF_") && name !== "WHARF_BIN") delete process.env[name];
+  if (/^(WHARF_|TRACE)/.test(name) && name !== "WHARF_BIN") delete process.env[name];
 
 const children = new Set();
 process.on("exit", () => children.forEach((child) => child.kill("SIGKILL")));
