@@ -1,0 +1,311 @@
+#!/usr/bin/env python3
+"""Upgrades a loaded three-node cluster, rolls it back, upgrades it again and finalizes the upgrade.
+
+Usage: upgrade.py OLD_BINARY NEW_BINARY
+
+The old binary's `submit` and `work` stay attached throughout. Every confirmed package must run exactly once.
+After a failure, the logs and data directories are kept.
+"""
+
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Any
+
+OLD_VERSION = 4
+NEW_VERSION = 5
+NODES = (1, 2, 3)
+DEADLINE_SECONDS = 120
+# Packages that are submitted but have not run yet.
+WINDOW = 20
+
+
+def wait_until(what: str, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        time.sleep(0.05)
+
+
+def free_addresses(count: int) -> list[str]:
+    with ExitStack() as stack:
+        listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
+
+
+class Cluster:
+    """Three nodes, each of which runs the old or the new binary. Commands use the old binary by default."""
+
+    def __init__(self, root: Path, old: Path, new: Path, cleanup: ExitStack) -> None:
+        self.root, self.old, self.new, self.cleanup = root, old, new, cleanup
+        addresses = free_addresses(3 * len(NODES))
+        self.client, self.peer, self.admin = ({node: addresses.pop() for node in NODES} for _ in range(3))
+        self.env = {key: value for key, value in os.environ.items() if not key.startswith("WHARF_")}
+        self.env["WHARF_ADDR"] = ",".join(self.client.values())
+        self.running: dict[int, subprocess.Popen[str]] = {}
+
+    def spawn(self, name: str, command: list[str | Path], pipes: bool = False) -> subprocess.Popen[str]:
+        with (self.root / f"{name}.log").open("a") as log:
+            process = subprocess.Popen(
+                command,
+                cwd=self.root,
+                env=self.env,
+                stdin=subprocess.PIPE if pipes else subprocess.DEVNULL,
+                stdout=subprocess.PIPE if pipes else log,
+                stderr=log,
+                text=True,
+            )
+        self.cleanup.callback(process.wait)
+        self.cleanup.callback(process.kill)
+        return process
+
+    def attempt(self, *args: str, binary: Path | None = None, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        command = [str(binary or self.old), "--timeout", "60s", *args]
+        return subprocess.run(
+            command, env=self.env, input=stdin, capture_output=True, text=True, timeout=DEADLINE_SECONDS, check=False
+        )
+
+    def run(self, *args: str, binary: Path | None = None, stdin: str = "") -> str:
+        done = self.attempt(*args, binary=binary, stdin=stdin)
+        assert done.returncode == 0, f"wharf {' '.join(args)} exited with {done.returncode}\n{done.stdout}{done.stderr}"
+        return done.stdout
+
+    def query(self, *args: str) -> Any:
+        return json.loads(self.run(*args, "-o", "json"))
+
+    def raft(self, node: int) -> Any:
+        with closing(HTTPConnection(self.admin[node], timeout=DEADLINE_SECONDS)) as connection:
+            connection.request("GET", "/stats.json")
+            return json.load(connection.getresponse())["raft"]
+
+    def log(self, node: int) -> str:
+        return (self.root / f"node{node}.log").read_text()
+
+    def start(self, node: int, binary: Path) -> None:
+        config = self.root / f"node{node}.toml"
+        members = [f"{member}={address}" for member, address in self.peer.items()]
+        # The old binary refuses keys that it does not know.
+        hold = "upgrade.hold_version = true" if binary == self.new else ""
+        config.write_text(f"""
+            node = {node}
+            data_dir = "data{node}"
+            listen = {{ client = "{self.client[node]}", peer = "{self.peer[node]}", admin = "{self.admin[node]}" }}
+            cluster.nodes = {json.dumps(members)}
+            raft = {{ log_keep = "0 MiB", election_min = "1s", election_max = "2s" }}
+            limits.log_segment = "4 MiB"
+            {hold}
+        """)
+        self.running[node] = self.spawn(f"node{node}", [binary, "serve", "--config", config])
+
+    def await_ready(self, node: int) -> None:
+        def ready() -> bool:
+            assert self.running[node].poll() is None, f"node {node} exited:\n{self.log(node)[-2000:]}"
+            return self.attempt("health", "--admin", self.admin[node], "--wait", "1s").returncode == 0
+
+        wait_until(f"node {node} is ready", ready)
+
+    def stop(self, node: int) -> None:
+        process = self.running.pop(node)
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(DEADLINE_SECONDS) == 0, f"node {node} did not stop cleanly:\n{self.log(node)[-2000:]}"
+
+    def check(self, version: int) -> None:
+        self.run("check", binary=self.new)
+        versions = [node["machine_version"] for node in self.query("cluster", "status")]
+        assert versions == [version] * len(NODES), f"expected machine version {version}, found {versions}"
+
+    def await_version(self, version: int) -> None:
+        def reached() -> bool:
+            return all(node["machine_version"] == version for node in self.query("cluster", "status"))
+
+        wait_until(f"the machine version is {version}", reached)
+
+
+class Load:
+    """The old binary's clients: a producer, a worker, and a second worker that holds one lease until the end."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.sent = 0
+        self.stopping = threading.Event()
+        self.confirmed: list[str] = []
+        for queue in ("jobs", "held"):
+            cluster.run("queue", "create", queue, "--keep-finished-count", "1000000")
+            (cluster.root / f"{queue}.runs").touch()
+        os.mkfifo(cluster.root / "release")
+        # While this is open, the held package's command blocks on reading it.
+        self.release = cluster.cleanup.enter_context((cluster.root / "release").open("r+b", buffering=0))
+        cluster.run("submit", "held", "--id", "long", "--payload", "long")
+        self.workers = [self.work("jobs", "read -r line; printf 'done %s' \"$line\""), self.work("held", "cat release")]
+        wait_until("the held package runs", lambda: self.runs("held"))
+        submit: list[str | Path] = [cluster.old, "submit", "jobs", "--lines", "--id-prefix", "job", "--timeout", "60s"]
+        self.producer = cluster.spawn("producer", submit, pipes=True)
+        self.threads = [threading.Thread(target=task, daemon=True) for task in (self.feed, self.collect)]
+        cluster.cleanup.callback(self.stopping.set)
+        for thread in self.threads:
+            thread.start()
+
+    def work(self, queue: str, command: str) -> subprocess.Popen[str]:
+        script = f'echo "$WHARF_ID" >> {queue}.runs; {command}'
+        worker: list[str | Path] = [self.cluster.old, "work", "--queue", queue, "--concurrency", "2", "--exec", script]
+        return self.cluster.spawn(f"{queue}-worker", worker)
+
+    def runs(self, queue: str = "jobs") -> list[str]:
+        return (self.cluster.root / f"{queue}.runs").read_text().split()
+
+    def feed(self) -> None:
+        assert self.producer.stdin
+        # `advance` reports a producer that has exited.
+        with suppress(BrokenPipeError), self.producer.stdin as lines:
+            while not self.stopping.wait(0.05):
+                for _ in range(len(self.runs()) + WINDOW - self.sent):
+                    self.sent += 1
+                    print(self.sent, file=lines, flush=True)
+
+    def collect(self) -> None:
+        assert self.producer.stdout
+        self.confirmed = self.producer.stdout.read().split()
+
+    def advance(self) -> None:
+        """Waits until packages submitted after this call have run."""
+        target = self.sent + WINDOW
+
+        def advanced() -> bool:
+            for client in (self.producer, *self.workers):
+                assert client.poll() is None, f"a client exited with {client.returncode}: {client.args!r}"
+            return len(self.runs()) >= target
+
+        wait_until("more packages have run", advanced)
+
+    def finish(self) -> None:
+        self.stopping.set()
+        assert self.producer.wait(DEADLINE_SECONDS) == 0, "the producer failed"
+        for thread in self.threads:
+            thread.join()
+        self.release.close()
+        for queue, worker in zip(("jobs", "held"), self.workers, strict=True):
+            self.cluster.run("queue", "seal", queue)
+            assert worker.wait(DEADLINE_SECONDS) == 0, f"the worker of {queue} failed"
+        assert self.confirmed == [f"job-{line}" for line in range(1, self.sent + 1)], "some submits were not confirmed"
+        for queue, ids in (("jobs", self.confirmed), ("held", ["long"])):
+            expected, runs = Counter(ids), Counter(self.runs(queue))
+            assert runs == expected, f"{queue}: lost {list(expected - runs)}, ran again {list(runs - expected)}"
+            packages = self.cluster.query("list", queue, "--limit", "0")
+            assert Counter(package["id"] for package in packages) == expected, f"{queue} holds other packages"
+            wrong = [package for package in packages if (package["state"], package["attempts"]) != ("COMPLETED", 1)]
+            assert not wrong, f"not completed on the first attempt: {wrong[:5]}"
+        for line in (1, self.sent // 2, self.sent):
+            assert self.cluster.run("wait", "jobs", f"job-{line}", "--result").strip() == f"done {line}"
+
+
+def replace(cluster: Cluster, load: Load, node: int, binary: Path, snapshot_from: int | None = None) -> None:
+    """Restarts a node with `binary`. With `snapshot_from`, it has to catch up from that node's snapshot."""
+    # Otherwise the node leads when it is stopped, so that the clients have to move.
+    cluster.run("cluster", "transfer", "--to", str(snapshot_from or node))
+    cluster.run("cluster", "snapshot", "--node", str(node))
+    cluster.stop(node)
+    load.advance()
+    if snapshot_from:
+        missed = cluster.raft(snapshot_from)["last_log_index"] + 1
+        # Enough to fill a log segment, so that the entries that the node needs are purged.
+        cluster.run("submit", "ballast", "--lines", stdin=("x" * 100_000 + "\n") * 60)
+        cluster.run("purge", "ballast", "--state", "ready", "--yes")
+        cluster.run("cluster", "snapshot", "--node", str(snapshot_from))
+        wait_until("the leader has purged its log", lambda: cluster.raft(snapshot_from)["purged_index"] >= missed)
+    earlier = len(cluster.log(node))
+    cluster.start(node, binary)
+    cluster.await_ready(node)
+    load.advance()
+    cluster.check(OLD_VERSION)
+    if snapshot_from:
+        log = cluster.log(node)[earlier:]
+        for line in (f"receiving a snapshot from={snapshot_from}", "installed a snapshot"):
+            assert line in log, f"node {node} did not log {line!r}:\n{log}"
+    source = f", from a snapshot of node {snapshot_from}" if snapshot_from else ""
+    print(f"node {node} runs the {'old' if binary == cluster.old else 'new'} binary{source}", flush=True)
+
+
+def old_binary_refuses(cluster: Cluster, load: Load, node: int) -> None:
+    """The old binary exits with an error that names the versions, and leaves the data usable."""
+    cluster.stop(node)
+    earlier = len(cluster.log(node))
+    cluster.start(node, cluster.old)
+    code = cluster.running[node].wait(DEADLINE_SECONDS)
+    log = cluster.log(node)[earlier:]
+    errors = [line for line in log.splitlines() if f"version {NEW_VERSION}" in line]
+    assert code > 0 and errors and "panicked" not in log, f"the old binary exited with {code}:\n{log}"
+    print(f"the old binary exits with {code}: {errors[-1]}", flush=True)
+    cluster.start(node, cluster.new)
+    cluster.await_ready(node)
+    load.advance()
+    cluster.check(NEW_VERSION)
+
+
+def scenario(cluster: Cluster) -> None:
+    old, new = cluster.old, cluster.new
+    for node in NODES:
+        cluster.start(node, old)
+    for node in NODES:
+        cluster.await_ready(node)
+    cluster.await_version(OLD_VERSION)
+    cluster.run("queue", "create", "ballast")
+    load = Load(cluster)
+
+    print("upgrade, holding the machine version")
+    replace(cluster, load, 1, new, snapshot_from=2)
+    replace(cluster, load, 2, new)
+    early = cluster.attempt("cluster", "finalize", binary=new)
+    assert early.returncode == 3 and "node 3" in early.stderr, f"finalize did not wait for node 3: {early}"
+    replace(cluster, load, 3, old, snapshot_from=1)
+    replace(cluster, load, 3, new)
+
+    print("roll back")
+    replace(cluster, load, 1, old)
+    replace(cluster, load, 2, old)
+    replace(cluster, load, 3, old)
+
+    print("upgrade again and finalize")
+    for node in NODES:
+        replace(cluster, load, node, new)
+    cluster.run("cluster", "finalize", binary=new)
+    cluster.await_version(NEW_VERSION)
+    load.advance()
+    # The new version is only in node 1's log, but in node 2's snapshot.
+    old_binary_refuses(cluster, load, 1)
+    cluster.run("cluster", "snapshot", "--node", "2")
+    old_binary_refuses(cluster, load, 2)
+
+    load.finish()
+    cluster.run("check")
+    print(f"{load.sent:,} packages ran exactly once, and one lease lasted throughout")
+
+
+def main() -> None:
+    if len(sys.argv) != 3:
+        sys.exit(__doc__)
+    old, new = (Path(argument).resolve(strict=True) for argument in sys.argv[1:])
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    root = Path(tempfile.mkdtemp(prefix="wharf-upgrade-"))
+    try:
+        with ExitStack() as cleanup:
+            scenario(Cluster(root, old, new, cleanup))
+    except BaseException:
+        print(f"the logs and data are in {root}", file=sys.stderr)
+        raise
+    shutil.rmtree(root)
+
+
+if __name__ == "__main__":
+    main()
