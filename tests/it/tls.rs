@@ -13,11 +13,14 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_util::sync::CancellationToken;
 use wharf::client::{Client, NewPackage};
+use wharf::config::{Config, Face};
 use wharf::env::Env;
 use wharf::proto::v1::WatchRequest;
 use wharf::proto::v1::package_service_client::PackageServiceClient;
 use wharf::types::limits;
 use wharf_base::tls;
+use wharf_server::auth::Proof;
+use wharf_server::tls::Tls;
 use wharf_testkit::cluster::Options;
 use wharf_testkit::skip;
 
@@ -186,6 +189,21 @@ async fn a_reload_keeps_connections_and_a_bad_one_keeps_the_certificates() {
     alarm(false).await;
     scene.client.submit(NewPackage::new(QUEUE, "x").with_id("after")).await.unwrap();
     while !format!("{:?}", timeout(SOON, events.message()).await.unwrap().unwrap().unwrap()).contains("after") {}
+}
+
+#[tokio::test]
+async fn a_handshake_with_a_peer_finishes_after_its_caller_has_stopped_waiting() {
+    let dir = tempfile::tempdir().unwrap();
+    shell("", dir.path(), "wharf tls init localhost").await.ok();
+    let (env, mut config) = (Env::real(), Config::default());
+    config.tls.dir = Some(dir.path().join("tls/node-1"));
+    let tls = Tls::load(&config, env.clock.wall()).unwrap().unwrap();
+    let (net, (near, far)) = (tls.for_peers(env.net), tokio::io::duplex(1 << 16));
+    let mut dialing = net.secure("localhost:7412", Box::pin(near));
+    assert!(futures::poll!(&mut dialing).is_pending());
+    let accepted = tls.accept(Face::Peer, Box::pin(far), "127.0.0.1:1".parse().unwrap()).await;
+    assert!(matches!(accepted, Some((_, Proof::Node))));
+    assert!(dialing.await.is_ok());
 }
 
 /// Makes a root CA, an intermediate CA, and a certificate for each node with another kind of key.

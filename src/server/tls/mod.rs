@@ -19,6 +19,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_util::task::AbortOnDropHandle;
 use wharf_base::env::{BoxStream, Clock, Listener, Net};
 use wharf_base::tls::{explain, host, server_name};
 use wharf_base::types::{Wall, limits};
@@ -157,7 +158,9 @@ impl Net for PeerNet {
     fn secure<'a>(&'a self, addr: &'a str, stream: BoxStream) -> BoxFuture<'a, io::Result<BoxStream>> {
         let connector = TlsConnector::from(self.tls.current.read().dial.clone());
         Box::pin(async move {
-            let stream = connector.connect(server_name(addr)?, stream).await;
+            // A channel polls its connector only while a call waits, and votes and heartbeats give up quickly. On a slow link
+            // or a busy host, the handshake would never finish without a task of its own.
+            let stream = AbortOnDropHandle::new(tokio::spawn(connector.connect(server_name(addr)?, stream))).await?;
             let stream =
                 stream.inspect_err(|error| explain(error).iter().for_each(|why| self.tls.warn("", addr, why)))?;
             Ok(Box::pin(stream) as BoxStream)
