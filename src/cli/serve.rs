@@ -29,8 +29,8 @@ Flags override environment variables (WHARF_LISTEN_CLIENT for listen.client), wh
 
 SIGTERM shuts down gracefully: the node transfers leadership, closes its streams and flushes its log.
 A second SIGTERM exits immediately. SIGHUP reloads the certificates, the CAs, the token files and
-log.level without closing connections. If a file is invalid, the node logs an error and keeps the
-previous values. Other settings, including tls.mode, require a restart.")]
+log.level without closing connections. If a certificate is invalid, the node logs an error and keeps
+the previous ones. Other settings, including tls.mode, require a restart.")]
 pub struct Serve {
     #[command(flatten)]
     node: NodeFlags,
