@@ -1,9 +1,11 @@
 //! `wharf cluster …`, `wharf worker …` and `wharf check`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use tokio::time::Instant;
 use wharf_client::{self as client, Client, NodeStatus, StateHash};
 
 use super::args::{Output, Target};
@@ -95,23 +97,24 @@ impl ClusterVerb {
         matches!(self.verb, ClusterVerbs::Recover(_))
     }
 
-    pub async fn run(self, client: &Client, target: &Target) -> anyhow::Result<Exit> {
+    pub async fn run(self, target: &Target) -> anyhow::Result<Exit> {
+        let client = || target.client();
         match self.verb {
-            ClusterVerbs::Status { output } => status(client, target, output).await,
+            ClusterVerbs::Status { output } => status(&client()?, target, output).await,
             ClusterVerbs::Transfer { to } => {
-                let leader = client.transfer_leadership(to).await?;
+                let leader = client()?.transfer_leadership(to).await?;
                 output::line(leader)?;
                 output::note("is now the leader");
                 Ok(Exit::Ok)
             }
-            ClusterVerbs::AddNode(verb) => verb.run(client).await,
-            ClusterVerbs::Promote(verb) => verb.run(client).await,
-            ClusterVerbs::Remove(verb) => verb.run(client).await,
-            ClusterVerbs::Replace(verb) => verb.run(client).await,
-            ClusterVerbs::SafeToStop(verb) => verb.run(client).await,
-            ClusterVerbs::Snapshot(verb) => verb.run(client).await,
-            ClusterVerbs::Set(verb) => verb.run(client).await,
-            ClusterVerbs::Finalize => recover::finalize(client).await,
+            ClusterVerbs::AddNode(verb) => verb.run(&client()?).await,
+            ClusterVerbs::Promote(verb) => verb.run(&client()?).await,
+            ClusterVerbs::Remove(verb) => verb.run(&client()?).await,
+            ClusterVerbs::Replace(verb) => verb.run(&client()?).await,
+            ClusterVerbs::SafeToStop(verb) => verb.run(&client()?).await,
+            ClusterVerbs::Snapshot(verb) => verb.run(&client()?).await,
+            ClusterVerbs::Set(verb) => verb.run(&client()?).await,
+            ClusterVerbs::Finalize => recover::finalize(&client()?).await,
             ClusterVerbs::Recover(verb) => verb.run(),
         }
     }
@@ -208,16 +211,37 @@ impl Check {
 }
 
 /// Asks every member for its state at one new index.
-pub async fn compare(client: &Client, within: std::time::Duration) -> anyhow::Result<Vec<Checked>> {
+pub async fn compare(client: &Client, within: Duration) -> anyhow::Result<Vec<Checked>> {
     let index = client.fingerprint().await?;
     let members = client.status().await?.members;
-    let asked = members.iter().map(|member| async move {
-        let answer = client.state_hash(&member.client_addr, index, within).await;
-        checked(member.node, member.client_addr.clone(), index, answer)
-    });
-    let mut nodes = futures::future::join_all(asked).await;
+    let ask = |index| {
+        futures::future::join_all(members.iter().map(move |member| async move {
+            let answer = client.state_hash(&member.client_addr, index, within).await;
+            checked(member.node, member.client_addr.clone(), index, answer)
+        }))
+    };
+    let mut nodes = at_one_index(index, within, ask).await;
     nodes.sort_by_key(|node| node.node);
     Ok(nodes)
+}
+
+/// A node keeps only its latest hash, which may be that of a concurrent check. Then all are asked for that one.
+async fn at_one_index<F: Future<Output = Vec<Checked>>>(
+    mut index: u64,
+    within: Duration,
+    ask: impl Fn(u64) -> F,
+) -> Vec<Checked> {
+    let began = Instant::now();
+    loop {
+        let nodes = ask(index).await;
+        index = nodes.iter().map(|node| node.index).max().unwrap_or(index);
+        if nodes.iter().all(|node| node.index == index)
+            || nodes.iter().any(|node| node.hash.is_none())
+            || began.elapsed() > within
+        {
+            return nodes;
+        }
+    }
 }
 
 /// Whether all nodes answered, agree and hold their invariants.
@@ -232,7 +256,10 @@ pub fn verdict(nodes: &[Checked]) -> Result<(), String> {
     if let Some(broken) = nodes.iter().find(|node| !node.violations.is_empty()) {
         return Err(format!("node {} violates invariants", broken.node));
     }
-    if nodes.is_empty() || nodes.windows(2).any(|pair| pair[0].hash != pair[1].hash || pair[0].index != pair[1].index) {
+    if nodes.windows(2).any(|pair| pair[0].index != pair[1].index) {
+        return Err("other checks kept replacing the nodes' hashes; run one check at a time".into());
+    }
+    if nodes.is_empty() || nodes.windows(2).any(|pair| pair[0].hash != pair[1].hash) {
         return Err("the nodes' states differ".into());
     }
     Ok(())
@@ -324,6 +351,13 @@ mod tests {
         assert!(verdict(&[node(1, Some("a"), &[]), node(2, None, &[])]).unwrap_err().contains("node 2"));
         let elsewhere = Checked { index: 8, ..node(2, Some("a"), &[]) };
         assert!(verdict(&[node(1, Some("a"), &[]), elsewhere]).is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_concurrent_check_is_no_difference() {
+        let at = |id, index: u64| Checked { index, ..node(id, Some(&index.to_string()), &[]) };
+        let ask = async |index: u64| vec![at(1, index.max(9)), at(2, index)];
+        assert_eq!(verdict(&at_one_index(7, Duration::from_secs(1), ask).await), Ok(()));
     }
 
     #[test]

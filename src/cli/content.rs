@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -10,7 +11,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use wharf_base::input;
 use wharf_base::proto::v1::new_package::{Expiry, Schedule};
-use wharf_client::NewPackage;
+use wharf_client::{NewPackage, TraceContext};
 
 use super::args;
 
@@ -41,7 +42,7 @@ pub struct Content {
     /// Submit the result to this queue, or publish it under this subject if there is no such queue.
     #[arg(long, value_name = "QUEUE|SUBJECT")]
     forward_to: Option<String>,
-    /// Add a label. Can be repeated.
+    /// Add a label. Can be repeated. TRACEPARENT and TRACESTATE in the environment add the trace labels.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = args::label)]
     labels: Vec<(String, String)>,
     /// Media type of the payload, such as application/json.
@@ -51,7 +52,7 @@ pub struct Content {
 
 impl Content {
     pub fn package(&self, queue: &str, id: String, payload: Vec<u8>) -> NewPackage {
-        NewPackage {
+        let mut package = NewPackage {
             queue: queue.to_owned(),
             id,
             kind: self.kind.clone(),
@@ -68,9 +69,25 @@ impl Content {
             reply_to: self.reply_to.clone().unwrap_or_default(),
             forward_to: self.forward_to.clone().unwrap_or_default(),
             ..Default::default()
+        };
+        if let Some(context) = &*TRACE_CONTEXT {
+            context.pass_on(std::slice::from_mut(&mut package));
         }
+        package
     }
 }
+
+/// From `TRACEPARENT` and `TRACESTATE`, which `wharf work --exec` and OpenTelemetry tools set. Malformed values are ignored.
+static TRACE_CONTEXT: LazyLock<Option<TraceContext>> = LazyLock::new(|| {
+    let is_valid = |text: &String| {
+        text.split('-').map(str::len).eq([2, 32, 16, 2]) && text.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
+    };
+    let traceparent = std::env::var("TRACEPARENT").ok().filter(is_valid)?;
+    Some(TraceContext {
+        traceparent,
+        tracestate: std::env::var("TRACESTATE").ok().filter(|state| (1..=512).contains(&state.len())),
+    })
+});
 
 /// Where the payload of one package comes from.
 #[derive(Args, Debug)]

@@ -65,8 +65,15 @@ pub fn of(error: &anyhow::Error) -> Exit {
 /// The next command that an error names, or that its kind suggests.
 pub fn next(error: &anyhow::Error) -> Option<String> {
     let told = error.chain().find_map(|cause| cause.downcast_ref::<Failure>()?.next.clone());
-    let reason = error.chain().find_map(|cause| cause.downcast_ref()).map_or("", client::Error::reason);
+    let cause: Option<&client::Error> = error.chain().find_map(|cause| cause.downcast_ref());
+    let reason = cause.map_or("", client::Error::reason);
     told.or_else(|| match of(error) {
+        _ if cause.is_some_and(|cause| cause.code() == Code::Unimplemented && reason.is_empty()) => Some(
+            "the node runs an older release without this feature; upgrade it (`wharf doctor` shows versions)".into(),
+        ),
+        _ if reason == TLS_FAILED && cause.is_some_and(|cause| cause.to_string().contains("in plaintext")) => {
+            Some("enable TLS on the node, or connect without --ca, --tls, WHARF_CA and WHARF_TLS".into())
+        }
         _ if reason == TLS_FAILED => Some(
             "check that --ca (WHARF_CA) is this cluster's CA, and that --addr is a name in its certificates".into(),
         ),

@@ -356,7 +356,7 @@ async fn dispatch(verb: Verb, target: &Target, told: Told) -> anyhow::Result<Exi
         Verb::Persist(verb) => verb.run(&client()?).await,
         Verb::Alert(verb) => verb.run(&client()?).await,
         Verb::Worker(verb) => verb.run(&client()?).await,
-        Verb::Cluster(verb) => verb.run(&client()?, target).await,
+        Verb::Cluster(verb) => verb.run(target).await,
         Verb::Backup(verb) => verb.run(target).await,
         Verb::Check(verb) => verb.run(&client()?, target).await,
         Verb::Doctor(verb) => verb.run(&client()?, target).await,

@@ -197,3 +197,23 @@ async fn a_learner_or_a_node_in_a_membership_change_can_be_recovered() {
         assert_eq!((ready(&client).await, client.status().await.unwrap().members.len()), (11, 1));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_doctor_reports_a_missing_backup_and_lost_nodes() {
+    let mut scene = Scene::new().await;
+    let level = |ran: &Ran, check: &str| {
+        let findings: Vec<serde_json::Value> = serde_json::from_str(&ran.out).unwrap();
+        findings.iter().find(|finding| finding["check"] == check).unwrap()["level"].as_str().unwrap().to_owned()
+    };
+    scene.queue(QUEUE, QueueSettings::default()).await;
+    assert_eq!(level(&sh(&scene, "wharf doctor -o json").await, "backup"), "warning");
+    sh(&scene, "wharf doctor --strict").await.fails(3);
+    let backed_up = sh(&scene, "wharf backup create b && wharf doctor -o json").await;
+    assert_eq!([level(&backed_up, "backup"), level(&backed_up, "quorum")], ["ok", "ok"]);
+    for node in [1, 2] {
+        scene.cluster.kill(node).await.unwrap();
+        let broken = sh(&scene, "wharf doctor -o json").await;
+        assert_eq!(level(&broken, "quorum"), "failure");
+        broken.fails(3);
+    }
+}

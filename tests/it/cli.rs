@@ -20,7 +20,7 @@ const WITHIN: Duration = Duration::from_secs(60);
 pub struct Ran {
     verb: String,
     exit: i32,
-    out: String,
+    pub out: String,
     pub err: String,
 }
 

@@ -92,7 +92,7 @@ async fn components_are_started_again_drained_and_end_with_the_work() {
          [ -e last ] && exit 0\n\
          trap 'echo told; exit 0' TERM\n\
          echo \"serving $1 $KEY $WHARF_WORKER $WHARF_ADDR\"\n\
-         while :; do sleep 0.01; done\n",
+         while :; do sleep 0.01; [ $((n += 1)) != 200 ] || echo recovered; done\n",
     );
     submit(&scene, QUEUE, PACKAGES).await;
     let mut monitor = Background::start(addrs, &["work", "--manifest", &file], dir.join("log"));
@@ -103,6 +103,7 @@ async fn components_are_started_again_drained_and_end_with_the_work() {
     let workers = scene.client.list_workers("").await.unwrap();
     let names: Vec<_> = workers.iter().map(|worker| (&*worker.worker, worker.labels["component"].as_str())).collect();
     assert_eq!(names, [("fetcher", "fetcher")]);
+    monitor.says("proxy | recovered").await;
     monitor.terminate();
     monitor.says("draining").await;
     fs::remove_file(hold).unwrap();

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use wharf::client::QueueSettings;
+use wharf::client::{Completion, Delivery, Failure, NewPackage, QueueSettings, State};
 use wharf_testkit::history::{Event, History, Verdict};
 use wharf_testkit::workload::WorkerSpec;
 
+use super::cli::shell;
 use super::harness::{QUEUE, SOON, Scene, count_of, duration, no_backoff, submit};
 use super::scenarios::lost_worker::{all_delivered_to, kill_worker};
 
@@ -56,4 +57,57 @@ async fn work_longer_than_its_lease_is_done_once() {
     worker.finish(SOON).await.expect("the worker ends with the work");
     let history = scene.judge_to_the_end(keys).await;
     assert_eq!(count_of(&history, "worker", |event| matches!(event, Event::Delivered { .. })), 4);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handler_that_blocks_its_runtime_runs_once_and_an_oversized_result_fails_one_package() {
+    let scene = Scene::new().await;
+    scene.queue(QUEUE, QueueSettings::default()).await;
+    for id in ["oversized", "blocks"] {
+        scene.client.submit(NewPackage::new(QUEUE, "").with_id(id)).await.unwrap();
+    }
+    scene.client.seal_queue(QUEUE, None).await.unwrap();
+    let addrs = scene.cluster.addrs();
+    let work = async move {
+        let (client, mut calls) = (wharf::client::Client::builder(&addrs).build().unwrap(), 0);
+        let handler = move |delivery: Delivery| {
+            calls += 1;
+            if delivery.id == "oversized" {
+                return Ok::<_, Failure>(Completion::new(vec![0; 20 << 20]));
+            }
+            // Longer than a worker may be silent by default.
+            let (_open, never) = std::sync::mpsc::sync_channel::<()>(0);
+            never.recv_timeout(Duration::from_secs(8)).unwrap_err();
+            Ok(Completion::new(calls.to_string()))
+        };
+        client.worker([QUEUE]).max_silence(Duration::from_secs(50)).build().run_inline(handler).await.unwrap();
+    };
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    tokio::task::spawn_blocking(move || runtime().block_on(work)).await.unwrap();
+    let blocks = scene.client.get_package(QUEUE, "blocks").await.unwrap();
+    assert_eq!((blocks.state(), &blocks.result[..]), (State::Completed, &b"2"[..]));
+    let oversized = scene.client.get_package(QUEUE, "oversized").await.unwrap();
+    assert_eq!((oversized.state(), &*oversized.last_failure.unwrap().code), (State::Dead, "RESULT_TOO_LARGE"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn trace_context_travels_from_the_environment_to_the_children() {
+    const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    let scene = Scene::new().await;
+    for queue in [QUEUE, "children"] {
+        scene.queue(queue, QueueSettings::default()).await;
+    }
+    let script = format!(
+        "TRACEPARENT={PARENT} wharf submit {QUEUE} a --id traced && TRACEPARENT=x wharf submit {QUEUE} b --id plain"
+    );
+    shell(&scene.cluster.addrs(), scene.cluster.dir(), &script).await.ok();
+    scene.client.seal_queue(QUEUE, None).await.unwrap();
+    let handler = async |delivery: Delivery| {
+        Ok::<_, Failure>(Completion::default().with_child(NewPackage::new("children", "").with_id(&delivery.id)))
+    };
+    scene.client.worker([QUEUE]).build().run(handler).await.unwrap();
+    for (id, expected) in [("traced", Some(PARENT)), ("plain", None)] {
+        let context = scene.client.get_package("children", id).await.unwrap().trace_context();
+        assert_eq!(context.map(|context| context.traceparent).as_deref(), expected);
+    }
 }

@@ -33,7 +33,8 @@ impl Create {
             _ = tokio::signal::ctrl_c() => return Err(interrupted().into()),
             _ = terminate.recv() => return Err(interrupted().into()),
         };
-        output::note(format_args!("wrote a backup of {} to {}", bytesize::ByteSize(bytes), self.file.display()));
+        let to = if self.file == Path::new("-") { Path::new("standard output") } else { &self.file };
+        output::note(format_args!("wrote a backup of {} to {}", bytesize::ByteSize(bytes), to.display()));
         if let Err(error) = client.confirm_backup().await {
             output::note(format_args!("the backup is complete, but the cluster could not record its time: {error}"));
         }

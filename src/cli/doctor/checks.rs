@@ -206,7 +206,7 @@ fn fsync(facts: &Facts, problems: &mut Problems) -> String {
         .map(|(_, p99)| p99)
         .max()
         .filter(|p99| !p99.is_zero())
-        .map_or("not measured yet".into(), |p99| format!("p99 of at most {}", duration_text(p99)))
+        .map_or("too few flushes so far".into(), |p99| format!("p99 of at most {}", duration_text(p99)))
 }
 
 fn disk(facts: &Facts, problems: &mut Problems) -> String {
@@ -242,7 +242,7 @@ fn clocks(facts: &Facts, problems: &mut Problems) -> String {
             problems.add(Level::Warning, format!("node {fast} is {} ahead of node {slow}", duration_text(offset)), NTP);
         }
     }
-    format!("within {} of each other", duration_text(MAX_CLOCK_OFFSET + facts.clock_error))
+    format!("no offset of more than {} between the nodes", duration_text(MAX_CLOCK_OFFSET))
 }
 
 fn versions(facts: &Facts, problems: &mut Problems) -> String {

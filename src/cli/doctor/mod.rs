@@ -2,9 +2,10 @@
 
 mod checks;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
+use tokio::time::Instant;
 use wharf_client::Client;
 
 use self::checks::{Facts, Level};

@@ -352,7 +352,7 @@ mod tests {
             fs::read(path("wharf-20261201T031500.123Z-000004.jsonl")).unwrap(),
             [b"not ours\n", &*ours].concat()
         );
-        assert!(folder.last.unwrap().to_string().contains("-000004"));
+        assert!(folder.last.as_ref().unwrap().to_string().contains("-000004"));
     }
 
     #[test]

@@ -112,7 +112,7 @@ impl Worker {
         self.run_with(Handle::Spawned(Box::new(handle))).await
     }
 
-    /// Like [`Builder::run`], for a handler that never blocks and takes microseconds. It runs in the worker's own loop,
+    /// Like [`Self::run`], for a handler that never blocks and takes microseconds. It runs in the worker's own loop,
     /// which is cheaper than a task per package.
     ///
     /// While the handler runs, the worker sends no heartbeats and extends no leases. [`Builder::concurrency`] is ignored.

@@ -5,10 +5,7 @@ use wharf_machine::Broken;
 /// Why the node must stop. The process exits with it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fatal {
-    #[error(
-        "log entry {index} cannot be applied: {broken}. If every node halts here, set recovery.skip_entry = \
-         {{ index = {index}, crc = {crc} }} on all of them"
-    )]
+    #[error("log entry {index} cannot be applied: {broken}{}", skip_advice(*index, *crc, broken))]
     Broken { index: u64, crc: u32, broken: Broken },
     /// It cannot be opened; the text says what to do.
     #[error("{0}")]
@@ -19,6 +16,16 @@ pub enum Fatal {
     Refused(#[from] Refused),
     #[error("raft stopped: {0}")]
     Raft(String),
+}
+
+/// An entry of a newer release is valid, so skipping it would lose data.
+fn skip_advice(index: u64, crc: u32, broken: &Broken) -> String {
+    match broken {
+        Broken::NewerVersion { .. } => String::new(),
+        _ => format!(
+            ". If every node halts here, set recovery.skip_entry = {{ index = {index}, crc = {crc} }} on all of them"
+        ),
+    }
 }
 
 /// Why the node cannot take part.

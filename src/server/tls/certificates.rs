@@ -55,7 +55,7 @@ impl Certificates {
         match peers.verify_client_cert(&chain[0], &chain[1..], UnixTime::since_unix_epoch(Duration::from_millis(now.0)))
         {
             Err(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)) if is_alone => {}
-            result => drop(result.map_err(unusable)?),
+            result => _ = result.map_err(unusable)?,
         }
 
         let client_roots = config.tls.client_ca.as_deref().map(tls::roots).transpose().map_err(on("tls.client_ca"))?;

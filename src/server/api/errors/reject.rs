@@ -388,7 +388,8 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             "VERSION_TOO_LOW",
             format!(
                 "the request needs machine version {needs}, but the cluster is at {in_force}. On a new cluster, \
-                 retry in a few seconds. Otherwise upgrade and start every node (see `wharf cluster status`)"
+                 retry in a few seconds. Otherwise upgrade and start every node (see `wharf cluster status`), and \
+                 run `wharf cluster finalize` if upgrade.hold_version is set"
             ),
         )
         .retry_ms(250)

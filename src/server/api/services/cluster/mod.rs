@@ -101,7 +101,7 @@ fn p99(buckets: &[u64]) -> Option<Duration> {
     let (total, mut sum): (u64, u64) = (buckets.iter().sum(), 0);
     let bucket = buckets.iter().position(|count| {
         sum += count;
-        total > 0 && sum * 100 >= total * 99
+        total >= 100 && sum * 100 >= total * 99
     })?;
     Some(Duration::from_micros(
         MICROS_BUCKETS.get(bucket).copied().unwrap_or(2 * MICROS_BUCKETS[MICROS_BUCKETS.len() - 1]),
