@@ -73,8 +73,18 @@ struct WorkerStream {
 }
 
 impl WorkerStream {
-    /// The next request that is no ping.
+    /// The next request, except for changes of the credit, which depend on timing.
     async fn next(&mut self) -> (u64, Ask) {
+        loop {
+            match self.next_with_credit().await {
+                (_, Ask::SetCredit(_)) => {}
+                request => return request,
+            }
+        }
+    }
+
+    /// The next request that is no ping.
+    async fn next_with_credit(&mut self) -> (u64, Ask) {
         let wait = async {
             loop {
                 let request = self.from_worker.message().await.expect("the worker speaks").expect("and goes on");

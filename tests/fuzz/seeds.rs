@@ -10,6 +10,7 @@ use wharf_machine::{Machine, Meta};
 
 use crate::record::{Encoder, Seed};
 
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures");
 const SCHEMAS: [&str; 4] = [
     r#"{"type":"object","required":["a"],"properties":{"a":{"type":"integer","minimum":1,"multipleOf":0.5}},"additionalProperties":false}
 {"a":3}"#,
@@ -44,14 +45,10 @@ fn messages() -> Vec<Vec<u8>> {
     vec![submit.encode_to_vec(), v1::WorkRequest { request: Some(done), received_fence: 7 }.encode_to_vec()]
 }
 
-/// The fixture of every command, with those that create something first.
+/// The fixture of every command.
 fn entries() -> Vec<Vec<u8>> {
-    let fixtures = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures/stored")).unwrap();
-    let mut files: Vec<PathBuf> = fixtures.map(|file| file.unwrap().path()).collect();
-    let rank = |name: &str| {
-        ["raise", "create_queue", "create", "open", "submit", ""].iter().position(|start| name.starts_with(start))
-    };
-    files.sort_by_key(|file| (rank(&file.file_name().unwrap().to_string_lossy()), file.clone()));
+    let fixtures = fs::read_dir(Path::new(FIXTURES).join("stored")).unwrap();
+    let files: Vec<PathBuf> = fixtures.map(|file| file.unwrap().path()).collect();
     let decode = |file: &PathBuf| {
         let hex: String = fs::read_to_string(file).unwrap().split_whitespace().collect();
         (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
@@ -65,14 +62,40 @@ fn records() -> Vec<Vec<u8>> {
     vec![encoder.finish().to_vec()]
 }
 
-/// The state after each of [`entries`].
+/// The format of `tests/fixtures/logs`.
+#[derive(Message)]
+struct Logs {
+    #[prost(message, repeated, tag = "1")]
+    entries: Vec<Entry>,
+}
+
+#[derive(Message)]
+struct Entry {
+    #[prost(uint64, tag = "1")]
+    index: u64,
+    #[prost(uint64, tag = "2")]
+    term: u64,
+    #[prost(message, tag = "3")]
+    batch: Option<Batch>,
+}
+
+/// States along the stored random runs.
 fn states() -> Vec<Vec<u8>> {
-    let mut machine = Machine::new();
-    let apply = |(entry, index): (Vec<u8>, u64)| {
-        machine.apply(Meta { index, term: 1 }, &Batch::decode(&entry[..]).ok()?).ok()?;
-        let mut state = Vec::new();
-        machine.freeze().write(&mut state).unwrap();
-        Some(state)
-    };
-    entries().into_iter().zip(1..).filter_map(apply).collect()
+    let logs = zstd::decode_all(fs::File::open(Path::new(FIXTURES).join("logs/v5.zst")).unwrap()).unwrap();
+    let (mut machine, mut states) = (Machine::new(), Vec::new());
+    for Entry { index, term, batch } in Logs::decode(&logs[..]).unwrap().entries {
+        if index == 1 {
+            machine = Machine::new();
+        }
+        match batch {
+            Some(batch) => drop(machine.apply(Meta { index, term }, &batch).unwrap()),
+            None => machine.skip(Meta { index, term }),
+        }
+        if index % 25 == 0 {
+            let mut state = Vec::new();
+            machine.freeze().write(&mut state).unwrap();
+            states.push(state);
+        }
+    }
+    states
 }

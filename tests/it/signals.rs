@@ -74,7 +74,7 @@ async fn sighup_reads_the_log_level_anew_and_a_bad_file_changes_nothing() {
 
     write(dir, "trace");
     node.hangup();
-    node.says("log.level read anew", 1).await;
+    node.says("reloaded log.level", 1).await;
     node.ask().await;
     node.says("TRACE", 1).await;
 
@@ -90,8 +90,8 @@ async fn sighup_reads_the_log_level_anew_and_a_bad_file_changes_nothing() {
     // Another key takes a restart, and that is said; the level is taken all the same.
     std::fs::write(config(dir), "log.level = \"error\"\nnode = 2\n").expect("the file can be written");
     node.hangup();
-    node.says("the rest takes a restart", 1).await;
-    node.says("log.level read anew", 2).await;
+    node.says("take effect only after a restart", 1).await;
+    node.says("reloaded log.level", 2).await;
     let quiet = wait::until("silence", SOON, || async {
         let before = node.log().len();
         node.ask().await;
@@ -102,5 +102,5 @@ async fn sighup_reads_the_log_level_anew_and_a_bad_file_changes_nothing() {
     // Louder again: it is said once it can be heard.
     write(dir, "info");
     node.hangup();
-    node.says("log.level read anew", 3).await;
+    node.says("reloaded log.level", 3).await;
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 use wharf_client::{Member, NodeStatus, Queue};
+use wharf_machine::version;
 
 use crate::output::{duration_text, quoted, size_text};
 
@@ -261,6 +262,9 @@ fn versions(facts: &Facts, problems: &mut Problems) -> String {
 }
 
 fn backup(facts: &Facts, problems: &mut Problems) -> String {
+    if facts.best().is_some_and(|status| (2..version::BACKUP).contains(&status.machine_version)) {
+        return "not recorded until the upgrade is complete".into();
+    }
     let age = facts
         .best()
         .and_then(|status| Some(time(status.time)?.duration_since(time(status.last_backup_time)?).unwrap_or_default()));

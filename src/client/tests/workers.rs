@@ -189,7 +189,7 @@ async fn a_fast_handler_raises_the_default_credit_before_its_completion() {
     let hello = stream.hello().await;
     stream.welcome(&hello, &[]).await;
     stream.deliver(&[1]).await;
-    let Ask::SetCredit(credit) = stream.next().await.1 else { panic!("expected a SetCredit") };
+    let Ask::SetCredit(credit) = stream.next_with_credit().await.1 else { panic!("expected a SetCredit") };
     assert!(credit.max_in_flight > hello.max_in_flight, "{credit:?} after {hello:?}");
     assert_eq!(stream.done().await, [1]);
     run.abort();
@@ -241,7 +241,7 @@ async fn a_revoked_handler_is_cancelled_and_a_panic_is_a_failure() {
     assert_eq!((fail.failed[0].fence, fail.failed[0].code.as_str()), (2, "PANIC"));
     stream.settled(&[2]).await;
     stream.tell(Tell::EndOfWork(EndOfWork { queue: "jobs".into() })).await;
-    assert!(matches!(stream.next().await.1, Ask::Drain(_) | Ask::SetCredit(_)));
+    assert!(matches!(stream.next_with_credit().await.1, Ask::Drain(_) | Ask::SetCredit(_)));
     drop(stream);
     // The stream broke before its goodbye was seen or after: either way nothing is held.
     let summary = tokio::time::timeout(SOON, run).await.expect("it ends").expect("no panic").expect("it ends well");

@@ -72,7 +72,7 @@ mod tests {
     fn the_credit_follows_the_handler() {
         let (mut prefetch, now, ms) = (Prefetch::new(2, 64), Instant::now(), Duration::from_millis);
         let mut credits = |took, count, at| -> Vec<u32> {
-            (0..count).filter_map(|_| prefetch.finished(took, at).then(|| prefetch.credit())).collect()
+            (0..count).filter_map(|_| prefetch.finished(took, at).then_some(prefetch.credit())).collect()
         };
         assert_eq!(
             credits(ms(3 * limits::CLIENT_PREFETCH_MS), 10, now),

@@ -172,7 +172,15 @@ fn every_key_is_known() {
     let advertise = Advertise { client: Some("a:1".into()), peer: Some("a:2".into()), admin: Some("a:3".into()) };
     let recovery = Recovery { skip_entry: Some(SkipEntry { index: 1, crc: 2 }) };
     let limits = Limits { memory: Some(ByteSize::gib(1)), ..Limits::default() };
-    let config = Config { advertise, recovery, limits, ..Config::default() };
+    let mut config = Config { advertise, recovery, limits, ..Config::default() };
+    let Config { tls, auth, audit, .. } = &mut config;
+    tls.mode = Some(super::security::TlsMode::Dial);
+    let certificates = [&mut tls.dir, &mut tls.ca, &mut tls.cert, &mut tls.key, &mut tls.client_ca];
+    for file in
+        certificates.into_iter().chain([&mut auth.admin_token_file, &mut auth.recovery_token_file, &mut audit.file])
+    {
+        *file = Some("file".into());
+    }
     let rendered: Vec<String> =
         config.render().lines().filter_map(|l| Some(l.split_once(" = ")?.0.to_owned())).collect();
     assert_eq!(rendered, KEYS);

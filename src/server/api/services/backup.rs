@@ -122,9 +122,12 @@ impl Write for Responses<'_> {
 
 impl Rpc for v1::ConfirmBackupRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        // During an upgrade, when backups matter most, the time is just not recorded.
-        if core.require_version(version::BACKUP).is_ok() {
-            core.propose(Lane::Settle, Op::NoteBackup(NoteBackup {}), call).await?;
+        match core.require_version(version::BACKUP) {
+            Ok(()) => drop(core.propose(Lane::Settle, Op::NoteBackup(NoteBackup {}), call).await?),
+            // A new cluster raises its version in a moment, so the client retries.
+            Err(too_low) if core.raft.view(Machine::version) == 1 => return Err(too_low),
+            // During an upgrade, when backups matter most, the time is just not recorded.
+            Err(_) => {}
         }
         Ok(v1::ConfirmBackupResponse { revision: core.revision() })
     }
