@@ -81,8 +81,9 @@ async fn a_restored_cluster_has_everything_confirmed_and_higher_fences() {
     }
 
     // The seeds are gone, and the nodes have the state in their own files.
+    let are_gone = async || dirs[1..].iter().all(|dir| !PathBuf::from(dir).join("seed").exists()).then_some(());
+    wait::until("the seeds to be removed", SOON, are_gone).await.unwrap();
     scene.cluster.kill_all().await.unwrap();
-    assert!(dirs[1..].iter().all(|dir| !PathBuf::from(dir).join("seed").exists()));
     scene.cluster.restart_all().await.unwrap();
     assert_eq!((ready(&client).await, client.status().await.unwrap().cluster_id), (99, cluster_id));
 }

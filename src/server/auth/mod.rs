@@ -129,7 +129,8 @@ impl Authenticator {
         }
         let Ok(_turn) = self.unverified.try_acquire() else { return Err(Failure::Unverified) };
         let leader = standing.leader.and_then(|leader| self.raft.peer_channel(leader.node));
-        let revision = applied_at(leader.ok_or(Failure::Unverified)?, 0).await.ok_or(Failure::Unverified)?;
+        // Boxed, because this future is part of every call, and the RPC is large and rare.
+        let revision = Box::pin(applied_at(leader.ok_or(Failure::Unverified)?, 0)).await.ok_or(Failure::Unverified)?;
         let is_current = self.applied(revision).await >= revision;
         self.authenticate_now(credential).map_err(|failure| if is_current { failure } else { Failure::Unverified })
     }

@@ -245,11 +245,18 @@ impl Drop for Entry<'_> {
 }
 
 /// Ends a call that waits once its grant has ended.
-pub async fn while_granted<T>(call: &Call, wait: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    tokio::select! {
-        biased;
-        result = wait => result,
-        why = call.grant().ended() => Err(Refusal::from(why).into()),
+pub fn while_granted<T>(
+    call: &Call,
+    wait: impl Future<Output = Result<T, Status>>,
+) -> impl Future<Output = Result<T, Status>> {
+    // Unboxed, it would be stored twice, and thousands of calls can be waiting.
+    let wait = Box::pin(wait);
+    async move {
+        tokio::select! {
+            biased;
+            result = wait => result,
+            why = call.grant().ended() => Err(Refusal::from(why).into()),
+        }
     }
 }
 
