@@ -1,0 +1,26 @@
+// The action on a worker: drain.
+
+import { call } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { can, showChange } from "../core/session.js";
+import { openDialog } from "../ui/dialog.js";
+import { toast } from "../ui/toast.js";
+import { button } from "../ui/widgets.js";
+
+/** @param {import("../core/types.js").Worker} worker */
+export function drainButton({ worker, session, status, queues }) {
+  if (status === "DRAINING" || !can("manage") || !queues.every((queue) => can("manage", queue))) return undefined;
+  const name = worker || session;
+  const effect = " gets no more packages. Its session closes once it has finished the ones that it holds.";
+  const confirm = () =>
+    openDialog("Drain worker", {
+      body: h("p", null, h("code", null, name), effect),
+      confirm: "Drain",
+      isDestructive: true,
+      async action() {
+        await showChange(await call("QueueService/DrainWorker", { session }));
+        toast(`Draining ${name}.`);
+      },
+    });
+  return button("Drain", confirm, { "aria-label": `Drain ${name}` });
+}

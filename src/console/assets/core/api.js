@@ -1,0 +1,71 @@
+// Calls RPCs through the HTTP API of the node that served the console.
+
+/** @import { Responses } from "./types.js" */
+
+const TOKEN_KEY = `wharf.token:${location.pathname}`;
+const TIMEOUT_SECONDS = 10;
+/** Extra time for the node to report its own deadline before the browser gives up. */
+const GRACE_SECONDS = 2;
+
+export class ApiError extends Error {
+  /**
+   * @param {number} status HTTP status, or 0 if the node did not answer.
+   * @param {string} reason
+   * @param {string} message
+   */
+  constructor(status, reason, message) {
+    super(message);
+    this.status = status;
+    this.reason = reason;
+  }
+
+  /** Whether the same request can succeed later. */
+  get isTemporary() {
+    return this.status === 0 || this.status === 429 || this.status >= 500;
+  }
+}
+
+/** The token of this tab, or an empty string. */
+export function storedToken() {
+  return sessionStorage.getItem(TOKEN_KEY) ?? "";
+}
+
+/** @param {string} token */
+export function storeToken(token) {
+  if (token) sessionStorage.setItem(TOKEN_KEY, token);
+  else sessionStorage.removeItem(TOKEN_KEY);
+}
+
+/**
+ * @template {keyof Responses} M
+ * @param {M} method
+ * @param {object} request
+ * @param {{ signal?: AbortSignal, timeout?: number, token?: string }} [options] `timeout` is in seconds.
+ * @returns {Promise<Responses[M]>}
+ */
+export async function call(method, request, { signal, timeout = TIMEOUT_SECONDS, token = storedToken() } = {}) {
+  const headers = new Headers({ "Content-Type": "application/json", "Request-Timeout": `${timeout}s` });
+  if (token) headers.set("Authorization", `Bearer ${token}`);
+  const deadline = AbortSignal.timeout((timeout + GRACE_SECONDS) * 1000);
+  let response, body;
+  try {
+    response = await fetch(`wharf.v1.${method}`, {
+      method: "POST",
+      headers,
+      body: JSON.stringify(request),
+      signal: signal ? AbortSignal.any([signal, deadline]) : deadline,
+    });
+    body = await response.json();
+  } catch {
+    // A reverse proxy reports a dead node with an error page of its own.
+    const detail = response?.ok === false ? ` (HTTP ${response.status})` : "";
+    throw new ApiError(0, "UNREACHABLE", `The node did not answer${detail}.`);
+  }
+  if (response.ok) return body;
+  throw new ApiError(response.status, body?.reason ?? "", body?.message ?? `HTTP ${response.status}`);
+}
+
+/** @param {unknown} error */
+export function messageOf(error) {
+  return error instanceof Error ? error.message : String(error);
+}

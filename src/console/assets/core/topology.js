@@ -1,0 +1,91 @@
+// Loads routes, queues and alerts, and connects them into a graph.
+
+import { call } from "./api.js";
+import { count, seconds, span } from "./format.js";
+
+/**
+ * @import { Alert, Queue, Route } from "./types.js"
+ * @typedef {{ type: "route", name: string, route: Route }
+ *   | { type: "queue", name: string, queue?: Queue, takesDeadLetters?: boolean }
+ *   | { type: "alert" | "webhook", name: string, alert: Alert }} FlowNode
+ * @typedef {{ from: string, to: string, type: "route" | "dead-letter" | "alert" }} FlowEdge
+ * @typedef {{ nodes: Map<string, FlowNode>, edges: FlowEdge[], isPartial: boolean }} Topology
+ */
+
+const QUEUE_PAGE_SIZE = 100;
+
+/**
+ * @param {string} filter In a large cluster, also loads the queues whose name contains this.
+ * @param {AbortSignal} signal
+ * @returns {Promise<Topology>}
+ */
+export async function loadTopology(filter, signal) {
+  /** @param {object} request */
+  const search = (request) =>
+    call("InspectService/SearchQueues", { ...request, pageSize: QUEUE_PAGE_SIZE }, { signal });
+  const [routes, alerts, sources, deepest] = await Promise.all([
+    call("RouteService/ListRoutes", { staleOk: true }, { signal }),
+    call("AlertService/ListAlerts", { staleOk: true }, { signal }),
+    search({ withDeadLetterQueue: true }),
+    search({ order: "DEPTH", descending: true }),
+  ]);
+  const hasMore = Number(sources.count) > sources.queues.length;
+  const matching = hasMore && filter ? (await search({ withDeadLetterQueue: true, contains: filter })).queues : [];
+  const queues = new Map([...sources.queues, ...matching, ...deepest.queues].map((queue) => [queue.name, queue]));
+  const isPartial = hasMore || Boolean(routes.nextPageToken || alerts.nextPageToken);
+  return { ...connect(routes.routes, queues, alerts.alerts), isPartial };
+}
+
+/**
+ * @param {Route[]} routes
+ * @param {Map<string, Queue>} queues
+ * @param {Alert[]} alerts
+ */
+function connect(routes, queues, alerts) {
+  /** @type {Map<string, FlowNode>} */
+  const nodes = new Map();
+  /** @type {FlowEdge[]} */
+  const edges = [];
+  const byName = [...queues.values()].sort((a, b) => a.name.localeCompare(b.name));
+  const deadLetterQueues = new Set(byName.map((queue) => queue.settings.deadLetterQueue));
+  /** @param {FlowNode} node */
+  function add(node) {
+    nodes.set(`${node.type} ${node.name}`, node);
+    return `${node.type} ${node.name}`;
+  }
+  /** @param {string} name */
+  const addQueue = (name) =>
+    add({ type: "queue", name, queue: queues.get(name), takesDeadLetters: deadLetterQueues.has(name) });
+
+  for (const route of routes) {
+    edges.push({ from: add({ type: "route", name: route.name, route }), to: addQueue(route.queue), type: "route" });
+  }
+  for (const { name, settings } of byName.filter((queue) => queue.settings.deadLetterQueue)) {
+    edges.push({ from: addQueue(name), to: addQueue(settings.deadLetterQueue), type: "dead-letter" });
+  }
+  for (const alert of alerts) {
+    const { queue: monitored } = trigger(alert);
+    const source = monitored && addQueue(monitored);
+    const id = add({ type: "alert", name: alert.name, alert });
+    if (source) edges.push({ from: source, to: id, type: "alert" });
+    if (alert.queue) edges.push({ from: id, to: addQueue(alert.queue), type: "alert" });
+    if (alert.webhook)
+      edges.push({ from: id, to: add({ type: "webhook", name: hostOf(alert), alert }), type: "alert" });
+  }
+  return { nodes, edges };
+}
+
+/** @type {(alert: Alert) => string} Leaves out the rest of the URL, which can contain a secret. */
+export const hostOf = ({ webhook }) => /\/\/(?:[^/?#]*@)?([^/?#]*)/.exec(webhook)?.[1] ?? "";
+
+/**
+ * The queue that an alert monitors, if any, and its condition in words.
+ * @param {Alert} alert
+ */
+export function trigger({ packageDied, queueDepth, queueAge, workerLost, submitRefused }) {
+  if (packageDied) return { ...packageDied, text: "Package died" };
+  if (queueDepth) return { ...queueDepth, text: `Over ${count(queueDepth.above ?? 0)} ready` };
+  if (queueAge) return { ...queueAge, text: `Oldest over ${span(seconds(queueAge.above))}` };
+  if (workerLost) return { ...workerLost, text: "Worker lost" };
+  return submitRefused ? { ...submitRefused, text: "Submit refused" } : { text: "Node alarm" };
+}

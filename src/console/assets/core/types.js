@@ -1,0 +1,81 @@
+// The fields of the API's messages that the console uses, in their ProtoJSON form. See proto/wharf/v1.
+// 64-bit integers, timestamps, durations and bytes are all strings. Only the type checker reads this file.
+
+/**
+ * @typedef {{ scheduled: string, ready: string, leased: string, completed: string, dead: string, cancelled: string,
+ *   expired: string, bytes: string, oldestReadyAge?: string, workers: string, submitRate: number,
+ *   completeRate: number, failRate: number, timeToDrain?: string }} Stats
+ * @typedef {{ deadLetterQueue: string, [setting: string]: unknown }} Settings
+ * @typedef {{ name: string, settings: Settings, paused: boolean, sealed: boolean, ended: boolean, stats: Stats,
+ *   revision: string }} Queue
+ * @typedef {{ cause: string, message: string, code: string, time?: string, worker: string }} Failure
+ * @typedef {{ queue: string, id: string, kind: string, payload: string, contentType: string,
+ *   labels: Record<string, string>, priority: number, notBefore?: string, expireTime?: string, maxAttempts: number,
+ *   replyTo: string, forwardTo: string, state: string, attempts: number, fence: string, worker: string,
+ *   session: string, leaseExpireTime?: string, createTime?: string, finishTime?: string, checkpoint: string,
+ *   result: string, resultContentType: string, resultEvicted: boolean, movedTo: string, lastFailure?: Failure,
+ *   createRevision: string, revision: string, redacted: boolean }} Package
+ * @typedef {{ fence: string, worker: string, beginTime?: string, endTime?: string, state: string, cause: string,
+ *   charged: boolean, failure?: Failure }} Attempt
+ * @typedef {{ worker: string, session: string, status: string, queues: string[], kinds: string[],
+ *   labels: Record<string, string>, maxInFlight: number, concurrency: number, leased: number, leasedBytes: string,
+ *   openTime?: string }} Worker
+ * @typedef {{ node: string, clientAddr: string, adminAddr: string, voter: boolean, reachable: boolean,
+ *   lag?: string }} Member
+ * @typedef {{ name: string, message: string, since?: string, remedy: string }} Alarm
+ * @typedef {{ node: string, version: string, leader: string, term: string, appliedIndex: string, members: Member[],
+ *   disk?: { freeBytes: string, totalBytes: string, status: string }, alarms: Alarm[], uptime?: string,
+ *   revision: string, waiting: string, time?: string, packagesBytes: string, memoryBudgetBytes: string }} Status
+ * @typedef {{ node: string, status?: Status, error: string }} NodeReport
+ * @typedef {{ time: string, submitRate: number, completeRate: number, failRate: number, scheduled: string,
+ *   ready: string, leased: string, dead: string }} Sample
+ * @typedef {{ queue: string, pattern: string, count: string, partial: boolean, firstTime?: string, lastTime?: string,
+ *   ids: string[], message: string, originQueue: string }} FailureGroup
+ * @typedef {{ name: string, exact?: string, glob?: string, regex?: string, queue: string, kinds: string[],
+ *   labels: Record<string, string>, priority?: number, ttl?: string, alternate: boolean }} Route
+ * @typedef {{ queue?: string, above?: string, kinds?: string[], names?: string[] }} Trigger
+ * @typedef {{ name: string, packageDied?: Trigger, queueDepth?: Trigger, queueAge?: Trigger, workerLost?: Trigger,
+ *   submitRefused?: Trigger, nodeAlarm?: Trigger, queue: string, webhook: string, raised: boolean, fired: string,
+ *   lastFireTime?: string }} Alert
+ * @typedef {{ enabled: boolean, principal: string, allow: string[] }} Auth
+ * @typedef {{ revision: string }} Changed
+ */
+
+/**
+ * The response of each RPC.
+ * @typedef {{
+ *   "AlertService/ListAlerts": { alerts: Alert[], nextPageToken: string },
+ *   "AuthService/GetAuth": Auth,
+ *   "ClusterService/GetStatus": Status,
+ *   "FailureService/ListFailures": { groups: FailureGroup[], partial: boolean },
+ *   "FailureService/PurgeFailures": Changed & { count: string },
+ *   "FailureService/RetryFailures": Changed & { count: string },
+ *   "InspectService/FindPackages": { packages: Package[] },
+ *   "InspectService/GetActivity": { samples: Sample[] },
+ *   "InspectService/GetWorker": { worker: Worker, packages: Package[] },
+ *   "InspectService/ListAttempts": { attempts: Attempt[] },
+ *   "InspectService/ListNodes": { nodes: NodeReport[], node: string },
+ *   "InspectService/SearchQueues": { queues: Queue[], count: string, total: Stats },
+ *   "PackageService/CancelPackage": Changed,
+ *   "PackageService/ExplainPackage": { state: string, reasons: { code: string, why: string, remedy: string }[] },
+ *   "PackageService/GetPackage": { package: Package },
+ *   "PackageService/ListHistory": { entries: { package: Package, attempts: Attempt[] }[] },
+ *   "PackageService/ListPackages": { packages: Package[], nextPageToken: string },
+ *   "PackageService/RetryPackage": Changed,
+ *   "PackageService/Submit": Changed & { results: { id: string, duplicate: boolean, error?: { message: string } }[] },
+ *   "QueueService/DrainWorker": Changed,
+ *   "QueueService/GetQueue": { queue: Queue },
+ *   "QueueService/ListWorkers": { workers: Worker[], nextPageToken: string },
+ *   "QueueService/PauseQueue": Changed,
+ *   "QueueService/ResumeQueue": Changed,
+ *   "QueueService/UpdateQueue": Changed,
+ *   "RouteService/ListRoutes": { routes: Route[], nextPageToken: string },
+ * }} Responses
+ */
+
+/**
+ * A page lives until the path changes. `view` is called again whenever data or the query string changes.
+ * @typedef {{ title: string, view: () => import("./dom.js").Child }} Page
+ */
+
+export {};

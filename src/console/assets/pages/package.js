@@ -1,0 +1,214 @@
+// Why is this job stuck? One package with its explanation, attempts, payload and result.
+
+import { cancelPackage, retryPackage } from "../actions/package.js";
+import { ApiError, call } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { words } from "../core/format.js";
+import { FAST, SLOW, poll } from "../core/resource.js";
+import { href, queueHref } from "../core/router.js";
+import { can } from "../core/session.js";
+import { bytesCard } from "../ui/payload.js";
+import { timeline } from "../ui/timeline.js";
+import * as ui from "../ui/widgets.js";
+
+/**
+ * @import { Child } from "../core/dom.js"
+ * @import { Attempt, Package, Page } from "../core/types.js"
+ * @typedef {{ item: Package, recorded?: Attempt[], isRemoved: boolean }} Found `recorded` has the attempts from history.
+ */
+
+const EXPLAIN_TIMEOUT_SECONDS = 2;
+const UNFINISHED = ["SCHEDULED", "READY", "LEASED"];
+const REDACTED = "Hidden, because your token lacks the permission read-payload for this queue.";
+
+/**
+ * @param {string} queue
+ * @param {string} id
+ * @returns {Page}
+ */
+export function packagePage(queue, id) {
+  let isSettled = false;
+  const found = poll(
+    async (signal) => {
+      const result = await findPackage(queue, id, signal);
+      // A completed package no longer changes, and its result can be large.
+      isSettled = result.item.state === "COMPLETED";
+      return result;
+    },
+    { every: () => (isSettled ? SLOW : FAST) },
+  );
+  const attempts = poll((signal) => call("InspectService/ListAttempts", { queue, id }, { signal }));
+  const explanation = poll(
+    (signal) => call("PackageService/ExplainPackage", { queue, id }, { signal, timeout: EXPLAIN_TIMEOUT_SECONDS }),
+    { optional: true },
+  );
+  // The payload never changes, so it is loaded once for each package that has had this id.
+  const payload = poll(
+    async (signal) => {
+      if (!found.data || found.data.isRemoved || !can("read-payload", queue)) return "";
+      const request = { queue, id, withPayload: true, staleOk: true };
+      return (await call("PackageService/GetPackage", request, { signal })).package.payload;
+    },
+    { every: Infinity, key: () => `${found.data?.item.createRevision} ${can("read-payload", queue)}` },
+  );
+  const [payloadCard, resultCard, checkpointCard] = [
+    bytesCard("Payload"),
+    bytesCard("Result"),
+    bytesCard("Checkpoint"),
+  ];
+
+  /** @param {Package} item */
+  function diagnosis(item) {
+    const { data, error } = explanation;
+    if (error) return h("p.card-body.muted", null, "The explanation needs the leader: ", ui.withCode(error.message));
+    if (data?.state !== item.state) return h("p.card-body.muted", null, "Asking the leader…");
+    const reasons = data.reasons.map(({ why, remedy }) =>
+      h("li", null, h("strong", null, ui.withCode(why)), remedy && h("p.muted", null, remedyText(remedy))),
+    );
+    return h("ul.card-body.reasons", null, reasons);
+  }
+
+  /** @param {Package} item */
+  function whyNoPayload(item) {
+    if (!can("read-payload", queue)) return REDACTED;
+    if (payload.isLoading || payload.error) return payload.error?.message ?? "Loading…";
+    if (item.movedTo) return "The payload has moved to another queue with the package.";
+    return UNFINISHED.includes(item.state) || item.state === "DEAD" ? "Empty." : "Discarded when the package finished.";
+  }
+
+  /** @param {Found} data */
+  function content({ item, recorded, isRemoved }) {
+    const noResult = item.redacted ? REDACTED : item.resultEvicted || isRemoved ? "No longer stored." : "Empty.";
+    const noAttempts = !recorded && attempts.error && h("p.card-body.muted", null, ui.withCode(attempts.error.message));
+    return [
+      isRemoved
+        ? ui.notice(
+            "neutral",
+            "The queue no longer stores this package",
+            recorded && "This is its entry in the node's history.",
+          )
+        : ui.card("Explanation", diagnosis(item)),
+      h(
+        "div.columns",
+        null,
+        h(
+          "div.stack",
+          null,
+          failureCard(item),
+          ui.card("Timeline", [timeline(item, recorded ?? attempts.data?.attempts ?? []), noAttempts]),
+        ),
+        h(
+          "div.stack",
+          null,
+          item.createTime && ui.card("Details", h("div.card-body", null, details(item))),
+          !isRemoved && payloadCard(payload.data ?? "", item.contentType, whyNoPayload(item)),
+          item.state === "COMPLETED" && resultCard(item.result, item.resultContentType, noResult),
+          item.checkpoint && checkpointCard(item.checkpoint, "", ""),
+        ),
+      ),
+    ];
+  }
+
+  const view = () => [
+    ui.pageHeader(id, {
+      trail: [
+        ["Queues", href("/queues")],
+        [queue, queueHref(queue)],
+      ],
+      badges: found.data && ui.stateBadge(found.data.item.state),
+      actions: found.data && !found.data.isRemoved && can("manage", queue) && actions(found.data.item),
+    }),
+    ui.loaded(found, content),
+  ];
+  return { title: id, view };
+}
+
+/**
+ * Reads a package from its queue or, once it has been removed, from the node's history.
+ * @param {string} queue
+ * @param {string} id
+ * @param {AbortSignal} signal
+ * @returns {Promise<Found>}
+ */
+async function findPackage(queue, id, signal) {
+  const stored = await call("PackageService/GetPackage", { queue, id, staleOk: true }, { signal }).catch((error) => {
+    if (error instanceof ApiError && error.reason === "PACKAGE_NOT_FOUND") return error;
+    throw error;
+  });
+  if (!(stored instanceof ApiError) && stored.package.createTime) return { item: stored.package, isRemoved: false };
+  const history = await call("PackageService/ListHistory", { queue, id, pageSize: 1 }, { signal }).catch(
+    () => undefined,
+  );
+  const entry = history?.entries[0];
+  if (entry) return { item: entry.package, recorded: entry.attempts, isRemoved: true };
+  if (stored instanceof ApiError) throw stored;
+  return { item: stored.package, isRemoved: true };
+}
+
+/** @type {(item: Package) => Child} */
+const actions = (item) => [
+  item.state === "DEAD" && !item.movedTo && ui.button("Retry", () => retryPackage(item), { class: "primary" }),
+  isDeadLetter(item) && ui.linkButton("Retry dead letters", href("/failures", { queue: item.queue })),
+  UNFINISHED.includes(item.state) && ui.button("Cancel package", () => cancelPackage(item)),
+];
+
+/** @type {(item: Package) => boolean} */
+const isDeadLetter = (item) => item.state === "READY" && "wharf.attempts" in item.labels;
+
+/**
+ * Shows the command that ends a remedy, such as `start one: wharf work ...`, as code.
+ * @param {string} remedy
+ * @returns {Child}
+ */
+function remedyText(remedy) {
+  const [, advice, command] = /^(|.*?: )(wharf .*)$/.exec(remedy) ?? [];
+  return command ? [ui.withCode(advice ?? ""), h("code", null, command)] : ui.withCode(remedy);
+}
+
+/** @param {Package} item */
+function failureCard({ lastFailure, labels }) {
+  const message = lastFailure?.message ?? labels["wharf.error"];
+  if (message === undefined) return undefined;
+  const title = lastFailure?.code === "CANCELLED" ? "Reason for cancelling" : "Last error";
+  const text = message || words(lastFailure?.cause ?? labels["wharf.cause"] ?? "FAILED");
+  return ui.card(
+    title,
+    h("div.card-body", null, ui.codeBlock(text)),
+    lastFailure?.code && h("code", null, lastFailure.code),
+  );
+}
+
+/** @param {Package} item */
+function details(item) {
+  const { "wharf.origin-queue": originQueue, "wharf.origin-id": originId } = item.labels;
+  const labels = Object.fromEntries(Object.entries(item.labels).filter(([key]) => key !== "wharf.error"));
+  return ui.facts([
+    ["Queue", ui.queueLink(item.queue)],
+    ["Kind", item.kind],
+    ["Priority", item.priority],
+    ["Attempts", `${item.attempts} of ${item.maxAttempts}`],
+    ["Submitted", ui.fullTime(item.createTime)],
+    ["Not before", item.state === "SCHEDULED" && ui.fullTime(item.notBefore)],
+    ["Expires", ui.fullTime(item.expireTime)],
+    ["Finished", ui.fullTime(item.finishTime)],
+    ["Worker", item.worker],
+    ["Reply to", item.replyTo && ui.queueLink(item.replyTo)],
+    ["Forward to", item.forwardTo],
+    ["Moved to", item.movedTo && movedLink(item)],
+    ["Origin", originQueue && originId && placeLink(originQueue, originId)],
+    ["Labels", ui.labelList(labels)],
+  ]);
+}
+
+/** @type {(queue: string, id: string) => Child} */
+const placeLink = (queue, id) => ui.inline([ui.packageLink(queue, id), ui.muted("in"), ui.queueLink(queue)]);
+
+/**
+ * `movedTo` is `queue/id`, and both parts can contain slashes. The copy's id begins like the original's.
+ * @param {Package} item
+ */
+function movedLink({ id, movedTo }) {
+  const parts = movedTo.split("/");
+  const split = [2, 1].find((length) => parts.slice(length).join("/").startsWith(id.slice(0, 50)));
+  return split ? placeLink(parts.slice(0, split).join("/"), parts.slice(split).join("/")) : movedTo;
+}

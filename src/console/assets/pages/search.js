@@ -1,0 +1,48 @@
+// Results of the global search: packages with an id, and queues whose name contains it.
+
+import { call } from "../core/api.js";
+import { poll } from "../core/resource.js";
+import { href, packageHref, param } from "../core/router.js";
+import { h } from "../core/dom.js";
+import { packageTable, queueTable } from "../ui/lists.js";
+import { card, empty, loaded, pageHeader } from "../ui/widgets.js";
+
+const QUEUES_SHOWN = 20;
+
+/**
+ * @param {string} text
+ * @param {AbortSignal} signal
+ */
+async function search(text, signal) {
+  if (!text) return { packages: [], queues: [], count: "0" };
+  // An id can begin or end with a space, but more often the space was pasted by accident.
+  const ids = [...new Set([text, text.trim() || text])];
+  const [named, ...found] = await Promise.all([
+    call("InspectService/SearchQueues", { contains: ids.at(-1), pageSize: QUEUES_SHOWN }, { signal }),
+    ...ids.map((id) => call("InspectService/FindPackages", { id }, { signal })),
+  ]);
+  const packages = found.flatMap((response) => response.packages);
+  const [only] = packages;
+  if (only && packages.length === 1 && named.count === "0") location.replace(packageHref(only.queue, only.id));
+  return { packages, queues: named.queues, count: named.count };
+}
+
+/** @returns {import("../core/types.js").Page} */
+export function searchPage() {
+  const result = poll((signal) => search(param("q"), signal), { every: Infinity, key: () => param("q") });
+  const hint = "A package id must match exactly. Finished packages are removed after their queue's retention time.";
+  const view = () => [
+    pageHeader("Search", { summary: param("q") && ["Results for ", h("code", null, param("q"))] }),
+    loaded(result, ({ packages, queues, count }) => [
+      packages.length > 0 && card("Packages", packageTable(packages, { withQueue: true })),
+      queues.length > 0 &&
+        card(
+          "Queues",
+          queueTable(queues),
+          Number(count) > queues.length && h("a", { href: href("/queues", { q: param("q") }) }, "All matches"),
+        ),
+      packages.length + queues.length === 0 && h("div.card", null, empty("Nothing found", hint, "wharf history QUEUE")),
+    ]),
+  ];
+  return { title: "Search", view };
+}

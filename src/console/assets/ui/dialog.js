@@ -1,0 +1,92 @@
+// Modal dialogs for confirmations, forms and details. A dialog stays open and shows the error if its action fails.
+
+import { ApiError, messageOf } from "../core/api.js";
+import { h, render } from "../core/dom.js";
+import { button, notice, withCode } from "./widgets.js";
+
+/**
+ * @import { Child, Props } from "../core/dom.js"
+ * @typedef {object} Content
+ * @property {Child} body
+ * @property {string} [confirm] Label of the button that runs `action`.
+ * @property {(field: (name: string) => string) => Promise<void>} [action] Receives the values of the form's fields.
+ * @property {boolean} [isDestructive]
+ * @property {boolean} [isWide]
+ */
+
+/**
+ * @param {string} title
+ * @param {Content | Promise<Content>} content
+ */
+export function openDialog(title, content) {
+  const dialog = document.body.appendChild(document.createElement("dialog"));
+  dialog.setAttribute("aria-label", title);
+  dialog.onclose = () => dialog.remove();
+  /** @type {Content} */
+  let current = content instanceof Promise ? { body: h("p.muted", null, "Working…") } : content;
+  let [error, isRunning] = ["", false];
+
+  /** @param {() => Promise<void>} task */
+  async function run(task) {
+    [error, isRunning] = ["", true];
+    draw();
+    await task().catch((failure) => (error = explain(failure)));
+    isRunning = false;
+    draw();
+    // The user closed the dialog while its action was running.
+    if (error && !dialog.open && current.action) openDialog(title, { body: notice("bad", withCode(error)) });
+  }
+
+  /** @param {SubmitEvent & { currentTarget: HTMLFormElement }} event */
+  function onsubmit(event) {
+    event.preventDefault();
+    const [values, { action }] = [new FormData(event.currentTarget), current];
+    if (action && !isRunning)
+      void run(() => action((name) => String(values.get(name) ?? "")).then(() => dialog.close()));
+  }
+
+  function draw() {
+    const { body, confirm, isDestructive, isWide } = current;
+    const confirmProps = { class: isDestructive ? "danger" : "primary", "aria-disabled": String(isRunning) };
+    dialog.classList.toggle("wide", isWide === true);
+    render(
+      dialog,
+      h(
+        "form",
+        { onsubmit, autocomplete: "off" },
+        h("h2", null, title),
+        h("div.dialog-body", null, (confirm || !error) && body),
+        h("div", { role: "alert" }, error && notice("bad", withCode(error))),
+        h(
+          "div.dialog-buttons",
+          null,
+          button(confirm ? "Back" : "Close", () => dialog.close()),
+          confirm && h("button.button", confirmProps, confirm),
+        ),
+      ),
+    );
+  }
+
+  draw();
+  dialog.showModal();
+  if (content instanceof Promise) void run(async () => void (current = await content));
+}
+
+/** @param {unknown} error */
+function explain(error) {
+  const isUnknown = error instanceof ApiError && [0, 504].includes(error.status);
+  if (isUnknown) return `${error.message} The request may still have been applied; check before you repeat it.`;
+  const isStale = error instanceof ApiError && error.reason === "REVISION_MISMATCH";
+  return isStale ? "This changed after the dialog opened. Go back, check it, and try again." : messageOf(error);
+}
+
+/** @type {(label: string, tag: string, props: Props, ...children: Child[]) => Child} A labelled form control. */
+export const field = (label, tag, props, ...children) =>
+  h(
+    "div.field",
+    { class: tag === "textarea" && "full" },
+    h("label", { for: `field-${props.name}` }, label),
+    h(tag, { id: `field-${props.name}`, spellcheck: "false", ...props }, children),
+  );
+
+addEventListener("hashchange", () => document.querySelectorAll("dialog").forEach((dialog) => dialog.close()));
