@@ -17,10 +17,24 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("tls", &["raft", "auth", "config"]),
     ("api", &["backup", "raft", "dispatch", "history", "auth"]),
     ("notify", &["raft", "dispatch"]),
-    ("admin", &["raft", "auth", "tls", "history", "notify", "telemetry"]),
+    ("gateway", &["api", "auth", "config"]),
+    ("admin", &["raft", "auth", "tls", "history", "notify", "gateway", "telemetry"]),
     (
         "node",
-        &["backup", "raft", "auth", "tls", "dispatch", "history", "api", "admin", "notify", "config", "telemetry"],
+        &[
+            "backup",
+            "raft",
+            "auth",
+            "tls",
+            "dispatch",
+            "history",
+            "api",
+            "admin",
+            "gateway",
+            "notify",
+            "config",
+            "telemetry",
+        ],
     ),
 ];
 

@@ -16,6 +16,8 @@ const PUBLIC: &[&str] = &[
     "wharf/v1/cluster.proto",
     "wharf/v1/auth.proto",
     "wharf/v1/backup.proto",
+    "wharf/v1/inspect.proto",
+    "wharf/v1/failure.proto",
 ];
 const INTERNAL: &[&str] =
     &["wharf/internal/v1/stored.proto", "wharf/internal/v1/snapshot.proto", "wharf/internal/v1/peer.proto"];

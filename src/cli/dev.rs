@@ -100,6 +100,7 @@ fn tell(cluster: &Cluster) -> anyhow::Result<()> {
             node.log_file().display()
         ))?;
     }
+    output::line(format_args!("console {}", cluster.console_url()))?;
     let export = |(name, value): (String, String)| format!("\n  export {name}={}", output::quoted(&value));
     let (addrs, exports) = (cluster.addrs(), security::environment(&admin).into_iter().map(export).collect::<String>());
     output::note_lines(format_args!(

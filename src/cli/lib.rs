@@ -22,6 +22,7 @@ mod dev;
 mod doctor;
 pub mod exit;
 mod explain;
+mod failures;
 mod fields;
 mod health;
 mod history;
@@ -113,6 +114,7 @@ enum Verb {
     Retry(packages::Retry),
     Explain(explain::Explain),
     Purge(packages::Purge),
+    Failures(failures::FailuresVerb),
     History(history::HistoryVerb),
     Watch(watch::WatchVerb),
     Work(work::Work),
@@ -341,6 +343,7 @@ async fn dispatch(verb: Verb, target: &Target, told: Told) -> anyhow::Result<Exi
         Verb::Retry(verb) => verb.run(&client()?).await,
         Verb::Explain(verb) => verb.run(&client()?).await,
         Verb::Purge(verb) => verb.run(&client()?).await,
+        Verb::Failures(verb) => verb.run(&client()?).await,
         Verb::History(verb) => verb.run(target).await,
         Verb::Watch(verb) => verb.run(&client()?).await,
         Verb::Work(verb) => verb.run(&client()?).await,

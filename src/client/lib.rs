@@ -66,6 +66,7 @@ mod call_worker;
 mod cluster;
 mod doubt;
 mod error;
+mod failures;
 mod follow;
 mod ids;
 mod list;
@@ -104,11 +105,11 @@ pub use wharf_base::proto::{NotCompleted, TraceContext};
 // Generated from `proto/wharf/v1`, where their fields are documented.
 pub use wharf_base::proto::v1::{
     Alarm, Alert, Attempt, Attribute, AttributeEvent, Backoff as BackoffSettings, Cause, ClusterSettings,
-    DeclaredQueue, Difference, Event, ExplainPackageResponse as Explanation, Failure as LastFailure,
-    GetAuthResponse as AuthStatus, GetStatusResponse as NodeStatus, History, HistoryEntry, HistoryGap,
-    ListHistoryRequest as HistoryQuery, ListHistoryResponse as HistoryPage, Member, Names, NewPackage, Package,
-    Principal, Queue, QueueSettings, QueueStats, Route, State, StateHash, Topology, Worker as WorkerInfo, alert,
-    difference::Of as DifferenceOf, route::Pattern, worker::Status as WorkerStatus,
+    DeclaredQueue, Difference, Event, ExplainPackageResponse as Explanation, Failure as LastFailure, FailureGroup,
+    FailureSelector, GetAuthResponse as AuthStatus, GetStatusResponse as NodeStatus, History, HistoryEntry, HistoryGap,
+    ListFailuresResponse as Failures, ListHistoryRequest as HistoryQuery, ListHistoryResponse as HistoryPage, Member,
+    Names, NewPackage, Package, Principal, Queue, QueueSettings, QueueStats, Route, State, StateHash, Topology,
+    Worker as WorkerInfo, alert, difference::Of as DifferenceOf, route::Pattern, worker::Status as WorkerStatus,
 };
 pub use worker::{Completion, Delivery, Failure, Worker};
 // Crates and modules whose types appear in this API.

@@ -9,8 +9,8 @@ pub use wharf_base::proto::internal::{
     Command, Complete, CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute,
     DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard,
     LeaderStarted, Lease, Names, NewPackage, NoteBackup, OpenSession, PauseQueue, Principal, Publish, Purge,
-    QueueSettings, RaiseVersion, Reclaim, Redrive, Release, Report, Restore, Retry, RewindClock, Route, SealQueue,
-    SetAttribute, SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, SubmitRows, Tick, UpdateQueue,
+    QueueSettings, RaiseVersion, Reclaim, Redrive, Release, Report, ResolveDead, Restore, Retry, RewindClock, Route,
+    SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, SubmitRows, Tick, UpdateQueue,
 };
 use wharf_base::types::Revision;
 
@@ -56,6 +56,8 @@ pub enum Reply {
     Cluster(Arc<ClusterSettings>),
     /// `ChangeAccess`, if the principal still exists.
     Principal(Arc<Principal>),
+    /// `ResolveDead`: how many packages it changed.
+    Count(u64),
 }
 
 /// What a queue got of a package that was published.

@@ -21,8 +21,8 @@ pub(super) const SUBJECT: &str = "wharf.subject";
 const OURS: &str = "wharf.";
 const ORIGIN_QUEUE: &str = "wharf.origin-queue";
 const ORIGIN_ID: &str = "wharf.origin-id";
-const CAUSE: &str = "wharf.cause";
-const ERROR: &str = "wharf.error";
+pub(super) const CAUSE: &str = "wharf.cause";
+pub(super) const ERROR: &str = "wharf.error";
 /// Only dead letters have it.
 const ATTEMPTS: &str = "wharf.attempts";
 /// Of a dead letter: what it had before, for when it is redriven.
@@ -114,7 +114,7 @@ pub(super) fn as_submitted(body: &PackageBody) -> BodyOptions {
     }
 }
 
-fn label<'a>(body: &'a PackageBody, key: &str) -> Option<&'a str> {
+pub(super) fn label<'a>(body: &'a PackageBody, key: &str) -> Option<&'a str> {
     body.labels().iter().find(|(k, _)| &**k == key).map(|(_, value)| &**value)
 }
 

@@ -19,6 +19,7 @@ mod budget;
 pub mod change;
 mod check;
 pub mod command;
+mod dead;
 pub mod effect;
 pub mod entry;
 pub mod explain;
@@ -51,6 +52,7 @@ use std::collections::BTreeSet;
 pub use change::{AttributeChange, Change, ChangeList, Publication};
 use command::{Batch, Op};
 pub use command::{Outcome, Reply};
+pub use dead::Dead;
 pub use effect::Effect;
 use entry::Step;
 use index::Index;
@@ -296,6 +298,7 @@ impl Machine {
             Op::Retry(op) => self.on_retry(op),
             Op::Purge(op) => self.on_purge(op),
             Op::Redrive(op) => self.on_redrive(op),
+            Op::ResolveDead(op) => self.on_resolve_dead(op),
             Op::CreateQueue(op) => self.on_create_queue(op),
             Op::UpdateQueue(op) => self.on_update_queue(op),
             Op::DeleteQueue(op) => self.on_delete_queue(op),

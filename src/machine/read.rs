@@ -231,6 +231,12 @@ impl Machine {
         self.index.held(number).leases.slots().map(|slot| self.delivery(slot)).collect()
     }
 
+    /// The packages of a session's oldest leases.
+    pub fn held_packages(&self, session: &str, most: usize) -> Vec<PackageView> {
+        let Ok(number) = self.session_no(session) else { return Vec::new() };
+        self.index.held(number).leases.slots().take(most).map(|slot| self.package_view(slot)).collect()
+    }
+
     /// The queues whose dead-letter queue has this canonical name.
     pub fn dead_letter_sources(&self, queue: &str) -> Vec<QueueName> {
         self.index.queue_by_name.keys().filter(|source| self.dead_letters_to(source, queue)).cloned().collect()

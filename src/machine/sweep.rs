@@ -202,7 +202,7 @@ impl Machine {
 
     /// What still waited ends as CANCELLED first, so that its outcome is told and kept. It pushes out no
     /// other package: only what the sweep means goes.
-    fn end_and_remove(&mut self, slot: Slot, mourned: bool) {
+    pub(super) fn end_and_remove(&mut self, slot: Slot, mourned: bool) {
         if !self.state.packages.at(slot).phase.is_finished() {
             self.end(slot, Phase::Cancelled, None, None);
         }
@@ -211,14 +211,12 @@ impl Machine {
 
     /// Back to work: a dead-letter copy to where it came from, a DEAD package in its own queue, or
     /// either to another queue.
-    fn redrive_one(&mut self, slot: Slot, to: Option<&QueueName>) -> bool {
+    pub(super) fn redrive_one(&mut self, slot: Slot, to: Option<&QueueName>) -> bool {
         let package = self.state.packages.at(slot);
-        let dead = package.phase == Phase::Dead && !package.moved();
-        let origin = letters::buried_in(&package.body);
-        let waits = matches!(package.phase, Phase::Ready | Phase::Scheduled) && origin.is_some();
-        if !dead && !waits {
+        if !package.is_dead() {
             return false;
         }
+        let (dead, origin) = (package.phase == Phase::Dead, letters::buried_in(&package.body));
         // A submitter can forge the origin label, so it must not lead to a queue that the caller was not checked for.
         let is_source = |origin: &QueueName| self.dead_letters_to(origin, package.body.queue().as_str());
         if to.is_none() && self.state.access.is_enabled() && origin.as_ref().is_some_and(|origin| !is_source(origin)) {

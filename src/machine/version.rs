@@ -28,6 +28,9 @@ pub const ACCESS: u32 = 5;
 /// From this version on there are the commands `Restore` and `NoteBackup`.
 pub const BACKUP: u32 = 5;
 
+/// From this version on there is the command `ResolveDead`.
+pub const RESOLVE_DEAD: u32 = 5;
+
 /// Refuses what a version above `knows` wrote, before anything is applied.
 pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
     let needed = batch.commands.iter().filter_map(|command| match &command.op {
@@ -36,6 +39,7 @@ pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
         Some(Op::SetNodeMemory(_) | Op::RewindClock(_) | Op::CheckState(_)) => Some(BOUNDED),
         Some(Op::ChangeAccess(_)) => Some(ACCESS),
         Some(Op::Restore(_) | Op::NoteBackup(_)) => Some(BACKUP),
+        Some(Op::ResolveDead(_)) => Some(RESOLVE_DEAD),
         _ => None,
     });
     let needs = needed.chain([batch.min_version]).max().unwrap_or(0);

@@ -26,7 +26,7 @@ use figment::providers::{Format, Toml};
 use figment::value::Value;
 pub use layers::env_name;
 use layers::{Layer, Origins, file_problem, read_file};
-pub use security::{Audit, Auth, Tls, TlsMode, Webhooks};
+pub use security::{Audit, Auth, Http, Tls, TlsMode, Webhooks};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use wharf_base::env::link;
 use wharf_base::input::{self, TextFile, de, quote};
@@ -58,6 +58,8 @@ pub const KEYS: &[&str] = &[
     "auth.recovery_token_file",
     "audit.file",
     "webhooks.allow",
+    "http.enabled",
+    "http.allowed_hosts",
     "cluster.nodes",
     "cluster.join",
     "raft.heartbeat",
@@ -98,6 +100,7 @@ pub struct Config {
     pub auth: Auth,
     pub audit: Audit,
     pub webhooks: Webhooks,
+    pub http: Http,
     pub cluster: Cluster,
     pub raft: Raft,
     pub limits: Limits,
@@ -279,6 +282,7 @@ impl Default for Config {
             auth: Auth::default(),
             audit: Audit::default(),
             webhooks: Webhooks::default(),
+            http: Http::default(),
             cluster: Cluster::default(),
             raft: Raft::default(),
             limits: Limits::default(),

@@ -14,6 +14,8 @@ pub mod backup;
 pub mod config;
 /// The leader's live worker streams.
 pub mod dispatch;
+/// The HTTP/JSON API and the web console.
+mod gateway;
 /// What became of packages, kept for people to look up.
 pub mod history;
 /// One node, put together.

@@ -176,6 +176,7 @@ pub mod metric {
     pub const TLS_CERTIFICATE_EXPIRY_SECONDS: &str = "tls_certificate_expiry_seconds";
     pub const TLS_HANDSHAKE_FAILURES: &str = "tls_handshake_failures";
     pub const AUTH_ENABLED: &str = "auth_enabled";
+    pub const HTTP_RESPONSES: &str = "http_responses";
     pub const AUTH_DENIALS: &str = "auth_denials";
     pub const AUDIT_RECORDS_LOST: &str = "audit_records_lost";
     pub const LAST_BACKUP_SECONDS: &str = "last_backup_seconds";

@@ -277,16 +277,22 @@ impl History {
                 continue;
             }
             bytes += value.len();
-            let attempts = self.attempts(&finished, &mut bytes)?;
+            let leases = Bounds::attempts(&finished.queue, &finished.id, finished.create_revision, finished.fence);
+            let attempts = self.attempts(&leases, &mut bytes)?;
             page.entries.push((finished, attempts));
         }
         Ok(page)
     }
 
+    /// The latest recorded leases of a package that need not be finished, in order.
+    pub fn attempts_of(&self, queue: &str, id: &str, create_revision: u64) -> Result<Vec<Attempt>, Error> {
+        self.attempts(&Bounds::attempts(queue, id, create_revision, u64::MAX), &mut 0)
+    }
+
     /// The latest, in order; adds up their bytes.
-    fn attempts(&self, finished: &Finished, bytes: &mut usize) -> Result<Vec<Attempt>, Error> {
+    fn attempts(&self, leases: &Bounds, bytes: &mut usize) -> Result<Vec<Attempt>, Error> {
         let (mut found, mut problem) = (Vec::new(), None);
-        self.kv.scan(&Bounds::attempts(finished), true, &mut |_, value| {
+        self.kv.scan(leases, true, &mut |_, value| {
             *bytes += value.len();
             match Attempt::from_bytes(value) {
                 Ok(attempt) => found.push(attempt),

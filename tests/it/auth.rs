@@ -120,7 +120,9 @@ async fn a_certificate_names_its_principal_through_a_follower_and_the_audit_log_
 
     let find = async |method: &str| {
         let records = || (1..=3).flat_map(|node| audit(&scene, node));
-        until(method, || async { records().find(|record| record["method"] == method) }).await
+        // A client retries when it arrives before the new cluster has raised its machine version.
+        let is_final = |record: &Value| record["method"] == method && record["outcome"] != "VERSION_TOO_LOW";
+        until(method, || async { records().find(is_final) }).await
     };
     for (method, principal, target, outcome) in [
         ("AuthService/EnableAuth", "", "auth.admin_token_file", "ok"),

@@ -26,6 +26,7 @@ mod followers;
 mod full_disk;
 mod harness;
 mod history;
+mod http;
 mod idle_waits;
 mod input;
 mod membership;

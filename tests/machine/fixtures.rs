@@ -20,8 +20,8 @@ use wharf_machine::command::{
     Command, Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
     DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted,
     Lease, Names, NewPackage, NoteBackup, Op, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion,
-    Reclaim, Redrive, Release, Report, Restore, Retry, RewindClock, Route, SealQueue, SetAttribute, SetCluster,
-    SetCredit, SetNodeMemory, Speaker, Submit, Tick, UpdateQueue,
+    Reclaim, Redrive, Release, Report, ResolveDead, Restore, Retry, RewindClock, Route, SealQueue, SetAttribute,
+    SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, Tick, UpdateQueue,
 };
 use wharf_machine::{rows, version};
 
@@ -74,13 +74,14 @@ fn name(op: &Op) -> &'static str {
         Op::RewindClock(_) => "rewind_clock",
         Op::ChangeAccess(_) => "change_access",
         Op::Restore(_) => "restore",
+        Op::ResolveDead(_) => "resolve_dead",
         Op::NoteBackup(_) => "note_backup",
         Op::CheckState(_) => "check_state",
     }
 }
 
 /// How many commands there are: the tags of `Command.op` in stored.proto.
-const COMMANDS: usize = 44;
+const COMMANDS: usize = 45;
 
 fn access(change: Change) -> Op {
     Op::ChangeAccess(ChangeAccess { name: "ci".into(), change: Some(change) })
@@ -251,6 +252,7 @@ fn samples() -> Vec<Op> {
         Op::CheckState(CheckState {}),
         Op::Restore(Restore { packages: vec![NewPackage { queue: queue(), id: "p".into(), ..NewPackage::default() }] }),
         Op::NoteBackup(NoteBackup {}),
+        Op::ResolveDead(ResolveDead { queue: queue(), seqs: vec![3, 1 << 33], max_revision: 77, purge: true }),
         access(Change::Create(Create { allow: vec!["submit:a/*".into()], hash: "h".into(), lifetime_ms: 1 << 33 })),
         Op::CreateRoute(CreateRoute {
             route: Some(Route {

@@ -125,6 +125,7 @@ pub fn outcome(outcome: &Outcome, ids: &[String]) -> String {
             each.iter().map(one).collect::<Vec<_>>().join(", ")
         }
         Ok(Reply::Session(view)) => session(view),
+        Ok(Reply::Count(count)) => format!("{count} changed"),
         Ok(Reply::Sweep(number)) => format!("sweep {number}"),
         Ok(Reply::Principal(one)) => {
             let after = |time: u64| time.saturating_sub(one.create);

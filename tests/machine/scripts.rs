@@ -48,7 +48,7 @@ scripts! { commands:
     close_session reclaim heard cancel retry purge redrive create_queue update_queue delete_queue
     pause_queue seal_queue set_cluster raise_version leader_started tick advance fingerprint
     create_route delete_route publish set_attribute delete_attribute apply_topology create_alert delete_alert report
-    set_node_memory rewind_clock check_state change_access restore note_backup
+    set_node_memory rewind_clock check_state change_access restore note_backup resolve_dead
 }
 
 scripts! { stories:

@@ -323,7 +323,17 @@ pub const WAIT_CHECK_MS: u64 = 5_000;
 /// The ends of so many sweeps are remembered for calls that come to ask.
 pub const MAX_SWEEPS_REMEMBERED: usize = 1024;
 /// Past so many queues, rates are no longer sampled.
-pub const MAX_RATED_QUEUES: usize = 1000;
+pub const MAX_RATED_QUEUES: usize = 10_000;
+/// A node keeps this many samples of its queues' activity, each with separate figures for the busiest queues.
+pub const ACTIVITY_SAMPLES: usize = 360;
+pub const ACTIVITY_QUEUES: usize = 1000;
+/// `ListFailures` examines this many packages, and returns this many groups.
+pub const MAX_FAILURES_EXAMINED: usize = 20_000;
+pub const MAX_FAILURE_GROUPS: usize = 200;
+/// A JSON request to the HTTP API: its size, which leaves room for base64, its nesting and its number of values.
+pub const MAX_JSON_BYTES: usize = 24 << 20;
+pub const MAX_JSON_DEPTH: usize = 32;
+pub const MAX_JSON_VALUES: usize = 262_144;
 /// Log bytes after which a snapshot is taken.
 pub const SNAPSHOT_EVERY_LOG_BYTES: u64 = 256 << 20;
 /// While a snapshot would be larger than that log, it waits for up to so many times as much.

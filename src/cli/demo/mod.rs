@@ -10,6 +10,7 @@
 
 mod feed;
 mod ledger;
+mod shop;
 mod stale;
 mod story;
 mod verdict;
@@ -51,6 +52,7 @@ Exits with 0 if every confirmed package was completed exactly once, and with 1 o
 Examples:
   wharf demo
   wharf demo --packages 100000 --workers 8
+  wharf demo --console             keep a busy cluster running, to look at in a browser
   wharf demo --json | jq .longest_confirm_gap_ms")]
 pub struct Demo {
     /// Number of packages.
@@ -68,6 +70,9 @@ pub struct Demo {
     /// Print one JSON object instead of a table.
     #[arg(long)]
     json: bool,
+    /// Instead, run a simulated shop until Ctrl-C, and print the address of its web console.
+    #[arg(long, conflicts_with_all = ["json", "packages", "workers"])]
+    console: bool,
 }
 
 impl Demo {
@@ -80,6 +85,15 @@ impl Demo {
         let mut terminate = signal(SignalKind::terminate())?;
         let options = Options { nodes: self.nodes, dir: self.dir.clone(), ..Options::default() };
         let mut cluster = Cluster::start(options).await?;
+        if self.console {
+            let outcome = tokio::select! {
+                outcome = shop::run(&mut cluster) => outcome,
+                _ = interrupt.recv() => Ok(()),
+                _ = terminate.recv() => Ok(()),
+            };
+            cluster.shutdown(std::future::ready(())).await;
+            return outcome.map(|()| Exit::Ok);
+        }
         let played = tokio::select! {
             played = self.play(&mut cluster) => played,
             _ = interrupt.recv() => Err(Failure::new(Exit::Failed, "interrupted").into()),
@@ -179,7 +193,8 @@ mod tests {
     async fn a_demo_begins_anew() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("node-1")).unwrap();
-        let demo = Demo { packages: 100, nodes: 3, workers: 3, dir: Some(dir.path().to_owned()), json: false };
+        let demo =
+            Demo { packages: 100, nodes: 3, workers: 3, dir: Some(dir.path().to_owned()), json: false, console: false };
         let told = demo.run().await.unwrap_err();
         assert_eq!(exit::of(&told), Exit::Usage);
         assert!(told.to_string().contains("use a different --dir"), "{told}");

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
+use wharf_base::types::alarms::remedy;
 use wharf_client::{Member, NodeStatus, Queue};
 use wharf_machine::version;
 
@@ -18,27 +19,19 @@ const FULL_PERCENT: u64 = 80;
 const UNATTENDED: Duration = Duration::from_secs(60);
 const MAX_QUEUES_SHOWN: usize = 10;
 
-/// For each alarm: its check, its level and its remedy.
-const ALARMS: [(&str, &str, Level, &str); 10] = [
-    (
-        "CERTIFICATE_EXPIRING",
-        "certificates",
-        Level::Failure,
-        "renew it with `wharf tls issue`, then send the node SIGHUP",
-    ),
-    ("CLOCK_JUMP", "clocks", Level::Warning, NTP),
-    ("CLOCK_SKEW", "clocks", Level::Failure, NTP),
-    ("DISK_FULL", "disk", Level::Failure, FREE_DISK),
-    ("DISK_STALLED", "fsync", Level::Failure, "check the node's kernel log and volume; do not stop another node"),
-    ("LOG_REVERTED", "alarms", Level::Failure, "run `wharf check`, and make sure that the disk honours fsync"),
-    ("MEMORY_LIMIT", "memory", Level::Failure, "add workers, purge dead packages, or give the node more memory"),
-    ("NODE_WIPED", "alarms", Level::Failure, "restart it on its old data directory, or run `wharf cluster replace`"),
-    ("NO_QUORUM", "quorum", Level::Failure, RECOVER),
-    ("STATE_DIVERGED", "alarms", Level::Failure, "run `wharf check`, and replace the node whose hash differs"),
+/// For each alarm: its check and its level.
+const ALARMS: [(&str, &str, Level); 10] = [
+    ("CERTIFICATE_EXPIRING", "certificates", Level::Failure),
+    ("CLOCK_JUMP", "clocks", Level::Warning),
+    ("CLOCK_SKEW", "clocks", Level::Failure),
+    ("DISK_FULL", "disk", Level::Failure),
+    ("DISK_STALLED", "fsync", Level::Failure),
+    ("LOG_REVERTED", "alarms", Level::Failure),
+    ("MEMORY_LIMIT", "memory", Level::Failure),
+    ("NODE_WIPED", "alarms", Level::Failure),
+    ("NO_QUORUM", "quorum", Level::Failure),
+    ("STATE_DIVERGED", "alarms", Level::Failure),
 ];
-const NTP: &str = "check time synchronisation (NTP) on the nodes";
-const FREE_DISK: &str = "free space or enlarge the file system; do not delete log or snapshot files";
-const RECOVER: &str = "start the missing nodes; if a majority is lost for good, see `wharf cluster recover --help`";
 
 pub struct Facts {
     /// The nodes that answered.
@@ -111,10 +104,10 @@ pub fn all(facts: &Facts) -> Vec<Finding> {
         for (node, alarm) in
             facts.nodes.iter().flat_map(|status| status.alarms.iter().map(|alarm| (status.node, alarm)))
         {
-            let unknown = ("", "alarms", Level::Failure, "see docs/reference/alarms.md of the node's release");
-            let (_, of, level, remedy) = ALARMS.into_iter().find(|(name, ..)| *name == alarm.name).unwrap_or(unknown);
+            let unknown = ("", "alarms", Level::Failure);
+            let (_, of, level) = ALARMS.into_iter().find(|(name, ..)| *name == alarm.name).unwrap_or(unknown);
             if of == check {
-                problems.add(level, format!("node {node}: {}: {}", alarm.name, alarm.message), remedy);
+                problems.add(level, format!("node {node}: {}: {}", alarm.name, alarm.message), remedy(&alarm.name));
             }
         }
         if problems.0.is_empty() {
@@ -159,7 +152,7 @@ fn percent(part: u64, whole: u64) -> u64 {
 
 fn quorum(facts: &Facts, problems: &mut Problems) -> String {
     if facts.leader().is_none() {
-        problems.add(Level::Failure, "no reachable node is the leader".into(), RECOVER);
+        problems.add(Level::Failure, "no reachable node is the leader".into(), remedy("NO_QUORUM"));
     }
     for status in facts.nodes.iter().filter(|status| !status.waiting.is_empty()) {
         problems.add(Level::Failure, format!("node {} is not part of a cluster", status.node), &status.waiting);
@@ -216,7 +209,7 @@ fn disk(facts: &Facts, problems: &mut Problems) -> String {
         let used = percent(disk.total_bytes.saturating_sub(disk.free_bytes), disk.total_bytes);
         if used >= FULL_PERCENT {
             let message = format!("node {node}: {} is {used}% full, {} free", disk.path, size_text(disk.free_bytes));
-            problems.add(Level::Warning, message, FREE_DISK);
+            problems.add(Level::Warning, message, remedy("DISK_FULL"));
         }
     }
     format!("at least {} free", size_text(disks().map(|(_, disk)| disk.free_bytes).min().unwrap_or(0)))
@@ -240,7 +233,11 @@ fn clocks(facts: &Facts, problems: &mut Problems) -> String {
     if let (Some((early, slow)), Some((late, fast))) = (times().min(), times().max()) {
         let offset = late.duration_since(early).unwrap_or_default().saturating_sub(facts.clock_error);
         if offset > MAX_CLOCK_OFFSET {
-            problems.add(Level::Warning, format!("node {fast} is {} ahead of node {slow}", duration_text(offset)), NTP);
+            problems.add(
+                Level::Warning,
+                format!("node {fast} is {} ahead of node {slow}", duration_text(offset)),
+                remedy("CLOCK_SKEW"),
+            );
         }
     }
     format!("no offset of more than {} between the nodes", duration_text(MAX_CLOCK_OFFSET))

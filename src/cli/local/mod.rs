@@ -278,6 +278,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// The address of the first node's web console.
+    pub fn console_url(&self) -> String {
+        format!("{}://{}/", if self.security().uses_tls() { "https" } else { "http" }, self.nodes[0].admin_addr)
+    }
+
     /// The node that says of itself that it leads, waiting for one.
     pub async fn leader(&self, within: Duration) -> anyhow::Result<NodeId> {
         let client = self.client()?;

@@ -208,6 +208,9 @@ impl Write<'_> {
         self.counter(metric::TLS_HANDSHAKE_FAILURES, "TLS handshakes that were rejected", failures)?;
         self.gauge(metric::AUTH_ENABLED, "1 if authentication is enabled", u64::from(sample.auth_enabled))?;
         self.counter(metric::AUTH_DENIALS, "Requests and items that were unauthenticated or denied", sample.denials)?;
+        let responses: Vec<_> = sample.http_responses.iter().map(|(code, count)| (code.to_string(), *count)).collect();
+        let responses = responses.iter().map(|(code, count)| ([("code", code.as_str())], *count));
+        self.counters(metric::HTTP_RESPONSES, "Responses of the HTTP API and the console, by status code", responses)?;
         self.counter(metric::AUDIT_RECORDS_LOST, "Audit records that could not be written", sample.audit_lost)
     }
 
@@ -378,6 +381,7 @@ mod tests {
             last_backup: None,
             denials: 0,
             audit_lost: 0,
+            http_responses: Vec::new(),
         }
     }
 

@@ -6,7 +6,7 @@
 //! | `/readyz` | 200 while the node is recovered, listens and knows a leader; else 503 and why (or how to join) |
 //! | `/metrics` | OpenMetrics text where it is asked for, else the older text of Prometheus |
 //! | `/stats.json` | the same numbers as one JSON object |
-//! | any other | 404, with the paths that there are |
+//! | any other | the HTTP API and the console (`gateway`) where they are enabled, else 404 |
 //!
 //! Invariants: nothing here changes state or waits for the cluster; all answers come from this
 //! node's own view. Labels are bounded: queues past a limit are counted, not named, and no label
@@ -21,8 +21,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
@@ -44,6 +44,7 @@ use self::metrics::Registry;
 use self::sample::Sample;
 use crate::auth::audit::Record;
 use crate::auth::{Authenticator, Credential, Failure, Proof, Remote};
+use crate::gateway::Gateway;
 use crate::tls::Tls;
 use crate::{history, notify, raft};
 
@@ -81,7 +82,7 @@ pub async fn serve(
             }
         }
     });
-    let ready = move || ready.borrow().clone().map(|sources| Served { sources, auth: None, tls: None });
+    let ready = move || ready.borrow().clone().map(|sources| Served { sources, auth: None, tls: None, gateway: None });
     serve_connections(connections, ready, shutdown).await;
     Ok(())
 }
@@ -92,6 +93,7 @@ pub(crate) struct Served {
     pub sources: Sources,
     pub auth: Option<Arc<Authenticator>>,
     pub tls: Option<Arc<Tls>>,
+    pub gateway: Option<Arc<Gateway>>,
 }
 
 /// Like [`serve`], for connections that have passed any handshake.
@@ -130,8 +132,9 @@ impl Node {
 
     /// None: the node is recovering. Callers without credentials see the node's own figures, but no queues or alerts.
     fn sample(&self, remote: &Remote, headers: &HeaderMap) -> Result<Option<Sample>, (StatusCode, &'static str)> {
-        let Some(Served { sources, auth, tls }) = (self.ready)() else { return Ok(None) };
+        let Some(Served { sources, auth, tls, gateway }) = (self.ready)() else { return Ok(None) };
         let mut sample = Sample::take(&sources, self.started.elapsed());
+        sample.http_responses = gateway.map(|gateway| gateway.responses()).unwrap_or_default();
         sample.tls = tls.map(|tls| (tls.expires(), tls.failures()));
         let Some(auth) = auth else { return Ok(Some(sample)) };
         (sample.auth_enabled, (sample.denials, sample.audit_lost)) = (auth.is_enforced(), auth.audit.counts());
@@ -161,10 +164,24 @@ fn router(node: Arc<Node>) -> Router {
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .route("/stats.json", get(stats))
-        .fallback(|| async {
-            (StatusCode::NOT_FOUND, "not found; the endpoints are /livez, /readyz, /metrics and /stats.json\n")
-        })
+        .fallback(others)
         .with_state(node)
+}
+
+async fn others(State(node): State<Arc<Node>>, request: Request) -> Response {
+    let why = match (node.ready)().and_then(|served| served.gateway) {
+        Some(gateway) => match gateway.disabled() {
+            None => return gateway.serve(request).await,
+            Some(why) => why,
+        },
+        None if request.method() == Method::POST => return not_ready("recovering\n"),
+        None => "the node is recovering",
+    };
+    let text = format!(
+        "not found; the endpoints are /livez, /readyz, /metrics and /stats.json\n\
+         The HTTP API and the console are not served, because {why}\n"
+    );
+    (StatusCode::NOT_FOUND, text).into_response()
 }
 
 async fn readyz(State(node): State<Arc<Node>>) -> Response {
@@ -226,7 +243,9 @@ mod tests {
         let sources = Sources { raft: alone().await, history, notified, leaving: leaving.clone() };
         let (_sender, ready) = watch::channel(Some(sources));
         let node = Arc::new(Node {
-            ready: Box::new(move || ready.borrow().clone().map(|sources| Served { sources, auth: None, tls: None })),
+            ready: Box::new(move || {
+                ready.borrow().clone().map(|sources| Served { sources, auth: None, tls: None, gateway: None })
+            }),
             registry: Registry::new(),
             started: Instant::now(),
         });

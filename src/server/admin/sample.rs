@@ -35,6 +35,8 @@ pub struct Sample {
     pub last_backup: Option<Wall>,
     pub denials: u64,
     pub audit_lost: u64,
+    /// Responses of the HTTP API and the console, by status code.
+    pub http_responses: Vec<(u16, u64)>,
 }
 
 impl Sample {
@@ -63,6 +65,7 @@ impl Sample {
             last_backup: handle.view(Machine::last_backup),
             denials: 0,
             audit_lost: 0,
+            http_responses: Vec::new(),
         }
     }
 

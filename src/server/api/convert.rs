@@ -15,6 +15,7 @@ use wharf_machine::{command as stored, effect};
 
 use super::admission::content_hash;
 use super::admission::validate::{At, Problems};
+use super::services::queue::rates::Rate;
 
 /// A package as its client wants it, with this id if it gave none.
 pub fn new_package(
@@ -204,14 +205,26 @@ pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
 }
 
 /// A queue with its counters; the rates are the caller's.
-pub fn queue(view: &QueueView, submit_rate: f64, complete_rate: f64) -> v1::Queue {
+pub fn queue(view: &QueueView, rate: Rate) -> v1::Queue {
+    v1::Queue {
+        name: view.name.as_str().to_owned(),
+        settings: Some(settings(&view.settings)),
+        paused: view.paused,
+        sealed: view.sealed,
+        ended: view.ended,
+        stats: Some(queue_stats(view, rate)),
+        revision: view.revision.0,
+    }
+}
+
+pub fn queue_stats(view: &QueueView, rate: Rate) -> v1::QueueStats {
     let QueueView {
-        ref name,
-        ref settings,
-        paused,
-        sealed,
-        ended,
-        revision,
+        name: _,
+        settings: _,
+        paused: _,
+        sealed: _,
+        ended: _,
+        revision: _,
         scheduled,
         ready,
         leased,
@@ -225,28 +238,28 @@ pub fn queue(view: &QueueView, submit_rate: f64, complete_rate: f64) -> v1::Queu
         workers,
         lease_ends: _,
     } = *view;
-    v1::Queue {
-        name: name.as_str().to_owned(),
-        settings: Some(self::settings(settings)),
-        paused,
-        sealed,
-        ended,
-        stats: Some(v1::QueueStats {
-            scheduled,
-            ready,
-            leased,
-            completed,
-            dead,
-            cancelled,
-            expired,
-            bytes,
-            oldest_ready_age: Some(duration(oldest_ready_age_ms)),
-            workers,
-            submit_rate,
-            complete_rate,
-        }),
-        revision: revision.0,
+    v1::QueueStats {
+        scheduled,
+        ready,
+        leased,
+        completed,
+        dead,
+        cancelled,
+        expired,
+        bytes,
+        oldest_ready_age: Some(duration(oldest_ready_age_ms)),
+        workers,
+        submit_rate: rate.submit,
+        complete_rate: rate.complete,
+        fail_rate: rate.fail,
+        time_to_drain: time_to_drain(rate, ready),
     }
+}
+
+/// A time of more than a century counts as never.
+pub fn time_to_drain(rate: Rate, ready: u64) -> Option<Duration> {
+    let seconds = u32::try_from(rate.time_to_drain(ready)?.as_millis().div_ceil(1000)).ok()?;
+    Some(duration(u64::from(seconds) * 1000))
 }
 
 pub fn settings(settings: &stored::QueueSettings) -> v1::QueueSettings {

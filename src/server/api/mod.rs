@@ -35,6 +35,7 @@ pub use request::context::Mode;
 use request::forward::unary_service;
 pub use services::backup::to_restore;
 use services::health;
+use services::inspect::{self, activity::Activity};
 use services::package::SUBMIT_STREAM;
 use services::queue::rates::{self, Rates};
 use services::route::subscribe;
@@ -53,6 +54,8 @@ use wharf_base::proto::v1::attribute_service_server::AttributeServiceServer;
 use wharf_base::proto::v1::auth_service_server::AuthServiceServer;
 use wharf_base::proto::v1::backup_service_server::BackupServiceServer;
 use wharf_base::proto::v1::cluster_service_server::ClusterServiceServer;
+use wharf_base::proto::v1::failure_service_server::FailureServiceServer;
+use wharf_base::proto::v1::inspect_service_server::InspectServiceServer;
 use wharf_base::proto::v1::package_service_server::PackageServiceServer;
 use wharf_base::proto::v1::queue_service_server::QueueServiceServer;
 use wharf_base::proto::v1::route_service_server::RouteServiceServer;
@@ -60,6 +63,7 @@ use wharf_base::proto::v1::topology_service_server::TopologyServiceServer;
 use wharf_base::proto::v1::worker_service_server::WorkerServiceServer;
 use wharf_base::types::{Revision, limits};
 use wharf_machine::command::{Command, Op};
+use wharf_machine::view::QueueView;
 use wharf_machine::{Machine, Outcome, Reject, Reply};
 
 use crate::auth::audit::Audit;
@@ -85,6 +89,7 @@ pub(crate) struct Core {
     auth: Arc<Authenticator>,
     env: Env,
     rates: Rates,
+    activity: Activity,
     doors: Doors,
     refused: Refused,
     releases: release_delay::ByPackage,
@@ -121,6 +126,7 @@ impl Api {
             history,
             env,
             rates: Rates::default(),
+            activity: Activity::default(),
             doors: Doors::default(),
             refused: Refused::default(),
             releases: release_delay::ByPackage::default(),
@@ -157,6 +163,8 @@ impl Api {
             .add_service(limited!(TopologyServiceServer))
             .add_service(limited!(AlertServiceServer))
             .add_service(limited!(ClusterServiceServer))
+            .add_service(limited!(InspectServiceServer))
+            .add_service(limited!(FailureServiceServer))
             .add_service(limited!(AuthServiceServer))
             .add_service(limited!(BackupServiceServer));
         let routes = request::caller::authenticated(request::oversize::named(routes), api.clone());
@@ -233,6 +241,19 @@ impl Core {
         }
     }
 
+    /// Whether the machine version reaches `needs` shortly, as it does in a cluster that has just formed.
+    async fn reaches_version(&self, needs: u32, call: &Call) -> bool {
+        const WAIT: Duration = Duration::from_secs(1);
+        let until = call.ends().min(Instant::now() + WAIT);
+        while Instant::now() < until {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            if self.raft.view(Machine::version) >= needs {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Looks at the state: the latest that a quorum knows, or this node's own if stale will do.
     async fn read<T>(
         &self,
@@ -263,13 +284,33 @@ impl Core {
     async fn sample_rates(&self) {
         let mut every = tokio::time::interval(rates::SAMPLE_EVERY);
         every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut applied = 0;
         loop {
             every.tick().await;
-            let views = self.raft.view(|machine| {
-                let few = machine.summary().queues <= limits::MAX_RATED_QUEUES as u64;
-                if few { machine.queues("") } else { Vec::new() }
-            });
+            let views = self.queue_views().await;
             self.rates.sample(&views, Instant::now());
+            let now = self.env.clock.wall();
+            let (index, wall) = self.raft.view(|machine| (machine.summary().applied_index, machine.wall()));
+            // An idle cluster logs nothing, so an old entry shows a lag only while entries are being applied.
+            let is_old = std::mem::replace(&mut applied, index) != index && now.since(wall) > inspect::BEHIND_MS;
+            let behind = is_old || self.raft.standing().borrow().leader.is_none();
+            self.activity.sample(&views, Instant::now(), now, behind);
+        }
+    }
+
+    /// All queues in name order, read in slices so that apply never waits long.
+    async fn queue_views(&self) -> Vec<QueueView> {
+        const AT_ONCE: usize = 128;
+        let mut views: Vec<QueueView> = Vec::new();
+        loop {
+            let after = views.last().map(|view| view.name.as_str());
+            let slice = self.raft.view(|machine| machine.queues_after("", after, AT_ONCE));
+            let is_last = slice.len() < AT_ONCE;
+            views.extend(slice);
+            if is_last {
+                return views;
+            }
+            tokio::task::yield_now().await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The sections `tls`, `auth`, `audit` and `webhooks`.
+//! The sections `tls`, `auth`, `audit`, `webhooks` and `http`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -85,6 +85,28 @@ pub struct Webhooks {
     /// If not empty, webhooks are sent only to these networks.
     #[serde(deserialize_with = "networks")]
     pub allow: Vec<IpNet>,
+}
+
+/// The HTTP API and the web console on the admin listener.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Http {
+    /// `None`: enabled on a loopback listener, and on any other while authentication is enabled.
+    pub enabled: Option<bool>,
+    /// Host names that are accepted besides IP addresses, `localhost` and the advertised names. `*` accepts all.
+    #[serde(deserialize_with = "host_names")]
+    pub allowed_hosts: Vec<String>,
+}
+
+/// Also takes a name with a port, or a URL, as copied from a browser.
+fn host_names<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    let name = |text: &String| {
+        let host = text.trim().parse::<http::Uri>().ok().and_then(|uri| Some(uri.host()?.to_ascii_lowercase()));
+        let invalid = || format!("{} is not a host name such as `wharf.example.org`, or `*`", quote(text));
+        let host = host.filter(|host| !host.is_empty() && !host.contains('*')).or((text == "*").then(|| text.clone()));
+        host.ok_or_else(|| serde::de::Error::custom(invalid()))
+    };
+    list_or_commas(from)?.iter().map(name).collect()
 }
 
 fn mode_if_set<'de, D: Deserializer<'de>>(from: D) -> Result<Option<TlsMode>, D::Error> {

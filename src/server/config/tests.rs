@@ -173,6 +173,7 @@ fn every_key_is_known() {
     let recovery = Recovery { skip_entry: Some(SkipEntry { index: 1, crc: 2 }) };
     let limits = Limits { memory: Some(ByteSize::gib(1)), ..Limits::default() };
     let mut config = Config { advertise, recovery, limits, ..Config::default() };
+    config.http.enabled = Some(true);
     let Config { tls, auth, audit, .. } = &mut config;
     tls.mode = Some(super::security::TlsMode::Dial);
     let certificates = [&mut tls.dir, &mut tls.ca, &mut tls.cert, &mut tls.key, &mut tls.client_ca];

@@ -45,6 +45,12 @@ pub enum Job {
         query: Query,
         answer: oneshot::Sender<Page>,
     },
+    Attempts {
+        queue: String,
+        id: String,
+        create_revision: u64,
+        answer: oneshot::Sender<Vec<super::Attempt>>,
+    },
 }
 
 /// See the module.
@@ -115,6 +121,11 @@ impl Keeper {
             Job::List { query, answer } => {
                 if let Some(page) = self.guarded("read", |history| history.list(&query)) {
                     let _ = answer.send(page);
+                }
+            }
+            Job::Attempts { queue, id, create_revision, answer } => {
+                if let Some(found) = self.guarded("read", |history| history.attempts_of(&queue, &id, create_revision)) {
+                    let _ = answer.send(found);
                 }
             }
         }

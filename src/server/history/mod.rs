@@ -117,10 +117,25 @@ impl Handle {
 
     /// A page, within this time.
     pub async fn list(&self, query: Query, within: Duration) -> Result<Page, Refused> {
+        self.ask(|answer| Job::List { query, answer }, within).await
+    }
+
+    /// The recorded leases of the package that was created at this revision.
+    pub async fn attempts(
+        &self,
+        queue: String,
+        id: String,
+        create_revision: u64,
+        within: Duration,
+    ) -> Result<Vec<Attempt>, Refused> {
+        self.ask(|answer| Job::Attempts { queue, id, create_revision, answer }, within).await
+    }
+
+    async fn ask<T>(&self, job: impl FnOnce(oneshot::Sender<T>) -> Job, within: Duration) -> Result<T, Refused> {
         let jobs = self.jobs.as_ref().ok_or(Refused::Disabled)?;
         let (answer, answered) = oneshot::channel();
         let ask = async {
-            jobs.send(Job::List { query, answer }).await.map_err(|_| Refused::Unavailable)?;
+            jobs.send(job(answer)).await.map_err(|_| Refused::Unavailable)?;
             answered.await.map_err(|_| Refused::Unavailable)
         };
         tokio::time::timeout(within, ask).await.unwrap_or(Err(Refused::Unavailable))

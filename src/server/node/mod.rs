@@ -42,6 +42,7 @@ use crate::auth::Authenticator;
 use crate::auth::audit::Audit;
 use crate::backup::seed::{self, Seed};
 use crate::config::{self, Config, Face};
+use crate::gateway::Gateway;
 use crate::notify::Notifier;
 use crate::raft::membership::bootstrap::BootstrapNode;
 use crate::raft::store::snapshots::Blocking;
@@ -200,10 +201,11 @@ impl Node {
         let client = bind(&env, "listen.client", &config.listen.client).await?;
         let peer = bind(&env, "listen.peer", &config.listen.peer).await?;
         let admin = bind(&env, "listen.admin", &config.listen.admin).await?;
+        let admin_bound = admin.local_addr()?;
         let member = Member {
             peer_addr: config.advertised_at(Face::Peer, peer.local_addr()?),
             client_addr: config.advertised_at(Face::Client, client.local_addr()?),
-            admin_addr: config.advertised_at(Face::Admin, admin.local_addr()?),
+            admin_addr: config.advertised_at(Face::Admin, admin_bound),
             incarnation: 0,
         };
         tracing::info!(
@@ -256,6 +258,7 @@ impl Node {
         let server = raft::peer_server::configure(Server::builder());
         listeners.push(serve_grpc(port(Face::Peer, peer, most), server, routes, config.keepalive.to_peers(), &closing));
         let (client, routes) = (port(Face::Client, client, most_clients), api.routes(Mode::Client));
+        let gateway = Arc::new(Gateway::new(routes.clone(), secrets.auth.clone(), config, admin_bound, most));
         listeners.push(serve_grpc(client, api::server(), routes, config.keepalive.to_clients(), &closing));
         let services = tokio::spawn({
             let (leaving, tls, raft) = (leaving.clone(), tls.clone(), started.handle.clone());
@@ -268,7 +271,7 @@ impl Node {
             }
         });
         let sources = admin::Sources { raft: started.handle.clone(), history, notified, leaving: leaving.clone() };
-        let sources = admin::Served { sources, auth: Some(secrets.auth.clone()), tls };
+        let sources = admin::Served { sources, auth: Some(secrets.auth.clone()), tls, gateway: Some(gateway) };
         // Nobody listens only when the admin listener failed, which `failed` tells.
         let _ = ready.send(Some(sources));
         tracing::info!({ field::NODE } = config.node, "recovered and listening");

@@ -256,10 +256,10 @@ impl Bounds {
         Self::prefix(Key::package(b'p', queue, id))
     }
 
-    /// Leases of this package up to the one it ended with.
-    pub fn attempts(row: &Finished) -> Self {
-        let key = |fence| Key::row(b'a', &row.queue, &row.id, row.create_revision, fence);
-        let mut to = key(row.fence);
+    /// Leases of a package up to the one with this fence.
+    pub fn attempts(queue: &str, id: &str, create_revision: u64, fence: u64) -> Self {
+        let key = |fence| Key::row(b'a', queue, id, create_revision, fence);
+        let mut to = key(fence);
         to.push(0);
         Self { from: key(0), to }
     }

@@ -6,8 +6,9 @@ use wharf_machine::command::{
     Advance, ApplyTopology, Attribute, Cancel, ChangeAccess, CheckState, CloseSession, Complete, Completion,
     CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession,
     DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted, Lease, NewPackage, NoteBackup,
-    Op, OpenSession, PauseQueue, Publish, Purge, RaiseVersion, Reclaim, Redrive, Release, Report, Restore, Retry,
-    RewindClock, SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, Tick, UpdateQueue,
+    Op, OpenSession, PauseQueue, Publish, Purge, RaiseVersion, Reclaim, Redrive, Release, Report, ResolveDead, Restore,
+    Retry, RewindClock, SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, Tick,
+    UpdateQueue,
 };
 
 use super::{Pending, Result, Runner};
@@ -182,6 +183,12 @@ impl Runner {
                 from: args.word("from")?,
                 to: args.word("to")?,
                 max: args.number("max")?.unwrap_or(0),
+            }),
+            "resolve_dead" => Op::ResolveDead(ResolveDead {
+                queue: args.word("queue")?,
+                purge: args.word("action")? == "purge",
+                max_revision: args.number("max_revision")?.unwrap_or(u64::MAX),
+                seqs: args.rest().iter().map(|seq| seq.parse()).collect::<std::result::Result<_, _>>()?,
             }),
             "create" => {
                 let name = args.word("queue")?;

@@ -345,6 +345,7 @@ impl Model {
             // What it follows are the rules of the highest version.
             Op::Advance(_) | Op::Fingerprint(_) | Op::CheckState(_) | Op::RaiseVersion(_) => Ok(()),
             Op::Redrive(_)
+            | Op::ResolveDead(_)
             | Op::SetNodeMemory(_)
             | Op::Restore(_)
             | Op::NoteBackup(_)

@@ -215,7 +215,12 @@ pub async fn execute<R: Rpc>(request: &R, core: &Core, call: &Call) -> Result<R:
     let is_audited = call.grant().is_enforced() || core.auth.audit.is_always_on() || R::PATH.contains(".AuthService/");
     let target = (is_audited && !call.caller.abandoned).then(|| request.change()).flatten();
     let mut entry = target.map(|target| Entry { core, call, target, outcome: "unknown".to_owned(), revision: None });
-    let mut result = request.run(core, call).await;
+    let mut result = loop {
+        match request.run(core, call).await {
+            Err(Refusal::Reject(Reject::VersionTooLow { needs, .. })) if core.reaches_version(needs, call).await => {}
+            result => break result,
+        }
+    };
     match (&mut entry, &result) {
         (Some(entry), Ok(response)) => (entry.outcome, entry.revision) = ("ok".to_owned(), Some(R::revision(response))),
         (Some(entry), Err(refusal)) => entry.outcome = errors::reason(&refusal.clone().into()).unwrap_or_default(),

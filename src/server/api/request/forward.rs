@@ -305,7 +305,8 @@ async fn client(channel: Channel) -> Result<Grpc<Channel>, Status> {
     Ok(grpc)
 }
 
-fn onward<T>(call: &Call, message: T) -> Request<T> {
+/// A request to another node, with the caller's identity.
+pub fn onward<T>(call: &Call, message: T) -> Request<T> {
     let mut request = Request::from_parts(call.caller.onto_hop(), Default::default(), message);
     request.metadata_mut().insert(HOP, tonic::metadata::MetadataValue::from_static("1"));
     request

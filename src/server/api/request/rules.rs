@@ -100,6 +100,19 @@ rules! { r, c;
     ListWorkersRequest: c.one_or_some(Read, &r.queue);
     DrainWorkerRequest: c.drain(&r.session), audit r.session.clone();
 
+    ListNodesRequest: Ok(());
+    GetActivityRequest: c.one_or_some(Read, &r.queue);
+    SearchQueuesRequest: c.some(Read);
+    FindPackagesRequest: c.some(Read);
+    ListAttemptsRequest: c.need(Read, &r.queue);
+    GetWorkerRequest: c.some(Read);
+
+    ListFailuresRequest: c.one_or_some(Read, &r.queue);
+    RetryFailuresRequest: present(&r.selector, |selector| c.redrive(&selector.queue, "")),
+        audit r.selector.as_ref().filter(|_| !r.validate_only).map(|selector| selector.queue.clone());
+    PurgeFailuresRequest: present(&r.selector, |selector| c.need(Manage, &selector.queue)),
+        audit r.selector.as_ref().filter(|_| !r.validate_only).map(|selector| selector.queue.clone());
+
     CreateRouteRequest: present(&r.route, |route| c.route(route)), audit r.route.as_ref().map(|route| route.name.clone());
     GetRouteRequest: c.need(Read, &r.name);
     ListRoutesRequest: c.some(Read);

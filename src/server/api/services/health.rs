@@ -10,7 +10,7 @@ use wharf_base::proto::DESCRIPTOR_SET;
 use crate::raft::handle::Standing;
 
 /// The node as a whole, and each service by name.
-const SERVICES: [&str; 11] = [
+const SERVICES: [&str; 13] = [
     "",
     "wharf.v1.PackageService",
     "wharf.v1.WorkerService",
@@ -18,6 +18,8 @@ const SERVICES: [&str; 11] = [
     "wharf.v1.RouteService",
     "wharf.v1.AttributeService",
     "wharf.v1.TopologyService",
+    "wharf.v1.InspectService",
+    "wharf.v1.FailureService",
     "wharf.v1.AlertService",
     "wharf.v1.ClusterService",
     "wharf.v1.AuthService",

@@ -53,7 +53,7 @@ impl Secured {
     }
 
     /// Calls through a follower, if there is one.
-    async fn call<Q: Unary>(&self, token: &str, request: Q) -> Result<Q::Response, Status> {
+    pub async fn call<Q: Unary>(&self, token: &str, request: Q) -> Result<Q::Response, Status> {
         call(self.follower(), token, request).await
     }
 
@@ -63,13 +63,13 @@ impl Secured {
         call(self.leader(), ADMIN, request).await.expect("created").token
     }
 
-    async fn queues(&self, names: &[&str]) {
+    pub async fn queues(&self, names: &[&str]) {
         for name in names {
             self.call(ADMIN, v1::CreateQueueRequest { name: (*name).into(), settings: None }).await.expect("created");
         }
     }
 
-    async fn submit(&self, token: &str, packages: Vec<v1::NewPackage>) -> Result<Vec<Code>, Status> {
+    pub async fn submit(&self, token: &str, packages: Vec<v1::NewPackage>) -> Result<Vec<Code>, Status> {
         let results = self.call(token, v1::SubmitRequest { packages, atomic: false }).await?.results;
         Ok(results.iter().map(|result| result.error.as_ref().map_or(Code::Ok, |error| error.code.into())).collect())
     }
@@ -324,6 +324,13 @@ async fn streams_end_when_their_credential_does() {
         Err(status) => errors::reason(&status).unwrap(),
     };
     assert_eq!(reason, "TOKEN_EXPIRED");
+}
+
+#[tokio::test]
+async fn a_call_right_after_the_cluster_formed_waits_for_the_machine_version() {
+    let nodes = nodes_of_version(3, 3, version::CURRENT).await;
+    let request = v1::CreateTokenRequest { name: "first".into(), allow: vec!["read:q".into()], ..Default::default() };
+    call(&nodes[0], "", request).await.expect("the version was awaited");
 }
 
 #[tokio::test]

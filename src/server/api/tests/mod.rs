@@ -7,6 +7,7 @@ mod bounds;
 mod calls;
 mod doors;
 mod input;
+mod inspect;
 mod lists;
 mod muted;
 mod past;
@@ -386,5 +387,29 @@ async fn eventually(what: &str, mut look: impl AsyncFnMut() -> bool) {
     while !look().await {
         assert!(Instant::now() < until, "not within {WAIT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// An empty queue with these lifetime counts.
+pub fn of_queue(name: &str, submitted: u64, completed: u64) -> wharf_machine::view::QueueView {
+    wharf_machine::view::QueueView {
+        name: wharf_base::types::QueueName::parse(name).unwrap(),
+        settings: Default::default(),
+        paused: false,
+        sealed: false,
+        ended: false,
+        revision: Default::default(),
+        scheduled: 0,
+        ready: 0,
+        leased: 0,
+        completed,
+        dead: 0,
+        cancelled: 0,
+        expired: 0,
+        submitted,
+        bytes: 0,
+        oldest_ready_age_ms: 0,
+        workers: 0,
+        lease_ends: [0; 7],
     }
 }

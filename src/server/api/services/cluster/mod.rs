@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::cluster_service_server::ClusterService;
-use wharf_base::types::limits;
+use wharf_base::types::{alarms, limits};
 use wharf_machine::Reply;
 use wharf_machine::command::{Fingerprint, Op, SetCluster};
 
@@ -55,6 +55,7 @@ impl Rpc for v1::GetStatusRequest {
             name: alarm.name.to_owned(),
             message: alarm.message.clone(),
             since: Some(convert::timestamp(alarm.since)),
+            remedy: alarms::remedy(alarm.name).to_owned(),
         });
         Ok(v1::GetStatusResponse {
             cluster_id: status.cluster_id.clone(),

@@ -131,7 +131,7 @@ fn entry((row, attempts): (Finished, Vec<Attempt>)) -> v1::HistoryEntry {
     v1::HistoryEntry { package: Some(package), attempts: attempts.into_iter().map(attempt).collect() }
 }
 
-fn attempt(row: Attempt) -> v1::Attempt {
+pub fn attempt(row: Attempt) -> v1::Attempt {
     v1::Attempt {
         fence: row.fence,
         worker: row.worker,

@@ -1,7 +1,7 @@
 //! PackageService, but for submits.
 
 mod explain;
-mod history;
+pub mod history;
 pub mod list;
 pub mod submit;
 pub mod watch;

@@ -49,6 +49,12 @@ fn session_bytes(view: &SessionView) -> usize {
     FIELDS + view.session.len() + view.worker.len() + labels + queues + kinds
 }
 
+/// Removes the queues that the caller may not read, and returns whether the caller may see the session.
+pub fn is_visible(view: &mut SessionView, call: &Call) -> bool {
+    view.queues.retain(|queue| call.grant().allows(Action::Read, queue.as_str()));
+    !view.queues.is_empty() || call.grant().is_admin()
+}
+
 /// A queue's canonical name.
 fn named(text: &str) -> Result<QueueName, Refusal> {
     QueueName::parse(text).map_err(|error| Refusal::BadFields(vec![("name".to_owned(), error.to_string())]))
@@ -110,8 +116,7 @@ impl Resource for QueueView {
     }
 
     fn message(&self, core: &Core) -> v1::Queue {
-        let (submitted, completed) = core.rates.of(self, Instant::now());
-        convert::queue(self, submitted, completed)
+        convert::queue(self, core.rates.of(self, Instant::now()))
     }
 
     fn check_name(name: &str) -> Result<(), Refusal> {
@@ -226,10 +231,7 @@ impl Rpc for v1::ListWorkersRequest {
                     machine.queue(queue)?;
                 }
                 let list = |after: Option<&str>, count| machine.sessions_after(queue.as_deref(), after, count);
-                let visible = |view: &mut SessionView| {
-                    view.queues.retain(|queue| call.grant().allows(Action::Read, queue.as_str()));
-                    !view.queues.is_empty() || call.grant().is_admin()
-                };
+                let visible = |view: &mut SessionView| is_visible(view, call);
                 Ok::<_, Refusal>(page.fill(list, |view| &view.session, visible))
             })
             .await?;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
-use wharf_base::types::{QueueName, limits};
+use wharf_base::types::{Cause, QueueName, limits};
 use wharf_machine::view::QueueView;
 
 /// A sample a second, and the span over which a rate is told.
@@ -23,8 +23,42 @@ pub struct Rates {
 #[derive(Clone, Copy)]
 struct Sample {
     at: Instant,
-    submitted: u64,
-    completed: u64,
+    counters: Counters,
+}
+
+/// A queue's lifetime counts of submitted packages, completed packages and failed leases.
+#[derive(Clone, Copy, Default)]
+pub struct Counters([u64; 3]);
+
+/// Events per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Rate {
+    pub submit: f64,
+    pub complete: f64,
+    pub fail: f64,
+}
+
+impl Counters {
+    pub fn of(view: &QueueView) -> Self {
+        let failed = [Cause::Failed, Cause::TimedOut, Cause::WorkerLost].map(|cause| view.lease_ends[cause as usize]);
+        Self([view.submitted, view.completed, failed.iter().sum()])
+    }
+
+    pub fn since(self, before: Self, seconds: f64) -> Rate {
+        let [submit, complete, fail] =
+            std::array::from_fn(|at| self.0[at].saturating_sub(before.0[at]) as f64 / seconds);
+        Rate { submit, complete, fail }
+    }
+}
+
+impl Rate {
+    /// How long until no package is ready. None: the backlog is not shrinking.
+    pub fn time_to_drain(self, ready: u64) -> Option<Duration> {
+        match ready {
+            0 => Some(Duration::ZERO),
+            _ => Duration::try_from_secs_f64(ready as f64 / (self.complete - self.submit)).ok(),
+        }
+    }
 }
 
 impl Rates {
@@ -32,61 +66,37 @@ impl Rates {
     pub fn sample(&self, views: &[QueueView], now: Instant) {
         let mut queues = self.queues.lock();
         let mut before = std::mem::take(&mut *queues);
-        for view in views.iter().take(limits::MAX_RATED_QUEUES) {
+        let sampled = views.iter().take(limits::MAX_RATED_QUEUES).map(|view| {
             let mut samples = before.remove(&view.name).unwrap_or_default();
             if samples.len() >= SAMPLES {
                 samples.pop_front();
             }
-            samples.push_back(Sample { at: now, submitted: view.submitted, completed: view.completed });
-            queues.insert(view.name.clone(), samples);
-        }
+            samples.push_back(Sample { at: now, counters: Counters::of(view) });
+            (view.name.clone(), samples)
+        });
+        *queues = sampled.collect();
     }
 
-    /// (submitted, completed) a second, up to now.
-    pub fn of(&self, view: &QueueView, now: Instant) -> (f64, f64) {
+    /// The rates of a queue, up to now.
+    pub fn of(&self, view: &QueueView, now: Instant) -> Rate {
         let queues = self.queues.lock();
-        let Some(first) = queues.get(&view.name).and_then(|samples| samples.front()) else {
-            return (0.0, 0.0);
-        };
+        let Some(first) = queues.get(&view.name).and_then(|samples| samples.front()) else { return Rate::default() };
         let seconds = now.saturating_duration_since(first.at).as_secs_f64();
         // So soon after the first sample a rate would be noise.
         if seconds < SAMPLE_EVERY.as_secs_f64() / 2.0 {
-            return (0.0, 0.0);
+            return Rate::default();
         }
-        let rate = |before: u64, after: u64| after.saturating_sub(before) as f64 / seconds;
-        (rate(first.submitted, view.submitted), rate(first.completed, view.completed))
+        Counters::of(view).since(first.counters, seconds)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::tests::of_queue;
 
     fn view(submitted: u64, completed: u64) -> QueueView {
         of_queue("q", submitted, completed)
-    }
-
-    fn of_queue(name: &str, submitted: u64, completed: u64) -> QueueView {
-        QueueView {
-            name: QueueName::parse(name).unwrap(),
-            settings: Default::default(),
-            paused: false,
-            sealed: false,
-            ended: false,
-            revision: Default::default(),
-            scheduled: 0,
-            ready: 0,
-            leased: 0,
-            completed,
-            dead: 0,
-            cancelled: 0,
-            expired: 0,
-            submitted,
-            bytes: 0,
-            oldest_ready_age_ms: 0,
-            workers: 0,
-            lease_ends: [0; 7],
-        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -98,11 +108,20 @@ mod tests {
             rates.sample(&[view(total, total / 2)], Instant::now());
             tokio::time::advance(SAMPLE_EVERY).await;
         }
-        let (submitted, completed) = rates.of(&view(total + 10, total / 2 + 5), Instant::now());
+        let Rate { submit: submitted, complete: completed, .. } =
+            rates.of(&view(total + 10, total / 2 + 5), Instant::now());
         assert!((submitted - 10.0).abs() < 0.5, "{submitted}");
         assert!((completed - 5.0).abs() < 0.5, "{completed}");
         rates.sample(&[], Instant::now());
-        assert_eq!(rates.of(&view(5000, 0), Instant::now()), (0.0, 0.0));
+        assert_eq!(rates.of(&view(5000, 0), Instant::now()), Rate::default());
+    }
+
+    #[test]
+    fn only_a_shrinking_backlog_has_a_time_to_drain() {
+        let time = |submit, complete, ready| Rate { submit, complete, fail: 0.0 }.time_to_drain(ready);
+        assert_eq!(time(10.0, 30.0, 100), Some(Duration::from_secs(5)));
+        assert_eq!(time(30.0, 10.0, 0), Some(Duration::ZERO));
+        assert_eq!([time(30.0, 10.0, 1), time(10.0, 10.0, 1)], [None, None]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -114,7 +133,7 @@ mod tests {
         tokio::time::advance(SAMPLE_EVERY).await;
         let now = views(100);
         assert_eq!(rates.queues.lock().len(), MOST);
-        assert_eq!(rates.of(&now[MOST - 1], Instant::now()), (100.0, 100.0));
-        assert_eq!(rates.of(&now[MOST], Instant::now()), (0.0, 0.0));
+        assert_eq!(rates.of(&now[MOST - 1], Instant::now()), Rate { submit: 100.0, complete: 100.0, fail: 0.0 });
+        assert_eq!(rates.of(&now[MOST], Instant::now()), Rate::default());
     }
 }

@@ -1,0 +1,165 @@
+//! InspectService: summaries and searches of this node's own state.
+
+pub mod activity;
+mod search;
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{Instant, timeout_at};
+use wharf_base::proto::v1;
+use wharf_base::proto::v1::cluster_service_client::ClusterServiceClient;
+use wharf_base::proto::v1::inspect_service_server::InspectService;
+use wharf_base::types::permission::Action;
+use wharf_base::types::{NodeId, Wall, alarms, limits};
+use wharf_machine::Reject;
+use wharf_machine::view::PackageView;
+
+use self::activity::Scope;
+use super::package::history;
+use super::queue::is_visible;
+use crate::api::admission::validate::{At, Problems};
+use crate::api::errors::Refusal;
+use crate::api::request::context::Call;
+use crate::api::request::forward::{Place, Rpc, onward};
+use crate::api::{Core, convert, unary_service};
+
+/// A node that applies entries older than this is catching up.
+pub const BEHIND_MS: u64 = 30_000;
+/// How long `ListNodes` waits for a member.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+unary_service! {
+    InspectService {
+        async fn list_nodes(ListNodesRequest) -> ListNodesResponse;
+        async fn get_activity(GetActivityRequest) -> GetActivityResponse;
+        async fn search_queues(SearchQueuesRequest) -> SearchQueuesResponse;
+        async fn find_packages(FindPackagesRequest) -> FindPackagesResponse;
+        async fn list_attempts(ListAttemptsRequest) -> ListAttemptsResponse;
+        async fn get_worker(GetWorkerRequest) -> GetWorkerResponse;
+    }
+}
+
+impl Rpc for v1::ListNodesRequest {
+    fn place(&self) -> Place {
+        Place::Anybody
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let own = v1::GetStatusRequest::default().run(core, call).await?;
+        let (node, revision) = (own.node, own.revision);
+        let others = own.members.iter().map(|member| member.node).filter(|other| *other != node);
+        let mut nodes = join_all(others.map(async |node| match status_of(core, call, node).await {
+            Ok(status) => v1::NodeReport { node, status: Some(status), error: String::new() },
+            Err(error) => v1::NodeReport { node, status: None, error },
+        }))
+        .await;
+        nodes.push(v1::NodeReport { node, status: Some(own), error: String::new() });
+        nodes.sort_by_key(|report| report.node);
+        Ok(v1::ListNodesResponse { nodes, node, revision })
+    }
+}
+
+async fn status_of(core: &Core, call: &Call, node: NodeId) -> Result<v1::GetStatusResponse, String> {
+    let mut client = ClusterServiceClient::new(core.raft.peer_channel(node).ok_or("its address is unknown")?);
+    let request = client.get_status(onward(call, v1::GetStatusRequest::default()));
+    let mut status = match timeout_at(call.ends().min(Instant::now() + STATUS_TIMEOUT), request).await {
+        Ok(Ok(response)) => response.into_inner(),
+        Ok(Err(error)) if crate::api::errors::reason(&error).is_some() => return Err(error.message().to_owned()),
+        Ok(Err(_)) => return Err("the connection failed".to_owned()),
+        Err(_) => return Err("it did not answer in time".to_owned()),
+    };
+    // Older releases send no remedies.
+    for alarm in status.alarms.iter_mut().filter(|alarm| alarm.remedy.is_empty()) {
+        alarm.remedy = alarms::remedy(&alarm.name).to_owned();
+    }
+    Ok(status)
+}
+
+impl Rpc for v1::GetActivityRequest {
+    fn place(&self) -> Place {
+        Place::Anybody
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let queue = problems.queue_or_none(At::Top, "queue", &self.queue);
+        let since = self.since.as_ref().map_or(Wall(0), |since| problems.wall(At::Top, "since", since));
+        problems.check()?;
+        let may_read = |queue: &str| call.grant().allows(Action::Read, queue);
+        let scope = match queue.as_str() {
+            "" if call.grant().permissions().allows_prefix(Action::Read, "") => Scope::All,
+            "" => Scope::Matching(&may_read),
+            queue => core.raft.view(|machine| machine.queue(queue)).map(|_| Scope::One(queue))?,
+        };
+        let mut samples = Vec::new();
+        for sample in core.activity.since(since) {
+            samples.push(sample.message(&scope));
+            tokio::task::coop::consume_budget().await;
+        }
+        let interval = Some(wharf_base::proto::durations::duration(activity::INTERVAL));
+        Ok(v1::GetActivityResponse { samples, interval, revision: core.revision() })
+    }
+}
+
+impl Rpc for v1::FindPackagesRequest {
+    fn place(&self) -> Place {
+        Place::Anybody
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        problems.id(At::Top, &self.id);
+        problems.check()?;
+        let queues = core.readable_queues(call).await;
+        let find = |queue: &str| core.raft.view(|machine| machine.package(queue, &self.id)).ok();
+        let found = queues.iter().filter_map(|queue| find(queue.name.as_str())).take(limits::DEFAULT_LIST_PAGE);
+        Ok(v1::FindPackagesResponse { packages: found.map(|view| outline(&view)).collect(), revision: core.revision() })
+    }
+}
+
+/// A package without its payload, checkpoint and result.
+fn outline(view: &PackageView) -> v1::Package {
+    let mut package = convert::package(view, false);
+    (package.checkpoint, package.result) = Default::default();
+    package
+}
+
+impl Rpc for v1::ListAttemptsRequest {
+    fn place(&self) -> Place {
+        Place::Anybody
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let queue = problems.queue(At::Top, "queue", &self.queue);
+        problems.id(At::Top, &self.id);
+        problems.check()?;
+        let created = core.raft.view(|machine| machine.package(&queue, &self.id))?.create_revision.0;
+        let attempts = core.history.attempts(queue, self.id.clone(), created, call.left()).await?;
+        let attempts = attempts.into_iter().map(history::attempt).collect();
+        Ok(v1::ListAttemptsResponse { attempts, revision: core.revision() })
+    }
+}
+
+impl Rpc for v1::GetWorkerRequest {
+    fn place(&self) -> Place {
+        Place::Anybody
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        problems.at_most(At::Top, "session", self.session.len(), limits::MAX_WORD_BYTES);
+        problems.check()?;
+        let (session, held) = core.raft.view(|machine| {
+            (machine.session(&self.session), machine.held_packages(&self.session, limits::DEFAULT_LIST_PAGE))
+        });
+        let mut session = session?;
+        if !is_visible(&mut session, call) {
+            return Err(Reject::SessionNotFound { session: self.session.clone() }.into());
+        }
+        let held = held.iter().filter(|view| call.grant().allows(Action::Read, view.queue.as_str()));
+        let (worker, packages) = (Some(convert::worker(&session)), held.map(outline).collect());
+        Ok(v1::GetWorkerResponse { worker, packages, revision: core.revision() })
+    }
+}

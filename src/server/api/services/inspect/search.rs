@@ -1,0 +1,103 @@
+//! `SearchQueues`: filters, sorts and adds up the counters of all queues.
+
+use tokio::time::Instant;
+use wharf_base::proto::v1;
+use wharf_base::proto::v1::search_queues_request::Order;
+use wharf_base::types::limits;
+use wharf_base::types::permission::Action;
+use wharf_machine::view::QueueView;
+
+use crate::api::admission::validate::{At, Problems};
+use crate::api::errors::Refusal;
+use crate::api::request::context::Call;
+use crate::api::request::forward::{Place, Rpc};
+use crate::api::request::paging;
+use crate::api::services::queue::rates::Rate;
+use crate::api::services::resource::Resource;
+use crate::api::{Core, convert};
+
+impl Core {
+    /// The queues that the caller may read, in name order.
+    pub(super) async fn readable_queues(&self, call: &Call) -> Vec<QueueView> {
+        let mut views = self.queue_views().await;
+        views.retain(|view| call.grant().allows(Action::Read, view.name.as_str()));
+        views
+    }
+}
+
+impl Rpc for v1::SearchQueuesRequest {
+    fn place(&self) -> Place {
+        Place::Anybody
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let size = paging::size(self.page_size, limits::DEFAULT_LIST_PAGE, &mut problems);
+        problems.at_most(At::Top, "contains", self.contains.len(), 2 * limits::MAX_NAME_BYTES + 1);
+        let order = Order::try_from(self.order).inspect_err(|_| problems.bad(At::Top, "order", "is not a valid order"));
+        problems.check()?;
+        let (order, text) = (order.unwrap_or_default(), self.contains.to_ascii_lowercase());
+
+        let (views, now) = (core.readable_queues(call).await, Instant::now());
+        let views = views.iter().filter(|view| {
+            let has_dead_letter_queue = view.settings.dead_letter_queue.as_ref().is_some_and(|name| !name.is_empty());
+            (text.is_empty() || view.name.as_str().to_ascii_lowercase().contains(&text))
+                && (has_dead_letter_queue || !self.with_dead_letter_queue)
+        });
+        let mut found: Vec<_> = views.map(|view| (view, core.rates.of(view, now))).collect();
+        match (order, self.descending) {
+            (Order::Unspecified | Order::Name, true) => found.reverse(),
+            (_, true) => found.sort_by(|a, b| key(order, b.0, b.1).total_cmp(&key(order, a.0, a.1))),
+            (_, false) => found.sort_by(|a, b| key(order, a.0, a.1).total_cmp(&key(order, b.0, b.1))),
+        }
+        let mut bytes = 0;
+        let page = found.iter().skip(self.offset as usize).take(size).take_while(|(view, _)| {
+            bytes += view.size_bytes();
+            bytes <= limits::MAX_LIST_BYTES
+        });
+        let queues = page.map(|(view, rate)| convert::queue(view, *rate)).collect();
+        let (count, total) = (found.len() as u64, Some(total(&found)));
+        Ok(v1::SearchQueuesResponse { queues, count, total, revision: core.revision() })
+    }
+}
+
+fn key(order: Order, view: &QueueView, rate: Rate) -> f64 {
+    match order {
+        Order::Unspecified | Order::Name => 0.0,
+        Order::Depth => (view.scheduled + view.ready + view.leased) as f64,
+        Order::Ready => view.ready as f64,
+        Order::Scheduled => view.scheduled as f64,
+        Order::Leased => view.leased as f64,
+        Order::Dead => view.dead as f64,
+        Order::OldestReadyAge => view.oldest_ready_age_ms as f64,
+        Order::SubmitRate => rate.submit,
+        Order::CompleteRate => rate.complete,
+        Order::FailRate => rate.fail,
+        Order::Workers => view.workers as f64,
+        Order::TimeToDrain => rate.time_to_drain(view.ready).map_or(f64::INFINITY, |time| time.as_secs_f64()),
+    }
+}
+
+fn total(queues: &[(&QueueView, Rate)]) -> v1::QueueStats {
+    let count = |of: fn(&QueueView) -> u64| queues.iter().map(|(view, _)| of(view)).sum();
+    let sum = |of: fn(&Rate) -> f64| queues.iter().fold(0.0, |sum, (_, rate)| sum + of(rate));
+    let rate =
+        Rate { submit: sum(|rate| rate.submit), complete: sum(|rate| rate.complete), fail: sum(|rate| rate.fail) };
+    let oldest = queues.iter().map(|(view, _)| view.oldest_ready_age_ms).max();
+    v1::QueueStats {
+        scheduled: count(|view| view.scheduled),
+        ready: count(|view| view.ready),
+        leased: count(|view| view.leased),
+        completed: count(|view| view.completed),
+        dead: count(|view| view.dead),
+        cancelled: count(|view| view.cancelled),
+        expired: count(|view| view.expired),
+        bytes: count(|view| view.bytes),
+        oldest_ready_age: Some(convert::duration(oldest.unwrap_or(0))),
+        workers: count(|view| view.workers),
+        submit_rate: rate.submit,
+        complete_rate: rate.complete,
+        fail_rate: rate.fail,
+        time_to_drain: convert::time_to_drain(rate, count(|view| view.ready)),
+    }
+}
