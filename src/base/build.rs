@@ -18,6 +18,8 @@ const PUBLIC: &[&str] = &[
     "wharf/v1/backup.proto",
     "wharf/v1/inspect.proto",
     "wharf/v1/failure.proto",
+    "wharf/v1/schedule.proto",
+    "wharf/v1/batch.proto",
 ];
 const INTERNAL: &[&str] =
     &["wharf/internal/v1/stored.proto", "wharf/internal/v1/snapshot.proto", "wharf/internal/v1/peer.proto"];
@@ -40,6 +42,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".")
         // It is large, and deliveries are moved from hand to hand.
         .boxed(".wharf.v1.Delivery.package")
+        // Few packages have these.
+        .boxed(".wharf.v1.NewPackage.debounce")
+        .boxed(".wharf.internal.v1.NewPackage.flow")
         .extern_path(".google.rpc", "::tonic_types::pb")
         // `proto/lists.rs`
         .extern_path(".wharf.v1.Deliver", "crate::proto::v1::Deliver")
