@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from google.protobuf.message import Message
 
-from ._api import attributes, bulk, packages, queues, routes
+from ._api import attributes, batches, bulk, failures, packages, queues, routes, schedules
 from ._api.feed import Feed
 from ._api.method import describe
 from ._config import ConnectOptions, resolve
@@ -18,7 +18,7 @@ from ._transport.call import Context, R, Repeat, invoke
 from ._transport.nodes import Nodes
 from ._transport.operation import Operation, run_async
 from .errors import UsageError
-from .types import Package, Receipt
+from .types import Batch, NewPackage, Package, PackageOptions, Receipt
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -49,6 +49,44 @@ class AsyncSubmitted(Receipt):
     async def cancel(self, reason: str = "") -> Package:
         """Cancels the package."""
         return await self._client.cancel(self.queue, self.id, reason=reason)
+
+
+@dataclass
+class AsyncOpenBatch:
+    """A handle to a batch. As a context manager, it seals the batch unless the block raises an exception.
+
+    After an exception, the batch stays open until it expires, and the packages that it already has still run.
+    """
+
+    name: str
+    _client: AsyncClient = field(repr=False, compare=False)
+
+    async def submit(
+        self, queue: str, payload: object = None, *, timeout: Duration | None = None, **options: Unpack[PackageOptions]
+    ) -> AsyncSubmitted:
+        """Submits a package as a member of the batch. See `Client.submit`."""
+        return await self._client.submit(queue, payload, timeout=timeout, **batches.member_options(self.name, options))
+
+    async def submit_many(
+        self, packages: Iterable[NewPackage], *, atomic: bool = False, timeout: Duration | None = None
+    ) -> list[AsyncSubmitted]:
+        """Submits packages as members of the batch. See `Client.submit_many`."""
+        return await self._client.submit_many(batches.members(self.name, packages), atomic=atomic, timeout=timeout)
+
+    async def get(self) -> Batch:
+        """Returns the batch's current status and counts."""
+        return await self._client.get_batch(self.name)
+
+    async def seal(self) -> Batch:
+        """Seals the batch."""
+        return await self._client.seal_batch(self.name)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        if error_type is None:
+            await self.seal()
 
 
 class AsyncStream(Generic[T]):
@@ -114,6 +152,10 @@ def _handles(client: AsyncClient, receipts: list[Receipt]) -> list[AsyncSubmitte
     return [_handle(client, receipt) for receipt in receipts]
 
 
+def _batch_handle(client: AsyncClient, batch: Batch) -> AsyncOpenBatch:
+    return AsyncOpenBatch(batch.name, client)
+
+
 class AsyncClient:
     """The asyncio client. It has the same methods as `Client`, as coroutines.
 
@@ -138,6 +180,8 @@ class AsyncClient:
     submit = _wrapping(packages.submit, _handle)
     submit_many = _wrapping(bulk.submit_many, _handles)
     publish = _wrapping(routes.publish, _handles)
+    trigger_schedule = _wrapping(schedules.trigger_schedule, _handle)
+    open_batch = _wrapping(batches.open_batch, _batch_handle)
     watch = _streaming(packages.watch)
     subscribe = _streaming(routes.subscribe)
     watch_attributes = _streaming(attributes.watch_attributes)
@@ -168,6 +212,19 @@ class AsyncClient:
     redrive_queue = _method(queues.redrive_queue)
     list_workers = _method(queues.list_workers)
     drain_worker = _method(queues.drain_worker)
+    create_schedule = _method(schedules.create_schedule)
+    get_schedule = _method(schedules.get_schedule)
+    list_schedules = _method(schedules.list_schedules)
+    pause_schedule = _method(schedules.pause_schedule)
+    resume_schedule = _method(schedules.resume_schedule)
+    delete_schedule = _method(schedules.delete_schedule)
+    seal_batch = _method(batches.seal_batch)
+    get_batch = _method(batches.get_batch)
+    list_batches = _method(batches.list_batches)
+    delete_batch = _method(batches.delete_batch)
+    list_failures = _method(failures.list_failures)
+    retry_failures = _method(failures.retry_failures)
+    purge_failures = _method(failures.purge_failures)
 
     async def rpc(
         self, request: Message, response: type[R], *, idempotent: bool = False, timeout: Duration | None = None

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from google.protobuf.message import Message
 
-from ._api import attributes, bulk, packages, queues, routes
+from ._api import attributes, batches, bulk, failures, packages, queues, routes, schedules
 from ._api.feed import Feed
 from ._api.method import describe
 from ._config import ConnectOptions, resolve
@@ -18,7 +18,7 @@ from ._transport.call import Context, R, Repeat, invoke
 from ._transport.nodes import Nodes
 from ._transport.operation import Operation, run
 from .errors import UsageError
-from .types import Package, Receipt
+from .types import Batch, NewPackage, Package, PackageOptions, Receipt
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -49,6 +49,44 @@ class Submitted(Receipt):
     def cancel(self, reason: str = "") -> Package:
         """Cancels the package."""
         return self._client.cancel(self.queue, self.id, reason=reason)
+
+
+@dataclass
+class OpenBatch:
+    """A handle to a batch. As a context manager, it seals the batch unless the block raises an exception.
+
+    After an exception, the batch stays open until it expires, and the packages that it already has still run.
+    """
+
+    name: str
+    _client: Client = field(repr=False, compare=False)
+
+    def submit(
+        self, queue: str, payload: object = None, *, timeout: Duration | None = None, **options: Unpack[PackageOptions]
+    ) -> Submitted:
+        """Submits a package as a member of the batch. See `Client.submit`."""
+        return self._client.submit(queue, payload, timeout=timeout, **batches.member_options(self.name, options))
+
+    def submit_many(
+        self, packages: Iterable[NewPackage], *, atomic: bool = False, timeout: Duration | None = None
+    ) -> list[Submitted]:
+        """Submits packages as members of the batch. See `Client.submit_many`."""
+        return self._client.submit_many(batches.members(self.name, packages), atomic=atomic, timeout=timeout)
+
+    def get(self) -> Batch:
+        """Returns the batch's current status and counts."""
+        return self._client.get_batch(self.name)
+
+    def seal(self) -> Batch:
+        """Seals the batch."""
+        return self._client.seal_batch(self.name)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        if error_type is None:
+            self.seal()
 
 
 class Stream(Generic[T]):
@@ -114,6 +152,10 @@ def _handles(client: Client, receipts: list[Receipt]) -> list[Submitted]:
     return [_handle(client, receipt) for receipt in receipts]
 
 
+def _batch_handle(client: Client, batch: Batch) -> OpenBatch:
+    return OpenBatch(batch.name, client)
+
+
 class Client:
     """The blocking client.
 
@@ -137,6 +179,8 @@ class Client:
     submit = _wrapping(packages.submit, _handle)
     submit_many = _wrapping(bulk.submit_many, _handles)
     publish = _wrapping(routes.publish, _handles)
+    trigger_schedule = _wrapping(schedules.trigger_schedule, _handle)
+    open_batch = _wrapping(batches.open_batch, _batch_handle)
     watch = _streaming(packages.watch)
     subscribe = _streaming(routes.subscribe)
     watch_attributes = _streaming(attributes.watch_attributes)
@@ -167,6 +211,19 @@ class Client:
     redrive_queue = _method(queues.redrive_queue)
     list_workers = _method(queues.list_workers)
     drain_worker = _method(queues.drain_worker)
+    create_schedule = _method(schedules.create_schedule)
+    get_schedule = _method(schedules.get_schedule)
+    list_schedules = _method(schedules.list_schedules)
+    pause_schedule = _method(schedules.pause_schedule)
+    resume_schedule = _method(schedules.resume_schedule)
+    delete_schedule = _method(schedules.delete_schedule)
+    seal_batch = _method(batches.seal_batch)
+    get_batch = _method(batches.get_batch)
+    list_batches = _method(batches.list_batches)
+    delete_batch = _method(batches.delete_batch)
+    list_failures = _method(failures.list_failures)
+    retry_failures = _method(failures.retry_failures)
+    purge_failures = _method(failures.purge_failures)
 
     def rpc(
         self, request: Message, response: type[R], *, idempotent: bool = False, timeout: Duration | None = None

@@ -127,6 +127,18 @@ class RouteNotFound(NotFound):
     reason = "ROUTE_NOT_FOUND"
 
 
+class ScheduleNotFound(NotFound):
+    """The schedule does not exist."""
+
+    reason = "SCHEDULE_NOT_FOUND"
+
+
+class BatchNotFound(NotFound):
+    """The batch was never opened, was deleted, or ended too long ago."""
+
+    reason = "BATCH_NOT_FOUND"
+
+
 class Unroutable(NotFound):
     """No route or subscriber matches the subject."""
 
@@ -155,6 +167,24 @@ class RouteExists(AlreadyExists):
     """The route exists with a different definition."""
 
     reason = "ROUTE_EXISTS"
+
+
+class ScheduleExists(AlreadyExists):
+    """The schedule exists with a different definition."""
+
+    reason = "SCHEDULE_EXISTS"
+
+
+class BatchExists(AlreadyExists):
+    """The batch exists with a different definition."""
+
+    reason = "BATCH_EXISTS"
+
+
+class UniqueKeyHeld(AlreadyExists):
+    """A DEAD package cannot be retried while an unfinished package has its unique key."""
+
+    reason = "UNIQUE_KEY_HELD"
 
 
 class FailedPrecondition(Error):
@@ -193,6 +223,31 @@ class QueueSealed(FailedPrecondition):
     reason = "QUEUE_SEALED"
 
 
+class QueueScheduled(FailedPrecondition):
+    """The queue cannot be deleted while a schedule submits to it."""
+
+    reason = "QUEUE_SCHEDULED"
+
+
+class BatchSealed(FailedPrecondition):
+    """The batch no longer accepts packages."""
+
+    reason = "BATCH_SEALED"
+
+
+class BatchExpired(FailedPrecondition):
+    """The batch expired before it was sealed."""
+
+    reason = "BATCH_EXPIRED"
+
+
+class InputUnavailable(FailedPrecondition):
+    """An entry of `package.inputs` has no result: it has not been completed, or its result was omitted."""
+
+    reason = "INPUT_UNAVAILABLE"
+    _client_side = True
+
+
 class Aborted(Error):
     """The request conflicts with another change."""
 
@@ -215,6 +270,18 @@ class QueueFull(ResourceExhausted):
     """The queue is at `max_packages` or `max_bytes`."""
 
     reason = "QUEUE_FULL"
+
+
+class TooManySchedules(ResourceExhausted):
+    """The cluster has its maximum number of schedules."""
+
+    reason = "TOO_MANY_SCHEDULES"
+
+
+class TooManyBatches(ResourceExhausted):
+    """The cluster has its maximum number of batches."""
+
+    reason = "TOO_MANY_BATCHES"
 
 
 class OutOfRange(Error):

@@ -142,7 +142,29 @@ class Package(_Message):
     create_revision: _b.int
     revision: _b.int
     redacted: _b.bool
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., kind: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., priority: _t.Any = ..., group_key: _t.Any = ..., not_before: _t.Any = ..., expire_time: _t.Any = ..., max_attempts: _t.Any = ..., reply_to: _t.Any = ..., forward_to: _t.Any = ..., state: _t.Any = ..., attempts: _t.Any = ..., fence: _t.Any = ..., worker: _t.Any = ..., session: _t.Any = ..., lease_expire_time: _t.Any = ..., create_time: _t.Any = ..., finish_time: _t.Any = ..., checkpoint: _t.Any = ..., result: _t.Any = ..., result_content_type: _t.Any = ..., result_evicted: _t.Any = ..., moved_to: _t.Any = ..., last_failure: _t.Any = ..., create_revision: _t.Any = ..., revision: _t.Any = ..., redacted: _t.Any = ...) -> None: ...
+    unique_key: _b.str
+    batch: _b.str
+    inputs: _c.RepeatedCompositeFieldContainer[Input]
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., kind: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., priority: _t.Any = ..., group_key: _t.Any = ..., not_before: _t.Any = ..., expire_time: _t.Any = ..., max_attempts: _t.Any = ..., reply_to: _t.Any = ..., forward_to: _t.Any = ..., state: _t.Any = ..., attempts: _t.Any = ..., fence: _t.Any = ..., worker: _t.Any = ..., session: _t.Any = ..., lease_expire_time: _t.Any = ..., create_time: _t.Any = ..., finish_time: _t.Any = ..., checkpoint: _t.Any = ..., result: _t.Any = ..., result_content_type: _t.Any = ..., result_evicted: _t.Any = ..., moved_to: _t.Any = ..., last_failure: _t.Any = ..., create_revision: _t.Any = ..., revision: _t.Any = ..., redacted: _t.Any = ..., unique_key: _t.Any = ..., batch: _t.Any = ..., inputs: _t.Any = ...) -> None: ...
+
+class PackageRef(_Message):
+    queue: _b.str
+    id: _b.str
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ...) -> None: ...
+
+class Input(_Message):
+    queue: _b.str
+    id: _b.str
+    completed: _b.bool
+    result: _b.bytes
+    result_content_type: _b.str
+    result_omitted: _b.bool
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., completed: _t.Any = ..., result: _t.Any = ..., result_content_type: _t.Any = ..., result_omitted: _t.Any = ...) -> None: ...
+
+class Debounce(_Message):
+    delay: _t.Any
+    max_wait: _t.Any
+    def __init__(self, *, delay: _t.Any = ..., max_wait: _t.Any = ...) -> None: ...
 
 class NewPackage(_Message):
     queue: _b.str
@@ -160,7 +182,12 @@ class NewPackage(_Message):
     max_attempts: _b.int
     reply_to: _b.str
     forward_to: _b.str
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., kind: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., priority: _t.Any = ..., group_key: _t.Any = ..., not_before: _t.Any = ..., delay: _t.Any = ..., expire_time: _t.Any = ..., ttl: _t.Any = ..., max_attempts: _t.Any = ..., reply_to: _t.Any = ..., forward_to: _t.Any = ...) -> None: ...
+    unique_key: _b.str
+    debounce: Debounce
+    batch: _b.str
+    detached: _b.bool
+    after: _c.RepeatedCompositeFieldContainer[PackageRef]
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., kind: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., priority: _t.Any = ..., group_key: _t.Any = ..., not_before: _t.Any = ..., delay: _t.Any = ..., expire_time: _t.Any = ..., ttl: _t.Any = ..., max_attempts: _t.Any = ..., reply_to: _t.Any = ..., forward_to: _t.Any = ..., unique_key: _t.Any = ..., debounce: _t.Any = ..., batch: _t.Any = ..., detached: _t.Any = ..., after: _t.Any = ...) -> None: ...
 
 class SubmitRequest(_Message):
     packages: _c.RepeatedCompositeFieldContainer[NewPackage]
@@ -368,6 +395,11 @@ class Reason(_Message):
     BEHIND: _b.int
     NEXT: _b.int
     BETWEEN_CALLS: _b.int
+    GROUP_BLOCKED: _b.int
+    GROUP_CAP: _b.int
+    RATE_LIMITED: _b.int
+    DEPENDENCY: _b.int
+    UNIQUE_KEY_BUSY: _b.int
     code: _b.int
     why: _b.str
     remedy: _b.str
@@ -381,7 +413,8 @@ class Attribute(_Message):
     create_revision: _b.int
     revision: _b.int
     update_time: _t.Any
-    def __init__(self, *, name: _t.Any = ..., value: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., create_revision: _t.Any = ..., revision: _t.Any = ..., update_time: _t.Any = ...) -> None: ...
+    ttl: _t.Any
+    def __init__(self, *, name: _t.Any = ..., value: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., create_revision: _t.Any = ..., revision: _t.Any = ..., update_time: _t.Any = ..., ttl: _t.Any = ...) -> None: ...
 
 class SetAttributeRequest(_Message):
     name: _b.str
@@ -389,7 +422,8 @@ class SetAttributeRequest(_Message):
     content_type: _b.str
     labels: _t.MutableMapping[_b.str, _b.str]
     if_revision: _b.int
-    def __init__(self, *, name: _t.Any = ..., value: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., if_revision: _t.Any = ...) -> None: ...
+    ttl: _t.Any
+    def __init__(self, *, name: _t.Any = ..., value: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., if_revision: _t.Any = ..., ttl: _t.Any = ...) -> None: ...
 
 class SetAttributeResponse(_Message):
     attribute: Attribute
@@ -565,6 +599,78 @@ class RestorePackagesResponse(_Message):
     revision: _b.int
     def __init__(self, *, results: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
+class Batch(_Message):
+    STATUS_UNSPECIFIED: _b.int
+    OPEN: _b.int
+    SEALED: _b.int
+    FINISHED: _b.int
+    EXPIRED: _b.int
+    name: _b.str
+    status: _b.int
+    callback_queue: _b.str
+    callback_id: _b.str
+    total: _b.int
+    pending: _b.int
+    completed: _b.int
+    dead: _b.int
+    cancelled: _b.int
+    expired: _b.int
+    create_time: _t.Any
+    finish_time: _t.Any
+    expire_after_idle: _t.Any
+    def __init__(self, *, name: _t.Any = ..., status: _t.Any = ..., callback_queue: _t.Any = ..., callback_id: _t.Any = ..., total: _t.Any = ..., pending: _t.Any = ..., completed: _t.Any = ..., dead: _t.Any = ..., cancelled: _t.Any = ..., expired: _t.Any = ..., create_time: _t.Any = ..., finish_time: _t.Any = ..., expire_after_idle: _t.Any = ...) -> None: ...
+
+class OpenBatchRequest(_Message):
+    name: _b.str
+    callback: NewPackage
+    expire_after_idle: _t.Any
+    def __init__(self, *, name: _t.Any = ..., callback: _t.Any = ..., expire_after_idle: _t.Any = ...) -> None: ...
+
+class OpenBatchResponse(_Message):
+    batch: Batch
+    revision: _b.int
+    def __init__(self, *, batch: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class SealBatchRequest(_Message):
+    name: _b.str
+    def __init__(self, *, name: _t.Any = ...) -> None: ...
+
+class SealBatchResponse(_Message):
+    batch: Batch
+    revision: _b.int
+    def __init__(self, *, batch: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class GetBatchRequest(_Message):
+    name: _b.str
+    stale_ok: _b.bool
+    def __init__(self, *, name: _t.Any = ..., stale_ok: _t.Any = ...) -> None: ...
+
+class GetBatchResponse(_Message):
+    batch: Batch
+    revision: _b.int
+    def __init__(self, *, batch: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ListBatchesRequest(_Message):
+    prefix: _b.str
+    stale_ok: _b.bool
+    page_size: _b.int
+    page_token: _b.str
+    def __init__(self, *, prefix: _t.Any = ..., stale_ok: _t.Any = ..., page_size: _t.Any = ..., page_token: _t.Any = ...) -> None: ...
+
+class ListBatchesResponse(_Message):
+    batches: _c.RepeatedCompositeFieldContainer[Batch]
+    revision: _b.int
+    next_page_token: _b.str
+    def __init__(self, *, batches: _t.Any = ..., revision: _t.Any = ..., next_page_token: _t.Any = ...) -> None: ...
+
+class DeleteBatchRequest(_Message):
+    name: _b.str
+    def __init__(self, *, name: _t.Any = ...) -> None: ...
+
+class DeleteBatchResponse(_Message):
+    revision: _b.int
+    def __init__(self, *, revision: _t.Any = ...) -> None: ...
+
 class Member(_Message):
     node: _b.int
     client_addr: _b.str
@@ -598,7 +704,8 @@ class Alarm(_Message):
     name: _b.str
     message: _b.str
     since: _t.Any
-    def __init__(self, *, name: _t.Any = ..., message: _t.Any = ..., since: _t.Any = ...) -> None: ...
+    remedy: _b.str
+    def __init__(self, *, name: _t.Any = ..., message: _t.Any = ..., since: _t.Any = ..., remedy: _t.Any = ...) -> None: ...
 
 class GetStatusRequest(_Message):
     fingerprint_index: _b.int
@@ -731,6 +838,54 @@ class FinalizeUpgradeResponse(_Message):
     revision: _b.int
     def __init__(self, *, machine_version: _t.Any = ..., waiting_for: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
+class FailureGroup(_Message):
+    queue: _b.str
+    pattern: _b.str
+    count: _b.int
+    partial: _b.bool
+    first_time: _t.Any
+    last_time: _t.Any
+    ids: _c.RepeatedScalarFieldContainer[_b.str]
+    message: _b.str
+    origin_queue: _b.str
+    def __init__(self, *, queue: _t.Any = ..., pattern: _t.Any = ..., count: _t.Any = ..., partial: _t.Any = ..., first_time: _t.Any = ..., last_time: _t.Any = ..., ids: _t.Any = ..., message: _t.Any = ..., origin_queue: _t.Any = ...) -> None: ...
+
+class ListFailuresRequest(_Message):
+    queue: _b.str
+    def __init__(self, *, queue: _t.Any = ...) -> None: ...
+
+class ListFailuresResponse(_Message):
+    groups: _c.RepeatedCompositeFieldContainer[FailureGroup]
+    partial: _b.bool
+    revision: _b.int
+    def __init__(self, *, groups: _t.Any = ..., partial: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class FailureSelector(_Message):
+    queue: _b.str
+    pattern: _b.str
+    max_revision: _b.int
+    def __init__(self, *, queue: _t.Any = ..., pattern: _t.Any = ..., max_revision: _t.Any = ...) -> None: ...
+
+class RetryFailuresRequest(_Message):
+    selector: FailureSelector
+    validate_only: _b.bool
+    def __init__(self, *, selector: _t.Any = ..., validate_only: _t.Any = ...) -> None: ...
+
+class RetryFailuresResponse(_Message):
+    count: _b.int
+    revision: _b.int
+    def __init__(self, *, count: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class PurgeFailuresRequest(_Message):
+    selector: FailureSelector
+    validate_only: _b.bool
+    def __init__(self, *, selector: _t.Any = ..., validate_only: _t.Any = ...) -> None: ...
+
+class PurgeFailuresResponse(_Message):
+    count: _b.int
+    revision: _b.int
+    def __init__(self, *, count: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
 class Backoff(_Message):
     initial: _t.Any
     max: _t.Any
@@ -759,7 +914,17 @@ class QueueSettings(_Message):
     allowed_kinds: Names
     allowed_content_types: Names
     required_labels: Names
-    def __init__(self, *, lease: _t.Any = ..., max_run: _t.Any = ..., max_attempts: _t.Any = ..., backoff: _t.Any = ..., dead_letter_queue: _t.Any = ..., max_packages: _t.Any = ..., max_bytes: _t.Any = ..., max_payload: _t.Any = ..., max_result: _t.Any = ..., max_in_flight: _t.Any = ..., keep_finished: _t.Any = ..., keep_finished_count: _t.Any = ..., keep_finished_bytes: _t.Any = ..., dedup_window: _t.Any = ..., history: _t.Any = ..., default_priority: _t.Any = ..., expire_after_idle: _t.Any = ..., payload_schema: _t.Any = ..., allowed_kinds: _t.Any = ..., allowed_content_types: _t.Any = ..., required_labels: _t.Any = ...) -> None: ...
+    group_concurrency: _b.int
+    dead_blocks_group: _b.bool
+    rate_limit: RateLimit
+    group_rate_limit: RateLimit
+    def __init__(self, *, lease: _t.Any = ..., max_run: _t.Any = ..., max_attempts: _t.Any = ..., backoff: _t.Any = ..., dead_letter_queue: _t.Any = ..., max_packages: _t.Any = ..., max_bytes: _t.Any = ..., max_payload: _t.Any = ..., max_result: _t.Any = ..., max_in_flight: _t.Any = ..., keep_finished: _t.Any = ..., keep_finished_count: _t.Any = ..., keep_finished_bytes: _t.Any = ..., dedup_window: _t.Any = ..., history: _t.Any = ..., default_priority: _t.Any = ..., expire_after_idle: _t.Any = ..., payload_schema: _t.Any = ..., allowed_kinds: _t.Any = ..., allowed_content_types: _t.Any = ..., required_labels: _t.Any = ..., group_concurrency: _t.Any = ..., dead_blocks_group: _t.Any = ..., rate_limit: _t.Any = ..., group_rate_limit: _t.Any = ...) -> None: ...
+
+class RateLimit(_Message):
+    count: _b.int
+    period: _t.Any
+    burst: _b.int
+    def __init__(self, *, count: _t.Any = ..., period: _t.Any = ..., burst: _t.Any = ...) -> None: ...
 
 class Names(_Message):
     names: _c.RepeatedScalarFieldContainer[_b.str]
@@ -778,7 +943,11 @@ class QueueStats(_Message):
     workers: _b.int
     submit_rate: _b.float
     complete_rate: _b.float
-    def __init__(self, *, scheduled: _t.Any = ..., ready: _t.Any = ..., leased: _t.Any = ..., completed: _t.Any = ..., dead: _t.Any = ..., cancelled: _t.Any = ..., expired: _t.Any = ..., bytes: _t.Any = ..., oldest_ready_age: _t.Any = ..., workers: _t.Any = ..., submit_rate: _t.Any = ..., complete_rate: _t.Any = ...) -> None: ...
+    fail_rate: _b.float
+    time_to_drain: _t.Any
+    groups: _b.int
+    throttled: _b.bool
+    def __init__(self, *, scheduled: _t.Any = ..., ready: _t.Any = ..., leased: _t.Any = ..., completed: _t.Any = ..., dead: _t.Any = ..., cancelled: _t.Any = ..., expired: _t.Any = ..., bytes: _t.Any = ..., oldest_ready_age: _t.Any = ..., workers: _t.Any = ..., submit_rate: _t.Any = ..., complete_rate: _t.Any = ..., fail_rate: _t.Any = ..., time_to_drain: _t.Any = ..., groups: _t.Any = ..., throttled: _t.Any = ...) -> None: ...
 
 class Queue(_Message):
     name: _b.str
@@ -944,6 +1113,101 @@ class DrainWorkerResponse(_Message):
     revision: _b.int
     def __init__(self, *, worker: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
+class ListNodesRequest(_Message):
+    def __init__(self) -> None: ...
+
+class NodeReport(_Message):
+    node: _b.int
+    status: GetStatusResponse
+    error: _b.str
+    def __init__(self, *, node: _t.Any = ..., status: _t.Any = ..., error: _t.Any = ...) -> None: ...
+
+class ListNodesResponse(_Message):
+    nodes: _c.RepeatedCompositeFieldContainer[NodeReport]
+    node: _b.int
+    revision: _b.int
+    def __init__(self, *, nodes: _t.Any = ..., node: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class GetActivityRequest(_Message):
+    queue: _b.str
+    since: _t.Any
+    def __init__(self, *, queue: _t.Any = ..., since: _t.Any = ...) -> None: ...
+
+class ActivitySample(_Message):
+    time: _t.Any
+    submit_rate: _b.float
+    complete_rate: _b.float
+    fail_rate: _b.float
+    scheduled: _b.int
+    ready: _b.int
+    leased: _b.int
+    dead: _b.int
+    def __init__(self, *, time: _t.Any = ..., submit_rate: _t.Any = ..., complete_rate: _t.Any = ..., fail_rate: _t.Any = ..., scheduled: _t.Any = ..., ready: _t.Any = ..., leased: _t.Any = ..., dead: _t.Any = ...) -> None: ...
+
+class GetActivityResponse(_Message):
+    samples: _c.RepeatedCompositeFieldContainer[ActivitySample]
+    interval: _t.Any
+    revision: _b.int
+    def __init__(self, *, samples: _t.Any = ..., interval: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class SearchQueuesRequest(_Message):
+    ORDER_UNSPECIFIED: _b.int
+    NAME: _b.int
+    DEPTH: _b.int
+    READY: _b.int
+    SCHEDULED: _b.int
+    LEASED: _b.int
+    DEAD: _b.int
+    OLDEST_READY_AGE: _b.int
+    SUBMIT_RATE: _b.int
+    COMPLETE_RATE: _b.int
+    FAIL_RATE: _b.int
+    WORKERS: _b.int
+    TIME_TO_DRAIN: _b.int
+    contains: _b.str
+    order: _b.int
+    descending: _b.bool
+    offset: _b.int
+    page_size: _b.int
+    with_dead_letter_queue: _b.bool
+    def __init__(self, *, contains: _t.Any = ..., order: _t.Any = ..., descending: _t.Any = ..., offset: _t.Any = ..., page_size: _t.Any = ..., with_dead_letter_queue: _t.Any = ...) -> None: ...
+
+class SearchQueuesResponse(_Message):
+    queues: _c.RepeatedCompositeFieldContainer[Queue]
+    count: _b.int
+    total: QueueStats
+    revision: _b.int
+    def __init__(self, *, queues: _t.Any = ..., count: _t.Any = ..., total: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class FindPackagesRequest(_Message):
+    id: _b.str
+    def __init__(self, *, id: _t.Any = ...) -> None: ...
+
+class FindPackagesResponse(_Message):
+    packages: _c.RepeatedCompositeFieldContainer[Package]
+    revision: _b.int
+    def __init__(self, *, packages: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ListAttemptsRequest(_Message):
+    queue: _b.str
+    id: _b.str
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ...) -> None: ...
+
+class ListAttemptsResponse(_Message):
+    attempts: _c.RepeatedCompositeFieldContainer[Attempt]
+    revision: _b.int
+    def __init__(self, *, attempts: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class GetWorkerRequest(_Message):
+    session: _b.str
+    def __init__(self, *, session: _t.Any = ...) -> None: ...
+
+class GetWorkerResponse(_Message):
+    worker: Worker
+    packages: _c.RepeatedCompositeFieldContainer[Package]
+    revision: _b.int
+    def __init__(self, *, worker: _t.Any = ..., packages: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
 class Route(_Message):
     name: _b.str
     exact: _b.str
@@ -1032,6 +1296,101 @@ class SubscribeResponse(_Message):
     package: Package
     def __init__(self, *, revision: _t.Any = ..., subject: _t.Any = ..., package: _t.Any = ...) -> None: ...
 
+class Schedule(_Message):
+    OVERLAP_UNSPECIFIED: _b.int
+    SKIP: _b.int
+    ALLOW: _b.int
+    name: _b.str
+    cron: _b.str
+    every: _t.Any
+    time_zone: _b.str
+    package: NewPackage
+    overlap: _b.int
+    paused: _b.bool
+    next_times: _c.RepeatedCompositeFieldContainer[_t.Any]
+    last_id: _b.str
+    last_time: _t.Any
+    fired: _b.int
+    skipped: _b.int
+    missed: _b.int
+    failed: _b.int
+    last_error: _b.str
+    revision: _b.int
+    redacted: _b.bool
+    def __init__(self, *, name: _t.Any = ..., cron: _t.Any = ..., every: _t.Any = ..., time_zone: _t.Any = ..., package: _t.Any = ..., overlap: _t.Any = ..., paused: _t.Any = ..., next_times: _t.Any = ..., last_id: _t.Any = ..., last_time: _t.Any = ..., fired: _t.Any = ..., skipped: _t.Any = ..., missed: _t.Any = ..., failed: _t.Any = ..., last_error: _t.Any = ..., revision: _t.Any = ..., redacted: _t.Any = ...) -> None: ...
+
+class CreateScheduleRequest(_Message):
+    schedule: Schedule
+    replace: _b.bool
+    def __init__(self, *, schedule: _t.Any = ..., replace: _t.Any = ...) -> None: ...
+
+class CreateScheduleResponse(_Message):
+    schedule: Schedule
+    revision: _b.int
+    def __init__(self, *, schedule: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class GetScheduleRequest(_Message):
+    name: _b.str
+    stale_ok: _b.bool
+    def __init__(self, *, name: _t.Any = ..., stale_ok: _t.Any = ...) -> None: ...
+
+class GetScheduleResponse(_Message):
+    schedule: Schedule
+    revision: _b.int
+    def __init__(self, *, schedule: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ListSchedulesRequest(_Message):
+    prefix: _b.str
+    stale_ok: _b.bool
+    page_size: _b.int
+    page_token: _b.str
+    def __init__(self, *, prefix: _t.Any = ..., stale_ok: _t.Any = ..., page_size: _t.Any = ..., page_token: _t.Any = ...) -> None: ...
+
+class ListSchedulesResponse(_Message):
+    schedules: _c.RepeatedCompositeFieldContainer[Schedule]
+    revision: _b.int
+    next_page_token: _b.str
+    def __init__(self, *, schedules: _t.Any = ..., revision: _t.Any = ..., next_page_token: _t.Any = ...) -> None: ...
+
+class DeleteScheduleRequest(_Message):
+    name: _b.str
+    if_revision: _b.int
+    def __init__(self, *, name: _t.Any = ..., if_revision: _t.Any = ...) -> None: ...
+
+class DeleteScheduleResponse(_Message):
+    revision: _b.int
+    def __init__(self, *, revision: _t.Any = ...) -> None: ...
+
+class PauseScheduleRequest(_Message):
+    name: _b.str
+    if_revision: _b.int
+    def __init__(self, *, name: _t.Any = ..., if_revision: _t.Any = ...) -> None: ...
+
+class PauseScheduleResponse(_Message):
+    schedule: Schedule
+    revision: _b.int
+    def __init__(self, *, schedule: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ResumeScheduleRequest(_Message):
+    name: _b.str
+    if_revision: _b.int
+    def __init__(self, *, name: _t.Any = ..., if_revision: _t.Any = ...) -> None: ...
+
+class ResumeScheduleResponse(_Message):
+    schedule: Schedule
+    revision: _b.int
+    def __init__(self, *, schedule: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class TriggerScheduleRequest(_Message):
+    name: _b.str
+    def __init__(self, *, name: _t.Any = ...) -> None: ...
+
+class TriggerScheduleResponse(_Message):
+    queue: _b.str
+    id: _b.str
+    revision: _b.int
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
 class DeclaredQueue(_Message):
     name: _b.str
     settings: QueueSettings
@@ -1041,7 +1400,8 @@ class Topology(_Message):
     queues: _c.RepeatedCompositeFieldContainer[DeclaredQueue]
     routes: _c.RepeatedCompositeFieldContainer[Route]
     alerts: _c.RepeatedCompositeFieldContainer[Alert]
-    def __init__(self, *, queues: _t.Any = ..., routes: _t.Any = ..., alerts: _t.Any = ...) -> None: ...
+    schedules: _c.RepeatedCompositeFieldContainer[Schedule]
+    def __init__(self, *, queues: _t.Any = ..., routes: _t.Any = ..., alerts: _t.Any = ..., schedules: _t.Any = ...) -> None: ...
 
 class ApplyTopologyRequest(_Message):
     topology: Topology
@@ -1050,7 +1410,8 @@ class ApplyTopologyRequest(_Message):
     validate_only: _b.bool
     only_first: _b.bool
     max_response_bytes: _b.int
-    def __init__(self, *, topology: _t.Any = ..., prune: _t.Any = ..., prefix: _t.Any = ..., validate_only: _t.Any = ..., only_first: _t.Any = ..., max_response_bytes: _t.Any = ...) -> None: ...
+    prune_schedules: _b.bool
+    def __init__(self, *, topology: _t.Any = ..., prune: _t.Any = ..., prefix: _t.Any = ..., validate_only: _t.Any = ..., only_first: _t.Any = ..., max_response_bytes: _t.Any = ..., prune_schedules: _t.Any = ...) -> None: ...
 
 class QueueDifference(_Message):
     name: _b.str
@@ -1070,11 +1431,18 @@ class AlertDifference(_Message):
     after: Alert
     def __init__(self, *, name: _t.Any = ..., before: _t.Any = ..., after: _t.Any = ...) -> None: ...
 
+class ScheduleDifference(_Message):
+    name: _b.str
+    before: Schedule
+    after: Schedule
+    def __init__(self, *, name: _t.Any = ..., before: _t.Any = ..., after: _t.Any = ...) -> None: ...
+
 class Difference(_Message):
     queue: QueueDifference
     route: RouteDifference
     alert: AlertDifference
-    def __init__(self, *, queue: _t.Any = ..., route: _t.Any = ..., alert: _t.Any = ...) -> None: ...
+    schedule: ScheduleDifference
+    def __init__(self, *, queue: _t.Any = ..., route: _t.Any = ..., alert: _t.Any = ..., schedule: _t.Any = ...) -> None: ...
 
 class ApplyTopologyResponse(_Message):
     differences: _c.RepeatedCompositeFieldContainer[Difference]

@@ -57,6 +57,20 @@ class PackageOptions(TypedDict, total=False):
     """Queue that receives the package's final state and result."""
     forward_to: str | None
     """Queue or subject that receives the result on completion."""
+    group: str | None
+    """Group within the queue, such as a tenant. By default its packages run one at a time, in submission order."""
+    unique_key: str | None
+    """While an unfinished package of the queue has this key, return that package instead of creating one."""
+    debounce: Duration | None
+    """Replace the waiting package that has the `unique_key`, and start once none has been submitted for this long."""
+    debounce_max_wait: Duration | None
+    """Start at the latest this long after the first submit of a burst. Default: 10 times `debounce`."""
+    batch: str | None
+    """Name of an open batch to join. By default a child joins the batch of its parent."""
+    detached: bool | None
+    """If true, a child does not join the batch of its parent."""
+    after: Sequence[Receipt | Package | str | tuple[str, str]] | None
+    """Packages that must be completed first: handles, ids in the same queue, or `(queue, id)` pairs. At most 256."""
 
 
 class Backoff(TypedDict, total=False):
@@ -65,6 +79,14 @@ class Backoff(TypedDict, total=False):
     initial: Duration
     max: Duration
     multiplier: float
+
+
+class RateLimit(TypedDict, total=False):
+    """`count` starts per `period`, of which `burst` can happen at once. Without a burst, write "100/s" or "500/1h"."""
+
+    count: int
+    period: Duration
+    burst: int
 
 
 class QueueSettings(TypedDict, total=False):
@@ -91,6 +113,10 @@ class QueueSettings(TypedDict, total=False):
     allowed_kinds: Sequence[str] | None
     allowed_content_types: Sequence[str] | None
     required_labels: Sequence[str] | None
+    group_concurrency: int
+    dead_blocks_group: bool
+    rate_limit: str | RateLimit | None
+    group_rate_limit: str | RateLimit | None
 
 
 class NewPackage:
@@ -111,7 +137,7 @@ class Receipt:
     queue: str
     id: str
     duplicate: bool
-    """True if the queue already had this package, possibly from an automatic retry of the same call."""
+    """True if the queue already had this package, possibly from an automatic retry, or one with its unique key."""
 
 
 @dataclass(frozen=True)
@@ -126,8 +152,59 @@ class Failure:
 
 
 @dataclass(frozen=True)
+class Input:
+    """A package from the `after` list of another, and its result.
+
+    `text`, `json` and `result` raise `InputUnavailable` if it is not `completed` yet, or if `result_omitted` is true.
+    """
+
+    queue: str
+    id: str
+    completed: bool
+    result_bytes: bytes = field(repr=False)
+    result_content_type: str
+    result_omitted: bool
+    redacted: bool
+
+    def text(self) -> str:
+        """The result as UTF-8 text."""
+        return self._content().decode()
+
+    def json(self) -> Any:
+        """The result parsed as JSON."""
+        return json.loads(self._content())
+
+    def result(self) -> Any:
+        """The handler's return value: parsed JSON, text, bytes or None."""
+        return _encoding.decode(self._content(), self.result_content_type)
+
+    def _content(self) -> bytes:
+        subject = f"input {self.queue}/{self.id}"
+        if self.redacted:
+            raise errors.Redacted(f"the result of {subject} needs the permission `read-payload`")
+        if not self.completed:
+            raise errors.InputUnavailable(f"{subject} has not been completed")
+        if self.result_omitted:
+            raise errors.InputUnavailable(f"the result of {subject} was no longer stored, or exceeded a size limit")
+        return self.result_bytes
+
+
+@dataclass(frozen=True)
+class BatchCounts:
+    """How the packages of a finished batch ended, as reported to its callback."""
+
+    name: str
+    total: int
+    completed: int
+    dead: int
+    cancelled: int
+    expired: int
+
+
+@dataclass(frozen=True)
 class Package:
     """A snapshot of a package. `payload` is set only by `get` and `subscribe`, and only while it is stored.
+    Likewise, only `get` sets the results in `inputs`.
 
     Without the permission `read-payload`, `redacted` is true and `payload`, `checkpoint` and `result_bytes` are empty.
     `text`, `json` and `result` then raise `Redacted`.
@@ -159,6 +236,15 @@ class Package:
     last_failure: Failure | None
     revision: int
     redacted: bool
+    group: str
+    unique_key: str
+    batch: str
+    inputs: list[Input]
+
+    @property
+    def batch_counts(self) -> BatchCounts | None:
+        """The outcome of the batch whose callback this is. None for other packages."""
+        return _batch_counts(self.labels)
 
     def text(self) -> str:
         """The payload as UTF-8 text."""
@@ -237,6 +323,10 @@ class QueueStats:
     workers: int
     submit_rate: float
     complete_rate: float
+    fail_rate: float
+    time_to_drain: timedelta | None
+    groups: int
+    throttled: bool
 
 
 @dataclass(frozen=True)
@@ -295,6 +385,7 @@ class Attribute:
     labels: dict[str, str]
     revision: int
     update_time: datetime | None
+    ttl: timedelta | None
 
     def text(self) -> str:
         """The value as UTF-8 text."""
@@ -312,6 +403,74 @@ class AttributeEvent:
     revision: int
     attribute: Attribute
     deleted: bool
+
+
+@dataclass(frozen=True)
+class Schedule:
+    """A snapshot of a schedule. Either `cron` or `every` is set. `queue` to `labels` describe its package."""
+
+    name: str
+    cron: str | None
+    tz: str
+    every: timedelta | None
+    overlap: str
+    queue: str
+    kind: str
+    payload: bytes = field(repr=False)
+    content_type: str
+    labels: dict[str, str]
+    paused: bool
+    next_times: list[datetime]
+    last_id: str
+    last_time: datetime | None
+    fired: int
+    skipped: int
+    missed: int
+    failed: int
+    last_error: str
+    revision: int
+    redacted: bool
+
+
+@dataclass(frozen=True)
+class Batch:
+    """A snapshot of a batch. `status` is OPEN, SEALED, FINISHED or EXPIRED. `callback_id` is set once it finishes."""
+
+    name: str
+    status: str
+    callback_queue: str
+    callback_id: str
+    total: int
+    pending: int
+    completed: int
+    dead: int
+    cancelled: int
+    expired: int
+    create_time: datetime | None
+    finish_time: datetime | None
+    expire_after_idle: timedelta | None
+
+
+@dataclass(frozen=True)
+class FailureGroup:
+    """The dead packages of one queue that have the same error pattern. With `partial`, `count` is a lower bound."""
+
+    queue: str
+    pattern: str
+    count: int
+    partial: bool
+    first_time: datetime | None
+    last_time: datetime | None
+    ids: list[str]
+    message: str
+    origin_queue: str
+
+
+def _batch_counts(labels: Mapping[str, str]) -> BatchCounts | None:
+    if "wharf.batch-total" not in labels:
+        return None
+    counts = (int(labels[f"wharf.batch-{name}"]) for name in ("total", "completed", "dead", "cancelled", "expired"))
+    return BatchCounts(labels["wharf.batch"], *counts)
 
 
 def _build(cls: type[_T], values: Mapping[str, Any], **overrides: Any) -> _T:

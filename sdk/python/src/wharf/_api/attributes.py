@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from .. import _encoding, proto
-from .._convert import to_dict
+from .._convert import Duration, to_dict
 from .._transport.call import Context, Repeat, invoke
 from .._transport.operation import Operation
 from ..types import Attribute, AttributeEvent, _build
@@ -20,13 +20,16 @@ def set_attribute(
     *,
     labels: Mapping[str, str] | None = None,
     content_type: str | None = None,
+    ttl: Duration | None = None,
     if_revision: int | None = None,
 ) -> Operation[Attribute]:
     """Creates or replaces an attribute. The value is encoded like a payload.
 
+    With `ttl`, the attribute is deleted after that long unless it is set again. Without it, it never expires.
+
     Raises `RevisionMismatch` unless the attribute is at `if_revision`. 0 requires that it does not exist.
     """
-    request = build(proto.SetAttributeRequest, name=name, labels=labels, if_revision=if_revision)
+    request = build(proto.SetAttributeRequest, name=name, labels=labels, ttl=ttl, if_revision=if_revision)
     request.value, inferred = _encoding.encode(value)
     request.content_type = inferred if content_type is None else content_type
     response = yield from invoke(context, request, proto.SetAttributeResponse, Repeat.unless_conditional(if_revision))

@@ -14,9 +14,12 @@ from .._convert import fill, to_dict
 from .._transport.call import Context, R, Repeat, invoke
 from .._transport.operation import Operation
 from ..errors import NotFound, UsageError
-from ..types import Failure, Package, State, _build
+from ..types import Failure, Input, Package, Receipt, State, _build
 
 MAX_PAGE = 1000
+
+# Package options whose name or form differs from that of their field.
+_RENAMED = frozenset(("group", "debounce", "debounce_max_wait", "after"))
 
 M = TypeVar("M", bound=Message)
 T = TypeVar("T")
@@ -43,14 +46,44 @@ def fill_package(
         for first, second in (("delay", "not_before"), ("ttl", "expire_time")):
             if options.get(first) is not None and options.get(second) is not None:
                 raise UsageError(f"{first} and {second} cannot both be set")
-        fill(package, options)
+        fill(package, options if _RENAMED.isdisjoint(options) else _to_fields(options))
     if trace:
         _tracing.add_labels(package, trace)
+
+
+def _to_fields(options: Mapping[str, Any]) -> dict[str, object]:
+    fields = {name: value for name, value in options.items() if name not in _RENAMED}
+    if "group" in options:
+        fields["group_key"] = options["group"]
+    if options.get("debounce") is not None:
+        fields["debounce"] = {"delay": options["debounce"], "max_wait": options.get("debounce_max_wait")}
+    elif options.get("debounce_max_wait") is not None:
+        raise UsageError("debounce_max_wait needs debounce")
+    if (after := options.get("after")) is not None:
+        single = isinstance(after, str) or not isinstance(after, Iterable)
+        fields["after"] = [_to_reference(each) for each in ([after] if single else after)]
+    return fields
+
+
+def _to_reference(dependency: object) -> proto.PackageRef:
+    match dependency:
+        case str(id):
+            return proto.PackageRef(id=id)
+        case (str(queue), str(id)) | Receipt(queue=queue, id=id) | Package(queue=queue, id=id):
+            return proto.PackageRef(queue=queue, id=id)
+    raise UsageError(f"invalid after: {dependency!r} is not a handle, an id or a (queue, id) pair")
+
+
+def to_inputs(package: proto.Package) -> list[Input]:
+    return [
+        _build(Input, to_dict(each), result_bytes=each.result, redacted=package.redacted) for each in package.inputs
+    ]
 
 
 def to_package(message: proto.Package) -> Package:
     values = to_dict(message)
     failure = values["last_failure"] and _build(Failure, values["last_failure"])
+    values.update(group=message.group_key, inputs=to_inputs(message))
     return _build(Package, values, state=State(values["state"]), result_bytes=message.result, last_failure=failure)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -36,18 +37,24 @@ def submit(
     The payload is bytes, text, or any other value that JSON can represent. See `PackageOptions` for the options. The id
     is chosen before the first attempt, so retries never create a second package. If the call fails with
     `outcome_unknown`, the error's `metadata["id"]` has that id.
+
+    If an unfinished package holds the `unique_key`, the handle is that package's, and its `duplicate` is true.
     """
     id = options.pop("id", None) or new_id()
     with _tracing.producing(queue, id) as trace:
         request = proto.SubmitRequest()
         fill_package(request.packages.add(id=id), queue, payload, options, trace)
         try:
-            response = yield from invoke(context, request, proto.SubmitResponse, Repeat.IDEMPOTENT, timeout, _rejection)
+            return (yield from _submit_one(context, request, timeout))
         except Error as error:
             error.metadata.setdefault("id", id)
             raise
-        result = response.results[0]
-        return Receipt(result.queue, result.id, result.duplicate)
+
+
+def _submit_one(context: Context, request: proto.SubmitRequest, timeout: Duration | None) -> Operation[Receipt]:
+    response = yield from invoke(context, request, proto.SubmitResponse, Repeat.IDEMPOTENT, timeout, _rejection)
+    result = response.results[0]
+    return Receipt(result.queue, result.id, result.duplicate)
 
 
 def _rejection(response: proto.SubmitResponse) -> proto.Status:
@@ -65,7 +72,8 @@ def call(
     """Submits a package, waits for it and returns its result. Raises `NoResult` if it does not complete.
 
     The package is cancelled if the timeout passes or the caller is interrupted. To let it continue, use `submit` and
-    `result`. The default timeout is the client's.
+    `result`. The default timeout is the client's. If another package holds the `unique_key`, the call waits for that
+    package, and never cancels it.
     """
     limit = context.timeout if timeout is None else seconds(timeout)
     id = options.pop("id", None)
@@ -74,21 +82,31 @@ def call(
         options["ttl"] = limit + CANCEL_SECONDS
     id = id or new_id()
     cancel = proto.CancelPackageRequest(queue=queue, id=id, reason="the caller stopped waiting")
+    deadline, awaited, accepted = time.monotonic() + limit, id, False
     with _tracing.producing(queue, id) as trace:
         # With `goes_on`, the package survives an attempt that is abandoned for another node.
         request = proto.CallPackageRequest(package={"id": id}, goes_on=True)
         fill_package(request.package, queue, payload, options, trace)
         try:
+            if request.package.unique_key:
+                # A repeated CallPackage would create a package if the holder of the key had finished meanwhile.
+                submission = proto.SubmitRequest(packages=[request.package])
+                awaited = (yield from _submit_one(context, submission, limit)).id
+                accepted = True
+                return (yield from wait(context, queue, awaited, timeout=max(deadline - time.monotonic(), 0))).result()
             response = yield from invoke_waiting(
                 context, request, proto.CallPackageResponse, Repeat.IDEMPOTENT, limit, f"package {queue}/{id}"
             )
         except Error as error:
-            error.metadata.setdefault("id", id)
-            if error.outcome_unknown and status.is_transient(error):
+            error.metadata.setdefault("id", awaited)
+            error.outcome_unknown |= accepted and status.is_transient(error)
+            if awaited == id and error.outcome_unknown and status.is_transient(error):
                 with suppress(Error):
                     yield from invoke(context, cancel, proto.CancelPackageResponse, Repeat.IDEMPOTENT, CANCEL_SECONDS)
             raise
         except (GeneratorExit, KeyboardInterrupt):
+            if awaited != id:
+                raise
             with suppress(Error):
                 nodes = context.nodes
                 sent = nodes.start(nodes.pick(), method_of(cancel), cancel.SerializeToString(), CANCEL_SECONDS)
@@ -135,7 +153,7 @@ def cancel(
 
 
 def retry(context: Context, queue: str, id: str, *, if_revision: int | None = None) -> Operation[Package]:
-    """Makes a DEAD package READY again and resets its attempt count."""
+    """Makes a DEAD package READY again and resets its attempt count. Raises `UniqueKeyHeld` if its key is taken."""
     request = build(proto.RetryPackageRequest, queue=queue, id=id, if_revision=if_revision)
     return to_package((yield from invoke(context, request, proto.RetryPackageResponse, Repeat.NEVER)).package)
 

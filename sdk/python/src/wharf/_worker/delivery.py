@@ -11,10 +11,10 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from .. import _encoding, _tracing, proto
-from .._api.messages import fill_package
+from .._api.messages import fill_package, to_inputs
 from .._convert import Duration, seconds, to_dict
 from ..errors import UsageError
-from ..types import PackageOptions
+from ..types import BatchCounts, Input, PackageOptions, _batch_counts
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -87,6 +87,29 @@ class BaseDelivery:
         return self._package.priority
 
     @property
+    def group(self) -> str:
+        return self._package.group_key
+
+    @property
+    def unique_key(self) -> str:
+        return self._package.unique_key
+
+    @property
+    def batch(self) -> str:
+        """Name of the batch that the package belongs to. Empty if there is none."""
+        return self._package.batch
+
+    @property
+    def batch_counts(self) -> BatchCounts | None:
+        """The outcome of the batch whose callback this is. None for other packages."""
+        return _batch_counts(self._package.labels)
+
+    @property
+    def inputs(self) -> list[Input]:
+        """The packages in this one's `after` list, in that order, with their results."""
+        return to_inputs(self._package)
+
+    @property
     def create_time(self) -> datetime:
         time: datetime = to_dict(self._package)["create_time"]
         return time
@@ -129,7 +152,10 @@ class BaseDelivery:
         return json.loads(self._package.payload)
 
     def add_child(self, queue: str, payload: object = None, **options: Unpack[PackageOptions]) -> None:
-        """Adds a package that is submitted atomically with this one's completion, and not at all if it fails."""
+        """Adds a package that is submitted atomically with this one's completion, and not at all if it fails.
+
+        It joins this package's batch unless it is `detached`. To name an earlier child in `after`, give that an `id`.
+        """
         child = proto.NewPackage()
         fill_package(child, queue, payload, options, _tracing.current_labels(self._package))
         if self._children is None:
