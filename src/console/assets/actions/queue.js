@@ -80,7 +80,7 @@ export function submitPackage(queue) {
   openDialog(`Submit to ${queue}`, {
     isWide: true,
     body: h(
-      "div.fields",
+      "div.fields.thirds",
       null,
       field("Payload", "textarea", { name: "payload", rows: 7, value: "{}" }),
       field("Id", "input", { name: "id", value: id }),

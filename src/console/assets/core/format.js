@@ -80,4 +80,7 @@ export function dateTime(time) {
 export const words = (name) => name.charAt(0) + name.slice(1).toLowerCase().replaceAll("_", " ");
 
 /** @type {(text: string) => string} */
+export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
+/** @type {(text: string) => string} */
 export const firstLine = (text) => text.trimStart().split(/\r?\n/, 1)[0] ?? "";

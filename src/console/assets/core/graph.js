@@ -7,9 +7,9 @@
  *   where a long edge crosses a column.
  */
 
-export const NODE_WIDTH = 196;
+export const NODE_WIDTH = 176;
 export const NODE_HEIGHT = 54;
-const COLUMN_GAP = 60;
+const COLUMN_GAP = 44;
 const ROW_GAP = 14;
 const GROUP_GAP = 30;
 const SWEEPS = 3;
@@ -101,6 +101,10 @@ function assignColumns(ids, edges) {
     for (const { to } of outgoing.get(id) ?? []) {
       if (!placed.has(to)) columns.set(to, Math.max(column(to), column(id) + 1));
     }
+  }
+  // A node without a source sits next to its nearest target.
+  for (const [id, own] of outgoing) {
+    if (!targets.has(id)) columns.set(id, Math.min(...own.map(({ to }) => column(to))) - 1);
   }
   return columns;
 }

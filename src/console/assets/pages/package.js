@@ -3,7 +3,7 @@
 import { cancelPackage, retryPackage } from "../actions/package.js";
 import { ApiError, call } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { words } from "../core/format.js";
+import { capitalized, words } from "../core/format.js";
 import { FAST, SLOW, poll } from "../core/resource.js";
 import { href, queueHref } from "../core/router.js";
 import { can } from "../core/session.js";
@@ -63,7 +63,7 @@ export function packagePage(queue, id) {
     if (error) return h("p.card-body.muted", null, "The explanation needs the leader: ", ui.withCode(error.message));
     if (data?.state !== item.state) return h("p.card-body.muted", null, "Asking the leader…");
     const reasons = data.reasons.map(({ why, remedy }) =>
-      h("li", null, h("strong", null, ui.withCode(why)), remedy && h("p.muted", null, remedyText(remedy))),
+      h("li", null, h("strong", null, ui.withCode(capitalized(why))), remedy && h("p.muted", null, remedyText(remedy))),
     );
     return h("ul.card-body.reasons", null, reasons);
   }
@@ -162,7 +162,9 @@ const isDeadLetter = (item) => item.state === "READY" && "wharf.attempts" in ite
  */
 function remedyText(remedy) {
   const [, advice, command] = /^(|.*?: )(wharf .*)$/.exec(remedy) ?? [];
-  return command ? [ui.withCode(advice ?? ""), h("code", null, command)] : ui.withCode(remedy);
+  return command
+    ? [ui.withCode(capitalized(advice ?? "")), h("code", null, command)]
+    : ui.withCode(capitalized(remedy));
 }
 
 /** @param {Package} item */

@@ -1,9 +1,9 @@
 // Results of the global search: packages with an id, and queues whose name contains it.
 
 import { call } from "../core/api.js";
+import { h } from "../core/dom.js";
 import { poll } from "../core/resource.js";
 import { href, packageHref, param } from "../core/router.js";
-import { h } from "../core/dom.js";
 import { packageTable, queueTable } from "../ui/lists.js";
 import { card, empty, loaded, pageHeader } from "../ui/widgets.js";
 

@@ -11,7 +11,7 @@ import { card } from "./widgets.js";
 
 const MIN_WINDOW_MS = 60_000;
 const TICK_SECONDS = [20, 30, 60, 120, 300, 600, 900, 1200];
-const MAX_TIME_TICKS = 4;
+const MAX_TIME_TICKS = 5;
 
 /**
  * Creates a chart, as a function that draws it for the current samples.

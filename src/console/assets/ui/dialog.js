@@ -30,7 +30,7 @@ export function openDialog(title, content) {
   async function run(task) {
     [error, isRunning] = ["", true];
     draw();
-    await task().catch((failure) => (error = explain(failure)));
+    await task().catch((failure) => (error = current.action ? explain(failure) : messageOf(failure)));
     isRunning = false;
     draw();
     // The user closed the dialog while its action was running.
