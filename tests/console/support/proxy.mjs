@@ -1,0 +1,39 @@
+// A reverse proxy that serves a node under /wharf/, as nginx would.
+
+import { once } from "node:events";
+import { readFile } from "node:fs/promises";
+import { createServer, request } from "node:http";
+import { extname } from "node:path";
+
+const PREFIX = "/wharf";
+const SOURCES = new URL("../../../src/console/", import.meta.url);
+const TYPES = { ".html": "text/html", ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml" };
+
+/** Whether the static files come from src/console instead of the node. */
+export const FROM_DISK = process.env.CONSOLE_FROM_DISK === "1";
+
+export async function startProxy(target) {
+  const policy = (await fetch(target)).headers.get("content-security-policy");
+  const server = createServer(async (incoming, outgoing) => {
+    if (!incoming.url.startsWith(`${PREFIX}/`)) return outgoing.writeHead(404).end();
+    const path = incoming.url.slice(PREFIX.length);
+    const file = path === "/" ? "index.html" : /^\/(assets\/[\w/-]+\.\w+)$/.exec(path)?.[1];
+    if (FROM_DISK && file) {
+      outgoing.writeHead(200, { "Content-Type": TYPES[extname(file)], "Content-Security-Policy": policy });
+      return outgoing.end(await readFile(new URL(file, SOURCES)));
+    }
+    const upstream = request(
+      target,
+      { path, method: incoming.method, headers: incoming.headers, agent: false },
+      (response) => {
+        response.on("error", () => outgoing.destroy()).pipe(outgoing.writeHead(response.statusCode, response.headers));
+      },
+    );
+    upstream.on("error", () =>
+      outgoing.headersSent ? outgoing.destroy() : outgoing.writeHead(502).end("Bad Gateway"),
+    );
+    incoming.pipe(upstream);
+  });
+  await once(server.listen(0, "127.0.0.1").unref(), "listening");
+  return `http://127.0.0.1:${server.address().port}${PREFIX}/`;
+}
