@@ -7,6 +7,7 @@
 // WHARF_BIN names the CLI. Default: target/release/wharf.
 
 import { execFile } from "node:child_process";
+import { setMaxListeners } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { parseArgs, promisify } from "node:util";
@@ -164,11 +165,12 @@ async function recordPolling(page, isSlow) {
  */
 async function throughput(calls) {
   const stop = new AbortController();
+  setMaxListeners(0, stop.signal);
   const pause = (/** @type {number} */ ms) => sleep(ms, true, { signal: stop.signal }).catch(() => false);
   const pollers = calls.map(async ({ method, body, every }) => {
     for (let delay = Math.random() * every; await pause(delay); delay = every) {
       // Like the console, ask only for new samples.
-      const { samples } = await post(method, body);
+      const { samples } = await post(method, body).catch((error) => (console.error(error.message), {}));
       if (samples?.length) body = JSON.stringify({ ...JSON.parse(body), since: samples.at(-1).time });
     }
   });
