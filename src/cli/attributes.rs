@@ -20,7 +20,7 @@ Examples:
   wharf attr set sources/eu/last_run 2026-11-24 --label region=eu
   wharf attr get sources/eu/last_run --value
   wharf attr list sources/ --label region=eu
-  wharf attr set locks/import held --if-absent      exits with 1 if it exists
+  wharf attr set locks/import held --if-absent --ttl 30s      exits with 1 if it exists
   wharf attr watch sources/ -o jsonl")]
 pub struct AttrVerb {
     #[command(subcommand)]
@@ -56,6 +56,9 @@ struct Set {
     /// Fail unless the attribute is at this revision.
     #[arg(long, value_name = "REVISION", conflicts_with = "if_absent")]
     if_revision: Option<u64>,
+    /// Delete the attribute after this long, unless it is set again.
+    #[arg(long, value_name = "DURATION", value_parser = args::duration)]
+    ttl: Option<std::time::Duration>,
     /// Fail if the attribute already exists.
     #[arg(long)]
     if_absent: bool,
@@ -133,6 +136,8 @@ struct Attribute {
     create_revision: u64,
     revision: u64,
     update_time: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl: Option<output::Period>,
 }
 
 impl From<client::Attribute> for Attribute {
@@ -146,6 +151,7 @@ impl From<client::Attribute> for Attribute {
             labels: attribute.labels,
             create_revision: attribute.create_revision,
             revision: attribute.revision,
+            ttl: attribute.ttl.map(output::Period::of),
             update_time: attribute.update_time.and_then(output::time).unwrap_or_default(),
         }
     }
@@ -161,7 +167,7 @@ impl Row for Attribute {
             self.value.short(),
             labels.join(", "),
             self.revision.to_string(),
-            self.update_time.clone(),
+            self.ttl.map_or_else(|| self.update_time.clone(), |ttl| format!("{} (TTL {ttl})", self.update_time)),
         ]
     }
 }
@@ -234,6 +240,7 @@ impl Set {
         let attribute = client::Attribute {
             content_type: self.content_type,
             labels: self.labels.into_iter().collect(),
+            ttl: self.ttl.map(args::proto_duration),
             ..client::Attribute::new(self.name, value)
         };
         let if_revision = self.if_revision.or(self.if_absent.then_some(0));

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use wharf_base::input;
 use wharf_base::proto::v1::new_package::{Expiry, Schedule};
-use wharf_client::{NewPackage, TraceContext};
+use wharf_client::{Debounce, NewPackage, PackageRef, TraceContext};
 
 use super::args;
 
@@ -48,11 +48,46 @@ pub struct Content {
     /// Media type of the payload, such as application/json.
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TYPE")]
     content_type: String,
+    /// Group, such as a tenant. A group's packages start in order, and groups take turns.
+    #[arg(long, visible_alias = "group-key", value_name = "KEY", value_parser = args::id)]
+    group: Option<String>,
+    /// While an unfinished package has this key, return that package instead of creating one.
+    #[arg(long, value_name = "KEY", value_parser = args::id)]
+    unique_key: Option<String>,
+    /// Instead, replace the waiting package with the same unique key, and start after this long without another.
+    #[arg(long, value_name = "DURATION", value_parser = args::duration, requires = "unique_key")]
+    debounce: Option<Duration>,
+    /// Start a debounced package at the latest this long after the first submit [default: 10 times --debounce]
+    #[arg(long, value_name = "DURATION", value_parser = args::duration, requires = "debounce")]
+    debounce_max_wait: Option<Duration>,
+    /// Add the package to this open batch.
+    #[arg(long, value_name = "NAME", value_parser = args::id)]
+    batch: Option<String>,
+    /// Wait until this earlier package is completed, and get its result. Can be repeated.
+    #[arg(long, value_name = "[QUEUE=]ID", value_parser = args::id)]
+    after: Vec<String>,
+}
+
+/// `ID` or `QUEUE=ID`. An id that contains `=` needs its queue.
+fn package_ref(text: &str) -> PackageRef {
+    let is_queue = |(queue, id): &(&str, &str)| args::queue(queue).is_ok() && !id.trim_matches('=').is_empty();
+    let (queue, id) = text.split_once('=').filter(is_queue).unwrap_or(("", text));
+    PackageRef { queue: queue.to_owned(), id: id.to_owned() }
 }
 
 impl Content {
     pub fn package(&self, queue: &str, id: String, payload: Vec<u8>) -> NewPackage {
-        let mut package = NewPackage {
+        let mut package = self.untraced(queue, id, payload);
+        if let Some(context) = &*TRACE_CONTEXT {
+            context.pass_on(std::slice::from_mut(&mut package));
+        }
+        package
+    }
+
+    /// Without the trace context of this process, for a package that the cluster submits again and again.
+    pub fn untraced(&self, queue: &str, id: String, payload: Vec<u8>) -> NewPackage {
+        let max_wait = self.debounce_max_wait.map(args::proto_duration);
+        NewPackage {
             queue: queue.to_owned(),
             id,
             kind: self.kind.clone(),
@@ -68,12 +103,15 @@ impl Content {
             max_attempts: self.max_attempts,
             reply_to: self.reply_to.clone().unwrap_or_default(),
             forward_to: self.forward_to.clone().unwrap_or_default(),
-            ..Default::default()
-        };
-        if let Some(context) = &*TRACE_CONTEXT {
-            context.pass_on(std::slice::from_mut(&mut package));
+            group_key: self.group.clone().unwrap_or_default(),
+            unique_key: self.unique_key.clone().unwrap_or_default(),
+            debounce: self
+                .debounce
+                .map(|delay| Box::new(Debounce { delay: Some(args::proto_duration(delay)), max_wait })),
+            batch: self.batch.clone().unwrap_or_default(),
+            detached: false,
+            after: self.after.iter().map(|text| package_ref(text)).collect(),
         }
-        package
     }
 }
 
@@ -148,6 +186,14 @@ struct Line {
     max_attempts: Option<u32>,
     reply_to: Option<String>,
     forward_to: Option<String>,
+    #[serde(alias = "group_key")]
+    group: Option<String>,
+    unique_key: Option<String>,
+    debounce: Option<String>,
+    debounce_max_wait: Option<String>,
+    batch: Option<String>,
+    detached: bool,
+    after: Vec<String>,
 }
 
 /// The package that a line describes, or what is wrong with it.
@@ -186,8 +232,14 @@ pub fn of_json(line: &str) -> Result<NewPackage, String> {
         forward_to: line.forward_to,
         labels: line.labels.into_iter().collect(),
         content_type: line.content_type,
+        group: line.group,
+        unique_key: line.unique_key,
+        debounce: span("debounce", line.debounce)?,
+        debounce_max_wait: span("debounce_max_wait", line.debounce_max_wait)?,
+        batch: line.batch,
+        after: line.after,
     };
-    Ok(content.package(&line.queue, line.id, payload))
+    Ok(NewPackage { detached: line.detached, ..content.package(&line.queue, line.id, payload) })
 }
 
 #[cfg(test)]

@@ -8,6 +8,8 @@ const RENAMED: &[(&str, &str, &str)] = &[
     ("kinds", "kind", "kinds"),
     ("webhook_headers", "webhook-header", "webhook_headers"),
     ("webhook_secret", "webhook-secret-file", "webhook_secret"),
+    ("group_key", "group", "group"),
+    ("time_zone", "tz", "tz"),
     ("names", "alarm", "alarms"),
     ("queues", "to", "queues"),
     ("worker", "name", "name"),
@@ -30,6 +32,10 @@ pub fn key(field: &str) -> String {
     let parts = parts(field);
     match parts[..] {
         [.., "backoff", name] => format!("backoff_{name}"),
+        [.., "debounce", "max_wait"] => "debounce_max_wait".into(),
+        [.., "rate_limit", "burst"] => "rate_burst".into(),
+        [.., "group_rate_limit", "burst"] => "group_rate_burst".into(),
+        [.., name @ ("debounce" | "after" | "rate_limit" | "group_rate_limit"), _] => name.into(),
         [.., "alert" | "alerts", "queue"] => "to".into(),
         [.., "alert" | "alerts", "when"] => "on".into(),
         [.., "alert" | "alerts", _, "queue"] => "of".into(),

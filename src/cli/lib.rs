@@ -11,6 +11,7 @@ mod args;
 mod attributes;
 mod auth;
 mod backup;
+mod batches;
 mod bench;
 mod bootstrap;
 mod call;
@@ -35,6 +36,7 @@ mod packages;
 mod persist;
 mod port;
 mod queues;
+mod rate;
 #[cfg(test)]
 mod reference;
 mod resource;
@@ -42,6 +44,7 @@ mod routes;
 mod rows;
 mod rule;
 mod runtime;
+mod schedules;
 mod security;
 mod serve;
 mod settings;
@@ -123,6 +126,8 @@ enum Verb {
     #[command(hide = true)]
     Watchdog,
     Queue(queues::QueueVerb),
+    Schedule(schedules::ScheduleVerb),
+    Batch(batches::BatchVerb),
     Route(routes::RouteVerb),
     Publish(routes::Publish),
     Subscribe(subscribe::Subscribe),
@@ -350,6 +355,8 @@ async fn dispatch(verb: Verb, target: &Target, told: Told) -> anyhow::Result<Exi
         Verb::Become(verb) => verb.run(),
         Verb::Watchdog => work::watchdog().await,
         Verb::Queue(verb) => verb.run(&client()?).await,
+        Verb::Schedule(verb) => verb.run(&client()?).await,
+        Verb::Batch(verb) => verb.run(&client()?).await,
         Verb::Route(verb) => verb.run(&client()?).await,
         Verb::Publish(verb) => verb.run(&client()?).await,
         Verb::Subscribe(verb) => verb.run(&client()?).await,

@@ -1,4 +1,4 @@
-//! A topology as a file: TOML, a line or a few for each queue, route and alert.
+//! A topology as a file: TOML, a line or a few for each queue, route, alert and schedule.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,9 @@ use wharf_client::{
 };
 
 use super::exit::{Exit, Failure};
+use super::rate::Rate;
 use super::rule::{Rule, SecretFiles};
+use super::schedules::Declared;
 use super::{args, exit, fields, output};
 
 /// A manifest as it stands in its file.
@@ -29,6 +31,8 @@ pub struct Manifest {
     pub routes: BTreeMap<String, Route>,
     #[serde(default, rename = "alert", skip_serializing_if = "BTreeMap::is_empty")]
     pub alerts: BTreeMap<String, Alert>,
+    #[serde(default, rename = "schedule", skip_serializing_if = "BTreeMap::is_empty")]
+    pub schedules: BTreeMap<String, Declared>,
     /// The programs may stand in the same file: `wharf work --manifest` reads them.
     #[serde(default, rename = "worker", skip_serializing)]
     pub _workers: IgnoredAny,
@@ -91,6 +95,18 @@ pub struct Queue {
     pub allowed_content_types: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub required_labels: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group_concurrency: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dead_blocks_group: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate_limit: Option<Rate>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate_burst: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group_rate_limit: Option<Rate>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group_rate_burst: Option<u32>,
 }
 
 /// Where what is published under matching subjects goes.
@@ -198,6 +214,11 @@ impl Manifest {
                 return Err(invalid(file.error_in(&["route", name], message)).into());
             }
         }
+        for (name, schedule) in &manifest.schedules {
+            schedule.check().map_err(|problem| {
+                invalid(file.error_in(&["schedule", name], format!("schedule `{name}`: {problem}")))
+            })?;
+        }
         for (name, Alert(alert, files)) in &mut manifest.alerts {
             files.read(path.parent().unwrap_or(Path::new("")), alert).map_err(|error| input::Error {
                 io: error.io,
@@ -237,6 +258,7 @@ impl Manifest {
             "queues" => ("queue", self.queues.keys().nth(index)?),
             "routes" => ("route", self.routes.keys().nth(index)?),
             "alerts" => ("alert", self.alerts.keys().nth(index)?),
+            "schedules" => ("schedule", self.schedules.keys().nth(index)?),
             _ => return None,
         };
         let key = fields::key(field);
@@ -246,7 +268,11 @@ impl Manifest {
 
     /// It declares nothing, and not even where.
     pub fn says_nothing(&self) -> bool {
-        self.prefix.is_empty() && self.queues.is_empty() && self.routes.is_empty() && self.alerts.is_empty()
+        self.prefix.is_empty()
+            && self.queues.is_empty()
+            && self.routes.is_empty()
+            && self.alerts.is_empty()
+            && self.schedules.is_empty()
     }
 
     /// As the API takes it.
@@ -258,7 +284,8 @@ impl Manifest {
         let routes = self.routes.iter().map(|(name, route)| ClientRoute { name: name.clone(), ..route.clone().into() });
         let alerts =
             self.alerts.iter().map(|(name, Alert(alert, _))| ClientAlert { name: name.clone(), ..alert.clone() });
-        Topology { queues: queues.collect(), routes: routes.collect(), alerts: alerts.collect() }
+        let schedules = self.schedules.iter().map(|(name, schedule)| schedule.clone().named(name)).collect();
+        Topology { queues: queues.collect(), routes: routes.collect(), alerts: alerts.collect(), schedules }
     }
 }
 
@@ -297,6 +324,10 @@ impl From<Queue> for QueueSettings {
             allowed_kinds: names(queue.allowed_kinds),
             allowed_content_types: names(queue.allowed_content_types),
             required_labels: names(queue.required_labels),
+            group_concurrency: queue.group_concurrency,
+            dead_blocks_group: queue.dead_blocks_group,
+            rate_limit: Rate::limit(queue.rate_limit, queue.rate_burst),
+            group_rate_limit: Rate::limit(queue.group_rate_limit, queue.group_rate_burst),
         }
     }
 }
@@ -313,7 +344,15 @@ impl From<QueueSettings> for Queue {
         let size = |bytes: Option<u64>| bytes.map(Size);
         let list = |names: Option<Names>| names.map(|names| names.names);
         let backoff = settings.backoff.unwrap_or_default();
+        let (rate_limit, rate_burst) = Rate::of(settings.rate_limit);
+        let (group_rate_limit, group_rate_burst) = Rate::of(settings.group_rate_limit);
         Self {
+            group_concurrency: settings.group_concurrency,
+            dead_blocks_group: settings.dead_blocks_group,
+            rate_limit,
+            rate_burst,
+            group_rate_limit,
+            group_rate_burst,
             lease: span(settings.lease),
             max_run: span(settings.max_run),
             max_attempts: settings.max_attempts,

@@ -10,6 +10,7 @@ use wharf_client::{self as client, BackoffSettings, Client, Names, QueueSettings
 use super::args::{self, Output};
 use super::consent::{self, Consent};
 use super::exit::{Exit, Failure};
+use super::rate::Rate;
 use super::{output, packages, resource, rows};
 
 /// Create, inspect and manage queues.
@@ -217,6 +218,24 @@ struct Settings {
     /// Delete the queue and its packages after this long without workers.
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     expire_after_idle: Option<Duration>,
+    /// Maximum number of leased packages per group, or 0 for no limit. 1 gives strict order [default: 1]
+    #[arg(long, value_name = "N")]
+    group_concurrency: Option<u32>,
+    /// Whether a DEAD package blocks the later packages of its group [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = wharf_base::input::boolean)]
+    dead_blocks_group: Option<bool>,
+    /// How often packages can start, over all workers, such as 100/s or 500/1h. `none` removes the limit.
+    #[arg(long, value_name = "RATE")]
+    rate_limit: Option<Rate>,
+    /// How many packages can start at once after a pause [default: 1, plus those of 25ms]
+    #[arg(long, value_name = "N", requires = "rate_limit")]
+    rate_burst: Option<u32>,
+    /// The same as --rate-limit, for each group separately.
+    #[arg(long, value_name = "RATE")]
+    group_rate_limit: Option<Rate>,
+    /// The same as --rate-burst, for each group separately.
+    #[arg(long, value_name = "N", requires = "group_rate_limit")]
+    group_rate_burst: Option<u32>,
     #[command(flatten)]
     rules: Rules,
 }
@@ -384,6 +403,10 @@ impl Settings {
             history: history.into(),
             default_priority: self.default_priority,
             expire_after_idle: duration(self.expire_after_idle),
+            group_concurrency: self.group_concurrency,
+            dead_blocks_group: self.dead_blocks_group,
+            rate_limit: Rate::limit(self.rate_limit, self.rate_burst),
+            group_rate_limit: Rate::limit(self.group_rate_limit, self.group_rate_burst),
             payload_schema: self.rules.schema()?,
             allowed_kinds: listed(&self.rules.allow_kinds, self.rules.any_kind),
             allowed_content_types: listed(&self.rules.allow_content_types, self.rules.any_content_type),
@@ -411,6 +434,10 @@ impl Settings {
             ("history", self.history.is_some()),
             ("default_priority", self.default_priority.is_some()),
             ("expire_after_idle", self.expire_after_idle.is_some()),
+            ("group_concurrency", self.group_concurrency.is_some()),
+            ("dead_blocks_group", self.dead_blocks_group.is_some()),
+            ("rate_limit", self.rate_limit.is_some()),
+            ("group_rate_limit", self.group_rate_limit.is_some()),
             ("payload_schema", self.rules.payload_schema.is_some() || self.rules.any_payload),
             ("allowed_kinds", !self.rules.allow_kinds.is_empty() || self.rules.any_kind),
             ("allowed_content_types", !self.rules.allow_content_types.is_empty() || self.rules.any_content_type),

@@ -42,6 +42,14 @@ pub struct Package {
     #[serde(skip_serializing_if = "String::is_empty")]
     forward_to: String,
     #[serde(skip_serializing_if = "String::is_empty")]
+    group_key: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    unique_key: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    batch: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    inputs: Vec<Input>,
+    #[serde(skip_serializing_if = "String::is_empty")]
     worker: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     session: String,
@@ -69,6 +77,30 @@ pub struct Package {
     checkpoint: Option<Checkpoint>,
     create_revision: u64,
     revision: u64,
+}
+
+/// A package that another one depends on.
+#[derive(Serialize)]
+pub struct Input {
+    queue: String,
+    id: String,
+    completed: bool,
+    #[serde(flatten)]
+    result: Option<ResultBytes>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    result_content_type: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    result_omitted: bool,
+}
+
+impl From<client::Input> for Input {
+    fn from(
+        client::Input { queue, id, completed, result, result_content_type, result_omitted }: client::Input,
+    ) -> Self {
+        let result =
+            text_or_base64(&result).map(|either| either.map_or_else(ResultBytes::ResultBase64, ResultBytes::Result));
+        Self { queue, id, completed, result, result_content_type, result_omitted }
+    }
 }
 
 /// Text as text, other bytes as base64.
@@ -165,6 +197,10 @@ impl From<client::Package> for Package {
             labels: package.labels.into_iter().collect(),
             reply_to: package.reply_to,
             forward_to: package.forward_to,
+            group_key: package.group_key,
+            unique_key: package.unique_key,
+            batch: package.batch,
+            inputs: package.inputs.into_iter().map(Input::from).collect(),
             worker: package.worker,
             session: package.session,
             lease_expire_time: package.lease_expire_time.and_then(output::time),
@@ -228,6 +264,13 @@ impl Row for Package {
             ("payload", payload.unwrap_or_default()),
             ("reply to", self.reply_to.clone()),
             ("forward to", self.forward_to.clone()),
+            ("group", self.group_key.clone()),
+            ("unique key", self.unique_key.clone()),
+            ("batch", self.batch.clone()),
+            (
+                "after",
+                self.inputs.iter().map(|input| format!("{}={}", input.queue, input.id)).collect::<Vec<_>>().join(" "),
+            ),
             ("worker", self.worker.clone()),
             ("session", self.session.clone()),
             ("lease until", text(&self.lease_expire_time)),

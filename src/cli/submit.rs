@@ -40,6 +40,9 @@ Examples:
   wharf submit jobs later --delay 10m --ttl 1h
   wharf submit jobs hello --reply-to answers        send the outcome to another queue
   wharf submit fetch URL --forward-to send          submit the result to another queue
+  wharf submit jobs hello --group tenant-7          in order with the tenant's other packages
+  wharf submit index 7 --unique-key doc-7 --debounce 5s
+  wharf submit merge x --after part-1 --after parts=part-2
   seq 100000 | wharf submit jobs --lines
   wharf submit jobs --lines --file rows.txt --id-prefix import-7
 

@@ -15,8 +15,9 @@ use super::exit::{Exit, Failure};
 use super::manifest::{self, Manifest};
 use super::output::{self, Format};
 use super::rule::Rule;
+use super::schedules::Declared;
 
-/// Create or update the queues, routes and alerts in a topology file, atomically.
+/// Create or update the queues, routes, alerts and schedules in a topology file, atomically.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Prints one line per change: + created, ~ changed, - deleted. Applying the same file again changes
@@ -35,6 +36,8 @@ Example file:
   [route.news]
   glob = \"news.>\"
   queue = \"fetch\"
+  [schedule]
+  refresh = { cron = \"0 6 * * *\", tz = \"Europe/Berlin\", queue = \"fetch\", payload = \"all\" }
   [alert]
   late = { on = \"queue-age\", of = \"fetch\", above = \"5m\", to = \"dead\" }
   [alert.died]
@@ -50,14 +53,14 @@ pub struct Apply {
     /// Show the changes without applying them.
     #[arg(long)]
     dry_run: bool,
-    /// Delete routes, alerts and queues that are not in the file. The queues must be empty and have no workers.
+    /// Delete routes, alerts, schedules and queues that are not in the file. The queues must be empty and have no workers.
     #[arg(long)]
     prune: bool,
     #[command(flatten)]
     output: Output,
 }
 
-/// Print all queues, routes and alerts as a topology file for `wharf apply`.
+/// Print all queues, routes, alerts and schedules as a topology file for `wharf apply`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Private queues are omitted, along with the routes and alerts that refer to them. Webhook secrets and
@@ -145,6 +148,10 @@ impl Row {
             DifferenceOf::Alert(alert) => {
                 let fields = |alert: Option<_>| alert.map(|alert| fields(&Rule::from(alert)));
                 ("alert", alert.name, fields(alert.before), fields(alert.after))
+            }
+            DifferenceOf::Schedule(schedule) => {
+                let fields = |schedule: Option<_>| schedule.map(|schedule| fields(&Declared::from(schedule)));
+                ("schedule", schedule.name, fields(schedule.before), fields(schedule.after))
             }
         };
         let action = match (&before, &after) {
@@ -239,6 +246,19 @@ impl Export {
             if ![rule.of, rule.to].iter().flatten().any(|queue| private.contains(queue)) {
                 manifest.alerts.insert(alert.name.clone(), alert.into());
             }
+        }
+        let schedules = match client.list_schedules(&self.prefix).await {
+            // Older releases have no schedules.
+            Err(error) if error.code() == tonic::Code::Unimplemented => Vec::new(),
+            schedules => schedules?,
+        };
+        for schedule in schedules {
+            if schedule.redacted {
+                let message =
+                    format!("exporting schedule {} needs the permission `read-payload` on its queue", schedule.name);
+                return Err(Failure::new(Exit::Denied, message).into());
+            }
+            manifest.schedules.insert(schedule.name.clone(), schedule.into());
         }
         output::raw(format!("{}\n", toml::to_string(&manifest)?.trim_end()).as_bytes())?;
         Ok(Exit::Ok)

@@ -17,7 +17,7 @@ use super::security::Channel;
 use super::{Attribute, AttributeEvent, Client, Error};
 
 impl Client {
-    /// Creates an attribute or replaces its value, content type and labels.
+    /// Creates an attribute or replaces its value, content type, labels and TTL.
     ///
     /// With `if_revision`, fails with `REVISION_MISMATCH` unless the attribute is at that revision; `Some(0)` requires
     /// that it does not exist. Without it, a delayed attempt can overwrite a newer value.
@@ -34,8 +34,8 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn set_attribute(&self, attribute: Attribute, if_revision: Option<u64>) -> Result<Attribute, Error> {
-        let Attribute { name, value, content_type, labels, .. } = attribute;
-        let request = SetAttributeRequest { name, value, content_type, labels, if_revision };
+        let Attribute { name, value, content_type, labels, ttl, .. } = attribute;
+        let request = SetAttributeRequest { name, value, content_type, labels, if_revision, ttl };
         some(self.call(unless_conditional(if_revision), request).await?.attribute)
     }
 

@@ -60,6 +60,7 @@ mod attributes;
 mod auth;
 mod backoff;
 mod backup;
+mod batches;
 mod builder;
 mod call;
 mod call_worker;
@@ -75,6 +76,7 @@ mod nodes;
 mod packages;
 mod queues;
 mod routes;
+mod schedules;
 mod security;
 mod stream;
 mod submitter;
@@ -104,12 +106,14 @@ pub use watch::Watch;
 pub use wharf_base::proto::{NotCompleted, TraceContext};
 // Generated from `proto/wharf/v1`, where their fields are documented.
 pub use wharf_base::proto::v1::{
-    Alarm, Alert, Attempt, Attribute, AttributeEvent, Backoff as BackoffSettings, Cause, ClusterSettings,
-    DeclaredQueue, Difference, Event, ExplainPackageResponse as Explanation, Failure as LastFailure, FailureGroup,
-    FailureSelector, GetAuthResponse as AuthStatus, GetStatusResponse as NodeStatus, History, HistoryEntry, HistoryGap,
-    ListFailuresResponse as Failures, ListHistoryRequest as HistoryQuery, ListHistoryResponse as HistoryPage, Member,
-    Names, NewPackage, Package, Principal, Queue, QueueSettings, QueueStats, Route, State, StateHash, Topology,
-    Worker as WorkerInfo, alert, difference::Of as DifferenceOf, route::Pattern, worker::Status as WorkerStatus,
+    Alarm, Alert, Attempt, Attribute, AttributeEvent, Backoff as BackoffSettings, Batch, Cause, ClusterSettings,
+    Debounce, DeclaredQueue, Difference, Event, ExplainPackageResponse as Explanation, Failure as LastFailure,
+    FailureGroup, FailureSelector, GetAuthResponse as AuthStatus, GetStatusResponse as NodeStatus, History,
+    HistoryEntry, HistoryGap, Input, ListFailuresResponse as Failures, ListHistoryRequest as HistoryQuery,
+    ListHistoryResponse as HistoryPage, Member, Names, NewPackage, Package, PackageRef, Principal, Queue,
+    QueueSettings, QueueStats, RateLimit, Route, Schedule, State, StateHash, Topology, Worker as WorkerInfo, alert,
+    batch::Status as BatchStatus, difference::Of as DifferenceOf, route::Pattern, schedule,
+    worker::Status as WorkerStatus,
 };
 pub use worker::{Completion, Delivery, Failure, Worker};
 // Crates and modules whose types appear in this API.

@@ -1,4 +1,4 @@
-//! Declarative configuration of queues, routes and alerts.
+//! Declarative configuration of queues, routes, alerts and schedules.
 
 use wharf_base::proto::v1::{ApplyTopologyRequest, ApplyTopologyResponse};
 use wharf_base::types::limits;
@@ -9,7 +9,7 @@ use super::{Client, Difference, Error, Topology};
 /// Options for [`Client::apply_topology`]. All are off by default.
 #[derive(Clone, Debug, Default)]
 pub struct ApplyOptions {
-    /// Deletes queues, routes and alerts that are not declared.
+    /// Deletes queues, routes, alerts and schedules that are not declared.
     pub prune: bool,
     /// Requires every declared name to start with this prefix, and prunes only names that do.
     pub prefix: String,
@@ -20,7 +20,7 @@ pub struct ApplyOptions {
 }
 
 impl Client {
-    /// Atomically creates or updates the declared queues, routes and alerts, and returns the changes.
+    /// Atomically creates or updates the declared queues, routes, alerts and schedules, and returns the changes.
     ///
     /// If the list of changes exceeds 16 MiB, all are applied, but the list is shortened and a warning is logged.
     ///
@@ -68,6 +68,7 @@ impl Client {
             prefix,
             validate_only: dry_run,
             only_first,
+            prune_schedules: prune,
             max_response_bytes: limits::MAX_CLIENT_MESSAGE_BYTES as u32,
         };
         let response = self.call(repeat, request).await?;

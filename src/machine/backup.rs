@@ -61,6 +61,7 @@ impl Machine {
                 reply_to: body.reply_to().map(ToString::to_string).unwrap_or_default(),
                 forward_to: body.forward_to().unwrap_or_default().to_owned(),
                 forward_heard: false,
+                flow: package.flow().map(Box::new),
             }
         }))
     }

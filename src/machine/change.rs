@@ -133,7 +133,7 @@ impl<'a> Change<'a> {
             worker: self.worker().filter(|_| leased || self.to.is_finished()).cloned(),
             session: self.session().filter(|_| leased).cloned(),
             lease_expire: self.until.filter(|_| leased),
-            due: self.until.filter(|_| self.to == Phase::Scheduled),
+            due: self.until.filter(|until| self.to == Phase::Scheduled && until.0 > 0),
             finish: self.to.is_finished().then_some(self.time),
             checkpoint: carried.checkpoint,
             result: carried.result,
@@ -141,6 +141,7 @@ impl<'a> Change<'a> {
             result_evicted: false,
             moved_to: carried.moved_to,
             last_failure: carried.failure.as_deref().cloned(),
+            inputs: carried.inputs,
             seq: 0,
             create_revision: self.create_revision,
             revision: self.revision,
@@ -168,7 +169,7 @@ impl Carried {
     /// Of all that may be long.
     pub(super) fn bytes(&self) -> usize {
         let failure = self.failure.as_ref().map_or(0, |failure| failure.message.len() + failure.code.len());
-        self.checkpoint.len() + self.result.len() + failure
+        self.checkpoint.len() + self.result.len() + failure + super::view::Input::bytes_of(&self.inputs)
     }
 }
 

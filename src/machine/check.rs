@@ -89,6 +89,7 @@ impl Machine {
                 expect(self.index.queue(target).is_some(), &|| format!("alert {name}: {target} is not there"));
             }
         }
+        self.check_scheduling(&mut expect);
         self.compare(&Index::rebuild(state), &mut expect);
         expect(self.undelivered().is_none(), &|| self.undelivered().unwrap_or_default());
         wrong
@@ -111,6 +112,9 @@ impl Machine {
         same("patterns of routes", live.patterns.same(&fresh.patterns));
         same("queues with a schema", live.schemas == fresh.schemas);
         same("watches of alerts", live.watches == fresh.watches);
+        same("dependents", live.dependents == fresh.dependents);
+        same("schedules, batches and expiring attributes", live.catalog == fresh.catalog);
+        same("unsettled groups", live.unsettled.is_empty());
         same("queues to be looked at", live.touched.is_empty());
         // A timer may have rung to no effect while its session was away.
         let away = |timer: &Timer| match timer {
@@ -134,6 +138,7 @@ impl Machine {
                 && held.suspects == anew.suspects
                 && held.in_hand == anew.in_hand
                 && held.place == anew.place
+                && held.limited == anew.limited
                 && held.clean == anew.clean;
             same(&format!("holdings of session {}", session.id), equal);
             let credit = |index: &Index| {
@@ -167,6 +172,9 @@ fn line_eq(live: &Line, fresh: &Line) -> bool {
         && kinds(live).eq(kinds(fresh))
         && live.finished == fresh.finished
         && live.dead == fresh.dead
+        && (&live.groups, &live.grouped, &live.unique) == (&fresh.groups, &fresh.grouped, &fresh.unique)
+        && (live.limited, live.throttled, &live.buckets, live.bucket_timer)
+            == (fresh.limited, fresh.throttled, &fresh.buckets, fresh.bucket_timer)
         && live.classes.len() == fresh.classes.len()
         && (live.finished_timer, live.grave_timer, live.idle_timer)
             == (fresh.finished_timer, fresh.grave_timer, fresh.idle_timer)

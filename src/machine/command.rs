@@ -5,17 +5,20 @@ use std::sync::Arc;
 
 pub use wharf_base::proto::internal::command::Op;
 pub use wharf_base::proto::internal::{
-    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, CheckState, CloseSession, ClusterSettings,
-    Command, Complete, CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute,
-    DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard,
-    LeaderStarted, Lease, Names, NewPackage, NoteBackup, OpenSession, PauseQueue, Principal, Publish, Purge,
-    QueueSettings, RaiseVersion, Reclaim, Redrive, Release, Report, ResolveDead, Restore, Retry, RewindClock, Route,
-    SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, SubmitRows, Tick, UpdateQueue,
+    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, ChangeBatch, ChangeSchedule, CheckState,
+    CloseSession, ClusterSettings, Command, Complete, CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute,
+    DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail,
+    Failed, Fingerprint, FireSchedules, Flow, Heard, LeaderStarted, Lease, Names, NewPackage, NoteBackup, OpenSession,
+    PackageRef, PauseQueue, Principal, Publish, Purge, QueueSettings, RaiseVersion, RateLimit, Reclaim, Redrive,
+    Release, Report, ResolveDead, Restore, Retry, RewindClock, Route, Schedule, SealQueue, SetAttribute, SetCluster,
+    SetCredit, SetNodeMemory, Speaker, Submit, SubmitRows, Tick, UpdateQueue,
 };
-use wharf_base::types::Revision;
+use wharf_base::types::{PackageId, Revision};
 
 use super::reject::Reject;
-use super::view::{AlertView, AttributeView, Difference, PackageView, QueueView, RouteView, SessionView};
+use super::view::{
+    AlertView, AttributeView, BatchView, Difference, PackageView, QueueView, RouteView, ScheduleView, SessionView,
+};
 
 /// A command's answer and the state's revision after it.
 #[derive(Clone, Debug)]
@@ -58,6 +61,10 @@ pub enum Reply {
     Principal(Arc<Principal>),
     /// `ResolveDead`: how many packages it changed.
     Count(u64),
+    /// `ChangeSchedule`, unless it deletes. After a trigger, `last_id` names the package.
+    Schedule(Arc<ScheduleView>),
+    /// `ChangeBatch`, unless it deletes.
+    Batch(Arc<BatchView>),
 }
 
 /// What a queue got of a package that was published.
@@ -68,8 +75,10 @@ pub struct Published {
 }
 
 /// A package that was taken.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Submitted {
-    /// It was there before, with the same content.
+    /// It was there before, with the same content, or its unique key is held.
     pub duplicate: bool,
+    /// The package that holds its unique key.
+    pub holder: Option<PackageId>,
 }

@@ -55,6 +55,7 @@ pub struct Delivery {
     pub max_attempts: u32,
     pub priority: u32,
     pub checkpoint: Blob,
+    pub inputs: crate::view::Inputs,
 }
 
 impl Delivery {
@@ -64,7 +65,13 @@ impl Delivery {
         const FIELDS: usize = 128;
         let body = &self.body;
         let labels: usize = body.labels().iter().map(|(key, value)| key.len() + value.len() + 8).sum();
-        FIELDS + body.payload().len() + body.id().len() + body.kind().len() + labels + self.checkpoint.len()
+        let input =
+            |input: &crate::view::Input| input.queue.as_str().len() + input.content_type.as_deref().map_or(0, str::len);
+        let related = body.relations().map_or(0, crate::view::Relations::bytes)
+            + self.inputs.as_ref().map_or(0, |inputs| {
+                crate::view::Input::bytes_of(&self.inputs) + inputs.iter().map(input).sum::<usize>()
+            });
+        FIELDS + body.payload().len() + body.id().len() + body.kind().len() + labels + self.checkpoint.len() + related
     }
 }
 

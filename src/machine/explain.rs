@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use wharf_base::types::{State as Phase, Wall};
+use wharf_base::types::{PackageId, QueueName, State as Phase, Wall};
 
 use super::state::{Package, QueueNo, SessionNo, Slot};
 use super::tables::ready::Head;
@@ -87,6 +87,32 @@ pub enum Why {
         higher: u64,
         older: u64,
     },
+    /// An earlier package of its group must start, or finish, first.
+    GroupBlocked {
+        group: Arc<str>,
+        by: PackageId,
+        state: Phase,
+    },
+    /// Its group has as many leases as `group_concurrency` allows.
+    GroupCap {
+        group: Arc<str>,
+        limit: u32,
+    },
+    /// The rate limit of its group, or else of its queue, allows the next start then.
+    RateLimited {
+        group: Option<Arc<str>>,
+        until: Wall,
+    },
+    /// It waits for so many packages, of which this is the first.
+    Dependency {
+        queue: QueueName,
+        id: Arc<str>,
+        count: usize,
+    },
+    /// It is debounced, and waits for the previous package with its key.
+    UniqueKeyBusy {
+        id: Arc<str>,
+    },
     /// Nothing stands in its way.
     Next,
 }
@@ -118,6 +144,7 @@ impl Machine {
         let until = self.state.wall.plus(package.ticks.since(self.state.ticks));
         let reasons = match package.phase {
             Phase::Ready => self.what_keeps(number, slot, package),
+            Phase::Scheduled if package.awaited().next().is_some() => package.why_awaiting(),
             Phase::Scheduled if package.ticks.0 == 0 => {
                 vec![Why::NotBefore { until: package.body.not_before().unwrap_or_default() }]
             }
@@ -154,6 +181,7 @@ impl Machine {
         if limit > 0 && line.leased >= u64::from(limit) {
             reasons.push(Why::QueueCap { limit });
         }
+        reasons.extend(self.why_held_back(slot));
         let takers = self.takers(number, package);
         let away = takers.detached + takers.between_calls;
         let kept = away + takers.draining + takers.silent + takers.full + takers.busy_with_suspect;
@@ -172,7 +200,8 @@ impl Machine {
             ];
             reasons.extend(each.into_iter().filter(|(workers, _)| *workers > 0).map(|(_, why)| why));
         }
-        let head = Head { level: package.level, seq: package.seq, slot };
+        let Some(seq) = package.position() else { return reasons };
+        let head = Head { level: package.level, seq, slot };
         let (higher, older) = line.all.of(package.suspect).before(&head);
         if higher + older > 0 {
             reasons.push(Why::Behind { higher, older });

@@ -3,14 +3,16 @@
 
 mod hold;
 mod line;
+mod related;
 pub mod watches;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
 pub use hold::{Class, ClassKey, ClassNo, Hold};
 pub use line::{Lane, Line};
+pub use related::{Blocked, Catalog, Group};
 use wharf_base::types::{QueueName, State as Phase, Ticks, Wall};
 
 use self::watches::Watches;
@@ -18,7 +20,6 @@ use super::pattern::Patterns;
 use super::state::{Package, QueueNo, SessionNo, Slot, State};
 use super::tables::Cells;
 use super::tables::ids::{Known, Named};
-use super::tables::ready::Head;
 
 /// A rebuild asks for the memory of what it enters so many steps later.
 const AHEAD: u32 = 8;
@@ -56,6 +57,11 @@ pub struct Index {
     pub watches: Watches,
     /// Watched queues whose counts changed in the batch under way.
     pub touched: Vec<QueueNo>,
+    /// Groups whose next package may have changed. Empty between batches.
+    pub unsettled: VecDeque<(QueueNo, Arc<str>)>,
+    /// Waiting packages, by the creation revisions of the package that they wait for and of themselves.
+    pub dependents: BTreeMap<(u64, u64), Slot>,
+    pub catalog: Catalog,
 }
 
 /// Timers of cluster time.
@@ -78,6 +84,12 @@ pub enum Timer {
     Idle(QueueNo),
     /// An alert, by its number, may tell what it has not told yet.
     Alert(u64),
+    /// The first of a queue's rate limit buckets has a token again, or is full.
+    Bucket(QueueNo),
+    /// The batch that was opened at this revision expires, or is forgotten.
+    Batch(u64),
+    /// The attribute that was set at this revision expires.
+    Attribute(u64),
 }
 
 /// Timers of the calendar.
@@ -97,6 +109,7 @@ impl Index {
         for (number, queue) in state.queues.iter() {
             index.queue_by_name.insert(queue.name.clone(), number);
             let line = index.line_mut(number);
+            line.follow_limits(queue);
             for (position, grave) in queue.tombstones.iter() {
                 queue.tombstones.id_hash(position + u64::from(AHEAD)).inspect(|later| line.ids.fetch(*later));
                 line.ids.insert(grave.id_hash, Known::Grave(position as u32));
@@ -133,7 +146,11 @@ impl Index {
             if package.phase == Phase::Leased {
                 index.hold(slot, package);
             }
+            if package.phase == Phase::Scheduled {
+                index.dependents.extend(package.awaited().map(|awaited| ((awaited, package.create_revision.0), slot)));
+            }
         }
+        index.add_scheduling(state);
         for (number, session) in state.sessions.iter() {
             index.refresh(state.leader_index, number, session);
         }
@@ -153,7 +170,7 @@ impl Index {
         index
     }
 
-    fn count_reference(&mut self, target: &str) {
+    pub(super) fn count_reference(&mut self, target: &str) {
         let target = QueueName::parse(target).ok().and_then(|name| self.queue_by_name.get(&name).copied());
         if let Some(target) = target {
             self.line_mut(target).referred += 1;
@@ -235,18 +252,13 @@ impl Index {
         }
         match phase {
             Phase::Ready => {
-                let head = Head { level: package.level, seq: package.seq, slot };
-                line.all.of_mut(package.suspect).insert(head);
-                if line.apart
-                    && let Some(kind) = line.kinds.get_mut(package.body.kind())
-                {
-                    kind.lane.of_mut(package.suspect).insert(head);
-                }
+                line.enter_ready(slot, package);
                 self.candidates.insert(package.queue);
             }
             Phase::Scheduled if package.ticks.0 != 0 => {
                 self.timers.insert((package.ticks, Timer::Backoff(slot)));
             }
+            Phase::Scheduled if package.awaited().next().is_some() => {}
             Phase::Scheduled => {
                 self.alarms.insert((package.body.not_before().unwrap_or_default(), Alarm::Due(slot)));
             }
@@ -269,6 +281,9 @@ impl Index {
         {
             self.alarms.insert((expire, Alarm::Expire(slot)));
         }
+        if package.body.relations().is_some() {
+            self.relate(slot, package, true);
+        }
     }
 
     /// Takes a package out of what `place` put it in. To be called before its state changes.
@@ -280,14 +295,7 @@ impl Index {
             *count -= 1;
         }
         match phase {
-            Phase::Ready => {
-                line.all.of_mut(package.suspect).remove(package.level, package.seq);
-                if line.apart
-                    && let Some(kind) = line.kinds.get_mut(package.body.kind())
-                {
-                    kind.lane.of_mut(package.suspect).remove(package.level, package.seq);
-                }
-            }
+            Phase::Ready => line.leave_ready(package),
             Phase::Scheduled if package.ticks.0 != 0 => {
                 self.timers.remove(&(package.ticks, Timer::Backoff(slot)));
             }
@@ -314,6 +322,9 @@ impl Index {
             && let Some(expire) = package.body.expire()
         {
             self.alarms.remove(&(expire, Alarm::Expire(slot)));
+        }
+        if package.body.relations().is_some() {
+            self.relate(slot, package, false);
         }
     }
 
@@ -342,7 +353,9 @@ impl Index {
         let grave = queue.next_grave();
         let expires = queue.settings.expire_after_idle_ms > 0 && line.sessions == 0 && !queue.deleting;
         let idle = expires.then(|| queue.idle_since.plus(queue.settings.expire_after_idle_ms));
+        let bucket = line.buckets.first().map(|(due, _)| *due);
         for (armed, wanted, timer) in [
+            (&mut line.bucket_timer, bucket, Timer::Bucket(number)),
             (&mut line.finished_timer, finished, Timer::Finished(number)),
             (&mut line.grave_timer, grave, Timer::Tombstone(number)),
             (&mut line.idle_timer, idle, Timer::Idle(number)),

@@ -32,6 +32,7 @@ impl Machine {
         queue.grants += 1;
         session.served = self.state.grants;
         self.index.displace(slot, package);
+        package.end_turn();
         package.session = number;
         package.fence = Fence(revision.0);
         package.ticks = Ticks(0);
@@ -59,6 +60,7 @@ impl Machine {
             max_attempts: package.body.max_attempts().unwrap_or(settings.max_attempts),
             priority: u32::from(package.level),
             checkpoint: package.carried().map(|carried| carried.checkpoint.clone()).unwrap_or_default(),
+            inputs: package.inputs(),
         }
     }
 

@@ -12,7 +12,8 @@ use wharf_base::types::{PackageId, QueueName, State as Phase, Wall, limits};
 use super::command::NewPackage;
 use super::life::cut;
 use super::state::{Package, QueueNo, Slot};
-use super::view::{BodyOptions, PackageBody, Profile};
+use super::version::SCHEDULING;
+use super::view::{BodyOptions, PackageBody, Profile, Relations};
 use super::{Machine, pattern};
 
 /// Says under which subject a package was published.
@@ -29,16 +30,17 @@ const ATTEMPTS: &str = "wharf.attempts";
 const REPLY_TO: &str = "wharf.reply-to";
 const FORWARD_TO: &str = "wharf.forward-to";
 const MAX_ATTEMPTS: &str = "wharf.max-attempts";
+const GROUP_KEY: &str = "wharf.group-key";
+const UNIQUE_KEY: &str = "wharf.unique-key";
 /// How what is told of here ended. Only replies and what is forwarded have it.
 pub(super) const STATE: &str = "wharf.state";
 
 impl Machine {
     /// Tells who asked for word that a package has ended.
-    pub(super) fn send_outcome(&mut self, slot: Slot) {
-        let asked = self.state.packages.at(slot).body.reply_to().cloned();
+    pub(super) fn send_outcome(&mut self, package: &Package) {
+        let asked = package.body.reply_to().cloned();
         let Some(target) = asked.filter(|_| !mutant::is(Mutant::ForgetReply)) else { return };
         let Some(queue) = self.letter_box(&target) else { return };
-        let package = self.state.packages.at(slot);
         // No end has another's number.
         let id = self.free_id(queue, &package.body.id().text(), package.finish_seq);
         let body = outcome(package, target, id, self.state.wall);
@@ -83,10 +85,10 @@ impl Machine {
         // It must be an id that its worker can name.
         let stem = cut(&whole, limits::MAX_ID_BYTES - tail.len());
         let id = self.free_id(target, &format!("{stem}{tail}"), fence);
-        let body = dead_letter(package, name.clone(), id, self.state.wall);
+        let body = dead_letter(package, name.clone(), id, self.state.wall, self.state.version);
         let moved_to: Arc<str> = format!("{name}/{}", body.id()).into();
         let content_hash = package.content_hash;
-        self.insert(target, body, content_hash);
+        self.insert_with(target, body, content_hash, package.inputs());
         moved_to
     }
 }
@@ -98,20 +100,41 @@ pub(super) fn buried_in(body: &PackageBody) -> Option<QueueName> {
 }
 
 /// What a package that goes back to work keeps: what its submitter set, but for times, which are over.
-pub(super) fn as_submitted(body: &PackageBody) -> BodyOptions {
+pub(super) fn as_submitted(body: &PackageBody, version: u32) -> BodyOptions {
+    let group = key_of(body, body.group(), GROUP_KEY, version);
+    let unique = key_of(body, body.unique_key(), UNIQUE_KEY, version);
+    let mut labels: Vec<Label> = own_labels(body).chain(scheduling_labels(body, version)).collect();
+    labels.sort();
+    let relations =
+        Some(Relations { group, unique, ..Relations::default() }).filter(|some| *some != Relations::default());
     let reply_to = || QueueName::parse(label(body, REPLY_TO)?).ok();
     let forward_to = || pattern::destination(label(body, FORWARD_TO)?).ok().map(Into::into);
     let max_attempts = || label(body, MAX_ATTEMPTS)?.parse::<u32>().ok();
     let options = body.options();
     BodyOptions {
-        labels: own_labels(body).collect(),
+        labels: labels.into(),
         reply_to: options.reply_to.clone().or_else(reply_to),
         forward_to: options.forward_to.clone().or_else(forward_to),
         max_attempts: options.max_attempts.or_else(max_attempts),
         not_before: None,
         expire: None,
+        relations: relations.map(Box::new),
         ..options.clone()
     }
+}
+
+/// A package's own group or unique key, or else the one that it had before it became a dead letter.
+fn key_of(body: &PackageBody, own: Option<&Arc<str>>, name: &str, version: u32) -> Option<Arc<str>> {
+    let labelled = label(body, name).filter(|key| (1..=limits::MAX_KEY_BYTES).contains(&key.len()));
+    own.cloned().or(labelled.filter(|_| version >= SCHEDULING).map(Into::into))
+}
+
+/// The labels that a schedule or a batch gave a package. Its handler needs them after a redrive too.
+fn scheduling_labels(body: &PackageBody, version: u32) -> impl Iterator<Item = Label> + '_ {
+    let is_kept = move |key: &str| {
+        version >= SCHEDULING && ["wharf.schedule", "wharf.batch"].iter().any(|stem| key.starts_with(stem))
+    };
+    body.labels().iter().filter(move |(key, _)| is_kept(key)).cloned()
 }
 
 pub(super) fn label<'a>(body: &'a PackageBody, key: &str) -> Option<&'a str> {
@@ -157,9 +180,10 @@ pub(super) fn letter_labels(package: &Package, failed: bool) -> Vec<Label> {
     labels
 }
 
-fn dead_letter(package: &Package, queue: QueueName, id: PackageId, now: Wall) -> PackageBody {
+fn dead_letter(package: &Package, queue: QueueName, id: PackageId, now: Wall, version: u32) -> PackageBody {
     let body = &package.body;
     let mut labels = letter_labels(package, true);
+    labels.extend(scheduling_labels(body, version));
     labels.push((ATTEMPTS.into(), package.attempts.to_string().into()));
     // Of a letter that dies again, what its package had.
     let max_attempts = body.max_attempts().map(|most| most.to_string());
@@ -170,6 +194,9 @@ fn dead_letter(package: &Package, queue: QueueName, id: PackageId, now: Wall) ->
     ] {
         let value = value.or_else(|| label(body, key));
         labels.extend(value.map(|value| (key.into(), value.into())));
+    }
+    for (name, own) in [(GROUP_KEY, body.group()), (UNIQUE_KEY, body.unique_key())] {
+        labels.extend(key_of(body, own, name, version).map(|key| (name.into(), (*key).into())));
     }
     letter(package, queue, labels, body.content_type().into(), id, now, body.payload())
 }

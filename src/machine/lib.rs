@@ -34,6 +34,7 @@ pub mod pattern;
 mod read;
 pub mod reject;
 pub mod rows;
+mod scheduling;
 mod settings;
 mod snapshot;
 mod state;
@@ -145,6 +146,13 @@ struct Now {
     looks: BTreeSet<String>,
     /// Alerts that may have something to tell.
     alarmed: BTreeSet<QueueName>,
+    /// The package whose children are being added.
+    parent: Option<state::Slot>,
+    /// While a debounced package is replaced, its reply is put off until the end of the command.
+    is_replacing: bool,
+    replies: Vec<state::Package>,
+    /// Batches that may have finished.
+    batches: Vec<std::sync::Arc<str>>,
 }
 
 type Result<T> = std::result::Result<T, Reject>;
@@ -242,7 +250,7 @@ impl Machine {
         self.announce_ends();
         let outcomes = outcomes.into_iter().flatten().collect();
         let now = &mut self.now;
-        let ready = std::iter::from_fn(|| now.worked.pop_first()).map(|queue| self.index.line(queue).ready);
+        let ready = std::iter::from_fn(|| now.worked.pop_first()).map(|queue| self.index.line(queue).backlog());
         Ok(Applied {
             backlog: ready.reduce(|sum, ready| sum + ready),
             outcomes,
@@ -276,6 +284,7 @@ impl Machine {
             Step::Other(op) => self.run(meta, op),
         };
         self.expire_overdue();
+        self.follow_up();
         Outcome { revision: self.state.revision, result }
     }
 
@@ -328,8 +337,13 @@ impl Machine {
                 self.state.node_memory = op.bytes;
                 Ok(Reply::Done)
             }
-            // These act on the batch as a whole.
-            Op::RewindClock(_) | Op::CheckState(_) => Ok(Reply::Done),
+            Op::ChangeSchedule(op) => self.on_change_schedule(op),
+            Op::FireSchedules(op) => self.on_fire_schedules(op),
+            Op::ChangeBatch(op) => self.on_change_batch(op),
+            // The batch's stamp has set the clock already.
+            Op::RewindClock(_) => self.rewind_schedules(),
+            // It acts on the batch as a whole.
+            Op::CheckState(_) => Ok(Reply::Done),
             Op::Fingerprint(_) => {
                 self.now.effects.push(Effect::Fingerprint);
                 Ok(Reply::Done)

@@ -13,7 +13,7 @@ use super::settings::Settings;
 use super::state::{NONE, Package, QueueNo, Rare, Settlement, Slot};
 use super::tables::ids::{Known, Named, hash_of};
 use super::tombstones::Tombstone;
-use super::view::{BodyOptions, FailureView, PackageBody, Profile};
+use super::view::{BodyOptions, FailureView, Inputs, PackageBody, Profile, Relations};
 use super::warm::Coming;
 use super::{Machine, pattern};
 
@@ -37,6 +37,7 @@ impl Machine {
         let (queue, from, holder) = (package.queue, package.phase, package.session);
         self.index.displace(slot, package);
         let (before, was_live) = (package.bytes(), !package.phase.is_finished());
+        package.end_turn();
         change(package);
         package.revision = revision;
         self.index.place(slot, package);
@@ -56,12 +57,24 @@ impl Machine {
     /// A new package, checked before: scheduled or ready. One whose time is over already expires with the end of the
     /// command, so that nothing which follows from it comes between those that were checked together.
     pub(super) fn insert(&mut self, queue: QueueNo, body: PackageBody, content_hash: u64) {
-        self.insert_as(Named::hash_of(body.id()), queue, body, content_hash);
+        self.insert_with(queue, body, content_hash, None);
+    }
+
+    /// The same with inputs. The caller registers those that it waits for.
+    pub(super) fn insert_with(&mut self, queue: QueueNo, body: PackageBody, content_hash: u64, inputs: Inputs) -> Slot {
+        self.insert_as(Named::hash_of(body.id()), queue, body, content_hash, inputs)
     }
 
     /// The same for who has the hash of its id.
     #[inline(always)]
-    pub(super) fn insert_as(&mut self, id_hash: u128, queue: QueueNo, body: PackageBody, content_hash: u64) {
+    pub(super) fn insert_as(
+        &mut self,
+        id_hash: u128,
+        queue: QueueNo,
+        body: PackageBody,
+        content_hash: u64,
+        inputs: Inputs,
+    ) -> Slot {
         let (revision, now) = (self.state.bump(), self.state.stamps());
         let home = self.state.queues.at_mut(queue);
         let seq = if mutant::is(Mutant::NewestFirst) { u64::MAX - self.state.next_seq } else { self.state.next_seq };
@@ -72,7 +85,7 @@ impl Machine {
             Phase::Ready
         };
         let overdue = body.expire().is_some_and(|expire| expire <= self.state.wall);
-        let package = Package {
+        let mut package = Package {
             level: level(&home.settings, &body),
             body,
             queue,
@@ -91,6 +104,12 @@ impl Machine {
             finish_seq: 0,
             rare: None,
         };
+        if inputs.is_some() {
+            package.carried_mut().inputs = inputs;
+            if package.awaited().next().is_some() {
+                package.phase = Phase::Scheduled;
+            }
+        }
         let slot = self.state.packages.vacant();
         self.index.add(slot, &package, id_hash);
         self.now.told.tell((&package, &home.settings, now), None, None, None);
@@ -100,6 +119,7 @@ impl Machine {
         if overdue {
             self.now.overdue.push(slot);
         }
+        slot
     }
 
     /// See [`Machine::insert`].
@@ -133,7 +153,8 @@ impl Machine {
     }
 
     fn is_due_to_expire(&self, slot: Slot) -> bool {
-        let package = self.state.packages.at(slot);
+        // A later package of the same command may have replaced it.
+        let Some(package) = self.state.packages.get(slot) else { return false };
         let waits = matches!(package.phase, Phase::Scheduled | Phase::Ready);
         waits && package.body.expire().is_some_and(|expire| expire <= self.state.wall)
     }
@@ -164,12 +185,14 @@ impl Machine {
         self.state.next_finish += 1;
         let package = self.state.packages.at(slot);
         let (queue, replies) = (package.queue, !package.phase.is_finished() && package.body.reply_to().is_some());
+        let is_related = package.body.relations().is_some() || !self.index.dependents.is_empty();
+        let is_related = is_related && !package.phase.is_finished();
         let worker = self.state.sessions.get(package.session).map(|session| &session.worker);
         let rare = match &package.rare {
             None => ending(&mut self.now.ending, wall, worker),
             Some(own) => {
                 let worker = worker.or(own.worker.as_ref()).cloned();
-                Rare { finish: wall, worker, ..Rare::clone(own) }.into()
+                Rare { finish: wall, worker, turn: 0, ..Rare::clone(own) }.into()
             }
         };
         self.shift(slot, end, |package| {
@@ -193,8 +216,13 @@ impl Machine {
             Phase::Expired => counts.expired += 1,
             _ => {}
         }
+        if is_related {
+            self.notify_dependents(slot);
+            self.count_in_batch(slot);
+        }
         if replies {
-            self.send_outcome(slot);
+            let package = self.state.packages.at(slot).clone();
+            if self.now.is_replacing { self.now.replies.push(package) } else { self.send_outcome(&package) }
         }
     }
 
@@ -272,6 +300,7 @@ impl Machine {
     /// has passed is dropped, or it would take the payload with it at once.
     pub(super) fn revive(&mut self, slot: Slot) {
         let wall = self.state.wall;
+        self.recount_in_batch(slot);
         self.shift(slot, None, |package| {
             package.phase = Phase::Ready;
             package.attempts = 0;
@@ -434,7 +463,7 @@ pub(super) fn has_options(new: &WrittenPackage<'_>) -> bool {
     let more = &new.more;
     let texts = !new.content_type.is_empty() || !more.labels.is_empty();
     let texts = texts || !more.reply_to.is_empty() || !more.forward_to.is_empty();
-    texts || more.schedule.is_some() || more.expiry.is_some() || more.max_attempts.is_some()
+    texts || more.schedule.is_some() || more.expiry.is_some() || more.max_attempts.is_some() || more.flow.is_some()
 }
 
 /// What a new package's submitter set.
@@ -457,6 +486,7 @@ pub(super) fn options_of(new: &WrittenPackage<'_>, now: Wall) -> BodyOptions {
         // Checked before, and none if empty.
         reply_to: QueueName::parse(&more.reply_to).ok(),
         forward_to: forward_to.and_then(|to| pattern::destination(to).ok()).map(Into::into),
+        relations: more.flow.as_deref().map(|flow| Box::new(Relations::of(flow))),
     }
 }
 
@@ -464,9 +494,13 @@ pub(super) fn options_of(new: &WrittenPackage<'_>, now: Wall) -> BodyOptions {
 /// where times are set: those are mostly each package's own.
 pub(super) fn is_profile_of(profile: &Profile, new: &WrittenPackage<'_>) -> bool {
     let more = &new.more;
-    let BodyOptions { content_type, labels, not_before, expire, max_attempts, reply_to, forward_to } = &profile.options;
+    let BodyOptions { content_type, labels, not_before, expire, max_attempts, reply_to, forward_to, relations } =
+        &profile.options;
     let timeless = not_before.is_none() && expire.is_none() && more.schedule.is_none() && more.expiry.is_none();
     timeless
+        && relations
+            .as_deref()
+            .map_or(more.flow.is_none(), |known| more.flow.as_deref().is_some_and(|flow| known.is_of(flow)))
         && *max_attempts == more.max_attempts
         && labels.len() == more.labels.len()
         && is_same(&profile.kind, new.kind)
@@ -491,6 +525,10 @@ fn ending(last: &mut Option<triomphe::Arc<Rare>>, finish: Wall, worker: Option<&
 fn drop_payload(package: &mut Package) {
     if !package.body.payload().is_empty() {
         package.body = package.body.without_payload();
+    }
+    if package.carried().is_some_and(|carried| carried.inputs.is_some()) {
+        let inputs = package.carried_mut().inputs.iter_mut().flat_map(Arc::make_mut);
+        inputs.for_each(|input| input.result = Default::default());
     }
 }
 

@@ -31,6 +31,7 @@ impl Machine {
         let mut coming = Coming::default();
         let mut deliveries: BTreeMap<SessionNo, Vec<Delivery>> = BTreeMap::new();
         let mut budget = limits::MAX_GRANTS_A_BATCH;
+        self.settle_groups();
         while budget > 0 {
             let cursor = self.state.cursor;
             let turn = self
@@ -48,6 +49,10 @@ impl Machine {
                     }
                     self.warm_next(&mut coming);
                     self.lease(slot, session);
+                    if self.index.line(queue).limited {
+                        self.take_tokens(slot);
+                    }
+                    self.settle_groups();
                     if self.delivers {
                         deliveries.entry(session).or_default().push(self.delivery(slot));
                     }
@@ -75,7 +80,12 @@ impl Machine {
         let queue = self.state.queues.get(number)?;
         let line = self.index.line(number);
         let cap = queue.settings.max_in_flight;
-        if queue.paused || queue.deleting || line.ready == 0 || (cap > 0 && line.leased >= u64::from(cap)) {
+        if queue.paused
+            || queue.deleting
+            || line.ready == 0
+            || line.throttled
+            || (cap > 0 && line.leased >= u64::from(cap))
+        {
             return None;
         }
         let oldest = (queue.grants + 1) % limits::OLDEST_EVERY == 0;

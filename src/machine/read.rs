@@ -31,6 +31,11 @@ impl Machine {
         }
     }
 
+    /// The numbers of schedules, and of open or sealed batches.
+    pub fn scheduling_counts(&self) -> (usize, usize) {
+        (self.state.schedules.len(), self.state.batches.len() - self.index.catalog.ended_batches.len())
+    }
+
     pub fn route_count(&self) -> usize {
         self.state.routes.len()
     }
@@ -75,10 +80,11 @@ impl Machine {
             worker: session.map(|session| session.worker.clone()).or_else(|| rare.and_then(|rare| rare.worker.clone())),
             session: session.map(|session| session.id.clone()),
             lease_expire: package.in_hand().then(|| wall_of(package.ticks)),
-            due: (package.phase == Phase::Scheduled).then(|| match package.ticks.0 {
-                0 => body.not_before().unwrap_or_default(),
-                _ => wall_of(package.ticks),
-            }),
+            due: match package.ticks.0 {
+                _ if package.phase != Phase::Scheduled => None,
+                0 => body.not_before(),
+                _ => Some(wall_of(package.ticks)),
+            },
             finish: package.phase.is_finished().then(|| rare.map_or(Wall(0), |rare| rare.finish)),
             checkpoint: carried.checkpoint,
             result: carried.result,
@@ -86,6 +92,7 @@ impl Machine {
             result_evicted: rare.is_some_and(|rare| rare.result_evicted),
             moved_to: carried.moved_to,
             last_failure: carried.failure.as_deref().cloned(),
+            inputs: carried.inputs,
             seq: package.seq,
             create_revision: package.create_revision,
             revision: package.revision,
@@ -114,6 +121,7 @@ impl Machine {
             result_evicted: false,
             moved_to: None,
             last_failure: None,
+            inputs: None,
             seq: 0,
             create_revision: Revision(0),
             revision: Revision(0),
@@ -163,6 +171,8 @@ impl Machine {
             oldest_ready_age_ms: oldest.map_or(0, |since| self.state.wall.since(since)),
             workers: line.sessions,
             lease_ends: queue.lease_ends,
+            groups: line.groups.len() as u64,
+            throttled: line.throttled,
         }
     }
 
@@ -336,6 +346,7 @@ impl Machine {
             needs_advance: !self.state.sweeps.is_empty()
                 || !self.index.candidates.is_empty()
                 || !self.index.overfull.is_empty()
+                || !self.state.cascades.is_empty()
                 || self.state.stale_cursor.is_some(),
             overdue_ms: self.index.timers.first().map_or(0, |(due, _)| self.state.ticks.since(*due)),
             next_timer_ms: self.index.timers.first().map(|(due, _)| due.since(self.state.ticks)),

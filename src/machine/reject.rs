@@ -6,6 +6,43 @@ use wharf_base::types::{Fence, Revision, State};
 /// Why a command, or one part of it, was not taken. Nothing was changed by it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reject {
+    /// A dead package cannot be retried while this unfinished one has its unique key.
+    UniqueKeyHeld {
+        holder: String,
+    },
+    ScheduleNotFound {
+        schedule: String,
+    },
+    /// With another definition.
+    ScheduleExists {
+        schedule: String,
+    },
+    TooManySchedules {
+        limit: u64,
+        unit: &'static str,
+    },
+    /// A schedule submits to the queue.
+    QueueScheduled {
+        queue: String,
+        schedule: String,
+    },
+    BatchNotFound {
+        batch: String,
+    },
+    /// With another definition.
+    BatchExists {
+        batch: String,
+    },
+    BatchSealed {
+        batch: String,
+    },
+    BatchExpired {
+        batch: String,
+    },
+    TooManyBatches {
+        limit: u64,
+        unit: &'static str,
+    },
     /// A field's value cannot be; `field` is its path in the public API.
     BadField {
         field: String,

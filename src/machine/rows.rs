@@ -140,7 +140,8 @@ impl Writer {
 
     fn package(&mut self, package: &NewPackage, before: &NewPackage) {
         let labels_bytes: usize = package.labels.iter().map(|(key, value)| key.len() + value.len() + LABEL_BYTES).sum();
-        let tells = labels_bytes > SHARED_LABELS_BYTES || options(package) != options(before);
+        let depends = package.flow.as_ref().is_some_and(|flow| !flow.after.is_empty());
+        let tells = labels_bytes > SHARED_LABELS_BYTES || depends || options(package) != options(before);
         self.changed(QUEUE, &package.queue, &before.queue);
         self.id(&package.id);
         self.changed(KIND, &package.kind, &before.kind);
@@ -212,8 +213,9 @@ fn options(package: &NewPackage) -> impl PartialEq {
         reply_to,
         forward_to,
         forward_heard,
+        flow,
     } = package;
-    (labels, priority, schedule, expiry, max_attempts, word(reply_to), word(forward_to), forward_heard)
+    (labels, priority, schedule, expiry, max_attempts, word(reply_to), word(forward_to), forward_heard, flow)
 }
 
 /// Most are empty, and comparing two empty strings through their dangling pointers is slow on some CPUs.

@@ -1,7 +1,7 @@
 //! Settings of queues and of the cluster: what is in force, how a change is checked and merged.
 
 use bytes::Bytes;
-use wharf_base::proto::internal::{self, Names};
+use wharf_base::proto::internal::{self, Names, RateLimit};
 use wharf_base::types::limits;
 
 use super::reject::Reject;
@@ -42,6 +42,12 @@ pub struct Settings {
     pub allowed_kinds: Names,
     pub allowed_content_types: Names,
     pub required_labels: Names,
+    /// 0: no cap.
+    pub group_concurrency: u32,
+    pub dead_blocks_group: bool,
+    /// With a count of 0: none.
+    pub rate_limit: RateLimit,
+    pub group_rate_limit: RateLimit,
 }
 
 impl Default for Settings {
@@ -70,6 +76,10 @@ impl Default for Settings {
             allowed_kinds: Names::default(),
             allowed_content_types: Names::default(),
             required_labels: Names::default(),
+            group_concurrency: 1,
+            dead_blocks_group: false,
+            rate_limit: RateLimit::default(),
+            group_rate_limit: RateLimit::default(),
         }
     }
 }
@@ -115,6 +125,7 @@ impl Settings {
             };
         }
         fields!(take);
+        take!(group_concurrency, dead_blocks_group, rate_limit, group_rate_limit);
         if let Some(schema) = &change.payload_schema {
             // A slice of a message would keep the whole message in memory.
             merged.payload_schema = Bytes::copy_from_slice(schema);
@@ -132,11 +143,21 @@ impl Settings {
         !self.payload_schema.is_empty()
     }
 
-    /// Every field set.
+    pub fn is_rate_limited(&self) -> bool {
+        self.rate_limit.count > 0 || self.group_rate_limit.count > 0
+    }
+
+    /// Every field set. The last four are set only if they differ from their defaults, so that older members agree on the hash.
     pub fn show(&self) -> internal::QueueSettings {
         macro_rules! give {
             ($($field:ident),*) => {
-                internal::QueueSettings { $($field: Some(self.$field.clone()),)* }
+                internal::QueueSettings {
+                    $($field: Some(self.$field.clone()),)*
+                    group_concurrency: Some(self.group_concurrency).filter(|most| *most != 1),
+                    dead_blocks_group: self.dead_blocks_group.then_some(true),
+                    rate_limit: Some(self.rate_limit).filter(|limit| limit.count > 0),
+                    group_rate_limit: Some(self.group_rate_limit).filter(|limit| limit.count > 0),
+                }
             };
         }
         fields!(give)
@@ -165,6 +186,18 @@ impl Settings {
         within("history", u64::from(self.history), 1, 3)?;
         within("expire_after_idle", self.expire_after_idle_ms, 0, LONGEST_MS)?;
         within("default_priority", u64::from(self.default_priority), 0, u64::from(limits::MAX_PRIORITY))?;
+        for (field, limit) in [("rate_limit", &self.rate_limit), ("group_rate_limit", &self.group_rate_limit)] {
+            if *limit != RateLimit::default() {
+                within(&format!("{field}.period"), limit.period_ms, 1, 365 * DAY_MS)?;
+                within(
+                    &format!("{field}.count"),
+                    limit.count.into(),
+                    1,
+                    (limit.period_ms * 1_000_000).min(1_000_000_000),
+                )?;
+                within(&format!("{field}.burst"), limit.burst.into(), 0, 1_000_000)?;
+            }
+        }
         self.validate_rules()
     }
 

@@ -4,6 +4,7 @@
 //! tombstones in other records: cut at the borders of [`Stretch`]es, which it writes only once.
 
 mod load;
+mod scheduling;
 
 use std::io::{self, Read, Write};
 use std::ops::Range;
@@ -71,6 +72,7 @@ impl Machine {
     pub fn snapshot_bytes(&self, stretch_len: u64) -> u64 {
         let packages = u64::from(self.state.packages.len());
         let carried = self.index.bytes - packages * OVERHEAD_BYTES as u64 + self.index.attribute_bytes as u64;
+        let carried = carried + self.index.catalog.schedule_bytes + self.index.catalog.batch_bytes;
         let tombstones = match self.index.tombstones {
             few if few < stretch_len => few,
             many => many - stretches(&self.state, stretch_len).count() as u64 * stretch_len,
@@ -156,6 +158,7 @@ impl Frozen {
         for principal in self.state.access.principals.values() {
             out.put(Record::Principal((**principal).clone()))?;
         }
+        scheduling::records(&self.state).try_for_each(|record| out.put(record))?;
         let records = out.records;
         out.put(Record::End(SnapshotEnd { records }))
     }
@@ -307,6 +310,7 @@ fn store_queue(queue: &Queue) -> SnapshotQueue {
         idle_since: queue.idle_since.0,
         old_tombstones: queue.old_tombstones,
         old_until: queue.old_until.0,
+        buckets: queue.buckets.iter().map(scheduling::store_bucket).collect(),
     }
 }
 
@@ -364,6 +368,7 @@ fn store_package(package: &Package) -> SnapshotPackage {
         rare: package.rare.as_ref().map(|rare| store_rare(rare, package.finish_seq)),
         reply_to: body.reply_to().map(|queue| queue.to_string()).unwrap_or_default(),
         forward_to: body.forward_to().unwrap_or_default().to_owned(),
+        flow: body.relations().map(scheduling::store_relations),
     }
 }
 
@@ -387,6 +392,8 @@ fn store_rare(rare: &Rare, finish_seq: u64) -> SnapshotRare {
         finish_seq,
         renewals: rare.renewals.into(),
         losses: rare.losses.into(),
+        turn: rare.turn,
+        inputs: carried.inputs.iter().flat_map(|inputs| inputs.iter()).map(scheduling::store_input).collect(),
         worker: rare.worker.as_ref().map(|text| text.to_string()),
     }
 }
@@ -417,6 +424,7 @@ fn store_attribute(view: &AttributeView) -> SnapshotAttribute {
         create_revision: view.create_revision.0,
         revision: view.revision.0,
         update: view.update.0,
+        expire: view.expire.map_or(0, |ticks| ticks.0),
     }
 }
 

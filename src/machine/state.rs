@@ -3,17 +3,18 @@
 //! Cloning is cheap (pages are shared), which is how a snapshot is taken. Everything that can be
 //! computed from it lives in [`super::index`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use wharf_base::proto::internal;
 use wharf_base::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
 
 use super::access::Access;
+use super::scheduling::{Bucket, Cascade};
 use super::settings::{Cluster, Settings};
 use super::tables::{Slab, slab};
 use super::tombstones::Tombstones;
-use super::view::{AttributeView, FailureView, PackageBody};
+use super::view::{AttributeView, BatchView, FailureView, Inputs, PackageBody, ScheduleView};
 
 /// Numbers of slots in the tables.
 pub type Slot = u32;
@@ -72,6 +73,10 @@ pub struct State {
     /// The nodes' alarms that stand, with what they say, as the leader reported them; empty while no alert
     /// wants to know.
     pub node_alarms: BTreeMap<String, String>,
+    pub schedules: BTreeMap<QueueName, Arc<ScheduleView>>,
+    pub batches: BTreeMap<Arc<str>, Arc<BatchView>>,
+    /// Oldest first.
+    pub cascades: VecDeque<Cascade>,
 }
 
 impl State {
@@ -105,6 +110,9 @@ impl State {
             attributes: BTreeMap::new(),
             alerts: BTreeMap::new(),
             node_alarms: BTreeMap::new(),
+            schedules: BTreeMap::new(),
+            batches: BTreeMap::new(),
+            cascades: VecDeque::new(),
         }
     }
 
@@ -175,6 +183,8 @@ pub struct Rare {
     pub renewals: u8,
     /// How often it vanished with a worker, uncounted, since a worker last reported an outcome.
     pub losses: u8,
+    /// While it is READY and next in its group: its position in the queue's ready order. Otherwise 0.
+    pub turn: u64,
     /// Since when the current lease counts against `max_run`; none: it does not yet.
     pub leased: Option<Ticks>,
     pub finish: Wall,
@@ -201,6 +211,7 @@ pub struct Carried {
     pub result_content_type: Option<Arc<str>>,
     pub moved_to: Option<Arc<str>>,
     pub failure: Option<Arc<FailureView>>,
+    pub inputs: Inputs,
 }
 
 impl Package {
@@ -240,6 +251,23 @@ impl Package {
         self.suspect = false;
         if self.losses() > 0 {
             self.rare().losses = 0;
+        }
+    }
+
+    /// The position of a READY package in its queue's ready order. None: its group holds it back.
+    #[inline(always)]
+    pub fn position(&self) -> Option<u64> {
+        match self.body.group() {
+            None => Some(self.seq),
+            Some(_) => self.rare.as_ref().map(|rare| rare.turn).filter(|turn| *turn != 0),
+        }
+    }
+
+    /// It has left the ready order.
+    #[inline(always)]
+    pub fn end_turn(&mut self) {
+        if self.rare.as_ref().is_some_and(|rare| rare.turn != 0) {
+            self.rare().turn = 0;
         }
     }
 
@@ -306,6 +334,8 @@ pub struct Queue {
     /// So many of them, the oldest, are from before the dedup window became shorter: they go by `old_until`.
     pub old_tombstones: u64,
     pub old_until: Ticks,
+    /// The rate limits that have been used recently, by group. That of the whole queue has the empty key.
+    pub buckets: BTreeMap<Arc<str>, Bucket>,
 }
 
 impl Queue {

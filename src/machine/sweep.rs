@@ -52,6 +52,9 @@ impl Machine {
             if let Some((alert, _)) = alert.next() {
                 return Err(Reject::QueueAlerted { queue, alert: alert.to_string() });
             }
+            if let Some((schedule, _)) = self.state.schedules.iter().find(|(_, schedule)| refers(schedule.queue())) {
+                return Err(Reject::QueueScheduled { queue, schedule: schedule.to_string() });
+            }
             let by = self.state.queues.iter().find(|(_, queue)| refers(&queue.settings.dead_letter_queue));
             let by = by.map_or_else(String::new, |(_, queue)| queue.name.to_string());
             return Err(Reject::QueueReferred { queue, by });
@@ -223,8 +226,11 @@ impl Machine {
             return false;
         }
         let Some(target) = to.cloned().or(origin) else {
-            self.revive(slot);
-            return true;
+            let is_free = self.holder_of(package.queue, package.body.unique_key()).is_none();
+            if is_free {
+                self.revive(slot);
+            }
+            return is_free;
         };
         let Some(number) = self.index.queue_by_name.get(&target).copied() else { return false };
         let (id, content_hash) = (package.body.id().clone(), package.content_hash);
@@ -234,10 +240,14 @@ impl Machine {
         {
             return false;
         }
-        let options = letters::as_submitted(&package.body);
+        let options = letters::as_submitted(&package.body, self.state.version);
+        if self.holder_of(number, options.relations.as_ref().and_then(|relations| relations.unique.as_ref())).is_some()
+        {
+            return false;
+        }
         let kind = package.body.kind().clone();
         let body = package.body.with_profile(Profile { queue: target.clone(), kind, options });
-        self.insert(number, body, content_hash);
+        self.insert_with(number, body, content_hash, package.inputs());
         let phase = if dead { Phase::Dead } else { Phase::Cancelled };
         self.finish_as(slot, phase, Some(format!("{target}/{id}").into()), None);
         true
@@ -275,6 +285,7 @@ impl Machine {
             (line.finished_timer, super::index::Timer::Finished(number)),
             (line.grave_timer, super::index::Timer::Tombstone(number)),
             (line.idle_timer, super::index::Timer::Idle(number)),
+            (line.bucket_timer, super::index::Timer::Bucket(number)),
         ];
         *line = Default::default();
         for (due, timer) in timers {

@@ -86,7 +86,7 @@ fn a_package_goes_in_out_and_home() {
     assert_eq!(got.iter().map(|(id, _)| id.as_str()).collect::<Vec<_>>(), ["a", "b"]);
     let (reply, _) = run.one(Op::Submit(submit));
     assert!(
-        matches!(reply, Ok(Reply::Submitted(each)) if each.iter().all(|one| one == &Ok(Submitted { duplicate: true })))
+        matches!(reply, Ok(Reply::Submitted(each)) if each.iter().all(|one| one == &Ok(Submitted { duplicate: true, holder: None })))
     );
 
     let done = Op::Complete(Complete {

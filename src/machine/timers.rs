@@ -43,6 +43,9 @@ impl Machine {
             Timer::Tombstone(queue) => self.tombstones_due(queue),
             Timer::Idle(queue) => self.idle_due(queue),
             Timer::Alert(number) => self.pause_over(number),
+            Timer::Bucket(queue) => self.buckets_due(queue),
+            Timer::Batch(revision) => self.batch_due(revision),
+            Timer::Attribute(revision) => self.attribute_due(revision),
         }
     }
 

@@ -2,7 +2,7 @@
 //! members know it, so that no two nodes ever apply one entry differently.
 
 use super::Broken;
-use super::command::{Batch, Op};
+use super::command::{Batch, Op, QueueSettings};
 
 /// The highest version that this program can apply.
 pub const CURRENT: u32 = 5;
@@ -31,6 +31,30 @@ pub const BACKUP: u32 = 5;
 /// From this version on there is the command `ResolveDead`.
 pub const RESOLVE_DEAD: u32 = 5;
 
+/// From this version on there are schedules, groups, rate limits, unique keys, batches, dependencies and attribute TTLs.
+pub const SCHEDULING: u32 = 5;
+
+/// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
+/// command must not be proposed. New packages are checked one by one, for their `flow`.
+pub fn uses_scheduling(op: &Op) -> bool {
+    let is_new = |settings: &Option<QueueSettings>| {
+        settings.as_ref().is_some_and(|settings| {
+            let QueueSettings { group_concurrency, dead_blocks_group, rate_limit, group_rate_limit, .. } = settings;
+            group_concurrency.is_some_and(|most| most != 1)
+                || *dead_blocks_group == Some(true)
+                || [rate_limit, group_rate_limit].into_iter().flatten().any(|limit| limit.count > 0)
+        })
+    };
+    match op {
+        Op::ChangeSchedule(_) | Op::FireSchedules(_) | Op::ChangeBatch(_) => true,
+        Op::CreateQueue(op) => is_new(&op.settings),
+        Op::UpdateQueue(op) => is_new(&op.settings),
+        Op::ApplyTopology(op) => !op.schedules.is_empty() || op.queues.iter().any(|queue| is_new(&queue.settings)),
+        Op::SetAttribute(op) => op.attribute.as_ref().is_some_and(|attribute| attribute.ttl_ms > 0),
+        _ => false,
+    }
+}
+
 /// Refuses what a version above `knows` wrote, before anything is applied.
 pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
     let needed = batch.commands.iter().filter_map(|command| match &command.op {
@@ -40,6 +64,7 @@ pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
         Some(Op::ChangeAccess(_)) => Some(ACCESS),
         Some(Op::Restore(_) | Op::NoteBackup(_)) => Some(BACKUP),
         Some(Op::ResolveDead(_)) => Some(RESOLVE_DEAD),
+        Some(op) if uses_scheduling(op) => Some(SCHEDULING),
         _ => None,
     });
     let needs = needed.chain([batch.min_version]).max().unwrap_or(0);

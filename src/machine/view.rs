@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use triomphe::ThinArc;
-use wharf_base::proto::internal::{Alert, Attribute, QueueSettings, Route};
+use wharf_base::proto::internal::{Alert, Attribute, QueueSettings, Route, Schedule};
 use wharf_base::types::fetch::fetch_bytes;
 use wharf_base::types::{Blob, Cause, Epoch, Fence, PackageId, QueueName, Revision, State, Wall};
+
+pub use crate::scheduling::view::{BatchStatus, BatchView, Input, Inputs, Relations, ScheduleView};
 
 /// What a package's submitter set; shared by reference between state, views and deliveries. There are
 /// millions of them, so each is one allocation, and what many have in common stands apart.
@@ -45,6 +47,8 @@ pub struct BodyOptions {
     pub reply_to: Option<QueueName>,
     /// Where its result goes: the name of a queue, or a subject.
     pub forward_to: Option<Box<str>>,
+    /// Set if the package has a group, a unique key, a batch or dependencies.
+    pub relations: Option<Box<Relations>>,
 }
 
 /// What a label takes in memory besides its texts. Fixed.
@@ -75,6 +79,7 @@ pub struct PackageView {
     pub result_evicted: bool,
     pub moved_to: Option<Arc<str>>,
     pub last_failure: Option<FailureView>,
+    pub inputs: Inputs,
     /// Its place in the order of submit, for ever; 0 of a tombstone and in a change.
     pub seq: u64,
     pub create_revision: Revision,
@@ -117,6 +122,10 @@ pub struct QueueView {
     pub workers: u64,
     /// Lifetime, by cause (index = number of the cause).
     pub lease_ends: [u64; 7],
+    /// Groups with unfinished or DEAD packages.
+    pub groups: u64,
+    /// Its rate limit allows no start now.
+    pub throttled: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -132,6 +141,7 @@ pub enum Difference {
     Queue { name: QueueName, before: Option<QueueSettings>, after: Option<QueueSettings> },
     Route { name: QueueName, before: Option<Route>, after: Option<Route> },
     Alert { name: QueueName, before: Option<Alert>, after: Option<Alert> },
+    Schedule { name: QueueName, before: Option<Schedule>, after: Option<Schedule> },
 }
 
 /// An attribute, as it was set.
@@ -141,6 +151,8 @@ pub struct AttributeView {
     pub create_revision: Revision,
     pub revision: Revision,
     pub update: Wall,
+    /// When its TTL ends.
+    pub expire: Option<wharf_base::types::Ticks>,
 }
 
 #[derive(Clone, Debug)]
@@ -301,6 +313,24 @@ impl PackageBody {
         self.options().forward_to.as_deref()
     }
 
+    #[inline(always)]
+    pub fn relations(&self) -> Option<&Relations> {
+        self.options().relations.as_deref()
+    }
+
+    #[inline(always)]
+    pub fn group(&self) -> Option<&Arc<str>> {
+        self.relations()?.group.as_ref()
+    }
+
+    pub fn unique_key(&self) -> Option<&Arc<str>> {
+        self.relations()?.unique.as_ref()
+    }
+
+    pub fn batch(&self) -> Option<&Arc<str>> {
+        self.relations()?.batch.as_ref()
+    }
+
     pub fn options(&self) -> &BodyOptions {
         &self.profile().options
     }
@@ -331,8 +361,9 @@ impl PackageBody {
 impl BodyOptions {
     /// None is given.
     pub fn is_empty(&self) -> bool {
-        let Self { content_type, labels, not_before, expire, max_attempts, reply_to, forward_to } = self;
+        let Self { content_type, labels, not_before, expire, max_attempts, reply_to, forward_to, relations } = self;
         content_type.is_empty()
+            && relations.is_none()
             && labels.is_empty()
             && matches!((not_before, expire, max_attempts, reply_to, forward_to), (None, None, None, None, None))
     }
@@ -342,7 +373,7 @@ impl BodyOptions {
         let labels: usize = self.labels.iter().map(|(key, value)| key.len() + value.len() + LABEL_BYTES).sum();
         let reply_to = self.reply_to.as_ref().map_or(0, |queue| queue.as_str().len());
         let forward_to = self.forward_to.as_ref().map_or(0, |to| to.len());
-        self.content_type.len() + labels + reply_to + forward_to
+        self.content_type.len() + labels + reply_to + forward_to + self.relations.as_deref().map_or(0, Relations::bytes)
     }
 }
 

@@ -136,6 +136,11 @@ pub mod metric {
     pub const QUEUE_PACKAGES: &str = "queue_packages";
     pub const QUEUE_BYTES: &str = "queue_bytes";
     pub const QUEUE_OLDEST_READY_SECONDS: &str = "queue_oldest_ready_seconds";
+    pub const QUEUE_GROUPS: &str = "queue_groups";
+    pub const QUEUE_THROTTLED: &str = "queue_throttled";
+    pub const SCHEDULES: &str = "schedules";
+    pub const SCHEDULE_OCCURRENCES: &str = "schedule_occurrences";
+    pub const BATCHES: &str = "batches";
     pub const QUEUE_WORKERS: &str = "queue_workers";
     pub const QUEUE_SUBMITTED: &str = "queue_submitted";
     pub const QUEUE_COMPLETED: &str = "queue_completed";

@@ -16,7 +16,7 @@ use std::borrow::Cow;
 
 pub use lines::{Line, Lines};
 pub use text::{BYTE_ORDER_MARK, Error, MAX_FILE_BYTES, TextFile, read_bytes, wide_encoding};
-pub use values::{ADMIN_PORT, CLIENT_PORT, PEER_PORT, address, boolean, duration, size, timestamp};
+pub use values::{ADMIN_PORT, CLIENT_PORT, PEER_PORT, address, boolean, duration, rate, size, timestamp};
 
 /// Characters of a value or a source line that an error quotes.
 const EXCERPT_CHARS: usize = 80;

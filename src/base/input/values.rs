@@ -15,6 +15,18 @@ pub const PEER_PORT: u16 = 7412;
 /// Default port for health checks and metrics.
 pub const ADMIN_PORT: u16 = 7413;
 
+/// Parses a rate such as `100/s`, `10/min` or `500/1h` into its count and period.
+pub fn rate(text: &str) -> Result<(u32, Duration), String> {
+    let invalid =
+        || format!("{} is not a valid rate: expected a count and a period, such as 100/s or 500/1h", quote(text));
+    let (count, period) = text.split_once('/').ok_or_else(invalid)?;
+    let count = count.trim().replace('_', "").parse().ok().filter(|count| *count > 0).ok_or_else(invalid)?;
+    let period = period.trim();
+    let period =
+        if period.starts_with(char::is_alphabetic) { duration(&format!("1{period}")) } else { duration(period) };
+    Ok((count, period.ok().filter(|period| !period.is_zero()).ok_or_else(invalid)?))
+}
+
 /// Parses `500ms`, `1h 30m`, `7d`, `2 weeks`, `PT5S` or `0`, in any case. A day is 24 hours.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let invalid = |why: &str| format!("{} is not a valid duration: {why}", quote(text));

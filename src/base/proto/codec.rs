@@ -221,7 +221,8 @@ mod tests {
         }
 
         let (queues, routes) = (vec![v1::DeclaredQueue::default(); 7], vec![v1::Route::default(); 7]);
-        let topology = Some(v1::Topology { queues, routes, alerts: vec![v1::Alert::default(); 7] });
+        let topology =
+            Some(v1::Topology { queues, routes, alerts: vec![v1::Alert::default(); 7], schedules: Vec::new() });
         assert_eq!(count(&v1::ApplyTopologyRequest { topology, prune: true, ..Default::default() }), Ok(22));
     }
 

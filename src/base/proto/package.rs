@@ -65,6 +65,37 @@ impl NewPackage {
         self
     }
 
+    /// Sets the group, whose packages start in order.
+    pub fn with_group(mut self, key: impl Into<String>) -> Self {
+        self.group_key = key.into();
+        self
+    }
+
+    /// While an unfinished package of the queue has this key, a submit returns that package instead.
+    pub fn with_unique_key(mut self, key: impl Into<String>) -> Self {
+        self.unique_key = key.into();
+        self
+    }
+
+    /// Replaces a waiting package with the same unique key, and starts after `delay` without another, or after `max_wait`.
+    pub fn with_debounce(mut self, delay: Duration, max_wait: Duration) -> Self {
+        let (delay, max_wait) = (Some(duration(delay)), Some(duration(max_wait)));
+        self.debounce = Some(Box::new(super::v1::Debounce { delay, max_wait }));
+        self
+    }
+
+    /// Adds the package to an open batch.
+    pub fn with_batch(mut self, batch: impl Into<String>) -> Self {
+        self.batch = batch.into();
+        self
+    }
+
+    /// Makes the package wait for an earlier one, whose result it gets in `Package::inputs`.
+    pub fn with_after(mut self, queue: impl Into<String>, id: impl Into<String>) -> Self {
+        self.after.push(super::v1::PackageRef { queue: queue.into(), id: id.into() });
+        self
+    }
+
     /// Delays delivery by this long after the submit.
     pub fn with_delay(mut self, delay: Duration) -> Self {
         self.schedule = Some(Schedule::Delay(duration(delay)));

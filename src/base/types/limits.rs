@@ -324,6 +324,21 @@ pub const WAIT_CHECK_MS: u64 = 5_000;
 pub const MAX_SWEEPS_REMEMBERED: usize = 1024;
 /// Past so many queues, rates are no longer sampled.
 pub const MAX_RATED_QUEUES: usize = 10_000;
+/// Group keys and unique keys.
+pub const MAX_KEY_BYTES: usize = 256;
+/// Packages that one package can wait for, and the total size of their results that it gets.
+pub const MAX_DEPENDENCIES: usize = 256;
+pub const MAX_INPUT_BYTES: usize = 4 << 20;
+/// The name of a schedule or a batch, which is the start of its packages' ids.
+pub const MAX_TEMPLATE_NAME_BYTES: usize = 200;
+/// The payload of a schedule's package or a batch's callback.
+pub const MAX_TEMPLATE_PAYLOAD_BYTES: usize = 64 << 10;
+/// The packages of all schedules together, and the callbacks of all batches together.
+pub const MAX_TEMPLATES_BYTES: u64 = 64 << 20;
+pub const MAX_SCHEDULES: usize = 50_000;
+pub const MAX_BATCHES: usize = 100_000;
+/// How long a finished or expired batch is kept.
+pub const KEEP_BATCH_MS: u64 = 3_600_000;
 /// A node keeps this many samples of its queues' activity, each with separate figures for the busiest queues.
 pub const ACTIVITY_SAMPLES: usize = 360;
 pub const ACTIVITY_QUEUES: usize = 1000;

@@ -13,6 +13,7 @@ mod faults;
 mod pacer;
 mod plan;
 mod report;
+mod scheduling;
 mod stage;
 mod tally;
 mod workload;
@@ -94,6 +95,8 @@ Examples:
   wharf bench --unary 64                         one package per request, 64 concurrent callers
   wharf bench --calls 16 --rate 500 --duration 20s   request-reply latency
   wharf bench --fanout 100 --count 1000000       publish each package to 100 queues
+  wharf bench --groups 100000 --count 1000000    in 100,000 ordered groups
+  wharf bench --schedules 10000                  delay of 10,000 schedules that are due together
   wharf bench --secure                           with TLS and authentication
   wharf bench --listeners 1000                   with 1,000 subscribers
   wharf bench --addr host:7411 --json | jq .cycle_per_s")]
@@ -128,6 +131,15 @@ pub struct Bench {
     /// First submit this many packages to a separate queue, as a standing backlog.
     #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u64).range(..=MAX_COUNT))]
     waiting: u64,
+    /// Spread the packages over this many groups, each of which runs in order.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MAX_COUNT), conflicts_with_all = ["unary", "calls", "fanout"])]
+    groups: Option<u64>,
+    /// First submit this many packages to a blocked group of the first queue.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MAX_COUNT))]
+    blocked_group: Option<u64>,
+    /// Instead, measure how long it takes to enqueue this many schedules that are due at the same time.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=limits::MAX_DECLARED as u64))]
+    schedules: Option<u64>,
     /// Publish everything, then consume it.
     #[arg(long, conflicts_with_all = ["publish_only", "unary", "kill_leader"])]
     backlog: bool,
@@ -197,8 +209,14 @@ impl Bench {
         let run = run_name();
         let queues: Vec<String> = (0..plan.queues).map(|queue| format!("{run}-{queue}")).collect();
         let beside = [WAITING, CHORES].map(|queue| format!("{run}-{queue}"));
+        let play = async {
+            match self.schedules {
+                Some(count) => scheduling::schedules(&mut stage, &queues[0], count, self.json).await.map(|()| None),
+                None => self.play(&plan, &queues, &beside, &mut stage).await.map(Some),
+            }
+        };
         let played = tokio::select! {
-            played = self.play(&plan, &queues, &beside, &mut stage) => played,
+            played = play => played,
             _ = interrupt.recv() => Err(Failure::new(Exit::Failed, "interrupted").into()),
             _ = terminate.recv() => Err(Failure::new(Exit::Failed, "interrupted").into()),
         };
@@ -208,7 +226,7 @@ impl Bench {
             // What went wrong with the cluster is the cause of whatever failed.
             Err(cause) => played.and_then(|_| Err(cause)),
         };
-        self.conclude(&outcome?)
+        outcome?.map_or(Ok(Exit::Ok), |report| self.conclude(&report))
     }
 
     fn plan(&self, named: bool) -> anyhow::Result<Plan> {
@@ -274,6 +292,7 @@ impl Bench {
             until,
             waiting,
             single,
+            groups: self.groups,
         })
     }
 
@@ -315,6 +334,10 @@ impl Bench {
             say.tell(format_args!("node {leader} is the leader; submitting a backlog of {} packages", plan.waiting));
             publish_waiting(plan, waiting, &client, &say).await?;
             say.phase(steps, step);
+        }
+        if let Some(count) = self.blocked_group {
+            say.tell(format_args!("submitting {count} packages to a blocked group"));
+            scheduling::block_group(&client, &queues[0], count, plan.payload_bytes).await?;
         }
         let news = format!("{}.{NEWS}", subject(queues));
         let audience = Audience::gather(&client, self.listeners, &news).await?;

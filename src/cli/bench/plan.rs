@@ -49,6 +49,8 @@ pub struct Plan {
     pub waiting: u64,
     /// One package a message.
     pub single: bool,
+    /// Packages go to so many groups in turn.
+    pub groups: Option<u64>,
 }
 
 impl Plan {
@@ -84,6 +86,7 @@ impl Plan {
             rate: None,
             until: None,
             single: false,
+            groups: None,
             ..self.clone()
         }
     }
@@ -168,6 +171,7 @@ mod tests {
     fn plan(count: u64, producers: u64, queues: u64, consumers: u64) -> Plan {
         let (mode, window, prefetch) = (Mode::Cycle, 512, 256);
         Plan {
+            groups: None,
             mode,
             count,
             payload_bytes: 256,

@@ -102,7 +102,10 @@ impl Scene {
                 break;
             }
             let stamp = Stamp { number, due_us };
-            let package = stamp.package(&queues[plan.queue_of(number)], &filler);
+            let mut package = stamp.package(&queues[plan.queue_of(number)], &filler);
+            if let Some(groups) = plan.groups {
+                package.group_key = (number % groups).to_string();
+            }
             let notes = notes.clone();
             room.submit_then(package, move |answer| notes.0.answered(&notes.1, stamp, 1, answer));
         }

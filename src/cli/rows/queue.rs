@@ -4,6 +4,7 @@ use serde::Serialize;
 use wharf_client::{self as client, History};
 
 use crate::output::{Period, Row, size_text};
+use crate::rate::Rate;
 
 /// A queue.
 #[derive(Serialize)]
@@ -49,6 +50,16 @@ struct Settings {
     allowed_content_types: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     required_labels: Vec<String>,
+    group_concurrency: u32,
+    dead_blocks_group: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rate_limit: Option<Rate>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rate_burst: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group_rate_limit: Option<Rate>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group_rate_burst: Option<u32>,
 }
 
 #[derive(Serialize)]
@@ -72,6 +83,9 @@ struct Stats {
     workers: u64,
     submit_rate: f64,
     complete_rate: f64,
+    fail_rate: f64,
+    groups: u64,
+    throttled: bool,
 }
 
 impl From<client::Queue> for Queue {
@@ -96,6 +110,9 @@ impl From<client::Queue> for Queue {
                 workers: stats.workers,
                 submit_rate: stats.submit_rate,
                 complete_rate: stats.complete_rate,
+                fail_rate: stats.fail_rate,
+                groups: stats.groups,
+                throttled: stats.throttled,
             },
             revision: queue.revision,
         }
@@ -112,7 +129,15 @@ impl From<client::QueueSettings> for Settings {
         };
         let backoff = settings.backoff.unwrap_or_default();
         let names = |names: Option<client::Names>| names.unwrap_or_default().names;
+        let (rate_limit, rate_burst) = Rate::of(settings.rate_limit);
+        let (group_rate_limit, group_rate_burst) = Rate::of(settings.group_rate_limit);
         Self {
+            group_concurrency: settings.group_concurrency.unwrap_or(1),
+            dead_blocks_group: settings.dead_blocks_group.unwrap_or_default(),
+            rate_limit,
+            rate_burst,
+            group_rate_limit,
+            group_rate_burst,
             lease: Period::of(settings.lease),
             max_run: settings.max_run.map(Period::of),
             max_attempts: settings.max_attempts.unwrap_or_default(),
@@ -193,6 +218,14 @@ impl Row for Queue {
                 "keep finished",
                 format!("{}, up to {} packages and {kept_size}", settings.keep_finished, settings.keep_finished_count),
             ),
+            ("groups", count(stats.groups)),
+            (
+                "group concurrency",
+                limit(Some(settings.group_concurrency).filter(|most| *most != 1 || stats.groups > 0)),
+            ),
+            ("dead blocks group", limit(settings.dead_blocks_group.then_some("yes"))),
+            ("rate limit", rate(settings.rate_limit, settings.rate_burst)),
+            ("group rate limit", rate(settings.group_rate_limit, settings.group_rate_burst)),
             ("dedup window", settings.dedup_window.to_string()),
             ("history", settings.history.to_lowercase()),
             ("default priority", settings.default_priority.to_string()),
@@ -208,4 +241,8 @@ impl Row for Queue {
 /// No limit is nothing to tell; a limit of 0 is.
 fn limit(limit: Option<impl ToString>) -> String {
     limit.map(|limit| limit.to_string()).unwrap_or_default()
+}
+
+fn rate(rate: Option<Rate>, burst: Option<u32>) -> String {
+    limit(rate) + &limit(burst.map(|burst| format!(", burst {burst}")))
 }

@@ -2,11 +2,30 @@
 
 use std::collections::BTreeMap;
 
+use tempfile::NamedTempFile;
 use wharf_client::{Package, TraceContext};
 
 const LABEL_PREFIX: &str = "WHARF_LABEL_";
 /// Linux refuses to start a program with a variable of 128 KiB.
 const MAX_VARIABLE_BYTES: usize = 127 << 10;
+
+/// Names the file of [`inputs`].
+pub const INPUTS: &str = "WHARF_INPUTS";
+
+/// A file with the results of the package's dependencies, one JSON object per line. None: it has no dependencies.
+pub fn inputs(package: &Package) -> std::io::Result<Option<NamedTempFile>> {
+    if package.inputs.is_empty() {
+        return Ok(None);
+    }
+    let mut lines = Vec::new();
+    for input in &package.inputs {
+        serde_json::to_writer(&mut lines, &crate::rows::Input::from(input.clone()))?;
+        lines.push(b'\n');
+    }
+    let file = tempfile::Builder::new().prefix("wharf-inputs-").tempfile()?;
+    std::fs::write(file.path(), lines)?;
+    Ok(Some(file))
+}
 
 /// The variables for a package. `None` removes one that the command would inherit from this process.
 pub fn of(package: &Package) -> BTreeMap<String, Option<String>> {
@@ -23,6 +42,9 @@ pub fn of(package: &Package) -> BTreeMap<String, Option<String>> {
     set("WHARF_ID", Some(&package.id));
     set("WHARF_KIND", Some(&package.kind));
     set("WHARF_CONTENT_TYPE", Some(&package.content_type));
+    set("WHARF_GROUP", Some(&package.group_key));
+    set("WHARF_BATCH", Some(&package.batch));
+    set(INPUTS, None);
     set("WHARF_SUBJECT", Some(label("wharf.subject").unwrap_or_default()));
     set("WHARF_LABELS", serde_json::to_string(&package.labels).ok().as_deref());
     for (key, value) in &package.labels {

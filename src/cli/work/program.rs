@@ -51,7 +51,9 @@ impl Program {
             return Err(Failure::release());
         }
         let children = Children::new();
-        let child = self.spawn(&delivery, &children);
+        let inputs = environment::inputs(&delivery.package);
+        let inputs = inputs.map_err(|error| Failure::new(format!("cannot write the package's inputs: {error}")))?;
+        let child = self.spawn(&delivery, &children, inputs.as_ref().map(|file| file.path()));
         let child = child.map_err(|error| Failure::new(format!("cannot start the command: {error}")))?;
         let limit = self.run_timeout.unwrap_or(Duration::MAX);
         let cancelled = delivery.cancelled().clone();
@@ -97,7 +99,12 @@ impl Program {
         is_missing.then(|| format!("{program}: command not found"))
     }
 
-    fn spawn(&self, delivery: &Delivery, children: &Children) -> std::io::Result<Child> {
+    fn spawn(
+        &self,
+        delivery: &Delivery,
+        children: &Children,
+        inputs: Option<&std::path::Path>,
+    ) -> std::io::Result<Child> {
         let words = ["sh", "-c", &self.command].map(Into::into);
         let mut command = bound(&words);
         if let Some(dir) = &self.dir {
@@ -116,6 +123,7 @@ impl Program {
         command
             .env("WHARF_FENCE", delivery.fence.to_string())
             .env("WHARF_ATTEMPT", delivery.attempt.to_string())
+            .envs(inputs.map(|path| (environment::INPUTS, path)))
             .envs(children.path().map(|path| (children::VARIABLE, path)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -84,14 +84,22 @@ fn has_options(package: &NewPackage) -> bool {
         max_attempts,
         reply_to,
         forward_to,
+        unique_key,
+        debounce,
+        batch,
+        detached,
+        after,
     } = package;
-    let texts = [kind, content_type, group_key, reply_to, forward_to];
+    let texts = [kind, content_type, group_key, reply_to, forward_to, unique_key, batch];
     texts.iter().any(|text| !text.is_empty())
         || !labels.is_empty()
         || priority.is_some()
         || max_attempts.is_some()
         || schedule.is_some()
         || expiry.is_some()
+        || debounce.is_some()
+        || *detached
+        || !after.is_empty()
 }
 
 /// A `SubmitStreamResponse`.

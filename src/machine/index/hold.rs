@@ -30,6 +30,8 @@ pub struct Hold {
     pub place: Option<Place>,
     /// It stands there among those that hold no suspect.
     pub clean: bool,
+    /// It subscribes to a rate-limited queue. It gets no prefetch, which could later start all at once.
+    pub limited: bool,
 }
 
 impl Hold {
@@ -169,9 +171,15 @@ impl Index {
             }
             line.sessions += 1;
         }
+        self.note_limits(number, session);
         let hold = self.held_mut(number);
         hold.class = class;
         hold.names = Some(Arc::new(Holder { worker: session.worker.clone(), session: Some(session.id.clone()) }));
+    }
+
+    /// See [`Hold::limited`].
+    pub fn note_limits(&mut self, number: SessionNo, session: &Session) {
+        self.held_mut(number).limited = session.queues.iter().any(|queue| self.line(*queue).limited);
     }
 
     pub fn leave_class(&mut self, number: SessionNo, session: &Session) {
@@ -212,6 +220,7 @@ impl Index {
             && !session.draining
             && !session.silent
             && (used < session.max_in_flight || mutant::is(Mutant::CreditWithoutEnd))
+            && !(hold.limited && hold.leases.len() >= session.hands())
             && hold.bytes < session.max_in_flight_bytes;
         let place = has_credit.then(|| Place {
             share: ((u64::from(used) << 16) / u64::from(session.max_in_flight)) as u32,

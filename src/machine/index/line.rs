@@ -1,15 +1,15 @@
 //! What is computed of one queue: its orders, its kinds and its counts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use wharf_base::types::{State as Phase, Ticks};
 
-use super::ClassNo;
-use crate::state::QueueNo;
+use super::{ClassNo, Group};
+use crate::state::{Package, Queue, QueueNo, Slot};
 use crate::tables::ids::Ids;
 use crate::tables::ordered::Ordered;
-use crate::tables::ready::Ready;
+use crate::tables::ready::{Head, Ready};
 use crate::view::Profile;
 
 /// Two ready orders: packages, and packages under suspicion.
@@ -75,9 +75,58 @@ pub struct Line {
     pub watched: bool,
     /// It stands among those that changed.
     pub touched: bool,
+    /// Groups with unfinished or DEAD packages. Nothing may depend on their order.
+    pub groups: hashbrown::HashMap<Arc<str>, Group, foldhash::fast::RandomState>,
+    /// The READY packages of all groups, in the order of submit.
+    pub grouped: Ordered,
+    /// Unfinished packages, by unique key and sequence.
+    pub unique: BTreeMap<(Arc<str>, u64), Slot>,
+    /// The queue has a rate limit, of its own or for groups.
+    pub limited: bool,
+    /// Its own rate limit allows no start.
+    pub throttled: bool,
+    /// The keys of its buckets, by when they are due.
+    pub buckets: BTreeSet<(Ticks, Arc<str>)>,
+    pub bucket_timer: Option<Ticks>,
 }
 
 impl Line {
+    /// Adds a READY package to the ready orders, unless its group holds it back.
+    #[inline(always)]
+    pub fn enter_ready(&mut self, slot: Slot, package: &Package) {
+        let Some(seq) = package.position() else { return };
+        let head = Head { level: package.level, seq, slot };
+        self.all.of_mut(package.suspect).insert(head);
+        if self.apart
+            && let Some(kind) = self.kinds.get_mut(package.body.kind())
+        {
+            kind.lane.of_mut(package.suspect).insert(head);
+        }
+    }
+
+    #[inline(always)]
+    pub fn leave_ready(&mut self, package: &Package) {
+        let Some(seq) = package.position() else { return };
+        self.all.of_mut(package.suspect).remove(package.level, seq);
+        if self.apart
+            && let Some(kind) = self.kinds.get_mut(package.body.kind())
+        {
+            kind.lane.of_mut(package.suspect).remove(package.level, seq);
+        }
+    }
+
+    /// Recomputes what follows from the queue's rate limits.
+    pub fn follow_limits(&mut self, queue: &Queue) {
+        self.limited = queue.settings.is_rate_limited();
+        self.throttled = queue.is_throttled("");
+        self.buckets = queue.buckets.iter().map(|(key, bucket)| (bucket.due, key.clone())).collect();
+    }
+
+    /// Ready packages that only wait for a worker, as far as that is cheap to know.
+    pub fn backlog(&self) -> u64 {
+        if self.limited { 0 } else { self.ready - self.grouped.len() as u64 }
+    }
+
     /// What keeps a sealed queue from its end.
     pub fn live(&self) -> u64 {
         self.scheduled + self.ready + self.leased

@@ -156,7 +156,7 @@ impl Index {
     pub(crate) fn ready_since(&self, state: &State, queue: &str) -> Option<Wall> {
         let line = self.line(*self.queue_by_name.get(queue)?);
         let mut oldest: Option<Wall> = None;
-        for level in line.all.plain.levels().iter().chain(line.all.suspects.levels()) {
+        for level in line.all.plain.levels().iter().chain(line.all.suspects.levels()).chain([&line.grouped]) {
             for slot in level.slots().take(LOOKS) {
                 let body = &state.packages.at(slot).body;
                 if oldest.is_some_and(|oldest| body.create() >= oldest) {

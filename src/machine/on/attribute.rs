@@ -30,13 +30,16 @@ impl Machine {
         let revision = self.state.bump();
         // Copied: a slice of the entry would keep the whole entry in memory.
         let value = Bytes::copy_from_slice(&wanted.value);
+        before.as_ref().inspect(|before| self.index.list_attribute(before, false));
         let view = Arc::new(AttributeView {
+            expire: (wanted.ttl_ms > 0).then(|| self.state.ticks.plus(wanted.ttl_ms)),
             attribute: Attribute { value, ..wanted },
             create_revision: before.map_or(revision, |before| before.create_revision),
             revision,
             update: self.state.wall,
         });
         self.index.attribute_bytes = room + view.bytes();
+        self.index.list_attribute(&view, true);
         self.state.attributes.insert(view.attribute.name.as_str().into(), view.clone());
         self.now.attributes.push(AttributeChange { revision, attribute: view.clone(), deleted: false });
         Ok(Reply::Attribute(view))
@@ -44,12 +47,25 @@ impl Machine {
 
     pub(crate) fn on_delete_attribute(&mut self, op: &DeleteAttribute) -> Result<Reply> {
         expect(self.attribute(&op.name)?.revision, op.if_revision)?;
-        if let Some(attribute) = self.state.attributes.remove(op.name.as_str()) {
+        self.delete_attribute(&op.name);
+        Ok(Reply::Done)
+    }
+
+    /// The TTL of the attribute that was set at this revision has ended.
+    pub(crate) fn attribute_due(&mut self, revision: u64) {
+        if let Some(name) = self.index.catalog.names.get(&revision).cloned() {
+            self.delete_attribute(&name);
+            self.now.changes += 1;
+        }
+    }
+
+    fn delete_attribute(&mut self, name: &str) {
+        if let Some(attribute) = self.state.attributes.remove(name) {
+            self.index.list_attribute(&attribute, false);
             self.index.attribute_bytes -= attribute.bytes();
             let revision = self.state.bump();
             self.now.attributes.push(AttributeChange { revision, attribute, deleted: true });
         }
-        Ok(Reply::Done)
     }
 
     pub fn attribute(&self, name: &str) -> Result<Arc<AttributeView>> {
@@ -80,7 +96,7 @@ fn bytes(attribute: &Attribute) -> usize {
 
 fn check(attribute: &Attribute) -> Result<()> {
     let bad = |field: &str, problem: String| Err(Reject::BadField { field: field.to_owned(), problem });
-    let Attribute { name, value, content_type, labels } = attribute;
+    let Attribute { name, value, content_type, labels, ttl_ms: _ } = attribute;
     if name.is_empty() || name.len() > limits::MAX_ATTRIBUTE_NAME_BYTES {
         let most = limits::MAX_ATTRIBUTE_NAME_BYTES;
         return bad("name", format!("must be 1 to {most} bytes, got {}", name.len()));

@@ -9,7 +9,7 @@ mod queue;
 pub(crate) mod route;
 mod session;
 mod settle;
-mod submit;
+pub(crate) mod submit;
 mod topology;
 
 use wharf_base::types::Revision;
@@ -17,7 +17,7 @@ use wharf_base::types::Revision;
 use super::{Reject, Result};
 
 /// Refuses who believes that something stands at another revision.
-fn expect(actual: Revision, expected: Option<u64>) -> Result<()> {
+pub(crate) fn expect(actual: Revision, expected: Option<u64>) -> Result<()> {
     match expected.map(Revision) {
         Some(expected) if expected != actual => Err(Reject::RevisionMismatch { expected, actual }),
         _ => Ok(()),

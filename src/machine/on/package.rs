@@ -57,6 +57,9 @@ impl Machine {
         if package.phase != Phase::Dead || package.moved() {
             return Err(Reject::NotDead { state: package.phase });
         }
+        if let Some(holder) = self.holder_of(package.queue, package.body.unique_key()) {
+            return Err(Reject::UniqueKeyHeld { holder: self.state.packages.at(holder).body.id().to_string() });
+        }
         let before = self.package_view(slot);
         self.revive(slot);
         Ok(self.reply_package(slot, before))

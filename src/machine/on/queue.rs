@@ -64,9 +64,11 @@ impl Machine {
             tombstones: Tombstones::new(),
             old_tombstones: 0,
             old_until: Ticks(0),
+            buckets: Default::default(),
         });
         self.index.queue_by_name.insert(name.clone(), number);
         *self.index.line_mut(number) = Default::default();
+        self.index.line_mut(number).follow_limits(self.state.queues.at(number));
         self.index.arm_queue(&self.state, number);
         self.rewatch(&name);
         self.refer(&target, true);
@@ -136,6 +138,7 @@ impl Machine {
         }
         self.index.schemas -= u64::from(before.has_schema());
         self.index.schemas += u64::from(has_schema);
+        self.follow_settings(number, &before);
         self.touch(number);
         self.refer(&before.dead_letter_queue, false);
         self.refer(&after, true);

@@ -111,15 +111,19 @@ impl Machine {
             field: format!("completions[{place}].children"),
             problem: format!("exceeds the limit of {} per message", limits::MAX_PACKAGES_A_SUBMIT),
         })?;
-        let children: Vec<WrittenPackage<'_>> = written(children);
-        let verdicts = self.check_children(parent, place, &children)?;
-        room.children = left;
-        for (child, verdict) in children.iter().zip(verdicts) {
-            if !mutant::is(Mutant::ForgetChildren) {
-                self.obey(child, verdict);
+        let children = self.in_batch_of(parent, children);
+        let children: Vec<WrittenPackage<'_>> = written(&children);
+        self.now.parent = Some(parent);
+        let result = self.check_children(parent, place, &children).map(|verdicts| {
+            room.children = left;
+            for (child, verdict) in children.iter().zip(verdicts) {
+                if !mutant::is(Mutant::ForgetChildren) {
+                    self.obey(child, verdict);
+                }
             }
-        }
-        Ok(())
+        });
+        self.now.parent = None;
+        result
     }
 
     pub(crate) fn on_fail(&mut self, op: &Fail) -> Result<Reply> {

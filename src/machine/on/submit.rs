@@ -5,9 +5,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use wharf_base::types::mutant::{self, Mutant};
-use wharf_base::types::{QueueName, State as Phase, limits};
+use wharf_base::types::{PackageId, QueueName, State as Phase, limits};
 
-use crate::command::Submitted;
+use crate::command::{NewPackage, Submitted};
 use crate::entry::WrittenPackage;
 use crate::letters::SUBJECT;
 use crate::life::{has_options, is_profile_of, options_of};
@@ -16,11 +16,11 @@ use crate::settings::Settings;
 use crate::state::{OVERHEAD_BYTES, QueueNo, Slot};
 use crate::tables::ids::Named;
 use crate::view::{LABEL_BYTES, PackageBody, Profile};
-use crate::{Machine, Reject, Reply, Result, pattern};
+use crate::{Machine, Reject, Reply, Result, pattern, scheduling};
 
 /// What an atomic submit would take so far.
 #[derive(Default)]
-pub(super) struct Planned<'a> {
+pub(crate) struct Planned<'a> {
     queues: BTreeMap<QueueName, PlannedQueue<'a>>,
     /// Queues that would be made on the way.
     new_queues: u64,
@@ -43,7 +43,7 @@ struct PlannedQueue<'a> {
 
 /// Who submits a package, for what may refuse it and what a refusal names.
 #[derive(Clone, Copy)]
-pub(super) enum Door {
+pub(crate) enum Door {
     /// A client, as this one of its call.
     Client(usize),
     /// The same from a backup: a tombstone of its id does not count.
@@ -55,14 +55,16 @@ pub(super) enum Door {
 }
 
 /// The answer of a check.
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     /// Into this queue.
     Take(Home),
     Duplicate,
+    /// This package has its unique key.
+    Held(PackageId),
 }
 
 /// Where a package goes.
-pub(super) enum Home {
+pub(crate) enum Home {
     Queue(QueueNo),
     /// One that has to be made.
     New(QueueName),
@@ -167,7 +169,7 @@ impl Machine {
             let number = self.queue_no(new.queue)?;
             let is_done = self.find_grave(number, &new.named).is_some_and(|grave| grave.phase == Phase::Completed);
             if is_done || self.find(number, &new.named).is_some() {
-                return Ok(Submitted { duplicate: true });
+                return Ok(Submitted { duplicate: true, holder: None });
             }
             self.submit_one(Door::Restore(place), Some(number), new)
         });
@@ -176,7 +178,12 @@ impl Machine {
 
     /// `queue`: the number of its queue, if that is known already.
     #[inline(always)]
-    fn submit_one(&mut self, door: Door, queue: Option<QueueNo>, new: &WrittenPackage<'_>) -> Result<Submitted> {
+    pub(crate) fn submit_one(
+        &mut self,
+        door: Door,
+        queue: Option<QueueNo>,
+        new: &WrittenPackage<'_>,
+    ) -> Result<Submitted> {
         let number = queue.or_else(|| self.index.queue(new.queue));
         let verdict = self.check_new(door, number, new, &NOTHING)?;
         if matches!(verdict, Verdict::Take(..)) && !self.make_room(cost(new)) {
@@ -209,8 +216,12 @@ impl Machine {
 
     /// What was checked cannot fail any more.
     #[inline(always)]
-    pub(super) fn obey(&mut self, new: &WrittenPackage<'_>, verdict: Verdict) -> Submitted {
-        let Verdict::Take(home) = verdict else { return Submitted { duplicate: true } };
+    pub(crate) fn obey(&mut self, new: &WrittenPackage<'_>, verdict: Verdict) -> Submitted {
+        let home = match verdict {
+            Verdict::Take(home) => home,
+            Verdict::Duplicate => return Submitted { duplicate: true, holder: None },
+            Verdict::Held(holder) => return Submitted { duplicate: true, holder: Some(holder) },
+        };
         let queue = match home {
             Home::Queue(queue) => queue,
             // One before it in the same command may have made it.
@@ -219,12 +230,19 @@ impl Machine {
                 None => self.make_named_queue(name),
             },
         };
-        let now = self.state.wall;
         let profile = self.profile_of(queue, new);
+        if let Some(flow) = &new.more.flow {
+            return self.insert_related(queue, new, flow, profile);
+        }
+        let body = self.body_of(new, profile);
+        self.insert_as(new.named.hash, queue, body, new.content_hash, None);
+        Submitted::default()
+    }
+
+    #[inline(always)]
+    pub(crate) fn body_of(&self, new: &WrittenPackage<'_>, profile: Arc<Profile>) -> PackageBody {
         let priority = new.more.priority.map(|priority| priority.min(limits::MAX_PRIORITY) as u8);
-        let body = PackageBody::new(profile, new.named.id.clone(), priority, now, new.payload);
-        self.insert_as(new.named.hash, queue, body, new.content_hash);
-        Submitted { duplicate: false }
+        PackageBody::new(profile, new.named.id.clone(), priority, self.state.wall, new.payload)
     }
 
     /// What the package has in common with others of its queue, shared with them where that is easily seen: it takes
@@ -287,6 +305,11 @@ impl Machine {
         if let Some(content_hash) = planned.queues.get(name).and_then(|queue| queue.ids.get(&new.named)) {
             return repeated(new, *content_hash);
         }
+        if let Some(flow) = &new.more.flow
+            && let Some(holder) = self.check_flow(door, number, flow, planned)?
+        {
+            return Ok(Verdict::Held(holder));
+        }
         if !new.more.reply_to.is_empty() {
             self.check_reply(door, &new.more.reply_to)?;
         }
@@ -312,6 +335,27 @@ impl Machine {
             }
         }
         Ok(Verdict::Take(number.map_or_else(|| Home::New(name.clone()), Home::Queue)))
+    }
+
+    /// Checks a package that will be submitted later, as the field `field` of a request.
+    pub(crate) fn check_template(&self, field: &str, package: &NewPackage, settings: &Settings) -> Result<()> {
+        let named = NewPackage { id: "template".to_owned(), ..package.clone() };
+        let new = WrittenPackage::from(&named);
+        let rename = |path: String| path.replacen("packages[0]", field, 1);
+        let most = settings.max_payload.min(limits::MAX_TEMPLATE_PAYLOAD_BYTES as u64);
+        if package.payload.len() as u64 > most {
+            let problem = format!("is {} bytes; the limit is {most}", package.payload.len());
+            return Err(Reject::BadField { field: format!("{field}.payload"), problem });
+        }
+        match check_fields(Door::Client(0), &new).and_then(|()| check_rules(settings, Door::Client(0), &new)) {
+            Err(Reject::BadField { field, problem }) => Err(Reject::BadField { field: rename(field), problem }),
+            Err(Reject::Invalid { queue, violations }) => {
+                let violations =
+                    violations.into_iter().map(|broken| Violation { field: rename(broken.field), ..broken });
+                Err(Reject::Invalid { queue, violations: violations.collect() })
+            }
+            other => other,
+        }
     }
 
     /// Where word of its end is to go must be there.
@@ -397,6 +441,11 @@ impl Machine {
 }
 
 impl Planned<'_> {
+    /// Whether an earlier package of the same request has this id.
+    pub(crate) fn has(&self, queue: &str, named: &Named) -> bool {
+        self.queues.get(queue).is_some_and(|queue| queue.ids.contains_key(named))
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -422,10 +471,11 @@ impl fmt::Display for Door {
 
 /// Bytes that the package will count against budgets.
 #[inline(always)]
-pub(super) fn cost(new: &WrittenPackage<'_>) -> u64 {
+pub(crate) fn cost(new: &WrittenPackage<'_>) -> u64 {
     let more = &new.more;
     let labels: usize = more.labels.iter().map(|(key, value)| key.len() + value.len() + LABEL_BYTES).sum();
     let options = new.content_type.len() + labels + more.reply_to.len() + more.forward_to.len();
+    let options = options + more.flow.as_deref().map_or(0, scheduling::flow_bytes);
     (new.payload.len() + new.named.id.len() + options + OVERHEAD_BYTES) as u64
 }
 

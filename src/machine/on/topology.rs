@@ -1,4 +1,4 @@
-//! A topology as it is declared: queues, routes and alerts, all in one step or none.
+//! A topology as it is declared: queues, routes, alerts and schedules, all in one step or none.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use wharf_base::proto::internal::route::Pattern;
 use wharf_base::types::mutant::{self, Mutant};
 use wharf_base::types::{QueueName, limits};
 
-use crate::command::{Alert, ApplyTopology, Route};
+use crate::command::{Alert, ApplyTopology, Route, Schedule};
 use crate::on::alert::{check_alert, subject};
 use crate::on::route::{check_declared_expressions, check_route};
 use crate::settings::Settings;
@@ -25,6 +25,8 @@ struct Plan {
     gone_queues: Vec<QueueNo>,
     gone_routes: BTreeSet<QueueName>,
     gone_alerts: BTreeSet<QueueName>,
+    schedules: BTreeMap<QueueName, Schedule>,
+    gone_schedules: BTreeSet<QueueName>,
 }
 
 /// The settings of every queue that will be there, by name.
@@ -49,9 +51,13 @@ impl Machine {
     }
 
     fn plan_topology(&self, op: &ApplyTopology) -> Result<Plan> {
-        let (count, most) = (op.queues.len() + op.routes.len() + op.alerts.len(), limits::MAX_DECLARED);
+        let (count, most) =
+            (op.queues.len() + op.routes.len() + op.alerts.len() + op.schedules.len(), limits::MAX_DECLARED);
         if count > most {
-            return Err(bad("topology", format!("has {count} queues, routes and alerts; the limit is {most}")));
+            return Err(bad(
+                "topology",
+                format!("has {count} queues, routes, alerts and schedules; the limit is {most}"),
+            ));
         }
         let (queues, routes, alerts) = (self.plan_queues(op)?, plan_routes(op, self.state.version)?, plan_alerts(op)?);
         let mut plan = Plan { queues, routes, alerts, ..Plan::default() };
@@ -61,8 +67,19 @@ impl Machine {
                 plan.queues.entry(name).or_insert((None, settings));
             }
         }
+        for (place, schedule) in op.schedules.iter().enumerate() {
+            let at = At { list: "schedules", place };
+            let name = at.name(&schedule.name, &op.prefix)?;
+            let queue = schedule.package.as_ref().map_or("", |package| &package.queue);
+            let declared = plan.queues.get(queue).map(|(_, settings)| settings);
+            self.check_schedule(schedule, declared).map_err(|reject| at.refusal("schedule.", reject))?;
+            at.declare(&mut plan.schedules, name, schedule.clone())?;
+        }
         if op.prune {
             plan = self.prune(&op.prefix, plan);
+            let names = self.state.schedules.keys().filter(|name| name.as_str().starts_with(&op.prefix));
+            plan.gone_schedules =
+                names.filter(|name| op.prune_schedules && !plan.schedules.contains_key(*name)).cloned().collect();
         }
         self.check_plan(&plan)?;
         Ok(plan)
@@ -119,6 +136,11 @@ impl Machine {
         if let Some(route) = plan.routes.values().find(|route| !future.contains_key(route.queue.as_str())) {
             return Err(Reject::QueueNotFound { queue: route.queue.clone() });
         }
+        let mut targets = plan.schedules.values().flat_map(|schedule| &schedule.package).map(|package| &package.queue);
+        if let Some(queue) = targets.find(|queue| !future.contains_key(queue.as_str())) {
+            return Err(Reject::QueueNotFound { queue: queue.clone() });
+        }
+        self.check_schedule_limits(plan.schedules.iter(), plan.gone_schedules.iter())?;
         for (name, alert) in &plan.alerts {
             // One that stands so may be about a queue that was deleted since.
             let stands = self.state.alerts.get(name).is_some_and(|before| before.stored == *alert);
@@ -198,6 +220,11 @@ impl Machine {
         for (route, stored) in self.other_routes(plan) {
             hold(&stored.queue, &|queue| Reject::QueueRouted { queue, route: route.to_string() });
         }
+        for (name, schedule) in &self.state.schedules {
+            if !plan.schedules.contains_key(name) && !plan.gone_schedules.contains(name) {
+                hold(schedule.queue(), &|queue| Reject::QueueScheduled { queue, schedule: name.to_string() });
+            }
+        }
         referred
     }
 
@@ -240,6 +267,13 @@ impl Machine {
                 all.push(Difference::Alert { name: name.clone(), before, after });
             }
         }
+        for name in plan.schedules.keys().chain(&plan.gone_schedules) {
+            let before = self.state.schedules.get(name).map(|schedule| Schedule::clone(&schedule.stored));
+            let after = plan.schedules.get(name).cloned();
+            if before != after {
+                all.push(Difference::Schedule { name: name.clone(), before, after });
+            }
+        }
         for number in &plan.gone_queues {
             let queue = self.state.queues.at(*number);
             all.push(Difference::Queue { name: queue.name.clone(), before: Some(queue.settings.show()), after: None });
@@ -279,6 +313,12 @@ impl Machine {
             if self.state.alerts.get(&name).is_none_or(|alert| alert.stored != stored) {
                 self.insert_alert(name, stored);
             }
+        }
+        for name in plan.gone_schedules {
+            self.forget_schedule(&name);
+        }
+        for (name, stored) in plan.schedules {
+            self.put_schedule(name, &stored);
         }
         for number in plan.gone_queues {
             // Whom it referred to may be gone before it.

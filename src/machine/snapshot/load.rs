@@ -17,7 +17,7 @@ use wharf_base::proto::internal::{
 };
 use wharf_base::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
 
-use super::{FORMAT, PACKAGE, TOMBSTONE_BYTES};
+use super::{FORMAT, PACKAGE, TOMBSTONE_BYTES, scheduling};
 use crate::Broken;
 use crate::change::Carried;
 use crate::settings::{Cluster, Settings};
@@ -33,7 +33,7 @@ const READ_BYTES: usize = 32 << 10;
 /// The number of `SnapshotPackage.payload`.
 const PAYLOAD: u32 = 4;
 
-fn broken(problem: impl std::fmt::Display) -> Broken {
+pub(super) fn broken(problem: impl std::fmt::Display) -> Broken {
     Broken::Snapshot(problem.to_string())
 }
 
@@ -151,6 +151,9 @@ pub fn read_state(from: &mut dyn Read, knows: u32) -> Result<State, Broken> {
             Record::Principal(principal) => {
                 Arc::make_mut(&mut state.access).principals.insert(principal.name.clone(), Arc::new(principal));
             }
+            Record::Schedule(stored) => scheduling::load_schedule(stored, &mut state)?,
+            Record::Batch(stored) => scheduling::load_batch(stored, &mut state)?,
+            Record::Cascade(stored) => scheduling::load_cascade(stored, &mut state),
             Record::End(end) if end.records == records => break,
             Record::End(_) => return Err(broken("records are missing")),
         }
@@ -209,6 +212,7 @@ fn load_queue(stored: SnapshotQueue) -> Result<Queue, Broken> {
         tombstones: Tombstones::new(),
         old_tombstones: stored.old_tombstones,
         old_until: Ticks(stored.old_until),
+        buckets: stored.buckets.into_iter().map(scheduling::load_bucket).collect(),
     })
 }
 
@@ -287,6 +291,7 @@ fn load_profile(stored: &mut SnapshotPackage, queue: &Queue, profiles: &mut Prof
         max_attempts: stored.max_attempts,
         reply_to: load_name(&stored.reply_to)?,
         forward_to: (!stored.forward_to.is_empty()).then(|| stored.forward_to.as_str().into()),
+        relations: stored.flow.take().map(scheduling::load_relations),
     };
     let kinds = profiles.entry(stored.queue).or_default();
     if options.is_empty()
@@ -326,12 +331,14 @@ fn load_rare(stored: SnapshotRare) -> Result<Rare, Broken> {
         result_content_type: stored.result_content_type.map(Into::into),
         moved_to: stored.moved_to.map(Into::into),
         failure: failure.transpose()?,
+        inputs: scheduling::load_inputs(stored.inputs)?,
     };
     Ok(Rare {
         carried: (carried != Carried::default()).then(|| Arc::new(carried)),
         result_evicted: stored.result_evicted,
         renewals: stored.renewals.try_into().map_err(broken)?,
         losses: stored.losses.try_into().map_err(broken)?,
+        turn: stored.turn,
         leased: stored.leased.map(Ticks),
         finish: Wall(stored.finish),
         worker: stored.worker.map(Into::into),
@@ -371,6 +378,7 @@ fn load_attribute(stored: SnapshotAttribute) -> Result<AttributeView, Broken> {
         create_revision: Revision(stored.create_revision),
         revision: Revision(stored.revision),
         update: Wall(stored.update),
+        expire: (stored.expire > 0).then_some(Ticks(stored.expire)),
     })
 }
 

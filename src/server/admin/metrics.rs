@@ -77,6 +77,7 @@ impl Write<'_> {
         self.memory(sample.resident_bytes, &sample.status.metrics)?;
         self.raft(sample)?;
         self.alerts(sample)?;
+        self.scheduling(sample)?;
         self.past(sample)?;
         self.security(sample)?;
         self.disk(sample)
@@ -96,6 +97,12 @@ impl Write<'_> {
         };
         self.gauges(metric::QUEUE_BYTES, "Bytes of packages by queue", by_queue(|queue| queue.bytes))?;
         self.gauges(metric::QUEUE_WORKERS, "Worker sessions subscribed to the queue", by_queue(|queue| queue.workers))?;
+        self.gauges(metric::QUEUE_GROUPS, "Groups with unfinished or dead packages", by_queue(|queue| queue.groups))?;
+        self.gauges(
+            metric::QUEUE_THROTTLED,
+            "1 while the queue's rate limit allows no start",
+            by_queue(|queue| queue.throttled.into()),
+        )?;
         let ages =
             shown.iter().map(|queue| ([("queue", queue.name.as_str())], queue.oldest_ready_age_ms as f64 / 1000.0));
         self.gauges(metric::QUEUE_OLDEST_READY_SECONDS, "Age of the oldest ready package", ages)?;
@@ -171,6 +178,16 @@ impl Write<'_> {
         self.gauges(metric::RAFT_PEER_LAG, "Replication lag of a member in log entries; reported by the leader", lags)?;
         let reachable = peers.iter().map(|(node, reachable, _)| ([("peer", node.as_str())], u64::from(*reachable)));
         self.gauges(metric::RAFT_PEER_REACHABLE, "1 if this node reaches the member", reachable)
+    }
+
+    fn scheduling(&mut self, sample: &Sample) -> fmt::Result {
+        self.gauge(metric::SCHEDULES, "Schedules", sample.schedule_count as u64)?;
+        self.gauge(metric::BATCHES, "Open and sealed batches", sample.batch_count as u64)?;
+        let occurrences = sample.schedules.iter().flat_map(|view| {
+            [("fired", view.fired), ("skipped", view.skipped), ("missed", view.missed), ("failed", view.failed)]
+                .map(|(outcome, count)| ([("schedule", view.stored.name.as_str()), ("outcome", outcome)], count))
+        });
+        self.counters(metric::SCHEDULE_OCCURRENCES, "Occurrences of the schedule, by outcome", occurrences)
     }
 
     fn alerts(&mut self, sample: &Sample) -> fmt::Result {
@@ -315,6 +332,8 @@ mod tests {
             oldest_ready_age_ms: 1500,
             workers: 2,
             lease_ends: [0, 7, 1, 0, 0, 0, 0],
+            groups: 0,
+            throttled: false,
         }
     }
 
@@ -382,6 +401,9 @@ mod tests {
             denials: 0,
             audit_lost: 0,
             http_responses: Vec::new(),
+            schedules: Vec::new(),
+            schedule_count: 0,
+            batch_count: 0,
         }
     }
 

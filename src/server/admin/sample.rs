@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wharf_base::types::{Cause, Wall};
+use wharf_base::types::{Cause, Wall, limits};
 use wharf_machine::Machine;
-use wharf_machine::view::{AlertView, QueueView, Summary};
+use wharf_machine::view::{AlertView, QueueView, ScheduleView, Summary};
 
 use super::Sources;
 use crate::history;
@@ -19,6 +19,10 @@ pub struct Sample {
     pub queues: Vec<QueueView>,
     /// In the order of their names.
     pub alerts: Vec<AlertView>,
+    /// The first ones by name.
+    pub schedules: Vec<std::sync::Arc<ScheduleView>>,
+    pub schedule_count: usize,
+    pub batch_count: usize,
     /// Webhooks that answered well, and calls that failed.
     pub notified: (u64, u64),
     /// This node leads and serves.
@@ -48,7 +52,11 @@ impl Sample {
             |machine: &Machine| (machine.summary(), machine.queues(""), machine.alerts_after("", None, usize::MAX));
         let (summary, queues, alerts) = handle.view(look);
         let leads = handle.standing().borrow().leading.is_some();
+        let (schedule_count, batch_count) = handle.view(Machine::scheduling_counts);
         Self {
+            schedules: handle.view(|machine| machine.schedules_after("", None, limits::MAX_QUEUES_IN_METRICS)),
+            schedule_count,
+            batch_count,
             status: handle.status(),
             summary,
             queues,
@@ -72,6 +80,7 @@ impl Sample {
     /// Removes the queues and alerts that are not `visible`.
     pub fn retain(&mut self, visible: impl Fn(&str) -> bool) {
         self.queues.retain(|queue| visible(queue.name.as_str()));
+        self.schedules.retain(|view| visible(&view.stored.name));
         self.alerts.retain(|view| visible(&view.alert.name));
         self.status.metrics.refused.retain(|refused| visible(&refused.queue));
     }

@@ -4,23 +4,28 @@
 //! defaults, clocks and minted ids: the same call again has the same hash in every version. Payloads
 //! are shared, never copied here.
 
-use bytes::Bytes;
+mod flow;
+mod settings;
+
 use prost_types::{Duration, Timestamp};
 use wharf_base::env::Env;
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::v1;
-use wharf_base::types::{State, Wall, limits};
+use wharf_base::types::{State, Wall};
 use wharf_machine::view::{FailureView, PackageView, QueueView, SessionStatus, SessionView};
 use wharf_machine::{command as stored, effect};
 
+pub use self::flow::{public_package, template};
+pub use self::settings::{masked_settings, new_settings, settings};
 use super::admission::content_hash;
 use super::admission::validate::{At, Problems};
 use super::services::queue::rates::Rate;
 
-/// A package as its client wants it, with this id if it gave none.
+/// A package as its client wants it, with this id if it gave none. `knows_flow`: every member supports scheduling.
 pub fn new_package(
     package: v1::NewPackage,
     at: At,
+    knows_flow: bool,
     problems: &mut Problems,
     mint: impl FnOnce() -> String,
 ) -> stored::NewPackage {
@@ -38,6 +43,11 @@ pub fn new_package(
         forward_to,
         schedule,
         expiry,
+        unique_key,
+        debounce,
+        batch,
+        detached,
+        after,
     } = package;
     let queue = problems.own_queue(at, "queue", queue);
     problems.package(at, &id, &kind, &content_type, payload.len());
@@ -48,7 +58,8 @@ pub fn new_package(
     if max_attempts == Some(0) {
         problems.bad(at, "max_attempts", "must be at least 1");
     }
-    problems.not_yet(at, "group_key", !group_key.is_empty());
+    let flow = flow::Public { group_key, unique_key, debounce, batch, detached, after };
+    let flow = (!flow.is_empty()).then(|| flow.stored(&queue, schedule.is_some(), at, knows_flow, problems));
     let reply_to = problems.queue_or_none(at, "reply_to", &reply_to);
     let forward_to = problems.destination_or_none(at, "forward_to", &forward_to);
     let schedule = schedule.map(|schedule| match schedule {
@@ -75,6 +86,7 @@ pub fn new_package(
         reply_to,
         forward_to,
         forward_heard: false,
+        flow,
         content_hash: 0,
     };
     stored.content_hash = content_hash::content(&stored);
@@ -114,6 +126,7 @@ pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
         result_evicted,
         ref moved_to,
         ref last_failure,
+        ref inputs,
         seq: _,
         create_revision,
         revision,
@@ -160,6 +173,7 @@ pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
     package.result_evicted = result_evicted;
     package.moved_to = text(moved_to);
     package.last_failure = last_failure.as_ref().map(failure);
+    flow::show(body, inputs, with_payload, &mut package);
     package
 }
 
@@ -176,7 +190,9 @@ fn failure(view: &FailureView) -> v1::Failure {
 
 /// A package for its worker. `deliver` writes the same to streams.
 pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
-    let effect::Delivery { body, fence, lease_ms, attempt, max_attempts, priority, checkpoint } = delivery;
+    let effect::Delivery { body, fence, lease_ms, attempt, max_attempts, priority, checkpoint, inputs } = delivery;
+    let mut related = v1::Package::default();
+    flow::show(&body, &inputs, true, &mut related);
     v1::Delivery {
         package: Some(Box::new(v1::Package {
             queue: body.queue().as_str().to_owned(),
@@ -195,7 +211,7 @@ pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
             attempts: attempt.saturating_sub(1),
             fence: fence.0,
             create_time: Some(timestamp(body.create())),
-            ..Default::default()
+            ..related
         })),
         fence: fence.0,
         lease: Some(duration(lease_ms)),
@@ -237,6 +253,8 @@ pub fn queue_stats(view: &QueueView, rate: Rate) -> v1::QueueStats {
         oldest_ready_age_ms,
         workers,
         lease_ends: _,
+        groups,
+        throttled,
     } = *view;
     v1::QueueStats {
         scheduled,
@@ -253,6 +271,8 @@ pub fn queue_stats(view: &QueueView, rate: Rate) -> v1::QueueStats {
         complete_rate: rate.complete,
         fail_rate: rate.fail,
         time_to_drain: time_to_drain(rate, ready),
+        groups,
+        throttled,
     }
 }
 
@@ -262,241 +282,6 @@ pub fn time_to_drain(rate: Rate, ready: u64) -> Option<Duration> {
     Some(duration(u64::from(seconds) * 1000))
 }
 
-pub fn settings(settings: &stored::QueueSettings) -> v1::QueueSettings {
-    let stored::QueueSettings {
-        lease_ms,
-        max_run_ms,
-        max_attempts,
-        backoff_initial_ms,
-        backoff_max_ms,
-        backoff_multiplier_milli,
-        ref dead_letter_queue,
-        max_packages,
-        max_bytes,
-        max_payload,
-        max_result,
-        max_in_flight,
-        keep_finished_ms,
-        keep_finished_count,
-        keep_finished_bytes,
-        dedup_window_ms,
-        history,
-        default_priority,
-        expire_after_idle_ms,
-        ref payload_schema,
-        ref allowed_kinds,
-        ref allowed_content_types,
-        ref required_labels,
-    } = *settings;
-    v1::QueueSettings {
-        lease: lease_ms.map(duration),
-        max_run: max_run_ms.filter(|ms| *ms > 0).map(duration),
-        max_attempts,
-        backoff: Some(v1::Backoff {
-            initial: backoff_initial_ms.map(duration),
-            max: backoff_max_ms.map(duration),
-            multiplier: backoff_multiplier_milli.map(|milli| f64::from(milli) / 1000.0),
-        }),
-        dead_letter_queue: dead_letter_queue.clone().unwrap_or_default(),
-        max_packages: max_packages.filter(limits_it),
-        max_bytes: max_bytes.filter(limits_it),
-        max_payload,
-        max_result,
-        max_in_flight,
-        keep_finished: keep_finished_ms.map(duration),
-        keep_finished_count,
-        keep_finished_bytes,
-        dedup_window: dedup_window_ms.map(duration),
-        history: history.unwrap_or_default() as i32,
-        default_priority,
-        expire_after_idle: expire_after_idle_ms.filter(|ms| *ms > 0).map(duration),
-        payload_schema: payload_schema.as_ref().filter(|schema| !schema.is_empty()).map(schema_text),
-        allowed_kinds: names(allowed_kinds),
-        allowed_content_types: names(allowed_content_types),
-        required_labels: names(required_labels),
-    }
-}
-
-fn schema_text(schema: &Bytes) -> String {
-    String::from_utf8_lossy(schema).into_owned()
-}
-
-/// No names are nothing to tell.
-fn names(names: &Option<stored::Names>) -> Option<v1::Names> {
-    let names = names.as_ref().map(|names| names.names.clone()).unwrap_or_default();
-    (!names.is_empty()).then_some(v1::Names { names })
-}
-
-/// In one form, so that the same rules are the same settings.
-fn new_names(names: &Option<v1::Names>) -> Option<stored::Names> {
-    let v1::Names { mut names } = names.clone()?;
-    names.sort_unstable();
-    names.dedup();
-    Some(stored::Names { names })
-}
-
-/// The state's way to say "no limit" is the highest number; the API's is silence.
-fn limits_it(limit: &u64) -> bool {
-    *limit != u64::MAX
-}
-
-/// Settings as a client wants them; what it left out is absent.
-pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problems) -> stored::QueueSettings {
-    let v1::QueueSettings {
-        lease,
-        max_run,
-        max_attempts,
-        backoff,
-        ref dead_letter_queue,
-        max_packages,
-        max_bytes,
-        max_payload,
-        max_result,
-        max_in_flight,
-        keep_finished,
-        keep_finished_count,
-        keep_finished_bytes,
-        dedup_window,
-        history,
-        default_priority,
-        expire_after_idle,
-        ref payload_schema,
-        ref allowed_kinds,
-        ref allowed_content_types,
-        ref required_labels,
-    } = *settings;
-    let backoff = backoff.unwrap_or_default();
-    if let Some(priority) = default_priority {
-        problems.priority(at, "default_priority", priority);
-    }
-    if max_attempts == Some(0) {
-        problems.bad(at, "max_attempts", "must be at least 1");
-    }
-    for (field, value) in [("max_payload", max_payload), ("max_result", max_result)] {
-        if value.is_some_and(|bytes| bytes > limits::MAX_PAYLOAD_CEILING_BYTES) {
-            problems.bad(at, field, format_args!("must be at most {} bytes", limits::MAX_PAYLOAD_CEILING_BYTES));
-        }
-    }
-    let history = match v1::History::try_from(history) {
-        Ok(v1::History::Unspecified) => None,
-        Ok(known) => Some(known as u32),
-        Err(_) => {
-            problems.bad(at, "history", "must be NONE, FAILURES or ALL");
-            None
-        }
-    };
-    let multiplier = backoff.multiplier.and_then(|multiplier| {
-        if !(1.0..=16.0).contains(&multiplier) {
-            problems.bad(at, "backoff.multiplier", "must be 1 to 16");
-            return None;
-        }
-        Some((multiplier * 1000.0).round() as u32)
-    });
-    let dead_letter_queue =
-        (!dead_letter_queue.is_empty()).then(|| problems.queue(at, "dead_letter_queue", dead_letter_queue));
-    let mut positive = |field: &str, duration: &Option<Duration>| {
-        duration.as_ref().map(|duration| problems.positive_ms(at, field, duration))
-    };
-    let (lease_ms, max_run_ms) = (positive("lease", &lease), positive("max_run", &max_run));
-    let expire_after_idle_ms = positive("expire_after_idle", &expire_after_idle);
-    let backoff_initial_ms = backoff.initial.map(|delay| problems.duration_ms(at, "backoff.initial", &delay));
-    let backoff_max_ms = backoff.max.map(|delay| problems.duration_ms(at, "backoff.max", &delay));
-    let mut any = |field: &str, duration: &Option<Duration>| {
-        duration.as_ref().map(|duration| problems.any_ms(at, field, duration))
-    };
-    stored::QueueSettings {
-        lease_ms,
-        max_run_ms,
-        max_attempts,
-        backoff_initial_ms,
-        backoff_max_ms,
-        backoff_multiplier_milli: multiplier,
-        dead_letter_queue,
-        max_packages,
-        max_bytes,
-        max_payload,
-        max_result,
-        max_in_flight,
-        keep_finished_ms: any("keep_finished", &keep_finished),
-        keep_finished_count,
-        keep_finished_bytes,
-        dedup_window_ms: any("dedup_window", &dedup_window),
-        history,
-        default_priority,
-        expire_after_idle_ms,
-        payload_schema: payload_schema.clone().map(Bytes::from),
-        allowed_kinds: new_names(allowed_kinds),
-        allowed_content_types: new_names(allowed_content_types),
-        required_labels: new_names(required_labels),
-    }
-}
-
-/// Only the settings that the mask names; all that are set if it names none, or `settings` as a whole. A
-/// masked field that is not set goes back to "none" where there is such a thing; elsewhere a value must be given.
-pub fn masked_settings(
-    settings: stored::QueueSettings,
-    paths: &[String],
-    problems: &mut Problems,
-) -> stored::QueueSettings {
-    let whole = |path: &String| path == "settings";
-    let mut masked = match paths.is_empty() || paths.iter().any(whole) {
-        true => settings.clone(),
-        false => stored::QueueSettings::default(),
-    };
-    for path in paths.iter().filter(|path| !whole(path)) {
-        let field = path.strip_prefix("settings.").unwrap_or(path);
-        macro_rules! take {
-            ($field:ident) => {{
-                masked.$field = settings.$field.clone();
-                masked.$field.is_some()
-            }};
-            ($field:ident or $none:expr) => {{
-                masked.$field = settings.$field.clone().or(Some($none));
-                true
-            }};
-        }
-        let given = match field {
-            "lease" => take!(lease_ms),
-            "max_run" => take!(max_run_ms or 0),
-            "max_attempts" => take!(max_attempts),
-            "backoff" => take!(backoff_initial_ms) | take!(backoff_max_ms) | take!(backoff_multiplier_milli),
-            "backoff.initial" => take!(backoff_initial_ms),
-            "backoff.max" => take!(backoff_max_ms),
-            "backoff.multiplier" => take!(backoff_multiplier_milli),
-            "dead_letter_queue" => take!(dead_letter_queue or String::new()),
-            "max_packages" => take!(max_packages or u64::MAX),
-            "max_bytes" => take!(max_bytes or u64::MAX),
-            "max_payload" => take!(max_payload),
-            "max_result" => take!(max_result),
-            "max_in_flight" => take!(max_in_flight or 0),
-            "keep_finished" => take!(keep_finished_ms),
-            "keep_finished_count" => take!(keep_finished_count),
-            "keep_finished_bytes" => take!(keep_finished_bytes),
-            "dedup_window" => take!(dedup_window_ms),
-            "history" => take!(history),
-            "default_priority" => take!(default_priority),
-            "expire_after_idle" => take!(expire_after_idle_ms or 0),
-            "payload_schema" => take!(payload_schema or Bytes::new()),
-            "allowed_kinds" => take!(allowed_kinds or stored::Names::default()),
-            "allowed_content_types" => take!(allowed_content_types or stored::Names::default()),
-            "required_labels" => take!(required_labels or stored::Names::default()),
-            _ => {
-                problems.bad(At::Top, "update_mask", format_args!("`{path}` is not a field of `settings`"));
-                continue;
-            }
-        };
-        if !given {
-            problems.bad(
-                At::In("queue"),
-                format_args!("settings.{field}"),
-                "is listed in `update_mask` but has no value",
-            );
-        }
-    }
-    masked
-}
-
-/// A session for a reader.
 pub fn worker(view: &SessionView) -> v1::Worker {
     let SessionView {
         ref session,
@@ -619,7 +404,7 @@ mod tests {
 
     fn converted(package: v1::NewPackage) -> stored::NewPackage {
         let mut problems = Problems::default();
-        let converted = new_package(package, At::Top, &mut problems, || mint_id(&Env::real()));
+        let converted = new_package(package, At::Top, true, &mut problems, || mint_id(&Env::real()));
         problems.check().expect("nothing is wrong with it");
         converted
     }

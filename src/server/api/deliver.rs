@@ -23,7 +23,10 @@ pub fn encoded(deliveries: &[Delivery]) -> v1::Deliver {
         if place == 0 || !is_alike(delivery, &deliveries[place - 1]) {
             common.write(delivery);
         }
-        common.encode(delivery, &mut all);
+        match delivery.inputs {
+            None => common.encode(delivery, &mut all),
+            Some(_) => prost::encoding::message::encode(1, &super::convert::delivery(delivery.clone()), all.fields()),
+        }
     }
     v1::Deliver::written(all)
 }
@@ -48,7 +51,7 @@ struct Common {
 /// They have all in [`Common`].
 fn is_alike(one: &Delivery, other: &Delivery) -> bool {
     let numbers = |delivery: &Delivery| {
-        let Delivery { body, fence: _, lease_ms, attempt, max_attempts, priority, checkpoint: _ } = delivery;
+        let Delivery { body, fence: _, lease_ms, attempt, max_attempts, priority, checkpoint: _, inputs: _ } = delivery;
         (body.create(), *lease_ms, *attempt, *max_attempts, *priority)
     };
     Arc::ptr_eq(one.body.profile(), other.body.profile()) && numbers(one) == numbers(other)
@@ -64,6 +67,8 @@ impl Common {
         bytes(5, body.content_type().as_bytes(), to);
         labels(body.labels(), to);
         number(7, delivery.priority.into(), to);
+        let [group, unique, batch] = body.relations().map_or([""; 3], |relations| relations.keys()).map(str::as_bytes);
+        bytes(8, group, to);
         if let Some(wall) = body.not_before() {
             moment(9, wall, to);
         }
@@ -76,6 +81,8 @@ impl Common {
         number(14, State::Leased as u64, to);
         number(15, delivery.attempt.saturating_sub(1).into(), to);
         moment(20, body.create(), anew(&mut self.behind_fence));
+        bytes(31, unique, &mut self.behind_fence);
+        bytes(32, batch, &mut self.behind_fence);
         let (lease, to) = (duration(delivery.lease_ms), anew(&mut self.behind_own_fence));
         time(3, lease.seconds, lease.nanos, to);
         number(4, delivery.attempt.into(), to);

@@ -53,18 +53,20 @@ use wharf_base::proto::v1::alert_service_server::AlertServiceServer;
 use wharf_base::proto::v1::attribute_service_server::AttributeServiceServer;
 use wharf_base::proto::v1::auth_service_server::AuthServiceServer;
 use wharf_base::proto::v1::backup_service_server::BackupServiceServer;
+use wharf_base::proto::v1::batch_service_server::BatchServiceServer;
 use wharf_base::proto::v1::cluster_service_server::ClusterServiceServer;
 use wharf_base::proto::v1::failure_service_server::FailureServiceServer;
 use wharf_base::proto::v1::inspect_service_server::InspectServiceServer;
 use wharf_base::proto::v1::package_service_server::PackageServiceServer;
 use wharf_base::proto::v1::queue_service_server::QueueServiceServer;
 use wharf_base::proto::v1::route_service_server::RouteServiceServer;
+use wharf_base::proto::v1::schedule_service_server::ScheduleServiceServer;
 use wharf_base::proto::v1::topology_service_server::TopologyServiceServer;
 use wharf_base::proto::v1::worker_service_server::WorkerServiceServer;
 use wharf_base::types::{Revision, limits};
 use wharf_machine::command::{Command, Op};
 use wharf_machine::view::QueueView;
-use wharf_machine::{Machine, Outcome, Reject, Reply};
+use wharf_machine::{Machine, Outcome, Reject, Reply, version};
 
 use crate::auth::audit::Audit;
 use crate::auth::{Authenticator, LocalTokens};
@@ -165,6 +167,8 @@ impl Api {
             .add_service(limited!(ClusterServiceServer))
             .add_service(limited!(InspectServiceServer))
             .add_service(limited!(FailureServiceServer))
+            .add_service(limited!(ScheduleServiceServer))
+            .add_service(limited!(BatchServiceServer))
             .add_service(limited!(AuthServiceServer))
             .add_service(limited!(BackupServiceServer));
         let routes = request::caller::authenticated(request::oversize::named(routes), api.clone());
@@ -188,6 +192,7 @@ impl Api {
             () = self.core.sample_rates() => {}
             () = subscribe::run(&self.core) => {}
             () = self.core.write_reports() => {}
+            () = services::schedule::run(&self.core) => {}
         }
         self.core.leaving.cancel();
         health::not_serving(&self.core.health).await;
@@ -229,6 +234,9 @@ impl Core {
     /// Proposes and gives what the machine answered, with the revision after it.
     async fn propose(&self, lane: Lane, op: Op, call: &Call) -> Result<(Reply, Revision), Refusal> {
         wharf_machine::check_expressions(&op)?;
+        if version::uses_scheduling(&op) {
+            self.require_version(version::SCHEDULING)?;
+        }
         let Outcome { revision, result } = self.raft.propose(lane, Command { op: Some(op) }, call.left()).await?;
         Ok((result?, revision))
     }

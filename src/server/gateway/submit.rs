@@ -24,7 +24,7 @@ use crate::api::errors;
 pub const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
 
 /// The query parameters, with their descriptions.
-pub const PARAMETERS: [(&str, &str); 9] = [
+pub const PARAMETERS: [(&str, &str); 12] = [
     ("wait", "Wait this long for the result, such as `30s`."),
     ("kind", "Job type."),
     ("label", "A label as `KEY=VALUE`. Can be repeated."),
@@ -32,6 +32,9 @@ pub const PARAMETERS: [(&str, &str); 9] = [
     ("delay", "Deliver no earlier than this long from now."),
     ("ttl", "Expire this long after submission."),
     ("max_attempts", "Number of attempts after which the package becomes DEAD."),
+    ("group_key", "Group within the queue."),
+    ("unique_key", "While an unfinished package has this key, return that package."),
+    ("batch", "Open batch that the package joins."),
     ("reply_to", "Queue that receives the final state and result."),
     ("forward_to", "Queue or subject that receives the result."),
 ];
@@ -44,7 +47,6 @@ pub async fn submit(
     let (call, body) = bridge.begin(request)?;
     let Path(path) = path.map_err(|_| Error::bad_field("queue", "must be UTF-8"))?;
     let (package, wait) = describe(&call, path.strip_suffix("/packages").ok_or_else(Error::no_route)?)?;
-    let (queue, id) = (package.queue.clone(), package.id.clone());
     let whole = Arc::new(OnceLock::new());
     let read = {
         let whole = whole.clone();
@@ -63,7 +65,7 @@ pub async fn submit(
         (Ok(response), _) => outcome(response.package.unwrap_or_default()),
         // The deadline does not say whether a quorum has the package. Submitting it again does.
         (Err(error), Some(package)) if error.code() == Code::DeadlineExceeded => {
-            enqueue(&call, async { Ok(package) }).await?;
+            let v1::SubmitResult { queue, id, .. } = enqueue(&call, async { Ok(package) }).await?;
             Ok(accepted(StatusCode::ACCEPTED, json!({"queue": queue, "id": id})))
         }
         (Err(error), _) => Err(error),
@@ -100,6 +102,9 @@ fn describe(call: &Call, queue: &str) -> Result<(v1::NewPackage, Option<Duration
             "delay" => package.schedule = Some(Schedule::Delay(duration()?)),
             "ttl" => package.expiry = Some(Expiry::Ttl(duration()?)),
             "max_attempts" => package.max_attempts = Some(number()?),
+            "group_key" => package.group_key = value,
+            "unique_key" => package.unique_key = value,
+            "batch" => package.batch = value,
             "reply_to" => package.reply_to = value,
             "forward_to" => package.forward_to = value,
             _ => return Err(bad(format!("is not a parameter; use {}", PARAMETERS.map(|(name, _)| name).join(", ")))),

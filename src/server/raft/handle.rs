@@ -91,6 +91,11 @@ impl Handle {
         self.inner.proposer.send(lane, &command, responder);
     }
 
+    /// Every member knows groups, unique keys, batches and dependencies. Once true, it stays true.
+    pub fn knows_scheduling(&self) -> bool {
+        self.inner.state.version.load(Ordering::Relaxed) >= version::SCHEDULING
+    }
+
     /// Every member can apply commands in rows. Once true, it stays true.
     pub fn knows_rows(&self) -> bool {
         self.inner.state.version.load(Ordering::Relaxed) >= version::ROWS

@@ -3,7 +3,7 @@
 //! Invariant: the form of these hashes is a promise, since they are stored.
 
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
-use wharf_machine::command::NewPackage;
+use wharf_machine::command::{Flow, NewPackage, PackageRef};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 /// W3C trace context. It differs between the retries of one submit, so it is not content.
@@ -22,6 +22,7 @@ pub fn content(package: &NewPackage) -> u64 {
         max_attempts,
         reply_to,
         forward_to,
+        flow,
         // The key, and what the server sets.
         queue: _,
         id: _,
@@ -56,6 +57,17 @@ pub fn content(package: &NewPackage) -> u64 {
     for (tag, queue) in [(12, reply_to), (13, forward_to)] {
         if !queue.is_empty() {
             row.part(tag, queue.as_bytes());
+        }
+    }
+    if let Some(flow) = flow {
+        let Flow { group, unique, debounce_ms, debounce_max_ms, batch, detached, after } = &**flow;
+        row.part(14, group.as_bytes());
+        row.part(15, unique.as_bytes());
+        row.part(16, [*debounce_ms, *debounce_max_ms, u64::from(*detached)].map(u64::to_le_bytes).as_flattened());
+        row.part(17, batch.as_bytes());
+        for PackageRef { queue, id } in after {
+            row.part(18, queue.as_bytes());
+            row.part(19, id.as_bytes());
         }
     }
     row.digest()

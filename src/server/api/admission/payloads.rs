@@ -59,6 +59,31 @@ impl Core {
         cases.collect()
     }
 
+    /// Checks packages that the cluster submits later against their queues' schemas, which a topology may be about to set.
+    pub(crate) async fn check_templates(
+        &self,
+        packages: &[NewPackage],
+        declared: &[wharf_machine::command::CreateQueue],
+        field: impl Fn(usize) -> String,
+    ) -> Result<(), crate::api::errors::Refusal> {
+        let declared: std::collections::BTreeMap<_, _> =
+            declared.iter().map(|queue| (&queue.name, &queue.settings)).collect();
+        let cases = packages.iter().enumerate().filter_map(|(place, package)| {
+            let schema = match declared.get(&package.queue) {
+                Some(settings) => settings.as_ref()?.payload_schema.clone().filter(|schema| !schema.is_empty()),
+                None => self.raft.view(|machine| machine.schema_for(package)),
+            };
+            Some(Case {
+                place,
+                queue: package.queue.clone(),
+                field: field(place),
+                payload: package.payload.clone(),
+                schema: schema?,
+            })
+        });
+        self.judge(cases.collect()).await?.into_iter().next().map_or(Ok(()), |(_, reject)| Err(reject.into()))
+    }
+
     /// What the schemas have against them, in the order of their places.
     pub(crate) async fn judge(&self, cases: Vec<Case>) -> Result<Vec<(usize, Reject)>, ProposeError> {
         if cases.is_empty() {

@@ -118,7 +118,7 @@ impl Problems {
 
     pub fn not_yet(&mut self, at: At, field: &str, is_set: bool) {
         if is_set && self.not_yet.len() < limits::MAX_PROBLEMS {
-            self.not_yet.push((format!("{at}{field}"), "is not supported by this version".to_owned()));
+            self.not_yet.push((format!("{at}{field}"), "is not supported until all members are upgraded".to_owned()));
         }
     }
 
@@ -171,10 +171,16 @@ impl Problems {
 
     /// A package's id, or none.
     pub fn id_or_none(&mut self, at: At, id: &str) {
-        self.at_most(at, "id", id.len(), limits::MAX_ID_BYTES);
+        self.key(at, "id", id, limits::MAX_ID_BYTES);
+    }
+
+    /// A text that identifies something, or none.
+    #[inline]
+    pub fn key(&mut self, at: At, field: &str, key: &str, limit: usize) {
+        self.at_most(at, field, key.len(), limit);
         // Not `any`: where nothing ends the search, many bytes are looked at at once.
-        if id.bytes().fold(false, |found, byte| found | byte.is_ascii_control()) {
-            self.bad(at, "id", "must not contain control characters");
+        if key.bytes().fold(false, |found, byte| found | byte.is_ascii_control()) {
+            self.bad(at, field, "must not contain control characters");
         }
     }
 
@@ -261,6 +267,15 @@ impl Problems {
     pub fn ttl_ms(&mut self, at: At, field: &str, duration: &Duration) -> u64 {
         let ms = self.positive_ms(at, field, duration);
         self.within_range(at, field, ms)
+    }
+
+    /// How long something is kept: positive, and at most 3,650 days.
+    pub fn lifetime_ms(&mut self, at: At, field: &str, duration: &Duration) -> u64 {
+        let ms = self.positive_ms(at, field, duration);
+        if ms > 3650 * 24 * 3_600_000 {
+            self.bad(at, field, "must be at most 3,650 days");
+        }
+        ms
     }
 
     fn within_range(&mut self, at: At, field: &str, ms: u64) -> u64 {
@@ -411,7 +426,7 @@ mod tests {
     fn what_comes_later_is_refused_by_name() {
         assert_eq!(
             problems(|p| p.not_yet(At::Item("packages", 0), "group_key", true)),
-            ["packages[0].group_key: is not supported by this version"]
+            ["packages[0].group_key: is not supported until all members are upgraded"]
         );
         assert!(problems(|p| p.not_yet(At::Top, "group_key", false)).is_empty());
     }

@@ -214,6 +214,67 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         )
         .meta("queue", queue)
         .meta("alert", alert),
+        Reject::UniqueKeyHeld { holder } => Parts::new(
+            Code::AlreadyExists,
+            "UNIQUE_KEY_HELD",
+            format!("the unfinished package `{holder}` has the same unique key. Wait for it to finish, or cancel it"),
+        )
+        .meta("holder", holder),
+        Reject::ScheduleNotFound { schedule } => {
+            Parts::new(NotFound, "SCHEDULE_NOT_FOUND", format!("schedule `{schedule}` does not exist. See `wharf schedule list`"))
+                .meta("schedule", schedule)
+        }
+        Reject::ScheduleExists { schedule } => Parts::new(
+            Code::AlreadyExists,
+            "SCHEDULE_EXISTS",
+            format!("schedule `{schedule}` already exists with another definition. Replace it, or choose another name"),
+        )
+        .meta("schedule", schedule),
+        Reject::TooManySchedules { limit, unit } => Parts::new(
+            Code::ResourceExhausted,
+            "TOO_MANY_SCHEDULES",
+            format!("the cluster has reached its limit of {limit} {unit}. Delete unused schedules"),
+        )
+        .quota("schedules")
+        .meta("limit", limit),
+        Reject::QueueScheduled { queue, schedule } => Parts::new(
+            FailedPrecondition,
+            "QUEUE_SCHEDULED",
+            format!(
+                "schedule `{schedule}` submits to queue `{queue}`. Delete the schedule first with `wharf schedule delete {}`",
+                shell_quote(schedule)
+            ),
+        )
+        .meta("queue", queue)
+        .meta("schedule", schedule),
+        Reject::BatchNotFound { batch } => {
+            Parts::new(NotFound, "BATCH_NOT_FOUND", format!("batch `{batch}` does not exist. See `wharf batch list`")).meta("batch", batch)
+        }
+        Reject::BatchExists { batch } => Parts::new(
+            Code::AlreadyExists,
+            "BATCH_EXISTS",
+            format!("batch `{batch}` already exists with another definition. Choose another name"),
+        )
+        .meta("batch", batch),
+        Reject::BatchSealed { batch } => Parts::new(
+            FailedPrecondition,
+            "BATCH_SEALED",
+            format!("batch `{batch}` is sealed, and accepts only the children of its own packages. Open another batch"),
+        )
+        .meta("batch", batch),
+        Reject::BatchExpired { batch } => Parts::new(
+            FailedPrecondition,
+            "BATCH_EXPIRED",
+            format!("batch `{batch}` expired before it was sealed. Open another, with a longer `expire_after_idle`"),
+        )
+        .meta("batch", batch),
+        Reject::TooManyBatches { limit, unit } => Parts::new(
+            Code::ResourceExhausted,
+            "TOO_MANY_BATCHES",
+            format!("the cluster has reached its limit of {limit} {unit}. Wait for batches to finish, or delete abandoned ones"),
+        )
+        .quota("batches")
+        .meta("limit", limit),
         Reject::AlertNotFound { alert } => {
             Parts::new(NotFound, "ALERT_NOT_FOUND", format!("alert `{alert}` does not exist. See `wharf alert list`"))
                 .meta("alert", alert)

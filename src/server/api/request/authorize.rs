@@ -106,7 +106,36 @@ impl<'a> Check<'a> {
         self.destinations(package)
     }
 
+    /// The action on the queue of a batch's callback.
+    pub fn batch(self, action: Action, name: &str) -> Verdict {
+        match self.core.raft.view(|machine| machine.batch(name)) {
+            Ok(batch) if !self.grant().allows(action, &batch.callback.queue) => {
+                self.deny(format!("the permission `{}` on the queue of the batch's callback", action.as_str()))
+            }
+            _ => self.some(action),
+        }
+    }
+
+    /// A schedule, and the package that it will submit on the caller's behalf.
+    pub fn schedule(self, schedule: &v1::Schedule) -> Verdict {
+        self.need(Action::Manage, &schedule.name)?;
+        schedule
+            .package
+            .iter()
+            .try_for_each(|package| self.deliver(&package.queue).and_then(|()| self.destinations(package)))
+    }
+
+    /// Whatever else a new package refers to.
     pub fn destinations(self, package: &v1::NewPackage) -> Verdict {
+        if !package.batch.is_empty() {
+            self.batch(Action::Submit, &package.batch)?;
+        }
+        // A dependency's result is delivered to the workers of the package's queue.
+        for other in package.after.iter().map(|after| &after.queue).filter(|other| !other.is_empty()) {
+            if canonical(other) != canonical(&package.queue) && !self.grant().allows(Action::Work, other) {
+                self.need(Action::ReadPayload, other)?;
+            }
+        }
         if !package.reply_to.is_empty() {
             self.submit(&package.reply_to)?;
         }

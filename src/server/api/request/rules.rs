@@ -113,6 +113,23 @@ rules! { r, c;
     PurgeFailuresRequest: present(&r.selector, |selector| c.need(Manage, &selector.queue)),
         audit r.selector.as_ref().filter(|_| !r.validate_only).map(|selector| selector.queue.clone());
 
+    CreateScheduleRequest: present(&r.schedule, |schedule| c.schedule(schedule)),
+        audit r.schedule.as_ref().map(|schedule| schedule.name.clone()), redact |response, grant| templates(&mut response.schedule, grant);
+    GetScheduleRequest: c.need(Read, &r.name), redact |response, grant| templates(&mut response.schedule, grant);
+    ListSchedulesRequest: c.some(Read), redact |response, grant| templates(&mut response.schedules, grant);
+    DeleteScheduleRequest: c.need(Manage, &r.name), audit r.name.clone();
+    PauseScheduleRequest: c.need(Manage, &r.name),
+        audit r.name.clone(), redact |response, grant| templates(&mut response.schedule, grant);
+    ResumeScheduleRequest: c.need(Manage, &r.name),
+        audit r.name.clone(), redact |response, grant| templates(&mut response.schedule, grant);
+    TriggerScheduleRequest: c.need(Manage, &r.name), audit r.name.clone();
+
+    OpenBatchRequest: present(&r.callback, |callback| c.package(callback)).and_then(|()| c.batch(Submit, &r.name));
+    SealBatchRequest: c.batch(Submit, &r.name);
+    GetBatchRequest: c.batch(Read, &r.name);
+    ListBatchesRequest: c.some(Read);
+    DeleteBatchRequest: c.batch(Manage, &r.name), audit r.name.clone();
+
     CreateRouteRequest: present(&r.route, |route| c.route(route)), audit r.route.as_ref().map(|route| route.name.clone());
     GetRouteRequest: c.need(Read, &r.name);
     ListRoutesRequest: c.some(Read);
@@ -134,10 +151,12 @@ rules! { r, c;
     DeleteAlertRequest: c.need(Manage, &r.name), audit r.name.clone();
     TestAlertRequest: c.need(Manage, &r.name), audit r.name.clone(), redact |response, _| urls(&mut response.alert);
 
-    ApplyTopologyRequest: topology(r, c), audit (!r.validate_only).then(|| declared(r)), redact |response, _| {
+    ApplyTopologyRequest: topology(r, c), audit (!r.validate_only).then(|| declared(r)), redact |response, grant| {
         for difference in &mut response.differences {
-            if let Some(v1::difference::Of::Alert(alert)) = &mut difference.of {
-                urls(alert.before.iter_mut().chain(&mut alert.after));
+            match &mut difference.of {
+                Some(v1::difference::Of::Alert(alert)) => urls(alert.before.iter_mut().chain(&mut alert.after)),
+                Some(v1::difference::Of::Schedule(of)) => templates(of.before.iter_mut().chain(&mut of.after), grant),
+                _ => {}
             }
         }
     };
@@ -199,6 +218,7 @@ fn topology(request: &v1::ApplyTopologyRequest, check: Check<'_>) -> Verdict {
     present(&request.topology, |topology| {
         topology.queues.iter().try_for_each(|queue| check.queue(&queue.name, queue.settings.as_ref()))?;
         topology.routes.iter().try_for_each(|route| check.route(route))?;
+        topology.schedules.iter().try_for_each(|schedule| check.schedule(schedule))?;
         topology.alerts.iter().try_for_each(|alert| check.alert(alert))
     })
 }
@@ -208,7 +228,8 @@ fn declared(request: &v1::ApplyTopologyRequest) -> String {
     let names = request.topology.iter().flat_map(|topology| {
         let queues = topology.queues.iter().map(|queue| format!("queue:{}", queue.name));
         let routes = topology.routes.iter().map(|route| format!("route:{}", route.name));
-        queues.chain(routes).chain(topology.alerts.iter().map(|alert| format!("alert:{}", alert.name)))
+        let schedules = topology.schedules.iter().map(|schedule| format!("schedule:{}", schedule.name));
+        queues.chain(routes).chain(schedules).chain(topology.alerts.iter().map(|alert| format!("alert:{}", alert.name)))
     });
     pruned.into_iter().chain(names).collect::<Vec<_>>().join(" ")
 }
@@ -217,7 +238,16 @@ fn declared(request: &v1::ApplyTopologyRequest) -> String {
 pub fn payloads<'a>(packages: impl IntoIterator<Item = &'a mut v1::Package>, grant: &Grant) {
     for package in packages.into_iter().filter(|package| !grant.allows(ReadPayload, &package.queue)) {
         (package.payload, package.checkpoint, package.result) = Default::default();
+        package.inputs.iter_mut().for_each(|input| input.result = Default::default());
         package.redacted = true;
+    }
+}
+
+fn templates<'a>(schedules: impl IntoIterator<Item = &'a mut v1::Schedule>, grant: &Grant) {
+    for v1::Schedule { package, redacted, .. } in schedules {
+        if let Some(package) = package.as_mut().filter(|package| !grant.allows(ReadPayload, &package.queue)) {
+            *redacted = !std::mem::take(&mut package.payload).is_empty();
+        }
     }
 }
 

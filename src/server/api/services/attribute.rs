@@ -16,6 +16,7 @@ use wharf_machine::command::{Attribute, DeleteAttribute, Op, SetAttribute};
 use wharf_machine::view::AttributeView;
 use wharf_machine::{AttributeChange, Machine, Reject, Reply};
 
+use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
@@ -38,8 +39,8 @@ unary_service! {
 }
 
 fn shown(view: &AttributeView) -> v1::Attribute {
-    let AttributeView { attribute, create_revision, revision, update } = view;
-    let Attribute { name, value, content_type, labels } = attribute.clone();
+    let AttributeView { attribute, create_revision, revision, update, expire: _ } = view;
+    let Attribute { name, value, content_type, labels, ttl_ms } = attribute.clone();
     v1::Attribute {
         name,
         value,
@@ -48,6 +49,7 @@ fn shown(view: &AttributeView) -> v1::Attribute {
         create_revision: create_revision.0,
         revision: revision.0,
         update_time: Some(convert::timestamp(*update)),
+        ttl: (ttl_ms > 0).then(|| convert::duration(ttl_ms)),
     }
 }
 
@@ -68,8 +70,11 @@ fn has(view: &AttributeView, labels: &BTreeMap<String, String>) -> bool {
 
 impl Rpc for v1::SetAttributeRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        let Self { name, value, content_type, labels, if_revision } = self.clone();
-        let attribute = Some(Attribute { name, value, content_type, labels });
+        let Self { name, value, content_type, labels, if_revision, ttl } = self.clone();
+        let mut problems = Problems::default();
+        let ttl_ms = ttl.map_or(0, |ttl| problems.lifetime_ms(At::Top, "ttl", &ttl));
+        problems.check()?;
+        let attribute = Some(Attribute { name, value, content_type, labels, ttl_ms });
         let if_revision = if_revision.filter(|_| !mutant::is(Mutant::IgnoreIfRevision));
         let op = Op::SetAttribute(SetAttribute { attribute, if_revision });
         match core.propose(Lane::Settle, op, call).await.map_err(|refusal| named(refusal, &self.name))? {

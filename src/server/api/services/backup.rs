@@ -9,10 +9,9 @@ use futures::StreamExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::backup_service_server::BackupService;
-use wharf_base::types::{Wall, limits};
+use wharf_base::types::limits;
 use wharf_machine::command::{NewPackage, NoteBackup, Op, Restore};
 use wharf_machine::{Machine, Reply, version};
 
@@ -142,7 +141,7 @@ impl Rpc for v1::RestorePackagesRequest {
             problems.id(at, &package.id);
             NewPackage {
                 content_hash: restored.content_hash,
-                ..convert::new_package(package, at, &mut problems, String::new)
+                ..convert::new_package(package, at, true, &mut problems, String::new)
             }
         });
         let mut packages: Vec<_> = each.collect();
@@ -174,50 +173,10 @@ pub fn to_restore<'a>(
     queue: &'a str,
     dead: bool,
 ) -> Option<(v1::QueueSettings, impl Iterator<Item = v1::RestoredPackage> + 'a)> {
-    use v1::new_package as public;
-    let time = |ms| convert::timestamp(Wall(ms));
-    let packages = state.to_restore(queue, dead).ok()?.map(move |new| {
-        let NewPackage {
-            queue,
-            id,
-            kind,
-            payload,
-            content_type,
-            labels,
-            priority,
-            schedule,
-            expiry,
-            max_attempts,
-            content_hash,
-            reply_to,
-            forward_to,
-            forward_heard: _,
-        } = new;
-        let schedule = schedule.map(|schedule| match schedule {
-            Schedule::NotBeforeWall(ms) => public::Schedule::NotBefore(time(ms)),
-            Schedule::DelayMs(ms) => public::Schedule::Delay(convert::duration(ms)),
-        });
-        let expiry = expiry.map(|expiry| match expiry {
-            Expiry::ExpireWall(ms) => public::Expiry::ExpireTime(time(ms)),
-            Expiry::TtlMs(ms) => public::Expiry::Ttl(convert::duration(ms)),
-        });
-        let group_key = String::new();
-        let package = v1::NewPackage {
-            queue,
-            id,
-            kind,
-            payload,
-            content_type,
-            labels,
-            priority,
-            group_key,
-            schedule,
-            expiry,
-            max_attempts,
-            reply_to,
-            forward_to,
-        };
-        v1::RestoredPackage { package: Some(package), content_hash }
-    });
+    let restored = |new: NewPackage| v1::RestoredPackage {
+        content_hash: new.content_hash,
+        package: Some(convert::public_package(new)),
+    };
+    let packages = state.to_restore(queue, dead).ok()?.map(restored);
     Some((convert::settings(&state.queue(queue).ok()?.settings), packages))
 }

@@ -10,7 +10,7 @@ use wharf_base::proto::DESCRIPTOR_SET;
 use crate::raft::handle::Standing;
 
 /// The node as a whole, and each service by name.
-const SERVICES: [&str; 13] = [
+const SERVICES: [&str; 15] = [
     "",
     "wharf.v1.PackageService",
     "wharf.v1.WorkerService",
@@ -20,6 +20,8 @@ const SERVICES: [&str; 13] = [
     "wharf.v1.TopologyService",
     "wharf.v1.InspectService",
     "wharf.v1.FailureService",
+    "wharf.v1.ScheduleService",
+    "wharf.v1.BatchService",
     "wharf.v1.AlertService",
     "wharf.v1.ClusterService",
     "wharf.v1.AuthService",

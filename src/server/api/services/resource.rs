@@ -21,6 +21,16 @@ pub trait Resource: Sized {
 
     fn name(&self) -> &str;
 
+    /// The name on which a caller needs the permission `read`.
+    fn scope(&self) -> &str {
+        self.name()
+    }
+
+    /// What the stored names start with. Names in the default namespace are stored without it.
+    fn stored_prefix(prefix: &str) -> &str {
+        prefix.strip_prefix("default/").unwrap_or(prefix)
+    }
+
     /// The approximate encoded size of its message, which bounds the size of a page.
     fn size_bytes(&self) -> usize;
 
@@ -40,11 +50,10 @@ pub async fn list<R: Resource>(
     page: TextPage,
     stale_ok: bool,
 ) -> Result<(Vec<R::Message>, String, Revision), Refusal> {
-    // Names in the default namespace are stored without it, and a prefix need not parse as a name.
-    let prefix = prefix.strip_prefix("default/").unwrap_or(prefix);
+    let prefix = R::stored_prefix(prefix);
     let look = |machine: &Machine| {
         let list = |after: Option<&str>, count| R::list(machine, prefix, after, count);
-        page.fill(list, R::name, |view| call.grant().allows(Action::Read, view.name()))
+        page.fill(list, R::name, |view| call.grant().allows(Action::Read, view.scope()))
     };
     let (mut views, revision) = core.read(stale_ok, call, look).await?;
     let next_page_token = page.cut(&mut views, R::name, R::size_bytes);

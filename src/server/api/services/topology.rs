@@ -8,7 +8,7 @@ use wharf_machine::Reply;
 use wharf_machine::command::{ApplyTopology, CreateQueue, Op};
 use wharf_machine::view::Difference;
 
-use super::{alert, route};
+use super::{alert, route, schedule};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 use crate::api::request::context::Call;
@@ -31,7 +31,7 @@ impl Rpc for v1::ApplyTopologyRequest {
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        let v1::Topology { queues, routes, alerts } = self.topology.clone().unwrap_or_default();
+        let v1::Topology { queues, routes, alerts, schedules } = self.topology.clone().unwrap_or_default();
         let mut problems = Problems::default();
         let mut declared = Vec::with_capacity(queues.len());
         for (place, v1::DeclaredQueue { name, settings }) in queues.into_iter().enumerate() {
@@ -45,9 +45,27 @@ impl Rpc for v1::ApplyTopologyRequest {
         let routes = routes.into_iter().enumerate().map(stored).collect();
         let stored = |(place, of)| alert::stored(core, of, At::Item("topology.alerts", place), &mut problems);
         let alerts = alerts.into_iter().enumerate().map(stored).collect::<Result<_, _>>()?;
+        let mut stored = Vec::with_capacity(schedules.len());
+        for (place, of) in schedules.into_iter().take(limits::MAX_DECLARED + 1).enumerate() {
+            let at = (At::Item("topology.schedules", place), At::Below("topology.schedules", place, "package"));
+            stored.push(schedule::stored(core, of, at, &mut problems));
+            tokio::task::coop::consume_budget().await;
+        }
         problems.check()?;
+        let templates: Vec<_> = stored.iter().flat_map(|schedule| schedule.package.clone()).collect();
+        core.check_templates(&templates, &declared, |place| format!("topology.schedules[{place}].package.payload"))
+            .await?;
         let (prune, only_first, prefix) = (self.prune, self.only_first, self.prefix.clone());
-        let apply = ApplyTopology { queues: declared, routes, alerts, prune, prefix, only_first };
+        let apply = ApplyTopology {
+            queues: declared,
+            routes,
+            alerts,
+            prune,
+            prefix,
+            only_first,
+            schedules: stored,
+            prune_schedules: self.prune_schedules,
+        };
         let (differences, revision) = if self.validate_only {
             let (compared, revision) = core.read(false, call, |machine| machine.compare_topology(&apply)).await?;
             (compared?, revision)
@@ -102,6 +120,7 @@ fn abridge(difference: &mut v1::Difference) {
         Some(Of::Queue(queue)) => clear([&mut queue.before, &mut queue.after]),
         Some(Of::Route(route)) => clear([&mut route.before, &mut route.after]),
         Some(Of::Alert(alert)) => clear([&mut alert.before, &mut alert.after]),
+        Some(Of::Schedule(schedule)) => clear([&mut schedule.before, &mut schedule.after]),
         None => {}
     }
 }
@@ -122,6 +141,11 @@ fn shown(difference: Difference) -> v1::Difference {
             name: name.to_string(),
             before: before.map(alert::shown),
             after: after.map(alert::shown),
+        }),
+        Difference::Schedule { name, before, after } => Of::Schedule(v1::ScheduleDifference {
+            name: name.to_string(),
+            before: before.map(schedule::shown),
+            after: after.map(schedule::shown),
         }),
     };
     v1::Difference { of: Some(of) }

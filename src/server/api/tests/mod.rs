@@ -411,5 +411,7 @@ pub fn of_queue(name: &str, submitted: u64, completed: u64) -> wharf_machine::vi
         oldest_ready_age_ms: 0,
         workers: 0,
         lease_ends: [0; 7],
+        groups: 0,
+        throttled: false,
     }
 }

@@ -566,7 +566,7 @@ fn unknown(group: Vec<Waiting>, why: &'static str) {
 
 /// For `ConfirmBeforeCommit`: so many packages, as if they had been taken.
 fn taken(packages: usize) -> Outcome {
-    let taken = vec![Ok(Submitted { duplicate: false }); packages];
+    let taken = vec![Ok(Submitted::default()); packages];
     Outcome { revision: Revision(0), result: Ok(Reply::Submitted(taken)) }
 }
 

@@ -95,6 +95,8 @@ fn total(queues: &[(&QueueView, Rate)]) -> v1::QueueStats {
         bytes: count(|view| view.bytes),
         oldest_ready_age: Some(convert::duration(oldest.unwrap_or(0))),
         workers: count(|view| view.workers),
+        groups: count(|view| view.groups),
+        throttled: queues.iter().any(|(view, _)| view.throttled),
         submit_rate: rate.submit,
         complete_rate: rate.complete,
         fail_rate: rate.fail,

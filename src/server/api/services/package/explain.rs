@@ -78,6 +78,49 @@ fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
             format!("the package is scheduled for {}", time(*until)),
             "wait, or cancel it and submit another".to_owned(),
         ),
+        Why::GroupBlocked { group, by, state } => {
+            let first =
+                format!("{queue} {}{}", if by.text().starts_with('-') { "-- " } else { "" }, shell_quote(&by.text()));
+            let remedy = match state {
+                State::Dead => format!("fix the cause and run `wharf retry {first}`, or purge that package"),
+                _ => format!("see why that one waits: wharf explain {first}"),
+            };
+            (
+                Code::GroupBlocked,
+                format!("group `{group}` runs in order, and its earlier package `{by}` is {}", state.as_str()),
+                remedy,
+            )
+        }
+        Why::GroupCap { group, limit } => (
+            Code::GroupCap,
+            format!("group `{group}` has reached the queue's `group_concurrency` of {limit}"),
+            format!(
+                "wait for a lease of the group to end, or raise the limit: wharf queue update {queue} --group-concurrency N"
+            ),
+        ),
+        Why::RateLimited { group, until } => {
+            let whose = group.as_ref().map_or_else(|| "the queue".to_owned(), |group| format!("group `{group}`"));
+            let flag = if group.is_some() { "--group-rate-limit" } else { "--rate-limit" };
+            (
+                Code::RateLimited,
+                format!("{whose} has reached its rate limit; the next package can start at {}", time(*until)),
+                format!("wait, or raise the limit: wharf queue update {queue} {flag} RATE"),
+            )
+        }
+        Why::Dependency { queue: other, id, count: waiting } => (
+            Code::Dependency,
+            format!("it waits for {}, starting with `{id}` of queue `{other}`", count(*waiting, "other package")),
+            format!(
+                "see why that one is not completed: wharf explain {other} {}{}",
+                if id.starts_with('-') { "-- " } else { "" },
+                shell_quote(id)
+            ),
+        ),
+        Why::UniqueKeyBusy { id } => (
+            Code::UniqueKeyBusy,
+            format!("package `{id}` has the same unique key and has not finished"),
+            "wait for that package to finish, or cancel it".to_owned(),
+        ),
         Why::QueuePaused => {
             (Code::QueuePaused, format!("queue `{queue}` is paused"), format!("wharf queue resume {queue}"))
         }

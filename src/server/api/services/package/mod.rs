@@ -248,9 +248,9 @@ impl Api {
         queue: String,
         may_cancel: &mut bool,
     ) -> Result<v1::CallPackageResponse, Status> {
-        let (name, id) = (key(&queue, &package.id)?, package.id.clone());
+        let (name, mut id) = (key(&queue, &package.id)?, package.id.clone());
         // Before the package is there, so that its end needs no look beforehand.
-        let waiter = self.register(call, &name, &id).await?;
+        let mut waiter = self.register(call, &name, &id).await?;
         let submit = v1::SubmitRequest { packages: vec![package], atomic: false };
         let v1::SubmitResponse { mut results, revision } = Box::pin(self.route(call, submit)).await?;
         let taken = results.pop().unwrap_or_default();
@@ -258,6 +258,11 @@ impl Api {
             return Err(of_call(error));
         }
         *may_cancel |= !taken.duplicate;
+        if taken.id != id {
+            // Another package holds its unique key. The caller waits for that one, but never cancels it.
+            (*may_cancel, id) = (false, taken.id);
+            waiter = self.register(call, &name, &id).await?;
+        }
         // One that was there before may have ended before.
         let open = (!taken.duplicate).then_some(revision);
         match self.wait_on(call, &name, &id, waiter, open).await {
@@ -274,7 +279,9 @@ impl Api {
 
 /// A call's package, checked.
 fn asked(package: v1::NewPackage, problems: &mut Problems, core: &Core) -> NewPackage {
-    convert::new_package(package, At::In("package"), problems, || convert::mint_id(&core.env))
+    convert::new_package(package, At::In("package"), core.raft.knows_scheduling(), problems, || {
+        convert::mint_id(&core.env)
+    })
 }
 
 /// Why a call's package was not taken: with its fields as they are in the call, not in the submit that was made of it.

@@ -42,7 +42,7 @@ impl Rpc for v1::SubmitRequest {
         }
         let authorize = |package: &v1::NewPackage| Check { core, call }.package(package);
         let Prepared { mut submit, mut results, refused, denied } =
-            prepare(self.packages.clone(), self.atomic, &core.env, authorize);
+            prepare(self.packages.clone(), self.atomic, &core.env, core.raft.knows_scheduling(), authorize);
         if let Some(denied) = denied.filter(|_| submit.packages.is_empty()) {
             return Err(denied.into());
         }
@@ -83,7 +83,10 @@ fn fill(results: &mut [v1::SubmitResult], each: &[Result<Submitted, Reject>]) {
     let open = results.iter_mut().enumerate().filter(|(_, result)| result.error.is_none());
     for ((index, result), submitted) in open.zip(each) {
         match submitted {
-            Ok(submitted) => result.duplicate = submitted.duplicate,
+            Ok(Submitted { duplicate, holder }) => {
+                result.duplicate = *duplicate;
+                holder.as_ref().inspect(|holder| result.id = holder.to_string());
+            }
             Err(reject) => result.error = Some(errors::message(placed(reject.clone(), index).into())),
         }
     }
@@ -150,6 +153,7 @@ fn prepare(
     packages: Vec<v1::NewPackage>,
     atomic: bool,
     env: &Env,
+    knows_flow: bool,
     authorize: impl Fn(&v1::NewPackage) -> Verdict,
 ) -> Prepared {
     let count = packages.len();
@@ -166,7 +170,7 @@ fn prepare(
             return None;
         }
         let at = At::Item("packages", index);
-        let package = convert::new_package(package, at, &mut problems, || convert::mint_id(env));
+        let package = convert::new_package(package, at, knows_flow, &mut problems, || convert::mint_id(env));
         if problems.is_empty() {
             results.taken(&package.queue, &package.id);
             return Some(package);
@@ -283,7 +287,9 @@ async fn read(core: Arc<Core>, call: Call, mut inbound: Inbound<v1::SubmitStream
 /// What of a stream's request goes to the machine, and what waits for the answer.
 async fn admit(core: &Core, call: &Call, request: v1::SubmitStreamRequest) -> (Submit, Asked) {
     let seq = request.seq;
-    let (mut submit, mut results) = prepare_alone(request, &core.env, |package| Check { core, call }.package(package));
+    let (mut submit, mut results) = prepare_alone(request, &core.env, core.raft.knows_scheduling(), |package| {
+        Check { core, call }.package(package)
+    });
     if let Err(refusal) = screen(core, &mut submit, &mut results).await {
         submit.packages.clear();
         refuse_open(results.told(), refusal);
@@ -296,6 +302,7 @@ async fn admit(core: &Core, call: &Call, request: v1::SubmitStreamRequest) -> (S
 fn prepare_alone(
     request: v1::SubmitStreamRequest,
     env: &Env,
+    knows_flow: bool,
     authorize: impl Fn(&v1::NewPackage) -> Verdict,
 ) -> (Submit, Results) {
     let mut shape = Problems::default();
@@ -305,7 +312,7 @@ fn prepare_alone(
         results.told().push(v1::SubmitResult { error: Some(errors::message(refusal)), ..Default::default() });
         return (Submit::default(), results);
     }
-    let Prepared { submit, results, .. } = prepare(request.packages, request.atomic, env, authorize);
+    let Prepared { submit, results, .. } = prepare(request.packages, request.atomic, env, knows_flow, authorize);
     (submit, results)
 }
 
@@ -336,7 +343,7 @@ impl Waiting {
         for Asked { results, proposed, .. } in &mut self.requests {
             let own = each.split_off(..*proposed).expect("the machine answers each package");
             // Mostly they are all new, and there is nothing to add.
-            if !own.iter().all(|submitted| matches!(submitted, Ok(Submitted { duplicate: false }))) {
+            if !own.iter().all(|submitted| matches!(submitted, Ok(Submitted { duplicate: false, .. }))) {
                 fill(results.told(), own);
             }
         }
@@ -406,11 +413,11 @@ mod tests {
     #[test]
     fn a_bad_package_is_refused_alone_unless_the_request_is_atomic() {
         let packages = vec![package("q"), package("no queue"), package("r")];
-        let mut prepared = prepare(packages.clone(), false, &Env::real(), |_| Ok(()));
+        let mut prepared = prepare(packages.clone(), false, &Env::real(), true, |_| Ok(()));
         assert_eq!(codes(&mut prepared.results), [0, tonic::Code::InvalidArgument as i32, 0]);
         assert_eq!(prepared.submit.packages.len(), 2);
 
-        let mut prepared = prepare(packages, true, &Env::real(), |_| Ok(()));
+        let mut prepared = prepare(packages, true, &Env::real(), true, |_| Ok(()));
         let (bad, other) = (tonic::Code::InvalidArgument as i32, tonic::Code::FailedPrecondition as i32);
         assert_eq!(codes(&mut prepared.results), [other, bad, other]);
         assert!(prepared.submit.packages.is_empty());
@@ -423,7 +430,7 @@ mod tests {
             let packages = vec![package("q"); count];
             let request = v1::SubmitStreamRequest { seq: 1, packages, atomic: false };
             assert_eq!(
-                codes(&mut prepare_alone(request, &Env::real(), |_| Ok(())).1),
+                codes(&mut prepare_alone(request, &Env::real(), true, |_| Ok(())).1),
                 [tonic::Code::InvalidArgument as i32]
             );
         }

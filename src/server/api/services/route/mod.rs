@@ -144,10 +144,16 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
     if !package.queue.is_empty() {
         problems.bad(At::In("package"), "queue", "must be empty: `queues` and the routes determine the destinations");
     }
+    for (field, _) in
+        [("batch", package.batch.is_empty()), ("after", package.after.is_empty())].iter().filter(|(_, unset)| !unset)
+    {
+        problems.bad(At::In("package"), field, "cannot be set on a package that is published");
+    }
     let mint = || convert::mint_id(&core.env);
     // It stands for the queues that it will go to.
     let package = v1::NewPackage { queue: "any".to_owned(), ..package };
-    let mut package = convert::new_package(package, At::In("package"), &mut problems, mint);
+    let mut package =
+        convert::new_package(package, At::In("package"), core.raft.knows_scheduling(), &mut problems, mint);
     problems.check()?;
     // The same under another subject is another.
     package.content_hash = content_hash::under(&request.subject, package.content_hash);

@@ -37,7 +37,9 @@ pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &
     if !item.children.is_empty() {
         let each = item.children.into_iter().take(limits::MAX_PACKAGES_A_SUBMIT).enumerate();
         children.extend(each.map(|(index, child)| {
-            convert::new_package(child, at.child(index), problems, || child_id(&id, fence, index))
+            convert::new_package(child, at.child(index), core.raft.knows_scheduling(), problems, || {
+                child_id(&id, fence, index)
+            })
         }));
     }
     Completion { queue, id, fence, result: item.result, result_content_type: item.result_content_type, children }

@@ -1,0 +1,82 @@
+//! Rate limits as users write them: `100/s`, `500/1h` or `none`.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use wharf_base::input;
+use wharf_client::RateLimit;
+
+use super::{args, output};
+
+/// A count and its period. None: no limit.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Rate(Option<(u32, Duration)>);
+
+impl Rate {
+    /// A burst without a rate has a count of 0, which the cluster refuses.
+    pub fn limit(rate: Option<Self>, burst: Option<u32>) -> Option<RateLimit> {
+        let (count, period) = rate.and_then(|rate| rate.0).or(burst.map(|_| (0, Duration::from_secs(1))))?;
+        Some(RateLimit { count, period: Some(args::proto_duration(period)), burst: burst.unwrap_or(0) })
+    }
+
+    /// The rate and the burst of a limit.
+    pub fn of(limit: Option<RateLimit>) -> (Option<Self>, Option<u32>) {
+        let rate = limit.map(|limit| Self(Some((limit.count, args::from_proto(limit.period.unwrap_or_default())))));
+        (rate, limit.map(|limit| limit.burst).filter(|burst| *burst > 0))
+    }
+}
+
+impl FromStr for Rate {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.trim().eq_ignore_ascii_case("none") { Ok(Self(None)) } else { input::rate(text).map(Some).map(Self) }
+    }
+}
+
+impl TryFrom<String> for Rate {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl fmt::Display for Rate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some((count, period)) => write!(f, "{count}/{}", output::duration_in_hours(period)),
+            None => f.write_str("none"),
+        }
+    }
+}
+
+impl From<Rate> for String {
+    fn from(rate: Rate) -> Self {
+        rate.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rates_are_read_as_people_write_them() {
+        for (text, read) in [
+            ("100/s", "100/1s"),
+            (" 10 / min ", "10/1m"),
+            ("500/1h", "500/1h"),
+            ("1_000/day", "1000/24h"),
+            ("None", "none"),
+        ] {
+            assert_eq!(text.parse::<Rate>().unwrap().to_string(), read);
+        }
+        for text in ["100", "0/s", "-1/s", "1.5/s", "1/0s", "1/", "1/M", "1/month"] {
+            assert!(text.parse::<Rate>().unwrap_err().contains("100/s"), "{text}");
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Rate limits: the generic cell rate algorithm (GCRA) on the logged ticks, which stand still while there is no leader.
+//!
+//! A token is taken in the step that grants the lease. A bucket is stored only until it is full again.
+
+use std::sync::Arc;
+
+use wharf_base::types::{Ticks, limits};
+
+use crate::Machine;
+use crate::command::RateLimit;
+use crate::state::{Queue, QueueNo, Slot};
+
+pub const NANOS_PER_MS: u128 = 1_000_000;
+/// Without a burst, a start may be this early. It makes up for timers that ring late. Fixed.
+const DEFAULT_TOLERANCE_MS: u128 = 25;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bucket {
+    /// The theoretical arrival time, in nanoseconds of ticks: when the bucket is full again.
+    pub tat: u128,
+    /// When it has a token again if it is `empty`, and otherwise when it is full.
+    pub due: Ticks,
+    pub empty: bool,
+}
+
+fn ticks_at(nanos: u128) -> Ticks {
+    Ticks(u64::try_from(nanos.div_ceil(NANOS_PER_MS)).unwrap_or(u64::MAX))
+}
+
+impl Bucket {
+    /// The bucket after a start at `now`.
+    fn after_start(before: Option<&Self>, limit: RateLimit, now: Ticks) -> Self {
+        let now = u128::from(now.0) * NANOS_PER_MS;
+        let interval = (u128::from(limit.period_ms) * NANOS_PER_MS).div_ceil(limit.count.into());
+        let tolerance =
+            limit.burst.checked_sub(1).map_or(DEFAULT_TOLERANCE_MS * NANOS_PER_MS, |more| u128::from(more) * interval);
+        let tat = before.map_or(now, |before| before.tat.max(now)) + interval;
+        let empty = tat > now + tolerance;
+        Self { tat, due: ticks_at(if empty { tat - tolerance } else { tat }), empty }
+    }
+}
+
+impl Queue {
+    /// Whether the rate limit of a group, or with the empty key that of the queue, allows no start.
+    pub fn is_throttled(&self, key: &str) -> bool {
+        self.buckets.get(key).is_some_and(|bucket| bucket.empty)
+    }
+}
+
+impl Machine {
+    /// Counts a new lease against the rate limits of its queue and its group.
+    #[inline(never)]
+    pub(crate) fn take_tokens(&mut self, slot: Slot) {
+        let package = self.state.packages.at(slot);
+        let (number, group) = (package.queue, package.body.group().cloned());
+        let settings = &self.state.queues.at(number).settings;
+        for (key, limit) in [(Some(Arc::default()), settings.rate_limit), (group, settings.group_rate_limit)] {
+            if let Some(key) = key.filter(|_| limit.count > 0) {
+                let bucket =
+                    Bucket::after_start(self.state.queues.at(number).buckets.get(&key), limit, self.state.ticks);
+                self.set_bucket(number, key, Some(bucket));
+            }
+        }
+        self.index.arm_queue(&self.state, number);
+    }
+
+    pub(crate) fn buckets_due(&mut self, number: QueueNo) {
+        self.index.line_mut(number).bucket_timer = None;
+        while self.now.changes < limits::MAX_CHANGES_A_COMMAND
+            && let Some((_, key)) = self.index.line(number).buckets.first().filter(|(due, _)| *due <= self.state.ticks)
+        {
+            let tat = self.state.queues.at(number).buckets[key].tat;
+            let refilling =
+                Some(Bucket { tat, due: ticks_at(tat), empty: false }).filter(|bucket| bucket.due > self.state.ticks);
+            self.set_bucket(number, key.clone(), refilling);
+            self.now.changes += 1;
+        }
+        self.index.candidates.insert(number);
+        self.index.arm_queue(&self.state, number);
+    }
+
+    fn set_bucket(&mut self, number: QueueNo, key: Arc<str>, bucket: Option<Bucket>) {
+        let (buckets, line) = (&mut self.state.queues.at_mut(number).buckets, self.index.line_mut(number));
+        let before = match bucket {
+            Some(bucket) => buckets.insert(key.clone(), bucket),
+            None => buckets.remove(&key),
+        };
+        if let Some(before) = before {
+            line.buckets.remove(&(before.due, key.clone()));
+        }
+        line.buckets.extend(bucket.map(|bucket| (bucket.due, key.clone())));
+        if key.is_empty() {
+            line.throttled = bucket.is_some_and(|bucket| bucket.empty);
+        } else {
+            self.index.unsettle(number, &key);
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! The snapshot records of schedules, batches, rate limits and dependencies.
+
+use std::sync::Arc;
+
+use wharf_base::proto::internal::snapshot_record::Record;
+use wharf_base::proto::internal::{
+    SnapshotBatch, SnapshotBucket, SnapshotCascade, SnapshotFlow, SnapshotInput, SnapshotSchedule,
+};
+use wharf_base::types::{Blob, QueueName, Revision, Ticks, Wall};
+
+use super::load::broken;
+use crate::Broken;
+use crate::scheduling::{Bucket, Cascade, NANOS_PER_MS, key};
+use crate::state::State;
+use crate::view::{BatchStatus, BatchView, Input, Inputs, Relations, ScheduleView};
+
+pub fn records(state: &State) -> impl Iterator<Item = Record> {
+    let schedules = state.schedules.values().map(|schedule| Record::Schedule(store_schedule(schedule)));
+    let batches = state.batches.values().map(|batch| Record::Batch(store_batch(batch)));
+    schedules.chain(batches).chain(state.cascades.iter().map(|cascade| Record::Cascade(store_cascade(cascade))))
+}
+
+fn store_schedule(view: &ScheduleView) -> SnapshotSchedule {
+    let ScheduleView {
+        stored,
+        revision,
+        paused,
+        handled,
+        due,
+        running,
+        last_id,
+        last,
+        fired,
+        skipped,
+        missed,
+        failed,
+        last_error,
+    } = view.clone();
+    let (schedule, revision, handled, due, last) = (Some((*stored).clone()), revision.0, handled.0, due.0, last.0);
+    SnapshotSchedule {
+        schedule,
+        revision,
+        paused,
+        handled,
+        due,
+        running,
+        last_id,
+        last,
+        fired,
+        skipped,
+        missed,
+        failed,
+        last_error,
+    }
+}
+
+pub fn load_schedule(record: SnapshotSchedule, state: &mut State) -> Result<(), Broken> {
+    let SnapshotSchedule {
+        schedule,
+        revision,
+        paused,
+        handled,
+        due,
+        running,
+        last_id,
+        last,
+        fired,
+        skipped,
+        missed,
+        failed,
+        last_error,
+    } = record;
+    let stored = Arc::new(schedule.ok_or_else(|| broken("a schedule without content"))?);
+    let name = QueueName::parse(&stored.name).map_err(broken)?;
+    let (revision, handled, due, last) = (Revision(revision), Wall(handled), Wall(due), Wall(last));
+    let view = ScheduleView {
+        stored,
+        revision,
+        paused,
+        handled,
+        due,
+        running,
+        last_id,
+        last,
+        fired,
+        skipped,
+        missed,
+        failed,
+        last_error,
+    };
+    state.schedules.insert(name, Arc::new(view));
+    Ok(())
+}
+
+fn store_batch(view: &BatchView) -> SnapshotBatch {
+    let BatchView { name, callback, idle_ms, revision, status, pending, outcomes, create, finish, since, callback_id } =
+        view;
+    SnapshotBatch {
+        name: name.to_string(),
+        callback: Some((**callback).clone()),
+        idle_ms: *idle_ms,
+        revision: revision.0,
+        status: *status as u32,
+        pending: *pending,
+        outcomes: outcomes.to_vec(),
+        create: create.0,
+        finish: finish.0,
+        since: since.0,
+        callback_id: callback_id.clone(),
+    }
+}
+
+pub fn load_batch(record: SnapshotBatch, state: &mut State) -> Result<(), Broken> {
+    let SnapshotBatch {
+        name,
+        callback,
+        idle_ms,
+        revision,
+        status,
+        pending,
+        outcomes,
+        create,
+        finish,
+        since,
+        callback_id,
+    } = record;
+    let statuses = [BatchStatus::Open, BatchStatus::Sealed, BatchStatus::Finished, BatchStatus::Expired];
+    let view = BatchView {
+        name: name.into(),
+        callback: Arc::new(callback.ok_or_else(|| broken("a batch without a callback"))?),
+        idle_ms,
+        revision: Revision(revision),
+        status: statuses
+            .into_iter()
+            .find(|known| *known as u32 == status)
+            .ok_or_else(|| broken("an unknown batch status"))?,
+        pending,
+        outcomes: outcomes.try_into().map_err(|_| broken("a batch without its four counts"))?,
+        create: Wall(create),
+        finish: Wall(finish),
+        since: Ticks(since),
+        callback_id,
+    };
+    state.batches.insert(view.name.clone(), Arc::new(view));
+    Ok(())
+}
+
+fn store_cascade(Cascade { create_revision, revision, failure, result, content_type }: &Cascade) -> SnapshotCascade {
+    SnapshotCascade {
+        create_revision: *create_revision,
+        revision: *revision,
+        failure: text(failure),
+        result: result.to_bytes(),
+        content_type: text(content_type),
+    }
+}
+
+pub fn load_cascade(
+    SnapshotCascade { create_revision, revision, failure, result, content_type }: SnapshotCascade,
+    state: &mut State,
+) {
+    let (failure, result, content_type) = (key(&failure), Blob::copied(&result), key(&content_type));
+    state.cascades.push_back(Cascade { create_revision, revision, failure, result, content_type });
+}
+
+fn text(text: &Option<Arc<str>>) -> String {
+    text.as_deref().unwrap_or_default().to_owned()
+}
+
+pub fn store_bucket((group, Bucket { tat, due, empty }): (&Arc<str>, &Bucket)) -> SnapshotBucket {
+    let (tat, tat_nanos) = ((tat / NANOS_PER_MS) as u64, (tat % NANOS_PER_MS) as u32);
+    SnapshotBucket { group: group.to_string(), tat, tat_nanos, due: due.0, empty: *empty }
+}
+
+pub fn load_bucket(SnapshotBucket { group, tat, tat_nanos, due, empty }: SnapshotBucket) -> (Arc<str>, Bucket) {
+    (group.into(), Bucket { tat: u128::from(tat) * NANOS_PER_MS + u128::from(tat_nanos), due: Ticks(due), empty })
+}
+
+pub fn store_relations(Relations { group, unique, deadline, batch }: &Relations) -> SnapshotFlow {
+    SnapshotFlow { group: text(group), unique: text(unique), deadline: deadline.map(|wall| wall.0), batch: text(batch) }
+}
+
+pub fn load_relations(SnapshotFlow { group, unique, deadline, batch }: SnapshotFlow) -> Box<Relations> {
+    Box::new(Relations { group: key(&group), unique: key(&unique), deadline: deadline.map(Wall), batch: key(&batch) })
+}
+
+pub fn store_input(
+    Input { queue, id, awaits, is_predecessor, result, content_type, omitted }: &Input,
+) -> SnapshotInput {
+    SnapshotInput {
+        queue: queue.to_string(),
+        id: id.to_string(),
+        awaits: *awaits,
+        predecessor: *is_predecessor,
+        result: result.to_bytes(),
+        content_type: text(content_type),
+        omitted: *omitted,
+    }
+}
+
+pub fn load_inputs(records: Vec<SnapshotInput>) -> Result<Inputs, Broken> {
+    let inputs =
+        records.into_iter().map(|SnapshotInput { queue, id, awaits, predecessor, result, content_type, omitted }| {
+            let (queue, result) = (QueueName::parse(&queue).map_err(broken)?, Blob::copied(&result));
+            Ok(Input {
+                queue,
+                id: id.into(),
+                awaits,
+                is_predecessor: predecessor,
+                result,
+                content_type: key(&content_type),
+                omitted,
+            })
+        });
+    let inputs: Vec<Input> = inputs.collect::<Result<_, Broken>>()?;
+    Ok((!inputs.is_empty()).then(|| Arc::new(inputs)))
+}

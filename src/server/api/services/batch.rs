@@ -1,0 +1,144 @@
+//! BatchService.
+
+use std::sync::Arc;
+
+use wharf_base::proto::internal::change_batch::{Change, Open};
+use wharf_base::proto::v1;
+use wharf_base::proto::v1::batch_service_server::BatchService;
+use wharf_base::types::limits;
+use wharf_machine::command::{ChangeBatch, Op};
+use wharf_machine::view::BatchView;
+use wharf_machine::{Machine, Reply};
+
+use super::resource::{Resource, resource_rpcs};
+use crate::api::admission::validate::{At, Problems};
+use crate::api::errors::Refusal;
+use crate::api::request::context::Call;
+use crate::api::request::forward::Rpc;
+use crate::api::{Core, convert, unary_service};
+use crate::raft::handle::Lane;
+
+const DEFAULT_IDLE_MS: u64 = 24 * 3_600_000;
+/// The state machine adds this many labels to a callback.
+const LABELS: usize = 6;
+
+unary_service! {
+    BatchService {
+        async fn open_batch(OpenBatchRequest) -> OpenBatchResponse;
+        async fn seal_batch(SealBatchRequest) -> SealBatchResponse;
+        async fn get_batch(GetBatchRequest) -> GetBatchResponse;
+        async fn list_batches(ListBatchesRequest) -> ListBatchesResponse;
+        async fn delete_batch(DeleteBatchRequest) -> DeleteBatchResponse;
+    }
+}
+
+impl Resource for Arc<BatchView> {
+    type Message = v1::Batch;
+
+    fn get(machine: &Machine, name: &str) -> Result<Self, Refusal> {
+        Ok(machine.batch(name)?)
+    }
+
+    fn list(machine: &Machine, prefix: &str, after: Option<&str>, count: usize) -> Vec<Self> {
+        machine.batches_after(prefix, after, count)
+    }
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn scope(&self) -> &str {
+        &self.callback.queue
+    }
+
+    fn stored_prefix(prefix: &str) -> &str {
+        prefix
+    }
+
+    fn size_bytes(&self) -> usize {
+        self.name.len() + self.callback.queue.len() + self.callback_id.len() + 128
+    }
+
+    fn message(&self, _: &Core) -> v1::Batch {
+        let BatchView {
+            name,
+            callback,
+            idle_ms,
+            revision: _,
+            status,
+            pending,
+            outcomes,
+            create,
+            finish,
+            since: _,
+            callback_id,
+        } = &**self;
+        let [completed, dead, cancelled, expired] = *outcomes;
+        v1::Batch {
+            name: name.to_string(),
+            status: *status as i32,
+            callback_queue: callback.queue.clone(),
+            callback_id: callback_id.clone(),
+            total: self.total(),
+            pending: *pending,
+            completed,
+            dead,
+            cancelled,
+            expired,
+            create_time: Some(convert::timestamp(*create)),
+            finish_time: (!self.is_active()).then(|| convert::timestamp(*finish)),
+            expire_after_idle: Some(convert::duration(*idle_ms)),
+        }
+    }
+
+    fn check_name(name: &str) -> Result<(), Refusal> {
+        let mut problems = Problems::default();
+        problems.key(At::Top, "name", name, limits::MAX_TEMPLATE_NAME_BYTES);
+        problems.check()
+    }
+}
+
+resource_rpcs! {
+    Arc<BatchView>,
+    get GetBatchRequest -> GetBatchResponse { batch },
+    list ListBatchesRequest -> ListBatchesResponse { batches },
+}
+
+async fn change(core: &Core, call: &Call, name: String, change: Change) -> Result<(Option<v1::Batch>, u64), Refusal> {
+    <Arc<BatchView>>::check_name(&name)?;
+    // A full disk refuses new batches, but lets the open ones finish.
+    let lane = if matches!(change, Change::Open(_)) { Lane::Submit } else { Lane::Settle };
+    let (reply, revision) =
+        core.propose(lane, Op::ChangeBatch(ChangeBatch { name, change: Some(change) }), call).await?;
+    Ok((if let Reply::Batch(view) = reply { Some(view.message(core)) } else { None }, revision.0))
+}
+
+impl Rpc for v1::OpenBatchRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let Self { name, callback, expire_after_idle } = self.clone();
+        let mut problems = Problems::default();
+        let callback = [convert::template(callback, At::In("callback"), LABELS, "unique_key", &mut problems)];
+        let idle_ms =
+            expire_after_idle.map_or(DEFAULT_IDLE_MS, |idle| problems.lifetime_ms(At::Top, "expire_after_idle", &idle));
+        problems.check()?;
+        core.check_templates(&callback, &[], |_| "callback.payload".to_owned()).await?;
+        let name = if name.is_empty() { convert::mint_id(&core.env) } else { name };
+        let open = Open { callback: callback.into_iter().next(), idle_ms };
+        let (batch, revision) = change(core, call, name, Change::Open(open)).await?;
+        Ok(v1::OpenBatchResponse { batch, revision })
+    }
+}
+
+impl Rpc for v1::SealBatchRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let (batch, revision) = change(core, call, self.name.clone(), Change::Seal(true)).await?;
+        Ok(v1::SealBatchResponse { batch, revision })
+    }
+}
+
+impl Rpc for v1::DeleteBatchRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let (_, revision) = change(core, call, self.name.clone(), Change::Delete(true)).await?;
+        Ok(v1::DeleteBatchResponse { revision })
+    }
+}
