@@ -186,7 +186,7 @@ fn sources(below: &str) -> Vec<Source> {
         for entry in fs::read_dir(&folder).expect("the folder is there").flatten() {
             let path = entry.path();
             if path.is_dir() {
-                folders.push(path);
+                folders.extend(Some(path).filter(|path| !path.ends_with("node_modules")));
             } else if path.extension().is_some_and(|e| e == "rs") {
                 let text = fs::read_to_string(&path).expect("sources are UTF-8");
                 found.push(Source { code: code_of(&text), path, text });

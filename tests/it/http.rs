@@ -282,7 +282,10 @@ async fn other_sites_and_host_names_are_refused() {
     }
     let page = curl.send("/", &["-H", "Sec-Fetch-Site: cross-site"]).await;
     assert!(page.status == 200 && page.header("content-security-policy").contains("script-src 'self';"));
-    assert_eq!(curl.send("/", &["-H", &format!("If-None-Match: {}", page.header("etag"))]).await.status, 304);
+    let script = page.body.split('"').find(|path| path.starts_with("assets/") && path.ends_with(".js")).unwrap();
+    assert!(curl.send(&format!("/{script}"), &[]).await.header("cache-control").contains("immutable"));
+    let other_release = format!("/assets/0123/{}", script.splitn(3, '/').nth(2).unwrap());
+    assert_eq!(curl.send(&other_release, &[]).await.header("cache-control"), "no-cache");
     assert_eq!(curl.send("/metrics", &["-H", "Host: anything.test"]).await.status, 200);
 }
 

@@ -1,9 +1,12 @@
 //! Serves the web console's files, which are embedded from `src/console`.
 
+use std::sync::LazyLock;
+
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use http::{StatusCode, header};
+use http::header;
 use include_dir::{Dir, include_dir};
+use xxhash_rust::xxh3::Xxh3Default;
 
 use super::error::Error;
 
@@ -12,25 +15,47 @@ static FILES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../console");
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
-pub async fn file(request: Request) -> Result<Response, Error> {
-    let path = request.uri().path().strip_prefix('/').filter(|path| !path.is_empty()).unwrap_or("index.html");
-    let contents = FILES.get_file(path).ok_or_else(Error::no_route)?.contents();
-    let content_type = match path.rsplit('.').next() {
-        Some("html") => "text/html; charset=utf-8",
+/// `assets/HASH/`, where the hash covers all files. What a browser has cached under it never changes.
+static VERSIONED: LazyLock<String> = LazyLock::new(|| {
+    fn add(dir: &Dir<'_>, hash: &mut Xxh3Default) {
+        dir.files().for_each(|file| hash.update(file.contents()));
+        dir.dirs().for_each(|dir| add(dir, hash));
+    }
+    let mut hash = Xxh3Default::new();
+    add(&FILES, &mut hash);
+    format!("assets/{:016x}/", hash.digest())
+});
+
+pub async fn page() -> Result<Response, Error> {
+    let page = FILES.get_file("index.html").and_then(|file| file.contents_utf8()).ok_or_else(Error::no_route)?;
+    Ok(respond("text/html; charset=utf-8", "no-cache", page.replace("\"assets/", &format!("\"{}", *VERSIONED))))
+}
+
+pub async fn asset(request: Request) -> Result<Response, Error> {
+    let path = request.uri().path().trim_start_matches('/');
+    let (name, caching) = match path.strip_prefix(&*VERSIONED) {
+        Some(name) => (name, "max-age=31536000, immutable"),
+        // During an upgrade, a load balancer can send the page's requests to a node of another release.
+        None => (
+            path.splitn(3, '/').nth(2).filter(|_| FILES.get_file(path).is_none()).unwrap_or(&path["assets/".len()..]),
+            "no-cache",
+        ),
+    };
+    let contents = FILES.get_file(format!("assets/{name}")).ok_or_else(Error::no_route)?.contents();
+    let content_type = match name.rsplit('.').next() {
         Some("js") => "text/javascript; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
         Some("svg") => "image/svg+xml",
         _ => "application/octet-stream",
     };
-    let tag = format!("\"{:016x}\"", xxhash_rust::xxh3::xxh3_64(contents));
+    Ok(respond(content_type, caching, contents))
+}
+
+fn respond(content_type: &'static str, caching: &'static str, body: impl IntoResponse) -> Response {
     let headers = [
         (header::CONTENT_TYPE, content_type),
         (header::CONTENT_SECURITY_POLICY, POLICY),
-        (header::CACHE_CONTROL, "no-cache"),
-        (header::ETAG, &tag),
+        (header::CACHE_CONTROL, caching),
     ];
-    Ok(match request.headers().get(header::IF_NONE_MATCH) {
-        Some(cached) if cached == &tag => (StatusCode::NOT_MODIFIED, headers).into_response(),
-        _ => (headers, contents).into_response(),
-    })
+    (headers, body).into_response()
 }

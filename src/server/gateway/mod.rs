@@ -57,8 +57,8 @@ impl Gateway {
     ) -> Self {
         let bridge = Bridge { routes, calls: Arc::new(Semaphore::new(connections.div_ceil(2))) };
         let router = Router::new()
-            .route("/", get(console::file))
-            .route("/assets/{*file}", get(console::file))
+            .route("/", get(console::page))
+            .route("/assets/{*file}", get(console::asset))
             .route("/openapi.json", get(openapi::document))
             .route("/v1/watch", get(events::watch))
             .route("/v1/queues/{*rest}", post(submit::submit))

@@ -59,7 +59,12 @@ fn topology(id: &str, number: u64) -> Topology {
     };
     let when = Some(When::PackageDied(PackageDied { queue: other.clone(), kinds: kinds.clone() }));
     let alert = Alert { name: below("alert"), when, queue: stays.clone(), ..Alert::default() };
-    Topology { queues: vec![queue(&stays), queue(&other)], routes: vec![route], alerts: vec![alert] }
+    Topology {
+        queues: vec![queue(&stays), queue(&other)],
+        routes: vec![route],
+        alerts: vec![alert],
+        ..Topology::default()
+    }
 }
 
 fn parts(topology: &Topology) -> BTreeSet<String> {
@@ -88,6 +93,7 @@ fn declared(difference: Difference) -> Option<(String, String)> {
     let (part, kinds) = match difference.of? {
         DifferenceOf::Queue(queue) => (part("queue", &queue.name), queue.before?.allowed_kinds?.names),
         DifferenceOf::Route(route) => (part("route", &route.name), route.before?.kinds),
+        DifferenceOf::Schedule(_) => unreachable!("no schedule is declared"),
         DifferenceOf::Alert(alert) => match alert.before?.when? {
             When::PackageDied(when) => (part("alert", &alert.name), when.kinds),
             _ => return None,
