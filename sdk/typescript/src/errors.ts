@@ -76,12 +76,23 @@ export class NotFoundError extends WharfError {}
 export class QueueNotFoundError extends NotFoundError {}
 export class PackageNotFoundError extends NotFoundError {}
 export class AttributeNotFoundError extends NotFoundError {}
+export class ScheduleNotFoundError extends NotFoundError {}
+export class BatchNotFoundError extends NotFoundError {}
 /** No route or subscriber matches the subject. */
 export class UnroutableError extends NotFoundError {}
 export class AlreadyExistsError extends WharfError {}
 /** The id is in use by a package with different content. */
 export class IdConflictError extends AlreadyExistsError {}
+/** A schedule with this name has another definition. Pass `replace` to update it. */
+export class ScheduleExistsError extends AlreadyExistsError {}
+/** A batch with this name has another definition. */
+export class BatchExistsError extends AlreadyExistsError {}
+/** A DEAD package cannot be retried while an unfinished package has its unique key. */
+export class UniqueKeyHeldError extends AlreadyExistsError {}
 export class FailedPreconditionError extends WharfError {}
+export class BatchSealedError extends FailedPreconditionError {}
+/** The batch was left open for longer than its `expireAfterIdle`. */
+export class BatchExpiredError extends FailedPreconditionError {}
 export class QueueSealedError extends FailedPreconditionError {}
 export class AlreadyFinishedError extends FailedPreconditionError {}
 /** The lease has ended. The handler's result will be discarded. */
@@ -128,8 +139,15 @@ const BY_REASON: Record<string, typeof WharfError | undefined> = {
   QUEUE_NOT_FOUND: QueueNotFoundError,
   PACKAGE_NOT_FOUND: PackageNotFoundError,
   ATTRIBUTE_NOT_FOUND: AttributeNotFoundError,
+  SCHEDULE_NOT_FOUND: ScheduleNotFoundError,
+  BATCH_NOT_FOUND: BatchNotFoundError,
   UNROUTABLE: UnroutableError,
   ID_CONFLICT: IdConflictError,
+  SCHEDULE_EXISTS: ScheduleExistsError,
+  BATCH_EXISTS: BatchExistsError,
+  UNIQUE_KEY_HELD: UniqueKeyHeldError,
+  BATCH_SEALED: BatchSealedError,
+  BATCH_EXPIRED: BatchExpiredError,
   QUEUE_SEALED: QueueSealedError,
   ALREADY_FINISHED: AlreadyFinishedError,
   LEASE_LOST: LeaseLostError,

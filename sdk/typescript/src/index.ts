@@ -1,23 +1,30 @@
 /** Client and worker for the Wharf job queue. All durations are in milliseconds. */
 
+export { Batch, type BatchCallback, type BatchOptions } from "./client/batch";
 export type { Packages } from "./client/bulk";
 export { Client } from "./client/client";
 export type { Feed } from "./client/feed";
+export type { QueueChanges, QueueSettings, RateLimit } from "./client/settings";
 export { BatchError, Submitted } from "./client/submitted";
 export type {
   Attribute,
   AttributeEvent,
   ClientOptions,
+  FailureSelection,
   Message,
+  NewSchedule,
   PackageEvent,
   Queue,
-  QueueChanges,
 } from "./client/types";
 export type { ConnectionOptions } from "./config";
 export {
   AlreadyExistsError,
   AlreadyFinishedError,
   AttributeNotFoundError,
+  BatchExistsError,
+  BatchExpiredError,
+  BatchNotFoundError,
+  BatchSealedError,
   DeadlineError,
   FailedPreconditionError,
   IdConflictError,
@@ -37,27 +44,35 @@ export {
   RetryAfterError,
   RevisionCompactedError,
   RevisionMismatchError,
+  ScheduleExistsError,
+  ScheduleNotFoundError,
   TlsError,
   TlsRequiredError,
   TokenExpiredError,
   UnauthenticatedError,
   UnavailableError,
+  UniqueKeyHeldError,
   UnroutableError,
   ValidationError,
   WharfError,
 } from "./errors";
 export type { Code, FailureOptions } from "./errors";
 export type {
+  Batch as BatchInfo,
   Cause,
+  ExplainPackageResponse as Explanation,
   Failure,
+  FailureGroup,
   GetStatusResponse as Status,
-  QueueSettingsInit as QueueSettings,
   QueueStats,
+  Reason,
   Route,
+  Schedule,
   State,
   Worker as WorkerInfo,
 } from "./generated/proto";
-export type { NewPackage, Package, PackageOptions, Payload } from "./package";
+export type { Input } from "./input";
+export type { BatchCounts, NewPackage, Package, PackageOptions, PackageRef, Payload } from "./package";
 export type { CallOptions } from "./transport/unary";
 export { Delivery } from "./worker/delivery";
 export type { Handler, HandlerOptions } from "./worker/handlers";

@@ -1,6 +1,6 @@
 import { positive, resolveConfig } from "../config";
 import { encodeContent, toBytes } from "../content";
-import { clientError, NotFoundError, WharfError, withId } from "../errors";
+import { clientError, NotFoundError, WharfError, withId, withOutcome } from "../errors";
 import type * as proto from "../generated/proto";
 import type { Rpcs, UnaryRpcs } from "../generated/proto";
 import { MAX_TIMER_MS } from "../limits";
@@ -17,20 +17,23 @@ import {
   type CallOptions,
   type Policy,
 } from "../transport/unary";
+import { Batch, type BatchCallback, type BatchOptions } from "./batch";
 import { submitAll, type Packages } from "./bulk";
 import { ReconnectingFeed, type Feed } from "./feed";
+import { changedPaths, toSettings, type QueueChanges, type QueueSettings } from "./settings";
 import { BatchError, Submitted } from "./submitted";
 import { Submitter, type Submission } from "./submitter";
-import { changedPaths, toAttribute, toQueue } from "./types";
+import { toAttribute, toBatch, toQueue, toSchedule } from "./types";
 import type {
   Attribute,
   AttributeEvent,
   ClientOptions,
+  FailureSelection,
   Message,
+  NewSchedule,
   Options,
   PackageEvent,
   Queue,
-  QueueChanges,
 } from "./types";
 
 const DEFAULT_TIMEOUT_MS = 30_000;
@@ -43,8 +46,9 @@ type PagedRpc = {
 }[keyof UnaryRpcs];
 
 /**
- * Submits and manages packages, queues, routes and attributes. It connects on first use, follows the leader, and
- * retries whatever is safe to repeat. Share one client in a process. An idle client does not keep the process alive.
+ * Submits and manages packages, batches, schedules, queues, routes and attributes. It connects on first use, follows
+ * the leader, and retries whatever is safe to repeat. Share one client in a process. An idle client does not keep the
+ * process alive.
  *
  * @example
  * const client = new Client();
@@ -123,6 +127,8 @@ export class Client {
   /**
    * Submits a package and returns its result. Throws a `PackageFailedError` if it does not complete. The package is
    * cancelled if the timeout (by default the client's) passes or the signal aborts.
+   *
+   * If another package holds the `uniqueKey`, the call returns the result of that package, and never cancels it.
    */
   async call<T = unknown>(queue: string, payload?: unknown, options: PackageOptions & CallOptions = {}): Promise<T> {
     const { timeout = this.#timeout, signal, ...fields } = options;
@@ -131,23 +137,31 @@ export class Client {
     if (!fields.id && !fields.expireTime && timeout <= MAX_TIMER_MS) fields.ttl ??= timeout + CANCEL_TIMEOUT_MS;
     const id = fields.id || newId();
     return traceSend(queue, id, async (trace) => {
-      // With `goesOn`, the package survives an attempt that is abandoned for another node.
-      const request = {
-        package: encodePackage({ ...fields, queue, payload, id }, trace),
-        goesOn: true,
-        timeout,
-        signal,
-      };
-      const response = await this.#call("PackageService/CallPackage", request, { ...IDEMPOTENT, waits: true }).catch(
-        async (error: unknown) => {
-          if (signal?.aborted || (error instanceof WharfError && error.outcomeUnknown)) {
-            await this.cancel(queue, id, { reason: "the caller stopped waiting", timeout: CANCEL_TIMEOUT_MS }).catch(
-              () => {},
-            );
-          }
-          throw error instanceof WharfError && error !== signal?.reason ? withId(error, id) : error;
-        },
-      );
+      const bytes = encodePackage({ ...fields, queue, payload, id }, trace);
+      let holder = id;
+      let response: proto.WaitPackageResponse;
+      try {
+        if (fields.uniqueKey) {
+          // Two steps, because a repeated `CallPackage` would create a package if the holder had finished meanwhile.
+          const deadline = performance.now() + timeout;
+          const request = { packages: [bytes], atomic: true, timeout, signal };
+          holder = required((await this.#call("PackageService/Submit", request, IDEMPOTENT)).results[0], "result").id;
+          const wait = { queue, id: holder, timeout: Math.max(1, Math.ceil(deadline - performance.now())), signal };
+          response = await this.#call("PackageService/WaitPackage", wait, WAIT).catch((error: unknown) => {
+            throw error instanceof WharfError && error !== signal?.reason ? withOutcome(error, true) : error;
+          });
+        } else {
+          // With `goesOn`, the package survives an attempt that is abandoned for another node.
+          const request = { package: bytes, goesOn: true, timeout, signal };
+          response = await this.#call("PackageService/CallPackage", request, { ...IDEMPOTENT, waits: true });
+        }
+      } catch (error) {
+        if (holder === id && (signal?.aborted || (error instanceof WharfError && error.outcomeUnknown))) {
+          const options = { reason: "the caller stopped waiting", timeout: CANCEL_TIMEOUT_MS };
+          await this.cancel(queue, id, options).catch(() => {});
+        }
+        throw error instanceof WharfError && error !== signal?.reason ? withId(error, holder) : error;
+      }
       return toPackage(response.package).decodeResult<T>();
     });
   }
@@ -165,6 +179,11 @@ export class Client {
   ): Promise<Package> {
     const request = { withPayload: true, ...options, queue, id };
     return toPackage((await this.#call("PackageService/GetPackage", request, READ)).package);
+  }
+
+  /** Returns the reasons why a package is not running, such as `GROUP_BLOCKED`, `RATE_LIMITED` or `DEPENDENCY`. */
+  explain(queue: string, id: string, options?: CallOptions): Promise<proto.ExplainPackageResponse> {
+    return this.#call("PackageService/ExplainPackage", { ...options, queue, id }, READ);
   }
 
   /** Lists packages in submission order, without payloads. */
@@ -198,6 +217,118 @@ export class Client {
     return new ReconnectingFeed(this.#nodes, { method: "PackageService/Watch", request, convert }, signal).open(
       timeout,
     );
+  }
+
+  // Failures
+
+  /** Groups dead packages by queue and error pattern, the largest group first. The answer may lag behind the leader. */
+  listFailures(options?: Options<proto.ListFailuresRequestInit>): Promise<proto.ListFailuresResponse> {
+    return this.#call("FailureService/ListFailures", { ...options }, READ);
+  }
+
+  /** Requeues the selected dead packages. */
+  retryFailures(queue: string, selection: FailureSelection = {}): Promise<proto.RetryFailuresResponse> {
+    return this.#resolveFailures("FailureService/RetryFailures", queue, selection);
+  }
+
+  /** Removes the selected dead packages. */
+  purgeFailures(queue: string, selection: FailureSelection = {}): Promise<proto.PurgeFailuresResponse> {
+    return this.#resolveFailures("FailureService/PurgeFailures", queue, selection);
+  }
+
+  // Batches
+
+  /**
+   * Opens a batch, which submits `callback` once it is sealed and all of its packages have finished. The name is
+   * chosen before the first attempt, so retries never open a second batch.
+   */
+  async openBatch(callback: BatchCallback, options: BatchOptions = {}): Promise<Batch> {
+    const request = { ...options, name: options.name || newId(), callback: encodePackage(callback, undefined) };
+    await this.#call("BatchService/OpenBatch", request, IDEMPOTENT);
+    return new Batch(this, request.name);
+  }
+
+  /**
+   * Opens a batch, calls `fill`, and seals the batch if `fill` succeeds. Otherwise the batch stays open until it
+   * expires, so its callback never reports on a partial batch. The timeout applies to opening and to sealing.
+   *
+   * @example
+   * await client.withBatch({ queue: "albums" }, (batch) => batch.submitMany(photos));
+   */
+  async withBatch(
+    callback: BatchCallback,
+    fill: (batch: Batch) => unknown,
+    options: BatchOptions = {},
+  ): Promise<proto.Batch> {
+    const batch = await this.openBatch(callback, options);
+    await fill(batch);
+    return batch.seal({ timeout: options.timeout, signal: options.signal });
+  }
+
+  /** Seals a batch, so that it accepts only the children of its own packages. */
+  async sealBatch(name: string, options?: CallOptions): Promise<proto.Batch> {
+    return toBatch(await this.#call("BatchService/SealBatch", { ...options, name }, IDEMPOTENT));
+  }
+
+  /** Returns a batch with its status and counts. */
+  async getBatch(name: string, options?: Options<proto.GetBatchRequestInit, "name">): Promise<proto.Batch> {
+    return toBatch(await this.#call("BatchService/GetBatch", { ...options, name }, READ));
+  }
+
+  async *listBatches(options: Options<proto.ListBatchesRequestInit> = {}): AsyncGenerator<proto.Batch> {
+    for await (const page of this.#pages("BatchService/ListBatches", options)) yield* page.batches;
+  }
+
+  /** Deletes a batch without creating its callback. Its packages are not affected. */
+  deleteBatch(name: string, options?: CallOptions): Promise<void> {
+    return deletion(this.#call("BatchService/DeleteBatch", { ...options, name }, IDEMPOTENT));
+  }
+
+  // Schedules
+
+  /**
+   * Creates a schedule, or returns it if it has the same definition. With `replace`, another definition is updated.
+   *
+   * @example
+   * await client.createSchedule({ name: "report", cron: "0 9 * * MON-FRI", package: { queue: "reports" } });
+   */
+  async createSchedule(schedule: NewSchedule, options?: CallOptions & { replace?: boolean }): Promise<proto.Schedule> {
+    if (!schedule.package) throw new TypeError("a schedule needs a `package` with a queue");
+    const request = { ...options, schedule: { ...schedule, package: encodePackage(schedule.package, undefined) } };
+    return toSchedule(await this.#call("ScheduleService/CreateSchedule", request, IDEMPOTENT));
+  }
+
+  /** Returns a schedule with its next run times and counts. */
+  async getSchedule(name: string, options?: Options<proto.GetScheduleRequestInit, "name">): Promise<proto.Schedule> {
+    return toSchedule(await this.#call("ScheduleService/GetSchedule", { ...options, name }, READ));
+  }
+
+  async *listSchedules(options: Options<proto.ListSchedulesRequestInit> = {}): AsyncGenerator<proto.Schedule> {
+    for await (const page of this.#pages("ScheduleService/ListSchedules", options)) yield* page.schedules;
+  }
+
+  async pauseSchedule(name: string, options: Conditional = {}): Promise<proto.Schedule> {
+    const request = { ...options, name };
+    return toSchedule(await this.#call("ScheduleService/PauseSchedule", request, unlessConditional(options)));
+  }
+
+  /** Resumes a schedule at its next occurrence. */
+  async resumeSchedule(name: string, options: Conditional = {}): Promise<proto.Schedule> {
+    const request = { ...options, name };
+    return toSchedule(await this.#call("ScheduleService/ResumeSchedule", request, unlessConditional(options)));
+  }
+
+  /**
+   * Submits the schedule's package now, even if the schedule is paused or an earlier package is unfinished. Returns its
+   * queue and id, or those of the package that holds its `uniqueKey`.
+   */
+  triggerSchedule(name: string, options?: CallOptions): Promise<proto.TriggerScheduleResponse> {
+    return this.#call("ScheduleService/TriggerSchedule", { ...options, name }, ONCE);
+  }
+
+  /** Deletes a schedule. Its packages are not affected. */
+  deleteSchedule(name: string, options: Conditional = {}): Promise<void> {
+    return deletion(this.#call("ScheduleService/DeleteSchedule", { ...options, name }, unlessConditional(options)));
   }
 
   // Publish/subscribe
@@ -257,8 +388,9 @@ export class Client {
   // Queues
 
   /** Creates a queue, or returns it if it has the same settings. An empty name creates a private queue. */
-  async createQueue(name: string, settings: proto.QueueSettingsInit = {}, options?: CallOptions): Promise<Queue> {
-    return toQueue(await this.#call("QueueService/CreateQueue", { ...options, name, settings }, IDEMPOTENT));
+  async createQueue(name: string, settings: QueueSettings = {}, options?: CallOptions): Promise<Queue> {
+    const request = { ...options, name, settings: toSettings(settings) };
+    return toQueue(await this.#call("QueueService/CreateQueue", request, IDEMPOTENT));
   }
 
   /** Returns a queue with its settings and statistics. */
@@ -276,7 +408,7 @@ export class Client {
     if (paths.length === 0) throw clientError("updateQueue needs at least one setting");
     const request = {
       ...options,
-      queue: { name, settings: changes as proto.QueueSettingsInit },
+      queue: { name, settings: toSettings(changes) },
       updateMask: { paths },
     };
     return toQueue(await this.#call("QueueService/UpdateQueue", request, unlessConditional(options)));
@@ -327,7 +459,10 @@ export class Client {
 
   // Attributes
 
-  /** Creates or replaces an attribute. The value is encoded like a payload. `ifRevision: 0` only creates. */
+  /**
+   * Creates or replaces an attribute. The value is encoded like a payload. `ifRevision: 0` only creates. With `ttl`,
+   * the attribute is deleted after that many milliseconds, unless it is set again.
+   */
   async setAttribute(
     name: string,
     value: unknown,
@@ -388,6 +523,16 @@ export class Client {
       yield page;
       pageToken = page.nextPageToken;
     } while (pageToken);
+  }
+
+  #resolveFailures(
+    method: "FailureService/RetryFailures" | "FailureService/PurgeFailures",
+    queue: string,
+    { timeout, signal, validateOnly, ...selector }: FailureSelection,
+  ): Promise<proto.RetryFailuresResponse> {
+    const policy = validateOnly ? READ : selector.maxRevision ? IDEMPOTENT : ONCE;
+    const request = { selector: { ...selector, queue }, validateOnly, timeout, signal };
+    return this.#call(method, request, { ...policy, waits: true });
   }
 
   async #submitAtomically(

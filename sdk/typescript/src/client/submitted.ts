@@ -7,8 +7,9 @@ import type { Client } from "./client";
 /** A package that a quorum has on disk. */
 export class Submitted {
   readonly queue: string;
+  /** If another package holds the `uniqueKey`, this is its id, and the methods act on that package. */
   readonly id: string;
-  /** True if the queue already had this package, possibly from an earlier attempt of the same call. */
+  /** True if the queue already had this package, possibly from an earlier attempt, or another holds its `uniqueKey`. */
   readonly duplicate: boolean;
   readonly #client: Client;
 

@@ -3,7 +3,7 @@
 import type { ConnectionOptions } from "../config";
 import { decodeContent } from "../content";
 import type * as proto from "../generated/proto";
-import { required, type Package, type Payload } from "../package";
+import { required, type NewPackage, type Package, type Payload } from "../package";
 import type { CallOptions } from "../transport/unary";
 
 export interface ClientOptions extends ConnectionOptions {
@@ -19,8 +19,34 @@ export interface Queue extends proto.Queue {
   stats: proto.QueueStats;
 }
 
-/** Settings to change. `null` clears a setting that has no default, such as `maxRun`. */
-export type QueueChanges = { [K in keyof proto.QueueSettingsInit]: proto.QueueSettingsInit[K] | null };
+/** A package to submit at recurring times, given by either `cron` or `every`. */
+export type NewSchedule = {
+  name: string;
+  /** The package to submit. Its id is `NAME@TIME`. */
+  package: Omit<NewPackage, "id" | "notBefore" | "expireTime" | "batch" | "detached" | "after">;
+  /** Whether an occurrence creates its package while an earlier one is unfinished. Default: `SKIP`. */
+  overlap?: "SKIP" | "ALLOW";
+} & (
+  | {
+      /** Five fields as in crontab, such as `0 9 * * MON-FRI`, or a nickname such as `@daily`. */
+      cron: string;
+      /** IANA time zone, such as `Europe/Berlin`. Default: UTC. */
+      timeZone?: string;
+      every?: never;
+    }
+  | {
+      /** Interval in milliseconds, from 1 second to 365 days. */
+      every: number;
+      cron?: never;
+      timeZone?: never;
+    }
+);
+
+/** Selects a queue's dead packages: by default all, or those whose error has a `pattern` from `listFailures`. */
+export type FailureSelection = Options<proto.FailureSelectorInit, "queue"> & {
+  /** Count the packages without changing them. */
+  validateOnly?: boolean;
+};
 
 /** A change of a package's state. */
 export interface PackageEvent extends proto.Event {
@@ -55,13 +81,10 @@ export function toQueue({ queue }: { queue?: proto.Queue }): Queue {
   return required(queue, "queue") as Queue;
 }
 
-/** The update mask that names each given setting. */
-export function changedPaths({ backoff, ...others }: QueueChanges): string[] {
-  const given = (object: object): string[] =>
-    Object.entries(object).flatMap(([key, value]) => (value === undefined ? [] : key));
-  const paths = [
-    ...given(others),
-    ...(backoff === null ? ["backoff"] : given(backoff ?? {}).map((key) => `backoff.${key}`)),
-  ];
-  return paths.map((path) => path.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`));
+export function toBatch({ batch }: { batch?: proto.Batch }): proto.Batch {
+  return required(batch, "batch");
+}
+
+export function toSchedule({ schedule }: { schedule?: proto.Schedule }): proto.Schedule {
+  return required(schedule, "schedule");
 }

@@ -1,5 +1,6 @@
 import type * as proto from "../generated/proto";
-import { PayloadReader, type PackageOptions } from "../package";
+import { toInputs, type Input } from "../input";
+import { PayloadReader, toBatchCounts, type BatchCounts, type PackageOptions } from "../package";
 
 /** What a delivery needs from the attempt that runs it. */
 export interface DeliveryOwner {
@@ -18,6 +19,14 @@ export class Delivery extends PayloadReader {
   override readonly contentType: string;
   readonly labels: Record<string, string>;
   readonly priority: number;
+  /** Group of the package, or an empty string. */
+  readonly group: string;
+  /** Unique key of the package, or an empty string. */
+  readonly uniqueKey: string;
+  /** Name of the batch that the package belongs to, or an empty string. */
+  readonly batch: string;
+  /** The results of the packages in its `after` list, in the same order. */
+  readonly inputs: readonly Input[];
   /** Attempt number, starting at 1. */
   readonly attempt: number;
   readonly maxAttempts: number;
@@ -39,6 +48,10 @@ export class Delivery extends PayloadReader {
     this.contentType = pkg.contentType;
     this.labels = pkg.labels;
     this.priority = pkg.priority;
+    this.group = pkg.groupKey;
+    this.uniqueKey = pkg.uniqueKey;
+    this.batch = pkg.batch;
+    this.inputs = toInputs(pkg);
     this.attempt = attempt;
     this.maxAttempts = pkg.maxAttempts;
     this.fence = fence;
@@ -46,6 +59,11 @@ export class Delivery extends PayloadReader {
     this.createTime = pkg.createTime;
     this.lastFailure = pkg.lastFailure;
     this.#owner = owner;
+  }
+
+  /** Set if the package is the callback of a batch. */
+  get batchCounts(): BatchCounts | undefined {
+    return toBatchCounts(this.labels);
   }
 
   /** Aborts when the package is cancelled, the lease is lost, the handler times out, or the worker stops at once. */
@@ -66,7 +84,10 @@ export class Delivery extends PayloadReader {
     return this.#owner.saveCheckpoint(value);
   }
 
-  /** Adds a package that is submitted atomically with the completion, and not at all if the attempt fails. */
+  /**
+   * Adds a package that is submitted atomically with the completion, and not at all if the attempt fails. It joins
+   * this package's batch unless it is `detached`.
+   */
   addChild(queue: string, payload?: unknown, options?: PackageOptions): void {
     this.#owner.addChild(queue, payload, options);
   }

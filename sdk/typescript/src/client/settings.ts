@@ -1,0 +1,54 @@
+/** Queue settings as the application writes them. */
+
+import type * as proto from "../generated/proto";
+
+const UNIT_MS: Record<string, number> = { ms: 1, s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
+const RATE_FORMAT = /^(\d+)\/(\d*)(ms|s|m|h|d)$/;
+
+/** A rate such as `"100/s"` or `"500/1h"` (units: ms, s, m, h, d), the same with a burst, or a count and a period. */
+export type RateLimit = string | { rate: string; burst?: number } | { count: number; period: number; burst?: number };
+
+export interface QueueSettings extends Omit<proto.QueueSettingsInit, "rateLimit" | "groupRateLimit"> {
+  /** Limits how often packages of the queue start, over all workers. Retries count. Default: no limit. */
+  rateLimit?: RateLimit;
+  /** The same for each group separately. Default: no limit. */
+  groupRateLimit?: RateLimit;
+}
+
+/** Settings to change. `null` clears a setting that has no default, such as `maxRun` or `rateLimit`. */
+export type QueueChanges = { [K in keyof QueueSettings]: QueueSettings[K] | null };
+
+/** The encoder omits a field that is `null`. */
+export function toSettings(settings: QueueChanges): proto.QueueSettingsInit {
+  return {
+    ...(settings as proto.QueueSettingsInit),
+    rateLimit: toRateLimit(settings.rateLimit, "rateLimit"),
+    groupRateLimit: toRateLimit(settings.groupRateLimit, "groupRateLimit"),
+  };
+}
+
+function toRateLimit(limit: RateLimit | null | undefined, field: string): proto.RateLimitInit | undefined {
+  if (limit == null) return undefined;
+  if (typeof limit !== "object") return parseRate(limit, field);
+  if (!("rate" in limit)) return limit;
+  const { rate, ...others } = limit;
+  if ("count" in others || "period" in others) throw new TypeError(`set either ${field}.rate, or its count and period`);
+  return { ...others, ...parseRate(rate, field) };
+}
+
+function parseRate(rate: string, field: string): proto.RateLimitInit {
+  const [, count, units, unit] = RATE_FORMAT.exec(rate) ?? [];
+  if (!unit) throw new TypeError(`${field} must be a rate such as "100/s" or "500/1h", not ${JSON.stringify(rate)}`);
+  return { count: Number(count), period: Number(units || 1) * UNIT_MS[unit]! };
+}
+
+/** The update mask that names each given setting. */
+export function changedPaths({ backoff, ...others }: QueueChanges): string[] {
+  const given = (object: object): string[] =>
+    Object.entries(object).flatMap(([key, value]) => (value === undefined ? [] : key));
+  const paths = [
+    ...given(others),
+    ...(backoff === null ? ["backoff"] : given(backoff ?? {}).map((key) => `backoff.${key}`)),
+  ];
+  return paths.map((path) => path.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`));
+}
