@@ -10,7 +10,9 @@ use wharf_base::proto::internal::alert::{
 };
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::internal::route::Pattern;
-use wharf_machine::command::{Alert, ClusterSettings, Names, NewPackage, QueueSettings, Route};
+use wharf_machine::command::{
+    Alert, ClusterSettings, Flow, Names, NewPackage, PackageRef, QueueSettings, RateLimit, Route,
+};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -177,7 +179,58 @@ pub fn package(args: &mut Args, wall: u64) -> Result<NewPackage> {
         forward_to: args.text("forward_to").unwrap_or_default(),
         forward_heard: args.flag("forward_heard")?,
         content_hash: 0,
+        flow: flow(args, "")?,
     })
+}
+
+/// `group= unique= debounce= max_wait= batch= detached= after=`, each with this prefix.
+pub fn flow(args: &mut Args, prefix: &str) -> Result<Option<Box<Flow>>> {
+    let key = |name: &str| format!("{prefix}{name}");
+    let reference = |word: &str| -> Result<PackageRef> {
+        let (queue, id) = word.rsplit_once('/').ok_or("`after` takes queue/id")?;
+        Ok(PackageRef { queue: queue.into(), id: id.into() })
+    };
+    let debounce_ms = args.millis(&key("debounce"))?.unwrap_or(0);
+    let flow = Flow {
+        group: args.text(&key("group")).unwrap_or_default(),
+        unique: args.text(&key("unique")).unwrap_or_default(),
+        debounce_ms,
+        debounce_max_ms: args.millis(&key("max_wait"))?.unwrap_or(10 * debounce_ms),
+        batch: args.text(&key("batch")).unwrap_or_default(),
+        detached: args.flag(&key("detached"))?,
+        after: args
+            .text(&key("after"))
+            .unwrap_or_default()
+            .split_terminator(',')
+            .map(reference)
+            .collect::<Result<_>>()?,
+    };
+    Ok((flow != Flow::default()).then(|| Box::new(flow)))
+}
+
+/// A schedule's package or a batch's callback: its queue, and what `submit` says of a package.
+pub fn template(args: &mut Args, wall: u64) -> Result<NewPackage> {
+    let package = package(args, wall)?;
+    Ok(NewPackage { queue: args.word("queue")?, content_hash: content_hash(&package), ..package })
+}
+
+/// What `schedule` says after its name.
+pub fn schedule(name: String, args: &mut Args, wall: u64) -> Result<wharf_machine::command::Schedule> {
+    Ok(wharf_machine::command::Schedule {
+        name,
+        every_ms: args.millis("every")?.unwrap_or(1_000),
+        allow_overlap: args.flag("overlap")?,
+        package: Some(template(args, wall)?),
+        ..Default::default()
+    })
+}
+
+/// `rate="2/1s" burst=3`, or `rate=none`, each with this prefix.
+fn rate_limit(args: &mut Args, prefix: &str) -> Result<Option<RateLimit>> {
+    let Some(text) = args.text(&format!("{prefix}rate")) else { return Ok(None) };
+    let (count, period) = if text == "none" { ("0", "0") } else { text.split_once('/').ok_or("count/period")? };
+    let burst = args.number(&format!("{prefix}burst"))?.unwrap_or(0);
+    Ok(Some(RateLimit { count: count.parse()?, period_ms: millis(period)?, burst }))
 }
 
 /// What `route` says.
@@ -252,6 +305,10 @@ pub fn queue_settings(args: &mut Args) -> Result<QueueSettings> {
         allowed_kinds: args.text("allow_kinds").as_deref().map(names),
         allowed_content_types: args.text("allow_types").as_deref().map(names),
         required_labels: args.text("require_labels").as_deref().map(names),
+        group_concurrency: args.number("group_concurrency")?,
+        dead_blocks_group: args.text("dead_blocks").map(|text| text == "yes"),
+        rate_limit: rate_limit(args, "")?,
+        group_rate_limit: rate_limit(args, "group_")?,
     })
 }
 

@@ -7,6 +7,7 @@
 mod commands;
 mod drives;
 mod looks;
+mod scheduling;
 
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -77,11 +77,14 @@ fn name(op: &Op) -> &'static str {
         Op::ResolveDead(_) => "resolve_dead",
         Op::NoteBackup(_) => "note_backup",
         Op::CheckState(_) => "check_state",
+        Op::ChangeSchedule(_) => "change_schedule",
+        Op::FireSchedules(_) => "fire_schedules",
+        Op::ChangeBatch(_) => "change_batch",
     }
 }
 
 /// How many commands there are: the tags of `Command.op` in stored.proto.
-const COMMANDS: usize = 45;
+const COMMANDS: usize = 48;
 
 fn access(change: Change) -> Op {
     Op::ChangeAccess(ChangeAccess { name: "ci".into(), change: Some(change) })
@@ -151,6 +154,7 @@ fn package() -> NewPackage {
         forward_to: String::new(),
         forward_heard: false,
         content_hash: 0x0123_4567_89ab_cdef,
+        flow: None,
     }
 }
 
@@ -279,6 +283,7 @@ fn samples() -> Vec<Op> {
                 value: b"yes".to_vec().into(),
                 content_type: "text/plain".into(),
                 labels: labels(),
+                ttl_ms: 0,
             }),
             if_revision: Some(0),
         }),
@@ -288,7 +293,7 @@ fn samples() -> Vec<Op> {
             prune: true,
             prefix: "team/".into(),
             only_first: true,
-            alerts: Vec::new(),
+            ..ApplyTopology::default()
         }),
         Op::DeleteAttribute(DeleteAttribute { name: "sources/eu".into(), if_revision: Some(9) }),
         Op::CreateAlert(CreateAlert {
@@ -402,6 +407,63 @@ fn later_samples() -> Vec<(&'static str, Op)> {
     ]
 }
 
+/// The commands and fields of `version::SCHEDULING`, by the suffixes of their files.
+fn scheduling_samples() -> Vec<(&'static str, Op)> {
+    use wharf_base::proto::internal::{self, change_batch, change_schedule, fire_schedules::Firing};
+    let name = || "team/report".to_owned();
+    let flow = internal::Flow {
+        group: "tenant".into(),
+        unique: "key".into(),
+        debounce_ms: 1 << 33,
+        debounce_max_ms: 1 << 34,
+        batch: "import".into(),
+        detached: true,
+        after: vec![internal::PackageRef { queue: "team/mail".into(), id: "p0".into() }],
+    };
+    let related = NewPackage { flow: Some(Box::new(flow)), ..package() };
+    let submit = Op::Submit(Submit { packages: vec![related.clone(), related, package()], atomic: false });
+    let schedule = internal::Schedule {
+        name: name(),
+        cron: "0 9 * * MON-FRI".into(),
+        time_zone: "Europe/Berlin".into(),
+        every_ms: 1 << 33,
+        package: Some(package()),
+        allow_overlap: true,
+    };
+    let of_schedule = |change| {
+        Op::ChangeSchedule(internal::ChangeSchedule { name: name(), if_revision: Some(0), change: Some(change) })
+    };
+    let of_batch = |change| Op::ChangeBatch(internal::ChangeBatch { name: name(), change: Some(change) });
+    let create = change_schedule::Create { schedule: Some(schedule.clone()), replace: true };
+    let time = || "2027-01-04T08:00:00Z".to_owned();
+    let firing =
+        Firing { name: name(), revision: 7, from: 1 << 40, until: 1 << 41, time: time(), missed: 3, due: 1 << 42 };
+    let limited = QueueSettings {
+        group_concurrency: Some(0),
+        dead_blocks_group: Some(true),
+        rate_limit: Some(internal::RateLimit { count: 100, period_ms: 1 << 33, burst: 5 }),
+        group_rate_limit: Some(internal::RateLimit::default()),
+        ..QueueSettings::default()
+    };
+    let lock = Attribute { name: "locks/import".into(), ttl_ms: 1 << 33, ..Attribute::default() };
+    let topology = ApplyTopology { schedules: vec![schedule], prune_schedules: true, ..ApplyTopology::default() };
+    vec![
+        ("", of_schedule(change_schedule::Change::Create(create))),
+        (".delete", of_schedule(change_schedule::Change::Delete(true))),
+        (".resume", of_schedule(change_schedule::Change::Pause(false))),
+        (".trigger", of_schedule(change_schedule::Change::Trigger(time()))),
+        ("", Op::FireSchedules(internal::FireSchedules { firings: vec![firing] })),
+        ("", of_batch(change_batch::Change::Open(change_batch::Open { callback: Some(package()), idle_ms: 1 << 33 }))),
+        (".seal", of_batch(change_batch::Change::Seal(true))),
+        (".delete", of_batch(change_batch::Change::Delete(true))),
+        (".flow", in_rows(submit.clone())),
+        (".flow", submit),
+        (".limited", Op::CreateQueue(CreateQueue { name: "team/mail".into(), settings: Some(limited) })),
+        (".ttl", Op::SetAttribute(SetAttribute { attribute: Some(lock), if_revision: None })),
+        (".schedules", Op::ApplyTopology(topology)),
+    ]
+}
+
 /// A command as the leader logs it.
 pub fn in_rows(op: Op) -> Op {
     let framed = rows::frame(&Command { op: Some(op) }, version::ROWS).bytes;
@@ -427,7 +489,8 @@ fn stored_batches_decode_for_ever() {
     let mut names = BTreeSet::new();
     let first = samples().into_iter().chain(row_samples()).map(|op| (name(&op).to_owned(), op));
     let later = later_samples().into_iter().map(|(version, op)| (format!("{}.{version}", name(&op)), op));
-    for (name, op) in first.chain(later) {
+    let scheduling = scheduling_samples().into_iter().map(|(suffix, op)| (format!("{}{suffix}", name(&op)), op));
+    for (name, op) in first.chain(later).chain(scheduling) {
         names.insert(format!("{name}.hex"));
         let path = folder().join(format!("{name}.hex"));
         let batch = batch(op);

@@ -27,6 +27,7 @@ use crate::stage::Stage;
 
 mod beside;
 mod room;
+mod scheduling;
 
 /// A stage with the queue `mail`.
 fn stage() -> Stage {

@@ -4,11 +4,12 @@ use std::fmt::Write as _;
 
 use wharf_base::proto::internal::route::Pattern;
 use wharf_base::types::{Cause, State, Wall};
-use wharf_machine::command::{ClusterSettings, Published, QueueSettings, Reply, Route};
+use wharf_machine::command::{ClusterSettings, Published, QueueSettings, Reply, Route, Submitted};
 use wharf_machine::effect::{Delivery, LeaseRef, VerdictKind};
 use wharf_machine::explain::Why;
 use wharf_machine::view::{
-    AlertView, AttributeView, Difference, PackageView, QueueView, RouteView, SessionView, Summary,
+    AlertView, AttributeView, BatchView, Difference, Input, Inputs, PackageView, QueueView, RouteView, ScheduleView,
+    SessionView, Summary,
 };
 use wharf_machine::{Effect, Outcome, Reject};
 
@@ -101,6 +102,7 @@ pub fn outcome(outcome: &Outcome, ids: &[String]) -> String {
         Ok(Reply::Submitted(results)) => grouped(
             ids,
             results.iter().map(|result| match result {
+                Ok(Submitted { holder: Some(holder), .. }) => format!("duplicate of {holder}"),
                 Ok(submitted) if submitted.duplicate => "duplicate".to_owned(),
                 Ok(_) => "taken".to_owned(),
                 Err(reject) => format!("refused: {}", self::reject(reject)),
@@ -135,6 +137,8 @@ pub fn outcome(outcome: &Outcome, ids: &[String]) -> String {
                 one.name, one.allow, one.hash, one.previous_hash
             )
         }
+        Ok(Reply::Schedule(view)) => schedule(view),
+        Ok(Reply::Batch(view)) => batch(view),
         Ok(Reply::Cluster(settings)) => cluster(settings),
     };
     format!("r{} {what}", outcome.revision)
@@ -196,18 +200,66 @@ fn difference(difference: &Difference) -> String {
         Difference::Alert { name, before, after } => {
             format!("{}alert {name}", sign(before.is_some(), after.is_some()))
         }
+        Difference::Schedule { name, before, after } => {
+            format!("{}schedule {name}", sign(before.is_some(), after.is_some()))
+        }
     }
+}
+
+/// ` key=count` for each count that is not zero.
+fn counts<const N: usize>(all: [(&str, u64); N]) -> String {
+    all.iter().filter(|(_, count)| *count > 0).map(|(key, count)| format!(" {key}={count}")).collect()
+}
+
+pub fn schedule(view: &ScheduleView) -> String {
+    let (name, handled, due) = (&view.stored.name, when(view.handled), when(view.due));
+    let mut line = format!("{name} -> {} handled={handled} due={due} revision={}", view.queue(), view.revision);
+    line +=
+        &counts([("fired", view.fired), ("skipped", view.skipped), ("missed", view.missed), ("failed", view.failed)]);
+    for (key, text) in [("last", &view.last_id), ("error", &view.last_error)] {
+        if !text.is_empty() {
+            let _ = write!(line, " {key}={text}");
+        }
+    }
+    line + if view.paused { " paused" } else { "" }
+}
+
+pub fn batch(view: &BatchView) -> String {
+    let [completed, dead, cancelled, expired] = view.outcomes;
+    let all = [
+        ("pending", view.pending),
+        ("completed", completed),
+        ("dead", dead),
+        ("cancelled", cancelled),
+        ("expired", expired),
+    ];
+    let callback = if view.callback_id.is_empty() { String::new() } else { format!(" callback={}", view.callback_id) };
+    format!("{} {:?}{}{callback}", view.name, view.status, counts(all))
+}
+
+/// `[a="result",b=?]`, where `b` has not been completed. Empty without inputs.
+fn inputs(inputs: &Inputs) -> String {
+    let one = |input: &Input| match input {
+        Input { awaits: 1.., id, .. } => format!("{id}=?"),
+        Input { is_predecessor: true, id, .. } => format!("{id}=finished"),
+        Input { omitted: true, id, .. } => format!("{id}=omitted"),
+        Input { id, result, .. } => format!("{id}={}", blob(result)),
+    };
+    inputs.iter().map(|all| format!("[{}]", all.iter().map(one).collect::<Vec<_>>().join(","))).collect()
 }
 
 /// An attribute.
 pub fn attribute(view: &AttributeView) -> String {
-    let AttributeView { attribute, create_revision, revision, update } = view;
+    let AttributeView { attribute, create_revision, revision, update, expire } = view;
     let mut line = format!("{} = {}", attribute.name, String::from_utf8_lossy(&attribute.value));
     if !attribute.content_type.is_empty() {
         let _ = write!(line, " type={}", attribute.content_type);
     }
     for (key, value) in &attribute.labels {
         let _ = write!(line, " label.{key}={value}");
+    }
+    if let Some(expire) = expire {
+        let _ = write!(line, " expire={expire}");
     }
     line + &format!(" at={} revision={create_revision}/{revision}", when(*update))
 }
@@ -239,6 +291,9 @@ pub fn whys(reasons: &[Why]) -> String {
         Why::InHand { worker, until } => format!("InHand {worker} until={}", when(*until)),
         Why::Backoff { until, attempts } => format!("Backoff until={} attempts={attempts}", when(*until)),
         Why::NotBefore { until } => format!("NotBefore until={}", when(*until)),
+        Why::RateLimited { group, until } => format!("RateLimited group={group:?} until={}", when(*until)),
+        Why::GroupBlocked { group, by, state } => format!("GroupBlocked {group} by={by} {}", state.as_str()),
+        Why::Dependency { queue, id, count } => format!("Dependency {queue}/{id} count={count}"),
         why => format!("{why:?}"),
     };
     reasons.iter().map(one).collect::<Vec<_>>().join("; ")
@@ -298,6 +353,7 @@ pub fn deliveries(deliveries: &[Delivery]) -> String {
         if !delivery.checkpoint.is_empty() {
             let _ = write!(tail, "+{}", String::from_utf8_lossy(&delivery.checkpoint));
         }
+        tail += &inputs(&delivery.inputs);
         let item = Item { id: delivery.body.id().to_string(), fence: Some(delivery.fence.0), tail };
         (delivery.body.queue().to_string(), item)
     });
@@ -355,6 +411,14 @@ pub fn package(view: &PackageView) -> String {
             say(key, to.to_owned());
         }
     }
+    for (key, text) in [("group", body.group()), ("unique", body.unique_key()), ("batch", body.batch())] {
+        if let Some(text) = text {
+            say(key, text.to_string());
+        }
+    }
+    if view.inputs.is_some() {
+        say("inputs", inputs(&view.inputs));
+    }
     if let Some(session) = &view.session {
         say("session", session.to_string());
     }
@@ -402,7 +466,9 @@ fn blob(bytes: &[u8]) -> String {
 /// Flags and the counters that are not zero.
 pub fn queue(view: &QueueView) -> String {
     let mut line = view.name.to_string();
-    for (flag, set) in [("paused", view.paused), ("sealed", view.sealed), ("ended", view.ended)] {
+    for (flag, set) in
+        [("paused", view.paused), ("sealed", view.sealed), ("ended", view.ended), ("throttled", view.throttled)]
+    {
         if set {
             let _ = write!(line, " {flag}");
         }
@@ -416,6 +482,7 @@ pub fn queue(view: &QueueView) -> String {
         ("cancelled", view.cancelled),
         ("expired", view.expired),
         ("submitted", view.submitted),
+        ("groups", view.groups),
         ("workers", view.workers),
         ("oldest_ready_ms", view.oldest_ready_age_ms),
     ] {
@@ -434,9 +501,11 @@ pub fn queue(view: &QueueView) -> String {
     line
 }
 
-/// Every setting in force.
+/// Every setting in force, except those of groups and rate limits while they have their defaults.
 pub fn queue_settings(settings: &QueueSettings) -> String {
-    unwrapped(format!("{settings:?}"), "QueueSettings ")
+    let optional = ["group_concurrency", "dead_blocks_group", "rate_limit", "group_rate_limit"];
+    let text = optional.iter().fold(format!("{settings:?}"), |text, name| text.replace(&format!(", {name}: None"), ""));
+    unwrapped(text, "QueueSettings ")
 }
 
 pub fn cluster(settings: &ClusterSettings) -> String {

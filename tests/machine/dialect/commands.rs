@@ -87,7 +87,8 @@ impl Runner {
                 let declared = std::mem::take(&mut self.declared);
                 let (prune, only_first) = (args.flag("prune")?, args.flag("only_first")?);
                 let prefix = args.text("prefix").unwrap_or_default();
-                Op::ApplyTopology(ApplyTopology { prune, prefix, only_first, ..declared })
+                let prune_schedules = args.flag("prune_schedules")?;
+                Op::ApplyTopology(ApplyTopology { prune, prefix, only_first, prune_schedules, ..declared })
             }
             "attr" => {
                 let attribute = Attribute {
@@ -95,6 +96,7 @@ impl Runner {
                     value: args.word("value")?.into(),
                     content_type: args.text("type").unwrap_or_default(),
                     labels: args.labels(),
+                    ttl_ms: args.millis("ttl")?.unwrap_or(0),
                 };
                 let if_revision = args.number("if_revision")?;
                 Op::SetAttribute(SetAttribute { attribute: Some(attribute), if_revision })
@@ -226,6 +228,9 @@ impl Runner {
                 other => other,
             },
             "note_backup" => Op::NoteBackup(NoteBackup {}),
+            "schedule" => self.change_schedule(args)?,
+            "fire" => self.fire_schedules(args)?,
+            "batch" => self.change_batch(args)?,
             "tick" => Op::Tick(Tick {}),
             "advance" => Op::Advance(Advance {}),
             "fingerprint" => Op::Fingerprint(Fingerprint {}),
@@ -312,13 +317,14 @@ impl Runner {
     }
 
     /// `children=a,queue/b`, alike but for their names: `child_payload`, `child_ttl`,
-    /// `child_reply`.
+    /// `child_reply`, `child_unique` and the rest of a flow.
     fn children(&self, args: &mut Args) -> Result<Vec<NewPackage>> {
         use wharf_base::proto::internal::new_package::Expiry;
         let template = NewPackage {
             payload: Bytes::from(args.text("child_payload").unwrap_or_default()),
             reply_to: args.text("child_reply").unwrap_or_default(),
             expiry: args.millis("child_ttl")?.map(Expiry::TtlMs),
+            flow: build::flow(args, "child_")?,
             ..NewPackage::default()
         };
         let content_hash = build::content_hash(&template);

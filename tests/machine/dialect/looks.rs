@@ -22,6 +22,19 @@ impl Runner {
             }
             "declare_route" => self.declared.routes.push(build::route(args)?),
             "declare_alert" => self.declared.alerts.push(build::alert(args)?),
+            "declare_schedule" => {
+                self.declared.schedules.push(build::schedule(args.word("schedule")?, args, self.stage.wall)?);
+            }
+            "schedules" => {
+                for view in machine.schedules_after("", None, usize::MAX) {
+                    writeln!(out, "{}", render::schedule(&view))?;
+                }
+            }
+            "batches" => {
+                for view in machine.batches_after("", None, usize::MAX) {
+                    writeln!(out, "{}", render::batch(&view))?;
+                }
+            }
             "compare" => {
                 let (prune, prefix) = (args.flag("prune")?, args.text("prefix").unwrap_or_default());
                 let op = ApplyTopology { prune, prefix, ..self.declared.clone() };

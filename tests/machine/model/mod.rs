@@ -346,6 +346,9 @@ impl Model {
             Op::Advance(_) | Op::Fingerprint(_) | Op::CheckState(_) | Op::RaiseVersion(_) => Ok(()),
             Op::Redrive(_)
             | Op::ResolveDead(_)
+            | Op::ChangeSchedule(_)
+            | Op::FireSchedules(_)
+            | Op::ChangeBatch(_)
             | Op::SetNodeMemory(_)
             | Op::Restore(_)
             | Op::NoteBackup(_)
