@@ -26,18 +26,13 @@ async function search(text) {
   await page.keyboard.press("Enter");
 }
 
-async function assertPresentable() {
-  await tab.assertAccessible();
-  await tab.assertFitsPhone();
-}
-
 test("a new cluster has empty states with commands to copy", async () => {
   await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
   await tab.go("/queues");
   await tab.button("Copy").click();
   await tab.see("Copied.");
   assert.equal(await page.evaluate(() => navigator.clipboard.readText()), "wharf queue create jobs");
-  await assertPresentable();
+  await tab.assertPresentable();
   for (const [path, text] of [
     ["/failures", "No dead packages"],
     ["/workers", "wharf work QUEUE"],
@@ -45,6 +40,8 @@ test("a new cluster has empty states with commands to copy", async () => {
     ["/search?q=absent", "Nothing found"],
     ["/queues/absent", "Not found"],
     ["/queues/absent/packages/100%", "Not found"],
+    ["/schedules/absent", "Not found"],
+    ["/batches/absent", "This batch does not exist"],
     ["/workers/absent", "This session is closed"],
     ["/absent", "Page not found"],
   ]) {
@@ -90,7 +87,7 @@ test("queues can be filtered, sorted, paused and resumed", async () => {
   await tab.confirm("Pause");
   await tab.see("Paused", tab.row("Queues", "list/a"));
   assert.equal((await cluster.queue("list/a")).paused, true);
-  await assertPresentable();
+  await tab.assertPresentable();
   await tab.button("Resume list/a").click();
   await tab.button("Pause list/a").waitFor();
   assert.equal((await cluster.queue("list/a")).paused, false);
@@ -191,7 +188,7 @@ test("a package is found by id, with its attempts, traceback and result, and can
     until(async () => (await tab.card("Timeline").locator("strong").allTextContents()).join() === expected);
   await steps("Submitted,Failed,Failed,Dead");
   await tab.card("Timeline").locator("summary").first().click();
-  await assertPresentable();
+  await tab.assertPresentable();
 
   await tab.button("Retry").click();
   await tab.confirm("Retry");
@@ -238,12 +235,12 @@ test("a queue lists its packages by state, one page at a time", async () => {
   await tab.column("Packages", "Id", ids.slice(20));
   await tab.link("Scheduled", tab.card("Packages")).click();
   await tab.column("Packages", "Id", ["later"]);
-  await assertPresentable();
+  await tab.assertPresentable();
   await search("p1");
   await tab.heading("p1");
   await search("1");
   await tab.column("Packages", "Queue", ["list/a", "list/b", "list/c"]);
-  await assertPresentable();
+  await tab.assertPresentable();
 });
 
 test("failures are grouped, and bulk actions apply to exactly the packages that they counted", async () => {
@@ -254,7 +251,7 @@ test("failures are grouped, and bulk actions apply to exactly the packages that 
   await tab.column("Failures", "Packages", ["3", "1"]);
   await tab.see("ValueError: no such user");
   await page.locator("summary", { hasText: "ValueError" }).click();
-  await assertPresentable();
+  await tab.assertPresentable();
 
   await tab.button("Purge", tab.row("Failures", "status #")).click();
   await tab.see("3 dead packages", tab.dialog);
@@ -285,6 +282,7 @@ test("a dead letter links to its origin, and returns there", async () => {
   await tab.link("eu/7", tab.card("Details")).waitFor();
   await tab.see("out of stock", tab.card("Last error"));
   await tab.link("Retry dead letters").click();
+  await tab.see("1 package in 1 group: 0 dead and 1 dead letter.");
   await tab.button("Retry all").click();
   await tab.confirm("Retry 1 package");
   assert.equal((await cluster.queue("shop/orders")).stats.ready, "1");
@@ -296,11 +294,11 @@ test("a worker shows what it holds, and can be drained", async () => {
   await cluster.lease("busy", 2, { worker: "crane", session: "crane/1", labels: { host: "dock" } });
   await tab.go("/workers?queue=busy");
   await tab.column("Workers", "Worker", ["crane"]);
-  await assertPresentable();
+  await tab.assertPresentable();
   await tab.link("crane").click();
   await tab.column("Packages", "Id", ["held-1", "held-2"]);
   await tab.see("host=dock");
-  await assertPresentable();
+  await tab.assertPresentable();
   await tab.button("Drain crane").click();
   await tab.confirm("Drain");
   await tab.see(/^Draining$/);
@@ -326,7 +324,7 @@ test("the flow diagram connects routes, queues, dead-letter queues and alerts, e
     ["queue flow/in", "queue flow/dead", "alert piling", "queue flow/in"],
   );
   assert.equal(await page.locator("g.edge").count(), 4);
-  await assertPresentable();
+  await tab.assertPresentable();
   for (const [name, detail] of [
     [/^route news/, "news.>"],
     [/^alert piling/, "Over 5 ready"],
@@ -377,7 +375,7 @@ test("markup and control characters stay text, and any id works in a link", asyn
 
 test("the keyboard reaches pages, rows, search and dialogs", async () => {
   await tab.go("/");
-  for (const [key, title] of Object.entries({ f: "Failures", w: "Workers", l: "Flow", o: "Overview", q: "Queues" })) {
+  for (const [key, title] of Object.entries({ f: "Failures", w: "Workers", s: "Schedules", b: "Batches", l: "Flow", o: "Overview", q: "Queues" })) {
     await page.keyboard.type(`g${key}`);
     await tab.heading(title);
   }
@@ -424,7 +422,7 @@ test("the overview shows health, nodes, lag and charts", async () => {
   await tab.column("Nodes", "Lag (entries)", ["0", "0", "0"]);
   await tab.see("777", tab.row("Queues", "charted"));
   for (const name of ["Throughput", "Backlog", "Failures"]) await tab.card(name).getByRole("slider").waitFor();
-  await assertPresentable();
+  await tab.assertPresentable();
 
   await until(async () => {
     const { samples } = await cluster.call("InspectService/GetActivity", { queue: "charted" }, tab.nodeUrl);

@@ -5,12 +5,14 @@ import { h, onRedraw, redraw, render, visible } from "./core/dom.js";
 import { pageResources, stopPageResources } from "./core/resource.js";
 import { decode, route } from "./core/router.js";
 import { auth, can, status } from "./core/session.js";
+import { batchPage, batchesPage } from "./pages/batches.js";
 import { failuresPage } from "./pages/failures.js";
 import { flowPage } from "./pages/flow.js";
 import { overviewPage } from "./pages/overview.js";
 import { packagePage } from "./pages/package.js";
 import { queuePage } from "./pages/queue.js";
 import { queuesPage } from "./pages/queues.js";
+import { schedulePage, schedulesPage } from "./pages/schedules.js";
 import { searchPage } from "./pages/search.js";
 import { signInPage } from "./pages/sign-in.js";
 import { workerPage } from "./pages/worker.js";
@@ -30,6 +32,10 @@ const ROUTES = [
   [/^\/failures$/, failuresPage],
   [/^\/workers\/?$/, workersPage],
   [/^\/workers\/(.+)$/, workerPage],
+  [/^\/schedules\/?$/, schedulesPage],
+  [/^\/schedules\/(.+)$/, schedulePage],
+  [/^\/batches\/?$/, batchesPage],
+  [/^\/batches\/(.+)$/, batchPage],
   [/^\/flow$/, flowPage],
   [/^\/search$/, searchPage],
 ];

@@ -70,6 +70,17 @@ export class Tab {
     assert.deepEqual(await this.page.locator("dialog [role=alert]").allTextContents(), []);
   }
 
+  /** Presses a dialog's button, and waits until the dialog shows an error. */
+  async reject(name, error) {
+    await this.button(name, this.dialog).click();
+    await this.see(error, this.dialog.getByRole("alert"));
+  }
+
+  /** Fills a dialog's fields by their labels. */
+  async fill(values) {
+    for (const [label, value] of Object.entries(values)) await this.dialog.getByLabel(label, { exact: true }).fill(value);
+  }
+
   row(table, text) {
     return this.page.getByRole("table", { name: table }).getByRole("row").filter({ hasText: text });
   }
@@ -110,6 +121,11 @@ export class Tab {
     const overflow = await this.page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
     await this.page.setViewportSize(size);
     assert.ok(overflow <= 0, `${this.page.url()} is ${overflow} px too wide`);
+  }
+
+  async assertPresentable() {
+    await this.assertAccessible();
+    await this.assertFitsPhone();
   }
 
   assertNoProblems() {

@@ -7,6 +7,8 @@ import { extname } from "node:path";
 
 const PREFIX = "/wharf";
 const SOURCES = new URL("../../../src/console/", import.meta.url);
+/** Stands for the `assets/HASH/` that a node writes into the page. */
+const VERSIONED = "assets/0123456789abcdef/";
 const TYPES = { ".html": "text/html", ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml" };
 
 /** Whether the static files come from src/console instead of the node. */
@@ -17,10 +19,12 @@ export async function startProxy(target) {
   const server = createServer(async (incoming, outgoing) => {
     if (!incoming.url.startsWith(`${PREFIX}/`)) return outgoing.writeHead(404).end();
     const path = incoming.url.slice(PREFIX.length);
-    const file = path === "/" ? "index.html" : /^\/(assets\/[\w/-]+\.\w+)$/.exec(path)?.[1];
+    const file =
+      path === "/" ? "index.html" : /^\/(assets\/[\w/-]+\.\w+)$/.exec(path)?.[1].replace(VERSIONED, "assets/");
     if (FROM_DISK && file) {
       outgoing.writeHead(200, { "Content-Type": TYPES[extname(file)], "Content-Security-Policy": policy });
-      return outgoing.end(await readFile(new URL(file, SOURCES)));
+      const text = await readFile(new URL(file, SOURCES), "utf8");
+      return outgoing.end(path === "/" ? text.replaceAll('"assets/', `"${VERSIONED}`) : text);
     }
     const upstream = request(
       target,

@@ -1,17 +1,20 @@
 // Actions on a queue: pause, resume, edit the settings, and submit a test package.
 
-import { call, messageOf } from "../core/api.js";
-import { encodeText } from "../core/bytes.js";
+import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { words } from "../core/format.js";
 import { packageHref } from "../core/router.js";
 import { can, showChange } from "../core/session.js";
-import { SETTING_GROUPS, changedSettings, settingText } from "../core/settings.js";
-import { field, openDialog } from "../ui/dialog.js";
+import { RATE_HINT, SETTING_GROUPS, changedSettings, settingText } from "../core/settings.js";
+import { field, fieldset, openDialog, runAction } from "../ui/dialog.js";
+import { enteredPackage, packageFields } from "../ui/package-form.js";
 import { toast } from "../ui/toast.js";
-import { button, notice, withCode } from "../ui/widgets.js";
+import { button, withCode } from "../ui/widgets.js";
 
 /** @import { Queue } from "../core/types.js" */
+
+/** @type {Record<string, string[]>} The values of each type of setting that is chosen from a list. */
+const CHOICES = { history: ["NONE", "FAILURES", "ALL"], flag: ["NO", "YES"] };
 
 /** @param {Queue} queue */
 export function pauseButton({ name, paused }) {
@@ -38,13 +41,11 @@ function pause(name) {
 }
 
 /** @param {string} name */
-async function resume(name) {
-  try {
+function resume(name) {
+  return runAction("Resume queue", async () => {
     await showChange(await call("QueueService/ResumeQueue", { name }));
     toast(`Resumed ${name}.`);
-  } catch (error) {
-    openDialog("Resume queue", { body: notice("bad", withCode(messageOf(error))) });
-  }
+  });
 }
 
 /** @param {Queue} queue */
@@ -52,15 +53,18 @@ export function editSettings({ name, settings, revision }) {
   /** @param {import("../core/settings.js").Setting} setting */
   function control(setting) {
     const props = { name: setting.path, value: settingText(settings, setting), placeholder: setting.unset };
-    if (setting.type !== "history")
-      return field(setting.label, setting.type === "schema" ? "textarea" : "input", props);
-    const options = ["NONE", "FAILURES", "ALL"].map((value) => h("option", { value }, words(value)));
+    const options = CHOICES[setting.type]?.map((value) => h("option", { value }, words(value)));
+    if (!options) return field(setting.label, setting.type === "schema" ? "textarea" : "input", props);
     return field(setting.label, "select", props, options);
   }
   openDialog(`Settings of ${name}`, {
     isWide: true,
     body: Object.entries(SETTING_GROUPS).map(([title, group]) =>
-      h("fieldset", null, h("legend", null, title), h("div.fields", null, group.map(control))),
+      fieldset(
+        title,
+        h("div.fields", null, group.map(control)),
+        group.some(({ type }) => type === "rate") && h("p.muted", null, withCode(`A rate limit is ${RATE_HINT}.`)),
+      ),
     ),
     confirm: "Save",
     async action(entered) {
@@ -79,42 +83,19 @@ export function submitPackage(queue) {
   const id = `test-${crypto.getRandomValues(new BigUint64Array(1))[0]?.toString(36)}`;
   openDialog(`Submit to ${queue}`, {
     isWide: true,
-    body: h(
-      "div.fields.thirds",
-      null,
-      field("Payload", "textarea", { name: "payload", rows: 7, value: "{}" }),
-      field("Id", "input", { name: "id", value: id }),
-      field("Kind", "input", { name: "kind" }),
-      field("Content type", "input", { name: "contentType", value: "application/json" }),
-      field("Labels", "textarea", { name: "labels", rows: 2, placeholder: "key=value, one per line" }),
-    ),
+    body: packageFields(id),
     confirm: "Submit",
     async action(entered) {
-      const fields = Object.fromEntries(["id", "kind", "contentType"].map((name) => [name, entered(name)]));
-      const item = {
-        queue,
-        ...fields,
-        payload: encodeText(entered("payload")),
-        labels: parseLabels(entered("labels")),
-      };
-      const response = await call("PackageService/Submit", { packages: [item] });
+      const response = await call("PackageService/Submit", { packages: [{ queue, ...enteredPackage(entered) }] });
       const [result] = response.results;
       if (!result || result.error) throw new Error(result?.error?.message);
       await showChange(response);
-      toast(result.duplicate ? "This package was already submitted." : "Submitted the package.");
+      const isKeyHeld = entered("uniqueKey") && result.id !== entered("id");
+      const duplicate = isKeyHeld
+        ? "This package already holds the unique key."
+        : "This package was already submitted.";
+      toast(result.duplicate ? duplicate : "Submitted the package.");
       location.hash = packageHref(queue, result.id);
     },
   });
-}
-
-/** @param {string} text */
-function parseLabels(text) {
-  const lines = text.split(/\r?\n/).filter((line) => line.trim());
-  return Object.fromEntries(
-    lines.map((line) => {
-      const [key = "", ...value] = line.split("=");
-      if (value.length === 0) throw new Error(`Labels: write \`${line}\` as key=value.`);
-      return [key.trim(), value.join("=").trim()];
-    }),
-  );
 }

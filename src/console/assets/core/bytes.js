@@ -17,11 +17,12 @@ export const encodeText = (text) =>
 /**
  * Decodes the beginning of a value as indented JSON, text or a hex dump.
  * @param {string} base64
+ * @param {number} [maxBytes] A multiple of 3.
  * @returns {{ text: string, format: "JSON" | "text" | "binary", size: number, shown: number }}
  */
-export function preview(base64) {
+export function preview(base64, maxBytes = TEXT_PREVIEW_BYTES) {
   const size = (base64.length / 4) * 3 - (base64.slice(-2).split("=").length - 1);
-  const head = decodeBytes(base64.slice(0, (TEXT_PREVIEW_BYTES / 3) * 4));
+  const head = decodeBytes(base64.slice(0, (maxBytes / 3) * 4));
   const text = decodeText(head, head.length < size);
   if (text === undefined) {
     const start = head.subarray(0, HEX_PREVIEW_BYTES);

@@ -8,8 +8,10 @@ export const FAST = 2000;
 export const SLOW = 10_000;
 
 /**
+ * @template T
  * @typedef {object} Options
- * @property {number | (() => number)} [every] Polling interval. Infinity loads once. Default: FAST.
+ * @property {number | ((data: T | undefined) => number)} [every] Polling interval, which can depend on the latest
+ *   response. Infinity loads once. Default: FAST.
  * @property {() => unknown} [key] Identifies the request. The resource loads again when this value changes.
  * @property {boolean} [optional] If true, the page counts as loaded without this resource.
  */
@@ -32,7 +34,7 @@ export class Resource {
 
   /**
    * @param {(signal: AbortSignal) => Promise<T>} load
-   * @param {Options} [options]
+   * @param {Options<T>} [options]
    */
   constructor(load, options = {}) {
     this.#load = load;
@@ -76,7 +78,7 @@ export class Resource {
   /** @param {AbortSignal} signal */
   #schedule(signal) {
     const { every = FAST } = this.options;
-    const interval = typeof every === "function" ? every() : every;
+    const interval = typeof every === "function" ? every(this.data) : every;
     const delay = this.error?.isTemporary ? Math.min(interval, SLOW) : interval;
     if (delay === Infinity) return;
     this.#timer = setTimeout(() => {
@@ -86,14 +88,15 @@ export class Resource {
   }
 }
 
-/** @type {Set<Resource<unknown>>} The resources of the current page. */
+// The resources of the current page.
+/** @type {Set<Pick<Resource<never>, "isLoading" | "refresh" | "sync" | "stop"> & { options: { optional?: boolean } }>} */
 export const pageResources = new Set();
 
 /**
  * Creates a resource that lives as long as the current page.
  * @template T
  * @param {(signal: AbortSignal) => Promise<T>} load
- * @param {Options} [options]
+ * @param {Options<T>} [options]
  */
 export function poll(load, options) {
   const resource = new Resource(load, options);

@@ -54,6 +54,12 @@ export const packageHref = (queue, id) => `${queueHref(queue)}/packages/${encode
 /** @type {(session: string) => string} */
 export const workerHref = (session) => href(`/workers/${encodeURIComponent(session)}`);
 
+/** @type {(name: string) => string} */
+export const scheduleHref = (name) => href(`/schedules/${encodeURIComponent(name)}`);
+
+/** @type {(name: string) => string} */
+export const batchHref = (name) => href(`/batches/${encodeURIComponent(name)}`);
+
 /**
  * Decodes a path segment. One that was typed with a bare `%` is taken literally.
  * @param {string} segment

@@ -2,23 +2,35 @@
 
 import { SIZE_UNITS, TIME_UNITS, seconds } from "./format.js";
 
-/** @import { Settings } from "./types.js" */
+/** @import { RateLimit, Settings } from "./types.js" */
 
 /**
  * @typedef {object} Setting
  * @property {string} path Field of `QueueSettings`.
  * @property {string} label
- * @property {"duration" | "size" | "number" | "text" | "names" | "schema" | "history"} type
+ * @property {"duration" | "size" | "number" | "text" | "names" | "schema" | "history" | "flag" | "rate"} type
  * @property {string} [unset] What an empty value means. A setting without this is required.
+ * @property {boolean} [isZeroUnset] If true, the API writes the empty value as 0.
  */
+
+export const RATE_HINT = "a count and a period, with an optional burst, such as `100/s`, `500/2h` or `10/m burst 5`";
+
+/** @type {Record<string, string>} Other names of the units of time. */
+const UNIT_NAMES = { sec: "s", second: "s", min: "m", minute: "m", hour: "h", day: "d" };
 
 /** @type {Record<string, Setting[]>} */
 export const SETTING_GROUPS = {
   Delivery: [
     { path: "lease", label: "Lease", type: "duration" },
     { path: "maxRun", label: "Max run time", type: "duration", unset: "No limit" },
-    { path: "maxInFlight", label: "Max in flight", type: "number", unset: "No limit" },
+    { path: "maxInFlight", label: "Max in flight", type: "number", unset: "No limit", isZeroUnset: true },
     { path: "defaultPriority", label: "Default priority", type: "number" },
+  ],
+  "Groups and rate limits": [
+    { path: "groupConcurrency", label: "Group concurrency", type: "number", unset: "No limit", isZeroUnset: true },
+    { path: "deadBlocksGroup", label: "Dead blocks group", type: "flag" },
+    { path: "rateLimit", label: "Rate limit", type: "rate", unset: "No limit" },
+    { path: "groupRateLimit", label: "Rate limit per group", type: "rate", unset: "No limit" },
   ],
   Retries: [
     { path: "maxAttempts", label: "Max attempts", type: "number" },
@@ -54,14 +66,23 @@ export const SETTING_GROUPS = {
  * @param {Settings} settings
  * @param {Setting} setting
  */
-export function settingText(settings, { path, type }) {
+export function settingText(settings, { path, type, isZeroUnset }) {
   const value = path.split(".").reduce((parent, name) => Object(parent)[name], /** @type {unknown} */ (settings));
-  if (value === undefined || (path === "maxInFlight" && value === 0)) return "";
-  if (type === "duration") return withUnit(seconds(String(value)), TIME_UNITS, "s");
+  if (type === "flag") return value ? "YES" : "NO";
+  if (value === undefined || (isZeroUnset && value === 0)) return "";
+  if (type === "duration") return durationText(String(value));
+  if (type === "rate") return rateText(/** @type {RateLimit} */ (value));
   if (type === "size") return withUnit(Number(value), SIZE_UNITS, "B");
   if (type !== "names") return String(value);
   return /** @type {{ names: string[] }} */ (value).names.map((name) => name || '""').join(", ");
 }
+
+/** @type {(duration: string) => string} The exact value of a ProtoJSON duration. */
+export const durationText = (duration) => withUnit(seconds(duration), TIME_UNITS, "s");
+
+/** @type {(limit: RateLimit) => string} */
+export const rateText = ({ count, period, burst }) =>
+  `${count}/${durationText(period).replace(/^1(?=[a-z])/, "")}${burst ? ` burst ${burst}` : ""}`;
 
 /**
  * Builds an update of the settings that the user changed, and of no others.
@@ -76,9 +97,9 @@ export function changedSettings(before, entered) {
     const text = entered(setting.path).trim();
     if (text === settingText(before, setting).replaceAll("\r\n", "\n").trim()) continue;
     paths.push(setting.path);
-    if (text === "" && setting.unset) continue;
+    if (text === "" && setting.unset && !setting.isZeroUnset) continue;
     const [name = "", nested] = setting.path.split(".");
-    const value = parse(text, setting);
+    const value = parse(text || (setting.isZeroUnset ? "0" : ""), setting);
     settings[name] = nested ? { ...Object(settings[name]), [nested]: value } : value;
   }
   return { settings, updateMask: paths.join(",") };
@@ -89,25 +110,61 @@ export function changedSettings(before, entered) {
  * @param {Setting} setting
  */
 function parse(text, { label, type }) {
-  /** @type {(units: [string, number][], example: string) => number} */
-  const amount = (units, example) => {
-    const [, digits, unit] = /^(\d+(?:\.\d+)?)\s*([a-z]*)$/i.exec(text) ?? [];
-    const size = units.find(([name]) => name.toLowerCase() === unit?.toLowerCase())?.[1];
-    if (size === undefined) throw new Error(`${label}: enter ${example}.`);
-    return Number(digits) * size;
-  };
   switch (type) {
     case "duration":
-      return `${amount(TIME_UNITS, "a duration such as 500ms, 30s, 5m, 2h or 7d").toFixed(3)}s`;
+      return parseDuration(text, label);
     case "size":
-      return Math.round(amount([...SIZE_UNITS, ["", 1]], "a size such as 512KiB or 4MiB"));
+      return Math.round(amount(text, [...SIZE_UNITS, ["", 1]], `${label}: enter a size such as 512KiB or 4MiB.`));
     case "number":
-      return amount([["", 1]], "a number");
+      return amount(text, [["", 1]], `${label}: enter a number.`);
+    case "flag":
+      return text === "YES";
+    case "rate":
+      return parseRate(text, `${label}: enter ${RATE_HINT}.`);
     case "names":
       return { names: text.split(",").flatMap((name) => (name.trim() === '""' ? "" : name.trim() || [])) };
     default:
       return text;
   }
+}
+
+/**
+ * Converts text such as `5m` to a ProtoJSON duration.
+ * @param {string} text
+ * @param {string} label Of the form field.
+ */
+export function parseDuration(text, label) {
+  return `${amount(text, TIME_UNITS, `${label}: enter a duration such as 500ms, 30s, 5m, 2h or 7d.`).toFixed(3)}s`;
+}
+
+/**
+ * @param {string} text
+ * @param {string} problem The error message for invalid text.
+ * @returns {RateLimit}
+ */
+function parseRate(text, problem) {
+  const [, count, length, unit = "", burst = 0] =
+    /^(\d+)\s*\/\s*([\d.]*)\s*([a-z]+)(?:[\s,]+burst\s*(\d+))?$/i.exec(text) ?? [];
+  const period = amount(
+    `${length || 1}${UNIT_NAMES[unit.toLowerCase().replace(/s$/, "")] ?? unit}`,
+    TIME_UNITS,
+    problem,
+  );
+  if (Number(count) === 0 || period === 0) throw new Error(problem);
+  return { count: Number(count), period: `${period.toFixed(3)}s`, burst: Number(burst) };
+}
+
+/**
+ * Reads a number with one of the units.
+ * @param {string} text
+ * @param {[string, number][]} units
+ * @param {string} problem The error message for invalid text.
+ */
+function amount(text, units, problem) {
+  const [, digits, unit] = /^(\d+(?:\.\d+)?)\s*([a-z]*)$/i.exec(text) ?? [];
+  const size = units.find(([name]) => name.toLowerCase() === unit?.toLowerCase())?.[1];
+  if (size === undefined) throw new Error(problem);
+  return Number(digits) * size;
 }
 
 /**

@@ -1,21 +1,25 @@
-// Loads routes, queues and alerts, and connects them into a graph.
+// Loads schedules, routes, queues and alerts, and connects them into a graph.
 
 import { call } from "./api.js";
 import { count, seconds, span } from "./format.js";
+import { durationText } from "./settings.js";
 
 /**
- * @import { Alert, Queue, Route } from "./types.js"
+ * @import { Alert, Queue, Route, Schedule } from "./types.js"
  * @typedef {{ type: "route", name: string, route: Route }
+ *   | { type: "schedule", name: string, schedule: Schedule }
  *   | { type: "queue", name: string, queue?: Queue, takesDeadLetters?: boolean }
  *   | { type: "alert" | "webhook", name: string, alert: Alert }} FlowNode
- * @typedef {{ from: string, to: string, type: "route" | "dead-letter" | "alert" }} FlowEdge
+ * @typedef {{ from: string, to: string, type: "schedule" | "route" | "dead-letter" | "alert" }} FlowEdge
  * @typedef {{ nodes: Map<string, FlowNode>, edges: FlowEdge[], isPartial: boolean }} Topology
  */
 
 const QUEUE_PAGE_SIZE = 100;
+const SCHEDULE_PAGE_SIZE = 100;
 
 /**
- * @param {string} filter In a large cluster, also loads the queues whose name contains this.
+ * @param {string} filter In a large cluster, also loads the queues whose name contains this, and the
+ *   schedules whose name starts with it.
  * @param {AbortSignal} signal
  * @returns {Promise<Topology>}
  */
@@ -23,7 +27,11 @@ export async function loadTopology(filter, signal) {
   /** @param {object} request */
   const search = (request) =>
     call("InspectService/SearchQueues", { ...request, pageSize: QUEUE_PAGE_SIZE }, { signal });
-  const [routes, alerts, sources, deepest] = await Promise.all([
+  /** @param {string} prefix */
+  const listSchedules = (prefix) =>
+    call("ScheduleService/ListSchedules", { prefix, pageSize: SCHEDULE_PAGE_SIZE, staleOk: true }, { signal });
+  const [first, routes, alerts, sources, deepest] = await Promise.all([
+    listSchedules(""),
     call("RouteService/ListRoutes", { staleOk: true }, { signal }),
     call("AlertService/ListAlerts", { staleOk: true }, { signal }),
     search({ withDeadLetterQueue: true }),
@@ -31,17 +39,20 @@ export async function loadTopology(filter, signal) {
   ]);
   const hasMore = Number(sources.count) > sources.queues.length;
   const matching = hasMore && filter ? (await search({ withDeadLetterQueue: true, contains: filter })).queues : [];
+  const named = first.nextPageToken && filter ? (await listSchedules(filter)).schedules : [];
+  const schedules = new Map([...first.schedules, ...named].map((schedule) => [schedule.name, schedule]));
   const queues = new Map([...sources.queues, ...matching, ...deepest.queues].map((queue) => [queue.name, queue]));
-  const isPartial = hasMore || Boolean(routes.nextPageToken || alerts.nextPageToken);
-  return { ...connect(routes.routes, queues, alerts.alerts), isPartial };
+  const isPartial = hasMore || Boolean(first.nextPageToken || routes.nextPageToken || alerts.nextPageToken);
+  return { ...connect([...schedules.values()], routes.routes, queues, alerts.alerts), isPartial };
 }
 
 /**
+ * @param {Schedule[]} schedules
  * @param {Route[]} routes
  * @param {Map<string, Queue>} queues
  * @param {Alert[]} alerts
  */
-function connect(routes, queues, alerts) {
+function connect(schedules, routes, queues, alerts) {
   /** @type {Map<string, FlowNode>} */
   const nodes = new Map();
   /** @type {FlowEdge[]} */
@@ -60,6 +71,10 @@ function connect(routes, queues, alerts) {
   for (const route of routes) {
     edges.push({ from: add({ type: "route", name: route.name, route }), to: addQueue(route.queue), type: "route" });
   }
+  for (const schedule of schedules) {
+    const from = add({ type: "schedule", name: schedule.name, schedule });
+    edges.push({ from, to: addQueue(schedule.package.queue), type: "schedule" });
+  }
   for (const { name, settings } of byName.filter((queue) => queue.settings.deadLetterQueue)) {
     edges.push({ from: addQueue(name), to: addQueue(settings.deadLetterQueue), type: "dead-letter" });
   }
@@ -74,6 +89,9 @@ function connect(routes, queues, alerts) {
   }
   return { nodes, edges };
 }
+
+/** @type {(schedule: Schedule) => string} Its cron expression or its interval. */
+export const recurrence = ({ cron, every }) => cron ?? `every ${durationText(every ?? "")}`;
 
 /** @type {(alert: Alert) => string} Leaves out the rest of the URL, which can contain a secret. */
 export const hostOf = ({ webhook }) => /\/\/(?:[^/?#]*@)?([^/?#]*)/.exec(webhook)?.[1] ?? "";

@@ -4,7 +4,8 @@
 /**
  * @typedef {{ scheduled: string, ready: string, leased: string, completed: string, dead: string, cancelled: string,
  *   expired: string, bytes: string, oldestReadyAge?: string, workers: string, submitRate: number,
- *   completeRate: number, failRate: number, timeToDrain?: string }} Stats
+ *   completeRate: number, failRate: number, timeToDrain?: string, groups: string,
+ *   throttled: boolean }} Stats
  * @typedef {{ deadLetterQueue: string, [setting: string]: unknown }} Settings
  * @typedef {{ name: string, settings: Settings, paused: boolean, sealed: boolean, ended: boolean, stats: Stats,
  *   revision: string }} Queue
@@ -14,7 +15,20 @@
  *   replyTo: string, forwardTo: string, state: string, attempts: number, fence: string, worker: string,
  *   session: string, leaseExpireTime?: string, createTime?: string, finishTime?: string, checkpoint: string,
  *   result: string, resultContentType: string, resultEvicted: boolean, movedTo: string, lastFailure?: Failure,
- *   createRevision: string, revision: string, redacted: boolean }} Package
+ *   createRevision: string, revision: string, redacted: boolean, groupKey: string, uniqueKey: string, batch: string,
+ *   inputs: Input[] }} Package
+ * @typedef {{ queue: string, id: string, completed: boolean, result: string, resultContentType: string,
+ *   resultOmitted: boolean }} Input
+ * @typedef {{ queue: string, kind: string, payload: string, contentType: string, labels: Record<string, string>,
+ *   priority?: number, groupKey: string, uniqueKey: string, delay?: string, ttl?: string, replyTo: string,
+ *   forwardTo: string }} NewPackage
+ * @typedef {{ name: string, cron?: string, every?: string, timeZone: string, package: NewPackage, overlap: string,
+ *   paused: boolean, nextTimes: string[], lastId: string, lastTime?: string, fired: string, skipped: string,
+ *   missed: string, failed: string, lastError: string, revision: string, redacted: boolean }} Schedule
+ * @typedef {{ name: string, status: string, callbackQueue: string, callbackId: string, total: string, pending: string,
+ *   completed: string, dead: string, cancelled: string, expired: string, createTime?: string, finishTime?: string,
+ *   expireAfterIdle?: string }} Batch
+ * @typedef {{ count: number, period: string, burst: number }} RateLimit
  * @typedef {{ fence: string, worker: string, beginTime?: string, endTime?: string, state: string, cause: string,
  *   charged: boolean, failure?: Failure }} Attempt
  * @typedef {{ worker: string, session: string, status: string, queues: string[], kinds: string[],
@@ -46,6 +60,10 @@
  * @typedef {{
  *   "AlertService/ListAlerts": { alerts: Alert[], nextPageToken: string },
  *   "AuthService/GetAuth": Auth,
+ *   "BatchService/DeleteBatch": Changed,
+ *   "BatchService/GetBatch": { batch: Batch },
+ *   "BatchService/ListBatches": { batches: Batch[], nextPageToken: string },
+ *   "BatchService/SealBatch": Changed,
  *   "ClusterService/GetStatus": Status,
  *   "FailureService/ListFailures": { groups: FailureGroup[], partial: boolean },
  *   "FailureService/PurgeFailures": Changed & { count: string },
@@ -70,6 +88,13 @@
  *   "QueueService/ResumeQueue": Changed,
  *   "QueueService/UpdateQueue": Changed,
  *   "RouteService/ListRoutes": { routes: Route[], nextPageToken: string },
+ *   "ScheduleService/CreateSchedule": Changed & { schedule: Schedule },
+ *   "ScheduleService/DeleteSchedule": Changed,
+ *   "ScheduleService/GetSchedule": { schedule: Schedule },
+ *   "ScheduleService/ListSchedules": { schedules: Schedule[], nextPageToken: string },
+ *   "ScheduleService/PauseSchedule": Changed,
+ *   "ScheduleService/ResumeSchedule": Changed,
+ *   "ScheduleService/TriggerSchedule": Changed,
  * }} Responses
  */
 

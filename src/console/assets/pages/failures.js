@@ -62,7 +62,10 @@ function groupTable({ groups, partial }) {
     `${group.pattern} ${group.queue} ${group.originQueue}`.toLowerCase().includes(text),
   );
   const order = sorting("-count", Object.keys(SORT_KEYS));
-  const total = rows.reduce((sum, group) => sum + Number(group.count), 0);
+  /** @type {(some: FailureGroup[]) => number} */
+  const sum = (some) => some.reduce((total, group) => total + Number(group.count), 0);
+  const [total, letters] = [sum(rows), sum(rows.filter((group) => group.originQueue))];
+  const kinds = letters > 0 ? `: ${count(total - letters)} dead and ${plural(letters, "dead letter")}` : "";
   return [
     table({
       label: "Failures",
@@ -85,7 +88,7 @@ function groupTable({ groups, partial }) {
     }),
     tableFooter(
       [
-        `${plural(total, "package")} in ${plural(rows.length, "group")}.`,
+        `${plural(total, "package")} in ${plural(rows.length, "group")}${kinds}.`,
         partial && " There are more than this list can examine. Retry and purge count and include all of a group.",
       ],
       undefined,

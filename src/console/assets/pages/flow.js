@@ -1,11 +1,11 @@
-// Where does work flow? A diagram of routes, queues, dead-letter queues and alerts.
+// Where does work flow? A diagram of schedules, routes, queues, dead-letter queues and alerts.
 
 import { h } from "../core/dom.js";
 import { count, plural, rate, seconds, span } from "../core/format.js";
 import { NODE_HEIGHT, NODE_WIDTH, layOut, reachable, reversed } from "../core/graph.js";
 import { SLOW, poll } from "../core/resource.js";
-import { param, queueHref } from "../core/router.js";
-import { hostOf, loadTopology, trigger } from "../core/topology.js";
+import { param, queueHref, scheduleHref } from "../core/router.js";
+import { hostOf, loadTopology, recurrence, trigger } from "../core/topology.js";
 import { openDialog } from "../ui/dialog.js";
 import { icon } from "../ui/icons.js";
 import { tableFooter } from "../ui/table.js";
@@ -18,7 +18,12 @@ import * as ui from "../ui/widgets.js";
  */
 
 const MAX_NODES = 150;
-const EDGE_TYPES = { route: "Published packages", "dead-letter": "Dead letters", alert: "Alerts" };
+const EDGE_TYPES = {
+  schedule: "Scheduled packages",
+  route: "Published packages",
+  "dead-letter": "Dead letters",
+  alert: "Alerts",
+};
 
 /** @returns {Page} */
 export function flowPage() {
@@ -26,15 +31,15 @@ export function flowPage() {
   let isPartial = false;
   const topology = poll(
     async (signal) => {
-      const data = await loadTopology(filter(), signal);
+      const data = await loadTopology(param("q").trim(), signal);
       isPartial = data.isPartial;
       return data;
     },
-    { every: SLOW, key: () => (isPartial ? filter() : "") },
+    { every: SLOW, key: () => (isPartial ? param("q").trim() : "") },
   );
   const view = () => [
     ui.pageHeader("Flow", {
-      summary: "Queues that are connected to a route, a dead-letter queue or an alert",
+      summary: "Queues that are connected to a schedule, a route, a dead-letter queue or an alert",
       actions: ui.filterField("q", "Filter by name"),
     }),
     h(
@@ -72,8 +77,9 @@ function select({ nodes, edges }, filter) {
 function diagram(topology, filter) {
   const { chosen, isCut } = select(topology, filter);
   if (chosen.size === 0) {
-    if (filter) return ui.empty("No matches", "No route, alert or connected queue has this in its name.");
-    const hint = "Routes, dead-letter queues and alerts appear here. For example, route a subject to a queue:";
+    if (filter) return ui.empty("No matches", "No schedule, route, alert or connected queue has this in its name.");
+    const hint =
+      "Schedules, routes, dead-letter queues and alerts appear here. For example, route a subject to a queue:";
     return ui.empty("Nothing is connected yet", hint, "wharf route create orders --glob 'orders.>' --queue jobs");
   }
   const edges = topology.edges.filter(({ from, to }) => chosen.has(from) && chosen.has(to));
@@ -142,6 +148,12 @@ function box(id, node, { x, y }, targets) {
 /** @param {FlowNode} node */
 function describe(node) {
   switch (node.type) {
+    case "schedule": {
+      const { name, schedule } = node;
+      const { paused, lastError } = schedule;
+      const detail = `${paused ? "Paused: " : lastError ? "Failing: " : ""}${recurrence(schedule)}`;
+      return { tone: paused ? "neutral" : lastError ? "bad" : "good", detail, props: { href: scheduleHref(name) } };
+    }
     case "route":
       return { tone: "violet", detail: subjects(node.route), props: { onclick: () => showRoute(node.route) } };
     case "alert": {

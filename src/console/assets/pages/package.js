@@ -7,7 +7,8 @@ import { capitalized, words } from "../core/format.js";
 import { FAST, SLOW, poll } from "../core/resource.js";
 import { href, queueHref } from "../core/router.js";
 import { can } from "../core/session.js";
-import { bytesCard } from "../ui/payload.js";
+import { inputsCard } from "../ui/inputs.js";
+import { REDACTED, bytesCard } from "../ui/payload.js";
 import { timeline } from "../ui/timeline.js";
 import * as ui from "../ui/widgets.js";
 
@@ -19,7 +20,12 @@ import * as ui from "../ui/widgets.js";
 
 const EXPLAIN_TIMEOUT_SECONDS = 2;
 const UNFINISHED = ["SCHEDULED", "READY", "LEASED"];
-const REDACTED = "Hidden, because your token lacks the permission read-payload for this queue.";
+/** @type {Record<string, string>} The title for each code of a cancellation. */
+const CANCELLATIONS = {
+  CANCELLED: "Reason for cancelling",
+  REPLACED: "Replaced by a later package with its unique key",
+  DEPENDENCY_FAILED: "Cancelled because a dependency failed",
+};
 
 /**
  * @param {string} queue
@@ -27,29 +33,28 @@ const REDACTED = "Hidden, because your token lacks the permission read-payload f
  * @returns {Page}
  */
 export function packagePage(queue, id) {
-  let isSettled = false;
-  const found = poll(
-    async (signal) => {
-      const result = await findPackage(queue, id, signal);
-      // A completed package no longer changes, and its result can be large.
-      isSettled = result.item.state === "COMPLETED";
-      return result;
-    },
-    { every: () => (isSettled ? SLOW : FAST) },
-  );
+  const found = poll((signal) => findPackage(queue, id, signal), {
+    // A completed package no longer changes, and its result can be large.
+    every: (data) => (data?.item.state === "COMPLETED" ? SLOW : FAST),
+  });
   const attempts = poll((signal) => call("InspectService/ListAttempts", { queue, id }, { signal }));
   const explanation = poll(
     (signal) => call("PackageService/ExplainPackage", { queue, id }, { signal, timeout: EXPLAIN_TIMEOUT_SECONDS }),
     { optional: true },
   );
-  // The payload never changes, so it is loaded once for each package that has had this id.
+  // The payload never changes, so it is loaded once for each package that has had this id. It comes with the results of
+  // the inputs, so it is loaded again when another input has been completed.
+  const completedInputs = () => found.data?.item.inputs.filter((input) => input.completed).length;
   const payload = poll(
     async (signal) => {
-      if (!found.data || found.data.isRemoved || !can("read-payload", queue)) return "";
+      if (!found.data || found.data.isRemoved || !can("read-payload", queue)) return null;
       const request = { queue, id, withPayload: true, staleOk: true };
-      return (await call("PackageService/GetPackage", request, { signal })).package.payload;
+      return (await call("PackageService/GetPackage", request, { signal })).package;
     },
-    { every: Infinity, key: () => `${found.data?.item.createRevision} ${can("read-payload", queue)}` },
+    {
+      every: Infinity,
+      key: () => `${found.data?.item.createRevision} ${completedInputs()} ${can("read-payload", queue)}`,
+    },
   );
   const [payloadCard, resultCard, checkpointCard] = [
     bytesCard("Payload"),
@@ -76,6 +81,13 @@ export function packagePage(queue, id) {
     return UNFINISHED.includes(item.state) || item.state === "DEAD" ? "Empty." : "Discarded when the package finished.";
   }
 
+  /** @param {Package} item */
+  function whyNoInputResult(item) {
+    if (!can("read-payload", queue)) return "Hidden: needs read-payload";
+    if (payload.isLoading || payload.error) return payload.error?.message ?? "Loading…";
+    return UNFINISHED.includes(item.state) || (item.state === "DEAD" && !item.movedTo) ? "Empty" : "No longer stored";
+  }
+
   /** @param {Found} data */
   function content({ item, recorded, isRemoved }) {
     const noResult = item.redacted ? REDACTED : item.resultEvicted || isRemoved ? "No longer stored." : "Empty.";
@@ -88,6 +100,7 @@ export function packagePage(queue, id) {
             recorded && "This is its entry in the node's history.",
           )
         : ui.card("Explanation", diagnosis(item)),
+      inputsCard(item, payload.data?.inputs, whyNoInputResult(item)),
       h(
         "div.columns",
         null,
@@ -101,7 +114,7 @@ export function packagePage(queue, id) {
           "div.stack",
           null,
           item.createTime && ui.card("Details", h("div.card-body", null, details(item))),
-          !isRemoved && payloadCard(payload.data ?? "", item.contentType, whyNoPayload(item)),
+          !isRemoved && payloadCard(payload.data?.payload ?? "", item.contentType, whyNoPayload(item)),
           item.state === "COMPLETED" && resultCard(item.result, item.resultContentType, noResult),
           item.checkpoint && checkpointCard(item.checkpoint, "", ""),
         ),
@@ -168,14 +181,17 @@ function remedyText(remedy) {
 }
 
 /** @param {Package} item */
-function failureCard({ lastFailure, labels }) {
+function failureCard({ queue, state, lastFailure, labels }) {
   const message = lastFailure?.message ?? labels["wharf.error"];
   if (message === undefined) return undefined;
-  const title = lastFailure?.code === "CANCELLED" ? "Reason for cancelling" : "Last error";
+  // A worker can fail a package with any code, including those of a cancellation.
+  const code =
+    state === "CANCELLED" && lastFailure && Object.hasOwn(CANCELLATIONS, lastFailure.code) ? lastFailure.code : "";
+  const replacement = code === "REPLACED" && /^replaced by package `(.+)`$/.exec(message)?.[1];
   const text = message || words(lastFailure?.cause ?? labels["wharf.cause"] ?? "FAILED");
   return ui.card(
-    title,
-    h("div.card-body", null, ui.codeBlock(text)),
+    CANCELLATIONS[code] ?? "Last error",
+    h("div.card-body", null, replacement ? ui.packageLink(queue, replacement) : ui.codeBlock(text)),
     lastFailure?.code && h("code", null, lastFailure.code),
   );
 }
@@ -183,10 +199,16 @@ function failureCard({ lastFailure, labels }) {
 /** @param {Package} item */
 function details(item) {
   const { "wharf.origin-queue": originQueue, "wharf.origin-id": originId } = item.labels;
+  const { "wharf.schedule": schedule, "wharf.batch": callbackOf } = item.labels;
   const labels = Object.fromEntries(Object.entries(item.labels).filter(([key]) => key !== "wharf.error"));
   return ui.facts([
     ["Queue", ui.queueLink(item.queue)],
     ["Kind", item.kind],
+    ["Group", item.groupKey],
+    ["Unique key", item.uniqueKey],
+    ["Batch", item.batch && ui.batchLink(item.batch)],
+    ["Callback of", callbackOf && ui.batchLink(callbackOf)],
+    ["Schedule", schedule && ui.scheduleLink(schedule)],
     ["Priority", item.priority],
     ["Attempts", `${item.attempts} of ${item.maxAttempts}`],
     ["Submitted", ui.fullTime(item.createTime)],

@@ -44,6 +44,7 @@ export function queuePage(name) {
         badges: data && queueBadges(data),
         summary: data && [
           `${plural(data.stats.workers, "worker")} · ${bytes(data.stats.bytes)} stored`,
+          Number(data.stats.groups) > 0 && ` · ${plural(data.stats.groups, "group")}`,
           data.settings.deadLetterQueue && [" · dead letters go to ", queueLink(data.settings.deadLetterQueue)],
         ],
         actions: data && [
@@ -61,7 +62,11 @@ export function queuePage(name) {
           loaded(workers, (list) => (list.workers.length > 0 ? workerTable(list.workers) : noWorkers(name))),
           workers.data?.nextPageToken && h("a", { href: href("/workers", { queue: name }) }, "All workers"),
         ),
-        card("Settings", settingsList(settings), h("a", { href: href("/flow", { q: name }) }, "Routes and alerts")),
+        card(
+          "Settings",
+          settingsList(settings),
+          h("a", { href: href("/flow", { q: name }) }, "Schedules, routes and alerts"),
+        ),
       ]),
     ];
   }
@@ -116,7 +121,7 @@ function settingsList(settings) {
     const text = settingText(settings, setting);
     if (!text) return muted(setting.unset);
     if (setting.type === "schema") return h("details", null, h("summary", null, "Show"), codeBlock(text));
-    return setting.type === "history" ? words(text) : text;
+    return setting.type === "history" || setting.type === "flag" ? words(text) : text;
   }
   const groups = Object.entries(SETTING_GROUPS).map(([title, group]) =>
     h("div", null, h("h3", null, title), facts(group.map((setting) => [setting.label, value(setting)]))),

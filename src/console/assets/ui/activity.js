@@ -87,14 +87,14 @@ export function statTiles(stats, queue) {
     tile("Ready", count(stats.ready), Number(stats.ready) > 0 ? drain : "no backlog", list("ready")),
     tile("Oldest ready", oldestAge(stats), "time in queue", list("ready", "oldest_ready_age")),
     tile("Leased", count(stats.leased), "held by workers", href("/workers", { queue })),
-    tile("Scheduled", count(stats.scheduled), "delayed or in backoff", list("scheduled")),
+    tile("Scheduled", count(stats.scheduled), "delayed or waiting", list("scheduled")),
     tile(
       "Completed",
       `${rate(stats.completeRate)}/s`,
       `${count(stats.completed)} in total`,
       list("completed", "complete_rate"),
     ),
-    tile("Dead", count(stats.dead), `${rate(stats.failRate)} failures/s`, failures, Number(stats.dead) > 0),
+    tile("Dead", count(stats.dead), "without dead letters", failures, Number(stats.dead) > 0),
   );
 }
 

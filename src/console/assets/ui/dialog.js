@@ -72,6 +72,15 @@ export function openDialog(title, content) {
   if (content instanceof Promise) void run(async () => void (current = await content));
 }
 
+/**
+ * Runs an action that needs no confirmation, and opens a dialog only if it fails.
+ * @param {string} title
+ * @param {() => Promise<void>} action
+ */
+export function runAction(title, action) {
+  return action().catch((error) => openDialog(title, { body: notice("bad", withCode(messageOf(error))) }));
+}
+
 /** @param {unknown} error */
 function explain(error) {
   const isUnknown = error instanceof ApiError && [0, 504].includes(error.status);
@@ -88,5 +97,8 @@ export const field = (label, tag, props, ...children) =>
     h("label", { for: `field-${props.name}` }, label),
     h(tag, { id: `field-${props.name}`, spellcheck: "false", ...props }, children),
   );
+
+/** @type {(title: string, ...children: Child[]) => Child} */
+export const fieldset = (title, ...children) => h("fieldset", null, h("legend", null, title), children);
 
 addEventListener("hashchange", () => document.querySelectorAll("dialog").forEach((dialog) => dialog.close()));

@@ -11,6 +11,8 @@ export const SECTIONS = [
   { label: "Queues", path: "/queues", key: "q", icon: "queue" },
   { label: "Failures", path: "/failures", key: "f", icon: "warning" },
   { label: "Workers", path: "/workers", key: "w", icon: "worker" },
+  { label: "Schedules", path: "/schedules", key: "s", icon: "schedule" },
+  { label: "Batches", path: "/batches", key: "b", icon: "batch" },
   { label: "Flow", path: "/flow", key: "l", icon: "flow" },
 ];
 

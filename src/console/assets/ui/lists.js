@@ -19,7 +19,7 @@ import { ago, badge, clipped, inline, muted, packageLink, queueLink, stateBadge 
 const MAX_QUEUES_PER_WORKER = 3;
 
 /** @type {(text: string) => Child} */
-const dimZero = (text) => (text === "0" || text === NONE ? muted(text) : text);
+export const dimZero = (text) => (text === "0" || text === NONE ? muted(text) : text);
 
 /** @type {(stats: Stats) => number} */
 export const depth = (stats) => Number(stats.ready) + Number(stats.scheduled) + Number(stats.leased);
@@ -50,8 +50,9 @@ export const QUEUE_COLUMNS = [
 ];
 
 /** @type {(queue: Queue) => Child} */
-export const queueBadges = ({ paused, sealed, ended }) => [
+export const queueBadges = ({ paused, sealed, ended, stats }) => [
   paused && badge("Paused", "warn"),
+  stats.throttled && badge("Rate limited", "violet"),
   sealed && badge(ended ? "Ended" : "Sealed"),
 ];
 
@@ -80,6 +81,7 @@ export function packageTable(rows, { withQueue = false, withLease = false } = {}
       withQueue && { label: "Queue", cell: ({ queue }) => queueLink(queue) },
       { label: "State", cell: (row) => (withLease ? leaseBadge(row) : stateBadge(row.state)) },
       { label: "Kind", cell: ({ kind }) => clipped(kind) },
+      rows.some((row) => row.groupKey) && { label: "Group", cell: ({ groupKey }) => clipped(groupKey) },
       {
         label: "Last error",
         cell: (row) => clipped(firstLine(row.lastFailure?.message ?? row.labels["wharf.error"] ?? "")),

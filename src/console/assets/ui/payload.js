@@ -7,6 +7,8 @@ import { button, card, codeBlock, muted } from "./widgets.js";
 
 const DOWNLOAD_LIFETIME_MS = 60_000;
 
+export const REDACTED = "Hidden, because your token lacks the permission read-payload for this queue.";
+
 /**
  * Creates a card, as a function that draws it. The value is decoded only when it changes.
  * @param {string} title

@@ -12,7 +12,10 @@ import { button, clipped, inline, linkButton, notice, withCode } from "./widgets
 
 /** @import { Child } from "../core/dom.js" */
 
-export const brand = () => h("div.brand", null, h("img", { src: "assets/logo.svg", alt: "" }), "Wharf");
+/** Relative to this module, so that it has the same versioned, cacheable path. */
+const LOGO = new URL("../logo.svg", import.meta.url).href;
+
+export const brand = () => h("div.brand", null, h("img", { src: LOGO, alt: "" }), "Wharf");
 
 export const focusMain = () => document.querySelector("main")?.focus({ preventScroll: true });
 

@@ -57,6 +57,7 @@ function attemptStep({ fence, worker, beginTime, endTime, state, cause, charged,
 /** @param {Package} item */
 function currentStep(item) {
   if (item.state === "SCHEDULED") {
+    if (item.inputs.some((input) => !input.completed)) return step("now", "violet", "Waiting for inputs", undefined);
     return step("now", "violet", item.attempts > 0 ? "Next attempt" : "Scheduled", item.notBefore);
   }
   if (item.state === "LEASED") {

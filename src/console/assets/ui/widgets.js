@@ -2,7 +2,7 @@
 
 import { h } from "../core/dom.js";
 import { NONE, dateTime, span, words } from "../core/format.js";
-import { href, packageHref, param, queueHref, setParams } from "../core/router.js";
+import { batchHref, href, packageHref, param, queueHref, scheduleHref, setParams } from "../core/router.js";
 import { now } from "../core/session.js";
 import { icon } from "./icons.js";
 import { toast } from "./toast.js";
@@ -42,6 +42,12 @@ export const queueLink = (name) => h("a.clip", { href: queueHref(name), title: n
 
 /** @type {(queue: string, id: string) => Child} */
 export const packageLink = (queue, id) => h("a.clip.mono", { href: packageHref(queue, id), title: id }, id);
+
+/** @type {(name: string) => Child} */
+export const scheduleLink = (name) => h("a.clip", { href: scheduleHref(name), title: name }, name);
+
+/** @type {(name: string) => Child} */
+export const batchLink = (name) => h("a.clip", { href: batchHref(name), title: name }, name);
 
 /** @type {(label: string, onclick: () => unknown, props?: import("../core/dom.js").Props) => Child} */
 export const button = (label, onclick, props) => h("button.button", { type: "button", onclick, ...props }, label);
@@ -121,6 +127,9 @@ export const facts = (rows) =>
     null,
     rows.map(([name, value]) => (value || value === 0) && [h("dt", null, name), h("dd", null, value)]),
   );
+
+/** @type {(title: string, rows: [string, Child][]) => Child} */
+export const factsCard = (title, rows) => card(title, h("div.card-body", null, facts(rows)));
 
 /** @type {(tone: Tone, title: Child, ...details: Child[]) => Child} */
 export const notice = (tone, title, ...details) =>

@@ -1,0 +1,121 @@
+// Actions on a schedule: create, pause, resume, trigger and delete.
+
+import { call } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { scheduleHref } from "../core/router.js";
+import { can, showChange } from "../core/session.js";
+import { parseDuration } from "../core/settings.js";
+import { field, fieldset, openDialog, runAction } from "../ui/dialog.js";
+import { enteredPackage, packageFields } from "../ui/package-form.js";
+import { toast } from "../ui/toast.js";
+import { button } from "../ui/widgets.js";
+
+/** @import { Schedule } from "../core/types.js" */
+
+/**
+ * @param {Schedule} schedule
+ * @param {() => void} [onDeleted]
+ */
+export function scheduleButtons(schedule, onDeleted) {
+  const { name, paused } = schedule;
+  /** @type {[string, () => unknown][]} */
+  const actions = [
+    paused ? ["Resume", () => resume(name)] : ["Pause", () => pause(name)],
+    ["Trigger", () => trigger(schedule)],
+    ["Delete", () => remove(schedule, onDeleted)],
+  ];
+  return can("manage", name) && actions.map(([label, run]) => button(label, run, { "aria-label": `${label} ${name}` }));
+}
+
+/** @param {string} name */
+function pause(name) {
+  const effect = " creates no packages until you resume it. Occurrences during the pause are not run later.";
+  openDialog("Pause schedule", {
+    body: h("p", null, h("code", null, name), effect),
+    confirm: "Pause",
+    async action() {
+      await showChange(await call("ScheduleService/PauseSchedule", { name }));
+      toast(`Paused ${name}.`);
+    },
+  });
+}
+
+/** @param {string} name */
+function resume(name) {
+  return runAction("Resume schedule", async () => {
+    await showChange(await call("ScheduleService/ResumeSchedule", { name }));
+    toast(`Resumed ${name}.`);
+  });
+}
+
+/** @param {Schedule} schedule */
+function trigger({ name, package: { queue } }) {
+  const condition = " now, even if the schedule is paused or an earlier package is unfinished.";
+  openDialog("Trigger schedule", {
+    body: h("p", null, h("code", null, name), " submits its package to ", h("code", null, queue), condition),
+    confirm: "Trigger",
+    async action() {
+      await showChange(await call("ScheduleService/TriggerSchedule", { name }));
+      toast(`Triggered ${name}.`);
+    },
+  });
+}
+
+/**
+ * @param {Schedule} schedule
+ * @param {() => void} [onDeleted]
+ */
+function remove({ name, revision }, onDeleted) {
+  const effect = " is deleted with its counts. The packages that it created are not affected. This cannot be undone.";
+  openDialog("Delete schedule", {
+    body: h("p", null, h("code", null, name), effect),
+    confirm: "Delete",
+    isDestructive: true,
+    async action() {
+      await showChange(await call("ScheduleService/DeleteSchedule", { name, ifRevision: revision }));
+      toast(`Deleted ${name}.`);
+      onDeleted?.();
+    },
+  });
+}
+
+export function createSchedule() {
+  const overlaps = [h("option", { value: "SKIP" }, "Skip this run"), h("option", { value: "ALLOW" }, "Run anyway")];
+  openDialog("Create schedule", {
+    isWide: true,
+    body: [
+      fieldset(
+        "Schedule",
+        h(
+          "div.fields.thirds",
+          null,
+          field("Name", "input", { name: "name", required: true }),
+          field("Queue", "input", { name: "queue", required: true }),
+          field("If the previous run is unfinished", "select", { name: "overlap" }, overlaps),
+          field("Cron expression", "input", { name: "cron", placeholder: "such as 0 9 * * MON-FRI" }),
+          field("Time zone", "input", { name: "timeZone", placeholder: "UTC" }),
+          field("Interval, instead of cron", "input", { name: "every", placeholder: "such as 15m" }),
+        ),
+      ),
+      fieldset("Package", packageFields()),
+    ],
+    confirm: "Create",
+    async action(entered) {
+      const [name, queue, cron, timeZone, every] = ["name", "queue", "cron", "timeZone", "every"].map((key) =>
+        entered(key).trim(),
+      );
+      if (!cron === !every) throw new Error("Enter either a cron expression or an interval.");
+      const schedule = {
+        name,
+        ...(every ? { every: parseDuration(every, "Interval") } : { cron }),
+        timeZone,
+        overlap: entered("overlap"),
+        package: { queue, ...enteredPackage(entered) },
+      };
+      const response = await call("ScheduleService/CreateSchedule", { schedule });
+      await showChange(response);
+      toast("Created the schedule.");
+      location.hash = scheduleHref(response.schedule.name);
+    },
+  });
+}

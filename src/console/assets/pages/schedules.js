@@ -1,0 +1,160 @@
+// What runs when? The list of schedules, and the page of one schedule.
+
+import { createSchedule, scheduleButtons } from "../actions/schedule.js";
+import { call } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { count, seconds, span } from "../core/format.js";
+import { FAST, SLOW, poll } from "../core/resource.js";
+import { href, packageHref } from "../core/router.js";
+import { can, now } from "../core/session.js";
+import { recurrence } from "../core/topology.js";
+import { dimZero } from "../ui/lists.js";
+import { namedListPage } from "../ui/named-list.js";
+import { REDACTED, bytesCard } from "../ui/payload.js";
+import * as ui from "../ui/widgets.js";
+
+/**
+ * @import { Child } from "../core/dom.js"
+ * @import { Page, Schedule } from "../core/types.js"
+ * @import { Column } from "../ui/table.js"
+ */
+
+/** Time for the leader to run an occurrence, and for this node to apply it. */
+const RUN_DELAY_MS = 500;
+
+/** @type {[label: string, field: "fired" | "skipped" | "missed" | "failed", meaning: string][]} */
+const COUNTS = [
+  ["Fired", "fired", "packages created"],
+  ["Skipped", "skipped", "the previous run was unfinished, or the id or unique key was taken"],
+  ["Missed", "missed", "superseded by a later run during downtime"],
+  ["Failed", "failed", "the package was rejected"],
+];
+
+/**
+ * Schedules rarely change between their runs, so the next poll is timed to follow the earliest run.
+ * @param {Schedule[]} schedules
+ */
+function untilNextRun(schedules) {
+  const delays = schedules.flatMap(({ nextTimes: [next] }) => (next ? Date.parse(next) - now() + RUN_DELAY_MS : []));
+  return Math.max(FAST, Math.min(SLOW, ...delays));
+}
+
+/** @returns {Page} */
+export function schedulesPage() {
+  return namedListPage({
+    title: "Schedules",
+    summary: "Packages that are submitted at recurring times",
+    async load(request, signal) {
+      const { schedules, nextPageToken } = await call("ScheduleService/ListSchedules", request, { signal });
+      return { rows: schedules, nextPageToken };
+    },
+    every: untilNextRun,
+    columns,
+    none: () =>
+      ui.empty(
+        "No schedules",
+        "A schedule submits a package by a cron expression or at an interval.",
+        "wharf schedule create report --queue jobs --cron '0 9 * * MON-FRI' --payload '{}'",
+      ),
+    actions: () => can("manage") && ui.button("Create schedule", createSchedule, { class: "primary" }),
+  });
+}
+
+/** @returns {(Column<Schedule> | false)[]} */
+const columns = () => [
+  { label: "Schedule", cell: nameCell },
+  { label: "Runs", cell: (row) => [h("code.clip", null, recurrence(row)), h("div.muted", null, row.timeZone)] },
+  { label: "Next run", cell: ({ paused, nextTimes }) => (paused ? ui.badge("Paused", "warn") : ui.ago(nextTimes[0])) },
+  { label: "Last package", cell: lastRunCell },
+  ...COUNTS.map(countColumn),
+  can("manage") && { label: "Actions", kind: "actions", cell: (row) => ui.inline([scheduleButtons(row)]) },
+];
+
+/** @type {(count: (typeof COUNTS)[number]) => Column<Schedule>} */
+const countColumn = ([label, field]) => ({ label, kind: "number", cell: (row) => dimZero(count(row[field])) });
+
+/** @type {(schedule: Schedule) => Child} */
+const nameCell = ({ name, package: { queue } }) => [
+  ui.scheduleLink(name),
+  h("div.muted", null, ui.clipped(`to ${queue}`)),
+];
+
+/** @type {(schedule: Schedule) => Child} */
+const lastRunCell = ({ lastId, lastTime, lastError, package: { queue } }) => [
+  lastId ? h("a", { href: packageHref(queue, lastId) }, ui.ago(lastTime)) : ui.muted("None yet"),
+  lastError && h("div", null, ui.badge(lastError, "bad")),
+];
+
+/**
+ * @param {string} name
+ * @returns {Page}
+ */
+export function schedulePage(name) {
+  const result = poll((signal) => call("ScheduleService/GetSchedule", { name, staleOk: true }, { signal }), {
+    every: (data) => untilNextRun(data ? [data.schedule] : []),
+  });
+  const payloadCard = bytesCard("Payload");
+
+  /** @param {{ schedule: Schedule }} data */
+  function content({ schedule }) {
+    const { lastError, redacted, package: item } = schedule;
+    return [
+      lastError && ui.notice("bad", "The package of the latest run was rejected", h("code", null, lastError)),
+      h(
+        "div.columns",
+        null,
+        h("div.stack", null, ui.factsCard("Runs", runs(schedule)), ui.factsCard("Counts", counts(schedule))),
+        h(
+          "div.stack",
+          null,
+          ui.factsCard("Definition", definition(schedule)),
+          payloadCard(item.payload, item.contentType, redacted ? REDACTED : "Empty."),
+        ),
+      ),
+    ];
+  }
+
+  function view() {
+    const schedule = result.data?.schedule;
+    return [
+      ui.pageHeader(name, {
+        trail: [["Schedules", href("/schedules")]],
+        badges: schedule?.paused && ui.badge("Paused", "warn"),
+        actions: schedule && scheduleButtons(schedule, () => location.replace(href("/schedules"))),
+      }),
+      ui.loaded(result, content),
+    ];
+  }
+  return { title: name, view };
+}
+
+/** @type {(schedule: Schedule) => [string, Child][]} */
+const runs = ({ paused, nextTimes, lastId, lastTime, package: { queue } }) => [
+  ["Next runs", paused ? ui.muted("None while paused") : nextTimes.map((time) => h("div", null, ui.fullTime(time)))],
+  ["Last package", lastId ? ui.packageLink(queue, lastId) : ui.muted("None yet")],
+  ["Submitted", ui.fullTime(lastTime)],
+];
+
+/** @type {(schedule: Schedule) => [string, Child][]} */
+const counts = (schedule) =>
+  COUNTS.map(([label, field, meaning]) => [label, [count(schedule[field]), ui.muted(` · ${meaning}`)]]);
+
+/** @type {(schedule: Schedule) => [string, Child][]} */
+const definition = (schedule) => {
+  const { cron, timeZone, overlap, package: item } = schedule;
+  return [
+    ["Runs", h("code", null, recurrence(schedule))],
+    ["Time zone", cron && (timeZone || "UTC")],
+    ["Overlap", overlap === "ALLOW" ? "Allowed" : "Skips a run while the previous one is unfinished"],
+    ["Queue", ui.queueLink(item.queue)],
+    ["Kind", item.kind],
+    ["Group", item.groupKey],
+    ["Unique key", item.uniqueKey],
+    ["Priority", item.priority],
+    ["Delay", item.delay && span(seconds(item.delay))],
+    ["Time to live", item.ttl && span(seconds(item.ttl))],
+    ["Reply to", item.replyTo && ui.queueLink(item.replyTo)],
+    ["Forward to", item.forwardTo],
+    ["Labels", ui.labelList(item.labels)],
+  ];
+};
