@@ -375,7 +375,15 @@ test("markup and control characters stay text, and any id works in a link", asyn
 
 test("the keyboard reaches pages, rows, search and dialogs", async () => {
   await tab.go("/");
-  for (const [key, title] of Object.entries({ f: "Failures", w: "Workers", s: "Schedules", b: "Batches", l: "Flow", o: "Overview", q: "Queues" })) {
+  for (const [key, title] of Object.entries({
+    f: "Failures",
+    w: "Workers",
+    s: "Schedules",
+    b: "Batches",
+    l: "Flow",
+    o: "Overview",
+    q: "Queues",
+  })) {
     await page.keyboard.type(`g${key}`);
     await tab.heading(title);
   }

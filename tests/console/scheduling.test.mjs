@@ -1,4 +1,4 @@
-// Schedules, batches, groups, rate limits, unique keys and dependencies. The tests share a cluster and run in order.
+// Schedules, batches, groups, rate limits, unique keys and dependencies. The tests share one node and run in order.
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
@@ -14,8 +14,8 @@ const FAR_CRON = `0 0 1 ${((new Date().getUTCMonth() + 6) % 12) + 1} *`;
 let cluster, browser, tab, page;
 
 before(async () => {
-  [cluster, browser] = await Promise.all([TestCluster.start(), launchChromium()]);
-  tab = await Tab.open(browser, cluster.urls.get(((await cluster.leader()) % 3) + 1));
+  [cluster, browser] = await Promise.all([TestCluster.start(1), launchChromium()]);
+  tab = await Tab.open(browser, cluster.url);
   page = tab.page;
   const queues = ["reports", "parts", "done", "ordered", "steps", "full"].map((name) => ({
     name,
@@ -137,7 +137,6 @@ test("a batch shows its progress, and can be sealed and deleted", async () => {
 
 test("a queue's group and rate settings can be edited, and explain why a package waits", async () => {
   const settings = async () => (await cluster.queue("ordered")).settings;
-  await cluster.submit("ordered", [{ id: "first", groupKey: MARKUP }, "plain"]);
   await tab.go("/queues/ordered");
   await tab.button("Edit settings").click();
   await tab.fill({ "Rate limit": "100" });
@@ -152,7 +151,9 @@ test("a queue's group and rate settings can be edited, and explain why a package
     [{ count: 1, period: "86400s", burst: 0 }, { count: 500, period: "7200s", burst: 5 }, true, 1],
   );
 
+  await cluster.submit("ordered", ["takes the only start of the day"]);
   await cluster.lease("ordered");
+  await cluster.submit("ordered", [{ id: "first", groupKey: MARKUP }]);
   for (const id of ["second", "same key"]) {
     await tab.go("/queues/ordered");
     await tab.button("Submit a package").click();
@@ -163,8 +164,9 @@ test("a queue's group and rate settings can be edited, and explain why a package
   await tab.see("already holds the unique key");
   await tab.see(`key ${MARKUP}`, tab.card("Details"));
   await tab.see(`Group ${MARKUP} runs in order`, tab.card("Explanation"));
-  await tab.go("/queues/ordered/packages/plain");
   await tab.see("has reached its rate limit", tab.card("Explanation"));
+  await tab.link("Open the package that blocks it").click();
+  await tab.heading("first");
 
   await tab.go("/queues/ordered");
   await tab.see("Rate limited");
@@ -176,7 +178,7 @@ test("a queue's group and rate settings can be edited, and explain why a package
   assert.deepEqual([cleared.rateLimit, cleared.groupConcurrency, cleared.groupRateLimit.count], [undefined, 0, 500]);
 });
 
-test("a package shows its inputs, and why it was cancelled or replaced", async () => {
+test("a package shows its inputs, and why it was cancelled, replaced or held back", async () => {
   await cluster.submit("steps", [MARKUP, "slow", { id: "join", after: [{ id: MARKUP }, { id: "slow" }] }]);
   const result = `${MARKUP} ${"é".repeat(100)} the end`;
   await complete("steps", result);
@@ -194,7 +196,8 @@ test("a package shows its inputs, and why it was cancelled or replaced", async (
   await page.goBack();
   await tab.see("slow", tab.card("Cancelled because a dependency failed"));
 
-  for (const id of ["old", "new"]) await cluster.submit("steps", [{ id, uniqueKey: "k", debounce: { delay: "3600s" } }]);
+  for (const id of ["old", "new"])
+    await cluster.submit("steps", [{ id, uniqueKey: "k", debounce: { delay: "3600s" } }]);
   await until(async () => {
     const { entries } = await cluster.call("PackageService/ListHistory", { queue: "steps", id: "old" }, tab.nodeUrl);
     return entries.length > 0;
@@ -202,6 +205,13 @@ test("a package shows its inputs, and why it was cancelled or replaced", async (
   await tab.go("/queues/steps/packages/old");
   await tab.link("new", tab.card("Replaced by a later package with its unique key")).click();
   await tab.heading("new");
+
+  await cluster.submit("reports", [{ id: "running", uniqueKey: "k", priority: 9 }]);
+  await cluster.lease("reports");
+  await cluster.submit("reports", [{ id: "next", uniqueKey: "k", debounce: { delay: "3600s" } }]);
+  await tab.go("/queues/reports/packages/next");
+  await tab.link("Open the package that blocks it").click();
+  await tab.heading("running");
 });
 
 test("schedules and batches offer only what the token permits", async () => {

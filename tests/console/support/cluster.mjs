@@ -1,4 +1,4 @@
-// A three-node cluster on loopback, driven through its HTTP API.
+// A cluster on loopback, driven through its HTTP API.
 
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
@@ -14,10 +14,10 @@ export class TestCluster {
   /** The URL of each node's console, by node id. */
   urls = new Map();
 
-  static async start() {
+  static async start(size = 3) {
     const cluster = new TestCluster();
-    cluster.nodes = await Cluster.start(3);
-    for (const node of [1, 2, 3]) {
+    cluster.nodes = await Cluster.start(size);
+    for (let node = 1; node <= size; node++) {
       const log = () => readFileSync(join(cluster.nodes.directory, `${node}.log`), "utf8");
       const [, address] = await until(() => /admin="?([\d.]+:\d+)/.exec(log()));
       cluster.urls.set(node, `http://${address}/`);
@@ -26,7 +26,7 @@ export class TestCluster {
       await until(async () => {
         const { waiting, members } = await cluster.call("ClusterService/GetStatus", {}, url);
         return (
-          !waiting && members.filter((member) => member.voter && member.reachable && member.adminAddr).length === 3
+          !waiting && members.filter((member) => member.voter && member.reachable && member.adminAddr).length === size
         );
       });
     }

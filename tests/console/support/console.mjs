@@ -78,7 +78,8 @@ export class Tab {
 
   /** Fills a dialog's fields by their labels. */
   async fill(values) {
-    for (const [label, value] of Object.entries(values)) await this.dialog.getByLabel(label, { exact: true }).fill(value);
+    for (const [label, value] of Object.entries(values))
+      await this.dialog.getByLabel(label, { exact: true }).fill(value);
   }
 
   row(table, text) {

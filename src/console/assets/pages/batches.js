@@ -5,7 +5,7 @@ import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { count, seconds, span, words } from "../core/format.js";
 import { FAST, SLOW, poll } from "../core/resource.js";
-import { href } from "../core/router.js";
+import { href, packageHref } from "../core/router.js";
 import { can } from "../core/session.js";
 import { dimZero } from "../ui/lists.js";
 import { namedListPage } from "../ui/named-list.js";
@@ -83,7 +83,7 @@ const columns = () => [
   { label: "Status", cell: statusBadge },
   { label: "Finished", kind: "number", cell: (batch) => [finished(batch), progressBar(batch)] },
   ...OUTCOMES.map(outcomeColumn),
-  { label: "Callback", cell: callbackCell },
+  { label: "Callback", cell: (batch) => callback(batch, "View") },
   { label: "Opened", kind: "number", cell: ({ createTime }) => ui.ago(createTime) },
   (can("manage") || can("submit")) && {
     label: "Actions",
@@ -95,10 +95,14 @@ const columns = () => [
 /** @type {(outcome: Outcome) => Column<Batch>} */
 const outcomeColumn = ({ label, field }) => ({ label, kind: "number", cell: (row) => dimZero(count(row[field])) });
 
-/** @param {Batch} batch */
-function callbackCell(batch) {
+/**
+ * A link to the callback package, or why there is none.
+ * @param {Batch} batch
+ * @param {Child} label
+ */
+function callback(batch, label) {
   const { callbackQueue, callbackId } = batch;
-  if (callbackId) return ui.packageLink(callbackQueue, callbackId);
+  if (callbackId) return h("a", { href: packageHref(callbackQueue, callbackId), title: callbackId }, label);
   return ui.muted(isActive(batch) ? "Not yet" : batch.status === "FINISHED" ? "Queue was deleted" : "None");
 }
 
@@ -143,7 +147,7 @@ function content(batch) {
     null,
     ui.card("Progress", h("div.card-body", null, progressBar(batch), counts), ui.muted(`${finished(batch)} finished`)),
     ui.factsCard("Details", [
-      ["Callback", callbackCell(batch)],
+      ["Callback", callback(batch, h("span.mono", null, batch.callbackId))],
       ["Callback queue", ui.queueLink(batch.callbackQueue)],
       ["Opened", ui.fullTime(batch.createTime)],
       ["Ended", ui.fullTime(batch.finishTime)],

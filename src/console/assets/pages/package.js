@@ -5,7 +5,7 @@ import { ApiError, call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { capitalized, words } from "../core/format.js";
 import { FAST, SLOW, poll } from "../core/resource.js";
-import { href, queueHref } from "../core/router.js";
+import { href, packageHref, queueHref } from "../core/router.js";
 import { can } from "../core/session.js";
 import { inputsCard } from "../ui/inputs.js";
 import { REDACTED, bytesCard } from "../ui/payload.js";
@@ -20,6 +20,11 @@ import * as ui from "../ui/widgets.js";
 
 const EXPLAIN_TIMEOUT_SECONDS = 2;
 const UNFINISHED = ["SCHEDULED", "READY", "LEASED"];
+/** @type {Record<string, RegExp>} Finds the id of the blocking package in the text of an explanation's reason. */
+const BLOCKERS = {
+  GROUP_BLOCKED: /its earlier package `(.+)` is \w+$/,
+  UNIQUE_KEY_BUSY: /^package `(.+)` has the same unique key/,
+};
 /** @type {Record<string, string>} The title for each code of a cancellation. */
 const CANCELLATIONS = {
   CANCELLED: "Reason for cancelling",
@@ -67,9 +72,16 @@ export function packagePage(queue, id) {
     const { data, error } = explanation;
     if (error) return h("p.card-body.muted", null, "The explanation needs the leader: ", ui.withCode(error.message));
     if (data?.state !== item.state) return h("p.card-body.muted", null, "Asking the leader…");
-    const reasons = data.reasons.map(({ why, remedy }) =>
-      h("li", null, h("strong", null, ui.withCode(capitalized(why))), remedy && h("p.muted", null, remedyText(remedy))),
-    );
+    const reasons = data.reasons.map(({ code, why, remedy }) => {
+      const blocker = BLOCKERS[code]?.exec(why)?.[1];
+      return h(
+        "li",
+        null,
+        h("strong", null, ui.withCode(capitalized(why))),
+        remedy && h("p.muted", null, remedyText(remedy)),
+        blocker && h("p", null, h("a", { href: packageHref(queue, blocker) }, "Open the package that blocks it")),
+      );
+    });
     return h("ul.card-body.reasons", null, reasons);
   }
 

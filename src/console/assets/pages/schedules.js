@@ -24,7 +24,7 @@ const RUN_DELAY_MS = 500;
 
 /** @type {[label: string, field: "fired" | "skipped" | "missed" | "failed", meaning: string][]} */
 const COUNTS = [
-  ["Fired", "fired", "packages created"],
+  ["Fired", "fired", "a package was created"],
   ["Skipped", "skipped", "the previous run was unfinished, or the id or unique key was taken"],
   ["Missed", "missed", "superseded by a later run during downtime"],
   ["Failed", "failed", "the package was rejected"],

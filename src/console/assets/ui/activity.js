@@ -94,7 +94,7 @@ export function statTiles(stats, queue) {
       `${count(stats.completed)} in total`,
       list("completed", "complete_rate"),
     ),
-    tile("Dead", count(stats.dead), "without dead letters", failures, Number(stats.dead) > 0),
+    tile("Dead", count(stats.dead), "excluding dead letters", failures, Number(stats.dead) > 0),
   );
 }
 

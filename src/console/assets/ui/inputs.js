@@ -44,7 +44,7 @@ function resultCell({ id, result, resultContentType, resultOmitted }, whyEmpty) 
   if (!result) return muted(resultOmitted ? "Omitted: no longer stored, or too large" : whyEmpty);
   const { text, format, size, shown } = preview(result, EXCERPT_BYTES);
   const show = () =>
-    openDialog(`Result of ${id}`, { isWide: true, body: bytesCard("Result")(result, resultContentType, "") });
+    openDialog(`Input ${id}`, { isWide: true, body: bytesCard("Result")(result, resultContentType, "") });
   return inline([
     format === "binary" ? muted(`binary · ${bytes(size)}`) : h("span.clip.mono", null, text, shown < size && "…"),
     button("Show", show, { "aria-label": `Show the result of ${id}` }),

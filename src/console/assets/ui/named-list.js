@@ -1,7 +1,6 @@
 // A page that lists schedules or batches in name order, a page at a time, with a filter by prefix.
 
 import { h } from "../core/dom.js";
-import { plural } from "../core/format.js";
 import { poll } from "../core/resource.js";
 import { param } from "../core/router.js";
 import { table, tableFooter, tokenLinks } from "./table.js";
@@ -38,7 +37,7 @@ export function namedListPage({ title, summary, load, every, columns, none, acti
         : none();
     return [
       table({ label: title, rows, columns: columns(), key: ({ name }) => name }),
-      tableFooter(`${plural(rows.length, "row")} in name order`, tokenLinks(nextPageToken)),
+      tableFooter(`Showing ${rows.length}, in name order`, tokenLinks(nextPageToken)),
     ];
   }
 
