@@ -438,8 +438,13 @@ impl Machine {
 
     /// What is left of a package with this id; of the last one, if a redrive brought another.
     pub(super) fn find_grave(&self, queue: QueueNo, named: &Named) -> Option<Tombstone> {
+        self.find_grave_until(queue, named, self.state.ticks.plus(1))
+    }
+
+    /// The same among the tombstones whose dedup window ends at `until` or later.
+    pub(super) fn find_grave_until(&self, queue: QueueNo, named: &Named, until: Ticks) -> Option<Tombstone> {
         let tombstones = &self.state.queues.at(queue).tombstones;
-        let lasts = |grave: Tombstone| grave.id_hash == named.hash && grave.until > self.state.ticks;
+        let lasts = |grave: Tombstone| grave.id_hash == named.hash && grave.until >= until;
         let mut last: Option<u64> = None;
         self.index.line(queue).ids.find(named.hash, |known| {
             if let Known::Grave(low) = known {

@@ -216,7 +216,8 @@ impl Machine {
     /// either to another queue.
     pub(super) fn redrive_one(&mut self, slot: Slot, to: Option<&QueueName>) -> bool {
         let package = self.state.packages.at(slot);
-        if !package.is_dead() {
+        // A dead letter can wait for dependencies after a restore. Its copy would never hear from them.
+        if !package.is_dead() || package.awaited().next().is_some() {
             return false;
         }
         let (dead, origin) = (package.phase == Phase::Dead, letters::buried_in(&package.body));

@@ -4,6 +4,7 @@
 //! - `scripts/stories/*`: what users live through, from the promises in README.md.
 //! - `limits`: each limit of the machine is hit and answers by its name.
 //! - `random`: random operations against a reference model that scans everything.
+//! - `scheduling`: the scheduling features combined at random, against a model of their own.
 //! - `alerts`: their limits, and that every event is told.
 //! - `fairness`: equal workers end equal.
 //! - `fixtures`: bytes stored once must decode for ever.
@@ -24,5 +25,6 @@ mod logs;
 mod model;
 mod random;
 mod render;
+mod scheduling;
 mod scripts;
 mod stage;

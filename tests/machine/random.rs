@@ -481,7 +481,7 @@ fn settings(queue: &str) -> QueueSettings {
     settings
 }
 
-fn number(name: &str) -> Option<u64> {
+pub fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 

@@ -48,7 +48,7 @@ scripts! { commands:
     close_session reclaim heard cancel retry purge redrive create_queue update_queue delete_queue
     pause_queue seal_queue set_cluster raise_version leader_started tick advance fingerprint
     create_route delete_route publish set_attribute delete_attribute apply_topology create_alert delete_alert report
-    set_node_memory rewind_clock check_state change_access restore note_backup resolve_dead
+    set_node_memory rewind_clock check_state change_access restore note_backup resolve_dead change_schedule fire_schedules change_batch
 }
 
 scripts! { stories:
@@ -57,4 +57,5 @@ scripts! { stories:
     expiry schedule sweeps match_debt children replies onward explained routes idle_queues attributes listeners alerts calls persister monitor rolling_drain worker_dies prefetch_order turns_of_queues
     paused_queue leader_dies_before_sending atomic_limits bytes_credit capped_queue max_run suspects lone_clock nothing_kept
     lease_calls lease_calls_drain lease_calls_failover lists purge_exact doors bounded_renewals bounded_losses completions_at_budget
+    group_order group_turns rate_limits rate_and_prefetch unique_keys debounce batches dependencies cascades attribute_ttl declared_schedules
 }

@@ -185,9 +185,13 @@ impl Stage {
     /// The law of replay: from scratch, and from snapshots at many places, the log gives the same
     /// bytes, answers, effects and changes, so also the same next assignments.
     pub fn prove_replay(&self) -> Result<(), String> {
+        self.prove_replay_every(self.log.len().div_ceil(SNAPSHOTS).max(1))
+    }
+
+    /// The same with a snapshot after `every` so many entries.
+    pub fn prove_replay_every(&self, every: usize) -> Result<(), String> {
         let end = self.machine.freeze().hash();
         self.follower.knows(&written(&self.machine))?;
-        let every = self.log.len().div_ceil(SNAPSHOTS).max(1);
         let mut scratch = Machine::new();
         let mut snapshots = Vec::new();
         for (at, entry) in self.log.iter().enumerate() {

@@ -138,9 +138,10 @@ impl Machine {
                 return Some(Input::awaiting(package));
             }
             let outcome = package.map(Cascade::of).unwrap_or_else(|| {
-                // An id that has gone since the check was replaced, or was a duplicate of a unique key.
+                // Since the check, it may have been replaced, or evicted with a dedup window of zero. An id without a
+                // tombstone was a duplicate of a unique key.
                 let phase = number
-                    .and_then(|number| self.find_grave(number, &named))
+                    .and_then(|number| self.find_grave_until(number, &named, self.state.ticks))
                     .map_or(Phase::Cancelled, |grave| grave.phase);
                 Cascade { failure: describe(&name, id, phase, None), ..Cascade::default() }
             });

@@ -105,9 +105,11 @@ impl Machine {
         let debounced = (flow.debounce_ms > 0).then(|| self.debounce(queue, &new.named.id, flow, &mut profile));
         let (position, predecessor) = debounced.unwrap_or_default();
         let (mut inputs, failure) = self.inputs_for(&flow.after);
+        // A replacement takes the position of the package that it replaces, unless it waits for a dependency: that could be
+        // behind this position in the group, and neither would ever start.
+        let position = position.filter(|_| inputs.iter().all(|input| input.awaits == 0));
         inputs.extend(predecessor);
         let body = self.body_of(new, profile);
-        // A replacement takes the position of the package that it replaces.
         let next_seq = position.map(|seq| std::mem::replace(&mut self.state.next_seq, seq));
         let inputs = (!inputs.is_empty()).then(|| Arc::new(inputs));
         let slot = self.insert_as(new.named.hash, queue, body, new.content_hash, inputs);
@@ -128,6 +130,8 @@ impl Machine {
         }
         for name in std::mem::take(&mut self.now.batches) {
             self.finish_batch(&name);
+            // A callback may be overdue from the start. It has no batch or dependents, so nothing more follows.
+            self.expire_overdue();
         }
     }
 

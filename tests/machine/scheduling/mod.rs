@@ -1,0 +1,375 @@
+//! Groups, rate limits, unique keys, dependencies, batches, schedules and attribute TTLs, combined at random and judged by
+//! a reference model. The stage checks the machine's invariants after each entry, and replays the log from snapshots.
+
+mod model;
+
+use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom as _, IteratorRandom as _};
+use rand::{Rng as _, SeedableRng as _};
+use wharf_base::proto::internal::fire_schedules::Firing;
+use wharf_base::proto::internal::new_package::{Expiry, Schedule as Delay};
+use wharf_base::proto::internal::{change_batch, change_schedule};
+use wharf_base::types::State;
+use wharf_machine::command::{
+    Attribute, Cancel, ChangeBatch, ChangeSchedule, Complete, Completion, CreateQueue, DeleteQueue, DetachSession,
+    Fail, Failed, FireSchedules, Flow, LeaderStarted, Lease, NewPackage, Op, OpenSession, PackageRef, PauseQueue,
+    Publish, Purge, QueueSettings, RaiseVersion, RateLimit, Redrive, Retry, Schedule, SetAttribute, Speaker, Submit,
+    Tick, UpdateQueue,
+};
+use wharf_machine::version;
+use wharf_machine::view::BatchStatus;
+
+use self::model::{Key, LETTERS, Model, Package};
+use crate::random::number;
+use crate::render;
+use crate::stage::Stage;
+
+const SEEDS: u64 = 6;
+const FULL_SEEDS: u64 = 200;
+const STEPS: usize = 200;
+/// So many situations does the model distinguish in `Model::seen`.
+const SITUATIONS: usize = 22;
+
+/// `a` has a dead-letter queue. `c` keeps no finished package, and is deleted now and then.
+const QUEUES: [&str; 3] = ["a", "b", "c"];
+const ALL_QUEUES: [&str; 4] = [LETTERS, "a", "b", "c"];
+/// With their queues.
+const SCHEDULES: [(&str, &str); 2] = [("first", "a"), ("second", "b")];
+
+struct Run {
+    rng: StdRng,
+    stage: Stage,
+    model: Model,
+    /// Makes names unique.
+    counter: u64,
+    /// Every firing that a leader has computed.
+    firings: Vec<Firing>,
+    /// For the report of a failure.
+    trace: Vec<String>,
+}
+
+impl Run {
+    fn go(&mut self) {
+        let mut setup = vec![Op::RaiseVersion(RaiseVersion { version: version::SCHEDULING })];
+        setup.extend(ALL_QUEUES.map(|name| self.create_queue(name)));
+        setup.extend(SCHEDULES.map(|(name, queue)| self.put_schedule(name, queue)));
+        setup.push(self.hello());
+        self.step(0, setup);
+        for _ in 0..STEPS {
+            let mut ops = if self.chance(0.02) { self.new_leader() } else { Vec::new() };
+            // Each is chosen from the state before the entry, so the later ones may be out of date.
+            for _ in 0..self.rng.random_range(1..4) {
+                ops.extend(self.ops());
+            }
+            ops.extend(self.chance(0.7).then_some(Op::Tick(Tick {})));
+            let pause = self.pick(&[0, 10, 100, 250, 500, 1_000]);
+            self.step(pause, ops);
+        }
+        self.drain();
+        let every = self.rng.random_range(STEPS / 5..STEPS / 2);
+        self.stage.prove_replay_every(every).unwrap_or_else(|why| panic!("{why}"));
+    }
+
+    fn step(&mut self, pause: u64, ops: Vec<Op>) {
+        self.stage.ticks += pause;
+        self.stage.wall += pause;
+        self.trace.push(format!("at {}ms: {ops:?}", self.stage.ticks));
+        let applied = self.stage.apply(ops.clone()).unwrap_or_else(|why| panic!("{why}"));
+        self.trace.extend(render::effects(&applied.effects));
+        self.model.follow(self.stage.wall, &ops, &applied, &self.stage.machine);
+    }
+
+    /// With a worker for everything and no operator in the way, every package and every batch finishes.
+    fn drain(&mut self) {
+        let mut ops = vec![Op::OpenSession(OpenSession { concurrency: 100, max_in_flight: 100, ..self.worker() })];
+        for name in ALL_QUEUES {
+            let free = Some(RateLimit::default());
+            let settings = QueueSettings {
+                dead_blocks_group: Some(false),
+                rate_limit: free,
+                group_rate_limit: free,
+                ..self.settings(name)
+            };
+            let settings = Some(QueueSettings { group_concurrency: Some(1), ..settings });
+            ops.push(Op::UpdateQueue(UpdateQueue { name: name.into(), settings, if_revision: None }));
+            ops.push(Op::PauseQueue(PauseQueue { name: name.into(), paused: false, if_revision: None }));
+        }
+        ops.extend(self.model.batches.keys().map(|name| of_batch(name.clone(), change_batch::Change::Seal(true))));
+        for _ in 0..STEPS {
+            ops.push(Op::Tick(Tick {}));
+            self.step(1_000, ops);
+            if self.model.packages.iter().all(|package| package.state.is_finished()) {
+                break;
+            }
+            let leased = self.model.packages.iter().filter(|package| package.state == State::Leased);
+            ops = vec![Op::Complete(Complete { speaker: None, completions: leased.map(completion).collect() })];
+        }
+        self.step(
+            0,
+            ALL_QUEUES.map(|queue| Op::Purge(Purge { queue: queue.into(), states: vec![State::Dead as u32] })).into(),
+        );
+        for view in self.stage.machine.queues("") {
+            assert_eq!((view.scheduled, view.ready, view.leased, view.groups), (0, 0, 0, 0), "{} is stuck", view.name);
+        }
+        assert_eq!(self.stage.machine.scheduling_counts(), (SCHEDULES.len(), 0));
+    }
+
+    fn ops(&mut self) -> Vec<Op> {
+        let queue = self.pick(&QUEUES).to_owned();
+        let op = match self.rng.random_range(0..100) {
+            0..22 => {
+                let (count, atomic) = (self.rng.random_range(1..4), self.chance(0.4));
+                Some(Op::Submit(Submit { packages: self.packages(count, None), atomic }))
+            }
+            22..24 => {
+                let package = Some(NewPackage { id: self.name("p"), ..self.template("") });
+                let queues = QUEUES.choose_multiple(&mut self.rng, 2).map(|queue| (*queue).to_owned()).collect();
+                Some(Op::Publish(Publish { subject: "news".into(), package, queues, unrouted_ok: false }))
+            }
+            24..48 => Some(self.complete()),
+            48..58 => self.running(1).pop().map(|Completion { queue, id, fence, .. }| {
+                let (permanent, retry_delay_ms) = (self.chance(0.4), Some(self.pick(&[0, 700])));
+                let failed = vec![Failed { queue, id, fence, permanent, retry_delay_ms, ..Failed::default() }];
+                Op::Fail(Fail { speaker: None, failed })
+            }),
+            58..61 => (self.any(|package| !package.state.is_finished()))
+                .map(|(queue, id)| Op::Cancel(Cancel { queue, id, ..Cancel::default() })),
+            61..64 => (self.any(|package| package.state == State::Dead && !package.gone))
+                .map(|(queue, id)| Op::Retry(Retry { queue, id, if_revision: None })),
+            64..67 => Some(Op::Redrive(Redrive { from: self.pick(&ALL_QUEUES).into(), ..Redrive::default() })),
+            67..69 => {
+                let state = self.pick(&[State::Scheduled, State::Ready, State::Dead, State::Completed]);
+                Some(Op::Purge(Purge { queue, states: vec![state as u32] }))
+            }
+            69..73 => Some(Op::UpdateQueue(UpdateQueue {
+                settings: Some(self.settings(&queue)),
+                name: queue,
+                if_revision: None,
+            })),
+            73..75 => Some(Op::PauseQueue(PauseQueue { name: queue, paused: self.chance(0.3), if_revision: None })),
+            75 => return vec![Op::DeleteQueue(DeleteQueue { name: "c".into(), force: true }), self.create_queue("c")],
+            76..81 if self.model.sessions.len() < 3 => Some(self.hello()),
+            76..81 => self.model.sessions.iter().choose(&mut self.rng).map(|(session, (_, epoch))| {
+                let received_fence = self.stage.machine.revision().0;
+                Op::DetachSession(DetachSession {
+                    speaker: Some(Speaker { session: session.clone(), epoch: *epoch, received_fence }),
+                })
+            }),
+            81..90 => Some(self.change_batch()),
+            90..98 => Some(self.change_schedule()),
+            _ => {
+                let attribute = Attribute { name: queue, ttl_ms: self.pick(&[300, 5_000]), ..Attribute::default() };
+                Some(Op::SetAttribute(SetAttribute { attribute: Some(attribute), if_revision: None }))
+            }
+        };
+        op.into_iter().collect()
+    }
+
+    fn settings(&mut self, queue: &str) -> QueueSettings {
+        let mut limit = |chance| {
+            let limit = RateLimit { count: self.pick(&[1, 2, 5, 100]), period_ms: 1_000, burst: self.pick(&[0, 1, 3]) };
+            Some(if self.chance(chance) { limit } else { RateLimit::default() })
+        };
+        QueueSettings {
+            rate_limit: limit(0.25),
+            group_rate_limit: limit(0.3),
+            group_concurrency: Some(self.pick(&[1, 1, 1, 2, 0])),
+            dead_blocks_group: Some(self.chance(0.5)),
+            lease_ms: Some(3_600_000),
+            max_attempts: Some(3),
+            dead_letter_queue: (queue == "a").then(|| LETTERS.into()),
+            keep_finished_count: (queue == "c").then_some(0),
+            ..QueueSettings::default()
+        }
+    }
+
+    fn create_queue(&mut self, name: &str) -> Op {
+        Op::CreateQueue(CreateQueue { name: name.into(), settings: Some(self.settings(name)) })
+    }
+
+    /// A package as a schedule or a publisher may have it.
+    fn template(&mut self, queue: &str) -> NewPackage {
+        let unique = self.pick(&["", "", "", "", "k1", "k2"]).to_owned();
+        let debounce_ms = if unique.is_empty() { 0 } else { self.pick(&[0, 200, 1_500]) };
+        let group = self.pick(&["", "", "g1", "g1", "g2", "g3"]).into();
+        let flow = Flow { group, unique, debounce_ms, debounce_max_ms: 2 * debounce_ms, ..Flow::default() };
+        NewPackage {
+            queue: queue.into(),
+            kind: self.pick(&["", "", "red"]).into(),
+            priority: self.chance(0.3).then(|| self.pick(&[0, 9])),
+            schedule: (debounce_ms == 0 && self.chance(0.1)).then_some(Delay::DelayMs(1_200)),
+            expiry: self.chance(0.15).then(|| Expiry::TtlMs(self.pick(&[0, 900, 4_000]))),
+            reply_to: if self.chance(0.15) { LETTERS.into() } else { String::new() },
+            flow: (flow != Flow::default()).then(|| Box::new(flow)),
+            ..NewPackage::default()
+        }
+    }
+
+    /// They may depend on recent packages, on their parent and on each other.
+    fn packages(&mut self, count: usize, parent: Option<Key>) -> Vec<NewPackage> {
+        let recent = self.model.packages.iter().rev().map(|package| package.key.clone()).filter(|key| key.0 != LETTERS);
+        let mut known: Vec<Key> = recent.take(6).chain(parent).collect();
+        let one = |_| {
+            let queue = self.pick(&QUEUES);
+            let mut package = NewPackage { id: self.name("p"), ..self.template(queue) };
+            let mut flow = package.flow.take().unwrap_or_default();
+            let dependencies = self.pick(&[0, 0, 0, 0, 1, 2]);
+            let after = known.choose_multiple(&mut self.rng, dependencies).cloned();
+            flow.after = after.map(|(queue, id)| PackageRef { queue, id }).collect();
+            flow.batch = self.some_batch().filter(|_| self.chance(0.4)).unwrap_or_default();
+            flow.detached = self.chance(0.1);
+            known.push((package.queue.clone(), package.id.clone()));
+            NewPackage { flow: Some(flow).filter(|flow| **flow != Flow::default()), ..package }
+        };
+        (0..count).map(one).collect()
+    }
+
+    /// Up to `most` leases of attached workers. Those of the others are lost.
+    fn running(&mut self, most: usize) -> Vec<Completion> {
+        let leased = self.model.sessions.keys().flat_map(|session| self.model.held_by(session));
+        leased.map(completion).choose_multiple(&mut self.rng, most)
+    }
+
+    fn complete(&mut self) -> Op {
+        let mut completions = self.running(3);
+        for one in &mut completions {
+            let count = self.pick(&[0, 0, 0, 0, 1, 2]);
+            one.children = self.packages(count, Some((one.queue.clone(), one.id.clone())));
+        }
+        Op::Complete(Complete { speaker: None, completions })
+    }
+
+    /// Mostly an open one.
+    fn some_batch(&mut self) -> Option<String> {
+        let any = self.chance(0.05);
+        let batches = self.model.batches.iter().filter(|(_, batch)| any || batch.status == BatchStatus::Open);
+        batches.map(|(name, _)| name.clone()).choose(&mut self.rng)
+    }
+
+    fn change_batch(&mut self) -> Op {
+        use change_batch::{Change, Open};
+        if let Some(name) = self.some_batch().filter(|_| self.chance(0.6)) {
+            return of_batch(name, if self.chance(0.9) { Change::Seal(true) } else { Change::Delete(true) });
+        }
+        let queue = self.pick(&QUEUES[..2]);
+        let mut callback = self.template(queue);
+        callback.flow = callback.flow.map(|flow| Box::new(Flow { group: flow.group, ..Flow::default() }));
+        of_batch(
+            self.name("batch"),
+            Change::Open(Open { callback: Some(callback), idle_ms: self.pick(&[1_500, 60_000]) }),
+        )
+    }
+
+    fn put_schedule(&mut self, name: &str, queue: &str) -> Op {
+        let (package, allow_overlap) = (Some(self.template(queue)), self.chance(0.5));
+        let schedule = Some(Schedule { every_ms: 1_000, package, allow_overlap, ..Schedule::default() });
+        of_schedule(name, change_schedule::Change::Create(change_schedule::Create { schedule, replace: true }))
+    }
+
+    fn change_schedule(&mut self) -> Op {
+        let (name, queue) = self.pick(&SCHEDULES);
+        let view = self.stage.machine.schedule(name).unwrap();
+        let (from, until) = (view.handled.0, self.stage.wall);
+        let occurrences = until / 1_000 - from / 1_000;
+        match self.rng.random_range(0..10) {
+            0 => self.put_schedule(name, queue),
+            1 => of_schedule(name, change_schedule::Change::Pause(self.chance(0.3))),
+            2 | 3 if !self.firings.is_empty() => {
+                let firings = self.firings.choose(&mut self.rng).cloned().into_iter().collect();
+                Op::FireSchedules(FireSchedules { firings })
+            }
+            4.. if occurrences > 0 => {
+                let (time, missed) = ((until / 1_000).to_string(), occurrences - 1);
+                let firing =
+                    Firing { name: name.into(), revision: view.revision.0, from, until, time, missed, due: until };
+                self.firings.push(firing.clone());
+                Op::FireSchedules(FireSchedules { firings: vec![firing] })
+            }
+            _ => of_schedule(name, change_schedule::Change::Trigger("now".into())),
+        }
+    }
+
+    fn worker(&mut self) -> OpenSession {
+        let (session, queues) = (self.name("w"), ALL_QUEUES.map(str::to_owned).into());
+        OpenSession { worker: session.clone(), session, queues, attach: self.counter, ..OpenSession::default() }
+    }
+
+    fn hello(&mut self) -> Op {
+        let mut hello = OpenSession { concurrency: self.rng.random_range(1..4), max_in_flight: 5, ..self.worker() };
+        hello.queues.retain(|queue| queue == "a" || self.chance(0.7));
+        hello.kinds.extend(self.chance(0.2).then(|| "red".into()));
+        Op::OpenSession(hello)
+    }
+
+    /// The attached workers reconnect at once, with all that they hold.
+    fn new_leader(&mut self) -> Vec<Op> {
+        self.stage.term += 1;
+        self.counter += 1;
+        let hellos = self.model.sessions.values().map(|(hello, _)| {
+            let lease = |held: &Package| Lease { queue: held.key.0.clone(), id: held.key.1.clone(), fence: held.fence };
+            let (held, received_fence) =
+                (self.model.held_by(&hello.session).map(lease).collect(), self.stage.machine.revision().0);
+            Op::OpenSession(OpenSession { held, received_fence, attach: self.counter, ..hello.clone() })
+        });
+        [Op::LeaderStarted(LeaderStarted { term: self.stage.term, node: 1 })].into_iter().chain(hellos).collect()
+    }
+
+    /// A random package among the wanted ones.
+    fn any(&mut self, wanted: fn(&Package) -> bool) -> Option<Key> {
+        let package = self.model.packages.iter().filter(|package| wanted(package)).choose(&mut self.rng)?;
+        Some(package.key.clone())
+    }
+
+    fn name(&mut self, stem: &str) -> String {
+        self.counter += 1;
+        format!("{stem}{}", self.counter)
+    }
+
+    fn pick<T: Copy>(&mut self, all: &[T]) -> T {
+        *all.choose(&mut self.rng).unwrap()
+    }
+
+    fn chance(&mut self, chance: f64) -> bool {
+        self.rng.random_bool(chance)
+    }
+}
+
+fn completion(package: &Package) -> Completion {
+    let (queue, id) = package.key.clone();
+    Completion { queue, result: id.clone().into(), id, fence: package.fence, ..Completion::default() }
+}
+
+fn of_batch(name: String, change: change_batch::Change) -> Op {
+    Op::ChangeBatch(ChangeBatch { name, change: Some(change) })
+}
+
+fn of_schedule(name: &str, change: change_schedule::Change) -> Op {
+    Op::ChangeSchedule(ChangeSchedule { name: name.into(), if_revision: None, change: Some(change) })
+}
+
+/// Returns the situations that the run has reached.
+fn run(seed: u64) -> BTreeSet<&'static str> {
+    let (rng, stage, model) = (StdRng::seed_from_u64(seed), Stage::new(), Model::default());
+    let mut run = Run { rng, stage, model, counter: 0, firings: Vec::new(), trace: Vec::new() };
+    if catch_unwind(AssertUnwindSafe(|| run.go())).is_err() {
+        let last = run.trace[run.trace.len().saturating_sub(8)..].join("\n");
+        panic!("{last}\n\nrun it again:\n  WHARF_SEED={seed} cargo test -p wharf-machine features_combined");
+    }
+    run.model.seen
+}
+
+/// `WHARF_SEED` runs one seed. `WHARF_FULL` and `WHARF_SEEDS` run more.
+#[test]
+fn features_combined_follow_the_model() {
+    if let Some(seed) = number("WHARF_SEED") {
+        run(seed);
+        return;
+    }
+    let seeds =
+        number("WHARF_SEEDS").unwrap_or(if std::env::var_os("WHARF_FULL").is_some() { FULL_SEEDS } else { SEEDS });
+    let seen: BTreeSet<&str> = (0..seeds).flat_map(run).collect();
+    assert_eq!(seen.len(), SITUATIONS, "the runs reach only {seen:?}");
+}

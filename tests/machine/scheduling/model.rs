@@ -1,0 +1,538 @@
+//! A reference model of the scheduling features, written from the API's documentation. It has no indexes. It follows the
+//! commands and the stream of changes, and judges each change by scanning all packages.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wharf_base::proto::internal::new_package::Schedule as Delay;
+use wharf_base::proto::internal::{change_batch, change_schedule};
+use wharf_base::types::State;
+use wharf_machine::command::{Flow, NewPackage, Op, OpenSession, QueueSettings, RateLimit, Reply};
+use wharf_machine::view::{BatchStatus, PackageView};
+use wharf_machine::{Applied, Change, Effect, Machine};
+
+pub type Key = (String, String);
+
+/// Receives replies and dead letters, which have no keys of their own.
+pub const LETTERS: &str = "letters";
+const OUTCOMES: [State; 4] = [State::Completed, State::Dead, State::Cancelled, State::Expired];
+/// Of a rate limit without a burst.
+const TOLERANCE_MS: u64 = 25;
+
+pub struct Package {
+    pub key: Key,
+    pub state: State,
+    pub fence: u64,
+    /// It was purged, or moved to the dead-letter queue.
+    pub gone: bool,
+    session: String,
+    kind: String,
+    flow: Flow,
+    order: usize,
+    /// Of its delay or backoff.
+    due: u64,
+    deadline: Option<u64>,
+    /// Unfinished packages that it waits for, and whether they must be completed.
+    awaits: Vec<(usize, bool)>,
+    /// A dependency has failed.
+    doomed: bool,
+    /// It may be a suspect.
+    lost_worker: bool,
+}
+
+#[derive(Default)]
+struct Queue {
+    settings: QueueSettings,
+    paused: bool,
+    /// The times of all starts under the current limits, by group. Those of the whole queue have the empty key.
+    starts: BTreeMap<String, Vec<u64>>,
+}
+
+pub struct Batch {
+    pub status: BatchStatus,
+    idle_ms: u64,
+    joined: u64,
+}
+
+#[derive(Default)]
+struct Schedule {
+    template: NewPackage,
+    allow_overlap: bool,
+    revision: u64,
+    paused: bool,
+    handled: u64,
+    running: Vec<usize>,
+    /// Fired, skipped and missed.
+    counts: [u64; 3],
+}
+
+#[derive(Default)]
+pub struct Model {
+    pub packages: Vec<Package>,
+    /// Attached sessions, with their epochs.
+    pub sessions: BTreeMap<String, (OpenSession, u64)>,
+    pub batches: BTreeMap<String, Batch>,
+    /// The situations that the run has reached.
+    pub seen: BTreeSet<&'static str>,
+    by_key: BTreeMap<Key, usize>,
+    /// What was submitted under each id, and by which parent.
+    requests: BTreeMap<String, (NewPackage, Option<usize>)>,
+    queues: BTreeMap<String, Queue>,
+    schedules: BTreeMap<String, Schedule>,
+    /// When each attribute expires.
+    attributes: BTreeMap<String, u64>,
+    /// The package that the next new one replaces.
+    replaced: Option<usize>,
+    /// The package that the current command must create for a schedule.
+    occurrence: Option<(String, String)>,
+    /// Ticks and the wall clock advance together, so the model uses only the wall clock.
+    now: u64,
+    last_tick: u64,
+}
+
+impl Model {
+    /// Panics if the machine has done something that it must not, or has left something undone.
+    pub fn follow(&mut self, now: u64, ops: &[Op], applied: &Applied, machine: &Machine) {
+        self.now = now;
+        let mut changes = applied.changes.iter().peekable();
+        for (op, outcome) in ops.iter().zip(&applied.outcomes) {
+            let Ok(reply) = &outcome.result else { continue };
+            let unfinished: Vec<bool> = self.packages.iter().map(|package| !package.state.is_finished()).collect();
+            self.begin(op, reply);
+            while let Some(change) = changes.next_if(|change| change.revision <= outcome.revision) {
+                self.change(Some(op), change);
+            }
+            self.end(op, reply, &unfinished);
+        }
+        changes.for_each(|change| self.change(None, change));
+        for effect in &applied.effects {
+            if let Effect::SessionOpened { session, epoch, .. } = effect {
+                self.sessions.entry(session.to_string()).and_modify(|known| known.1 = epoch.0);
+            }
+        }
+        self.check_nothing_waits();
+        self.compare(machine);
+    }
+
+    fn begin(&mut self, op: &Op, reply: &Reply) {
+        match op {
+            Op::Submit(op) => op.packages.iter().for_each(|new| self.request(&new.id, new, None)),
+            Op::Publish(op) => op.package.iter().for_each(|new| self.request(&new.id, new, None)),
+            Op::Complete(op) => {
+                for one in &op.completions {
+                    let parent = self.by_key[&(one.queue.clone(), one.id.clone())];
+                    one.children.iter().for_each(|new| self.request(&new.id, new, Some(parent)));
+                }
+            }
+            Op::CreateQueue(op) => {
+                let settings = op.settings.clone().unwrap_or_default();
+                self.queues.insert(op.name.clone(), Queue { settings, ..Queue::default() });
+            }
+            Op::UpdateQueue(op) => {
+                let (queue, new) = (self.queues.get_mut(&op.name).unwrap(), op.settings.clone().unwrap());
+                let old = std::mem::replace(&mut queue.settings, new.clone());
+                queue.starts.retain(|group, _| limit(&old, group) == limit(&new, group));
+            }
+            Op::PauseQueue(op) => self.queues.get_mut(&op.name).unwrap().paused = op.paused,
+            Op::OpenSession(op) => drop(self.sessions.insert(op.session.clone(), (op.clone(), 0))),
+            Op::DetachSession(op) => drop(self.sessions.remove(&op.speaker.as_ref().unwrap().session)),
+            Op::SetAttribute(op) => {
+                self.attributes.extend(op.attribute.iter().map(|new| (new.name.clone(), self.now + new.ttl_ms)));
+            }
+            Op::ChangeBatch(op) => self.change_batch(&op.name, op.change.as_ref().unwrap()),
+            Op::ChangeSchedule(op) => self.change_schedule(&op.name, op.change.as_ref().unwrap(), reply),
+            Op::FireSchedules(op) => {
+                let firing = &op.firings[0];
+                let schedule = self.schedules.get_mut(&firing.name).unwrap();
+                if (schedule.revision, schedule.handled, schedule.paused) != (firing.revision, firing.from, false) {
+                    self.seen.insert("stale firing");
+                    return;
+                }
+                schedule.handled = firing.until;
+                schedule.counts[2] += firing.missed;
+                let overlaps = schedule.running.iter().any(|at| !self.packages[*at].state.is_finished());
+                if (overlaps && !schedule.allow_overlap)
+                    || !self.expect_occurrence(&firing.name, format!("{}@{}", firing.name, firing.time))
+                {
+                    self.schedules.get_mut(&firing.name).unwrap().counts[1] += 1;
+                    self.seen.insert("skipped occurrence");
+                }
+            }
+            Op::Tick(_) => {
+                self.last_tick = self.now;
+                self.attributes.retain(|_, expire| *expire > self.now);
+                for batch in self.batches.values_mut() {
+                    if batch.status == BatchStatus::Open && batch.joined + batch.idle_ms <= self.now {
+                        batch.status = BatchStatus::Expired;
+                        self.seen.insert("expired batch");
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn request(&mut self, id: &str, new: &NewPackage, parent: Option<usize>) {
+        self.requests.insert(id.to_owned(), (new.clone(), parent));
+    }
+
+    fn change_batch(&mut self, name: &str, change: &change_batch::Change) {
+        match change {
+            change_batch::Change::Open(open) => {
+                self.request(name, open.callback.as_ref().unwrap(), None);
+                let batch = Batch { status: BatchStatus::Open, idle_ms: open.idle_ms, joined: self.now };
+                self.batches.insert(name.to_owned(), batch);
+            }
+            change_batch::Change::Seal(_) => {
+                let batch = self.batches.get_mut(name).unwrap();
+                assert_ne!(batch.status, BatchStatus::Expired);
+                if batch.status == BatchStatus::Open {
+                    batch.status = BatchStatus::Sealed;
+                }
+            }
+            change_batch::Change::Delete(_) => drop(self.batches.remove(name)),
+        }
+    }
+
+    fn change_schedule(&mut self, name: &str, change: &change_schedule::Change, reply: &Reply) {
+        let Reply::Schedule(view) = reply else { panic!("{reply:?}") };
+        let new = || Schedule { handled: self.now, ..Schedule::default() };
+        let schedule = self.schedules.entry(name.to_owned()).or_insert_with(new);
+        schedule.revision = view.revision.0;
+        match change {
+            change_schedule::Change::Create(create) => {
+                let stored = create.schedule.clone().unwrap();
+                (schedule.template, schedule.allow_overlap) = (stored.package.unwrap(), stored.allow_overlap);
+            }
+            change_schedule::Change::Pause(paused) if *paused != schedule.paused => {
+                (schedule.paused, schedule.handled) = (*paused, self.now);
+            }
+            change_schedule::Change::Trigger(_) => drop(self.expect_occurrence(name, view.last_id.clone())),
+            _ => {}
+        }
+    }
+
+    /// False if the unique key of the schedule's package is held.
+    fn expect_occurrence(&mut self, name: &str, id: String) -> bool {
+        let template = self.schedules[name].template.clone();
+        let flow = template.flow.clone().unwrap_or_default();
+        let is_free = flow.debounce_ms > 0 || self.holders(&template.queue, &flow.unique).is_empty();
+        if is_free {
+            self.request(&id, &template, None);
+            self.occurrence = Some((name.to_owned(), id));
+        }
+        is_free
+    }
+
+    /// `unfinished`: which packages were so before the command.
+    fn end(&mut self, op: &Op, reply: &Reply, unfinished: &[bool]) {
+        assert_eq!((&self.occurrence, self.replaced), (&None, None), "a package was not created");
+        match (op, reply) {
+            (Op::Submit(op), Reply::Submitted(results)) => {
+                for (new, submitted) in op.packages.iter().zip(results) {
+                    let holder = submitted.as_ref().ok().and_then(|submitted| submitted.holder.as_ref());
+                    let exists = self.by_key.contains_key(&(new.queue.clone(), new.id.clone()));
+                    assert_eq!(exists, submitted.is_ok() && holder.is_none(), "{}: {submitted:?}", new.id);
+                    let Some(holder) = holder else { continue };
+                    let (at, flow) =
+                        (self.by_key[&(new.queue.clone(), holder.to_string())], new.flow.as_ref().unwrap());
+                    assert_eq!((&self.packages[at].flow.unique, flow.debounce_ms), (&flow.unique, 0));
+                    assert_ne!(unfinished.get(at), Some(&false), "{holder} had finished");
+                    self.seen.insert("duplicate");
+                }
+            }
+            (Op::Purge(op), _) if op.states.is_empty() || op.states.contains(&(State::Dead as u32)) => {
+                self.forget_dead(&op.queue);
+            }
+            (Op::DeleteQueue(op), _) => {
+                self.forget_dead(&op.name);
+                self.sessions.values_mut().for_each(|(hello, _)| hello.queues.retain(|queue| *queue != op.name));
+            }
+            _ => {}
+        }
+        for package in self.packages.iter().filter(|package| !package.state.is_finished()) {
+            assert!(!package.doomed, "{:?} outlives a failed dependency", package.key);
+        }
+        for (name, _) in self.batches.iter().filter(|(_, batch)| batch.status == BatchStatus::Sealed) {
+            assert!(self.counts(name).0 > 0, "batch {name} has no callback");
+        }
+    }
+
+    fn forget_dead(&mut self, queue: &str) {
+        let dead = self.packages.iter_mut().filter(|package| package.key.0 == queue && package.state == State::Dead);
+        dead.for_each(|package| package.gone = true);
+    }
+
+    /// `op`: None for the grants at the end of an entry.
+    fn change(&mut self, op: Option<&Op>, change: Change<'_>) {
+        let (key, view) = ((change.queue().to_string(), change.id.to_string()), change.package());
+        let Some(from) = change.from else { return self.create(op.unwrap(), key, &view) };
+        let at = self.by_key[&key];
+        let package = &self.packages[at];
+        let code = view.last_failure.as_ref().map_or("", |failure| &*failure.code);
+        match (from, change.to) {
+            (_, State::Leased) => self.grant(at, change.session().unwrap().to_string()),
+            (State::Scheduled, State::Ready) => {
+                assert!(package.awaits.is_empty() && !package.doomed && package.due <= self.now, "{key:?} is early");
+            }
+            (State::Dead, State::Ready) => {
+                assert_eq!(self.holders(&key.0, &package.flow.unique), [0; 0], "{key:?} is retried into a held key");
+                self.seen.insert("retry");
+            }
+            (_, State::Cancelled) if code == "DEPENDENCY_FAILED" => {
+                assert!(package.doomed, "{key:?} is cancelled without a cause");
+                self.seen.insert("failed dependency");
+            }
+            (_, State::Cancelled) if code == "REPLACED" => {
+                assert_eq!(self.holders(&key.0, &package.flow.unique).last(), Some(&at));
+                assert_ne!(from, State::Leased);
+                self.replaced = Some(at);
+            }
+            (_, State::Cancelled) => {
+                assert!(matches!(op, Some(Op::Cancel(_) | Op::Purge(_) | Op::DeleteQueue(_) | Op::Redrive(_))));
+            }
+            _ => {}
+        }
+        let package = &mut self.packages[at];
+        (package.state, package.fence, package.gone) = (change.to, view.fence.0, view.moved_to.is_some());
+        if from == State::Leased {
+            package.due = view.due.map_or(0, |due| due.0);
+            package.lost_worker |= matches!(op, Some(Op::Tick(_)));
+        }
+        if change.to.is_finished() {
+            for other in &mut self.packages {
+                other.doomed |= other.awaits.contains(&(at, true)) && change.to != State::Completed;
+                other.awaits.retain(|(awaited, _)| *awaited != at);
+            }
+        }
+    }
+
+    /// What the package was submitted with, and its parent. A redriven dead letter has only its keys.
+    fn request_of(&self, op: &Op, (queue, id): &Key) -> (NewPackage, Option<usize>) {
+        if queue == LETTERS {
+            return (NewPackage::default(), None);
+        }
+        if !matches!(op, Op::Redrive(_)) {
+            return self.requests[id].clone();
+        }
+        let mut origins = id.rmatch_indices('#').map(|(end, _)| &id[..end]);
+        let flow = origins.find_map(|id| self.requests.get(id)).unwrap().0.flow.clone().unwrap_or_default();
+        let flow = Some(Box::new(Flow { group: flow.group, unique: flow.unique, ..Flow::default() }));
+        (NewPackage { flow, ..NewPackage::default() }, None)
+    }
+
+    fn create(&mut self, op: &Op, key: Key, view: &PackageView) {
+        let ((new, parent), at) = (self.request_of(op, &key), self.packages.len());
+        let mut package = Package {
+            key: key.clone(),
+            state: view.state,
+            fence: 0,
+            gone: false,
+            session: String::new(),
+            kind: view.body.as_ref().unwrap().kind().to_string(),
+            flow: *new.flow.unwrap_or_default(),
+            order: at,
+            due: if let Some(Delay::DelayMs(delay)) = new.schedule { self.now + delay } else { 0 },
+            deadline: None,
+            awaits: Vec::new(),
+            doomed: false,
+            lost_worker: false,
+        };
+        for after in &package.flow.after {
+            match self.by_key.get(&(after.queue.clone(), after.id.clone())).map(|at| (*at, self.packages[*at].state)) {
+                Some((_, State::Completed)) => {}
+                Some((at, state)) if !state.is_finished() => package.awaits.push((at, true)),
+                _ => package.doomed = true,
+            }
+        }
+        self.take_key(&mut package, parent);
+        self.join_batch(&mut package.flow, parent);
+        let waits = package.doomed || !package.awaits.is_empty() || package.due > self.now;
+        assert_eq!(view.state, if waits { State::Scheduled } else { State::Ready }, "{key:?}");
+        if key.0 != LETTERS {
+            assert!(matches!(op, Op::Redrive(_)) || !self.by_key.contains_key(&key), "{key:?} is created twice");
+            self.check_callback(&key.1, view);
+        }
+        if let Some((name, id)) = self.occurrence.take_if(|(_, id)| *id == key.1) {
+            let schedule = self.schedules.get_mut(&name).unwrap();
+            schedule.running.retain(|at| !self.packages[*at].state.is_finished());
+            schedule.running.push(at);
+            schedule.counts[0] += 1;
+            self.seen.insert(if id.contains('#') { "trigger" } else { "occurrence" });
+        }
+        self.by_key.insert(key, at);
+        self.packages.push(package);
+    }
+
+    fn holders(&self, queue: &str, unique: &str) -> Vec<usize> {
+        let holds =
+            |package: &Package| package.key.0 == queue && package.flow.unique == unique && !package.state.is_finished();
+        (0..self.packages.len()).filter(|at| !unique.is_empty() && holds(&self.packages[*at])).collect()
+    }
+
+    fn take_key(&mut self, package: &mut Package, parent: Option<usize>) {
+        let mut holders = self.holders(&package.key.0, &package.flow.unique);
+        holders.retain(|at| Some(*at) != parent);
+        if package.flow.debounce_ms == 0 {
+            return assert_eq!(holders, [0; 0], "{:?} takes a held key", package.key);
+        }
+        let replaced = self.replaced.take().map(|at| &self.packages[at]);
+        let all_run = holders.iter().all(|at| self.packages[*at].state == State::Leased);
+        assert!(holders.len() <= 1 && (replaced.is_some() || all_run), "{:?} replaces nothing", package.key);
+        let deadline =
+            replaced.and_then(|replaced| replaced.deadline).unwrap_or(self.now + package.flow.debounce_max_ms);
+        (package.deadline, package.due) = (Some(deadline), deadline.min(self.now + package.flow.debounce_ms));
+        if let Some(replaced) = replaced.filter(|_| package.awaits.is_empty() && !package.doomed) {
+            package.order = replaced.order;
+            self.seen.insert("replacement");
+        }
+        package.awaits.extend(holders.iter().map(|at| (*at, false)));
+        self.seen.extend(holders.first().map(|_| "debounced behind a running package"));
+    }
+
+    fn join_batch(&mut self, flow: &mut Flow, parent: Option<usize>) {
+        let is_active = |name: &String| {
+            self.batches.get(name).is_some_and(|batch| matches!(batch.status, BatchStatus::Open | BatchStatus::Sealed))
+        };
+        let inherited = parent.map(|at| self.packages[at].flow.batch.clone()).filter(is_active);
+        if flow.batch.is_empty() && !flow.detached {
+            flow.batch = inherited.clone().unwrap_or_default();
+        }
+        if flow.batch.is_empty() {
+            return;
+        }
+        let batch = self.batches.get_mut(&flow.batch).unwrap();
+        batch.joined = self.now;
+        if batch.status != BatchStatus::Open {
+            assert_eq!(inherited.as_ref(), Some(&flow.batch), "a package joins a closed batch");
+            self.seen.insert("child in a sealed batch");
+        }
+    }
+
+    /// The number of a batch's unfinished packages, and those of its outcomes.
+    fn counts(&self, batch: &str) -> (u64, [u64; 4]) {
+        let states = || self.packages.iter().filter(|package| package.flow.batch == batch).map(|package| package.state);
+        let outcomes = OUTCOMES.map(|outcome| states().filter(|state| *state == outcome).count() as u64);
+        (states().filter(|state| !state.is_finished()).count() as u64, outcomes)
+    }
+
+    /// A callback has the name of its batch as its id.
+    fn check_callback(&mut self, id: &str, view: &PackageView) {
+        let Some(batch) = self.batches.get_mut(id) else { return };
+        assert_eq!(std::mem::replace(&mut batch.status, BatchStatus::Finished), BatchStatus::Sealed, "{id}");
+        let (pending, outcomes) = self.counts(id);
+        let labels = view.body.as_ref().unwrap().labels();
+        let label = |name: &str| {
+            labels.iter().find(|(key, _)| **key == format!("wharf.batch-{name}")).unwrap().1.parse::<u64>().unwrap()
+        };
+        assert_eq!((pending, outcomes), (0, ["completed", "dead", "cancelled", "expired"].map(label)), "{id}");
+        assert_eq!(label("total"), outcomes.iter().sum::<u64>());
+        self.seen.insert(if outcomes[1..] == [0; 3] { "callback" } else { "callback with failures" });
+    }
+
+    /// What keeps a READY package from starting at the time `now`, apart from workers.
+    fn obstacle(&self, package: &Package, now: u64) -> Option<&'static str> {
+        let (queue, group) = (&self.queues[&package.key.0], &package.flow.group);
+        let settings = &queue.settings;
+        let peers = self.packages.iter().filter(|other| other.key.0 == package.key.0 && !other.gone);
+        let peers = peers.filter(|other| !group.is_empty() && other.flow.group == *group);
+        let earlier = |state| peers.clone().any(|other| other.state == state && other.order < package.order);
+        let (leased, cap) =
+            (peers.clone().filter(|other| other.state == State::Leased).count(), settings.group_concurrency());
+        // In every window that ends now, the starts so far must have had their intervals.
+        let is_throttled = |key: &str| {
+            let (limit, starts) = (limit(settings, key), queue.starts.get(key).map_or(&[][..], Vec::as_slice));
+            let interval = limit.period_ms / u64::from(limit.count.max(1));
+            let tolerance = limit.burst.checked_sub(1).map_or(TOLERANCE_MS, |more| u64::from(more) * interval);
+            let now = now.max(starts.last().copied().unwrap_or(0));
+            starts.iter().rev().zip(1..).any(|(start, count)| start + count * interval > now + tolerance)
+        };
+        let obstacles = [
+            (queue.paused, "paused"),
+            (earlier(State::Ready), "behind a ready package"),
+            (cap == 1 && earlier(State::Scheduled), "behind a scheduled package"),
+            (cap == 1 && settings.dead_blocks_group() && earlier(State::Dead), "behind a dead package"),
+            (cap > 0 && leased >= cap as usize, "group cap"),
+            (is_throttled(""), "queue rate"),
+            (!group.is_empty() && is_throttled(group), "group rate"),
+        ];
+        obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, name)| name)
+    }
+
+    pub fn held_by<'a>(&'a self, session: &'a str) -> impl Iterator<Item = &'a Package> {
+        self.packages.iter().filter(move |package| package.state == State::Leased && package.session == session)
+    }
+
+    fn can_take(&self, hello: &OpenSession, package: &Package) -> bool {
+        let is_limited =
+            |queue: &String| ["", "group"].iter().any(|key| limit(&self.queues[queue].settings, key).count > 0);
+        let most = if hello.queues.iter().any(is_limited) { hello.concurrency } else { hello.max_in_flight };
+        hello.queues.contains(&package.key.0)
+            && (hello.kinds.is_empty() || hello.kinds.contains(&package.kind))
+            && self.held_by(&hello.session).count() < most as usize
+    }
+
+    fn grant(&mut self, at: usize, session: String) {
+        let package = &self.packages[at];
+        assert_eq!(self.obstacle(package, self.now), None, "{:?} starts", package.key);
+        assert!(self.can_take(&self.sessions[&session].0, package), "{session} gets {:?}", package.key);
+        let starts = &mut self.queues.get_mut(&package.key.0).unwrap().starts;
+        for key in BTreeSet::from(["", &package.flow.group]) {
+            starts.entry(key.to_owned()).or_default().push(self.now);
+        }
+        self.seen.extend(package.flow.after.first().map(|_| "started after its dependencies"));
+        self.seen.extend(package.lost_worker.then_some("started after a lost worker"));
+        self.packages[at].session = session;
+    }
+
+    /// Time acts only in a `Tick`.
+    fn check_nothing_waits(&mut self) {
+        for package in &self.packages {
+            if package.state == State::Scheduled {
+                assert!(!package.awaits.is_empty() || package.due > self.last_tick, "{:?} is overdue", package.key);
+            }
+            if package.state != State::Ready {
+                continue;
+            }
+            if let Some(obstacle) = self.obstacle(package, self.last_tick) {
+                self.seen.insert(obstacle);
+                continue;
+            }
+            for (name, (hello, _)) in &self.sessions {
+                let two_suspects = package.lost_worker && self.held_by(name).any(|held| held.lost_worker);
+                assert!(two_suspects || !self.can_take(hello, package), "{name} could start {:?}", package.key);
+            }
+        }
+    }
+
+    fn compare(&self, machine: &Machine) {
+        let batches = machine.batches_after("", None, usize::MAX);
+        let statuses = self.batches.iter().map(|(name, batch)| (name.as_str(), batch.status));
+        assert_eq!(
+            batches.iter().map(|view| (&*view.name, view.status)).collect::<Vec<_>>(),
+            statuses.collect::<Vec<_>>()
+        );
+        for view in batches.iter().filter(|view| view.is_active()) {
+            assert_eq!((view.pending, view.outcomes), self.counts(&view.name), "{}", view.name);
+        }
+        for (name, schedule) in &self.schedules {
+            let view = machine.schedule(name).unwrap();
+            assert_eq!(([view.fired, view.skipped, view.missed], view.handled.0), (schedule.counts, schedule.handled));
+        }
+        let attributes = machine.attributes_after("", None, usize::MAX);
+        assert!(attributes.iter().map(|view| &view.attribute.name).eq(self.attributes.keys()));
+        // Each result is the id of its package. It is omitted if that had been removed at submission.
+        for package in self.packages.iter().filter(|package| package.state == State::Leased) {
+            let inputs = machine.package(&package.key.0, &package.key.1).unwrap().inputs.unwrap_or_default();
+            assert!(inputs.len() >= package.flow.after.len());
+            for (input, after) in inputs.iter().zip(&package.flow.after) {
+                assert_eq!((&*input.id, input.awaits), (after.id.as_str(), 0));
+                assert_eq!(&input.result[..], if input.omitted { b"" } else { after.id.as_bytes() });
+            }
+        }
+    }
+}
+
+/// The limit of a group, or with the empty key that of the queue.
+fn limit(settings: &QueueSettings, group: &str) -> RateLimit {
+    if group.is_empty() { settings.rate_limit } else { settings.group_rate_limit }.unwrap_or_default()
+}
