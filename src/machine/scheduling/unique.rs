@@ -40,7 +40,9 @@ impl Machine {
         if let Some(slot) = waiting {
             let replaced = self.state.packages.at(slot);
             position = Some(replaced.seq);
-            deadline = replaced.body.relations().and_then(|relations| relations.deadline).unwrap_or(deadline);
+            // A package that has been leased has ended its burst.
+            let burst = replaced.body.relations().filter(|_| replaced.fence.0 == 0);
+            deadline = burst.and_then(|relations| relations.deadline).unwrap_or(deadline);
             self.note_cancellation(slot, "REPLACED", &format!("replaced by package `{id}`"));
             // Its reply could take the id of a package that was checked together with the replacement.
             self.now.is_replacing = true;

@@ -16,8 +16,8 @@ use wharf_base::types::State;
 use wharf_machine::command::{
     Attribute, Cancel, ChangeBatch, ChangeSchedule, Complete, Completion, CreateQueue, DeleteQueue, DetachSession,
     Fail, Failed, FireSchedules, Flow, LeaderStarted, Lease, NewPackage, Op, OpenSession, PackageRef, PauseQueue,
-    Publish, Purge, QueueSettings, RaiseVersion, RateLimit, Redrive, Retry, Schedule, SetAttribute, Speaker, Submit,
-    Tick, UpdateQueue,
+    Publish, Purge, QueueSettings, RaiseVersion, RateLimit, Reclaim, Redrive, Release, Retry, Schedule, SetAttribute,
+    SetCredit, Speaker, Submit, Tick, UpdateQueue,
 };
 use wharf_machine::version;
 use wharf_machine::view::BatchStatus;
@@ -30,8 +30,9 @@ use crate::stage::Stage;
 const SEEDS: u64 = 6;
 const FULL_SEEDS: u64 = 200;
 const STEPS: usize = 200;
+const CREDIT: u32 = 5;
 /// So many situations does the model distinguish in `Model::seen`.
-const SITUATIONS: usize = 22;
+const SITUATIONS: usize = 25;
 
 /// `a` has a dead-letter queue. `c` keeps no finished package, and is deleted now and then.
 const QUEUES: [&str; 3] = ["a", "b", "c"];
@@ -60,6 +61,10 @@ impl Run {
         self.step(0, setup);
         for _ in 0..STEPS {
             let mut ops = if self.chance(0.02) { self.new_leader() } else { Vec::new() };
+            let speaker = self.speaker(|model, session| model.restrained.contains(session));
+            ops.extend(
+                speaker.map(|speaker| Op::SetCredit(SetCredit { speaker: Some(speaker), max_in_flight: CREDIT })),
+            );
             // Each is chosen from the state before the entry, so the later ones may be out of date.
             for _ in 0..self.rng.random_range(1..4) {
                 ops.extend(self.ops());
@@ -119,7 +124,7 @@ impl Run {
 
     fn ops(&mut self) -> Vec<Op> {
         let queue = self.pick(&QUEUES).to_owned();
-        let op = match self.rng.random_range(0..100) {
+        let op = match self.rng.random_range(0..104) {
             0..22 => {
                 let (count, atomic) = (self.rng.random_range(1..4), self.chance(0.4));
                 Some(Op::Submit(Submit { packages: self.packages(count, None), atomic }))
@@ -152,14 +157,17 @@ impl Run {
             73..75 => Some(Op::PauseQueue(PauseQueue { name: queue, paused: self.chance(0.3), if_revision: None })),
             75 => return vec![Op::DeleteQueue(DeleteQueue { name: "c".into(), force: true }), self.create_queue("c")],
             76..81 if self.model.sessions.len() < 3 => Some(self.hello()),
-            76..81 => self.model.sessions.iter().choose(&mut self.rng).map(|(session, (_, epoch))| {
-                let received_fence = self.stage.machine.revision().0;
-                Op::DetachSession(DetachSession {
-                    speaker: Some(Speaker { session: session.clone(), epoch: *epoch, received_fence }),
-                })
-            }),
+            76..81 => {
+                self.speaker(|_, _| true).map(|speaker| Op::DetachSession(DetachSession { speaker: Some(speaker) }))
+            }
             81..90 => Some(self.change_batch()),
             90..98 => Some(self.change_schedule()),
+            98..100 => self.running(1).pop().map(|Completion { queue, id, fence, .. }| {
+                Op::Release(Release { speaker: None, leases: vec![Lease { queue, id, fence }] })
+            }),
+            100..102 => self
+                .speaker(|_, _| true)
+                .map(|Speaker { session, epoch, .. }| Op::Reclaim(Reclaim { session, epoch, count: 2 })),
             _ => {
                 let attribute = Attribute { name: queue, ttl_ms: self.pick(&[300, 5_000]), ..Attribute::default() };
                 Some(Op::SetAttribute(SetAttribute { attribute: Some(attribute), if_revision: None }))
@@ -178,7 +186,8 @@ impl Run {
             group_rate_limit: limit(0.3),
             group_concurrency: Some(self.pick(&[1, 1, 1, 2, 0])),
             dead_blocks_group: Some(self.chance(0.5)),
-            lease_ms: Some(3_600_000),
+            lease_ms: Some(if queue == "b" { 2_000 } else { 3_600_000 }),
+            max_in_flight: Some(self.pick(&[0, 0, 0, 2])),
             max_attempts: Some(3),
             dead_letter_queue: (queue == "a").then(|| LETTERS.into()),
             keep_finished_count: (queue == "c").then_some(0),
@@ -298,10 +307,18 @@ impl Run {
     }
 
     fn hello(&mut self) -> Op {
-        let mut hello = OpenSession { concurrency: self.rng.random_range(1..4), max_in_flight: 5, ..self.worker() };
+        let mut hello =
+            OpenSession { concurrency: self.rng.random_range(1..4), max_in_flight: CREDIT, ..self.worker() };
         hello.queues.retain(|queue| queue == "a" || self.chance(0.7));
         hello.kinds.extend(self.chance(0.2).then(|| "red".into()));
         Op::OpenSession(hello)
+    }
+
+    /// A random one among the wanted attached sessions. It has received everything.
+    fn speaker(&mut self, wanted: fn(&Model, &String) -> bool) -> Option<Speaker> {
+        let sessions = self.model.sessions.iter().filter(|(session, _)| wanted(&self.model, session));
+        let (session, (_, epoch)) = sessions.choose(&mut self.rng)?;
+        Some(Speaker { session: session.clone(), epoch: *epoch, received_fence: self.stage.machine.revision().0 })
     }
 
     /// The attached workers reconnect at once, with all that they hold.

@@ -73,6 +73,8 @@ pub struct Model {
     pub batches: BTreeMap<String, Batch>,
     /// The situations that the run has reached.
     pub seen: BTreeSet<&'static str>,
+    /// Sessions that may have less credit than they asked for, until they set it again.
+    pub restrained: BTreeSet<String>,
     by_key: BTreeMap<Key, usize>,
     /// What was submitted under each id, and by which parent.
     requests: BTreeMap<String, (NewPackage, Option<usize>)>,
@@ -135,6 +137,7 @@ impl Model {
             Op::PauseQueue(op) => self.queues.get_mut(&op.name).unwrap().paused = op.paused,
             Op::OpenSession(op) => drop(self.sessions.insert(op.session.clone(), (op.clone(), 0))),
             Op::DetachSession(op) => drop(self.sessions.remove(&op.speaker.as_ref().unwrap().session)),
+            Op::SetCredit(op) => drop(self.restrained.remove(&op.speaker.as_ref().unwrap().session)),
             Op::SetAttribute(op) => {
                 self.attributes.extend(op.attribute.iter().map(|new| (new.name.clone(), self.now + new.ttl_ms)));
             }
@@ -296,7 +299,12 @@ impl Model {
         (package.state, package.fence, package.gone) = (change.to, view.fence.0, view.moved_to.is_some());
         if from == State::Leased {
             package.due = view.due.map_or(0, |due| due.0);
-            package.lost_worker |= matches!(op, Some(Op::Tick(_)));
+            let is_attached = self.sessions.contains_key(&package.session);
+            package.lost_worker |= !is_attached;
+            if is_attached && matches!(op, Some(Op::Tick(_) | Op::Release(_) | Op::Reclaim(_))) {
+                self.restrained.insert(package.session.clone());
+                self.seen.insert(if matches!(op, Some(Op::Tick(_))) { "timeout" } else { "returned lease" });
+            }
         }
         if change.to.is_finished() {
             for other in &mut self.packages {
@@ -378,8 +386,10 @@ impl Model {
         let replaced = self.replaced.take().map(|at| &self.packages[at]);
         let all_run = holders.iter().all(|at| self.packages[*at].state == State::Leased);
         assert!(holders.len() <= 1 && (replaced.is_some() || all_run), "{:?} replaces nothing", package.key);
-        let deadline =
-            replaced.and_then(|replaced| replaced.deadline).unwrap_or(self.now + package.flow.debounce_max_ms);
+        let deadline = replaced
+            .filter(|replaced| replaced.fence == 0)
+            .and_then(|replaced| replaced.deadline)
+            .unwrap_or(self.now + package.flow.debounce_max_ms);
         (package.deadline, package.due) = (Some(deadline), deadline.min(self.now + package.flow.debounce_ms));
         if let Some(replaced) = replaced.filter(|_| package.awaits.is_empty() && !package.doomed) {
             package.order = replaced.order;
@@ -434,6 +444,7 @@ impl Model {
         let (queue, group) = (&self.queues[&package.key.0], &package.flow.group);
         let settings = &queue.settings;
         let peers = self.packages.iter().filter(|other| other.key.0 == package.key.0 && !other.gone);
+        let running = peers.clone().filter(|other| other.state == State::Leased).count();
         let peers = peers.filter(|other| !group.is_empty() && other.flow.group == *group);
         let earlier = |state| peers.clone().any(|other| other.state == state && other.order < package.order);
         let (leased, cap) =
@@ -448,6 +459,7 @@ impl Model {
         };
         let obstacles = [
             (queue.paused, "paused"),
+            ((1..=running).contains(&(settings.max_in_flight() as usize)), "queue cap"),
             (earlier(State::Ready), "behind a ready package"),
             (cap == 1 && earlier(State::Scheduled), "behind a scheduled package"),
             (cap == 1 && settings.dead_blocks_group() && earlier(State::Dead), "behind a dead package"),
@@ -497,7 +509,7 @@ impl Model {
                 self.seen.insert(obstacle);
                 continue;
             }
-            for (name, (hello, _)) in &self.sessions {
+            for (name, (hello, _)) in self.sessions.iter().filter(|(name, _)| !self.restrained.contains(*name)) {
                 let two_suspects = package.lost_worker && self.held_by(name).any(|held| held.lost_worker);
                 assert!(two_suspects || !self.can_take(hello, package), "{name} could start {:?}", package.key);
             }
