@@ -136,7 +136,6 @@ pub struct RouteView {
 
 /// What a declared topology changes. Absent before: it is new; absent after: it goes.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "few, and not for long")]
 pub enum Difference {
     Queue { name: QueueName, before: Option<QueueSettings>, after: Option<QueueSettings> },
     Route { name: QueueName, before: Option<Route>, after: Option<Route> },
