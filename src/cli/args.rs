@@ -155,6 +155,11 @@ pub fn id(text: &str) -> Result<String, String> {
     if text.is_empty() { Err("must not be empty; omit the flag to generate an id".into()) } else { Ok(text.to_owned()) }
 }
 
+/// A key, or the name of something that exists. An unset variable must not silently turn a feature off.
+pub fn key(text: &str) -> Result<String, String> {
+    if text.is_empty() { Err("must not be empty".into()) } else { Ok(text.to_owned()) }
+}
+
 /// A command line for sh. An unset variable is none: a shell does nothing, and does it well.
 pub fn program(text: &str) -> Result<String, String> {
     if text.trim().is_empty() { Err("the command must not be empty".into()) } else { Ok(text.to_owned()) }

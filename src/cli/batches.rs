@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use wharf_base::proto::v1::batch::Status;
 use wharf_client::{Batch, Client};
 
 use super::args::{self, Output};
@@ -69,7 +70,7 @@ struct Open {
 #[derive(Args, Debug)]
 struct Named {
     /// Name of the batch.
-    #[arg(value_parser = args::id)]
+    #[arg(value_parser = args::key)]
     name: String,
     #[command(flatten)]
     output: Output,
@@ -137,6 +138,10 @@ impl BatchVerb {
             Verbs::Open(verb) => {
                 let callback = verb.content.package(&verb.queue, verb.id.unwrap_or_default(), verb.payload.read()?);
                 let batch = client.open_batch(&verb.name.unwrap_or_default(), callback, verb.expire_after_idle).await?;
+                if batch.status() != Status::Open {
+                    let status = batch.status().as_str_name();
+                    output::note(format_args!("batch {} already exists and is {status}", batch.name));
+                }
                 match verb.output.output {
                     Format::Table => output::line(batch.name)?,
                     format => output::one(format, &Shown::from(batch))?,

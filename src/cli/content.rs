@@ -49,10 +49,10 @@ pub struct Content {
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TYPE")]
     content_type: String,
     /// Group, such as a tenant. A group's packages start in order, and groups take turns.
-    #[arg(long, visible_alias = "group-key", value_name = "KEY", value_parser = args::id)]
+    #[arg(long, visible_alias = "group-key", value_name = "KEY", value_parser = args::key)]
     group: Option<String>,
     /// While an unfinished package has this key, return that package instead of creating one.
-    #[arg(long, value_name = "KEY", value_parser = args::id)]
+    #[arg(long, value_name = "KEY", value_parser = args::key)]
     unique_key: Option<String>,
     /// Instead, replace the waiting package with the same unique key, and start after this long without another.
     #[arg(long, value_name = "DURATION", value_parser = args::duration, requires = "unique_key")]
@@ -61,10 +61,10 @@ pub struct Content {
     #[arg(long, value_name = "DURATION", value_parser = args::duration, requires = "debounce")]
     debounce_max_wait: Option<Duration>,
     /// Add the package to this open batch.
-    #[arg(long, value_name = "NAME", value_parser = args::id)]
+    #[arg(long, value_name = "NAME", value_parser = args::key)]
     batch: Option<String>,
     /// Wait until this earlier package is completed, and get its result. Can be repeated.
-    #[arg(long, value_name = "[QUEUE=]ID", value_parser = args::id)]
+    #[arg(long, value_name = "[QUEUE=]ID", value_parser = args::key)]
     after: Vec<String>,
 }
 

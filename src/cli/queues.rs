@@ -222,19 +222,20 @@ struct Settings {
     #[arg(long, value_name = "N")]
     group_concurrency: Option<u32>,
     /// Whether a DEAD package blocks the later packages of its group [default: false]
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = wharf_base::input::boolean)]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_parser = wharf_base::input::boolean)]
     dead_blocks_group: Option<bool>,
     /// How often packages can start, over all workers, such as 100/s or 500/1h. `none` removes the limit.
     #[arg(long, value_name = "RATE")]
     rate_limit: Option<Rate>,
     /// How many packages can start at once after a pause [default: 1, plus those of 25ms]
-    #[arg(long, value_name = "N", requires = "rate_limit")]
+    #[arg(long, value_name = "N")]
     rate_burst: Option<u32>,
     /// The same as --rate-limit, for each group separately.
     #[arg(long, value_name = "RATE")]
     group_rate_limit: Option<Rate>,
     /// The same as --rate-burst, for each group separately.
-    #[arg(long, value_name = "N", requires = "group_rate_limit")]
+    #[arg(long, value_name = "N")]
     group_rate_burst: Option<u32>,
     #[command(flatten)]
     rules: Rules,
@@ -322,6 +323,15 @@ impl Update {
             backoff.initial = backoff.initial.or(current.initial);
             backoff.max = backoff.max.or(current.max);
             backoff.multiplier = backoff.multiplier.or(current.multiplier);
+        }
+        if settings.rate_limit.or(settings.group_rate_limit).is_some() {
+            let current = client.get_queue(&self.name).await?.settings.unwrap_or_default();
+            for (limit, burst, current) in [
+                (&mut settings.rate_limit, self.settings.rate_burst, current.rate_limit),
+                (&mut settings.group_rate_limit, self.settings.group_rate_burst, current.group_rate_limit),
+            ] {
+                *limit = limit.map(|limit| Rate::updated(current, limit, burst));
+            }
         }
         let queue = client.update_queue(&self.name, settings, &paths, self.if_revision).await?;
         show(self.output, queue)?;
@@ -436,8 +446,8 @@ impl Settings {
             ("expire_after_idle", self.expire_after_idle.is_some()),
             ("group_concurrency", self.group_concurrency.is_some()),
             ("dead_blocks_group", self.dead_blocks_group.is_some()),
-            ("rate_limit", self.rate_limit.is_some()),
-            ("group_rate_limit", self.group_rate_limit.is_some()),
+            ("rate_limit", self.rate_limit.is_some() || self.rate_burst.is_some()),
+            ("group_rate_limit", self.group_rate_limit.is_some() || self.group_rate_burst.is_some()),
             ("payload_schema", self.rules.payload_schema.is_some() || self.rules.any_payload),
             ("allowed_kinds", !self.rules.allow_kinds.is_empty() || self.rules.any_kind),
             ("allowed_content_types", !self.rules.allow_content_types.is_empty() || self.rules.any_content_type),

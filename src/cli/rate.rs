@@ -22,6 +22,12 @@ impl Rate {
         Some(RateLimit { count, period: Some(args::proto_duration(period)), burst: burst.unwrap_or(0) })
     }
 
+    /// A limit is set as a whole. This keeps the rate or the burst of the current one if only the other is given.
+    pub fn updated(current: Option<RateLimit>, given: RateLimit, burst: Option<u32>) -> RateLimit {
+        let Some(current) = current else { return given };
+        RateLimit { burst: burst.unwrap_or(current.burst), ..if given.count == 0 { current } else { given } }
+    }
+
     /// The rate and the burst of a limit.
     pub fn of(limit: Option<RateLimit>) -> (Option<Self>, Option<u32>) {
         let rate = limit.map(|limit| Self(Some((limit.count, args::from_proto(limit.period.unwrap_or_default())))));
@@ -63,6 +69,15 @@ impl From<Rate> for String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_update_keeps_what_it_does_not_give() {
+        let limit = |rate: Option<&str>, burst| Rate::limit(rate.map(|rate| rate.parse().unwrap()), burst);
+        let updated = |rate, burst| Rate::updated(limit(Some("10/m"), Some(5)), limit(rate, burst).unwrap(), burst);
+        assert_eq!(Some(updated(Some("20/s"), None)), limit(Some("20/s"), Some(5)));
+        assert_eq!(Some(updated(None, Some(7))), limit(Some("10/m"), Some(7)));
+        assert_eq!(Some(updated(Some("20/s"), Some(0))), limit(Some("20/s"), None));
+    }
 
     #[test]
     fn rates_are_read_as_people_write_them() {

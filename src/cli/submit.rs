@@ -161,14 +161,16 @@ impl Submit {
 
 /// Says that nothing was enqueued, and returns the state of the existing package if it can still be read.
 pub async fn report_duplicate(client: &Client, queue: &str, id: &str) -> Option<&'static str> {
-    let existing = client.get_package(queue, id).await.map(|package| rows::state(package.state()));
+    let existing =
+        client.get_package(queue, id).await.map(|package| (rows::state(package.state()), package.unique_key));
     let detail = match &existing {
-        Ok(state) => format!("already exists and is {state}"),
+        Ok((state, key)) if key.is_empty() => format!("already exists and is {state}"),
+        Ok((state, key)) => format!("has the unique key {} and is {state}", wharf_base::input::quote(key)),
         Err(error) if error.is_not_found() => "was submitted earlier and has since been removed".to_owned(),
         Err(_) => "was submitted earlier".to_owned(),
     };
     output::note(format_args!("duplicate: {queue}/{id} {detail}; nothing was enqueued"));
-    existing.ok()
+    existing.ok().map(|(state, _)| state)
 }
 
 /// Names the next command for what often goes wrong with a new package.
@@ -177,6 +179,7 @@ pub fn explain(error: client::Error, queue: &str, id: &str) -> anyhow::Error {
     let queue = error.metadata().get("queue").map_or(queue, String::as_str);
     let next = match error.reason() {
         "QUEUE_NOT_FOUND" => format!("wharf queue create {queue}"),
+        "PACKAGE_NOT_FOUND" => "--after ID for an earlier package of this queue, or --after QUEUE=ID".to_owned(),
         "QUEUE_SEALED" => format!("wharf queue unseal {queue}"),
         "QUEUE_FULL" => format!("wharf queue show {queue}"),
         "ID_CONFLICT" => output::package_command("get", queue, id, &[]),

@@ -72,6 +72,8 @@ pub enum Reply {
 pub struct Published {
     pub queue: String,
     pub duplicate: bool,
+    /// The package that holds its unique key, if that made it a duplicate.
+    pub holder: Option<PackageId>,
 }
 
 /// A package that was taken.

@@ -40,6 +40,7 @@ mod refusals;
 mod restarts;
 mod retries;
 mod scenarios;
+mod scheduling;
 mod secured;
 mod shell;
 mod signals;

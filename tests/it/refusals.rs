@@ -103,10 +103,6 @@ async fn fields_have_bounds() {
         let error = refused(submit(package).await, Code::NotFound, "QUEUE_NOT_FOUND");
         assert_eq!(error.metadata()["queue"], "nowhere");
     }
-
-    // What means something in a later version is refused, never ignored.
-    let later = NewPackage { group_key: "g".into(), ..package("g") };
-    refused(submit(later).await, Code::InvalidArgument, "NOT_YET_SUPPORTED");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,8 +17,12 @@ pub const ADMIN_PORT: u16 = 7413;
 
 /// Parses a rate such as `100/s`, `10/min` or `500/1h` into its count and period.
 pub fn rate(text: &str) -> Result<(u32, Duration), String> {
-    let invalid =
-        || format!("{} is not a valid rate: expected a count and a period, such as 100/s or 500/1h", quote(text));
+    let invalid = || {
+        format!(
+            "{} is not a valid rate: expected a count of 1 to 1000000000 and a period, such as 100/s or 500/1h",
+            quote(text)
+        )
+    };
     let (count, period) = text.split_once('/').ok_or_else(invalid)?;
     let count = count.trim().replace('_', "").parse().ok().filter(|count| *count > 0).ok_or_else(invalid)?;
     let period = period.trim();

@@ -10,7 +10,7 @@ use wharf_base::types::mutant::{self, Mutant};
 use wharf_base::types::{QueueName, limits};
 
 use crate::change::Publication;
-use crate::command::{CreateRoute, DeleteRoute, NewPackage, Op, Publish, Published, Route as Stored};
+use crate::command::{CreateRoute, DeleteRoute, NewPackage, Op, Publish, Published, Route as Stored, Submitted};
 use crate::entry::WrittenPackage;
 use crate::letters::under;
 use crate::on::expect;
@@ -112,8 +112,8 @@ impl Machine {
         package = under(&op.subject, package);
         for (copy, verdict) in copies.into_iter().zip(verdicts) {
             copy.onto(&mut package);
-            let duplicate = self.obey(&WrittenPackage::of(&package, named.clone()), verdict).duplicate;
-            published.push(Published { queue: copy.queue, duplicate });
+            let Submitted { duplicate, holder } = self.obey(&WrittenPackage::of(&package, named.clone()), verdict);
+            published.push(Published { queue: copy.queue, duplicate, holder });
         }
         if self.listens && !repeated {
             self.tell_listeners(op);

@@ -15,7 +15,7 @@ use wharf_base::types::{State, Wall};
 use wharf_machine::view::{FailureView, PackageView, QueueView, SessionStatus, SessionView};
 use wharf_machine::{command as stored, effect};
 
-pub use self::flow::{public_package, template};
+pub use self::flow::{has_flow, public_package, template};
 pub use self::settings::{masked_settings, new_settings, settings};
 use super::admission::content_hash;
 use super::admission::validate::{At, Problems};
@@ -388,6 +388,8 @@ fn text(text: &Option<std::sync::Arc<str>>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     fn public() -> v1::NewPackage {
@@ -441,6 +443,10 @@ mod tests {
             v1::NewPackage { max_attempts: Some(5), ..public() },
             v1::NewPackage { reply_to: "r".into(), ..public() },
             v1::NewPackage { forward_to: "r".into(), ..public() },
+            v1::NewPackage { group_key: "r".into(), ..public() },
+            v1::NewPackage { unique_key: "r".into(), ..public() },
+            v1::NewPackage { batch: "r".into(), ..public() },
+            v1::NewPackage { after: vec![v1::PackageRef { queue: "jobs".into(), id: "r".into() }], ..public() },
         ];
         let mut hashes: Vec<_> = variants.into_iter().map(|p| converted(p).content_hash).collect();
         let all = hashes.len();
@@ -498,6 +504,10 @@ mod tests {
             dedup_window: Some(duration(9)),
             history: v1::History::All as i32,
             default_priority: Some(9),
+            group_concurrency: Some(2),
+            dead_blocks_group: Some(true),
+            rate_limit: Some(v1::RateLimit { count: 5, period: Some(duration(1_000)), burst: 2 }),
+            group_rate_limit: Some(v1::RateLimit { count: 6, period: Some(duration(60_000)), burst: 0 }),
             expire_after_idle: Some(duration(10)),
             payload_schema: Some("true".into()),
             allowed_kinds: Some(v1::Names { names: vec!["".into(), "mail".into()] }),

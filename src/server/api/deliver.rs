@@ -147,7 +147,7 @@ fn moment(tag: u32, wall: Wall, to: &mut Vec<u8>) {
 mod tests {
     use prost::Message;
     use wharf_base::types::{Blob, Fence};
-    use wharf_machine::view::{BodyOptions, PackageBody, Profile};
+    use wharf_machine::view::{BodyOptions, Input, PackageBody, Profile, Relations};
 
     use super::super::convert;
     use super::*;
@@ -163,7 +163,19 @@ mod tests {
             1 if is(0) => labels.push(label("a", "3")),
             _ => {}
         }
+        let key = |bit: u32, text: &str| is(bit).then(|| text.into());
+        let relations = Relations { group: key(1, "g"), unique: key(2, "u"), batch: key(3, "b"), deadline: None };
+        let input = Input {
+            queue: QueueName::parse("earlier").unwrap(),
+            id: "e".into(),
+            awaits: 0,
+            is_predecessor: is(4),
+            result: Blob::copied(b"42"),
+            content_type: key(5, "text/plain"),
+            omitted: is(6),
+        };
         let options = BodyOptions {
+            relations: set.is_multiple_of(7).then(|| relations.into()),
             content_type: if is(1) { "text/plain".into() } else { "".into() },
             labels: labels.into(),
             not_before: is(2).then_some(Wall(1_767_225_600_001)),
@@ -185,6 +197,7 @@ mod tests {
             max_attempts: set % 300,
             priority: set % 10,
             checkpoint: Blob::copied(&vec![1; set as usize % 7 * 50]),
+            inputs: set.is_multiple_of(11).then(|| Arc::new(vec![input])),
         }
     }
 

@@ -262,6 +262,13 @@ impl Core {
         false
     }
 
+    /// Whether every member supports scheduling. Waits for that briefly if one of these packages needs it.
+    async fn knows_flow(&self, packages: &[wharf_base::proto::v1::NewPackage], call: &Call) -> bool {
+        self.raft.knows_scheduling()
+            || (packages.iter().any(convert::has_flow)
+                && Box::pin(self.reaches_version(version::SCHEDULING, call)).await)
+    }
+
     /// Looks at the state: the latest that a quorum knows, or this node's own if stale will do.
     async fn read<T>(
         &self,

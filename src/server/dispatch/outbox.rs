@@ -319,6 +319,7 @@ mod tests {
             max_attempts: 5,
             priority: 4,
             checkpoint: Default::default(),
+            inputs: None,
         }
     }
 

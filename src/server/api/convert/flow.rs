@@ -90,6 +90,13 @@ impl Public {
     }
 }
 
+pub fn has_flow(package: &v1::NewPackage) -> bool {
+    let v1::NewPackage { group_key, unique_key, debounce, batch, detached, after, .. } = package;
+    !(group_key.is_empty() && unique_key.is_empty() && batch.is_empty() && after.is_empty())
+        || debounce.is_some()
+        || *detached
+}
+
 /// Sets a package's keys and inputs.
 #[inline]
 pub fn show(body: &PackageBody, inputs: &Inputs, with_results: bool, package: &mut v1::Package) {

@@ -279,8 +279,11 @@ fn new_rate_limit(
 ) -> Option<stored::RateLimit> {
     let v1::RateLimit { count, period, burst } = limit?;
     if count == 0 {
-        problems.bad(at, format_args!("{field}.count"), "must be at least 1");
+        problems.bad(at, format_args!("{field}.count"), "must be at least 1; a burst needs a rate");
     }
     let period_ms = problems.positive_ms(at, &format!("{field}.period"), &period.unwrap_or_default());
+    if period_ms > 365 * 24 * 3_600_000 {
+        problems.bad(at, format_args!("{field}.period"), "must be at most 365 days");
+    }
     Some(stored::RateLimit { count, period_ms, burst })
 }

@@ -227,7 +227,7 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::ScheduleExists { schedule } => Parts::new(
             Code::AlreadyExists,
             "SCHEDULE_EXISTS",
-            format!("schedule `{schedule}` already exists with another definition. Replace it, or choose another name"),
+            format!("schedule `{schedule}` already exists with another definition. Set `replace` (--replace), or choose another name"),
         )
         .meta("schedule", schedule),
         Reject::TooManySchedules { limit, unit } => Parts::new(

@@ -36,7 +36,10 @@ fn route(name: &str, pattern: Pattern) -> v1::Route {
 }
 
 fn apply(routes: Vec<v1::Route>, alerts: Vec<v1::Alert>) -> v1::ApplyTopologyRequest {
-    v1::ApplyTopologyRequest { topology: Some(v1::Topology { queues: vec![], routes, alerts }), ..Default::default() }
+    v1::ApplyTopologyRequest {
+        topology: Some(v1::Topology { routes, alerts, ..Default::default() }),
+        ..Default::default()
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -59,9 +59,6 @@ async fn bad_fields_are_named_with_their_paths() {
     let status = refused(node.packages.submit(atomic).await, Code::InvalidArgument, "BAD_FIELD");
     assert_eq!(paths(&status), ["packages[0].queue", "packages[0].priority", "packages[2].id"]);
 
-    let later = v1::NewPackage { group_key: "g".into(), ..package("jobs", "x") };
-    let status = refused(node.submit(vec![later]).await, Code::InvalidArgument, "NOT_YET_SUPPORTED");
-    assert_eq!(paths(&status), ["packages[0].group_key"]);
     let nobody = v1::NewPackage { reply_to: "no name".into(), forward_to: "no name".into(), ..package("jobs", "x") };
     let status = refused(node.submit(vec![nobody]).await, Code::InvalidArgument, "BAD_FIELD");
     assert_eq!(paths(&status), ["packages[0].reply_to", "packages[0].forward_to"]);

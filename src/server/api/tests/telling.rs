@@ -325,7 +325,7 @@ async fn a_topology_is_compared_and_applied_as_a_whole() {
         ..Default::default()
     };
     let apply = |queues, routes, alerts, validate_only| v1::ApplyTopologyRequest {
-        topology: Some(v1::Topology { queues, routes, alerts }),
+        topology: Some(v1::Topology { queues, routes, alerts, schedules: vec![] }),
         validate_only,
         ..Default::default()
     };

@@ -220,7 +220,8 @@ impl Api {
         let v1::CallPackageRequest { package, goes_on } = request;
         let mut package = package.unwrap_or_default();
         let mut problems = Problems::default();
-        let checked = asked(package.clone(), &mut problems, &self.core);
+        let knows_flow = self.core.knows_flow(std::slice::from_ref(&package), call).await;
+        let checked = asked(package.clone(), knows_flow, &mut problems, &self.core);
         if !problems.is_empty() {
             let request = v1::CallPackageRequest { package: Some(package), goes_on };
             return Box::pin(self.route(call, request)).await;
@@ -278,10 +279,8 @@ impl Api {
 }
 
 /// A call's package, checked.
-fn asked(package: v1::NewPackage, problems: &mut Problems, core: &Core) -> NewPackage {
-    convert::new_package(package, At::In("package"), core.raft.knows_scheduling(), problems, || {
-        convert::mint_id(&core.env)
-    })
+fn asked(package: v1::NewPackage, knows_flow: bool, problems: &mut Problems, core: &Core) -> NewPackage {
+    convert::new_package(package, At::In("package"), knows_flow, problems, || convert::mint_id(&core.env))
 }
 
 /// Why a call's package was not taken: with its fields as they are in the call, not in the submit that was made of it.
@@ -306,7 +305,8 @@ impl Rpc for v1::CallPackageRequest {
 
     async fn run(&self, core: &Core, _: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
-        let queue = asked(self.package.clone().unwrap_or_default(), &mut problems, core).queue;
+        let queue =
+            asked(self.package.clone().unwrap_or_default(), core.raft.knows_scheduling(), &mut problems, core).queue;
         let refusal = problems.check().err().unwrap_or(Refusal::Internal("a call was rejected without a reason"));
         Err(core.report_refusal(&[v1::SubmitResult { queue, ..Default::default() }], refusal).await)
     }

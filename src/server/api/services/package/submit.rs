@@ -41,8 +41,9 @@ impl Rpc for v1::SubmitRequest {
             return Err(core.report_refusal(&[v1::SubmitResult::default()], refusal).await);
         }
         let authorize = |package: &v1::NewPackage| Check { core, call }.package(package);
+        let knows_flow = core.knows_flow(&self.packages, call).await;
         let Prepared { mut submit, mut results, refused, denied } =
-            prepare(self.packages.clone(), self.atomic, &core.env, core.raft.knows_scheduling(), authorize);
+            prepare(self.packages.clone(), self.atomic, &core.env, knows_flow, authorize);
         if let Some(denied) = denied.filter(|_| submit.packages.is_empty()) {
             return Err(denied.into());
         }
@@ -287,9 +288,9 @@ async fn read(core: Arc<Core>, call: Call, mut inbound: Inbound<v1::SubmitStream
 /// What of a stream's request goes to the machine, and what waits for the answer.
 async fn admit(core: &Core, call: &Call, request: v1::SubmitStreamRequest) -> (Submit, Asked) {
     let seq = request.seq;
-    let (mut submit, mut results) = prepare_alone(request, &core.env, core.raft.knows_scheduling(), |package| {
-        Check { core, call }.package(package)
-    });
+    let knows_flow = core.knows_flow(&request.packages, call).await;
+    let (mut submit, mut results) =
+        prepare_alone(request, &core.env, knows_flow, |package| Check { core, call }.package(package));
     if let Err(refusal) = screen(core, &mut submit, &mut results).await {
         submit.packages.clear();
         refuse_open(results.told(), refusal);

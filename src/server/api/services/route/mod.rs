@@ -152,8 +152,8 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
     let mint = || convert::mint_id(&core.env);
     // It stands for the queues that it will go to.
     let package = v1::NewPackage { queue: "any".to_owned(), ..package };
-    let mut package =
-        convert::new_package(package, At::In("package"), core.raft.knows_scheduling(), &mut problems, mint);
+    let knows_flow = core.knows_flow(std::slice::from_ref(&package), call).await;
+    let mut package = convert::new_package(package, At::In("package"), knows_flow, &mut problems, mint);
     problems.check()?;
     // The same under another subject is another.
     package.content_hash = content_hash::under(&request.subject, package.content_hash);
@@ -165,14 +165,18 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
         queues: request.queues.clone(),
         unrouted_ok: request.unrouted_ok,
     };
-    let result = |Published { queue, duplicate }| v1::PublishResult { queue, id: id.clone(), duplicate };
+    let result = |Published { queue, duplicate, holder }| {
+        let id = holder.map_or_else(|| id.clone(), |holder| holder.to_string());
+        v1::PublishResult { queue, id, duplicate }
+    };
     if request.validate_only {
         let (queues, revision) = core.read(false, call, |machine| machine.destinations(&publish)).await?;
         let queues = match queues {
             Err(Reject::Unroutable { .. }) if core.is_heard(&publish).await => Vec::new(),
             queues => queues?,
         };
-        let results = queues.into_iter().map(|queue| result(Published { queue, duplicate: false })).collect();
+        let results =
+            queues.into_iter().map(|queue| result(Published { queue, duplicate: false, holder: None })).collect();
         return Ok(v1::PublishResponse { results, revision: revision.0 });
     }
     if core.raft.knows_schemas() {

@@ -15,6 +15,9 @@ use wharf_machine::command::Schedule;
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
 /// One search passes at most so many occurrences, or changes of a zone's offset.
 const MOST_STEPS: u64 = 200;
+const SYNTAX: &str = "The fields are minute (0-59), hour (0-23), day of month (1-31), month (1-12 or JAN-DEC) and day of \
+    week (0-7 or SUN-SAT), with ascending ranges. The shortcuts are @hourly, @daily, @weekly, @monthly and @yearly. For an \
+    interval, use `every`";
 
 pub enum Calendar {
     Every(u64),
@@ -65,7 +68,7 @@ impl Calendar {
             |places: [usize; 2]| places.iter().any(|at| fields.get(*at).is_some_and(|field| field.starts_with('*')));
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).sloppy_ranges(true);
         let cron = parser.dom_and_dow(has_star([2, 4])).build().parse(expression);
-        let cron = cron.map_err(|error| format!("{} is not a valid cron expression: {error}", quote(expression)))?;
+        let cron = cron.map_err(|_| format!("{} is not a valid cron expression. {SYNTAX}", quote(expression)))?;
         Ok(Self::Cron { cron: Box::new(cron), zone: zone(time_zone)?, is_fixed: !has_star([0, 1]) })
     }
 

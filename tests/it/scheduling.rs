@@ -1,0 +1,143 @@
+//! Schedules, flow control and fan-in through the command line, on real processes.
+
+use std::time::Duration;
+
+use serde_json::json;
+use wharf::client::{Failure, NewPackage};
+use wharf_testkit::cluster::Options;
+
+use super::harness::{QUEUE, SOON, Scene, binary};
+use super::secured::{self, fails, until};
+
+async fn start(nodes: u64) -> Scene {
+    let scene = Scene::with(Options { nodes, ..Options::new(binary()) }).await;
+    scene.queue(QUEUE, Default::default()).await;
+    scene
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_schedule_is_managed_exported_and_survives_its_leader() {
+    let mut scene = start(3).await;
+    let create =
+        "wharf schedule create report --queue jobs --payload x --cron '0 9 * * MON-FRI' --tz europe/berlin -o json";
+    let created = scene.sh(create).await.json();
+    assert!(created["tz"] == "Europe/Berlin" && created["next_times"].as_array().unwrap().len() == 3, "{created}");
+    assert_eq!(scene.sh(create).await.json()["revision"], created["revision"]);
+    fails(scene.sh(&create.replace("0 9", "0 8")).await, 1, "SCHEDULE_EXISTS");
+    fails(scene.sh("wharf schedule create a --queue jobs --cron '0 0 30 2 *'").await, 2, "--cron: never");
+    fails(scene.sh("wharf schedule create a --queue jobs --cron @daily --tz Berlin").await, 2, "--tz");
+    fails(scene.sh("wharf schedule create a --queue nowhere --every 1s").await, 4, "QUEUE_NOT_FOUND");
+    fails(scene.sh("wharf queue delete jobs --yes").await, 1, "QUEUE_SCHEDULED");
+    assert_eq!(scene.sh("wharf get jobs \"$(wharf schedule trigger report)\" --payload").await.ok(), "x");
+
+    scene.sh("wharf queue create ticks --rate-limit 500/1h --rate-burst 2 --group-concurrency 3").await.ok();
+    scene.sh("wharf schedule create tick --queue ticks --every 1s --overlap allow").await.ok();
+    let exported = scene.sh("wharf export | tee all.toml").await;
+    assert!(
+        exported.ok().contains("rate_limit = \"500/1h\"") && exported.ok().contains("[schedule.tick]"),
+        "{}",
+        exported.out
+    );
+    assert_eq!(scene.sh("wharf apply -f all.toml --prune").await.ok(), "");
+
+    let client = scene.client.clone();
+    let fired = async |least| {
+        until("an occurrence", || async { Some(client.get_schedule("tick").await.ok()?.fired).filter(|n| *n >= least) })
+            .await
+    };
+    let before = fired(1).await;
+    scene.cluster.kill(scene.cluster.leader().await.unwrap()).await.unwrap();
+    fired(before + 2).await;
+    let paused = scene.sh("wharf schedule pause tick -o json").await.json();
+    assert_eq!(paused["fired"], scene.client.get_queue("ticks").await.unwrap().stats.unwrap().ready);
+    let pruned = scene.sh("printf '[queue.jobs]\\n[queue.ticks]' | wharf apply -f - --prune").await;
+    assert!(
+        pruned.ok().contains("- schedule report") && pruned.ok().contains("rate_limit 500/1h -> none"),
+        "{}",
+        pruned.out
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn groups_keys_and_limits_are_explained() {
+    let scene = start(1).await;
+    let code = async |id: &str| scene.client.explain_package(QUEUE, id).await.unwrap().reasons[0].code().as_str_name();
+    scene.sh("wharf submit jobs x --id a --group g --delay 1h; wharf submit jobs x --id b --group g").await.ok();
+    scene.sh("wharf submit jobs x --id c --after b").await.ok();
+    assert_eq!([code("b").await, code("c").await], ["GROUP_BLOCKED", "DEPENDENCY"]);
+    scene.sh("wharf cancel jobs b").await.ok();
+    assert_eq!(scene.sh("wharf get jobs c -o json").await.json()["last_failure"]["code"], "DEPENDENCY_FAILED");
+    fails(scene.sh("wharf submit jobs x --after missing").await, 4, "PACKAGE_NOT_FOUND");
+
+    let ids =
+        scene.sh("wharf submit jobs 1 --id u --unique-key k; seq 2 | wharf submit jobs --lines --unique-key k").await;
+    assert_eq!(ids.ok(), "u\nu\nu");
+    scene.sh("wharf queue update jobs --rate-limit 1/1h").await.ok();
+    let call = scene.client.call_package(NewPackage::new(QUEUE, "2").with_unique_key("k"), Duration::from_millis(200));
+    assert!(call.await.unwrap_err().is_timeout());
+    scene
+        .sh("wharf queue create limited --rate-limit 1/1h; seq 2 | wharf submit limited --lines --id-prefix p")
+        .await
+        .ok();
+    let worker = tokio::spawn(scene.client.worker(["limited"]).run(async |_| Ok::<_, Failure>("")));
+    scene.client.wait_package("limited", "p-1", SOON).await.unwrap();
+    assert!(scene.sh("wharf explain limited p-2").await.out.contains("rate limit"));
+    worker.abort();
+    assert_eq!(code("u").await, "NO_WORKERS", "a call that gives up does not cancel the holder of its key");
+    scene.sh("wharf queue update jobs --rate-limit none; wharf cancel jobs a").await.ok();
+    scene.sh("wharf submit jobs 3 --id v --unique-key k --debounce 1ms; wharf queue seal jobs; wharf work jobs --exec cat").await.ok();
+    assert_eq!(scene.sh("wharf get jobs u -o json").await.json()["state"], "CANCELLED");
+    assert_eq!(scene.sh("wharf get jobs v --result").await.ok(), "3");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_and_its_dependencies_reach_commands() {
+    let scene = start(1).await;
+    let script = r#"
+        wharf queue create done
+        wharf batch open b --queue done --payload finished
+        wharf submit jobs 1 --id one --batch b
+        wharf submit jobs 2 --id two --batch b --after one
+        wharf batch seal b
+        wharf queue seal jobs
+        wharf work jobs --exec 'case $WHARF_ID in
+            one) echo "{\"queue\": \"jobs\"}" > $WHARF_CHILDREN; printf result;;
+            two) cat $WHARF_INPUTS;;
+        esac'"#;
+    scene.sh(script).await.ok();
+    let input = json!({"queue": "jobs", "id": "one", "completed": true, "result": "result"});
+    assert_eq!(scene.sh("wharf get jobs two --result").await.json(), input);
+    let callback = scene.client.get_package("done", "b").await.unwrap();
+    assert!(callback.payload == "finished" && callback.labels["wharf.batch-completed"] == "3", "{callback:?}");
+    assert_eq!(scene.sh("wharf batch list -o json").await.json()[0]["status"], "FINISHED");
+    fails(scene.sh("wharf submit done x --batch b").await, 1, "BATCH_SEALED");
+
+    scene.sh("wharf attr set lock a --if-absent --ttl 50ms").await.ok();
+    until("the lock", || async { (scene.sh("wharf attr set lock b --if-absent").await.exit() == 0).then_some(()) })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scheduling_gives_no_access_to_other_queues() {
+    let scene = secured::start(1).await;
+    let prepare = "wharf queue create a/in; wharf submit jobs x --id secret; wharf batch open theirs --queue jobs";
+    scene.sh_as("admin", prepare).await.ok();
+    scene.token("a", "submit,manage:a/*").await;
+    for (command, needs) in [
+        ("submit a/in x --after jobs=secret", "read-payload:jobs"),
+        ("submit a/in x --batch theirs", "callback"),
+        ("batch seal theirs", "callback"),
+        ("batch show theirs", "callback"),
+        ("batch open theirs --queue a/in", "callback"),
+        ("batch open mine --queue jobs", "submit:jobs"),
+        ("schedule create a/s --every 1h --queue jobs", "submit:jobs"),
+        ("schedule create a/s --every 1h --queue a/in --reply-to jobs", "submit:jobs"),
+    ] {
+        fails(scene.sh_as("a", &format!("wharf {command}")).await, 77, needs);
+    }
+    assert_eq!(scene.sh_as("a", "wharf batch list -o json").await.json(), json!([]));
+    let shown =
+        scene.sh_as("a", "wharf schedule create a/s --every 1h --queue a/in --payload hidden -o json").await.json();
+    assert!(shown["redacted"] == true && shown["payload"].is_null(), "{shown}");
+    fails(scene.sh_as("a", "wharf export a/").await, 77, "read-payload");
+}
