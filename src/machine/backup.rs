@@ -39,12 +39,16 @@ impl Machine {
     /// The unfinished packages of a queue in their order, and with `dead` its dead ones, as they would be submitted.
     pub fn to_restore(&self, queue: &str, dead: bool) -> Result<impl Iterator<Item = NewPackage>> {
         let line = self.index.line(self.queue_no(queue)?);
-        let packages = line.roll.from(0).map(|(_, slot)| self.state.packages.at(slot));
-        let wanted = packages.filter(move |package| match package.phase {
+        let packages = line.roll.from(0).map(|(_, slot)| (slot, self.state.packages.at(slot)));
+        let wanted = packages.filter(move |(slot, package)| match package.phase {
             Phase::Dead => dead && !package.moved(),
-            phase => !phase.is_finished(),
+            // Of two packages with one unique key, the debounced one supersedes the one that was running.
+            phase => {
+                !phase.is_finished()
+                    && self.holder_of(package.queue, package.body.unique_key()).is_none_or(|latest| latest == *slot)
+            }
         });
-        Ok(wanted.map(|package| {
+        Ok(wanted.map(|(_, package)| {
             let body = &package.body;
             NewPackage {
                 queue: body.queue().to_string(),

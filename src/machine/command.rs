@@ -10,8 +10,8 @@ pub use wharf_base::proto::internal::{
     DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail,
     Failed, Fingerprint, FireSchedules, Flow, Heard, LeaderStarted, Lease, Names, NewPackage, NoteBackup, OpenSession,
     PackageRef, PauseQueue, Principal, Publish, Purge, QueueSettings, RaiseVersion, RateLimit, Reclaim, Redrive,
-    Release, Report, ResolveDead, Restore, Retry, RewindClock, Route, Schedule, SealQueue, SetAttribute, SetCluster,
-    SetCredit, SetNodeMemory, Speaker, Submit, SubmitRows, Tick, UpdateQueue,
+    Release, Report, ResolveDead, Restore, RestoredResult, Retry, RewindClock, Route, Schedule, SealQueue,
+    SetAttribute, SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, SubmitRows, Tick, UpdateQueue,
 };
 use wharf_base::types::{PackageId, Revision};
 

@@ -69,6 +69,10 @@ async fn throughput_in_each_mode() {
     let (count, rate) = (number(&report["count"]), number(&report["publish_per_s"]));
     assert!(count > 0.0 && rate > 0.0, "{report}");
 
+    let report =
+        bench(&["--count", "500", "--groups", "50", "--blocked-group", "20"], &["rate", "drain_per_s", "kill"]).await;
+    assert_eq!(report["count"], 500);
+
     // Without a payload the id tells which package it is.
     let args = ["--count", "1000", "--backlog", "--single", "--payload", "0"];
     let report = bench(&args, &["rate", "cycle_per_s", "kill"]).await;
@@ -162,4 +166,10 @@ async fn a_running_cluster_is_left_as_it_was() {
     wharf(&addrs, &["bench", "--backlog", "--unary", "4"]).await.fails(2);
     wharf(&addrs, &["bench", "--payload", "9MiB"]).await.fails(2);
     wharf(&addrs, &["bench", "--addr", "127.0.0.1:9"]).await.fails(69);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn schedules_that_are_due_together_are_timed() {
+    let report = wharf("127.0.0.1:9", &["bench", "--json", "--nodes", "1", "--schedules", "20"]).await.json();
+    assert!(report["schedules"] == 20 && report["all_enqueued_ms"].is_u64(), "{report}");
 }

@@ -141,3 +141,34 @@ async fn scheduling_gives_no_access_to_other_queues() {
     assert!(shown["redacted"] == true && shown["payload"].is_null(), "{shown}");
     fails(scene.sh_as("a", "wharf export a/").await, 77, "read-payload");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_queue_keeps_dependencies_inputs_and_the_latest_debounced_package() {
+    let scene = start(1).await;
+    let mut worker = scene.client.call_worker("test", [QUEUE]);
+    scene.sh("wharf submit jobs --id a; wharf submit jobs --id b --after a --delay 1h").await.ok();
+    let first = worker.lease(1, SOON / 2).await.unwrap().leases.remove(0);
+    worker.settle(&first, Ok("one".into())).await.unwrap();
+    scene.sh("wharf submit jobs --id c --after b --after a; wharf submit jobs --id old --unique-key k").await.ok();
+    assert_eq!(worker.lease(1, SOON / 2).await.unwrap().leases[0].package.id, "old");
+    scene.sh("wharf submit jobs --id new --unique-key k --debounce 1h; wharf backup create all.bk").await.ok();
+    let restore = "wharf queue delete jobs --force --yes && wharf backup restore all.bk --queue jobs --to copy";
+    assert!(scene.sh(restore).await.ok().contains("3 restored, 0 skipped"));
+
+    let inputs = scene.client.get_package("copy", "c").await.unwrap().inputs;
+    let inputs: Vec<_> =
+        inputs.iter().map(|input| (&*input.queue, &*input.id, input.completed, &*input.result)).collect();
+    assert_eq!(inputs, [("copy", "b", false, &b""[..]), ("copy", "a", true, b"one")]);
+    assert_eq!(scene.client.get_package("copy", "new").await.unwrap().unique_key, "k");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_publish_returns_the_holder_of_a_unique_key() {
+    let scene = start(1).await;
+    let keyed =
+        |queue: &str, id: &str| NewPackage { unique_key: "k".into(), ..NewPackage::new(queue, "x").with_id(id) };
+    scene.client.submit(keyed(QUEUE, "holder")).await.unwrap();
+    scene.sh("wharf route create all --queue jobs --glob '>'").await.ok();
+    let published = scene.client.publish("news", keyed("", "second")).await.unwrap();
+    assert_eq!((published[0].id.as_str(), published[0].duplicate), ("holder", true));
+}

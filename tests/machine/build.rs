@@ -188,7 +188,7 @@ pub fn flow(args: &mut Args, prefix: &str) -> Result<Option<Box<Flow>>> {
     let key = |name: &str| format!("{prefix}{name}");
     let reference = |word: &str| -> Result<PackageRef> {
         let (queue, id) = word.rsplit_once('/').ok_or("`after` takes queue/id")?;
-        Ok(PackageRef { queue: queue.into(), id: id.into() })
+        Ok(PackageRef { queue: queue.into(), id: id.into(), completed: None })
     };
     let debounce_ms = args.millis(&key("debounce"))?.unwrap_or(0);
     let flow = Flow {

@@ -418,7 +418,7 @@ fn scheduling_samples() -> Vec<(&'static str, Op)> {
         debounce_max_ms: 1 << 34,
         batch: "import".into(),
         detached: true,
-        after: vec![internal::PackageRef { queue: "team/mail".into(), id: "p0".into() }],
+        after: vec![internal::PackageRef { queue: "team/mail".into(), id: "p0".into(), completed: None }],
     };
     let related = NewPackage { flow: Some(Box::new(flow)), ..package() };
     let submit = Op::Submit(Submit { packages: vec![related.clone(), related, package()], atomic: false });

@@ -1,18 +1,10 @@
 import assert from "node:assert/strict";
-import { beforeEach, test } from "node:test";
+import { test } from "node:test";
 import * as wharf from "wharf";
 import { collect, gate, sharedNode, until } from "./support/fixtures.mjs";
 
 const node = sharedNode();
 const HOUR = 3_600_000;
-
-// A new cluster accepts these features once its leader has raised the state machine version.
-beforeEach(() =>
-  until(async () => {
-    const { machineVersion, members } = await node.client.status();
-    return members[0]?.machineVersion === machineVersion;
-  }),
-);
 
 const reasons = async ({ queue, id }) => (await node.client.explain(queue, id)).reasons.map(({ code }) => code);
 

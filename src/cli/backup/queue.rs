@@ -30,7 +30,12 @@ pub async fn restore(client: &Client, state: &Machine, from: &str, to: &str, dea
         while let Some(mut next) = packages.next_if(|_| batch.len() < BATCH.0 && bytes < BATCH.1) {
             let package = next.package.get_or_insert_default();
             to.clone_into(&mut package.queue);
-            bytes += prost::Message::encoded_len(package);
+            package
+                .after
+                .iter_mut()
+                .filter(|after| after.queue == from)
+                .for_each(|after| to.clone_into(&mut after.queue));
+            bytes += prost::Message::encoded_len(&next);
             batch.push(next);
         }
         bar.inc(batch.len() as u64);

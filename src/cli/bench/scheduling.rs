@@ -50,6 +50,7 @@ pub async fn schedules(stage: &mut Stage, queue: &str, count: u64, json: bool) -
         while client.get_queue(queue).await?.stats.unwrap_or_default().ready < count {
             sleep(POLL).await;
         }
+        #[expect(clippy::disallowed_methods, reason = "the benchmark never runs in the simulator")]
         let seen = SystemTime::now();
         let last = client.get_schedule(&format!("{prefix}0")).await?.last_id;
         let due: prost_types::Timestamp = last.rsplit('@').next().unwrap_or_default().parse()?;

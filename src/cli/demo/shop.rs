@@ -1,4 +1,5 @@
 //! `wharf demo --console`: a simulated shop with varying load, a growing backlog and recurring errors.
+#![expect(clippy::disallowed_methods, reason = "the demo never runs in the simulator")]
 
 use std::time::Duration;
 

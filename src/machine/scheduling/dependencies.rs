@@ -8,7 +8,7 @@ use std::sync::Arc;
 use wharf_base::types::{Blob, QueueName, State as Phase, limits};
 
 use super::view::{Input, Inputs};
-use crate::command::PackageRef;
+use crate::command::{PackageRef, RestoredResult};
 use crate::explain::Why;
 use crate::index::Alarm;
 use crate::life::cut;
@@ -130,8 +130,14 @@ impl Machine {
     /// The inputs of the package that is inserted next, and why it must be cancelled if a dependency has failed already.
     pub(super) fn inputs_for(&self, after: &[PackageRef]) -> (Vec<Input>, Option<Arc<str>>) {
         let (mut space, mut failure) = (self.input_space(0), None);
-        let inputs = after.iter().filter_map(|PackageRef { queue, id }| {
+        let inputs = after.iter().filter_map(|PackageRef { queue, id, completed }| {
             let (name, named) = (QueueName::parse(queue).ok()?, id.as_str().into());
+            if let Some(RestoredResult { result, content_type, omitted }) = completed {
+                let mut input = Input { omitted: *omitted, ..Input::new(name, id, 0) };
+                let (result, content_type) = (Blob::copied(result), super::key(content_type));
+                input.receive(&Cascade { result, content_type, ..Cascade::default() }, &mut space);
+                return Some(input);
+            }
             let number = self.index.queue(queue);
             let package = number.and_then(|number| self.find(number, &named)).map(|slot| self.state.packages.at(slot));
             if let Some(package) = package.filter(|package| !package.phase.is_finished()) {

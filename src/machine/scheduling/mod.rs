@@ -21,7 +21,7 @@ use wharf_base::types::{Cause, PackageId, limits};
 pub use self::dependencies::Cascade;
 pub use self::rate::{Bucket, NANOS_PER_MS};
 use self::view::{Input, Relations};
-use crate::command::{Flow, NewPackage, PackageRef, Submitted};
+use crate::command::{Flow, NewPackage, PackageRef, RestoredResult, Submitted};
 use crate::entry::WrittenPackage;
 use crate::life::cut;
 use crate::on::submit::{Door, Planned};
@@ -51,8 +51,16 @@ impl Package {
     pub fn flow(&self) -> Option<Flow> {
         let text = |key: Option<&Arc<str>>| key.map(ToString::to_string).unwrap_or_default();
         let after = self.each_input().filter(|input| !input.is_predecessor);
-        let after =
-            after.map(|input| PackageRef { queue: input.queue.to_string(), id: input.id.to_string() }).collect();
+        let after = after.map(|input| PackageRef {
+            queue: input.queue.to_string(),
+            id: input.id.to_string(),
+            completed: (input.awaits == 0).then(|| RestoredResult {
+                result: input.result.to_bytes(),
+                content_type: text(input.content_type.as_ref()),
+                omitted: input.omitted,
+            }),
+        });
+        let after = after.collect();
         let flow =
             Flow { group: text(self.body.group()), unique: text(self.body.unique_key()), after, ..Flow::default() };
         Some(flow).filter(|flow| *flow != Flow::default())
@@ -86,7 +94,10 @@ impl Machine {
             return Ok(Some(holder));
         }
         self.check_joining(&flow.batch)?;
-        flow.after.iter().try_for_each(|after| self.check_dependency(after, planned))?;
+        flow.after
+            .iter()
+            .filter(|after| after.completed.is_none())
+            .try_for_each(|after| self.check_dependency(after, planned))?;
         Ok(None)
     }
 

@@ -15,7 +15,7 @@ use wharf_base::types::{State, Wall};
 use wharf_machine::view::{FailureView, PackageView, QueueView, SessionStatus, SessionView};
 use wharf_machine::{command as stored, effect};
 
-pub use self::flow::{has_flow, public_package, template};
+pub use self::flow::{has_flow, public_package, restore_inputs, restored_inputs, template};
 pub use self::settings::{masked_settings, new_settings, settings};
 use super::admission::content_hash;
 use super::admission::validate::{At, Problems};

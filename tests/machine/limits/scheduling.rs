@@ -74,7 +74,7 @@ fn seal(name: &str) -> Op {
 
 fn after(ids: &[String]) -> Flow {
     Flow {
-        after: ids.iter().map(|id| PackageRef { queue: "mail".into(), id: id.clone() }).collect(),
+        after: ids.iter().map(|id| PackageRef { queue: "mail".into(), id: id.clone(), completed: None }).collect(),
         ..Flow::default()
     }
 }

@@ -227,7 +227,7 @@ impl Run {
             let mut flow = package.flow.take().unwrap_or_default();
             let dependencies = self.pick(&[0, 0, 0, 0, 1, 2]);
             let after = known.choose_multiple(&mut self.rng, dependencies).cloned();
-            flow.after = after.map(|(queue, id)| PackageRef { queue, id }).collect();
+            flow.after = after.map(|(queue, id)| PackageRef { queue, id, completed: None }).collect();
             flow.batch = self.some_batch().filter(|_| self.chance(0.4)).unwrap_or_default();
             flow.detached = self.chance(0.1);
             known.push((package.queue.clone(), package.id.clone()));

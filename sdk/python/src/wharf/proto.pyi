@@ -588,7 +588,8 @@ class ConfirmBackupResponse(_Message):
 class RestoredPackage(_Message):
     package: NewPackage
     content_hash: _b.int
-    def __init__(self, *, package: _t.Any = ..., content_hash: _t.Any = ...) -> None: ...
+    inputs: _c.RepeatedCompositeFieldContainer[Input]
+    def __init__(self, *, package: _t.Any = ..., content_hash: _t.Any = ..., inputs: _t.Any = ...) -> None: ...
 
 class RestorePackagesRequest(_Message):
     packages: _c.RepeatedCompositeFieldContainer[RestoredPackage]

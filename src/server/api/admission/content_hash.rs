@@ -65,7 +65,7 @@ pub fn content(package: &NewPackage) -> u64 {
         row.part(15, unique.as_bytes());
         row.part(16, [*debounce_ms, *debounce_max_ms, u64::from(*detached)].map(u64::to_le_bytes).as_flattened());
         row.part(17, batch.as_bytes());
-        for PackageRef { queue, id } in after {
+        for PackageRef { queue, id, completed: _ } in after {
             row.part(18, queue.as_bytes());
             row.part(19, id.as_bytes());
         }

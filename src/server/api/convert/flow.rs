@@ -3,7 +3,7 @@
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::v1;
 use wharf_base::types::{Wall, limits};
-use wharf_machine::command::{Flow, NewPackage, PackageRef};
+use wharf_machine::command::{Flow, NewPackage, PackageRef, RestoredResult};
 use wharf_machine::view::{Input, Inputs, PackageBody};
 
 use super::{duration, new_package, timestamp};
@@ -82,6 +82,7 @@ impl Public {
                 PackageRef {
                     queue: if other.is_empty() { queue.to_owned() } else { problems.queue(at, &queue_field, &other) },
                     id,
+                    completed: None,
                 }
             },
         );
@@ -147,6 +148,26 @@ pub fn template(
     new_package(package, at, true, problems, String::new)
 }
 
+/// The outcomes of a restored package's dependencies.
+pub fn restored_inputs(package: &NewPackage) -> Vec<v1::Input> {
+    let input = |PackageRef { queue, id, completed }: PackageRef| {
+        let is_completed = completed.is_some();
+        let RestoredResult { result, content_type: result_content_type, omitted: result_omitted } =
+            completed.unwrap_or_default();
+        v1::Input { queue, id, completed: is_completed, result, result_content_type, result_omitted }
+    };
+    package.flow.iter().flat_map(|flow| flow.after.iter().cloned()).map(input).collect()
+}
+
+/// The reverse of [`restored_inputs`].
+pub fn restore_inputs(package: &mut NewPackage, inputs: Vec<v1::Input>, at: At, problems: &mut Problems) {
+    for (after, input) in package.flow.iter_mut().flat_map(|flow| &mut flow.after).zip(inputs) {
+        let v1::Input { completed, result, result_content_type: content_type, result_omitted: omitted, .. } = input;
+        problems.result(at, result.len(), &content_type);
+        after.completed = completed.then_some(RestoredResult { result, content_type, omitted });
+    }
+}
+
 /// A stored package as it would be submitted.
 pub fn public_package(package: NewPackage) -> v1::NewPackage {
     use v1::new_package as public;
@@ -193,6 +214,6 @@ pub fn public_package(package: NewPackage) -> v1::NewPackage {
         debounce: (debounce_ms > 0).then(|| Box::new(debounce)),
         batch,
         detached,
-        after: after.into_iter().map(|PackageRef { queue, id }| v1::PackageRef { queue, id }).collect(),
+        after: after.into_iter().map(|PackageRef { queue, id, completed: _ }| v1::PackageRef { queue, id }).collect(),
     }
 }

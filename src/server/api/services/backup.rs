@@ -139,10 +139,9 @@ impl Rpc for v1::RestorePackagesRequest {
         let each = self.packages.iter().cloned().enumerate().map(|(index, restored)| {
             let (at, package) = (At::Below("packages", index, "package"), restored.package.unwrap_or_default());
             problems.id(at, &package.id);
-            NewPackage {
-                content_hash: restored.content_hash,
-                ..convert::new_package(package, at, true, &mut problems, String::new)
-            }
+            let mut package = convert::new_package(package, at, true, &mut problems, String::new);
+            convert::restore_inputs(&mut package, restored.inputs, at, &mut problems);
+            NewPackage { content_hash: restored.content_hash, ..package }
         });
         let mut packages: Vec<_> = each.collect();
         problems.check()?;
@@ -175,6 +174,7 @@ pub fn to_restore<'a>(
 ) -> Option<(v1::QueueSettings, impl Iterator<Item = v1::RestoredPackage> + 'a)> {
     let restored = |new: NewPackage| v1::RestoredPackage {
         content_hash: new.content_hash,
+        inputs: convert::restored_inputs(&new),
         package: Some(convert::public_package(new)),
     };
     let packages = state.to_restore(queue, dead).ok()?.map(restored);

@@ -109,7 +109,10 @@ fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
         }
         Why::Dependency { queue: other, id, count: waiting } => (
             Code::Dependency,
-            format!("it waits for {}, starting with `{id}` of queue `{other}`", count(*waiting, "other package")),
+            match waiting {
+                1 => format!("it waits for 1 other package: `{id}` of queue `{other}`"),
+                _ => format!("it waits for {waiting} other packages, starting with `{id}` of queue `{other}`"),
+            },
             format!(
                 "see why that one is not completed: wharf explain {other} {}{}",
                 if id.starts_with('-') { "-- " } else { "" },
