@@ -146,12 +146,12 @@ async fn scheduling_gives_no_access_to_other_queues() {
 async fn a_restored_queue_keeps_dependencies_inputs_and_the_latest_debounced_package() {
     let scene = start(1).await;
     let mut worker = scene.client.call_worker("test", [QUEUE]);
-    scene.sh("wharf submit jobs --id a; wharf submit jobs --id b --after a --delay 1h").await.ok();
+    scene.sh("wharf submit jobs x --id a; wharf submit jobs x --id b --after a --delay 1h").await.ok();
     let first = worker.lease(1, SOON / 2).await.unwrap().leases.remove(0);
     worker.settle(&first, Ok("one".into())).await.unwrap();
-    scene.sh("wharf submit jobs --id c --after b --after a; wharf submit jobs --id old --unique-key k").await.ok();
+    scene.sh("wharf submit jobs x --id c --after b --after a; wharf submit jobs x --id old --unique-key k").await.ok();
     assert_eq!(worker.lease(1, SOON / 2).await.unwrap().leases[0].package.id, "old");
-    scene.sh("wharf submit jobs --id new --unique-key k --debounce 1h; wharf backup create all.bk").await.ok();
+    scene.sh("wharf submit jobs x --id new --unique-key k --debounce 1h; wharf backup create all.bk").await.ok();
     let restore = "wharf queue delete jobs --force --yes && wharf backup restore all.bk --queue jobs --to copy";
     assert!(scene.sh(restore).await.ok().contains("3 restored, 0 skipped"));
 

@@ -369,6 +369,13 @@ impl Bench {
         }
         if consumes {
             let ended = async {
+                if self.blocked_group.is_some() {
+                    // Its queue never ends.
+                    while tally.settled_count() < tally.confirmed_count() {
+                        sleep(Duration::from_millis(5)).await;
+                    }
+                    return Ok(());
+                }
                 for queue in queues {
                     client.seal_queue(queue, None).await?;
                 }
