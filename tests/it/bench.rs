@@ -73,6 +73,9 @@ async fn throughput_in_each_mode() {
         bench(&["--count", "500", "--groups", "50", "--blocked-group", "20"], &["rate", "drain_per_s", "kill"]).await;
     assert_eq!(report["count"], 500);
 
+    let report = bench(&["--count", "500", "--typical", "--consumers", "8"], &["rate", "drain_per_s", "kill"]).await;
+    assert_eq!(report["payload"], 1024);
+
     // Without a payload the id tells which package it is.
     let args = ["--count", "1000", "--backlog", "--single", "--payload", "0"];
     let report = bench(&args, &["rate", "cycle_per_s", "kill"]).await;

@@ -91,7 +91,8 @@ async fn produce<P: Producer>(producer: P, meter: Arc<Meter>, workload: Workload
         if workload.seconds.is_some_and(|seconds| sent.due_us >= seconds * 1_000_000) {
             break;
         }
-        let confirm = producer.publish(queue_of(number, workload), sent.body(workload.payload_bytes)).await?;
+        let headers = if workload.typical { sent.headers() } else { Vec::new() };
+        let confirm = producer.publish(queue_of(number, workload), sent.body(workload.payload_bytes), headers).await?;
         let meter = Arc::clone(&meter);
         confirms.spawn(async move {
             confirm.await?;
@@ -195,7 +196,8 @@ async fn publish_all<P: Producer>(producer: P, meter: Arc<Meter>, workload: Work
 async fn publish_until_confirmed<P: Producer>(producer: P, meter: Arc<Meter>, workload: Workload, sent: Sent) {
     let body = sent.body(workload.payload_bytes);
     for _ in 0..TRIES {
-        let publish = async { producer.publish(queue_of(sent.number, workload), body.clone()).await?.await };
+        let publish =
+            async { producer.publish(queue_of(sent.number, workload), body.clone(), Vec::new()).await?.await };
         if let Ok(Ok(())) = timeout(CONFIRM_WITHIN, publish).await {
             return meter.confirm(sent);
         }

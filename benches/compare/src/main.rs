@@ -1,4 +1,4 @@
-//! Runs one workload on Wharf, NATS JetStream and RabbitMQ, in turns, and prints one table of ratios.
+//! Runs one workload on Wharf, NATS JetStream, RabbitMQ and Redis, in turns, and prints one table of ratios.
 //!
 //! `setup` makes the tree that the peers run in. The workload is that of `wharf bench`: producers with a
 //! window, every package confirmed, delivered and acked. Each run has fresh servers, and a system's run is
@@ -33,7 +33,7 @@ use system::{Place, System};
 use tree::Tree;
 use wharf::Wharf;
 
-/// Compare Wharf with NATS JetStream and RabbitMQ on this machine.
+/// Compare Wharf with NATS JetStream, RabbitMQ and Redis Streams on this machine.
 ///
 /// Every mode runs on each system in turns (A B C A B C ...), on fresh servers of three nodes each, all on this
 /// machine. The table has the medians, and how many times better wharf was than each peer: the median of
@@ -65,11 +65,17 @@ struct Args {
         value_enum,
         value_delimiter = ',',
         value_name = "MODE,...",
-        default_value = "cycle,cycle4,lasting,publish,drain,rate1000,rate10000,single,kill"
+        default_value = "typical,typical-drain,cycle,cycle4,lasting,publish,drain,rate1000,rate10000,single,kill"
     )]
     modes: Vec<Mode>,
     /// Whom to compare with.
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "PEER,...", default_value = "nats,rabbitmq")]
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        value_name = "PEER,...",
+        default_value = "nats,rabbitmq,rabbitmq-tuned,redis"
+    )]
     peers: Vec<PeerName>,
     /// Add NATS with an fsync for each write, which is what Wharf promises.
     #[arg(long)]
@@ -92,6 +98,8 @@ struct Args {
 enum PeerName {
     Nats,
     Rabbitmq,
+    RabbitmqTuned,
+    Redis,
 }
 
 impl Args {
@@ -103,9 +111,12 @@ impl Args {
         if self.nats_sync {
             systems.push(System::NatsSync);
         }
-        if self.peers.contains(&PeerName::Rabbitmq) {
-            systems.push(System::Rabbit);
-        }
+        let others = [
+            (PeerName::Rabbitmq, System::Rabbit),
+            (PeerName::RabbitmqTuned, System::RabbitTuned),
+            (PeerName::Redis, System::Redis),
+        ];
+        systems.extend(others.into_iter().filter(|(name, _)| self.peers.contains(name)).map(|(_, system)| system));
         if let Some(program) = &self.wharf {
             systems.push(System::Wharf(Wharf::open(program)?));
         }

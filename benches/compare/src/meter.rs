@@ -7,14 +7,15 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use hdrhistogram::Histogram;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::figures::Quantiles;
+use crate::peer::Headers;
 
-/// Of the number and the time.
-const HEAD_BYTES: usize = 16;
+/// The number and the time follow.
+const HEAD: &str = r#"{"stamp":""#;
 /// Latencies up to ten minutes, in microseconds.
 const LONGEST_US: u64 = 600_000_000;
 /// How often the end of a run is looked for. The figures do not depend on it: they go by the last delivery.
@@ -28,17 +29,29 @@ pub struct Sent {
 }
 
 impl Sent {
-    /// A body of `bytes`, or of what the head takes.
+    /// A JSON object of at least `bytes`, like that of `wharf bench --typical`.
     pub fn body(self, bytes: usize) -> Bytes {
-        let mut body = BytesMut::with_capacity(bytes.max(HEAD_BYTES));
-        body.put_u64_le(self.number);
-        body.put_u64_le(self.due_us);
-        body.resize(bytes.max(HEAD_BYTES), b'x');
-        body.freeze()
+        let mut body = format!(r#"{HEAD}{:016x}{:016x}","data":""#, self.number, self.due_us).into_bytes();
+        body.resize(body.len().max(bytes.saturating_sub(2)), b'x');
+        body.extend_from_slice(br#""}"#);
+        body.into()
     }
 
-    pub fn of(mut body: &[u8]) -> Option<Self> {
-        (body.len() >= HEAD_BYTES).then(|| Self { number: body.get_u64_le(), due_us: body.get_u64_le() })
+    /// The kind, content type and labels of `wharf bench --typical`.
+    pub fn headers(self) -> Headers {
+        vec![
+            ("kind", "send-email".to_owned()),
+            ("content-type", "application/json".to_owned()),
+            ("region", "eu-west".to_owned()),
+            ("tenant", format!("tenant-{}", self.number % 100)),
+            ("request", format!("{:016x}", self.number)),
+        ]
+    }
+
+    pub fn of(body: &[u8]) -> Option<Self> {
+        let stamp = str::from_utf8(body.strip_prefix(HEAD.as_bytes())?.get(..32)?).ok()?;
+        let (number, due_us) = stamp.split_at_checked(16)?;
+        Some(Self { number: u64::from_str_radix(number, 16).ok()?, due_us: u64::from_str_radix(due_us, 16).ok()? })
     }
 }
 
@@ -183,7 +196,7 @@ mod tests {
     fn a_body_tells_its_package() {
         let body = sent(7).body(256);
         assert_eq!((body.len(), Sent::of(&body)), (256, Some(sent(7))));
-        assert_eq!(sent(7).body(0).len(), HEAD_BYTES, "never less than its head");
+        assert!(serde_json::from_slice::<serde_json::Value>(&sent(7).body(0)).is_ok());
         assert_eq!(Sent::of(b"short"), None);
     }
 

@@ -18,6 +18,10 @@ pub const KILL_AFTER_SECONDS: u64 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Mode {
+    /// Typical jobs: 1 KiB of JSON with labels, one package per message, and 256 workers.
+    Typical,
+    /// A backlog of typical jobs: memory and disk use, then the drain rate.
+    TypicalDrain,
     /// Publish, confirm, deliver and ack, as fast as it goes.
     Cycle,
     /// The same over four queues.
@@ -60,6 +64,8 @@ pub struct Workload {
     pub kill: bool,
     /// One package a message, in each submit and in each completion.
     pub single: bool,
+    /// Packages have a kind, a content type and three labels, or the same as headers.
+    pub typical: bool,
 }
 
 /// What the caller may set smaller, for a quick look.
@@ -88,13 +94,17 @@ impl Mode {
             backlog: false,
             kill: false,
             single: false,
+            typical: false,
         };
+        let typical = Workload { payload_bytes: 1024, consumers: 256, single: true, typical: true, ..fast };
         let timed = |rate, most, seconds| {
             let seconds = size.seconds.unwrap_or(seconds);
             Workload { rate, count: most * seconds, seconds: Some(seconds), ..fast }
         };
         let paced = |rate| timed(rate, rate, SECONDS);
         match self {
+            Mode::Typical => typical,
+            Mode::TypicalDrain => Workload { backlog: true, ..typical },
             Mode::Cycle => fast,
             Mode::Cycle4 => Workload { queues: 4, ..fast },
             Mode::Lasting => timed(0, LASTING_MOST, LASTING_SECONDS),
@@ -111,9 +121,11 @@ impl Mode {
     pub fn metrics(self) -> &'static [Metric] {
         use Metric::*;
         match self {
-            Mode::Cycle | Mode::Cycle4 | Mode::Lasting | Mode::Single => &[CyclePerSecond, CpuPerPackage],
+            Mode::Typical | Mode::Cycle | Mode::Cycle4 | Mode::Lasting | Mode::Single => {
+                &[CyclePerSecond, CpuPerPackage]
+            }
             Mode::Publish => &[PublishPerSecond],
-            Mode::Drain => &[DrainPerSecond, MemoryANode, DiskOfAll],
+            Mode::TypicalDrain | Mode::Drain => &[DrainPerSecond, MemoryANode, DiskOfAll],
             Mode::Rate1000 | Mode::Rate10000 => {
                 &[EndToEndP50, EndToEndP99, EndToEndP999, ConfirmP50, ConfirmP99, CpuPerPackage]
             }

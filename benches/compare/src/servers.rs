@@ -21,6 +21,8 @@ const STAGGER: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Lines of a server's log that an error shows.
 const LOG_LINES: usize = 12;
+/// A channel blocks at this many unconfirmed messages. The default is 32, and a producer's window is 512.
+const RABBIT_TUNING: &str = "[{rabbit, [{quorum_commands_soft_limit, 512}]}].";
 
 /// The ports of a run, on loopback.
 #[derive(Clone, Copy, Debug)]
@@ -88,7 +90,7 @@ impl Cluster {
             let name = node_name(number);
             let config = nats_config(number, ports, &self.data.inside(&name), sync_always);
             fs::write(self.data.path().join(format!("{name}.conf")), config).context("writing a configuration")?;
-            let mut command = tree.command("/usr/sbin/nats-server");
+            let mut command = tree.command("nats-server");
             command.args(["-c", &self.data.inside(&format!("{name}.conf"))]);
             self.spawn(name, command, true)?;
             listens(ports.clients()[number]).await?;
@@ -97,10 +99,12 @@ impl Cluster {
     }
 
     /// Three RabbitMQ nodes, which find each other by a list in their configuration.
-    pub fn start_rabbit(&mut self, tree: &Tree, ports: Ports) -> Result<()> {
+    pub fn start_rabbit(&mut self, tree: &Tree, ports: Ports, tuned: bool) -> Result<()> {
         ports.check_free()?;
+        let advanced = if tuned { RABBIT_TUNING } else { "[]." };
+        fs::write(self.data.path().join("advanced.config"), advanced).context("writing a configuration")?;
         fs::write(self.data.path().join("rabbit.conf"), rabbit_config()).context("writing a configuration")?;
-        let mut names = tree.command("/usr/bin/epmd");
+        let mut names = tree.command("epmd");
         names.args(["-address", "127.0.0.1", "-port", &ports.names().to_string()]);
         self.spawn("epmd".to_owned(), names, false)?;
         for number in 0..NODES {
@@ -109,7 +113,7 @@ impl Cluster {
             let outside = self.data.path().join(&name);
             fs::create_dir_all(&outside).context("making a home")?;
             write_secret(&outside.join(".erlang.cookie"))?;
-            let mut command = tree.command("/usr/lib/rabbitmq/bin/rabbitmq-server");
+            let mut command = tree.command("rabbitmq-server");
             command
                 .env("HOME", &home)
                 .env("ERL_EPMD_ADDRESS", "127.0.0.1")
@@ -120,11 +124,31 @@ impl Cluster {
                 .env("RABBITMQ_DIST_PORT", ports.peers()[number].to_string())
                 .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", "-kernel inet_dist_use_interface {127,0,0,1}")
                 .env("RABBITMQ_CONFIG_FILE", self.data.inside("rabbit.conf"))
+                .env("RABBITMQ_ADVANCED_CONFIG_FILE", self.data.inside("advanced.config"))
                 .env("RABBITMQ_ENABLED_PLUGINS_FILE", format!("{home}/plugins"))
                 .env("RABBITMQ_MNESIA_BASE", format!("{home}/db"))
                 .env("RABBITMQ_LOG_BASE", format!("{home}/log"))
                 .env("RABBITMQ_PID_FILE", format!("{home}/pid"));
             self.spawn(name, command, true)?;
+        }
+        Ok(())
+    }
+
+    /// A Redis primary and two asynchronous replicas, which all sync their append-only files on every write.
+    pub async fn start_redis(&mut self, tree: &Tree, ports: Ports) -> Result<()> {
+        ports.check_free()?;
+        for (number, port) in ports.clients().into_iter().enumerate() {
+            let name = format!("redis{}", number + 1);
+            let dir = self.data.inside(&name);
+            fs::create_dir_all(&dir).context("making a data directory")?;
+            let mut command = tree.command("redis-server");
+            command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--dir", &dir, "--save", ""]);
+            command.args(["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"]);
+            if number > 0 {
+                command.args(["--replicaof", "127.0.0.1", &ports.clients()[0].to_string()]);
+            }
+            self.spawn(name, command, true)?;
+            listens(port).await?;
         }
         Ok(())
     }

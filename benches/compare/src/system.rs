@@ -8,6 +8,7 @@ use crate::interrupt::Interrupt;
 use crate::mode::{Mode, Workload};
 use crate::peer::nats::Nats;
 use crate::peer::rabbit::Rabbit;
+use crate::peer::redis::Redis;
 use crate::servers::{Cluster, Ports};
 use crate::tree::Tree;
 use crate::wharf::Wharf;
@@ -20,6 +21,10 @@ pub enum System {
     NatsSync,
     /// A quorum queue of three members.
     Rabbit,
+    /// The same with a higher flow control limit.
+    RabbitTuned,
+    /// A stream with a consumer group. The primary confirms after its own fsync, without waiting for a replica.
+    Redis,
     Wharf(Wharf),
 }
 
@@ -36,12 +41,18 @@ impl System {
             System::Nats => "nats",
             System::NatsSync => "nats sync",
             System::Rabbit => "rabbitmq",
+            System::RabbitTuned => "rabbitmq tuned",
+            System::Redis => "redis",
             System::Wharf(_) => "wharf",
         }
     }
 
     /// One run of a mode. Its servers are stopped and their data is gone when this returns.
     pub async fn measure(&self, mode: Mode, workload: Workload, place: &mut Place<'_>) -> Result<Figures> {
+        // Redis has no failover of its own.
+        if workload.kill && matches!(self, System::Redis) {
+            return Ok(Figures::default());
+        }
         let data = place.tree.data_dir()?;
         let ran = match self {
             System::Wharf(wharf) => wharf.run(workload, &data, place.interrupt).await,
@@ -75,9 +86,13 @@ impl System {
                 cluster.start_nats(tree, ports, matches!(self, System::NatsSync)).await?;
                 drive::run(&Nats::new(&ports.clients()), cluster, workload).await
             }
-            System::Rabbit => {
-                cluster.start_rabbit(tree, ports)?;
+            System::Rabbit | System::RabbitTuned => {
+                cluster.start_rabbit(tree, ports, matches!(self, System::RabbitTuned))?;
                 drive::run(&Rabbit::new(&ports.clients()), cluster, workload).await
+            }
+            System::Redis => {
+                cluster.start_redis(tree, ports).await?;
+                drive::run(&Redis::new(ports.clients()[0])?, cluster, workload).await
             }
             System::Wharf(_) => Err(anyhow!("wharf starts its own servers")),
         }

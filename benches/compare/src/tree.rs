@@ -1,4 +1,4 @@
-//! The Debian tree that `setup` makes, and how programs run in it.
+//! The conda environment that `setup` makes, and how programs run in it.
 //!
 //! Each program is the first process of a namespace of its own: when it is killed, or when this program
 //! ends in whatever way, nothing of it is left.
@@ -16,13 +16,11 @@ use tokio::time::timeout;
 use crate::proc;
 
 /// Written by `setup` when it is done: a line for each peer, name and version.
-const MARK: &str = "etc/wharf-peers";
+const MARK: &str = "wharf-peers";
 /// Where the servers of a run keep their data, within the tree.
 const DATA: &str = "var/tmp/compare";
-const NATS: &str = "usr/sbin/nats-server";
 /// A killed program is gone within this.
 const GONE_WITHIN: Duration = Duration::from_secs(20);
-const RABBIT: &str = "usr/lib/rabbitmq/bin/rabbitmq-server";
 
 #[derive(Clone, Debug)]
 pub struct Tree {
@@ -36,13 +34,8 @@ impl Tree {
         if !root.join(MARK).is_file() {
             bail!("{} is no finished tree of the peers; {make}", root.display());
         }
-        for program in [NATS, RABBIT] {
-            if !root.join(program).exists() {
-                bail!("{} lacks {program}; remove it and {make}", root.display());
-            }
-        }
         if !rustix::process::geteuid().is_root() {
-            bail!("must be run as root: the peers run in {} by chroot", root.display());
+            bail!("must be run as root, because every server runs in a PID namespace of its own");
         }
         Ok(Self { root: root.canonicalize().with_context(|| format!("finding {}", root.display()))? })
     }
@@ -61,12 +54,11 @@ impl Tree {
         Ok(DataDir { path })
     }
 
-    /// `program` in the tree. A path of the tree is named as the program will see it.
+    /// An installed program.
     pub fn command(&self, program: &str) -> Command {
-        let mut command = alone();
-        // In the order of unshare: the root first, then /proc in it.
-        command.arg(format!("--root={}", self.root.display())).arg("--mount-proc").arg("--").arg(program);
-        command.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").env("LANG", "C.UTF-8");
+        let mut command = command_outside(Path::new(program));
+        let path = format!("{}/bin:/usr/sbin:/usr/bin:/sbin:/bin", self.root.display());
+        command.env_clear().env("PATH", path).env("LANG", "C.UTF-8");
         command
     }
 }
@@ -118,9 +110,9 @@ impl DataDir {
         &self.path
     }
 
-    /// The same directory, or one below, as programs in the tree see it.
+    /// A path below it, for a configuration.
     pub fn inside(&self, below: &str) -> String {
-        format!("/{DATA}/{below}")
+        self.path.join(below).display().to_string()
     }
 }
 
@@ -150,10 +142,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let error = Tree::open(dir.path()).unwrap_err().to_string();
         assert!(error.contains("benches/compare/setup"), "{error}");
-        fs::create_dir(dir.path().join("etc")).unwrap();
         fs::write(dir.path().join(MARK), "nats-server 2.10.27-1\n").unwrap();
-        let error = Tree::open(dir.path()).unwrap_err().to_string();
-        assert!(error.contains("lacks usr/sbin/nats-server"), "{error}");
         let versions = Tree { root: dir.path().to_owned() }.versions().unwrap();
         assert_eq!(versions, [("nats-server".to_owned(), "2.10.27-1".to_owned())]);
     }

@@ -77,7 +77,12 @@ fn flags(workload: Workload) -> Vec<String> {
         None => flag("count", workload.count.to_string()),
         Some(seconds) => flag("duration", format!("{seconds}s")),
     }
-    for (set, name) in [(workload.backlog, "backlog"), (workload.kill, "kill-leader"), (workload.single, "single")] {
+    for (set, name) in [
+        (workload.backlog, "backlog"),
+        (workload.kill, "kill-leader"),
+        (workload.single, "single"),
+        (workload.typical, "typical"),
+    ] {
         flags.extend(set.then(|| format!("--{name}")));
     }
     flags

@@ -68,7 +68,7 @@ const NEWS: &str = "news";
 /// The most packages that one run holds in mind, a byte each.
 const MAX_COUNT: u64 = 1_000_000_000;
 const MAX_QUEUES: u64 = 1_000;
-const MAX_CONSUMERS: u64 = 1_000;
+const MAX_CONSUMERS: u64 = 10_000;
 const MAX_CALLERS: u64 = 512;
 /// A run in which the leader is lost, unless told otherwise: its rate and length, and when at the latest.
 const KILL_RATE: u64 = 1_000;
@@ -86,6 +86,7 @@ Local nodes share the CPUs with the load generator. Compare only runs from the s
 Examples:
   wharf bench                                    publish and consume concurrently
   wharf bench --backlog --count 300000           publish everything, then consume it
+  wharf bench --typical                          1 KiB of JSON with labels, unbatched, for 256 workers
   wharf bench --duration 60s                     maximum throughput for one minute
   wharf bench --rate 1000 --duration 30s         latency at a fixed rate, from each scheduled send time
   wharf bench --waiting 1000000                  with a backlog of one million in another queue
@@ -106,6 +107,7 @@ pub struct Bench {
     count: Option<u64>,
     /// Payload size, such as 256 or 4KiB.
     #[arg(long, default_value = "256", value_name = "SIZE", value_parser = payload)]
+    #[arg(default_value_if("typical", "true", "1KiB"))]
     payload: u64,
     /// Number of queues to spread the packages over.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MAX_QUEUES))]
@@ -115,6 +117,7 @@ pub struct Bench {
     producers: u64,
     /// Number of consumers, each with its own connection.
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MAX_CONSUMERS))]
+    #[arg(default_value_if("typical", "true", "256"))]
     consumers: u64,
     /// Maximum number of unconfirmed packages per producer.
     #[arg(long, default_value_t = 512, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=65_536))]
@@ -181,6 +184,9 @@ pub struct Bench {
     /// Disable batching: send one package per submit and per completion.
     #[arg(long, conflicts_with = "unary")]
     single: bool,
+    /// Typical jobs: JSON with a kind and three labels, and --single. The defaults become 1KiB and 256 consumers.
+    #[arg(long, conflicts_with_all = ["unary", "calls", "fanout"])]
+    typical: bool,
     /// Number of nodes to start.
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     nodes: u64,
@@ -276,7 +282,7 @@ impl Bench {
             return usage("the run must last at least three times as long as --lag; increase --duration");
         }
         let (payload_bytes, window) = (usize::try_from(self.payload)?, usize::try_from(self.window)?);
-        let &Self { producers, consumers, prefetch, single, waiting, .. } = self;
+        let &Self { producers, consumers, prefetch, single, typical, waiting, .. } = self;
         Ok(Plan {
             mode,
             // Every queue gets its copy of the last one, too.
@@ -291,7 +297,8 @@ impl Bench {
             rate,
             until,
             waiting,
-            single,
+            single: single || typical,
+            typical,
             groups: self.groups,
         })
     }

@@ -49,6 +49,8 @@ pub struct Plan {
     pub waiting: u64,
     /// One package a message.
     pub single: bool,
+    /// JSON payloads, with a kind and labels.
+    pub typical: bool,
     /// Packages go to so many groups in turn.
     pub groups: Option<u64>,
 }
@@ -132,6 +134,9 @@ impl Plan {
     }
 }
 
+/// No binary stamp starts like this, because its number would be too large.
+const JSON_START: &str = r#"{"stamp":""#;
+
 /// What a package carries, so that whoever gets it can tell which one it is and when it was due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
@@ -152,14 +157,30 @@ impl Stamp {
         NewPackage::new(queue, payload)
     }
 
+    /// The same as a JSON object of at least `bytes`. One label is constant, one has 100 values and one is unique.
+    pub fn typical_package(self, queue: &str, bytes: usize) -> NewPackage {
+        let mut payload = format!(r#"{JSON_START}{:016x}{:016x}","data":""#, self.number, self.due_us).into_bytes();
+        payload.resize(payload.len().max(bytes.saturating_sub(2)), b'x');
+        payload.extend_from_slice(br#""}"#);
+        let package = NewPackage::new(queue, payload).with_kind("send-email").with_content_type("application/json");
+        package
+            .with_label("region", "eu-west")
+            .with_label("tenant", format!("tenant-{}", self.number % 100))
+            .with_label("request", format!("{:016x}", self.number))
+    }
+
     /// What a package carries. None: it is none of this run.
     pub fn of(package: &Package) -> Option<Self> {
+        let hex = |text| u64::from_str_radix(text, 16).ok();
+        if let Some(json) = package.payload.strip_prefix(JSON_START.as_bytes()) {
+            let (number, due_us) = str::from_utf8(json.get(..32)?).ok()?.split_at_checked(16)?;
+            return Some(Self { number: hex(number)?, due_us: hex(due_us)? });
+        }
         if let Some((stamp, _)) = package.payload.split_first_chunk::<STAMP_BYTES>() {
             let mut stamp = &stamp[..];
             return Some(Self { number: stamp.get_u64_le(), due_us: stamp.get_u64_le() });
         }
         let (number, due_us) = package.id.strip_prefix("bench-")?.split_once('-')?;
-        let hex = |text| u64::from_str_radix(text, 16).ok();
         Some(Self { number: hex(number)?, due_us: hex(due_us)? })
     }
 }
@@ -185,6 +206,7 @@ mod tests {
             until: None,
             waiting: 0,
             single: false,
+            typical: false,
         }
     }
 
@@ -252,5 +274,13 @@ mod tests {
             assert_eq!(Stamp::of(&got), Some(stamp), "{size}");
         }
         assert_eq!(Stamp::of(&Package { id: "else".into(), ..Default::default() }), None);
+    }
+
+    #[test]
+    fn a_typical_package_is_json_of_the_given_size_with_its_stamp() {
+        let stamp = Stamp { number: 1234, due_us: u64::MAX };
+        let payload = stamp.typical_package("q", 1024).payload;
+        assert!(payload.len() == 1024 && serde_json::from_slice::<serde_json::Value>(&payload).unwrap().is_object());
+        assert_eq!(Stamp::of(&Package { payload, ..Package::default() }), Some(stamp));
     }
 }

@@ -102,7 +102,9 @@ impl Scene {
                 break;
             }
             let stamp = Stamp { number, due_us };
-            let mut package = stamp.package(&queues[plan.queue_of(number)], &filler);
+            let queue = &queues[plan.queue_of(number)];
+            let mut package =
+                if plan.typical { stamp.typical_package(queue, filler.len()) } else { stamp.package(queue, &filler) };
             if let Some(groups) = plan.groups {
                 package.group_key = (number % groups).to_string();
             }

@@ -4,6 +4,7 @@
 
 pub mod nats;
 pub mod rabbit;
+pub mod redis;
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -34,9 +35,11 @@ pub trait Peer: Clone + Send + Sync + 'static {
 /// Resolves when a package is confirmed, or certainly will not be.
 pub type Confirm = BoxFuture<'static, Result<()>>;
 
+pub type Headers = Vec<(&'static str, String)>;
+
 pub trait Producer: Clone + Send + Sync + 'static {
     /// Sends a package on its way.
-    fn publish(&self, queue: usize, body: Bytes) -> impl Future<Output = Result<Confirm>> + Send;
+    fn publish(&self, queue: usize, body: Bytes, headers: Headers) -> impl Future<Output = Result<Confirm>> + Send;
 }
 
 pub trait Consumer: Send + 'static {

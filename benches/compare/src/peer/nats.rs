@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use tokio::time::{Instant, sleep};
 
-use super::{Confirm, queue_name};
+use super::{Confirm, Headers, queue_name};
 
 /// A new cluster places a stream once it has its leader and has heard what room each node has. A node says so
 /// at its start and then rarely: now and then this takes a while.
@@ -120,8 +120,13 @@ impl super::Peer for Nats {
 }
 
 impl super::Producer for Context {
-    async fn publish(&self, queue: usize, body: Bytes) -> Result<Confirm> {
-        let ack = Context::publish(self, queue_name(queue), body).await?;
+    async fn publish(&self, queue: usize, body: Bytes, headers: Headers) -> Result<Confirm> {
+        let mut map = async_nats::HeaderMap::new();
+        headers.into_iter().for_each(|(name, value)| map.insert(name, value));
+        let ack = match map.is_empty() {
+            true => Context::publish(self, queue_name(queue), body).await?,
+            false => self.publish_with_headers(queue_name(queue), map, body).await?,
+        };
         Ok(Box::pin(async move {
             ack.await?;
             Ok(())

@@ -11,7 +11,7 @@ use lapin::types::{AMQPValue, FieldTable};
 use lapin::{BasicProperties, Channel, Confirmation, Connection, ConnectionProperties};
 use tokio::time::{Instant, sleep};
 
-use super::{Confirm, queue_name};
+use super::{Confirm, Headers, queue_name};
 
 /// Three Erlang nodes that boot at once on few cores and find each other.
 const READY_WITHIN: Duration = Duration::from_secs(120);
@@ -99,8 +99,15 @@ impl super::Peer for Rabbit {
 }
 
 impl super::Producer for Line {
-    async fn publish(&self, queue: usize, body: Bytes) -> Result<Confirm> {
-        let properties = BasicProperties::default().with_delivery_mode(PERSISTENT);
+    async fn publish(&self, queue: usize, body: Bytes, headers: Headers) -> Result<Confirm> {
+        let mut properties = BasicProperties::default().with_delivery_mode(PERSISTENT);
+        if !headers.is_empty() {
+            let mut table = FieldTable::default();
+            for (name, value) in headers {
+                table.insert(name.into(), AMQPValue::LongString(value.into()));
+            }
+            properties = properties.with_headers(table);
+        }
         let options = BasicPublishOptions::default();
         let queue = queue_name(queue).into();
         let confirm = self.channel.basic_publish("".into(), queue, options, &body, properties).await?;
