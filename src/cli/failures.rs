@@ -101,8 +101,13 @@ impl FailuresVerb {
         let (mut count, selector) = client.count_failures(selector).await?;
         if count > 0 && !select.consent.dry_run {
             select.consent.ask(&format!("{verb} {} of {}", consent::packages(count), selector.queue))?;
+            let selected = count;
             count =
                 if purge { client.purge_failures(selector).await? } else { client.retry_failures(selector).await? };
+            if !purge && count < selected {
+                let skipped = consent::packages(selected - count);
+                output::note(format_args!("skipped {skipped}: no longer dead, or the id or unique key is in use"));
+            }
         }
         output::line(count)?;
         output::note(format_args!("packages {}{done}", if select.consent.dry_run { "would be " } else { "" }));

@@ -303,6 +303,13 @@ impl QueueVerb {
                 let to = verb.to.unwrap_or_default();
                 output::line(client.redrive_queue(&verb.from, &to, verb.max).await?)?;
                 output::note("packages redriven");
+                let left =
+                    client.get_queue(&verb.from).await.ok().and_then(|queue| queue.stats).unwrap_or_default().dead;
+                if verb.max == 0 && left > 0 {
+                    output::note(format_args!(
+                        "{left} DEAD packages remain; one is skipped if its id or unique key is in use at the destination"
+                    ));
+                }
             }
         }
         Ok(Exit::Ok)

@@ -172,3 +172,17 @@ async fn a_publish_returns_the_holder_of_a_unique_key() {
     let published = scene.client.publish("news", keyed("", "second")).await.unwrap();
     assert_eq!((published[0].id.as_str(), published[0].duplicate), ("holder", true));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bulk_retry_reports_packages_whose_unique_key_is_in_use() {
+    let scene = start(1).await;
+    scene.sh("wharf submit jobs x --unique-key k").await.ok();
+    let mut worker = scene.client.call_worker("test", [QUEUE]);
+    let lease = worker.lease(1, SOON / 2).await.unwrap().leases.remove(0);
+    worker.settle(&lease, Err(Failure::permanent("boom"))).await.unwrap();
+    scene.sh("wharf submit jobs y --unique-key k").await.ok();
+    for command in ["wharf queue redrive jobs", "wharf failures retry jobs --pattern boom --yes"] {
+        let ran = scene.sh(command).await;
+        assert!(ran.ok() == "0" && ran.err.contains("unique key is in use"), "{command}: {}", ran.err);
+    }
+}
