@@ -18,6 +18,8 @@ const READY_WITHIN: Duration = Duration::from_secs(120);
 const RETRY_EVERY: Duration = Duration::from_millis(200);
 /// Packages that a stream lets be under way without an ack: never what holds this workload back.
 const MAX_ACK_PENDING: i64 = 100_000;
+/// With an fsync for each write, a full window takes longer than the client's default of 5 s.
+const CONFIRM_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub struct Nats {
@@ -33,7 +35,9 @@ impl Nats {
     async fn connect(&self) -> Result<Context> {
         let urls: Vec<&str> = self.urls.iter().flatten().map(String::as_str).collect();
         let client = async_nats::connect(urls).await.context("connecting to NATS")?;
-        Ok(jetstream::new(client))
+        let mut context = jetstream::new(client);
+        context.set_timeout(CONFIRM_WITHIN);
+        Ok(context)
     }
 
     async fn declare_one(context: &Context, queue: usize) -> Result<usize> {
@@ -79,13 +83,15 @@ impl super::Peer for Nats {
 
     async fn declare(&self, queues: usize) -> Result<usize> {
         let began = Instant::now();
-        let context = loop {
+        let mut context = loop {
             match self.connect().await {
                 Ok(context) => break context,
                 Err(error) if began.elapsed() > READY_WITHIN => return Err(error),
                 Err(_) => sleep(RETRY_EVERY).await,
             }
         };
+        // A cluster that is still forming does not answer at all.
+        context.set_timeout(Duration::from_secs(5));
         let mut leader = None;
         for queue in 0..queues {
             let of_this = loop {
