@@ -27,7 +27,7 @@ pub struct Set {
     /// Whether a submit creates a queue that does not exist [default: false]
     #[arg(long, value_name = "BOOL", value_parser = wharf_base::input::boolean)]
     auto_create_queues: Option<bool>,
-    /// Memory limit for all packages, on each node [default: 4GiB]
+    /// Memory limit for all packages on each node, not counting payloads that can wait on disk [default: 4GiB]
     #[arg(long, value_name = "SIZE", value_parser = args::size)]
     memory_budget_bytes: Option<u64>,
     /// Maximum number of ids remembered after their packages are removed [default: 20000000]

@@ -1,6 +1,8 @@
 //! Turns a state from a backup into the first state of a new cluster, or into packages for a running one.
 
+use bytes::Bytes;
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+use wharf_base::types::stored::StoredPayload;
 use wharf_base::types::{Revision, State as Phase, Wall, limits};
 
 use crate::command::{Batch, CloseSession, Command, NewPackage, Op, PauseQueue};
@@ -36,8 +38,13 @@ impl Machine {
         Ok(self)
     }
 
-    /// The unfinished packages of a queue in their order, and with `dead` its dead ones, as they would be submitted.
-    pub fn to_restore(&self, queue: &str, dead: bool) -> Result<impl Iterator<Item = NewPackage>> {
+    /// The unfinished packages of a queue in their order, and with `dead` its dead ones, as they would be submitted. One
+    /// whose payload is in a file comes with its location instead.
+    pub fn to_restore(
+        &self,
+        queue: &str,
+        dead: bool,
+    ) -> Result<impl Iterator<Item = (NewPackage, Option<&StoredPayload>)>> {
         let line = self.index.line(self.queue_no(queue)?);
         let packages = line.roll.from(0).map(|(_, slot)| (slot, self.state.packages.at(slot)));
         let wanted = packages.filter(move |(slot, package)| match package.phase {
@@ -50,11 +57,11 @@ impl Machine {
         });
         Ok(wanted.map(|(_, package)| {
             let body = &package.body;
-            NewPackage {
+            let new = NewPackage {
                 queue: body.queue().to_string(),
                 id: body.id().to_string(),
                 kind: body.kind().to_string(),
-                payload: body.share_payload(),
+                payload: if body.stored().is_some() { Bytes::new() } else { body.share_payload() },
                 content_type: body.content_type().to_owned(),
                 labels: body.labels().iter().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
                 priority: body.priority().map(u32::from),
@@ -66,7 +73,8 @@ impl Machine {
                 forward_to: body.forward_to().unwrap_or_default().to_owned(),
                 forward_heard: false,
                 flow: package.flow().map(Box::new),
-            }
+            };
+            (new, body.stored())
         }))
     }
 }

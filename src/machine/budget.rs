@@ -2,6 +2,7 @@
 
 use wharf_base::types::limits;
 
+use super::state::Package;
 use super::{Machine, Reject, version};
 
 /// Packages get this share of a node's memory. A node holds two states while it installs a snapshot, and the allocator
@@ -22,10 +23,29 @@ impl Machine {
         self.state.cluster.memory_budget_bytes.min(self.usable_memory() / PACKAGES_DIVISOR)
     }
 
+    /// The bytes that count against the memory budget.
+    #[inline]
+    pub(crate) fn memory_used(&self) -> u64 {
+        self.index.bytes - self.payload_bytes()
+    }
+
+    /// The same without finished packages, which are removed to make room.
+    #[inline]
+    pub(crate) fn memory_needed(&self) -> u64 {
+        self.memory_used() - self.index.finished_bytes
+    }
+
+    /// How much counts against the memory budget of a package of `bytes` with a payload of this length.
+    #[inline(always)]
+    pub(crate) fn memory_cost(&self, bytes: u64, payload_len: usize) -> u64 {
+        let can_move = self.has_payload_files() && payload_len > limits::INLINE_PAYLOAD_BYTES;
+        if can_move { bytes - payload_len as u64 } else { bytes }
+    }
+
     /// Whether the state is within a tenth of a budget that the nodes' memory has lowered.
     pub fn is_near_node_memory(&self) -> bool {
         let near = |used: u64, budget: u64, configured: u64| budget < configured && used >= budget - budget / 10;
-        let (cluster, live) = (&self.state.cluster, self.index.bytes - self.index.finished_bytes);
+        let (cluster, live) = (&self.state.cluster, self.memory_needed());
         near(live, self.memory_budget(), cluster.memory_budget_bytes)
             || near(self.index.tombstones, self.dedup_budget(), cluster.dedup_budget)
     }
@@ -47,21 +67,22 @@ impl Machine {
         Reject::MemoryBudget { limit_bytes: self.memory_budget() }
     }
 
-    /// By how much the packages that a completion creates may exceed the memory budget. `freed`: the size of the package
-    /// that it completes. A completion that does not grow the state always fits.
-    pub(crate) fn completion_allowance(&self, freed: u64) -> u64 {
+    /// By how much the packages that a completion creates may exceed the memory budget. `freed`: the package that it
+    /// completes. A completion that does not grow the state always fits.
+    pub(crate) fn completion_allowance(&self, freed: &Package) -> u64 {
         if self.state.version < version::BOUNDED {
             return 0;
         }
         let budget = self.memory_budget();
-        let excess = (self.index.bytes - self.index.finished_bytes).saturating_sub(budget);
-        excess.max(budget / limits::COMPLETION_HEADROOM_DIVISOR) + freed
+        let excess = self.memory_needed().saturating_sub(budget);
+        excess.max(budget / limits::COMPLETION_HEADROOM_DIVISOR)
+            + self.memory_cost(freed.bytes(), freed.body.payload_len())
     }
 
     /// Like [`Machine::make_room`], for packages that may exceed the budget by `allowance`.
     pub(crate) fn make_room_within(&mut self, bytes: u64, allowance: u64) -> bool {
         self.make_room(bytes) || {
-            let wanted = (self.index.bytes - self.index.finished_bytes).saturating_add(bytes);
+            let wanted = self.memory_needed().saturating_add(bytes);
             allowance > 0 && wanted <= self.memory_budget().saturating_add(allowance)
         }
     }

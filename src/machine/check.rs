@@ -67,9 +67,7 @@ impl Machine {
             }
             let finished = package.phase.is_finished();
             expect(!finished || !package.suspect, &|| format!("{}: finished under suspicion", name()));
-            expect(!package.leaves() || package.body.payload().is_empty(), &|| {
-                format!("{}: keeps its payload", name())
-            });
+            expect(!package.leaves() || package.body.payload_len() == 0, &|| format!("{}: keeps its payload", name()));
         }
         for (number, session) in state.sessions.iter() {
             let hold = self.index.held(number);
@@ -102,6 +100,7 @@ impl Machine {
         same("queue names", live.queue_by_name == fresh.queue_by_name);
         same("session ids", live.session_by_id == fresh.session_by_id);
         same("bytes", (live.bytes, live.finished_bytes) == (fresh.bytes, fresh.finished_bytes));
+        same("payload bytes", live.payloads == fresh.payloads);
         same("tombstones", live.tombstones == fresh.tombstones);
         same("leases", live.leases == fresh.leases);
         same("keepers", live.keepers == fresh.keepers);

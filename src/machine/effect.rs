@@ -71,7 +71,7 @@ impl Delivery {
             + self.inputs.as_ref().map_or(0, |inputs| {
                 crate::view::Input::bytes_of(&self.inputs) + inputs.iter().map(input).sum::<usize>()
             });
-        FIELDS + body.payload().len() + body.id().len() + body.kind().len() + labels + self.checkpoint.len() + related
+        FIELDS + body.payload_len() + body.id().len() + body.kind().len() + labels + self.checkpoint.len() + related
     }
 }
 

@@ -17,6 +17,7 @@ use wharf_base::types::{QueueName, State as Phase, Ticks, Wall};
 
 use self::watches::Watches;
 use super::pattern::Patterns;
+use super::payloads::PayloadBytes;
 use super::state::{Package, QueueNo, SessionNo, Slot, State};
 use super::tables::Cells;
 use super::tables::ids::{Known, Named};
@@ -47,6 +48,7 @@ pub struct Index {
     pub bytes: u64,
     /// Of them, those of finished packages that would go for new ones.
     pub finished_bytes: u64,
+    pub payloads: PayloadBytes,
     pub tombstones: u64,
     pub leases: u64,
     pub patterns: Patterns,
@@ -222,6 +224,7 @@ impl Index {
         let bytes = package.bytes();
         line.bytes += bytes;
         self.bytes += bytes;
+        self.payloads.add(&package.body);
         self.place(slot, package);
     }
 
@@ -239,6 +242,7 @@ impl Index {
         }
         line.bytes -= bytes;
         self.bytes -= bytes;
+        self.payloads.remove(&package.body);
     }
 
     /// Enters a package into the orders and timers of its state. A lease's session is told apart

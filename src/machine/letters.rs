@@ -198,7 +198,7 @@ fn dead_letter(package: &Package, queue: QueueName, id: PackageId, now: Wall, ve
     for (name, own) in [(GROUP_KEY, body.group()), (UNIQUE_KEY, body.unique_key())] {
         labels.extend(key_of(body, own, name, version).map(|key| (name.into(), (*key).into())));
     }
-    letter(package, queue, labels, body.content_type().into(), id, now, body.payload())
+    body.copy(letter_profile(package, queue, labels, body.content_type().into()), id, now)
 }
 
 /// The result, or word that there is none.
@@ -209,21 +209,12 @@ fn outcome(package: &Package, queue: QueueName, id: PackageId, now: Wall) -> Pac
     let carried = package.carried().filter(|_| done);
     let content_type = carried.and_then(|carried| carried.result_content_type.as_deref()).unwrap_or_default().into();
     let result = carried.map_or(&[][..], |carried| &carried.result);
-    letter(package, queue, labels, content_type, id, now, result)
+    PackageBody::new(letter_profile(package, queue, labels, content_type), id, package.body.priority(), now, result)
 }
 
-/// Of the package's kind and priority.
-fn letter(
-    package: &Package,
-    queue: QueueName,
-    mut labels: Vec<Label>,
-    content_type: Box<str>,
-    id: PackageId,
-    now: Wall,
-    payload: &[u8],
-) -> PackageBody {
+/// Of the package's kind.
+fn letter_profile(package: &Package, queue: QueueName, mut labels: Vec<Label>, content_type: Box<str>) -> Arc<Profile> {
     labels.sort();
     let options = BodyOptions { content_type, labels: labels.into(), ..BodyOptions::default() };
-    let profile = Arc::new(Profile { queue, kind: package.body.kind().clone(), options });
-    PackageBody::new(profile, id, package.body.priority(), now, payload)
+    Arc::new(Profile { queue, kind: package.body.kind().clone(), options })
 }

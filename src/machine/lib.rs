@@ -10,7 +10,7 @@
 //! that began from a snapshot.
 //! `check` lists what else holds after each step.
 //!
-//! Absent on purpose: who is leader, which streams live, where bytes are stored.
+//! Absent on purpose: who is leader, which streams live. `apply` never depends on where a payload is ([`payloads`]).
 
 pub mod access;
 pub mod alerts;
@@ -31,6 +31,7 @@ mod list;
 mod matching;
 mod on;
 pub mod pattern;
+pub mod payloads;
 mod read;
 pub mod reject;
 pub mod rows;

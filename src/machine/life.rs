@@ -195,6 +195,9 @@ impl Machine {
                 Rare { finish: wall, worker, turn: 0, ..Rare::clone(own) }.into()
             }
         };
+        if phase != Phase::Dead || moved_to.is_some() || package.moved() {
+            self.index.payloads.remove(&package.body);
+        }
         self.shift(slot, end, |package| {
             package.phase = phase;
             package.session = NONE;
@@ -369,21 +372,21 @@ impl Machine {
     /// Makes room in the memory budget: results first, then finished packages, queue by queue.
     #[inline]
     pub(super) fn make_room(&mut self, bytes: u64) -> bool {
-        self.index.bytes.saturating_add(bytes) <= self.memory_budget() || self.evict(bytes)
+        self.memory_used().saturating_add(bytes) <= self.memory_budget() || self.evict(bytes)
     }
 
     #[cold]
     fn evict(&mut self, bytes: u64) -> bool {
         let budget = self.memory_budget();
         let mut left = limits::MAX_CHANGES_A_COMMAND;
-        while self.index.bytes.saturating_add(bytes) > budget && left > 0 {
+        while self.memory_used().saturating_add(bytes) > budget && left > 0 {
             let Some(queue) = self.index.keepers.first().copied() else { break };
             let Some((_, slot)) = self.index.line(queue).finished.first() else { break };
             self.remove(slot, true);
             self.index.arm_queue(&self.state, queue);
             left -= 1;
         }
-        self.index.bytes.saturating_add(bytes) <= budget
+        self.memory_used().saturating_add(bytes) <= budget
     }
 
     /// A queue that is sealed and has nothing more to do has ended: tell who works it and who waits.
@@ -528,7 +531,7 @@ fn ending(last: &mut Option<triomphe::Arc<Rare>>, finish: Wall, worker: Option<&
 }
 
 fn drop_payload(package: &mut Package) {
-    if !package.body.payload().is_empty() {
+    if package.body.payload_len() > 0 {
         package.body = package.body.without_payload();
     }
     if package.carried().is_some_and(|carried| carried.inputs.is_some()) {

@@ -1,6 +1,7 @@
 //! The state as bytes: written from a frozen copy while apply goes on, and read back.
 //!
-//! The form is canonical: equal states give equal bytes, so its hash is the state's hash. A node's own files have the same with its
+//! The form is canonical: equal states give equal bytes, except that a payload in a file is written as its location. The state
+//! hash therefore covers only the length and checksum of payloads that can be in files. A node's own files have their
 //! tombstones in other records: cut at the borders of [`Stretch`]es, which it writes only once.
 
 mod load;
@@ -9,26 +10,28 @@ mod scheduling;
 use std::io::{self, Read, Write};
 use std::ops::Range;
 
+use bytes::Bytes;
 use prost::Message;
 use prost::encoding::encode_varint;
 use wharf_base::proto::internal::snapshot_free::Table;
 use wharf_base::proto::internal::snapshot_record::Record;
 use wharf_base::proto::internal::snapshot_sweep::Work as StoredWork;
 use wharf_base::proto::internal::{
-    SnapshotAlert, SnapshotAttribute, SnapshotEnd, SnapshotFailure, SnapshotFree, SnapshotGlobals, SnapshotNodeAlarm,
-    SnapshotPackage, SnapshotQueue, SnapshotRare, SnapshotRecord, SnapshotRedrive, SnapshotRoute, SnapshotSession,
-    SnapshotSweep,
+    PayloadLocation, SnapshotAlert, SnapshotAttribute, SnapshotEnd, SnapshotFailure, SnapshotFree, SnapshotGlobals,
+    SnapshotNodeAlarm, SnapshotPackage, SnapshotQueue, SnapshotRare, SnapshotRecord, SnapshotRedrive, SnapshotRoute,
+    SnapshotSession, SnapshotSweep,
 };
 use wharf_base::proto::write;
 use wharf_base::types::Revision;
 use wharf_base::types::mutant::{self, Mutant};
+use wharf_base::types::stored::{PayloadFile, Pins, StoredPayload};
 
 use super::index::Counts;
 use super::state::{Alert, OVERHEAD_BYTES, Package, Queue, QueueNo, Rare, Route, Session, State, Sweep, Work};
 use super::tables::slab::{NONE, Slot};
 use super::tombstones::{Tombstone, Tombstones};
 use super::view::AttributeView;
-use super::{Broken, Machine};
+use super::{Broken, Machine, version};
 
 const FORMAT: u32 = 1;
 /// Fields of `SnapshotRecord`.
@@ -72,6 +75,7 @@ impl Machine {
     pub fn snapshot_bytes(&self, stretch_len: u64) -> u64 {
         let packages = u64::from(self.state.packages.len());
         let carried = self.index.bytes - packages * OVERHEAD_BYTES as u64 + self.index.attribute_bytes as u64;
+        let carried = carried - self.stored_payload_bytes();
         let carried = carried + self.index.catalog.schedule_bytes + self.index.catalog.batch_bytes;
         let tombstones = match self.index.tombstones {
             few if few < stretch_len => few,
@@ -80,21 +84,42 @@ impl Machine {
         carried + packages * PACKAGE_BYTES + tombstones * TOMBSTONE_BYTES as u64
     }
 
-    /// Builds the state from what [`Frozen::write`] wrote.
+    /// Builds the state from what [`Frozen::write`] wrote. Payloads in files cannot be read afterwards.
     pub fn restore(from: &mut dyn Read) -> Result<Self, Broken> {
-        Self::restore_knowing(from, super::version::CURRENT)
+        Self::restore_knowing(from, version::CURRENT)
     }
 
     /// The same for a program that applies versions up to `knows`; see [`Machine::knowing`].
     pub fn restore_knowing(from: &mut dyn Read, knows: u32) -> Result<Self, Broken> {
-        Ok(Self::of(load::read_state(from, knows)?).knowing(knows))
+        Self::restore_with(from, knows, &mut |at| StoredPayload::new(PayloadFile::new(at.file, 0), at))
+    }
+
+    /// The same on a node, which `resolve`s the locations of payloads to its files.
+    pub fn restore_with(
+        from: &mut dyn Read,
+        knows: u32,
+        resolve: &mut dyn FnMut(PayloadLocation) -> StoredPayload,
+    ) -> Result<Self, Broken> {
+        Ok(Self::of(load::read_state(from, knows, resolve)?).knowing(knows))
     }
 }
 
 impl Frozen {
     /// Writes the state in its canonical form.
     pub fn write(&self, to: &mut dyn Write) -> io::Result<()> {
-        self.write_all(to, None)
+        self.write_all(to, None, store_package)
+    }
+
+    /// The payload files that it refers to.
+    pub fn pins(&self) -> Pins {
+        let mut pins = Pins::default();
+        self.state.packages.iter().filter_map(|(_, package)| package.body.stored()).for_each(|at| pins.add(at));
+        pins
+    }
+
+    /// See [`Machine::next_seq`].
+    pub fn next_seq(&self) -> u64 {
+        self.state.next_seq
     }
 
     /// Those of so many tombstones, in the order of their gaps.
@@ -109,10 +134,15 @@ impl Frozen {
 
     /// Writes all but the stretches, and calls `gap` where each is missing. With those filled in, it can be restored.
     pub fn write_around<W: Write>(&self, to: &mut W, stretch_len: u64, gap: Gap<W>) -> io::Result<()> {
-        self.write_all(to, Some((stretch_len, gap)))
+        self.write_all(to, Some((stretch_len, gap)), store_package)
     }
 
-    fn write_all<W: Write + ?Sized>(&self, to: &mut W, gaps: Option<(u64, Gap<W>)>) -> io::Result<()> {
+    fn write_all<W: Write + ?Sized>(
+        &self,
+        to: &mut W,
+        gaps: Option<(u64, Gap<W>)>,
+        store: fn(&Package) -> SnapshotPackage,
+    ) -> io::Result<()> {
         let mut out = Records::new(to);
         out.put(Record::Globals(globals(&self.state)))?;
         for slot in self.state.queues.iter_slots() {
@@ -123,7 +153,7 @@ impl Frozen {
         }
         for slot in self.state.packages.iter_slots() {
             match slot {
-                Slot::Used(package) => out.put_package(&store_package(package))?,
+                Slot::Used(package) => out.put_package(&store(package))?,
                 Slot::Free(next) => out.put(free(Table::Packages, *next))?,
             }
         }
@@ -166,7 +196,8 @@ impl Frozen {
     /// Hex of the hash over the canonical form.
     pub fn hash(&self) -> String {
         let mut hasher = blake3::Hasher::new();
-        self.write(&mut hasher).expect("a hasher takes everything");
+        let store = if self.state.version >= version::PAYLOAD_FILES { digest_package } else { store_package };
+        self.write_all(&mut hasher, None, store).expect("a hasher takes everything");
         hasher.finalize().to_hex().to_string()
     }
 
@@ -338,13 +369,26 @@ fn store_session(session: &Session) -> SnapshotSession {
     }
 }
 
+/// The same record wherever the payload is.
+fn digest_package(package: &Package) -> SnapshotPackage {
+    let mut record = store_package(package);
+    if package.body.cached_bytes() > 0 {
+        let payload = std::mem::take(&mut record.payload);
+        let (len, crc) = (payload.len() as u32, crc32c::crc32c(&payload));
+        record.stored = Some(PayloadLocation { file: 0, offset: 0, len, crc });
+    }
+    record.stored = record.stored.map(|at| PayloadLocation { file: 0, offset: 0, ..at });
+    record
+}
+
 fn store_package(package: &Package) -> SnapshotPackage {
     let body = &package.body;
     SnapshotPackage {
         queue: package.queue,
         id: String::from(&*body.id().text()),
         kind: body.kind().to_string(),
-        payload: body.share_payload(),
+        payload: if body.stored().is_some() { Bytes::new() } else { body.share_payload() },
+        stored: body.stored().map(StoredPayload::location),
         content_type: body.content_type().to_owned(),
         labels: body.labels().iter().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
         priority: body.priority().map(u32::from),

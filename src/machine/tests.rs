@@ -504,3 +504,21 @@ fn packages_that_end_together_share_what_is_rare_and_nothing_else() {
 fn packages_are_small() {
     assert!(size_of::<state::Package>() <= 96, "{}", size_of::<state::Package>());
 }
+
+#[test]
+fn payloads_that_can_move_to_disk_leave_the_memory_budget_with_the_version_that_allows_it() {
+    let mut run = Run::new();
+    let settings = Some(ClusterSettings { memory_budget_bytes: Some(1 << 20), ..Default::default() });
+    run.one(Op::SetCluster(SetCluster { settings })).0.expect("set");
+    run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings: None })).0.expect("created");
+    let submit = |run: &mut Run, id: &str, len: usize| {
+        let packages = vec![NewPackage { payload: vec![1; len].into(), ..package(id) }];
+        run.one(Op::Submit(Submit { packages, atomic: true })).0.is_ok()
+    };
+    assert!(submit(&mut run, "a", 600_000) && !submit(&mut run, "b", 600_000));
+    run.one(Op::RaiseVersion(RaiseVersion { version: version::PAYLOAD_FILES })).0.expect("raised");
+    assert!(submit(&mut run, "b", 600_000) && submit(&mut run, "c", limits::INLINE_PAYLOAD_BYTES));
+    let summary = run.machine.summary();
+    let metadata = 3 * (state::OVERHEAD_BYTES + 1) + limits::INLINE_PAYLOAD_BYTES;
+    assert_eq!((summary.packages_bytes, summary.payload_bytes), (metadata as u64, 1_200_000));
+}

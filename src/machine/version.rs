@@ -34,6 +34,10 @@ pub const RESOLVE_DEAD: u32 = 5;
 /// From this version on there are schedules, groups, rate limits, unique keys, batches, dependencies and attribute TTLs.
 pub const SCHEDULING: u32 = 5;
 
+/// From this version on, payloads above `INLINE_PAYLOAD_BYTES` can move to disk. They no longer count against the memory
+/// budget, and the state hash covers their length and checksum instead of their bytes.
+pub const PAYLOAD_FILES: u32 = 5;
+
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
 /// command must not be proposed. New packages are checked one by one, for their `flow`.
 pub fn uses_scheduling(op: &Op) -> bool {

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use triomphe::ThinArc;
 use wharf_base::proto::internal::{Alert, Attribute, QueueSettings, Route, Schedule};
 use wharf_base::types::fetch::fetch_bytes;
-use wharf_base::types::{Blob, Cause, Epoch, Fence, PackageId, QueueName, Revision, State, Wall};
+use wharf_base::types::stored::StoredPayload;
+use wharf_base::types::{Blob, Cause, Epoch, Fence, PackageId, QueueName, Revision, State, Wall, limits};
 
 pub use crate::scheduling::view::{BatchStatus, BatchView, Input, Inputs, Relations, ScheduleView};
 
@@ -22,8 +23,10 @@ struct BodyHead {
     id: PackageId,
     create: Wall,
     priority: Option<u8>,
-    /// Of its id and its options: many ask for them.
+    /// Of its payload, id and options: many ask for them.
     bytes: u32,
+    /// Set if the payload is in a file instead of behind this head.
+    stored: Option<Box<StoredPayload>>,
 }
 
 /// What packages have in common: those of one queue and kind without options share theirs, and so do those that follow each
@@ -204,7 +207,10 @@ pub struct Summary {
     pub machine_version: u32,
     pub queues: u64,
     pub packages: u64,
+    /// What counts against the memory budget.
     pub packages_bytes: u64,
+    /// Payloads that do not count against it, because they can move to disk.
+    pub payload_bytes: u64,
     pub tombstones: u64,
     pub sessions: u64,
     pub leases: u64,
@@ -222,8 +228,21 @@ impl PackageBody {
     /// The payload is copied: a slice of a message would keep the whole message in memory.
     #[inline(always)]
     pub fn new(profile: Arc<Profile>, id: PackageId, priority: Option<u8>, create: Wall, payload: &[u8]) -> Self {
-        let bytes = (id.len() + profile.options.bytes()) as u32;
-        Self(ThinArc::from_header_and_slice(BodyHead { profile, id, create, priority, bytes }, payload))
+        let bytes = (payload.len() + id.len() + profile.options.bytes()) as u32;
+        Self(ThinArc::from_header_and_slice(BodyHead { profile, id, create, priority, bytes, stored: None }, payload))
+    }
+
+    /// A body whose payload is in a file.
+    pub fn on_disk(
+        profile: Arc<Profile>,
+        id: PackageId,
+        priority: Option<u8>,
+        create: Wall,
+        at: StoredPayload,
+    ) -> Self {
+        let bytes = at.location().len + (id.len() + profile.options.bytes()) as u32;
+        let head = BodyHead { profile, id, create, priority, bytes, stored: Some(Box::new(at)) };
+        Self(ThinArc::from_header_and_slice(head, &[]))
     }
 
     #[inline]
@@ -241,7 +260,7 @@ impl PackageBody {
     /// The same of its payload's beginning: what follows, the processor asks for by itself.
     #[inline]
     pub fn fetch_payload(&self) {
-        fetch_bytes(self.payload().as_ptr(), self.payload().len().min(512));
+        fetch_bytes(self.0.slice.as_ptr(), self.0.slice.len().min(512));
     }
 
     #[inline]
@@ -264,14 +283,34 @@ impl PackageBody {
         &self.profile().kind
     }
 
+    /// # Panics
+    /// If the payload is [in a file](Self::stored). Load it first.
     #[inline]
     pub fn payload(&self) -> &[u8] {
+        assert!(self.head().stored.is_none(), "the payload is on disk and was not loaded");
         &self.0.slice
+    }
+
+    /// Where the payload is, if it is not in memory.
+    #[inline]
+    pub fn stored(&self) -> Option<&StoredPayload> {
+        self.head().stored.as_deref()
+    }
+
+    #[inline]
+    pub fn payload_len(&self) -> usize {
+        self.stored().map_or(self.0.slice.len(), |stored| stored.location().len as usize)
+    }
+
+    /// The payload's length if it is in memory and large enough to move to disk, otherwise 0.
+    #[inline]
+    pub fn cached_bytes(&self) -> u64 {
+        if self.0.slice.len() > limits::INLINE_PAYLOAD_BYTES { self.0.slice.len() as u64 } else { 0 }
     }
 
     /// Payload, id and options.
     pub fn bytes(&self) -> usize {
-        self.payload().len() + self.head().bytes as usize
+        self.head().bytes as usize
     }
 
     #[inline]
@@ -347,13 +386,28 @@ impl PackageBody {
 
     /// The same with another profile.
     pub fn with_profile(&self, profile: Profile) -> Self {
-        let BodyHead { id, create, priority, .. } = self.head().clone();
-        Self::new(Arc::new(profile), id, priority, create, self.payload())
+        self.copy(Arc::new(profile), self.id().clone(), self.create())
+    }
+
+    /// Another package with this one's payload and priority.
+    pub(crate) fn copy(&self, profile: Arc<Profile>, id: PackageId, create: Wall) -> Self {
+        match self.stored() {
+            Some(stored) => Self::on_disk(profile, id, self.priority(), create, stored.clone()),
+            None => Self::new(profile, id, self.priority(), create, self.payload()),
+        }
+    }
+
+    /// The same with this payload in memory.
+    pub fn with_payload(&self, payload: &[u8]) -> Self {
+        let BodyHead { profile, id, create, priority, bytes, .. } = self.head();
+        let bytes = (*bytes as usize - self.payload_len() + payload.len()) as u32;
+        let (profile, id, create, priority) = (profile.clone(), id.clone(), *create, *priority);
+        Self(ThinArc::from_header_and_slice(BodyHead { profile, id, create, priority, bytes, stored: None }, payload))
     }
 
     /// The same without its payload.
     pub fn without_payload(&self) -> Self {
-        Self(ThinArc::from_header_and_slice(self.head().clone(), &[]))
+        self.with_payload(&[])
     }
 }
 
@@ -393,7 +447,12 @@ impl Profile {
 
 impl fmt::Debug for PackageBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let payload = self.payload().escape_ascii().to_string();
+        // The same wherever the payload is.
+        let crc = self.stored().map_or_else(|| crc32c::crc32c(&self.0.slice), |stored| stored.location().crc);
+        let payload = match self.payload_len() {
+            len if len > limits::INLINE_PAYLOAD_BYTES => format!("{len} bytes, crc32c {crc:08x}"),
+            _ => self.0.slice.escape_ascii().to_string(),
+        };
         let BodyHead { profile, id, create, priority, .. } = self.head();
         let mut shown = f.debug_struct("PackageBody");
         shown.field("id", id).field("profile", profile).field("create", create);

@@ -70,6 +70,7 @@ pub const KEYS: &[&str] = &[
     "limits.connections",
     "limits.log_segment",
     "limits.log_cache",
+    "limits.payload_cache",
     "limits.memory",
     "keepalive.client_interval",
     "keepalive.client_timeout",
@@ -176,6 +177,9 @@ pub struct Limits {
     /// Bytes of the log's tail that stay in memory while a follower is behind. While all keep up, 1 MiB of what is applied stays.
     #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub log_cache: ByteSize,
+    /// Bytes of payloads that stay in memory. The others wait on disk.
+    #[serde(serialize_with = "exact", deserialize_with = "de::size")]
+    pub payload_cache: ByteSize,
     /// Memory that this node may use. `None`: the lowest of its cgroup limits and rlimits.
     #[serde(serialize_with = "exact_if_set", deserialize_with = "size_if_set")]
     pub memory: Option<ByteSize>,
@@ -318,6 +322,7 @@ impl Default for Limits {
         Self {
             connections: limits::MAX_CONNECTIONS,
             log_segment: ByteSize::b(limits::SEGMENT_BYTES),
+            payload_cache: ByteSize::b(limits::PAYLOAD_CACHE_BYTES),
             log_cache: ByteSize::b(limits::LOG_CACHE_BYTES as u64),
             memory: None,
         }

@@ -211,6 +211,10 @@ pub mod metric {
     pub const DISK_TOTAL_BYTES: &str = "disk_total_bytes";
     pub const DISK_LOG_BYTES: &str = "disk_log_bytes";
     pub const DISK_SNAPSHOT_BYTES: &str = "disk_snapshot_bytes";
+    pub const DISK_PAYLOAD_BYTES: &str = "disk_payload_bytes";
+    pub const PAYLOAD_BYTES: &str = "payload_bytes";
+    pub const PAYLOAD_CACHE_BYTES: &str = "payload_cache_bytes";
+    pub const PAYLOAD_FILES_DAMAGED: &str = "payload_files_damaged";
     pub const ALARM: &str = "alarm";
 }
 

@@ -65,6 +65,9 @@ pub trait File: Send + Sync {
     /// Reads at most `buf.len()` bytes; 0 at the end.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
 
+    /// Starts loading a range into the system's cache, without waiting for it.
+    fn read_ahead(&self, _offset: u64, _len: u64) {}
+
     /// Writes all of `bytes`.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 

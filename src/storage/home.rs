@@ -7,6 +7,7 @@
 //! <data>/clean-stop  where the log ended at the last clean stop
 //! <data>/log/        segments
 //! <data>/snapshots/  and their parts
+//! <data>/payloads/   payloads that are not in memory
 //! ```
 
 use std::io;
@@ -20,6 +21,7 @@ use super::disk::{Disk, Space};
 use super::error::Error;
 use super::identity::{ClusterId, Identity};
 use super::log::{Ends, Log, LogId};
+use super::payloads::PayloadFiles;
 use super::snapshots::Snapshots;
 use super::space::Room;
 use super::wal::{Options, Replay, Wal};
@@ -32,22 +34,36 @@ pub struct Home {
     pub is_new: bool,
     pub log: Arc<Wal>,
     pub snapshots: Snapshots,
+    pub payloads: PayloadFiles,
     identity: Mutex<Identity>,
     room: Mutex<Room>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    _lock: Box<dyn Send + Sync>,
+    _lock: Lock,
+}
+
+/// The directory's lock. Background tasks stop changing payload files before it is released.
+struct Lock {
+    payloads: PayloadFiles,
+    _file: Box<dyn Send + Sync>,
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        self.payloads.close();
+    }
 }
 
 /// A directory that is locked and known to be this node's. Its snapshots can be read while its log is recovered.
 pub struct Claim {
     pub snapshots: Snapshots,
+    pub payloads: PayloadFiles,
     is_new: bool,
     identity: Identity,
     options: Options,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    lock: Box<dyn Send + Sync>,
+    lock: Lock,
 }
 
 impl Claim {
@@ -81,17 +97,20 @@ impl Claim {
         }
         disk.create_dir(&log_dir)?;
         let snapshots = Snapshots::open(Arc::clone(&disk), &snapshots_dir)?;
-        Ok(Self { snapshots, is_new, identity, options, disk, dir: dir.to_path_buf(), lock })
+        let payloads = PayloadFiles::open(Arc::clone(&disk), &dir.join("payloads"), options.segment_bytes / 2)?;
+        let lock = Lock { payloads: payloads.clone(), _file: lock };
+        Ok(Self { snapshots, payloads, is_new, identity, options, disk, dir: dir.to_path_buf(), lock })
     }
 
     /// Reads through the log.
     pub fn recover(self, replay: Replay) -> Result<Home, Error> {
-        let Self { snapshots, is_new, identity, options, disk, dir, lock } = self;
+        let Self { snapshots, payloads, is_new, identity, options, disk, dir, lock } = self;
         let stop = clean_stop::read(&*disk, &dir, identity.incarnation);
         let log = Wal::open_after(Arc::clone(&disk), &dir.join(LOG), identity.incarnation, options, replay, stop)?;
         Ok(Home {
             is_new,
             snapshots: snapshots.beside(log.stats()),
+            payloads,
             log: Arc::new(log),
             identity: Mutex::new(identity),
             room: Mutex::default(),
@@ -132,6 +151,7 @@ impl Home {
     /// Closes the log and records where it ends, so that the next start notices if that end is missing.
     pub fn close(&self) {
         self.log.close();
+        self.payloads.close();
         let incarnation = self.identity.lock().incarnation;
         if self.log.fatal().borrow().is_none()
             && let Err(error) = clean_stop::write(&*self.disk, &self.dir, incarnation, self.log.last_flush())

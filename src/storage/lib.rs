@@ -1,4 +1,4 @@
-//! What a node keeps on disk: the log, the snapshots, its identity; and how much room is left.
+//! What a node keeps on disk: the log, the snapshots, payloads, its identity; and how much room is left.
 //!
 //! Invariants: nothing here knows openraft, a network or a clock on the wall. Every byte goes
 //! but those of `history` goes through [`disk::Disk`], so that a test or a simulation can drop, tear,
@@ -15,6 +15,7 @@ pub mod home;
 pub mod identity;
 pub mod log;
 pub mod memory;
+pub mod payloads;
 pub mod snapshots;
 pub mod space;
 pub mod stats;

@@ -32,6 +32,7 @@ use tokio::time::Instant;
 use wharf_base::types::limits;
 use wharf_base::types::mutant::{self, Mutant};
 use wharf_base::types::pages::Pages;
+use wharf_base::types::stored::Pins;
 
 pub use self::body::Body;
 use self::pace::{Pace, rest};
@@ -74,6 +75,8 @@ pub struct Snapshot {
     pub state_bytes: u64,
     /// Of its own file.
     pub file_bytes: u64,
+    /// The payload files that it refers to. They are known only once it has been written or restored.
+    pub payloads: Arc<Pins>,
     path: PathBuf,
     file: Arc<dyn File>,
     /// Where the frames begin, and the header's checksum.
@@ -358,7 +361,7 @@ impl Builder {
     /// Writes and syncs what is left: to be kept it needs no more room.
     pub fn complete(mut self) -> io::Result<Complete> {
         self.end()?;
-        Ok(Complete(self.temporary))
+        Ok(Complete(self.temporary, Pins::default()))
     }
 
     fn end(&mut self) -> io::Result<()> {
@@ -418,12 +421,17 @@ impl Builder {
 }
 
 /// All of a snapshot but its name. Dropped without [`Complete::keep`]: nothing happened.
-pub struct Complete(Temporary);
+pub struct Complete(Temporary, Pins);
 
 impl Complete {
+    /// It refers to these payload files.
+    pub fn pinning(self, payloads: Pins) -> Self {
+        Self(self.0, payloads)
+    }
+
     /// It is the latest from now on if it is the newest; durable when this returns.
     pub fn keep(self) -> io::Result<Snapshot> {
-        self.0.publish()
+        Ok(self.0.publish()?.pinning(self.1))
     }
 }
 
@@ -522,7 +530,13 @@ impl Snapshot {
         }
         let state_bytes = u64::from_le_bytes(end[FRAME_HEAD_BYTES..].try_into().expect("eight bytes"));
         let parts = parts.into_iter().map(part_of).collect();
-        Ok(Self { meta, state_bytes, file_bytes, path, file, body, parts, failed_a_read: Arc::default() })
+        let (payloads, failed_a_read) = Default::default();
+        Ok(Self { meta, state_bytes, file_bytes, payloads, path, file, body, parts, failed_a_read })
+    }
+
+    /// It refers to these payload files.
+    pub fn pinning(self, payloads: Pins) -> Self {
+        Self { payloads: Arc::new(payloads), ..self }
     }
 
     /// False once a read has failed, of this one or of another with which it shares a part: it had better be taken again.

@@ -23,30 +23,30 @@ const DISK_BYTES: u64 = limits::DISK_RESERVE_BYTES + (128 << 20);
 const ON_IT: [u64; 2] = [1, 2];
 
 /// A file system of its own, in memory.
-struct SmallDisk {
+pub struct SmallDisk {
     dir: TempDir,
 }
 
 impl SmallDisk {
     /// None: this user may not mount.
-    fn mount() -> Option<Self> {
+    pub fn mount() -> Option<Self> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let options = format!("size={DISK_BYTES},mode=700");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(dir.path()).status();
         mounted.is_ok_and(|status| status.success()).then_some(Self { dir })
     }
 
-    fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         self.dir.path()
     }
 
-    fn free_bytes(&self) -> u64 {
+    pub fn free_bytes(&self) -> u64 {
         let stat = statvfs(self.path()).expect("it is mounted");
         stat.f_bavail * stat.f_frsize
     }
 
     /// Fills it until only so much is left. The nodes may take some of that meanwhile.
-    fn fill(&self, left: u64) -> PathBuf {
+    pub fn fill(&self, left: u64) -> PathBuf {
         let file = self.path().join(format!("filler-{left}"));
         let bytes = self.free_bytes().saturating_sub(left) as usize;
         std::fs::write(&file, vec![1; bytes]).expect("there is room for that");

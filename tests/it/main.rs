@@ -35,6 +35,7 @@ mod metrics;
 mod monitor;
 mod pace;
 mod patterns;
+mod payloads;
 mod persist;
 mod refusals;
 mod restarts;

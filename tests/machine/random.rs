@@ -217,6 +217,11 @@ impl Run {
             forward_to: if rng.random_bool(0.05) { SUBJECT.to_owned() } else { target(rng, 0.15) },
             ..NewPackage::default()
         };
+        // On both sides of the size above which payloads can move to disk.
+        let len = package
+            .priority
+            .map_or(0, |priority| wharf_base::types::limits::INLINE_PAYLOAD_BYTES + priority as usize - 2);
+        package.payload = vec![b'p'; len].into();
         package.content_hash = build::content_hash(&package);
         package.queue = self.any_queue();
         package.id = format!("p{}", self.rng.random_range(0..IDS));

@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 
 use prost::Message as _;
-use wharf_base::proto::internal::SnapshotRecord;
+use wharf_base::proto::internal::{PayloadLocation, SnapshotRecord};
+use wharf_base::types::stored::{PayloadFile, StoredPayload};
 use wharf_machine::command::{Batch, Command, Op};
-use wharf_machine::{Applied, Effect, Machine, Meta};
+use wharf_machine::payloads::Scan;
+use wharf_machine::{Applied, Effect, Machine, Meta, version};
 
 use crate::fixtures::in_rows;
 use crate::follower::Follower;
@@ -182,6 +184,36 @@ impl Stage {
         Ok(())
     }
 
+    /// A node that moves every payload to disk at once gives the same results, and so does one restored from its snapshot.
+    fn prove_with_payloads_on_disk(&self, end: &str) -> Result<(), String> {
+        let (mut machine, file) = (Machine::new(), PayloadFile::new(1, 0));
+        for (at, entry) in self.log.iter().enumerate() {
+            again(&mut machine, entry, "with payloads on disk")?;
+            let (mut scan, mut bytes, mut found) = (Scan::new(0..u64::MAX), usize::MAX, Vec::new());
+            while machine.scan(&mut scan, &mut bytes, &mut found, |body| body.cached_bytes() > 0) {}
+            for one in &found {
+                let (len, crc) = (one.body.payload().len() as u32, crc32c::crc32c(one.body.payload()));
+                machine
+                    .relocate(one, StoredPayload::new(file.clone(), PayloadLocation { file: 1, offset: 7, len, crc }));
+            }
+            if machine.has_payload_files() && machine.cached_payload_bytes() > 0 {
+                return Err(format!("index {}: a scan missed a payload", entry.meta.index));
+            }
+            if at == self.log.len() / 2 {
+                let mut resolve = |at| StoredPayload::new(file.clone(), at);
+                let restored = Machine::restore_with(&mut &written(&machine)[..], version::CURRENT, &mut resolve);
+                machine = restored.map_err(|broken| broken.to_string())?;
+            }
+        }
+        if machine.freeze().hash() != end
+            || !machine.check().is_empty()
+            || file.live() != machine.stored_payload_bytes()
+        {
+            return Err(format!("with payloads on disk the log ends in another state: {:?}", machine.check()));
+        }
+        Ok(())
+    }
+
     /// The law of replay: from scratch, and from snapshots at many places, the log gives the same
     /// bytes, answers, effects and changes, so also the same next assignments.
     pub fn prove_replay(&self) -> Result<(), String> {
@@ -207,6 +239,7 @@ impl Stage {
             return Err("a replay from scratch ends in another state".into());
         }
         self.prove_without_deliveries(&end)?;
+        self.prove_with_payloads_on_disk(&end)?;
         for (at, hash, bytes) in snapshots {
             let from = format!("from the snapshot before index {}", at + 1);
             let mut reader = bytes.as_slice();

@@ -62,6 +62,7 @@ fn judge_together(reports: &[Report]) {
     assert_eq!(landed.len(), KINDS, "{landed:?}");
     assert!(reports.iter().any(|report| report.snapshots_installed > 0), "nobody got a snapshot");
     assert!(reports.iter().any(|report| report.snapshot_parts > 0), "no snapshot had parts");
+    assert!(reports.iter().any(|report| report.payload_files > 0), "no payload moved to disk");
 }
 
 /// Nothing is wrong or undecided in any, and in nearly all of them everything came that was planned. Of others it tells

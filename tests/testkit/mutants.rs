@@ -50,6 +50,7 @@ pub const TABLE: &[Planted] = {
         planted(BelieveAnyRecord, "damage is noticed", Unit, "storage::wal::tests::damage"),
         planted(PublishUnsynced, "a snapshot is whole, or is not there", Unit, "storage::snapshots"),
         planted(PublishUnnamed, "a snapshot that is finished stays", Unit, "storage::snapshots"),
+        planted(SkipPayloadSync, "a payload on disk survives a power loss", Unit, "storage::payloads"),
         planted(AcceptWipedPeer, "who lost what it confirmed has no vote", Unit, "server::raft::transport::peers"),
         planted(SkipChange, "a watch has every change, once", Unit, "server::raft::apply::changes"),
         planted(

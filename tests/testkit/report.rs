@@ -55,6 +55,9 @@ pub struct Report {
     /// Parts of snapshots on the disks at the end. Only of a simulation.
     #[serde(default)]
     pub snapshot_parts: u64,
+    /// The same for payload files.
+    #[serde(default)]
+    pub payload_files: u64,
     /// How often each kind landed.
     pub faults: BTreeMap<String, u64>,
     /// The longest time without a confirm that began while such a fault was there.
@@ -159,6 +162,7 @@ impl Report {
             missed: left.missed.clone(),
             snapshots_installed: left.snapshots_installed,
             snapshot_parts: 0,
+            payload_files: 0,
             faults,
             longest_gap_ms: gaps(left),
             violations,

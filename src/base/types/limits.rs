@@ -387,6 +387,10 @@ pub const LOG_CACHE_BYTES: usize = 8 << 20;
 pub const LOG_CACHE_LEAN_BYTES: usize = 1 << 20;
 /// After a reader had to go to the disk, the whole cache is used for so many entries.
 pub const LOG_CACHE_FULL_FOR_ENTRIES: u64 = 4_096;
+/// Payloads up to this size stay in the state. Larger ones can move to disk, and do not count against the memory budget. Fixed.
+pub const INLINE_PAYLOAD_BYTES: usize = 64;
+/// Bytes of larger payloads that a node keeps in memory, by default.
+pub const PAYLOAD_CACHE_BYTES: u64 = 128 << 20;
 /// Disk space set aside for completions and snapshots, at least.
 pub const DISK_RESERVE_BYTES: u64 = 256 << 20;
 

@@ -19,6 +19,9 @@ pub mod package_id;
 pub mod pages;
 pub mod permission;
 pub mod state;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod stored;
 pub mod time;
 pub mod webhook;
 

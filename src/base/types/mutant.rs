@@ -53,6 +53,7 @@ mutants! {
     PurgeAnything,
     PurgeTheVote,
     SkipChange,
+    SkipPayloadSync,
     SkipSync,
     StaleRead,
 }

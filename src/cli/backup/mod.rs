@@ -5,14 +5,18 @@ mod queue;
 pub mod recover;
 
 use std::fs::File;
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use wharf_base::types::limits;
 use wharf_machine::Machine;
 use wharf_server::backup::{self, Header, seed};
+use wharf_storage::disk::RealDisk;
+use wharf_storage::payloads::PayloadFiles;
 
 use super::args::{self, Output, Target};
 use super::exit::{Exit, Failure};
@@ -51,7 +55,7 @@ enum Verbs {
 /// higher fences, and leased packages become ready again.
 ///
 /// With --queue, the queue's unfinished packages are submitted again, and the queue is created if it is missing. Packages
-/// that the queue still holds, or remembers as completed, are skipped.
+/// that the queue still holds, or remembers as completed, are skipped. The queue's payloads pass through $TMPDIR.
 #[derive(Args, Debug)]
 #[command(group = clap::ArgGroup::new("into").required(true).args(["data_dir", "queue"]))]
 struct Restore {
@@ -84,14 +88,20 @@ impl BackupVerb {
             Verbs::Create(verb) => verb.run(&target.client()?).await,
             Verbs::Verify { file, output } => verify(&file, output.output),
             Verbs::Restore(Restore { file, queue: Some(queue), to, dead, .. }) => {
-                queue::restore(&target.client()?, &read(&file)?.1, &queue, to.as_deref().unwrap_or(&queue), dead).await
+                let (client, scratch) =
+                    (target.client()?, tempfile::tempdir().context("cannot create a temporary directory")?);
+                let payloads =
+                    PayloadFiles::open(Arc::new(RealDisk), &scratch.path().join("payloads"), limits::SEGMENT_BYTES)?;
+                let (_, state) = read(&file, |from| backup::read_into(from, &payloads, Some(&queue)))?;
+                queue::restore(&client, (&state, &payloads), &queue, to.as_deref().unwrap_or(&queue), dead).await
             }
             Verbs::Restore(Restore { file, data_dir, paused, .. }) => {
                 let dir = data_dir.context("--data-dir is required")?;
                 seed::check_empty(&dir)?;
-                let (header, state) = read(&file)?;
-                seed::restore(&dir, header, &state, paused)
-                    .with_context(|| format!("cannot restore into {}", dir.display()))?;
+                let state = match seed::restore(&dir, open(&file)?, paused) {
+                    Err(seed::Error::Backup(error)) => return Err(unusable(&file, error)),
+                    state => state.with_context(|| format!("cannot restore into {}", dir.display()))?,
+                };
                 let (packages, queues) = (state.summary().packages, state.summary().queues);
                 output::note(format_args!("restored {packages} packages in {queues} queues into {}", dir.display()));
                 output::note("make sure that the old cluster is stopped, then start every node of the new one");
@@ -101,23 +111,24 @@ impl BackupVerb {
     }
 }
 
-fn read(file: &Path) -> anyhow::Result<(Header, Machine)> {
-    let read = match file == Path::new("-") {
-        true => backup::read(io::stdin().lock()),
-        false => File::open(file).map_err(Into::into).and_then(|file| backup::read(BufReader::new(file))),
-    };
-    let unusable =
-        |exit, why: &dyn std::fmt::Display| Failure::new(exit, format!("cannot use {}: {why}", file.display()));
-    let (header, state) = read.map_err(|error| match error {
-        backup::Error::Io(_) => unusable(Exit::Failed, &error),
-        _ => unusable(Exit::NotReady, &error),
-    })?;
-    match state.check().first() {
-        Some(violation) => {
-            Err(unusable(Exit::NotReady, &format_args!("its state is inconsistent: {violation}")).into())
-        }
-        None => Ok((header, state)),
+fn open(file: &Path) -> anyhow::Result<Box<dyn Read>> {
+    if file == Path::new("-") {
+        return Ok(Box::new(io::stdin().lock()));
     }
+    Ok(Box::new(BufReader::new(File::open(file).map_err(|error| unusable(file, error.into()))?)))
+}
+
+fn unusable(file: &Path, error: backup::Error) -> anyhow::Error {
+    let exit = if matches!(error, backup::Error::Io(_)) { Exit::Failed } else { Exit::NotReady };
+    Failure::new(exit, format!("cannot use {}: {error}", file.display())).into()
+}
+
+fn read(
+    file: &Path,
+    read: impl FnOnce(Box<dyn Read>) -> Result<(Header, Machine), backup::Error>,
+) -> anyhow::Result<(Header, Machine)> {
+    let checked = read(open(file)?).and_then(|(header, state)| Ok((header, backup::consistent(state)?)));
+    checked.map_err(|error| unusable(file, error))
 }
 
 fn time(ms: u64) -> String {
@@ -196,7 +207,7 @@ impl Row for Queue {
 }
 
 fn verify(file: &Path, format: Format) -> anyhow::Result<Exit> {
-    let (header, state) = read(file)?;
+    let (header, state) = read(file, backup::read)?;
     let queues = state.queues("").into_iter().map(|view| Queue {
         name: view.name.to_string(),
         scheduled: view.scheduled,

@@ -5,6 +5,7 @@ use wharf_base::types::limits;
 use wharf_client::Client;
 use wharf_machine::Machine;
 use wharf_server::api::to_restore;
+use wharf_storage::payloads::PayloadFiles;
 
 use crate::exit::{Exit, Failure};
 use crate::output;
@@ -12,10 +13,16 @@ use crate::output;
 /// Packages and payload bytes per request. One package may be larger.
 const BATCH: (usize, usize) = (limits::MAX_PACKAGES_A_SUBMIT / 2, 1 << 20);
 
-pub async fn restore(client: &Client, state: &Machine, from: &str, to: &str, dead: bool) -> anyhow::Result<Exit> {
+pub async fn restore(
+    client: &Client,
+    (state, payloads): (&Machine, &PayloadFiles),
+    from: &str,
+    to: &str,
+    dead: bool,
+) -> anyhow::Result<Exit> {
     let missing =
         || Failure::new(Exit::NotFound, format!("the backup has no queue `{from}`")).next("wharf backup verify FILE");
-    let (settings, packages) = to_restore(state, from, dead).ok_or_else(missing)?;
+    let (settings, packages) = to_restore(state, payloads, from, dead).ok_or_else(missing)?;
     match client.get_queue(to).await {
         Err(error) if error.is_not_found() => {
             client.create_queue(to, settings).await.with_context(|| format!("cannot create queue `{to}`"))?;
@@ -27,7 +34,8 @@ pub async fn restore(client: &Client, state: &Machine, from: &str, to: &str, dea
     let (mut restored, mut skipped, mut rejected, mut first_error) = (0, 0, 0, None);
     while packages.peek().is_some() {
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        while let Some(mut next) = packages.next_if(|_| batch.len() < BATCH.0 && bytes < BATCH.1) {
+        while let Some(next) = packages.next_if(|_| batch.len() < BATCH.0 && bytes < BATCH.1) {
+            let mut next = next.context("cannot read a payload from the temporary directory")?;
             let package = next.package.get_or_insert_default();
             to.clone_into(&mut package.queue);
             package

@@ -68,7 +68,7 @@ impl Machine {
                 return Err(full(queue.settings.max_bytes, "bytes"));
             }
         }
-        if !self.make_room(bytes * targets.len() as u64) {
+        if !self.make_room(self.memory_cost(bytes, payload) * targets.len() as u64) {
             return Err(self.over_budget());
         }
         Ok(())

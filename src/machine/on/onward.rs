@@ -77,7 +77,8 @@ impl Machine {
             return Err(Reject::TooManyCopies);
         }
         let bytes: u64 = more.iter().map(|copy| cost(&copy.into())).sum();
-        if !self.make_room_within(bytes, self.completion_allowance(self.state.packages.at(slot).bytes())) {
+        let memory = more.iter().map(|copy| self.memory_cost_of(&copy.into())).sum();
+        if !self.make_room_within(memory, self.completion_allowance(self.state.packages.at(slot))) {
             return Err(self.over_budget());
         }
         room.copies = room.copies.saturating_sub(more.len());

@@ -24,6 +24,7 @@ pub(crate) struct Planned<'a> {
     queues: BTreeMap<QueueName, PlannedQueue<'a>>,
     /// Queues that would be made on the way.
     new_queues: u64,
+    /// What counts against the memory budget.
     bytes: u64,
     /// By how much they may exceed the memory budget.
     allowance: u64,
@@ -122,7 +123,7 @@ impl Machine {
         children: &[WrittenPackage<'_>],
     ) -> Result<Vec<Verdict>> {
         let parent = self.state.packages.at(parent);
-        let mut planned = Planned { allowance: self.completion_allowance(parent.bytes()), ..Planned::default() };
+        let mut planned = Planned { allowance: self.completion_allowance(parent), ..Planned::default() };
         let parent = parent.queue;
         let mut verdicts = Vec::with_capacity(children.len());
         for (place, new) in children.iter().enumerate() {
@@ -159,7 +160,7 @@ impl Machine {
         let verdict = self.check_new(door, number, new, planned)?;
         if let Verdict::Take(home) = &verdict {
             planned.new_queues += u64::from(matches!(home, Home::New(_)));
-            planned.bytes += cost(new);
+            planned.bytes += self.memory_cost_of(new);
         }
         Ok(verdict)
     }
@@ -186,10 +187,15 @@ impl Machine {
     ) -> Result<Submitted> {
         let number = queue.or_else(|| self.index.queue(new.queue));
         let verdict = self.check_new(door, number, new, &NOTHING)?;
-        if matches!(verdict, Verdict::Take(..)) && !self.make_room(cost(new)) {
+        if matches!(verdict, Verdict::Take(..)) && !self.make_room(self.memory_cost_of(new)) {
             return Err(self.over_budget());
         }
         Ok(self.obey(new, verdict))
+    }
+
+    #[inline(always)]
+    pub(crate) fn memory_cost_of(&self, new: &WrittenPackage<'_>) -> u64 {
+        self.memory_cost(cost(new), new.payload.len())
     }
 
     fn name_of<'a>(&'a self, home: &'a Home) -> &'a QueueName {
@@ -211,7 +217,7 @@ impl Machine {
         if !known {
             queue.new_kinds.insert(new.kind);
         }
-        planned.bytes += cost(new);
+        planned.bytes += self.memory_cost_of(new);
     }
 
     /// What was checked cannot fail any more.
@@ -432,8 +438,10 @@ impl Machine {
             return Err(Reject::DedupBudget { limit: self.dedup_budget() });
         }
         let budget = self.memory_budget();
-        let wanted = self.index.bytes.saturating_add(planned.bytes).saturating_add(cost);
-        if wanted.saturating_sub(self.index.finished_bytes) > budget.saturating_add(planned.allowance) {
+        let cost = self.memory_cost(cost, new.payload.len());
+        if self.memory_needed().saturating_add(planned.bytes).saturating_add(cost)
+            > budget.saturating_add(planned.allowance)
+        {
             return Err(Reject::MemoryBudget { limit_bytes: budget });
         }
         Ok(())

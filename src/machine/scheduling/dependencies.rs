@@ -123,7 +123,7 @@ impl Machine {
 
     /// How many more bytes of results a package can take that has `taken` so far.
     fn input_space(&self, taken: usize) -> usize {
-        let free = self.memory_budget().saturating_sub(self.index.bytes - self.index.finished_bytes);
+        let free = self.memory_budget().saturating_sub(self.memory_needed());
         limits::MAX_INPUT_BYTES.saturating_sub(taken).min(usize::try_from(free).unwrap_or(usize::MAX))
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufReader, Read};
 use std::mem::take;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
@@ -12,19 +13,20 @@ use wharf_base::proto::internal::snapshot_free::Table;
 use wharf_base::proto::internal::snapshot_record::Record;
 use wharf_base::proto::internal::snapshot_sweep::Work as StoredWork;
 use wharf_base::proto::internal::{
-    Attribute, SnapshotAlert, SnapshotAttribute, SnapshotNodeAlarm, SnapshotPackage, SnapshotQueue, SnapshotRare,
-    SnapshotRecord, SnapshotRoute, SnapshotSession, SnapshotSweep,
+    Attribute, PayloadLocation, SnapshotAlert, SnapshotAttribute, SnapshotNodeAlarm, SnapshotPackage, SnapshotQueue,
+    SnapshotRare, SnapshotRecord, SnapshotRoute, SnapshotSession, SnapshotSweep,
 };
-use wharf_base::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
+use wharf_base::types::stored::StoredPayload;
+use wharf_base::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall, limits};
 
 use super::{FORMAT, PACKAGE, TOMBSTONE_BYTES, scheduling};
-use crate::Broken;
 use crate::change::Carried;
 use crate::settings::{Cluster, Settings};
 use crate::state::{Alert, Happening, Package, Queue, QueueNo, Rare, Route, Session, Settlement, State, Sweep, Work};
 use crate::tables::slab::{NONE, Slab, Slot};
 use crate::tombstones::{Tombstone, Tombstones};
 use crate::view::{AttributeView, BodyOptions, FailureView, PackageBody, Profile};
+use crate::{Broken, version};
 
 /// No record is larger: a package at its ceilings and then some.
 const MAX_RECORD_BYTES: usize = 64 << 20;
@@ -32,6 +34,7 @@ const MAX_RECORD_BYTES: usize = 64 << 20;
 const READ_BYTES: usize = 32 << 10;
 /// The number of `SnapshotPackage.payload`.
 const PAYLOAD: u32 = 4;
+const STORED_LENGTHS: Range<usize> = limits::INLINE_PAYLOAD_BYTES + 1..MAX_RECORD_BYTES;
 
 pub(super) fn broken(problem: impl std::fmt::Display) -> Broken {
     Broken::Snapshot(problem.to_string())
@@ -86,7 +89,11 @@ fn take_delimited<'b>(bytes: &mut &'b [u8]) -> Result<&'b [u8], Broken> {
     bytes.split_off(..len).ok_or_else(|| broken("a field is longer than its record"))
 }
 
-pub fn read_state(from: &mut dyn Read, knows: u32) -> Result<State, Broken> {
+pub fn read_state(
+    from: &mut dyn Read,
+    knows: u32,
+    resolve: &mut dyn FnMut(PayloadLocation) -> StoredPayload,
+) -> Result<State, Broken> {
     let (mut buffer, mut package) = (Vec::new(), SnapshotPackage::default());
     let from = &mut BufReader::with_capacity(READ_BYTES, from);
     let Record::Globals(globals) = decode(read_record(from, &mut buffer)?)? else {
@@ -102,11 +109,18 @@ pub fn read_state(from: &mut dyn Read, knows: u32) -> Result<State, Broken> {
     let mut sessions: Vec<Slot<Session>> = Vec::new();
     let mut profiles = Profiles::new();
     let mut state = State::new();
+    let mut locate = |package: &SnapshotPackage| match package.stored {
+        None => Ok(None),
+        Some(at) if globals.version >= version::PAYLOAD_FILES && STORED_LENGTHS.contains(&(at.len as usize)) => {
+            Ok(Some(resolve(at)))
+        }
+        Some(_) => Err(broken("an invalid payload location")),
+    };
     for records in 1u64.. {
         let bytes = read_record(from, &mut buffer)?;
         // Packages, by the million, are read into one place.
         if let Some(value) = bytes.strip_prefix(&[(PACKAGE as u8) << 3 | WireType::LengthDelimited as u8]) {
-            let payload = decode_package(value, &mut package)?;
+            let payload = (decode_package(value, &mut package)?, locate(&package)?);
             state.packages.append(Slot::Used(load_package(&mut package, payload, &queues, &mut profiles)?));
             continue;
         }
@@ -120,8 +134,9 @@ pub fn read_state(from: &mut dyn Read, knows: u32) -> Result<State, Broken> {
             Record::Queue(queue) => queues.push(Slot::Used(load_queue(queue)?)),
             Record::Session(session) => sessions.push(Slot::Used(load_session(session))),
             Record::Package(mut package) => {
-                let payload = take(&mut package.payload);
-                state.packages.append(Slot::Used(load_package(&mut package, &payload, &queues, &mut profiles)?));
+                let inline = take(&mut package.payload);
+                let payload = (&inline[..], locate(&package)?);
+                state.packages.append(Slot::Used(load_package(&mut package, payload, &queues, &mut profiles)?));
             }
             Record::Tombstones(graves) => {
                 let Some(Slot::Used(queue)) = queues.get_mut(graves.queue as usize) else {
@@ -243,7 +258,7 @@ fn load_session(stored: SnapshotSession) -> Session {
 /// Takes what it needs out of `stored`.
 fn load_package(
     stored: &mut SnapshotPackage,
-    payload: &[u8],
+    (inline, on_disk): (&[u8], Option<StoredPayload>),
     queues: &[Slot<Queue>],
     profiles: &mut Profiles,
 ) -> Result<Package, Broken> {
@@ -259,15 +274,19 @@ fn load_package(
         other => return Err(broken(format!("unknown settlement {other}"))),
     };
     let profile = load_profile(stored, queue, profiles)?;
-    let priority = stored.priority.map(|priority| priority.min(wharf_base::types::limits::MAX_PRIORITY) as u8);
-    let body = PackageBody::new(profile, stored.id.as_str().into(), priority, Wall(stored.create), payload);
+    let priority = stored.priority.map(|priority| priority.min(limits::MAX_PRIORITY) as u8);
+    let (id, create) = (stored.id.as_str().into(), Wall(stored.create));
+    let body = match on_disk {
+        Some(at) => PackageBody::on_disk(profile, id, priority, create, at),
+        None => PackageBody::new(profile, id, priority, create, inline),
+    };
     Ok(Package {
         body,
         queue: stored.queue,
         session: stored.session.unwrap_or(NONE),
         attempts: stored.attempts,
         phase,
-        level: stored.level.min(wharf_base::types::limits::MAX_PRIORITY) as u8,
+        level: stored.level.min(limits::MAX_PRIORITY) as u8,
         suspect: stored.suspect,
         settlement,
         seq: stored.seq,

@@ -124,7 +124,12 @@ impl Write<'_> {
         let summary = &sample.summary;
         self.gauge(metric::QUEUES, "Queues", summary.queues)?;
         self.gauge(metric::PACKAGES, "Stored packages, including finished ones", summary.packages)?;
-        self.gauge(metric::PACKAGES_BYTES, "Bytes of stored packages", summary.packages_bytes)?;
+        self.gauge(
+            metric::PACKAGES_BYTES,
+            "Bytes of packages that count against the memory budget",
+            summary.packages_bytes,
+        )?;
+        self.gauge(metric::PAYLOAD_BYTES, "Bytes of payloads that can wait on disk", summary.payload_bytes)?;
         self.gauge(metric::TOMBSTONES, "Ids of removed packages retained for deduplication", summary.tombstones)?;
         self.gauge(metric::SESSIONS, "Worker sessions", summary.sessions)?;
         self.gauge(metric::LEASES, "Packages leased to workers", summary.leases)
@@ -237,6 +242,10 @@ impl Write<'_> {
         self.gauge(metric::DISK_TOTAL_BYTES, "Size of the data directory's file system", disk.total_bytes)?;
         self.gauge(metric::DISK_LOG_BYTES, "Bytes of the log", disk.log_bytes)?;
         self.gauge(metric::DISK_SNAPSHOT_BYTES, "Bytes of snapshots", disk.snapshot_bytes)?;
+        self.gauge(metric::DISK_PAYLOAD_BYTES, "Bytes of payload files", disk.payload_bytes)?;
+        let metrics = &sample.status.metrics;
+        self.gauge(metric::PAYLOAD_CACHE_BYTES, "Bytes of payloads in memory", metrics.payload_cache_bytes)?;
+        self.counter(metric::PAYLOAD_FILES_DAMAGED, "Payload files found damaged", metrics.payload_files_damaged)?;
         let last_backup = sample.last_backup.map_or(0, |wall| wall.0 / 1_000);
         self.gauge(metric::LAST_BACKUP_SECONDS, "Unix time of the last confirmed backup, or 0", last_backup)?;
         let alarms = sample.status.alarms.iter().map(|alarm| ([("alarm", alarm.name)], 1));
@@ -374,6 +383,7 @@ mod tests {
             queues: queues.len() as u64,
             packages: 11,
             packages_bytes: 100,
+            payload_bytes: 0,
             tombstones: 0,
             sessions: 2,
             leases: 3,

@@ -137,6 +137,7 @@ impl Sample {
                 "queues": summary.queues,
                 "packages": summary.packages,
                 "packages_bytes": summary.packages_bytes,
+                "payload_bytes": summary.payload_bytes,
                 "tombstones": summary.tombstones,
                 "sessions": summary.sessions,
                 "leases": summary.leases,
@@ -147,6 +148,7 @@ impl Sample {
                 "total_bytes": status.disk.total_bytes,
                 "log_bytes": status.disk.log_bytes,
                 "snapshot_bytes": status.disk.snapshot_bytes,
+                "payload_bytes": status.disk.payload_bytes,
             },
             "history": {
                 "enabled": self.history.enabled,

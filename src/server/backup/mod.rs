@@ -12,6 +12,7 @@
 //!
 //! Invariants: a frame is checked before it is decompressed. A file counts only once its final hash has been checked.
 
+pub mod rewrite;
 pub mod seed;
 
 use std::io::{self, BufWriter, Read, Write};
@@ -20,6 +21,9 @@ use prost::Message;
 pub use wharf_base::proto::internal::BackupHeader as Header;
 use wharf_base::types::limits::BACKUP_FRAME_BYTES;
 use wharf_machine::{Frozen, Machine, version};
+use wharf_storage::payloads::PayloadFiles;
+
+use self::rewrite::{Change, Extract, Rewriter};
 
 const MAGIC: &[u8; 8] = b"WHARFBAK";
 pub const FORMAT: u32 = 1;
@@ -33,39 +37,81 @@ pub enum Error {
     Truncated(u64),
     #[error("it is damaged: {0}")]
     Damaged(String),
+    #[error("its state is inconsistent: {0}")]
+    Inconsistent(String),
     #[error("it was made by a newer release of Wharf ({0}); upgrade this binary")]
     Newer(String),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// Writes a backup. `progress` is told the uncompressed bytes so far.
-pub fn write(header: &Header, state: &Frozen, to: impl Write, progress: impl FnMut(u64)) -> io::Result<()> {
-    let mut frames = FrameWriter { to, hash: blake3::Hasher::new() };
-    frames.put(&[MAGIC, &FORMAT.to_le_bytes()])?;
-    frames.write_all(&header.encode_to_vec())?;
-    let compressed = zstd::Encoder::new(BufWriter::with_capacity(BACKUP_FRAME_BYTES, frames), 1)?;
+/// Writes a backup, with payloads that are in files inlined by `payloads`. `progress` is told the uncompressed bytes so far.
+pub fn write(
+    header: &Header,
+    state: &Frozen,
+    payloads: impl Change,
+    to: impl Write,
+    progress: impl FnMut(u64),
+) -> io::Result<()> {
+    let compressed =
+        zstd::Encoder::new(BufWriter::with_capacity(BACKUP_FRAME_BYTES, FrameWriter::begin(header, to)?), 1)?;
     // Records are small, and zstd has a cost per call.
-    let mut records = BufWriter::with_capacity(BACKUP_FRAME_BYTES, Counted { to: compressed, bytes: 0, progress });
+    let records = BufWriter::with_capacity(BACKUP_FRAME_BYTES, Counted { to: compressed, bytes: 0, progress });
+    let mut records = Rewriter::new(records, payloads);
     state.write(&mut records)?;
-    let compressed = records.into_inner().map_err(io::IntoInnerError::into_error)?.to;
-    let mut frames = compressed.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?;
-    frames.put(&[&[0; 8]])?;
-    frames.to.write_all(frames.hash.finalize().as_bytes())?;
-    frames.to.flush()
+    let compressed = records.into_parts().0.into_inner().map_err(io::IntoInnerError::into_error)?.to;
+    compressed.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?.end()
 }
 
-/// Reads a whole backup into memory.
+/// Reads a backup's state without the payloads that could be in files.
 pub fn read(from: impl Read) -> Result<(Header, Machine), Error> {
+    read_with(from, Extract::default(), |state| Machine::restore(state))
+}
+
+/// Reads a backup's state, and writes the payloads of one queue, or of all, to `files`.
+pub fn read_into(from: impl Read, files: &PayloadFiles, queue: Option<&str>) -> Result<(Header, Machine), Error> {
+    let payloads = queue.into_iter().fold(Extract::to(files), Extract::only);
+    read_with(from, payloads, |state| Machine::restore_with(state, version::CURRENT, &mut |at| files.resolve(at)))
+}
+
+fn read_with(
+    from: impl Read,
+    payloads: Extract,
+    restore: impl FnOnce(&mut dyn Read) -> Result<Machine, wharf_machine::Broken>,
+) -> Result<(Header, Machine), Error> {
     let (header, mut frames) = FrameReader::open(from)?;
     if header.machine_version > version::CURRENT {
         let (needs, knows) = (header.machine_version, version::CURRENT);
         return Err(Error::Newer(format!("machine version {needs}; this binary supports {knows}")));
     }
-    let restored = Machine::restore(&mut zstd::Decoder::new(&mut frames)?);
+    let mut records = Rewriter::new(zstd::Decoder::new(&mut frames)?, payloads);
+    let restored = restore(&mut records);
+    // A failure to store a payload is not the backup's fault.
+    let _pins = records.into_parts().1.finish()?;
     // What is wrong with the file explains what is wrong with its content.
     frames.finish()?;
     Ok((header, restored.map_err(|broken| Error::Damaged(broken.to_string()))?))
+}
+
+/// Returns a backup's state if it satisfies the invariants.
+pub fn consistent(state: Machine) -> Result<Machine, Error> {
+    state.check().first().map_or(Ok(state), |violation| Err(Error::Inconsistent(violation.clone())))
+}
+
+/// Copies a backup with another header, and checks that it is intact. The outer error is a failure to write.
+fn copy(from: impl Read, to: impl Write, change: impl FnOnce(Header) -> Header) -> io::Result<Result<(), Error>> {
+    let (header, mut frames) = match FrameReader::open(from) {
+        Ok(opened) => opened,
+        Err(error) => return Ok(Err(error)),
+    };
+    let mut to = FrameWriter::begin(&change(header), to)?;
+    loop {
+        match frames.next_frame() {
+            Ok(Some(frame)) => to.write_all(&frame)?,
+            Ok(None) => return to.end().map(Ok),
+            Err(error) => return Ok(Err(error)),
+        }
+    }
 }
 
 /// Checks that a backup is complete and intact, without reading the state in it.
@@ -100,6 +146,18 @@ struct FrameWriter<W> {
 }
 
 impl<W: Write> FrameWriter<W> {
+    fn begin(header: &Header, to: W) -> io::Result<Self> {
+        let mut frames = Self { to, hash: blake3::Hasher::new() };
+        frames.put(&[MAGIC, &FORMAT.to_le_bytes()])?;
+        frames.write_all(&header.encode_to_vec()).map(|()| frames)
+    }
+
+    fn end(mut self) -> io::Result<()> {
+        self.put(&[&[0; 8]])?;
+        self.to.write_all(self.hash.finalize().as_bytes())?;
+        self.to.flush()
+    }
+
     fn put(&mut self, pieces: &[&[u8]]) -> io::Result<()> {
         let bytes = pieces.concat();
         self.hash.update(&bytes);
@@ -209,7 +267,7 @@ mod tests {
     fn file(machine_version: u32) -> Vec<u8> {
         let mut bytes = Vec::new();
         let header = Header { node: 1, machine_version, ..Header::default() };
-        write(&header, &Machine::new().freeze(), &mut bytes, drop).expect("written");
+        write(&header, &Machine::new().freeze(), Extract::default(), &mut bytes, drop).expect("written");
         bytes
     }
 

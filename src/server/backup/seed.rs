@@ -5,7 +5,7 @@
 //! moved aside afterwards, the identity last, and a start finishes that move if it was interrupted.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,18 +15,20 @@ use prost::Message;
 use wharf_base::proto::internal::Membership;
 use wharf_base::types::{Wall, limits};
 use wharf_machine::command::Batch;
-use wharf_machine::{Machine, Meta};
+use wharf_machine::{Machine, Meta, version};
 use wharf_storage::disk::{Disk, RealDisk};
 use wharf_storage::home::Home;
 use wharf_storage::log::{Kind, Log, LogId};
+use wharf_storage::payloads::PayloadFiles;
 use wharf_storage::{Identity, wal};
 
+use super::rewrite::Inline;
 use super::{FrameReader, Header};
 
 const SEED: &str = "seed";
 const UNFINISHED: &str = "seed.tmp";
 /// What belongs to one incarnation of a node.
-const REPLACED: [&str; 4] = ["log", "snapshots", "clean-stop", "identity"];
+const REPLACED: [&str; 5] = ["log", "snapshots", "payloads", "clean-stop", "identity"];
 
 /// Why a data directory cannot be seeded or started.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +41,9 @@ pub enum Error {
     Seeded(PathBuf),
     #[error("cannot use {0}: {1}")]
     Unreadable(PathBuf, super::Error),
+    /// The backup that was to be restored is unusable.
+    #[error(transparent)]
+    Backup(super::Error),
     #[error("cannot rebuild the node's state: {0}")]
     State(String),
     #[error(transparent)]
@@ -80,9 +85,9 @@ impl Seed {
         [&self.header.cluster_id[..], &self.header.revision.to_le_bytes()].concat().into()
     }
 
-    /// The first state of the new cluster.
-    pub fn state(&self, now: Wall) -> Result<Machine, Error> {
-        let read = super::read(BufReader::new(File::open(&self.path)?));
+    /// The first state of the new cluster, with its payloads in `files`.
+    pub fn state(&self, now: Wall, files: &PayloadFiles) -> Result<Machine, Error> {
+        let read = super::read_into(BufReader::new(File::open(&self.path)?), files, None);
         let (header, machine) = read.map_err(|error| Error::Unreadable(self.path.clone(), error))?;
         machine.reseeded(now, header.paused).map_err(|broken| Error::State(broken.to_string()))
     }
@@ -117,25 +122,37 @@ pub fn check_empty(dir: &Path) -> Result<(), Error> {
     found.map_or(Ok(()), |found| Err(Error::NotEmpty { dir: dir.to_owned(), found }))
 }
 
-/// Seeds an empty directory.
-pub fn restore(dir: &Path, header: Header, state: &Machine, paused: bool) -> Result<(), Error> {
+/// Seeds an empty directory with a backup. Returns the state in it, without payloads.
+pub fn restore(dir: &Path, backup: impl Read, paused: bool) -> Result<Machine, Error> {
+    let is_new = !dir.exists();
     RealDisk.create_dir(dir)?;
     let _lock = lock(dir)?;
     check_empty(dir)?;
-    Ok(write(dir, &Header { paused, alone: false, replaces: 0, ..header }, state)?)
+    let restored = write(dir, |file| {
+        let seed = |header| Header { paused, alone: false, replaces: 0, ..header };
+        super::copy(backup, file, seed)?.map_err(Error::Backup)?;
+        let read = super::read(BufReader::new(File::open(dir.join(UNFINISHED))?));
+        read.and_then(|(_, state)| super::consistent(state)).map_err(Error::Backup)
+    });
+    if restored.is_err() && is_new {
+        let _ = fs::remove_file(dir.join("lock")).and_then(|()| fs::remove_dir(dir));
+    }
+    restored
 }
 
-fn write(dir: &Path, header: &Header, state: &Machine) -> io::Result<()> {
+/// The file becomes the seed if `fill` succeeds.
+fn write<T>(dir: &Path, fill: impl FnOnce(&File) -> Result<T, Error>) -> Result<T, Error> {
     let (unfinished, owner) = (dir.join(UNFINISHED), fs::metadata(dir)?);
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
     // An operator may run this as root, in the directory of the service's user. Anyone else owns the files already.
     for made in [&file, &File::open(dir.join("lock"))?] {
         let _ = fchown(made, Some(owner.uid()), Some(owner.gid()));
     }
-    super::write(header, &state.freeze(), &file, drop)?;
+    let filled = fill(&file).inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
     file.sync_all()?;
     fs::rename(unfinished, dir.join(SEED))?;
-    RealDisk.sync_dir(dir)
+    RealDisk.sync_dir(dir)?;
+    Ok(filled)
 }
 
 /// A stopped node's data, which stays locked while this lives.
@@ -158,7 +175,9 @@ impl Survivor {
         let identity = identity.ok_or_else(|| Error::NoMember(dir.to_owned()))?;
         let home = Home::open(Arc::new(RealDisk), dir, identity.node, identity.incarnation, wal::Options::default())?;
         let broken = |error: &dyn std::fmt::Display| Error::State(error.to_string());
-        let (meta, mut state) = match home.snapshots.read_latest(Machine::restore).0 {
+        let restore =
+            |body: &mut dyn Read| Machine::restore_with(body, version::CURRENT, &mut |at| home.payloads.resolve(at));
+        let (meta, mut state) = match home.snapshots.read_latest(restore).0 {
             Some((snapshot, state)) => (snapshot.meta, state.map_err(|error| broken(&error))?),
             None => Default::default(),
         };
@@ -211,7 +230,9 @@ impl Survivor {
             alone: true,
             replaces: identity.incarnation,
         };
-        write(&dir, &header, &self.state)?;
+        // A damaged payload must not prevent the recovery of all others. The new cluster raises an alarm for it.
+        let payloads = Inline::new(&self.home.payloads, |_, _| Ok(None));
+        write(&dir, |file| Ok(super::write(&header, &self.state.freeze(), payloads, file, drop)?))?;
         self.home.close();
         drop(self);
         Seed::find(&dir)?;

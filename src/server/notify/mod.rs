@@ -142,7 +142,7 @@ impl Notifier {
                 Some(()) = words.next() => {}
                 taken = stream.outbox.taken() => match taken {
                     Taken::Message(Message::Deliver(deliveries)) => {
-                        for delivery in deliveries {
+                        for delivery in self.raft.load_deliveries(deliveries).await {
                             let fence = delivery.fence.0;
                             stream.received(fence);
                             if under_way.insert(fence) {

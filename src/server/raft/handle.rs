@@ -1,6 +1,7 @@
 //! The only door to the replicated state: propose a command, look at the state, follow the
 //! leadership. Cheap to clone.
 
+mod payloads;
 mod status;
 mod transfer;
 
@@ -32,6 +33,8 @@ pub use super::interface::{
 };
 use super::membership::reconfig::Reconfig;
 use super::membership::rules;
+use super::payloads::Payloads;
+pub use super::payloads::Unreadable;
 use super::proposals::proposer::Proposer;
 use super::proposals::read_index::Reads;
 use super::settings::Tuning;
@@ -59,6 +62,7 @@ pub(super) struct Inner {
     pub(super) standing: watch::Receiver<Standing>,
     pub(super) effects: Mutex<Option<mpsc::Receiver<Feed>>>,
     pub(super) disk: Arc<DataDir>,
+    pub(super) payloads: Arc<Payloads>,
     pub(super) alarms: Arc<Alarms>,
     pub(super) stopping: Arc<AtomicBool>,
     pub(super) reconfig: Arc<Reconfig>,

@@ -115,10 +115,12 @@ impl Maintenance {
             let due_at = snapshot_due_at(self.tuning.snapshot_every_log_bytes, state_bytes, self.peers.node);
             let whole_bytes = self.state.machine.read().snapshot_bytes(u64::MAX);
             let log_bytes = self.log.bytes_after(snapshot);
-            let reclaims = self.peers.room() != Room::Ok
-                && asked.last.is_none_or(|(_, at)| at.elapsed() >= RECLAIM_EVERY)
-                && frees_space(&self.disk.status(), log_bytes, whole_bytes);
-            let is_due = (log_bytes >= due_at || reclaims) && applied > snapshot;
+            let may_reclaim = asked.last.is_none_or(|(_, at)| at.elapsed() >= RECLAIM_EVERY);
+            let is_tight = self.peers.room() != Room::Ok;
+            let frees_payloads = may_reclaim && self.frees_payloads(whole_bytes, is_tight);
+            let reclaims =
+                frees_payloads || (is_tight && may_reclaim && frees_space(&self.disk.status(), log_bytes, whole_bytes));
+            let is_due = frees_payloads || ((log_bytes >= due_at || reclaims) && applied > snapshot);
             if (self.peers.room() != Room::Full || reclaims)
                 && asked.asks(snapshot, is_due, self.shelf.is_damaged(), Instant::now())
                 && self.raft.trigger().snapshot().await.is_err()
@@ -140,6 +142,15 @@ impl Maintenance {
             self.look_at_peers().await;
             self.tell_of_lost_peers(&mut lost);
             self.look_at_disk(whole_bytes).await;
+        }
+    }
+
+    /// Whether a snapshot of this size is worth taking for the payload files that it would release.
+    fn frees_payloads(&self, state_bytes: u64, is_tight: bool) -> bool {
+        let (bytes, any_damaged) = self.shelf.obsolete_payloads();
+        match is_tight {
+            true => bytes > 0 && self.disk.status().free_bytes > state_bytes + state_bytes / 2,
+            false => any_damaged || bytes >= 2 * state_bytes.max(self.shelf.payloads().file_bytes() / 2),
         }
     }
 
@@ -229,7 +240,9 @@ impl Maintenance {
     /// Submits need room on a quorum; a leader without any hands over. Followers look too, so that
     /// whoever leads next knows.
     async fn look_at_disk(&self, state_bytes: u64) {
-        let room = self.disk.look(state_bytes);
+        // A node that cannot write payloads would run out of memory.
+        let least = if self.state.cache.is_failing() { Room::Reserve } else { Room::Ok };
+        let room = self.disk.look(state_bytes).max(least);
         self.peers.set_room(room);
         let voters: Vec<_> = self.peers.members().into_iter().filter(|peer| peer.voter).collect();
         let of = |peer: &PeerView| match peer.node == self.peers.node {

@@ -2,7 +2,8 @@
 //!
 //! A command goes from `handle` to `proposals` (group commit), through openraft to `store` and `transport`, and once
 //! committed to `apply`, whose outcome returns through the proposer. Beside that path are `election`, `membership`,
-//! `clock` (cluster time), `maintenance` (snapshots, log purging), `monitor` and `alarms`, `status` and `peer_server`.
+//! `clock` (cluster time), `maintenance` (snapshots, log purging), `payloads`, `monitor` and `alarms`,
+//! `status` and `peer_server`.
 //!
 //! Invariants: nothing is confirmed that a quorum has not on disk; "not applied" is said only when
 //! it is certain; every peer call names who is meant, by incarnation. Only `raft` names
@@ -21,6 +22,7 @@ mod interface;
 mod maintenance;
 pub mod membership;
 mod monitor;
+pub mod payloads;
 pub mod peer_server;
 mod proposals;
 mod runtime;
@@ -116,13 +118,16 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
     let counters = Arc::new(counters::Counters::default());
     let (state, effects) =
         machine_adapter::State::new(node, machine_version, Arc::clone(&counters), blocking, skip_entry, fatal.clone());
+    let files = claim.payloads.clone();
+    state.cache.configure(tuning.payload_cache_bytes);
+    tokio::spawn(payloads::cache::evict(Arc::clone(&state), files.clone()));
     let Recovered { home, applier, snapshot } = recovery::recover(claim, &state).await?;
     state.checks.enable();
     member.incarnation = home.identity().incarnation;
     let home = Arc::new(home);
     let disk = Arc::new(data_dir::DataDir::new(Arc::clone(&home)));
     let log = LogStore::new(disk.log());
-    let shelf = Arc::new(Shelf::new(disk.snapshots(), tuning.stretch_len));
+    let shelf = Arc::new(Shelf::new(disk.snapshots(), files.clone(), tuning.stretch_len));
     snapshot.inspect(|kept| shelf.use_from_now(kept));
     let adapter = machine_adapter::Adapter::new(applier, Arc::clone(&shelf), disk.log());
     let peers = Arc::new(Peers::new(node, member, home, machine_version, env));
@@ -138,6 +143,7 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         channels: Arc::clone(&channels),
         gone_vote: Arc::clone(&gone_vote),
         spares: Arc::default(),
+        payloads: files.clone(),
         blocking,
     };
     let stopped = |error: &dyn std::fmt::Display| Fatal::Raft(error.to_string());
@@ -151,6 +157,12 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         Arc::new(proposer::Proposer::new(standing_out.clone(), Arc::clone(&state.version), Arc::clone(&counters)));
     let stopping = Arc::new(AtomicBool::new(false));
     let alarms = Arc::new(alarms::Alarms::new(Arc::clone(&peers.env().clock)));
+    let payloads = Arc::new(payloads::Payloads {
+        files,
+        state: Arc::clone(&state),
+        peers: Arc::clone(&peers),
+        channels: Arc::clone(&channels),
+    });
     let failover = Arc::new(failover::Failover {
         peers: Arc::clone(&peers),
         channels: Arc::clone(&channels),
@@ -220,6 +232,7 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
     tokio::spawn(ticker::run(Arc::clone(&state), stamper, Arc::clone(&proposer), standing_out.clone()));
     tokio::spawn(Arc::clone(&failover).run(raft.clone()));
     tokio::spawn(maintenance.run());
+    tokio::spawn(payloads::compaction::run(Arc::clone(&payloads), Arc::clone(&disk), Arc::clone(&alarms)));
     tokio::spawn(monitor.run());
     tokio::spawn(Arc::clone(&state.changes).route());
     tokio::spawn(Arc::clone(&reconfig).run());
@@ -236,6 +249,7 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         failover,
         state: Arc::clone(&state),
         shelf,
+        payloads: Arc::clone(&payloads),
         blocking,
         bootstrap_digest: bootstrap::digest(&bootstrap),
         installing: Arc::default(),
@@ -253,6 +267,7 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         standing: standing_out,
         effects: Mutex::new(Some(effects)),
         disk,
+        payloads,
         alarms,
         stopping,
         reconfig,

@@ -22,12 +22,14 @@ use wharf_base::types::limits;
 use super::apply::machine_adapter::{Raft, State};
 use super::election::failover::Failover;
 use super::fatal::Fatal;
+use super::payloads::Payloads;
 use super::store::log_store::LogStore;
 use super::store::snapshots::{Blocking, Shelf, Snapshot, meta_to_stored};
 use super::transport::convert;
 use super::transport::network::APPEND_STREAM;
 use super::transport::peers::{Inbound, Peers};
 use super::types::TypeConfig;
+use crate::backup::rewrite::{Extract, Rewriter};
 
 /// How the peer listener's server must be set: as the clients of `network` are.
 pub fn configure(server: tonic::transport::Server) -> tonic::transport::Server {
@@ -49,6 +51,7 @@ pub struct Service {
     pub(super) failover: Arc<Failover>,
     pub(super) state: Arc<State>,
     pub(super) shelf: Arc<Shelf>,
+    pub(super) payloads: Arc<Payloads>,
     pub(super) blocking: Blocking,
     pub(super) bootstrap_digest: Bytes,
     /// Held while a snapshot is installed.
@@ -108,7 +111,8 @@ impl Service {
         tracing::info!(from, size_bytes = head.size_bytes, "receiving a snapshot");
 
         let failed = |error: std::io::Error| Status::internal(format!("cannot store the snapshot: {error}"));
-        let mut file = self.shelf.files().receive(meta_to_stored(&meta), head.size_bytes).map_err(failed)?;
+        let file = self.shelf.files().receive(meta_to_stored(&meta), head.size_bytes).map_err(failed)?;
+        let mut file = Rewriter::new(file, Extract::to(self.shelf.payloads()));
         let mut received = 0;
         let mut next = Some(first.data);
         while let Some(data) = next {
@@ -120,11 +124,13 @@ impl Service {
             file = written.and_then(|result| result).map_err(failed)?;
             next = chunks.message().await?.map(|chunk| chunk.data);
         }
-        if received != head.size_bytes {
+        if !file.has_ended() {
             return Err(Status::data_loss("the snapshot stream ended early"));
         }
         // Whatever goes wrong once Raft has it ends the node.
-        let complete = self.blocking.run(move || file.complete()).await.and_then(|result| result).map_err(failed)?;
+        let (file, payloads) = file.into_parts();
+        let complete = move || payloads.finish().and_then(|pins| Ok(file.complete()?.pinning(pins)));
+        let complete = self.blocking.run(complete).await.and_then(|result| result).map_err(failed)?;
         let snapshot = openraft::Snapshot { meta, snapshot: Snapshot::Received(complete) };
         // openraft answers a second snapshot before the first is durable, and lets apply overtake it. So one is installed at
         // a time, in a task that outlives a cancelled call.
@@ -218,6 +224,15 @@ impl Peer for Service {
         request: Request<Streaming<pb::SnapshotChunk>>,
     ) -> Result<Response<pb::SnapshotResponse>, Status> {
         self.receive(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn fetch_payload(
+        &self,
+        request: Request<pb::FetchPayloadRequest>,
+    ) -> Result<Response<pb::FetchPayloadResponse>, Status> {
+        let mut request = request.into_inner();
+        self.peers.check(request.envelope.take())?;
+        Ok(Response::new(pb::FetchPayloadResponse { payload: self.payloads.serve(&request).await? }))
     }
 
     async fn transfer_leader(

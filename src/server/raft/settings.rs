@@ -20,6 +20,8 @@ pub struct Tuning {
     pub log_keep_bytes: u64,
     /// So many tombstones of a queue are written once, for all snapshots that have them. Only tests set it.
     pub stretch_len: u64,
+    /// Bytes of payloads that stay in memory.
+    pub payload_cache_bytes: u64,
     pub keepalive: Keepalive,
     /// The memory that this process may use. 0: no limit.
     pub memory_limit_bytes: u64,
@@ -44,6 +46,7 @@ impl Default for Tuning {
             snapshot_every_log_bytes: limits::SNAPSHOT_EVERY_LOG_BYTES,
             log_keep_bytes: limits::LOG_KEEP_BYTES,
             stretch_len: limits::TOMBSTONES_A_STRETCH,
+            payload_cache_bytes: limits::PAYLOAD_CACHE_BYTES,
             keepalive: Keepalive::TO_PEERS,
             memory_limit_bytes: 0,
             holds_version: false,

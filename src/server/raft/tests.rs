@@ -29,6 +29,7 @@ use crate::node::listen;
 
 mod full_disk;
 mod offices;
+mod payloads;
 
 pub(super) const WAIT: Duration = Duration::from_secs(20);
 

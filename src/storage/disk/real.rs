@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, FlockOperation, OFlags, fallocate, flock, statvfs};
+use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags, fadvise, fallocate, flock, statvfs};
 use rustix::io::{Errno, retry_on_intr};
 
 use super::{Disk, File, PAGE_BYTES, Space};
@@ -209,6 +209,11 @@ impl File for RealFile {
             _ => self.read_halves(buf, offset),
         }
         .map_err(at("read", &self.path))
+    }
+
+    fn read_ahead(&self, offset: u64, len: u64) {
+        // Only a hint.
+        let _ = fadvise(&self.file, offset, std::num::NonZero::new(len), Advice::WillNeed);
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

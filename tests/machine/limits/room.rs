@@ -63,13 +63,15 @@ fn packages_get_a_third_of_a_node_s_memory_above_its_base() {
 
 #[test]
 fn children_may_exceed_the_memory_budget_by_its_headroom() {
-    const BUDGET: u64 = 1 << 20;
-    const MARGIN: u64 = 4 << 10;
+    const BUDGET: u64 = 64 << 10;
+    const MARGIN: u64 = 2 << 10;
     let mut stage = current_stage();
     let settings = ClusterSettings { memory_budget_bytes: Some(BUDGET), ..ClusterSettings::default() };
     assert_ok(one(&mut stage, Op::SetCluster(SetCluster { settings: Some(settings) })));
     let fence = leased(&mut stage, "parent");
-    let sized = |id: &str, bytes: u64| NewPackage { payload: Bytes::from(vec![0; bytes as usize]), ..package(id) };
+    // Each label takes 1 KiB.
+    let label = |n| (format!("{n:02}"), long(1_024 - 2 - wharf_machine::view::LABEL_BYTES));
+    let sized = |id: &str, bytes: u64| NewPackage { labels: (0..bytes >> 10).map(label).collect(), ..package(id) };
     assert_ok(submit(&mut stage, sized("filler", BUDGET - MARGIN)));
     let mut complete = |bytes| {
         let children = vec![sized("child", bytes)];

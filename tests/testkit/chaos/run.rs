@@ -77,6 +77,7 @@ impl Run {
             config.limits.log_segment = LOG_SEGMENT;
             config.raft.snapshot_every = SNAPSHOT_EVERY;
             config.raft.log_keep = LOG_KEEP;
+            config.limits.payload_cache = ByteSize::kib(16);
             // Nobody else is on that network.
             config.insecure = true;
         };

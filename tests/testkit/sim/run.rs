@@ -174,12 +174,16 @@ impl Run {
         let text = std::fs::read(stage.history_path()).context("the history")?;
         let elapsed = stage.elapsed();
         let found = checkers::check_to_the_end(&history);
+        if stage.payload_files_damaged() > 0 {
+            told.broken("a node referred to a payload that was not on its disk");
+        }
         let broken = told.broken.lock().clone();
         let snapshots_installed = stage.snapshots_installed();
         let mut digest = blake3::Hasher::new();
         digest.update(&text);
         let files = stage.leave();
         let snapshot_parts = files.keys().filter(|path| path.ends_with(".part")).count() as u64;
+        let payload_files = files.keys().filter(|path| path.ends_with(".payloads")).count() as u64;
         for (path, hash) in files {
             digest.update(path.as_bytes()).update(hash.as_bytes());
         }
@@ -194,7 +198,7 @@ impl Run {
             elapsed,
             digest,
         };
-        Ok(Report { snapshot_parts, ..Report::new(&left, &found, broken) })
+        Ok(Report { snapshot_parts, payload_files, ..Report::new(&left, &found, broken) })
     }
 }
 

@@ -33,6 +33,8 @@ pub const LOG_SEGMENT: ByteSize = ByteSize::mib(4);
 /// A run writes a few MiB of log. So nodes take snapshots, and who was away for a moment finds the log gone and gets one.
 const SNAPSHOT_EVERY: ByteSize = ByteSize::mib(1);
 const LOG_KEEP: ByteSize = ByteSize::kib(16);
+/// Small, so that most payloads that wait pass through the disk.
+const PAYLOAD_CACHE: ByteSize = ByteSize::kib(4);
 /// So few tombstones make a part of a snapshot.
 const STRETCH_LEN: u64 = 4;
 /// What a message takes, at least and at most, when nothing is wrong.
@@ -80,7 +82,7 @@ fn config(node: u64, founders: u64) -> Config {
             Cluster { nodes: Vec::new(), join: true }
         },
         raft: config::Raft { snapshot_every: SNAPSHOT_EVERY, log_keep: LOG_KEEP, ..config::Raft::default() },
-        limits: Limits { log_segment: LOG_SEGMENT, ..Limits::default() },
+        limits: Limits { log_segment: LOG_SEGMENT, payload_cache: PAYLOAD_CACHE, ..Limits::default() },
         ..Config::default()
     }
 }
@@ -159,6 +161,7 @@ pub struct Stage {
     down: BTreeSet<u64>,
     /// By processes that are gone.
     snapshots_installed: u64,
+    payload_files_damaged: u64,
     history: PathBuf,
     /// Where the history is, unless it is to be kept.
     _dir: Option<tempfile::TempDir>,
@@ -199,6 +202,7 @@ impl Stage {
             elapsed_ms: Arc::default(),
             down: BTreeSet::new(),
             snapshots_installed: 0,
+            payload_files_damaged: 0,
             history,
             _dir: dir,
         };
@@ -284,6 +288,7 @@ impl Stage {
         // Released before it drops: its tasks may look for it.
         let handle = self.handles.lock().remove(&node);
         self.snapshots_installed += handle.as_ref().map_or(0, installed);
+        self.payload_files_damaged += handle.as_ref().map_or(0, damaged);
         drop(handle);
         if self.down.insert(node) {
             self.sim.crash(host(node));
@@ -307,6 +312,11 @@ impl Stage {
     /// How often nodes got a snapshot from their leader so far.
     pub fn snapshots_installed(&self) -> u64 {
         self.snapshots_installed + self.handles.lock().values().map(installed).sum::<u64>()
+    }
+
+    /// How many payload files the nodes have found missing or corrupt. No simulated fault explains one.
+    pub fn payload_files_damaged(&self) -> u64 {
+        self.payload_files_damaged + self.handles.lock().values().map(damaged).sum::<u64>()
     }
 
     /// Messages that were dropped or held so far, from one of these hosts to the other.
@@ -433,7 +443,7 @@ impl Stage {
         drop(self.sim);
         let mut left = BTreeMap::new();
         for (node, disk) in &self.disks {
-            for path in ["", "log", "snapshots"].iter().flat_map(|below| files(disk, below)) {
+            for path in ["", "log", "snapshots", "payloads"].iter().flat_map(|below| files(disk, below)) {
                 let hash = blake3::hash(&disk.content(&path)).to_string();
                 left.insert(format!("{}:{}", host(*node), path.display()), hash);
             }
@@ -455,4 +465,8 @@ fn files(disk: &SimDisk, below: &str) -> Vec<PathBuf> {
 
 fn installed(handle: &Handle) -> u64 {
     handle.status().metrics.snapshots_installed
+}
+
+fn damaged(handle: &Handle) -> u64 {
+    handle.status().metrics.payload_files_damaged
 }

@@ -39,7 +39,8 @@
  * @typedef {{ name: string, message: string, since?: string, remedy: string }} Alarm
  * @typedef {{ node: string, version: string, leader: string, term: string, appliedIndex: string, members: Member[],
  *   disk?: { freeBytes: string, totalBytes: string, status: string }, alarms: Alarm[], uptime?: string,
- *   revision: string, waiting: string, time?: string, packagesBytes: string, memoryBudgetBytes: string }} Status
+ *   revision: string, waiting: string, time?: string, packagesBytes: string, memoryBudgetBytes: string,
+ *   payloadBytes: string }} Status
  * @typedef {{ node: string, status?: Status, error: string }} NodeReport
  * @typedef {{ time: string, submitRate: number, completeRate: number, failRate: number, scheduled: string,
  *   ready: string, leased: string, dead: string }} Sample

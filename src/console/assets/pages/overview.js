@@ -34,6 +34,7 @@ export function overviewPage() {
       plural(node.members.length, "node"),
       node.leader === "0" ? "no leader" : `node ${node.leader} leads in term ${node.term}`,
       `${bytes(node.packagesBytes)} of ${bytes(node.memoryBudgetBytes)} memory budget used`,
+      `${bytes(node.payloadBytes)} of payloads`,
     ];
     return [
       pageHeader("Overview", {

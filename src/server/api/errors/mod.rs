@@ -18,7 +18,7 @@ use wharf_base::types::{Revision, limits};
 use wharf_machine::Reject;
 
 pub use self::truncate::BatchBudget;
-use crate::raft::handle::{ProposeError, TransferError};
+use crate::raft::handle::{ProposeError, TransferError, Unreadable};
 use crate::raft::membership::Error as MembershipError;
 use crate::{auth, dispatch, history};
 
@@ -52,6 +52,7 @@ pub enum Refusal {
     },
     TooManyWatchers(usize),
     BackupUnderWay,
+    Payload(Unreadable),
     History(history::Refused),
     /// A watch from so far back that this node no longer knows what happened since.
     RevisionCompacted {
@@ -264,6 +265,12 @@ fn parts(refusal: &Refusal) -> Parts {
         .quota("watchers")
         .retry_ms(1_000)
         .meta("limit", limit),
+        Refusal::Payload(error) => {
+            let next = if error.is_lost { "Purge or cancel the package" } else { "Retry when all members are up" };
+            Parts::new(Code::DataLoss, "PAYLOAD_DAMAGED", format!("{error}. {next}"))
+                .meta("queue", &error.queue)
+                .meta("id", &error.id)
+        }
         Refusal::BackupUnderWay => Parts::new(
             Code::ResourceExhausted,
             "BACKUP_UNDER_WAY",

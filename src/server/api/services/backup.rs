@@ -12,8 +12,10 @@ use tonic::{Request, Response, Status};
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::backup_service_server::BackupService;
 use wharf_base::types::limits;
+use wharf_base::types::stored::StoredPayload;
 use wharf_machine::command::{NewPackage, NoteBackup, Op, Restore};
 use wharf_machine::{Machine, Reply, version};
+use wharf_storage::payloads::PayloadFiles;
 
 use super::package::submit::placed;
 use crate::api::admission::validate::{At, Problems};
@@ -24,6 +26,7 @@ use crate::api::request::context::Call;
 use crate::api::request::forward::Rpc;
 use crate::api::request::rules::Rule;
 use crate::api::{Api, BoxStream, Core, convert};
+use crate::backup::rewrite::Inline;
 use crate::backup::{self, Header};
 use crate::raft::handle::{Lane, ProposeError};
 
@@ -65,7 +68,12 @@ impl Api {
             return Err(Refusal::from(ProposeError::NotLeader { leader: None }).into());
         }
         let (state, revision, machine_version, total) = core.raft.view(|machine| {
-            (machine.freeze(), machine.revision().0, machine.version(), machine.snapshot_bytes(u64::MAX))
+            (
+                machine.freeze(),
+                machine.revision().0,
+                machine.version(),
+                machine.snapshot_bytes(u64::MAX) + machine.stored_payload_bytes(),
+            )
         });
         let header = Header {
             cluster_id: core.raft.cluster_id(),
@@ -82,14 +90,20 @@ impl Api {
             core.auth.audit.write(record);
         }
         let (sender, responses) = mpsc::channel(4);
+        let raft = core.raft.clone();
         let written = tokio::task::spawn_blocking(move || {
             let (_turn, percent) = (turn, Cell::new(0));
             let progress = |bytes: u64| percent.set((bytes * 100 / total.max(1)).min(99) as u32);
-            backup::write(&header, &state, Responses { sender, percent: &percent, revision }, progress)
+            let payloads = Inline::new(raft.payloads().files(), |queue, package| {
+                let fetch =
+                    raft.payloads().fetch(queue, &package.id, package.create, package.stored.unwrap_or_default());
+                tokio::runtime::Handle::current().block_on(fetch).map(Some).map_err(io::Error::other)
+            });
+            backup::write(&header, &state, payloads, Responses { sender, percent: &percent, revision }, progress)
         });
         let end = futures::stream::once(written).filter_map(async |written| match written {
             Ok(Ok(())) => None,
-            Ok(Err(_)) => Some(Err(Refusal::Lagging.into())),
+            Ok(Err(error)) => Some(Err(error.downcast().map_or(Refusal::Lagging, Refusal::Payload).into())),
             Err(_) => Some(Err(Refusal::from(ProposeError::ShuttingDown).into())),
         });
         Ok(Box::pin(ReceiverStream::new(responses).map(Ok).chain(end)))
@@ -169,13 +183,17 @@ impl Rpc for v1::RestorePackagesRequest {
 /// A queue's settings in a backup, and its packages for `RestorePackages`. None: there is no such queue.
 pub fn to_restore<'a>(
     state: &'a Machine,
+    payloads: &PayloadFiles,
     queue: &'a str,
     dead: bool,
-) -> Option<(v1::QueueSettings, impl Iterator<Item = v1::RestoredPackage> + 'a)> {
-    let restored = |new: NewPackage| v1::RestoredPackage {
-        content_hash: new.content_hash,
-        inputs: convert::restored_inputs(&new),
-        package: Some(convert::public_package(new)),
+) -> Option<(v1::QueueSettings, impl Iterator<Item = io::Result<v1::RestoredPackage>> + use<'a>)> {
+    let mut reader = payloads.reader();
+    let restored = move |(mut new, stored): (NewPackage, Option<&StoredPayload>)| {
+        if let Some(stored) = stored {
+            new.payload = Bytes::copy_from_slice(reader.read(stored)?);
+        }
+        let (content_hash, inputs) = (new.content_hash, convert::restored_inputs(&new));
+        Ok(v1::RestoredPackage { content_hash, inputs, package: Some(convert::public_package(new)) })
     };
     let packages = state.to_restore(queue, dead).ok()?.map(restored);
     Some((convert::settings(&state.queue(queue).ok()?.settings), packages))

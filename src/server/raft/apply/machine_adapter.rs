@@ -33,9 +33,10 @@ use super::yielding::{self, Outlook};
 use crate::raft::clock::AppliedTime;
 use crate::raft::fatal::Fatal;
 use crate::raft::interface::{EffectBatch, Feed, FingerprintResult};
+use crate::raft::payloads::cache::Cache;
 use crate::raft::settings::SkipEntry;
 use crate::raft::status::counters::Counters;
-use crate::raft::store::snapshots::{Blocking, Shelf, Snapshot, Written, meta_from_stored, meta_to_stored};
+use crate::raft::store::snapshots::{self, Blocking, Shelf, Snapshot, Written, meta_from_stored, meta_to_stored};
 use crate::raft::types::{GroupReply, TypeConfig};
 
 /// openraft's node, with this state machine.
@@ -55,6 +56,7 @@ pub struct State {
     /// Somebody hears publications.
     pub listening: AtomicBool,
     pub blocking: Blocking,
+    pub cache: Cache,
     /// Queues with a schema, so that calls need not look at the machine while there is none.
     pub schemas: AtomicU64,
     pub routes: AtomicUsize,
@@ -104,6 +106,7 @@ impl State {
             ),
             listening: AtomicBool::new(false),
             blocking,
+            cache: Cache::default(),
             schemas: AtomicU64::new(0),
             routes: AtomicUsize::new(0),
             creates_queues: AtomicBool::new(false),
@@ -163,6 +166,7 @@ impl State {
     }
 
     fn count(&self, machine: &Machine) {
+        self.cache.update(machine);
         self.schemas.store(machine.schemas(), Ordering::Release);
         self.version.store(machine.version(), Ordering::Relaxed);
         self.routes.store(machine.route_count(), Ordering::Relaxed);
@@ -265,8 +269,11 @@ impl State {
     /// The state was replaced as a whole.
     fn replace(&self, machine: Machine) {
         let summary = machine.summary();
+        self.cache.note_snapshot(machine.next_seq());
+        let mut current = self.machine.write();
         self.count(&machine);
-        *self.machine.write() = machine;
+        *current = machine;
+        drop(current);
         self.time.reset(summary.ticks, summary.wall);
         self.attributes.restart(summary.revision);
         self.publications.restart(summary.revision);
@@ -405,6 +412,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
             let (entry, responder) = next?;
             if let EntryPayload::Normal(bytes) = &entry.payload {
                 yielding::give_way(bytes.0.len(), || self.outlook(entry.log_id.index), std::thread::yield_now).await;
+                self.state().cache.admit().await;
             }
             let reply = self.applier.apply(entry).map_err(|fatal| self.state().halt(fatal))?;
             if let Some(responder) = responder {
@@ -431,15 +439,15 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         self.log.append(Vec::new(), Box::new(move |result| drop(done.send(result))))?;
         flushed.await.map_err(io::Error::other)??;
         let received = matches!(snapshot, Snapshot::Received(_));
-        let knows = self.state().machine_version;
+        let (knows, payloads) = (self.state().machine_version, self.shelf.payloads().clone());
         let restore = move || -> io::Result<(Kept, Machine)> {
             let kept = match snapshot {
                 Snapshot::Kept(kept) => kept,
                 Snapshot::Received(complete) => complete.keep()?,
                 Snapshot::Unwritten => return Err(io::Error::other("the snapshot was never written")),
             };
-            let machine = Machine::restore_knowing(&mut kept.body(), knows).map_err(io::Error::other)?;
-            Ok((kept, machine))
+            let (machine, pins) = snapshots::restore(&mut kept.body(), knows, &payloads).map_err(io::Error::other)?;
+            Ok((kept.pinning(pins), machine))
         };
         let restored = self.state().blocking.run(restore).await.and_then(|restored| restored);
         let resumed = restored.and_then(|(kept, machine)| self.resume(&kept, machine));
@@ -474,6 +482,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, Snapshot>> {
         let frozen = self.frozen.take().ok_or_else(|| io::Error::other("the snapshot builder was already used"))?;
         let (shelf, parts, meta) = (Arc::clone(&self.shelf), Arc::clone(&self.written), meta_to_stored(&self.meta));
+        let next_seq = frozen.next_seq();
         let write = move || shelf.write(meta, &frozen, &parts);
         let written = self.state.blocking.run(write).await.and_then(|kept: io::Result<Kept>| kept);
         let kept = match written {
@@ -484,6 +493,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             }
             written => written?,
         };
+        self.state.cache.note_snapshot(next_seq);
         self.state.counters.snapshots_built.fetch_add(1, Ordering::Relaxed);
         tracing::info!(index = kept.meta.last.map(|id| id.index), size_bytes = kept.state_bytes, "wrote a snapshot");
         Ok(openraft::Snapshot { meta: self.meta.clone(), snapshot: Snapshot::Kept(kept) })
@@ -496,6 +506,11 @@ mod tests {
     use wharf_machine::command::{Command, LeaderStarted};
 
     use super::*;
+
+    fn payload_files() -> wharf_storage::payloads::PayloadFiles {
+        let disk = Arc::new(wharf_storage::disk::SimDisk::new());
+        wharf_storage::payloads::PayloadFiles::open(disk, "/payloads".as_ref(), 1).expect("opened")
+    }
 
     fn state(skip: Option<SkipEntry>) -> (Arc<State>, mpsc::Receiver<Feed>) {
         let (fatal, _) = mpsc::channel(1);
@@ -545,7 +560,8 @@ mod tests {
         use wharf_storage::snapshots::Snapshots;
         let files = Snapshots::open(Arc::new(SimDisk::new()), "/snapshots".as_ref()).expect("opened");
         let (state, log) = (state(None).0, Arc::new(MemoryLog::new()));
-        let adapter = Adapter::new(Applier::new(state.clone()), Arc::new(Shelf::new(files, 1)), log.clone());
+        let adapter =
+            Adapter::new(Applier::new(state.clone()), Arc::new(Shelf::new(files, payload_files(), 1)), log.clone());
         let seen = |index| (adapter.outlook(index).leads, adapter.outlook(index).behind);
         assert_eq!(seen(3), (false, 0));
         log.save_committed(Some(LogId { term: 1, index: 10 })).expect("noted");
@@ -561,7 +577,7 @@ mod tests {
         use wharf_storage::snapshots;
         let files = snapshots::Snapshots::open(Arc::new(SimDisk::new()), "/snapshots".as_ref()).expect("opened");
         let kept = files.build(snapshots::Meta::default()).and_then(snapshots::Builder::finish).expect("written");
-        let (applier, shelf) = (Applier::new(state(None).0), Arc::new(Shelf::new(files, 1)));
+        let (applier, shelf) = (Applier::new(state(None).0), Arc::new(Shelf::new(files, payload_files(), 1)));
         let mut adapter = Adapter::new(applier, shelf, Arc::new(MemoryLog::new()));
         let before = Arc::clone(&adapter.written);
         adapter.resume(&kept, Machine::new()).expect("resumed");

@@ -38,6 +38,7 @@ impl Handle {
         metrics.commands_waiting = inner.proposer.waiting() as u64;
         metrics.memory_limit_bytes = inner.tuning.memory_limit_bytes;
         metrics.memory_budget_bytes = inner.state.machine.read().memory_budget();
+        metrics.payload_cache_bytes = inner.state.machine.read().cached_payload_bytes();
         inner.disk.fill_metrics(&mut metrics);
         Status {
             cluster_id: self.cluster_id_text(),

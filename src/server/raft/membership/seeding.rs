@@ -47,15 +47,17 @@ impl Seeding {
         let membership = Membership::new(vec![members.keys().copied().collect()], members)?;
         let meta = SnapshotMeta { last_log_id: id, last_membership: StoredMembership::new(id, membership) };
         let (seed, mut file) = (self.seed.clone(), self.shelf.files().build(meta_to_stored(&meta))?);
+        let payloads = self.shelf.payloads().clone();
         let write = move || {
-            let state = seed.state(now)?;
+            let state = seed.state(now, &payloads)?;
             tracing::info!(
                 from = seed.header.revision,
                 to = state.revision().0,
                 "restoring the seed with a new revision"
             );
-            state.freeze().write(&mut file)?;
-            Ok::<_, crate::backup::seed::Error>(file.complete()?)
+            let frozen = state.freeze();
+            frozen.write(&mut file)?;
+            Ok::<_, crate::backup::seed::Error>(file.complete()?.pinning(frozen.pins()))
         };
         let snapshot = Snapshot::Received(self.blocking.run(write).await??);
         raft.install_full_snapshot(vote(), openraft::Snapshot { meta, snapshot }).await?;

@@ -27,6 +27,7 @@ pub struct DiskStatus {
     pub total_bytes: u64,
     pub log_bytes: u64,
     pub snapshot_bytes: u64,
+    pub payload_bytes: u64,
     /// OK, RESERVE or FULL.
     pub status: &'static str,
 }
@@ -86,6 +87,10 @@ pub struct Metrics {
     pub memory_limit_bytes: u64,
     /// The bytes of packages above which submits are refused.
     pub memory_budget_bytes: u64,
+    /// Payloads in memory that are large enough to move to disk.
+    pub payload_cache_bytes: u64,
+    /// Payload files that were found damaged.
+    pub payload_files_damaged: u64,
     /// Packages that their queue's rules did not let in, by queue and rule.
     pub refused: Vec<Refused>,
 }

@@ -55,12 +55,14 @@ impl DataDir {
             total_bytes: space.map_or(0, |space| space.total_bytes),
             log_bytes: self.log.disk_bytes(),
             snapshot_bytes: self.snapshots.disk_bytes(),
+            payload_bytes: self.home.payloads.disk_bytes(),
             status: self.room.lock().as_str(),
         }
     }
 
     pub fn fill_metrics(&self, metrics: &mut Metrics) {
         let io = self.log.io();
+        metrics.payload_files_damaged = self.home.payloads.damages();
         metrics.fsyncs = io.fsyncs;
         metrics.fsync_micros = io.fsync_micros;
         metrics.fsync_micros_buckets = io.fsync_micros_buckets;

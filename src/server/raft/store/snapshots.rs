@@ -17,10 +17,13 @@ use parking_lot::Mutex;
 use prost::Message;
 use wharf_base::proto::internal as pb;
 use wharf_base::types::limits;
-use wharf_machine::{Frozen, Stretch};
+use wharf_base::types::stored::Pins;
+use wharf_machine::{Broken, Frozen, Machine, Stretch};
+use wharf_storage::payloads::PayloadFiles;
 use wharf_storage::snapshots::{Builder, Complete, Meta, Part, Snapshot as Kept, Snapshots};
 
 use super::log_store::{Membership, id_from_openraft, id_to_openraft, membership_from_proto, membership_to_proto};
+use crate::backup::rewrite::{Inline, Rewriter};
 use crate::raft::types::TypeConfig;
 
 /// Where work that blocks goes.
@@ -53,14 +56,25 @@ pub enum Snapshot {
 /// A node's snapshots, and the one in use: the newest whose every byte checks.
 pub struct Shelf {
     files: Snapshots,
+    payloads: PayloadFiles,
     /// So many tombstones make a part.
     stretch_len: u64,
     current: Mutex<Option<Kept>>,
 }
 
 impl Shelf {
-    pub fn new(files: Snapshots, stretch_len: u64) -> Self {
-        Self { files, stretch_len, current: Mutex::default() }
+    pub fn new(files: Snapshots, payloads: PayloadFiles, stretch_len: u64) -> Self {
+        Self { files, payloads, stretch_len, current: Mutex::default() }
+    }
+
+    pub fn payloads(&self) -> &PayloadFiles {
+        &self.payloads
+    }
+
+    /// The bytes of payload files that only the snapshot in use still needs, and whether one of them is damaged.
+    pub fn obsolete_payloads(&self) -> (u64, bool) {
+        let pins = self.current().map(|current| current.payloads).unwrap_or_default();
+        pins.obsolete().fold((0, false), |(bytes, any), file| (bytes + file.size(), any || file.is_damaged()))
     }
 
     pub fn files(&self) -> &Snapshots {
@@ -83,7 +97,7 @@ impl Shelf {
         let write = || {
             let mut file = self.files.build_of(meta, written.parts(frozen, self)?)?;
             frozen.write_around(&mut file, self.stretch_len, Builder::put_part)?;
-            file.finish()
+            file.complete()?.pinning(frozen.pins()).keep()
         };
         let kept = write().inspect(|kept| self.use_from_now(kept));
         // Its own if it failed; or those of the one in use until now, if that had the same name.
@@ -121,15 +135,31 @@ impl Written {
     }
 }
 
-/// A kept snapshot in the pieces that travel, `head` first. A read that fails ends them early: the
-/// receiver misses bytes and refuses.
+/// Builds the state from one of this node's snapshots. Also returns the payload files that the snapshot refers to.
+pub(crate) fn restore(body: &mut dyn Read, knows: u32, payloads: &PayloadFiles) -> Result<(Machine, Pins), Broken> {
+    let mut pins = Pins::default();
+    let mut resolve = |at| {
+        let stored = payloads.resolve(at);
+        pins.add(&stored);
+        stored
+    };
+    Ok((Machine::restore_with(body, knows, &mut resolve)?, pins))
+}
+
+/// A kept snapshot in the pieces that travel, `head` first, with its payloads inline. A read that fails ends them early: the
+/// receiver misses bytes and refuses. A damaged payload is left out, and the receiver fetches it later.
 pub fn chunks(
     kept: Kept,
+    payloads: &PayloadFiles,
     blocking: Blocking,
     head: pb::SnapshotHead,
-) -> impl Stream<Item = pb::SnapshotChunk> + Send + 'static {
+) -> impl Stream<Item = pb::SnapshotChunk> + Send + use<> {
     let first = pb::SnapshotChunk { head: Some(head), data: Bytes::new() };
-    let rest = futures::stream::unfold(kept.body(), move |mut body| async move {
+    let body: Box<dyn Read + Send> = match kept.payloads.payload_bytes() {
+        0 => Box::new(kept.body()),
+        _ => Box::new(Rewriter::new(kept.body(), Inline::new(payloads, |_, _| Ok(None)))),
+    };
+    let rest = futures::stream::unfold(body, move |mut body| async move {
         let read = move || {
             let mut data = Vec::with_capacity(limits::SNAPSHOT_CHUNK_BYTES);
             let mut piece = (&mut body).take(limits::SNAPSHOT_CHUNK_BYTES as u64);

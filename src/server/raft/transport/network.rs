@@ -31,6 +31,7 @@ use wharf_base::proto::internal::append_response::Outcome;
 use wharf_base::proto::internal::peer_client::PeerClient;
 use wharf_base::proto::{internal as pb, outgoing};
 use wharf_base::types::{NodeId, limits};
+use wharf_storage::payloads::PayloadFiles;
 
 use super::acks::Acked;
 use super::commit_notices;
@@ -189,6 +190,7 @@ pub struct Network {
     pub channels: Arc<Channels>,
     pub gone_vote: Arc<GoneVote>,
     pub spares: Arc<Spares>,
+    pub payloads: PayloadFiles,
     pub blocking: Blocking,
 }
 
@@ -381,6 +383,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
             return Err(Unreachable::from_string("cannot send a snapshot that is not on disk yet").into());
         };
         let _sending = self.network.channels.sending();
+        // A payload never grows a record by more than its length, because it replaces its location.
+        let size_bytes = kept.state_bytes + kept.payloads.payload_bytes();
         let head = pb::SnapshotHead {
             envelope: Some(self.envelope()),
             vote: Some(convert::vote_to_proto(&vote)),
@@ -388,10 +392,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
             membership_log_id: snapshot.meta.last_membership.log_id().as_ref().map(convert::log_id_to_proto),
             membership: Some(convert::membership_to_proto(snapshot.meta.last_membership.membership())),
             snapshot_id: String::new(),
-            size_bytes: kept.state_bytes,
+            size_bytes,
         };
-        let limit = Duration::from_millis(limits::SNAPSHOT_TRANSFER_MS) + Rate::PEER.time_for(kept.state_bytes);
-        let chunks = snapshots::chunks(kept, self.network.blocking, head);
+        let limit = Duration::from_millis(limits::SNAPSHOT_TRANSFER_MS) + Rate::PEER.time_for(size_bytes);
+        let chunks = snapshots::chunks(kept, &self.network.payloads, self.network.blocking, head);
         let mut client = self.client();
         let call = self.call(RPCTypes::InstallSnapshot, limit, client.snapshot(chunks));
         let response = tokio::select! {

@@ -79,6 +79,7 @@ impl Rpc for v1::GetStatusRequest {
                 total_bytes: status.disk.total_bytes,
                 log_bytes: status.disk.log_bytes,
                 snapshot_bytes: status.disk.snapshot_bytes,
+                payload_bytes: status.disk.payload_bytes,
                 status: status.disk.status.to_owned(),
             }),
             alarms: alarms.collect(),
@@ -91,6 +92,7 @@ impl Rpc for v1::GetStatusRequest {
             last_backup_time: last_backup.map(convert::timestamp),
             time: Some(convert::timestamp(core.env.clock.wall())),
             packages_bytes: summary.packages_bytes,
+            payload_bytes: summary.payload_bytes,
             memory_budget_bytes: status.metrics.memory_budget_bytes,
             fsync_p99: p99(&status.metrics.fsync_micros_buckets).map(wharf_base::proto::durations::duration),
         })

@@ -381,7 +381,11 @@ impl Rpc for v1::GetPackageRequest {
         let queue = key(&self.queue, &self.id)?;
         let (view, revision) =
             core.read(self.stale_ok, call, |machine| machine.package(queue.as_str(), &self.id)).await?;
-        let package = Some(convert::package(&view?, self.with_payload));
+        let mut view = view?;
+        if let Some(body) = view.body.as_mut().filter(|_| self.with_payload) {
+            *body = core.raft.payloads().load_one(body.clone()).await.map_err(Refusal::Payload)?;
+        }
+        let package = Some(convert::package(&view, self.with_payload));
         Ok(v1::GetPackageResponse { package, revision: revision.0 })
     }
 }

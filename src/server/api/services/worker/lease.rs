@@ -53,6 +53,7 @@ impl Rpc for v1::LeasePackagesRequest {
         let top = found.deliveries.last().map_or(0, |delivery| delivery.fence.0);
         let (mut deliveries, revision) = core.raft.view(|machine| (wanted.beyond(machine), machine.summary().revision));
         deliveries.retain(|delivery| delivery.fence.0 <= top);
+        let deliveries = core.raft.load_deliveries(deliveries).await;
         Ok(v1::LeasePackagesResponse {
             deliveries: deliveries.into_iter().map(convert::delivery).collect(),
             ended_queues: found.ended,

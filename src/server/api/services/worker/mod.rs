@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::TryStreamExt;
-use futures::future::OptionFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Duration, Instant, sleep_until, timeout_at};
@@ -31,7 +31,7 @@ use wharf_base::proto::v1::worker_service_server::WorkerService;
 use wharf_base::types::limits;
 use wharf_base::types::permission::Action;
 use wharf_machine::command::{Command, Op, OpenSession};
-use wharf_machine::effect::{Verdict, VerdictKind};
+use wharf_machine::effect::{Delivery, Verdict, VerdictKind};
 use wharf_machine::{Outcome, Reply};
 
 use self::presence::Presence;
@@ -48,7 +48,7 @@ use crate::api::request::rules::Rule;
 use crate::api::{Api, BoxStream, Core, answers, convert, deliver};
 use crate::auth::Remote;
 use crate::dispatch::{self, Attachment, End, Message, Settled, Stream, Taken};
-use crate::raft::handle::{Lane, ProposeError, Sink};
+use crate::raft::handle::{Handle, Lane, ProposeError, Sink};
 
 pub const WORK: &str = "/wharf.v1.WorkerService/Work";
 /// The token of a sign of life; settlements count from 1.
@@ -117,10 +117,36 @@ impl WorkerService for Api {
 /// A stream that said Hello, as reader, writer and proposer share it.
 pub(crate) struct Live {
     pub(crate) stream: Arc<Stream>,
+    raft: Handle,
+    /// The next message, while it waits for payloads from disk.
+    loading: Mutex<Option<BoxFuture<'static, Vec<Delivery>>>>,
     /// Why the reader gave up, for the writer to say.
     refusal: Mutex<Option<Status>>,
     /// Settlements that wait for the machine, by token.
     waiting: Mutex<BTreeMap<u64, (Owed, OwnedSemaphorePermit)>>,
+}
+
+impl Live {
+    /// Takes from the outbox, with the payloads of deliveries in memory.
+    fn poll_take(&self, cx: &mut Context<'_>) -> Poll<Taken> {
+        let mut loading = self.loading.lock();
+        loop {
+            if let Some(future) = &mut *loading {
+                let deliveries = ready!(future.as_mut().poll(cx));
+                *loading = None;
+                if !deliveries.is_empty() {
+                    return Poll::Ready(Taken::Message(Message::Deliver(deliveries)));
+                }
+            }
+            match ready!(self.stream.outbox.poll_take(cx)) {
+                Taken::Message(Message::Deliver(deliveries)) if Handle::needs_loading(&deliveries) => {
+                    let raft = self.raft.clone();
+                    *loading = Some(Box::pin(async move { raft.load_deliveries(deliveries).await }));
+                }
+                taken => return Poll::Ready(taken),
+            }
+        }
+    }
 }
 
 /// The answers to come of one command.
@@ -161,8 +187,13 @@ pub(crate) async fn serve(
         }
     };
     attachment.stream().allow_silence(max_silence);
-    let live =
-        Arc::new(Live { stream: attachment.stream().clone(), refusal: Mutex::default(), waiting: Mutex::default() });
+    let live = Arc::new(Live {
+        stream: attachment.stream().clone(),
+        raft: core.raft.clone(),
+        loading: Mutex::default(),
+        refusal: Mutex::default(),
+        waiting: Mutex::default(),
+    });
     if opened.send(Ok(live.clone())).is_err() {
         return;
     }
@@ -392,7 +423,7 @@ impl futures::Stream for Writer {
         }
         let Writer::Open(live) = &*self else { return Poll::Ready(None) };
         let live = live.clone();
-        let taken = ready!(live.stream.outbox.poll_take(cx));
+        let taken = ready!(live.poll_take(cx));
         let told = match taken {
             Taken::Message(message) => {
                 if let Message::Deliver(deliveries) = &message {

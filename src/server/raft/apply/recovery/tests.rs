@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
+use wharf_machine::Machine;
 use wharf_storage::disk::{Disk, SimDisk};
 use wharf_storage::snapshots::Meta;
 use wharf_storage::wal::{Flusher, Options};

@@ -28,7 +28,8 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let disk = SimDisk::new();
-        let shelf = Shelf::new(Snapshots::open(Arc::new(disk.clone()), Path::new(DIR)).unwrap(), STRETCH);
+        let payloads = PayloadFiles::open(Arc::new(SimDisk::new()), Path::new("/payloads"), 1).unwrap();
+        let shelf = Shelf::new(Snapshots::open(Arc::new(disk.clone()), Path::new(DIR)).unwrap(), payloads, STRETCH);
         let mut node = Self { machine: Machine::new(), written: Written::default(), disk, shelf, index: 0, ticks: 0 };
         node.create();
         node

@@ -1,0 +1,207 @@
+//! Converts a serialized state between its two forms, one record at a time. A node's snapshots refer to its payload files.
+//! Backups and snapshot transfers have the payloads inline.
+
+use std::io::{self, Read, Write};
+
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::decode_varint;
+use wharf_base::proto::internal::snapshot_free::Table;
+use wharf_base::proto::internal::snapshot_record::Record;
+use wharf_base::proto::internal::{PayloadLocation, SnapshotPackage, SnapshotRecord};
+use wharf_base::types::limits;
+use wharf_base::types::stored::{MISSING_FILE, Pins};
+use wharf_machine::version;
+use wharf_storage::payloads::{PayloadFiles, Reader, Writer};
+
+/// No record is larger.
+const MAX_RECORD_BYTES: u64 = 64 << 20;
+const READ_BYTES: u64 = 64 << 10;
+
+/// Changes the packages of a state.
+pub trait Change {
+    /// Returns whether it changed the package.
+    fn change(&mut self, queue: &str, package: &mut SnapshotPackage) -> io::Result<bool>;
+}
+
+/// Replaces locations with payloads.
+pub struct Inline<F> {
+    files: PayloadFiles,
+    reader: Reader,
+    fallback: F,
+}
+
+impl<F: FnMut(&str, &SnapshotPackage) -> io::Result<Option<Bytes>>> Inline<F> {
+    /// `fallback` supplies a payload that cannot be read. If it has none, the package is marked as missing its payload.
+    pub fn new(files: &PayloadFiles, fallback: F) -> Self {
+        Self { files: files.clone(), reader: files.reader(), fallback }
+    }
+}
+
+impl<F: FnMut(&str, &SnapshotPackage) -> io::Result<Option<Bytes>>> Change for Inline<F> {
+    fn change(&mut self, queue: &str, package: &mut SnapshotPackage) -> io::Result<bool> {
+        let Some(at) = package.stored else { return Ok(false) };
+        let payload = match self.reader.read(&self.files.resolve(at)) {
+            Ok(payload) => Some(Bytes::copy_from_slice(payload)),
+            Err(_) => (self.fallback)(queue, package)?,
+        };
+        package.stored = payload.is_none().then_some(missing(at));
+        package.payload = payload.unwrap_or_default();
+        Ok(true)
+    }
+}
+
+/// Replaces payloads with locations. The default discards all payloads that could be in files.
+#[derive(Default)]
+pub struct Extract {
+    writer: Option<Writer>,
+    only_queue: Option<String>,
+    pins: Pins,
+    failure: Option<io::Error>,
+}
+
+impl Extract {
+    /// Writes the payloads to new files.
+    pub fn to(files: &PayloadFiles) -> Self {
+        Self { writer: Some(files.writer()), ..Self::default() }
+    }
+
+    /// Discards those of other queues.
+    pub fn only(self, queue: &str) -> Self {
+        Self { only_queue: Some(queue.to_owned()), ..self }
+    }
+
+    /// Makes the payloads durable. Fails if any of them could not be written.
+    pub fn finish(mut self) -> io::Result<Pins> {
+        self.failure.map_or(Ok(()), Err)?;
+        self.writer.as_mut().map_or(Ok(()), Writer::sync).map(|()| self.pins)
+    }
+}
+
+impl Change for Extract {
+    fn change(&mut self, queue: &str, package: &mut SnapshotPackage) -> io::Result<bool> {
+        if package.payload.len() <= limits::INLINE_PAYLOAD_BYTES {
+            // Another node's location means nothing here.
+            package.stored = package.stored.map(missing);
+            return Ok(package.stored.is_some());
+        }
+        let payload = std::mem::take(&mut package.payload);
+        let is_wanted = self.only_queue.as_ref().is_none_or(|only| only == queue);
+        package.stored = Some(match self.writer.as_mut().filter(|_| is_wanted) {
+            Some(writer) => {
+                let stored = writer.put(&payload);
+                let stored =
+                    stored.inspect_err(|error| self.failure = Some(io::Error::new(error.kind(), error.to_string())))?;
+                self.pins.add(&stored);
+                stored.location()
+            }
+            None => missing(PayloadLocation {
+                len: payload.len() as u32,
+                crc: crc32c::crc32c(&payload),
+                file: 0,
+                offset: 0,
+            }),
+        });
+        Ok(true)
+    }
+}
+
+fn missing(at: PayloadLocation) -> PayloadLocation {
+    PayloadLocation { file: MISSING_FILE, offset: 0, ..at }
+}
+
+/// Applies a [`Change`] to the state that is read from or written to `inner`.
+pub struct Rewriter<S, C> {
+    inner: S,
+    change: C,
+    input: Vec<u8>,
+    consumed: usize,
+    output: io::Cursor<Vec<u8>>,
+    version: u32,
+    /// By number.
+    queues: Vec<String>,
+    has_ended: bool,
+}
+
+impl<S, C: Change> Rewriter<S, C> {
+    pub fn new(inner: S, change: C) -> Self {
+        let (input, output, queues) = Default::default();
+        Self { inner, change, input, consumed: 0, output, version: 0, queues, has_ended: false }
+    }
+
+    /// Whether the state's last record has passed.
+    pub fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    pub fn into_parts(self) -> (S, C) {
+        (self.inner, self.change)
+    }
+
+    /// Replaces the output with the next record. Returns false if the input has no complete one.
+    fn step(&mut self) -> io::Result<bool> {
+        const MAX_VARINT_BYTES: usize = 10;
+        let invalid = |error: &dyn std::fmt::Display| {
+            io::Error::new(io::ErrorKind::InvalidData, format!("invalid record in the state: {error}"))
+        };
+        let all = &self.input[self.consumed..];
+        let mut rest = all;
+        let len = match decode_varint(&mut rest) {
+            Ok(len) if len > MAX_RECORD_BYTES => return Err(invalid(&format_args!("it has {len} bytes"))),
+            Ok(len) if len <= rest.len() as u64 => len as usize,
+            Err(error) if all.len() >= MAX_VARINT_BYTES => return Err(invalid(&error)),
+            _ => {
+                self.input.drain(..std::mem::take(&mut self.consumed));
+                return Ok(false);
+            }
+        };
+        let whole = &all[..all.len() - rest.len() + len];
+        let mut record = SnapshotRecord::decode(&rest[..len]).map_err(|error| invalid(&error))?;
+        let mut is_changed = false;
+        match &mut record.record {
+            Some(Record::Globals(globals)) => self.version = globals.version,
+            Some(Record::Queue(queue)) => self.queues.push(queue.name.clone()),
+            Some(Record::Free(free)) if free.table == Table::Queues as i32 => self.queues.push(String::new()),
+            Some(Record::Package(package)) if self.version >= version::PAYLOAD_FILES => {
+                let queue = self.queues.get(package.queue as usize).map_or("", String::as_str);
+                is_changed = self.change.change(queue, package)?;
+            }
+            Some(Record::End(_)) => self.has_ended = true,
+            _ => {}
+        }
+        self.output.set_position(0);
+        let output = self.output.get_mut();
+        output.clear();
+        match is_changed {
+            true => record.encode_length_delimited(output).map_err(io::Error::other)?,
+            false => output.extend_from_slice(whole),
+        }
+        self.consumed += whole.len();
+        Ok(true)
+    }
+}
+
+impl<R: Read, C: Change> Read for Rewriter<R, C> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.output.position() == self.output.get_ref().len() as u64 && !self.step()? {
+            if (&mut self.inner).take(READ_BYTES).read_to_end(&mut self.input)? == 0 {
+                break;
+            }
+        }
+        self.output.read(buffer)
+    }
+}
+
+impl<W: Write, C: Change> Write for Rewriter<W, C> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.input.extend_from_slice(data);
+        while self.step()? {
+            self.inner.write_all(self.output.get_ref())?;
+        }
+        Ok(data.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
+    }
+}

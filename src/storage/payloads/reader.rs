@@ -1,0 +1,89 @@
+//! Reads and checks payloads. Payloads are mostly read in the order in which they were written.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use wharf_base::proto::internal::PayloadLocation;
+use wharf_base::types::stored::StoredPayload;
+
+use super::PayloadFiles;
+use crate::disk::{File, read_full};
+
+/// Consecutive small payloads are read together, up to this much.
+const WINDOW_BYTES: usize = 32 << 10;
+/// A read that crosses a multiple of this makes the system read twice as much ahead.
+const READ_AHEAD_BYTES: u64 = 1 << 20;
+const MAX_OPEN_FILES: usize = 4;
+
+/// Whether a read failed because the payload is corrupt or missing. Other errors may pass.
+pub fn is_damage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData
+}
+
+/// See the module. It blocks.
+pub struct Reader {
+    files: PayloadFiles,
+    open: BTreeMap<u64, Arc<dyn File>>,
+    window: Vec<u8>,
+    /// The file and the offset at which the window starts.
+    start: (u64, u64),
+}
+
+impl Reader {
+    pub(super) fn new(files: PayloadFiles) -> Self {
+        Self { files, open: BTreeMap::new(), window: Vec::new(), start: (0, 0) }
+    }
+
+    /// Returns the payload if it matches its checksum. Otherwise its file is marked as damaged.
+    pub fn read(&mut self, payload: &StoredPayload) -> io::Result<&[u8]> {
+        let at = payload.location();
+        if let Some(range) = self.find(at) {
+            return Ok(&self.window[range]);
+        }
+        let cause = match self.fill(at).map(|()| self.find(at)) {
+            Ok(Some(range)) => return Ok(&self.window[range]),
+            Ok(None) => format!("the {} bytes at offset {} fail their checksum", at.len, at.offset),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => error.to_string(),
+            Err(error) => {
+                // A bad sector cannot be told from a passing fault. The file is rewritten, and no package is given up.
+                self.files.report_damage(payload.file(), &error);
+                return Err(io::Error::other(error));
+            }
+        };
+        self.files.report_damage(payload.file(), &cause);
+        Err(io::Error::new(io::ErrorKind::InvalidData, cause))
+    }
+
+    /// Where the window has an intact copy of the payload.
+    fn find(&self, at: PayloadLocation) -> Option<Range<usize>> {
+        let start = u64::from(at.offset).checked_sub(self.start.1).filter(|_| self.start.0 == at.file)? as usize;
+        let range = start..start + at.len as usize;
+        (crc32c::crc32c(self.window.get(range.clone())?) == at.crc).then_some(range)
+    }
+
+    fn fill(&mut self, at: PayloadLocation) -> io::Result<()> {
+        let offset = u64::from(at.offset);
+        let follows =
+            self.start.0 == at.file && (self.start.1..=self.start.1 + self.window.len() as u64).contains(&offset);
+        let len = if follows { WINDOW_BYTES.max(at.len as usize) } else { at.len as usize };
+        if self.open.len() >= MAX_OPEN_FILES && !self.open.contains_key(&at.file) {
+            self.open.pop_first();
+        }
+        let file = match self.open.entry(at.file) {
+            Entry::Occupied(file) => file.into_mut(),
+            Entry::Vacant(entry) => entry.insert(self.files.inner.disk.open(&self.files.path(at.file))?),
+        };
+        let end = offset + len as u64;
+        if offset == 0 || offset / READ_AHEAD_BYTES < end / READ_AHEAD_BYTES {
+            file.read_ahead(end, 2 * READ_AHEAD_BYTES);
+        }
+        self.start = (at.file, offset);
+        self.window.resize(len, 0);
+        let read = read_full(&**file, &mut self.window, offset);
+        self.window.truncate(*read.as_ref().unwrap_or(&0));
+        read.map(drop)
+    }
+}
