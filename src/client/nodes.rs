@@ -157,6 +157,16 @@ impl Nodes {
         self.book.lock().leader.as_deref().is_some_and(|leader| leader != &*node.addr)
     }
 
+    /// Whether it would follow the leader, but knows none.
+    pub fn seeks_leader(&self) -> bool {
+        self.follow_leader && self.book.lock().leader.is_none()
+    }
+
+    /// Closes the connections to other nodes once their calls have ended.
+    pub fn close_others(&self, node: &Node) {
+        self.book.lock().open.retain(|addr, _| **addr == *node.addr);
+    }
+
     /// The others may be asked about a node in doubt: once in so long for all who doubt.
     pub fn may_ask(&self, now: Instant, every: Duration) -> bool {
         let mut asked = self.asked.lock();

@@ -91,7 +91,7 @@ impl WorkerStream {
                 match request.request.expect("every request is something") {
                     // A worker that has all it wants does not wait for it.
                     Ask::Ping(_) => {
-                        let pong = WorkResponse { revision: 1, response: Some(Tell::Pong(Pong {})) };
+                        let pong = WorkResponse { revision: 1, response: Some(Tell::Pong(Pong::default())) };
                         let _ = self.to_worker.send(Ok(pong)).await;
                     }
                     ask => return (request.received_fence, ask),

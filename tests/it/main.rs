@@ -21,6 +21,7 @@ mod deploy;
 mod ends;
 mod exchange;
 mod failover;
+mod fleet;
 mod flood;
 mod followers;
 mod full_disk;

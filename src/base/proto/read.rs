@@ -521,7 +521,7 @@ mod tests {
     fn the_rest_is_left_to_prost() {
         let ping = v1::WorkRequest { received_fence: 1, request: Some(Request::Ping(v1::Ping {})) };
         assert_eq!(message::<v1::WorkRequest>(&ping.encode_to_vec().into()), None);
-        let pong = v1::WorkResponse { revision: 1, response: Some(Response::Pong(v1::Pong {})) };
+        let pong = v1::WorkResponse { revision: 1, response: Some(Response::Pong(v1::Pong::default())) };
         assert_eq!(heard(&pong.encode_to_vec().into()), None);
         let submit = v1::SubmitRequest { packages: vec![package(0)], atomic: false };
         assert_eq!(message::<v1::SubmitRequest>(&submit.encode_to_vec().into()), None);

@@ -229,7 +229,9 @@ pub const MAX_WAITERS: usize = 100_000;
 /// gRPC streams a connection.
 pub const MAX_STREAMS_A_CONNECTION: u32 = 16_384;
 /// Connections a listener.
-pub const MAX_CONNECTIONS: usize = 10_000;
+pub const MAX_CONNECTIONS: usize = 30_000;
+/// Client connections that share their threads with Raft. Further ones get other threads.
+pub const CONNECTIONS_BESIDE_RAFT: usize = 512;
 /// Connections that wait to be accepted, as far as the system allows (`net.core.somaxconn`). More try again after a second.
 pub const LISTEN_BACKLOG: i32 = 4_096;
 /// Changes of packages that a node keeps for watchers, and about how many bytes they may hold.
@@ -390,7 +392,7 @@ pub const LOG_CACHE_FULL_FOR_ENTRIES: u64 = 4_096;
 /// Payloads up to this size stay in the state. Larger ones can move to disk, and do not count against the memory budget. Fixed.
 pub const INLINE_PAYLOAD_BYTES: usize = 64;
 /// Bytes of larger payloads that a node keeps in memory, by default.
-pub const PAYLOAD_CACHE_BYTES: u64 = 128 << 20;
+pub const PAYLOAD_CACHE_BYTES: u64 = 64 << 20;
 /// Disk space set aside for completions and snapshots, at least.
 pub const DISK_RESERVE_BYTES: u64 = 256 << 20;
 
@@ -443,6 +445,10 @@ pub const CLIENT_DOUBT_MS: u64 = 300;
 pub const CLIENT_DOUBT_AGAIN_MS: u64 = 100;
 /// A Hello is answered within this, or another node is tried.
 pub const CLIENT_WELCOME_MS: u64 = 2_500;
+/// In a fleet of more workers than this, each waits for a random time before it reconnects.
+pub const CLIENT_LARGE_FLEET: u32 = 250;
+/// The longest such wait.
+pub const CLIENT_RECONNECT_SPREAD_MS: u64 = 3_000;
 /// A worker gives up when it could not attach for so long: the first time, and later.
 pub const CLIENT_ATTACH_MS: u64 = 60_000;
 pub const CLIENT_REATTACH_MS: u64 = 600_000;

@@ -357,11 +357,12 @@ impl Bench {
             Some(every) => Chores::begin(&client, purged, every).await?,
             None => Chores::default(),
         };
-        let before = stage.used()?;
         let tally = Arc::new(Tally::new(plan.count, self.kill_leader));
         let scene = Scene { plan: plan.clone(), tally: tally.clone(), cluster: client.clone(), queues: queues.into() };
         let watch = Watch { plan, tally: &tally, say: &say };
-        let mut consumers = if at_once { scene.consume()? } else { Crew::new() };
+        let mut consumers = if at_once { scene.consume().await? } else { Crew::new() };
+        let before = stage.used()?;
+        tally.start();
         let mut producers = scene.produce()?;
         let fall = self.lose_leader(plan, &tally, stage, &say);
         watch.guard(async { tokio::try_join!(all(&mut producers), fall).map(drop) }).await?;
@@ -372,7 +373,7 @@ impl Bench {
             (memory, disk) = (stage.memory_bytes(), stage.disk_bytes());
             say.phase(tally.confirmed_count(), "packages completed");
             drain_us = tally.now_us();
-            consumers = scene.consume()?;
+            consumers = scene.consume().await?;
         }
         if consumes {
             let ended = async {

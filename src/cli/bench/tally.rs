@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU8};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
@@ -27,7 +27,9 @@ const DELIVERY: u8 = 2;
 
 /// See the module.
 pub struct Tally {
-    started: Instant,
+    created: Instant,
+    /// When the clock started, in microseconds after `created`.
+    started_us: AtomicU64,
     cells: Box<[AtomicU8]>,
     /// Whether the times of all confirms and deliveries are kept.
     keep_times: bool,
@@ -68,7 +70,8 @@ impl Tally {
     /// For packages numbered from 0 to `count`. The clock starts now.
     pub fn new(count: u64, keep_times: bool) -> Self {
         Self {
-            started: Instant::now(),
+            created: Instant::now(),
+            started_us: AtomicU64::new(0),
             cells: (0..count).map(|_| AtomicU8::new(0)).collect(),
             keep_times,
             confirms: Mutex::default(),
@@ -80,12 +83,17 @@ impl Tally {
         }
     }
 
+    /// Restarts the clock, before the first package.
+    pub fn start(&self) {
+        self.started_us.store(self.created.elapsed().as_micros() as u64, Relaxed);
+    }
+
     pub fn now_us(&self) -> u64 {
-        self.started.elapsed().as_micros() as u64
+        (self.created.elapsed().as_micros() as u64).saturating_sub(self.started_us.load(Relaxed))
     }
 
     pub fn instant(&self, us: u64) -> Instant {
-        self.started + Duration::from_micros(us)
+        self.created + Duration::from_micros(self.started_us.load(Relaxed) + us)
     }
 
     pub fn producer(&self) -> Arc<Lane> {

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use wharf_base::types::limits;
 use wharf_client::{Client, Completion, Error, Failure};
@@ -19,6 +21,8 @@ use super::tally::Tally;
 
 /// A package that is not confirmed by then ends the run.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(60);
+/// Consumers that connect at once.
+const CONNECTING: u32 = 64;
 /// What the consumers are called.
 const NAME: &str = "wharf-bench";
 
@@ -57,10 +61,17 @@ impl Scene {
     }
 
     /// Starts all consumers. They end with the work: once all queues are sealed and empty.
-    pub fn consume(&self) -> Result<Crew, Error> {
-        let mut crew = Crew::new();
+    ///
+    /// A large fleet starts a few at a time, and is connected when this returns.
+    pub async fn consume(&self) -> anyhow::Result<Crew> {
+        wharf_server::node::listen::raise_open_file_limit();
+        let (mut crew, connecting) = (Crew::new(), Arc::new(Semaphore::new(CONNECTING as usize)));
         for consumer in 0..self.plan.consumers {
-            crew.spawn(self.clone().work(self.client()?, consumer));
+            let turn = connecting.clone().acquire_owned().await?;
+            crew.spawn(self.clone().work(self.client()?, consumer, turn));
+        }
+        if self.plan.consumers > CONNECTING.into() {
+            drop(connecting.acquire_many(CONNECTING).await?);
         }
         Ok(crew)
     }
@@ -144,15 +155,20 @@ impl Scene {
         Ok(())
     }
 
-    async fn work(self, client: Client, consumer: u64) -> anyhow::Result<()> {
+    async fn work(self, client: Client, consumer: u64, turn: OwnedSemaphorePermit) -> anyhow::Result<()> {
         let Self { plan, tally, queues, .. } = self;
         let lane = tally.consumer();
         let mine = plan.queues_of(consumer);
         // Copies carry the stamp of the first.
         let places = mine.iter().filter(|_| plan.fanout).map(|queue| (queues[*queue].clone(), *queue as u64));
         let places: HashMap<String, u64> = places.collect();
-        let worker = client
-            .worker(mine.into_iter().map(|queue| queues[queue].clone()))
+        let mut worker = client.worker(mine.into_iter().map(|queue| queues[queue].clone()));
+        // Observing events costs time for each package, which only shows with few consumers.
+        if plan.consumers > CONNECTING.into() {
+            let turn = Mutex::new(Some(turn));
+            worker = worker.on_event(move |_| drop(turn.lock().take()));
+        }
+        let worker = worker
             .name(NAME)
             .max_in_flight(plan.prefetch)
             .batch(if plan.single { 1 } else { limits::MAX_SETTLEMENTS_A_MESSAGE })

@@ -20,6 +20,7 @@ use crate::nodes::Node;
 use crate::{Client, Error, stream};
 
 const METHOD: &str = "/wharf.v1.WorkerService/Work";
+const WELCOME: Duration = Duration::from_millis(limits::CLIENT_WELCOME_MS);
 
 /// A stream, or the attempt to get one.
 pub(super) enum Link {
@@ -48,6 +49,8 @@ pub(super) struct Up {
     busy: bool,
     /// When a ping is due for that, beside the regular ones.
     pub probe_at: Option<Instant>,
+    /// How much longer the leader of a large fleet may be silent. See `spread`.
+    pub patience: Duration,
     responses: Incoming<WorkResponse>,
     /// How much of the next response had arrived when that was last checked.
     partial_bytes: usize,
@@ -55,6 +58,7 @@ pub(super) struct Up {
 
 impl Up {
     fn hear(&mut self, busy: bool) {
+        let busy = busy && self.patience.is_zero();
         (self.heard, self.busy) = (Instant::now(), busy);
         self.probe_at = busy.then(|| self.heard + DOUBT);
     }
@@ -69,7 +73,9 @@ impl Up {
 
     /// When even the answer to a ping is late.
     pub fn doubted_at(&self) -> Instant {
-        self.heard + DOUBT + if self.busy { DOUBT } else { Duration::from_millis(limits::CLIENT_PING_EVERY_MS) }
+        let ping = if self.busy { DOUBT } else { Duration::from_millis(limits::CLIENT_PING_EVERY_MS) };
+        // The largest fleets never ask the other nodes: their connections time out first.
+        self.heard + ping + DOUBT + 3 * self.patience
     }
 }
 
@@ -83,12 +89,12 @@ pub(super) enum News {
 }
 
 impl Link {
-    /// Begins to attach, after a pause.
-    pub fn attach(client: &Client, pause: Duration, greeting: Greeting) -> Self {
+    /// Begins to attach, after a pause. `patience` is zero unless the fleet is large.
+    pub fn attach(client: &Client, pause: Duration, patience: Duration, greeting: Greeting) -> Self {
         let client = client.clone();
         Self::Down(Box::pin(async move {
             sleep(pause).await;
-            attach(&client, greeting).await.map(Box::new)
+            attach(&client, greeting, patience).await.map(Box::new)
         }))
     }
 
@@ -120,21 +126,30 @@ impl Link {
 }
 
 /// One try: at the node that is preferred now, and then at the leader if that names another.
-async fn attach(client: &Client, greeting: Greeting) -> Result<Attached, Error> {
-    let (up, welcome) = attach_once(client, greeting.clone()).await?;
+async fn attach(client: &Client, greeting: Greeting, patience: Duration) -> Result<Attached, Error> {
+    if !patience.is_zero() && client.nodes.seeks_leader() {
+        // This costs the cluster much less than a session that is opened through a follower first.
+        let node = client.nodes.pick().await?;
+        let status =
+            client.status_of(&node.addr, WELCOME + patience).await.inspect_err(|_| client.nodes.lost(&node))?;
+        client.nodes.led_by(&status.leader_client_addr);
+    }
+    let (up, welcome) = attach_once(client, greeting.clone(), patience).await?;
     if client.nodes.better_than(&up.node) {
         // Through a follower each message makes a hop. What came on its stream is sent again.
         drop(up);
-        return attach_once(client, greeting).await;
+        return attach_once(client, greeting, patience).await;
     }
     Ok((up, welcome))
 }
 
 /// Connect, Hello, Welcome.
-async fn attach_once(client: &Client, greeting: Greeting) -> Result<Attached, Error> {
+async fn attach_once(client: &Client, greeting: Greeting, patience: Duration) -> Result<Attached, Error> {
     let node = client.nodes.pick().await?;
-    let bound = Duration::from_millis(limits::CLIENT_WELCOME_MS);
-    match client.unless_deposed(&node, timeout(bound, greet(client, node.clone(), greeting))).await? {
+    let bound = WELCOME + patience;
+    let greeted = timeout(bound, greet(client, node.clone(), greeting));
+    let greeted = if patience.is_zero() { client.unless_deposed(&node, greeted).await? } else { greeted.await };
+    match greeted {
         Ok(Ok(attached)) => Ok(attached),
         Ok(Err(error)) => {
             client.complain(&node, &error);
@@ -189,6 +204,7 @@ async fn greet(client: &Client, node: Node, greeting: Greeting) -> Result<Attach
                 heard: Instant::now(),
                 busy: false,
                 probe_at: None,
+                patience: Duration::ZERO,
                 partial_bytes: 0,
             }),
             welcome,

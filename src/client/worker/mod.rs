@@ -21,6 +21,7 @@ mod link;
 mod prefetch;
 mod run;
 mod settle;
+mod spread;
 
 pub use builder::{Builder, Worker};
 pub use delivery::{Completion, Delivery, Failure};

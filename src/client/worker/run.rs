@@ -25,6 +25,7 @@ use super::event::{Event, Kind, Summary};
 use super::ledger::{Change, Ledger, Wish};
 use super::link::{Greeting, Link, News, Up};
 use super::prefetch::Prefetch;
+use super::spread::Spread;
 use crate::backoff::Backoff;
 use crate::doubt::LOOK_AGAIN;
 use crate::error::reason;
@@ -54,6 +55,7 @@ pub(super) struct Runner {
     tasks: JoinSet<Finished>,
     link: Link,
     backoff: Backoff,
+    spread: Spread,
     asks: (mpsc::Sender<Ask>, mpsc::Receiver<Ask>),
     /// Queues that have not ended.
     open_queues: Vec<String>,
@@ -102,11 +104,12 @@ impl Runner {
         Self {
             prefetch,
             credit_changed: false,
-            link: Link::attach(&client, Duration::ZERO, greeting),
+            link: Link::attach(&client, Duration::ZERO, Duration::ZERO, greeting),
             handle,
             ledger,
             tasks: JoinSet::new(),
             backoff,
+            spread: Spread::new(client.nodes.env().random.clone()),
             asks: mpsc::channel(capacity.max(1)),
             open_queues: options.queues.clone(),
             drain,
@@ -222,7 +225,7 @@ impl Runner {
         }
     }
 
-    fn attached(&mut self, up: Box<Up>, welcome: Welcome, now: Instant) {
+    fn attached(&mut self, mut up: Box<Up>, welcome: Welcome, now: Instant) {
         let reattached = self.attached_at.is_some();
         self.summary.reattached += u64::from(reattached);
         self.event(|| Event::Attached {
@@ -233,6 +236,8 @@ impl Runner {
             reattached,
         });
         tracing::debug!(node = %up.addr(), epoch = welcome.epoch, term = welcome.term, reattached, "worker attached");
+        self.spread.session_grace = welcome.session_grace.and_then(|grace| grace.try_into().ok()).unwrap_or_default();
+        up.patience = self.spread.window();
         self.link = Link::Up(up);
         self.attached_at = Some(now);
         self.give_up_at = None;
@@ -258,7 +263,7 @@ impl Runner {
             return Err(error);
         }
         tracing::debug!(error = %error, "worker cannot connect; retrying");
-        let pause = self.backoff.pause(error.retry_after());
+        let pause = self.backoff.pause(error.retry_after()).max(self.spread.pause() / 3);
         self.attach_after(pause);
         Ok(())
     }
@@ -289,19 +294,20 @@ impl Runner {
         } else {
             self.backoff.pause(None)
         };
-        self.attach_after(pause);
+        self.attach_after(pause.max(self.spread.pause()));
     }
 
     fn attach_after(&mut self, pause: Duration) {
         let greeting = greeting(&self.options, self.prefetch.as_ref(), &self.ledger);
         self.blocked = false;
-        self.link = Link::attach(&self.client, pause, greeting);
+        self.link = Link::attach(&self.client, pause, self.spread.window(), greeting);
     }
 
     fn response(&mut self, response: Response, now: Instant) {
         match response {
             // A second welcome means nothing.
-            Response::Welcome(_) | Response::Pong(_) => {}
+            Response::Welcome(_) => {}
+            Response::Pong(pong) => self.fleet_has(pong.workers),
             Response::Deliver(deliver) => {
                 for delivery in deliver.deliveries {
                     self.delivered(delivery);
@@ -329,6 +335,17 @@ impl Runner {
                 }
                 self.client.nodes.led_by(&goaway.leader);
                 self.detach(Error::unreachable(format_args!("sent away: {}", goaway.reason)), now);
+            }
+        }
+    }
+
+    fn fleet_has(&mut self, workers: u32) {
+        // After a failover, the fleet looks small until it has reconnected.
+        self.spread.workers = workers.max(self.spread.workers - self.spread.workers / 16);
+        if let Link::Up(up) = &mut self.link {
+            up.patience = self.spread.window();
+            if !up.patience.is_zero() {
+                self.client.nodes.close_others(&up.node);
             }
         }
     }
@@ -439,7 +456,7 @@ impl Runner {
         let Link::Up(up) = &mut self.link else { return };
         up.note_progress();
         let silent = now.saturating_duration_since(up.heard);
-        if silent >= self.client.nodes.keepalive.timeout {
+        if silent >= self.client.nodes.keepalive.timeout + up.patience {
             self.client.nodes.lost(&up.node);
             self.detach(Error::unreachable("the node stopped responding"), now);
         } else if now >= up.doubted_at() && self.client.doubt(&up.node) {

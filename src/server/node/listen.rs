@@ -23,8 +23,11 @@ use crate::tls::Tls;
 /// After a failed accept (no file handles left, say) the listener rests for so long.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
 
+/// Clients get half of this many open files, and most of those beyond.
+const SHARED_FILES: usize = 8_192;
+
 /// Raises the soft limit on open files, often only 1,024, to the hard limit.
-pub(super) fn raise_open_file_limit() {
+pub fn raise_open_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
         tracing::warn!(%error, "cannot raise the limit on open files");
@@ -33,10 +36,12 @@ pub(super) fn raise_open_file_limit() {
 
 /// The connection limits of the client listener and of each other listener.
 ///
-/// Together they leave a quarter of the open-file limit for the log, snapshots and outgoing connections.
+/// Together they leave a quarter of the open-file limit, up to 2,048 files, for the log, snapshots and outgoing connections.
 pub(super) fn connection_limits(configured: usize) -> (usize, usize) {
     let files = getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok()).unwrap_or(usize::MAX);
-    let (client, other) = (configured.min(files / 2), configured.min(files / 8));
+    let shared = files.min(SHARED_FILES);
+    let other = shared / 8 + (files - shared) / 16;
+    let (client, other) = (configured.min(files - shared / 4 - 2 * other), configured.min(other));
     if client < configured {
         tracing::info!(files, client, "the limit on open files (ulimit -n) allows fewer than limits.connections");
     }
@@ -101,12 +106,14 @@ pub(super) struct Port {
     pub listener: Box<dyn Listener>,
     pub most: usize,
     pub tls: Option<Arc<Tls>>,
+    /// Runs TLS handshakes, if they are not to run on the caller's threads.
+    pub handshakes: Option<tokio::runtime::Handle>,
 }
 
 impl Port {
     /// The connections that have passed the handshake, if there is one.
     pub fn connections(self) -> Pin<Box<dyn Stream<Item = (BoxStream, Remote)> + Send>> {
-        let Self { face, listener, most, tls } = self;
+        let Self { face, listener, most, tls, handshakes: runtime } = self;
         let remote = |addr, proof| Remote { addr, link: Link::default(), proof };
         let accepted = incoming(listener, face.as_str(), most).filter_map(|connection| ready(connection.ok()));
         let accepted = accepted.map(|connection| (connection.peer, Box::pin(connection) as BoxStream));
@@ -115,7 +122,7 @@ impl Port {
         };
         let handshakes = accepted.map(move |(addr, stream)| {
             let tls = tls.clone();
-            tokio::spawn(async move {
+            runtime.clone().unwrap_or_else(tokio::runtime::Handle::current).spawn(async move {
                 tls.accept(face, stream, addr).await.map(|(stream, proof)| (stream, remote(addr, proof)))
             })
         });
@@ -127,11 +134,18 @@ impl Port {
 pub(super) struct Accepted {
     stream: BoxStream,
     remote: Remote,
+    /// Held while it is one of the connections that share their threads with Raft.
+    _place: Option<OwnedSemaphorePermit>,
 }
 
 impl Accepted {
-    pub fn new((stream, remote): (BoxStream, Remote), keepalive: Keepalive, rate: Rate) -> Self {
-        Self { stream: remote.link.watch(stream, keepalive, rate), remote }
+    pub fn new(
+        (stream, remote): (BoxStream, Remote),
+        keepalive: Keepalive,
+        rate: Rate,
+        place: Option<OwnedSemaphorePermit>,
+    ) -> Self {
+        Self { stream: remote.link.watch(stream, keepalive, rate), remote, _place: place }
     }
 }
 
@@ -214,7 +228,7 @@ mod tests {
     fn connections_leave_files_for_the_log() {
         let files = getrlimit(Resource::Nofile).current.expect("Linux has a limit") as usize;
         let (client, other) = connection_limits(usize::MAX);
-        assert!(other > 0 && client + 2 * other + files / 4 <= files);
+        assert!(other > 0 && client + 2 * other + files.min(SHARED_FILES) / 4 <= files);
         assert_eq!(connection_limits(2), (2, 2));
     }
 

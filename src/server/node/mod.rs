@@ -9,6 +9,7 @@
 //! [`Surroundings`], so that a whole node runs inside a simulation. No panic is survived but
 //! history's: [`run`] ends the process, and the log tells the next one all it needs.
 
+mod grpc;
 pub mod listen;
 pub(crate) mod memory;
 mod secrets;
@@ -19,15 +20,12 @@ use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::OptionFuture;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
 use tonic::transport::Server;
-use wharf_base::env::link::{Keepalive, NO_PING_TIMEOUT, Rate};
 use wharf_base::env::{Env, Listener};
 use wharf_base::types::limits;
 use wharf_machine as machine;
@@ -220,7 +218,7 @@ impl Node {
         let (leaving, closing, ended) = (CancellationToken::new(), CancellationToken::new(), CancellationToken::new());
         let (ready, is_ready) = watch::channel(None);
         let (most_clients, most) = listen::connection_limits(config.limits.connections);
-        let port = |face, listener, most| Port { face, listener, most, tls: tls.clone() };
+        let port = |face, listener, most| Port { face, listener, most, tls: tls.clone(), handshakes: None };
         let mut listeners =
             vec![("admin", tokio::spawn(serve_admin(port(Face::Admin, admin, most), is_ready, ended.clone())))];
 
@@ -256,10 +254,13 @@ impl Node {
             Api::with_auth(started.handle.clone(), to_dispatch, history.clone(), env.clone(), secrets.auth.clone());
         let routes = api.routes(Mode::Peer).add_service(started.peer);
         let server = raft::peer_server::configure(Server::builder());
-        listeners.push(serve_grpc(port(Face::Peer, peer, most), server, routes, config.keepalive.to_peers(), &closing));
+        let service = |server, routes, keepalive| grpc::Service { server, routes, keepalive, closing: closing.clone() };
+        listeners.push(service(server, routes, config.keepalive.to_peers()).spawn(port(Face::Peer, peer, most), None));
         let (client, routes) = (port(Face::Client, client, most_clients), api.routes(Mode::Client));
         let gateway = Arc::new(Gateway::new(routes.clone(), secrets.auth.clone(), config, admin_bound, most));
-        listeners.push(serve_grpc(client, api::server(), routes, config.keepalive.to_clients(), &closing));
+        // A simulation has one thread.
+        let overflow = (blocking == Blocking::Threads).then(grpc::Overflow::new).transpose()?;
+        listeners.push(service(api::server(), routes, config.keepalive.to_clients()).spawn(client, overflow));
         let services = tokio::spawn({
             let (leaving, tls, raft) = (leaving.clone(), tls.clone(), started.handle.clone());
             async move {
@@ -445,29 +446,6 @@ fn start_audit(config: &Config, env: &Env, blocking: Blocking) -> std::io::Resul
         Blocking::Threads => Audit::start(path, config.audit.file.is_some(), config.node, env.clock.clone()),
         Blocking::Inline => Ok(Audit::default()),
     }
-}
-
-fn serve_grpc(
-    port: Port,
-    server: Server,
-    routes: Routes,
-    keepalive: Keepalive,
-    closing: &CancellationToken,
-) -> (&'static str, JoinHandle<()>) {
-    let (name, rate) = (port.face.as_str(), if port.face == Face::Peer { Rate::PEER } else { Rate::CLIENT });
-    let connections =
-        port.connections().map(move |new| std::io::Result::Ok(listen::Accepted::new(new, keepalive, rate)));
-    let server = server
-        .http2_keepalive_interval(Some(keepalive.interval))
-        .http2_keepalive_timeout(Some(NO_PING_TIMEOUT))
-        .add_routes(routes);
-    let closed = closing.clone().cancelled_owned();
-    let task = tokio::spawn(async move {
-        if let Err(error) = server.serve_with_incoming_shutdown(connections, closed).await {
-            tracing::error!(listener = name, %error, "the listener failed");
-        }
-    });
-    (name, task)
 }
 
 async fn serve_admin(port: Port, ready: watch::Receiver<Option<admin::Served>>, ended: CancellationToken) {

@@ -13,6 +13,7 @@ import { Credit } from "./credit";
 import { held, type Lease } from "./lease";
 import { Leases, type Upload } from "./leases";
 import { isolate, type Level, type Notify, type Settings, type Settlement, type Subscription } from "./protocol";
+import { Spread } from "./spread";
 import type { Tickets } from "./tickets";
 
 const PING_MS = 1_000;
@@ -49,6 +50,7 @@ export class Session {
   readonly #kinds: string[];
   readonly #queues: Set<string>;
   readonly #endedQueues = new Set<string>();
+  readonly #spread = new Spread();
   #stream: { connection: Connection; call: Call } | undefined;
   /** The current stream has received its `Welcome`. */
   #attached = false;
@@ -190,22 +192,24 @@ export class Session {
 
   #receive(response: WorkResponse, bytes: Buffer, connection: Connection): void {
     const now = (this.#heardAt = performance.now());
-    const { welcome, deliver, settled, recall, revoke, endOfWork, goaway } = response;
+    const { welcome, deliver, settled, recall, revoke, endOfWork, goaway, pong } = response;
     if (deliver) this.#deliver(deliver.deliveries, bytes, now);
     else if (settled)
       for (const { fence, status } of settled.outcomes) this.leases.answer(fence, itemError(status), now);
     else if (recall) this.leases.recall(recall.count);
     else if (revoke) for (const { fence } of revoke.held) this.leases.revoke(fence, revoke.reason);
     else if (endOfWork) this.#endedQueues.add(endOfWork.queue);
+    else if (pong) this.#spread.report(pong.workers);
     else if (welcome) this.#welcome(welcome, connection, now);
     else if (goaway) this.#goaway(goaway, connection);
   }
 
-  #welcome({ epoch, verdicts }: Welcome, { addr }: Connection, now: number): void {
+  #welcome({ epoch, verdicts, sessionGrace }: Welcome, { addr }: Connection, now: number): void {
     this.#attached = this.#everAttached = true;
     this.#progressAt = now;
     this.#warnAt = WARN_AFTER_MS;
     this.#retry.reset();
+    this.#spread.sessionGraceMs = sessionGrace ?? 0;
     this.#log("info", `connected to ${addr} for ${[...this.#queues].join(", ")} (epoch ${epoch})`);
     this.leases.resume(verdicts, now);
     if (this.#paused) this.#setCredit();
@@ -251,10 +255,11 @@ export class Session {
       const awaited = error.reason === "QUEUE_NOT_FOUND" ? "the queue to be created" : "the cluster";
       this.#log("warn", `waiting for ${awaited}: ${error.message}`);
     }
+    const pause = Math.max(this.#retry.next(error.retryAfter), this.#spread.pause() / (attached ? 1 : 3));
     this.#reconnect = setTimeout(() => {
       this.#reconnect = undefined;
       this.context.changed();
-    }, this.#retry.next(error.retryAfter));
+    }, pause);
   }
 
   #isFatal(error: WharfError, addr: string): boolean {

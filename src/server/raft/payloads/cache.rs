@@ -102,7 +102,7 @@ impl Cache {
     }
 
     fn is_nearly_full(&self) -> bool {
-        self.bytes.load(Relaxed) > self.limit.load(Relaxed) / 4 * 3
+        self.bytes.load(Relaxed) > self.limit.load(Relaxed) / 8 * 7
     }
 
     fn set_stalled(&self, is_stalled: bool) {

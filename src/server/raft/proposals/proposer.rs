@@ -27,6 +27,7 @@ use wharf_machine::command::{Command, Submitted};
 use wharf_machine::rows::{self, Framed};
 use wharf_machine::{Outcome, Reply};
 
+use super::linger::{Linger, Pending};
 use super::pacing::Pace;
 use super::slots::{Load, Slots, Turn};
 use crate::raft::apply::machine_adapter::Raft;
@@ -47,6 +48,9 @@ const SMALL_COMMAND_BYTES: usize = 1 << 10;
 const SMALL_ENTRY_BYTES: usize = 16 << 10;
 /// Who settles so many at once has little left to work on, however few bytes they take.
 const MANY: usize = 64;
+
+/// So many completions are worth an entry of their own.
+const WORTH_AN_ENTRY: usize = 8;
 
 /// Submits that their pace holds back are looked at again after so long.
 const HELD_BACK: Duration = Duration::from_millis(1);
@@ -188,6 +192,16 @@ impl Queue {
     fn is_trickle(&self) -> bool {
         let commands = self.settle.len() + self.submit.len();
         commands < limits::MAX_BATCH_COMMANDS && self.bytes < commands * SMALL_COMMAND_BYTES
+    }
+
+    fn pending(&self) -> Pending {
+        let is_few = self.settle.len() < WORTH_AN_ENTRY
+            && self.settle.iter().all(|waiting| (1..WORTH_AN_ENTRY).contains(&waiting.packages));
+        match self.submit.is_empty() {
+            false => Pending::Submit,
+            true if is_few => Pending::Completions,
+            true => Pending::Other,
+        }
     }
 
     /// Completions come in.
@@ -448,13 +462,16 @@ impl Proposer {
 
     /// The proposer's task: until the node stops.
     pub async fn run(self: Arc<Self>, raft: Raft, stamper: Arc<Stamper>) {
-        let mut slots = Slots::new(Instant::now());
+        let (mut slots, mut linger) = (Slots::new(Instant::now()), Linger::default());
         let mut answers = FuturesUnordered::new();
         let mut bytes_in_flight = 0;
         loop {
             let look_again = loop {
                 let Some(load) = self.load() else { break None };
                 let now = Instant::now();
+                if let Some(until) = linger.until(self.queue.lock().pending(), now) {
+                    break Some(until);
+                }
                 let (term, mut group) = match slots.turn(load, now) {
                     Turn::Now => match self.take() {
                         Some(taken) => taken,

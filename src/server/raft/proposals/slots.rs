@@ -4,7 +4,7 @@
 //! answered hardly sooner than if its commands had gone with the next. But where a round takes long, nobody should wait for all
 //! of it. `docs/adr/performance.md#batching` has the reasons.
 //!
-//! Invariants: with nothing in flight, nothing waits. No more than `MAX_PROPOSALS_IN_FLIGHT` are in flight.
+//! Invariants: with nothing in flight, nothing waits here. No more than `MAX_PROPOSALS_IN_FLIGHT` are in flight.
 
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ import grpc
 
 from .. import _frames, proto
 from .._transport import status
-from .._transport.backoff import Backoff
+from .._transport.backoff import Backoff, spread
 from .._transport.node import BATCH_BYTES, Lane, Node
 from .._transport.nodes import Nodes
 from .._transport.operation import Signal
@@ -75,7 +75,8 @@ class Session:
         self._uploads: list[tuple[Lease, Node, Any]] = []
         self._backoff = Backoff()
         self._ended: set[str] = set()
-        self._received_fence = self._epoch = 0
+        self._received_fence = self._epoch = self._workers = 0
+        self._session_grace = 0.0
         self._link_silence = LINK_SILENCE_SECONDS
         self._tls_failures = 0
         self._draining = self._paused = False
@@ -198,6 +199,9 @@ class Session:
                     self.leases.revoke(held.fence, response.revoke.reason)
             case "end_of_work":
                 self._ended.add(response.end_of_work.queue)
+            case "pong":
+                # After a failover, the fleet looks small until it has reconnected.
+                self._workers = max(response.pong.workers, self._workers - self._workers // 16)
             case "welcome":
                 self._welcome(stream, response.welcome, now)
             case "goaway":
@@ -208,7 +212,7 @@ class Session:
 
     def _welcome(self, stream: Stream, welcome: proto.Welcome, now: float) -> None:
         self.attached, self._epoch, self._detached_at, self._backoff = True, welcome.epoch, None, Backoff()
-        self._progress_at = now
+        self._progress_at, self._session_grace = now, welcome.session_grace.ToMilliseconds() / 1000
         queues = ", ".join(self._queues)
         self._link.log(logging.INFO, f"connected to {stream.node.address} for {queues} (epoch {welcome.epoch})")
         self.leases.resume(welcome.verdicts, now)
@@ -261,6 +265,7 @@ class Session:
                 self.leases.conclude(lease, _frames.DONE, error, now)
 
     def _lost(self, stream: Stream, error: Error, now: float) -> None:
+        fleet_pause = spread(self._workers, self._session_grace) / (1 if self.attached else 3)
         if self.attached:
             self._link.log(logging.INFO, f"disconnected: {error.message}")
             if now - stream.last_heard > LINK_SILENCE_SECONDS / 2 and status.is_transient(error):
@@ -276,7 +281,7 @@ class Session:
             self._queues.remove(error.metadata["queue"])
         else:
             self._report_waiting(error, now)
-        self.wake_at = now + self._backoff.pause(error.retry_after)
+        self.wake_at = now + max(self._backoff.pause(error.retry_after), fleet_pause)
 
     def _report_waiting(self, error: Error, now: float) -> None:
         if self._detached_at is None:

@@ -9,6 +9,9 @@ FIRST = 0.005
 MAX = 1.0
 FAILOVER_SECONDS = 2.0
 MAX_DURING_FAILOVER = 0.04
+LARGE_FLEET = 250
+SPREAD_PER_WORKER = 0.0003
+MAX_SPREAD = 3.0
 
 # The global generator belongs to the application, which may have seeded it.
 _random = random.SystemRandom()
@@ -26,3 +29,9 @@ class Backoff:
         step = min(self._step, MAX_DURING_FAILOVER if now - self._first_failure < FAILOVER_SECONDS else MAX)
         self._step = step * 2
         return max(step * _random.uniform(0.5, 1), requested or 0)
+
+
+def spread(workers: int, session_grace: float) -> float:
+    """Returns a random pause that keeps a large fleet from reconnecting all at once. It is 0 in a small fleet."""
+    window = min(max(workers - LARGE_FLEET, 0) * SPREAD_PER_WORKER, MAX_SPREAD, session_grace * 0.6)
+    return _random.uniform(0, window)

@@ -118,6 +118,7 @@ impl WorkerService for Api {
 pub(crate) struct Live {
     pub(crate) stream: Arc<Stream>,
     raft: Handle,
+    dispatch: dispatch::Handle,
     /// The next message, while it waits for payloads from disk.
     loading: Mutex<Option<BoxFuture<'static, Vec<Delivery>>>>,
     /// Why the reader gave up, for the writer to say.
@@ -190,6 +191,7 @@ pub(crate) async fn serve(
     let live = Arc::new(Live {
         stream: attachment.stream().clone(),
         raft: core.raft.clone(),
+        dispatch: core.dispatch.clone(),
         loading: Mutex::default(),
         refusal: Mutex::default(),
         waiting: Mutex::default(),
@@ -429,7 +431,7 @@ impl futures::Stream for Writer {
                 if let Message::Deliver(deliveries) = &message {
                     live.stream.sent(deliveries);
                 }
-                Ok(told(message))
+                Ok(told(message, &live.dispatch))
             }
             Taken::Settled(settled) => Ok(Told::Settled(answers::outcomes(settled))),
             Taken::End(end) => {
@@ -469,7 +471,7 @@ impl Drop for Writer {
     }
 }
 
-fn told(message: Message) -> Told {
+fn told(message: Message, dispatch: &dispatch::Handle) -> Told {
     match message {
         Message::Welcome { session, epoch, term, verdicts, session_grace_ms } => Told::Welcome(v1::Welcome {
             session: session.to_string(),
@@ -484,7 +486,7 @@ fn told(message: Message) -> Told {
             Told::Revoke(v1::Revoke { held: leases.iter().map(convert::held).collect(), reason: reason.to_owned() })
         }
         Message::EndOfWork { queue } => Told::EndOfWork(v1::EndOfWork { queue: queue.as_str().to_owned() }),
-        Message::Pong => Told::Pong(v1::Pong {}),
+        Message::Pong => Told::Pong(v1::Pong { workers: dispatch.streams() as u32 }),
     }
 }
 

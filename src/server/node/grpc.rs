@@ -1,0 +1,105 @@
+//! Serves gRPC on a listener.
+//!
+//! Tasks run in the order in which they were woken. When thousands of clients reconnect at once, Raft's heartbeats would wait
+//! behind them for seconds, and the election that follows would make them all reconnect again. So only the first client
+//! connections share their threads with Raft, which is faster. The others, and all TLS handshakes, run on an [`Overflow`].
+
+use std::io;
+use std::sync::Arc;
+
+use futures::{Stream, StreamExt};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinHandle;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+use tonic::transport::Server;
+use wharf_base::env::link::{Keepalive, NO_PING_TIMEOUT, Rate};
+use wharf_base::types::limits;
+
+use super::listen::{Accepted, Port};
+use crate::config::Face;
+
+/// Connections that wait for the overflow threads. More wait in the kernel's backlog.
+const HANDED_OVER: usize = 256;
+
+/// A second runtime, with as many threads as the current one.
+pub(super) struct Overflow(Option<Runtime>);
+
+impl Overflow {
+    pub fn new() -> io::Result<Self> {
+        let threads = Handle::current().metrics().num_workers();
+        Ok(Self(Some(
+            Builder::new_multi_thread().worker_threads(threads).thread_name("wharf-clients").enable_all().build()?,
+        )))
+    }
+
+    fn handle(&self) -> Option<Handle> {
+        self.0.as_ref().map(|runtime| runtime.handle().clone())
+    }
+}
+
+impl Drop for Overflow {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// What a listener serves.
+#[derive(Clone)]
+pub(super) struct Service {
+    pub server: Server,
+    pub routes: Routes,
+    pub keepalive: Keepalive,
+    /// Connections are to finish.
+    pub closing: CancellationToken,
+}
+
+impl Service {
+    /// Returns the listener's name and its task.
+    pub fn spawn(self, port: Port, overflow: Option<Overflow>) -> (&'static str, JoinHandle<()>) {
+        let (face, keepalive) = (port.face, self.keepalive);
+        let rate = if face == Face::Peer { Rate::PEER } else { Rate::CLIENT };
+        let runtime = overflow.as_ref().and_then(Overflow::handle);
+        let connections = Port { handshakes: runtime.clone(), ..port }.connections();
+        let Some(runtime) = runtime else {
+            let connections = connections.map(move |new| Accepted::new(new, keepalive, rate, None));
+            return (face.as_str(), tokio::spawn(self.serve(face, connections)));
+        };
+        let (hand_over, handed_over) = mpsc::channel(HANDED_OVER);
+        let others = ReceiverStream::new(handed_over).map(move |new| Accepted::new(new, keepalive, rate, None));
+        let others = runtime.spawn(self.clone().serve(face, others));
+        let places = Arc::new(Semaphore::new(limits::CONNECTIONS_BESIDE_RAFT));
+        let first = connections.filter_map(move |new| {
+            let (place, hand_over) = (Arc::clone(&places).try_acquire_owned(), hand_over.clone());
+            async move {
+                match place {
+                    Ok(place) => Some(Accepted::new(new, keepalive, rate, Some(place))),
+                    Err(_) => hand_over.send(new).await.map_or(None, |()| None),
+                }
+            }
+        });
+        let task = tokio::spawn(async move {
+            let _overflow = overflow;
+            self.serve(face, first).await;
+            // It logs its own failure.
+            let _ = others.await;
+        });
+        (face.as_str(), task)
+    }
+
+    async fn serve(self, face: Face, connections: impl Stream<Item = Accepted>) {
+        let server = self
+            .server
+            .http2_keepalive_interval(Some(self.keepalive.interval))
+            .http2_keepalive_timeout(Some(NO_PING_TIMEOUT))
+            .add_routes(self.routes);
+        let connections = connections.map(io::Result::Ok);
+        if let Err(error) = server.serve_with_incoming_shutdown(connections, self.closing.cancelled_owned()).await {
+            tracing::error!(listener = face.as_str(), %error, "the listener failed");
+        }
+    }
+}
