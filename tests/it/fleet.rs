@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use wharf::client::{Completion, Event, Failure, NewPackage, QueueSettings};
+use wharf::client::worker::Event;
+use wharf::client::{Completion, Failure, NewPackage, QueueSettings};
 use wharf::types::limits::CONNECTIONS_BESIDE_RAFT;
 use wharf_testkit::wait;
 

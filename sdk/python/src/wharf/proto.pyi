@@ -699,7 +699,8 @@ class Disk(_Message):
     log_bytes: _b.int
     snapshot_bytes: _b.int
     status: _b.str
-    def __init__(self, *, path: _t.Any = ..., free_bytes: _t.Any = ..., total_bytes: _t.Any = ..., log_bytes: _t.Any = ..., snapshot_bytes: _t.Any = ..., status: _t.Any = ...) -> None: ...
+    payload_bytes: _b.int
+    def __init__(self, *, path: _t.Any = ..., free_bytes: _t.Any = ..., total_bytes: _t.Any = ..., log_bytes: _t.Any = ..., snapshot_bytes: _t.Any = ..., status: _t.Any = ..., payload_bytes: _t.Any = ...) -> None: ...
 
 class Alarm(_Message):
     name: _b.str
@@ -741,7 +742,8 @@ class GetStatusResponse(_Message):
     packages_bytes: _b.int
     memory_budget_bytes: _b.int
     fsync_p99: _t.Any
-    def __init__(self, *, cluster_id: _t.Any = ..., node: _t.Any = ..., version: _t.Any = ..., machine_version: _t.Any = ..., leader: _t.Any = ..., leader_client_addr: _t.Any = ..., term: _t.Any = ..., last_log_index: _t.Any = ..., committed_index: _t.Any = ..., applied_index: _t.Any = ..., snapshot_index: _t.Any = ..., purged_index: _t.Any = ..., members: _t.Any = ..., disk: _t.Any = ..., alarms: _t.Any = ..., state_hash: _t.Any = ..., queues: _t.Any = ..., packages: _t.Any = ..., sessions: _t.Any = ..., uptime: _t.Any = ..., revision: _t.Any = ..., change_under_way: _t.Any = ..., waiting: _t.Any = ..., last_backup_time: _t.Any = ..., time: _t.Any = ..., packages_bytes: _t.Any = ..., memory_budget_bytes: _t.Any = ..., fsync_p99: _t.Any = ...) -> None: ...
+    payload_bytes: _b.int
+    def __init__(self, *, cluster_id: _t.Any = ..., node: _t.Any = ..., version: _t.Any = ..., machine_version: _t.Any = ..., leader: _t.Any = ..., leader_client_addr: _t.Any = ..., term: _t.Any = ..., last_log_index: _t.Any = ..., committed_index: _t.Any = ..., applied_index: _t.Any = ..., snapshot_index: _t.Any = ..., purged_index: _t.Any = ..., members: _t.Any = ..., disk: _t.Any = ..., alarms: _t.Any = ..., state_hash: _t.Any = ..., queues: _t.Any = ..., packages: _t.Any = ..., sessions: _t.Any = ..., uptime: _t.Any = ..., revision: _t.Any = ..., change_under_way: _t.Any = ..., waiting: _t.Any = ..., last_backup_time: _t.Any = ..., time: _t.Any = ..., packages_bytes: _t.Any = ..., memory_budget_bytes: _t.Any = ..., fsync_p99: _t.Any = ..., payload_bytes: _t.Any = ...) -> None: ...
 
 class TransferLeadershipRequest(_Message):
     to: _b.int
@@ -1610,7 +1612,8 @@ class Goaway(_Message):
     def __init__(self, *, leader: _t.Any = ..., reason: _t.Any = ...) -> None: ...
 
 class Pong(_Message):
-    def __init__(self) -> None: ...
+    workers: _b.int
+    def __init__(self, *, workers: _t.Any = ...) -> None: ...
 
 class LeasePackagesRequest(_Message):
     worker: _b.str
