@@ -49,6 +49,8 @@ pub struct Index {
     /// Of them, those of finished packages that would go for new ones.
     pub finished_bytes: u64,
     pub payloads: PayloadBytes,
+    /// See `Scan::replacements`. Local to the node, and empty after a restore.
+    pub replacements: BTreeSet<Slot>,
     pub tombstones: u64,
     pub leases: u64,
     pub patterns: Patterns,

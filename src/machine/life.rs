@@ -327,6 +327,9 @@ impl Machine {
         let number = package.queue;
         self.index.displace(slot, &package);
         self.index.forget(&package);
+        if !self.index.replacements.is_empty() {
+            self.index.replacements.remove(&slot);
+        }
         let id_hash = Named::hash_of(package.body.id());
         self.state.bump();
         self.now.changes += 1;

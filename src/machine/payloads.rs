@@ -4,9 +4,10 @@
 
 use std::ops::Range;
 
+use wharf_base::types::Revision;
 use wharf_base::types::stored::StoredPayload;
 
-use crate::state::{QueueNo, Slot};
+use crate::state::{Package, QueueNo, Slot};
 use crate::view::PackageBody;
 use crate::{Machine, version};
 
@@ -38,23 +39,31 @@ impl PayloadBytes {
     }
 }
 
-/// A pass over the packages in a range of sequence numbers, queue by queue in submit order. The state may change between steps.
-pub struct Scan {
-    range: Range<u64>,
-    queue: QueueNo,
-    seq: u64,
+/// A pass over some packages. The state may change between its steps.
+pub struct Scan(Cursor);
+
+enum Cursor {
+    Range { range: Range<u64>, queue: QueueNo, seq: u64 },
+    Replacements { slot: Slot },
 }
 
 impl Scan {
+    /// The packages in a range of sequence numbers, queue by queue in submit order.
     pub fn new(range: Range<u64>) -> Self {
-        Self { queue: 0, seq: range.start, range }
+        Self(Cursor::Range { queue: 0, seq: range.start, range })
+    }
+
+    /// Debounced packages that arrived with a payload in memory, but have the sequence number of one that they replaced.
+    pub fn replacements() -> Self {
+        Self(Cursor::Replacements { slot: 0 })
     }
 }
 
 /// A package that a scan found.
 pub struct Found {
     slot: Slot,
-    seq: u64,
+    /// Slots and sequence numbers are reused, but revisions are not.
+    create_revision: Revision,
     pub body: PackageBody,
 }
 
@@ -96,21 +105,42 @@ impl Machine {
         wanted: impl Fn(&PackageBody) -> bool,
     ) -> bool {
         let mut visits = 0;
-        while let Some(line) = self.index.lines.get(scan.queue as usize) {
-            for (seq, slot) in line.roll.from(scan.seq).take_while(|(seq, _)| *seq < scan.range.end) {
-                if visits >= VISITS_PER_STEP || *bytes == 0 {
-                    return true;
-                }
-                (visits, scan.seq) = (visits + 1, seq + 1);
-                let body = &self.state.packages.at(slot).body;
-                if wanted(body) {
-                    *bytes = bytes.saturating_sub(body.payload_len());
-                    found.push(Found { slot, seq, body: body.clone() });
+        let mut visit = |slot: Option<Slot>| {
+            if visits == VISITS_PER_STEP || *bytes == 0 {
+                return false;
+            }
+            visits += 1;
+            if let Some(slot) = slot
+                && let Package { body, create_revision, .. } = self.state.packages.at(slot)
+                && wanted(body)
+            {
+                *bytes = bytes.saturating_sub(body.payload_len());
+                found.push(Found { slot, create_revision: *create_revision, body: body.clone() });
+            }
+            true
+        };
+        match &mut scan.0 {
+            Cursor::Replacements { slot: next } => {
+                for slot in self.index.replacements.range(*next..) {
+                    if !visit(Some(*slot)) {
+                        return true;
+                    }
+                    *next = slot + 1;
                 }
             }
-            (visits, scan.queue, scan.seq) = (visits + 1, scan.queue + 1, scan.range.start);
-            if visits >= VISITS_PER_STEP {
-                return true;
+            Cursor::Range { range, queue, seq: next } => {
+                while let Some(line) = self.index.lines.get(*queue as usize) {
+                    for (seq, slot) in line.roll.from(*next).take_while(|(seq, _)| *seq < range.end) {
+                        if !visit(Some(slot)) {
+                            return true;
+                        }
+                        *next = seq + 1;
+                    }
+                    if !visit(None) {
+                        return true;
+                    }
+                    (*queue, *next) = (*queue + 1, range.start);
+                }
             }
         }
         false
@@ -119,13 +149,14 @@ impl Machine {
     /// Points a package at a durable copy of its payload, unless it has dropped the payload since it was found.
     pub fn relocate(&mut self, found: &Found, to: StoredPayload) {
         let is_same = self.state.packages.get(found.slot).is_some_and(|package| {
-            package.seq == found.seq && package.body.payload_len() == to.location().len as usize
+            package.create_revision == found.create_revision && package.body.payload_len() == to.location().len as usize
         });
         if is_same && self.has_payload_files() {
             let body = &mut self.state.packages.at_mut(found.slot).body;
             self.index.payloads.remove(body);
             *body = PackageBody::on_disk(body.profile().clone(), body.id().clone(), body.priority(), body.create(), to);
             self.index.payloads.add(body);
+            self.index.replacements.remove(&found.slot);
         }
     }
 }

@@ -522,3 +522,24 @@ fn payloads_that_can_move_to_disk_leave_the_memory_budget_with_the_version_that_
     let metadata = 3 * (state::OVERHEAD_BYTES + 1) + limits::INLINE_PAYLOAD_BYTES;
     assert_eq!((summary.packages_bytes, summary.payload_bytes), (metadata as u64, 1_200_000));
 }
+
+#[test]
+fn a_debounced_replacement_does_not_get_the_location_of_the_payload_that_it_replaced() {
+    use wharf_base::proto::internal::{Flow, PayloadLocation};
+    use wharf_base::types::stored::{PayloadFile, StoredPayload};
+    let mut run = Run::new();
+    run.one(Op::RaiseVersion(RaiseVersion { version: version::CURRENT })).0.expect("raised");
+    run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings: None })).0.expect("created");
+    let submit = |run: &mut Run, id: &str| {
+        let flow = Flow { unique: "key".into(), debounce_ms: 9_000, debounce_max_ms: 90_000, ..Flow::default() };
+        let packages = vec![NewPackage { payload: id.repeat(100).into(), flow: Some(flow.into()), ..package(id) }];
+        run.one(Op::Submit(Submit { packages, atomic: true })).0.expect("submitted");
+    };
+    submit(&mut run, "a");
+    let mut found = Vec::new();
+    run.machine.scan(&mut payloads::Scan::new(0..u64::MAX), &mut { usize::MAX }, &mut found, |_| true);
+    submit(&mut run, "b");
+    let location = PayloadLocation { file: 1, offset: 0, len: 100, crc: crc32c::crc32c(found[0].body.payload()) };
+    run.machine.relocate(&found[0], StoredPayload::new(PayloadFile::new(1, 100), location));
+    assert!(run.machine.package("jobs", "b").expect("it waits").body.expect("whole").stored().is_none());
+}

@@ -125,6 +125,9 @@ impl Machine {
         let inputs = (!inputs.is_empty()).then(|| Arc::new(inputs));
         let slot = self.insert_as(new.named.hash, queue, body, new.content_hash, inputs);
         self.state.next_seq = next_seq.unwrap_or(self.state.next_seq);
+        if position.is_some() && self.state.packages.at(slot).body.cached_bytes() > 0 {
+            self.index.replacements.insert(slot);
+        }
         self.await_inputs(slot, failure);
         self.join_batch(&flow.batch);
         Submitted::default()

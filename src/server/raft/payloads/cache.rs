@@ -181,7 +181,7 @@ pub async fn evict(state: Arc<State>, files: PayloadFiles) {
 
 struct Evictor {
     mover: Mover,
-    /// No package below this sequence number has a payload in the cache.
+    /// Below this sequence number, only debounced replacements have payloads in the cache.
     done: u64,
 }
 
@@ -193,7 +193,9 @@ impl Evictor {
         if cache.limit.load(Relaxed) == u64::MAX {
             return Ok(());
         }
-        self.evict_below(due).await?;
+        if due > self.done {
+            self.evict_below(due).await?;
+        }
         if !cache.is_nearly_full() {
             cache.set_stalled(false);
             return Ok(());
@@ -204,27 +206,32 @@ impl Evictor {
                 (machine.cached_payload_bytes(), machine.next_seq())
             };
             let is_enough = bytes <= cache.limit.load(Relaxed) / 2;
-            if is_enough || self.done >= next {
+            let is_last = self.done >= next;
+            if is_enough
+                || (!self.evict_below(self.done + next.saturating_sub(self.done).div_ceil(4)).await? && is_last)
+            {
                 cache.set_stalled(!is_enough);
                 return Ok(());
             }
-            self.evict_below(self.done + (next - self.done).div_ceil(4)).await?;
         }
     }
 
-    async fn evict_below(&mut self, end: u64) -> io::Result<()> {
-        let cache = &self.mover.state.cache;
-        let mut scan = Scan::new(self.done..end);
-        while self.done < end && cache.bytes.load(Relaxed) > 0 {
-            let found = self.mover.find(&mut scan, |body| body.cached_bytes() > 0).await;
-            if found.is_empty() {
-                break;
+    /// Returns whether it found a payload.
+    async fn evict_below(&mut self, end: u64) -> io::Result<bool> {
+        let (cache, mut any) = (&self.mover.state.cache, false);
+        for mut scan in [Scan::replacements(), Scan::new(self.done..end)] {
+            while cache.bytes.load(Relaxed) > 0 {
+                let found = self.mover.find(&mut scan, |body| body.cached_bytes() > 0).await;
+                if found.is_empty() {
+                    break;
+                }
+                self.mover.store(found).await?;
+                any = true;
+                cache.set_stalled(false);
+                tokio::task::yield_now().await;
             }
-            self.mover.store(found).await?;
-            cache.set_stalled(false);
-            tokio::task::yield_now().await;
         }
-        self.done = self.done.max(end);
-        Ok(())
+        self.done = end;
+        Ok(any)
     }
 }

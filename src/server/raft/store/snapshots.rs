@@ -60,11 +60,13 @@ pub struct Shelf {
     /// So many tombstones make a part.
     stretch_len: u64,
     current: Mutex<Option<Kept>>,
+    /// The payload files of snapshots that failed, but that a restart may find anyway.
+    in_doubt: Mutex<Vec<Pins>>,
 }
 
 impl Shelf {
     pub fn new(files: Snapshots, payloads: PayloadFiles, stretch_len: u64) -> Self {
-        Self { files, payloads, stretch_len, current: Mutex::default() }
+        Self { files, payloads, stretch_len, current: Mutex::default(), in_doubt: Mutex::default() }
     }
 
     pub fn payloads(&self) -> &PayloadFiles {
@@ -97,7 +99,8 @@ impl Shelf {
         let write = || {
             let mut file = self.files.build_of(meta, written.parts(frozen, self)?)?;
             frozen.write_around(&mut file, self.stretch_len, Builder::put_part)?;
-            file.complete()?.pinning(frozen.pins()).keep()
+            let kept = file.complete()?.pinning(frozen.pins()).keep();
+            kept.inspect(|_| self.in_doubt.lock().clear()).inspect_err(|_| self.in_doubt.lock().push(frozen.pins()))
         };
         let kept = write().inspect(|kept| self.use_from_now(kept));
         // Its own if it failed; or those of the one in use until now, if that had the same name.

@@ -1,5 +1,6 @@
 //! A single node on a simulated disk and clock, which loses power while it evicts, compacts and takes snapshots.
 
+use wharf_base::proto::internal::Flow;
 use wharf_machine::command::{Cancel, RaiseVersion};
 use wharf_machine::version;
 use wharf_storage::disk::Fault;
@@ -107,4 +108,23 @@ fn compaction_bounds_the_files_and_no_power_loss_loses_a_payload() {
         println!("power loss at operation {operation} of {last}");
         boot(&disk, async |node| verify(&node, &kept).await).expect("it starts again");
     }
+}
+
+#[test]
+fn debounced_replacements_leave_the_cache_although_they_keep_an_old_position() {
+    let checked = boot(&SimDisk::new(), async |node| {
+        let raise = Op::RaiseVersion(RaiseVersion { version: version::CURRENT });
+        propose(&node, Command { op: Some(raise) }).await.unwrap();
+        propose(&node, create_queue()).await.unwrap();
+        for number in 0..PACKAGES {
+            let unique = (number % (PACKAGES / 2)).to_string();
+            let flow = Flow { unique, debounce_ms: 600_000, debounce_max_ms: 900_000, ..Flow::default() };
+            let (id, payload, flow) = (number.to_string(), payload(number).into(), Some(flow.into()));
+            let packages = vec![NewPackage { queue: "q".into(), id, payload, flow, ..NewPackage::default() }];
+            propose(&node, Command { op: Some(Op::Submit(Submit { packages, atomic: true })) }).await.unwrap();
+            assert!(node.status().metrics.payload_cache_bytes < 2 * CACHE_BYTES, "after {number}");
+        }
+        verify(&node, &(PACKAGES / 2..PACKAGES).collect::<Vec<_>>()).await;
+    });
+    checked.expect("it starts");
 }
