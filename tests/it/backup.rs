@@ -207,6 +207,10 @@ async fn the_doctor_reports_a_missing_backup_and_lost_nodes() {
         findings.iter().find(|finding| finding["check"] == check).unwrap()["level"].as_str().unwrap().to_owned()
     };
     scene.queue(QUEUE, QueueSettings::default()).await;
+    for node in scene.cluster.ids() {
+        let has_joined = async || scene.cluster.status(node).await.ok()?.waiting.is_empty().then_some(());
+        wait::until("the node to finish bootstrapping", SOON, has_joined).await.unwrap();
+    }
     assert_eq!(level(&sh(&scene, "wharf doctor -o json").await, "backup"), "warning");
     sh(&scene, "wharf doctor --strict").await.fails(3);
     let backed_up = sh(&scene, "wharf backup create b && wharf doctor -o json").await;
