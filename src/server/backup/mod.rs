@@ -45,7 +45,7 @@ pub enum Error {
     Io(#[from] io::Error),
 }
 
-/// Writes a backup, with payloads that are in files inlined by `payloads`. `progress` is told the uncompressed bytes so far.
+/// Writes a backup, with payloads that are in files inlined by `payloads`. `progress` gets the uncompressed bytes so far.
 pub fn write(
     header: &Header,
     state: &Frozen,
