@@ -316,6 +316,12 @@ impl Machine {
         found
     }
 
+    /// The fence of the session's newest lease, which is the first that a reclaim takes.
+    pub fn newest_lease(&self, session: &str) -> Option<Fence> {
+        let (fence, _) = self.index.held(self.session_no(session).ok()?).leases.last()?;
+        Some(Fence(fence))
+    }
+
     pub fn cluster_settings(&self) -> ClusterSettings {
         self.state.cluster.show()
     }

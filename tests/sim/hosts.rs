@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use wharf_base::types::limits;
+use wharf_client::worker::Summary;
 use wharf_client::{Client, Completion, Delivery, Failure, NewPackage, QueueSettings, State};
 use wharf_server::config::SkipEntry;
 use wharf_server::raft::handle::Status;
@@ -26,6 +27,12 @@ struct Cluster {
     clients: u64,
     /// Nodes that stopped by themselves, with the reason.
     halted: Vec<(u64, String)>,
+}
+
+/// A client on a host of its own.
+struct Program<T> {
+    host: String,
+    result: Rc<RefCell<Option<T>>>,
 }
 
 impl Cluster {
@@ -63,21 +70,58 @@ impl Cluster {
 
     /// Runs a program on a new host, whose links have this bandwidth in both directions.
     fn run_throttled<T: 'static>(&mut self, rate: Option<u64>, program: impl AsyncFnOnce(Client) -> T + 'static) -> T {
+        let program = self.spawn(program);
+        for node in NODES {
+            self.stage.throttle(&program.host, &host(node), rate);
+            self.stage.throttle(&host(node), &program.host, rate);
+        }
+        self.join(program)
+    }
+
+    fn spawn<T: 'static>(&mut self, program: impl AsyncFnOnce(Client) -> T + 'static) -> Program<T> {
         self.clients += 1;
-        let (name, env) = (format!("client-{}", self.clients), self.stage.env(self.clients));
+        let (host, env) = (format!("client-{}", self.clients), self.stage.env(self.clients));
         let result = Rc::new(RefCell::new(None));
         let slot = result.clone();
-        self.stage.client(&name, async move {
+        self.stage.client(&host, async move {
             let value = program(Client::builder(&client_addrs(3)).env(env).timeout(seconds(90)).build()?).await;
             *slot.borrow_mut() = Some(value);
             Ok(())
         });
-        for node in NODES {
-            self.stage.throttle(&name, &host(node), rate);
-            self.stage.throttle(&host(node), &name, rate);
-        }
-        self.until("end of the client", seconds(120), |_| result.borrow().is_some());
-        result.take().expect("a result")
+        Program { host, result }
+    }
+
+    fn join<T>(&mut self, program: Program<T>) -> T {
+        self.until("end of the client", seconds(120), |_| program.result.borrow().is_some());
+        program.result.take().expect("a result")
+    }
+
+    /// Starts a worker that prefetches, and whose one handler takes this long.
+    fn spawn_worker(&mut self, handler_time: Duration) -> Program<Summary> {
+        self.spawn(async move |client| {
+            let handler = move |_: Delivery| async move {
+                tokio::time::sleep(handler_time).await;
+                Ok::<_, Failure>(Completion::new(""))
+            };
+            client.worker([QUEUE]).concurrency(1).max_in_flight(16).run(handler).await.expect("it ends with the queue")
+        })
+    }
+
+    /// Submits bursts of 20 packages, and asserts that the workers complete them without losing a lease.
+    fn assert_bursts_cost_no_lease(&mut self, bursts: u64, payload_bytes: usize, workers: [Program<Summary>; 2]) {
+        self.run(async move |client| {
+            for _ in 0..bursts {
+                client
+                    .submit_atomic(vec![NewPackage::new(QUEUE, vec![1; payload_bytes]); 20])
+                    .await
+                    .expect("confirmed");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            client.seal_queue(QUEUE, None).await.expect("sealed");
+        });
+        let [first, second] = workers.map(|worker| self.join(worker));
+        let totals = (first.completed + second.completed, first.lost + second.lost);
+        assert_eq!(totals, (bursts * 20, 0), "{first:?} {second:?}");
     }
 
     fn submit(&mut self, count: usize) {
@@ -106,6 +150,13 @@ impl Cluster {
 
     fn leads(&self, node: u64) -> bool {
         self.stage.handle(node).is_some_and(|handle| handle.standing().borrow().leading.is_some())
+    }
+
+    /// Gives the links between nodes the lowest supported bandwidth.
+    fn throttle_peers(&self) {
+        for (from, to) in NODES.into_iter().flat_map(|from| NODES.map(|to| (from, to))) {
+            self.stage.throttle(&host(from), &host(to), Some(limits::PEER_MIN_BYTES_PER_SECOND));
+        }
     }
 
     fn step_clocks(&self, nodes: &[u64], by_ms: i64) {
@@ -145,9 +196,7 @@ fn a_producer_and_a_worker_on_the_slowest_link_need_one_attempt() {
 fn a_large_submit_over_the_slowest_peer_links_causes_no_election() {
     let mut cluster = Cluster::start();
     let (leader, term) = (cluster.leader(), cluster.status(1).term);
-    for (from, to) in NODES.into_iter().flat_map(|from| NODES.map(|to| (from, to))) {
-        cluster.stage.throttle(&host(from), &host(to), Some(limits::PEER_MIN_BYTES_PER_SECOND));
-    }
+    cluster.throttle_peers();
     let packages = vec![NewPackage::new(QUEUE, vec![1; 1_000_000]); 8];
     assert_eq!(cluster.run(async |client| client.submit_atomic(packages).await.expect("confirmed")).len(), 8);
     cluster.pass(seconds(3));
@@ -169,6 +218,27 @@ fn a_leader_whose_fsync_hangs_raises_an_alarm_and_hands_over() {
     assert!(cluster.stage.elapsed() - began >= Duration::from_millis(limits::DISK_STALL_MS));
     assert!(NODES.iter().all(|node| cluster.has_alarm(*node, "DISK_STALLED")));
     cluster.submit(3);
+}
+
+#[test]
+fn prefetch_is_not_reclaimed_while_the_answer_to_a_recall_waits_for_a_commit() {
+    let mut cluster = Cluster::start();
+    let workers = [1_000, 0].map(|ms| cluster.spawn_worker(Duration::from_millis(ms)));
+    cluster.pass(seconds(1));
+    // Each burst holds up the commits behind it for two seconds.
+    cluster.throttle_peers();
+    cluster.assert_bursts_cost_no_lease(5, 100_000, workers);
+}
+
+#[test]
+fn prefetch_that_is_newer_than_a_recall_is_not_reclaimed() {
+    let mut cluster = Cluster::start();
+    let [distant, near] = [20, 0].map(|ms| cluster.spawn_worker(Duration::from_millis(ms)));
+    for node in NODES {
+        cluster.stage.delay(&distant.host, &host(node), Some(Duration::from_millis(300)));
+    }
+    cluster.pass(seconds(3));
+    cluster.assert_bursts_cost_no_lease(100, 1, [distant, near]);
 }
 
 #[test]

@@ -2,11 +2,13 @@
 //!
 //! Invariants: a node that lay frozen itself judges nobody. A recall becomes a reclaim only if it
 //! brought nothing for `RECALL_ANSWER_MS`, and never while the worker keeps results that found no room.
+//! It is repeated instead if the worker has received newer leases, or if its answer may be waiting for a commit.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use tokio::time::{Duration, Instant};
-use wharf_base::types::{Epoch, limits};
+use wharf_base::types::{Epoch, Fence, limits};
 use wharf_machine::effect::SessionId;
 
 use super::outbox::End;
@@ -51,35 +53,56 @@ pub(super) enum Nudge {
     Reclaim { session: SessionId, epoch: Epoch, count: u32 },
 }
 
+/// A session that `Machine::recallable` names.
+pub(super) struct Recallable {
+    pub session: SessionId,
+    pub epoch: Epoch,
+    pub count: u32,
+    pub newest_lease: Option<Fence>,
+    /// See `Outbox::unanswered`.
+    pub unanswered: Range<u64>,
+}
+
 /// Recalls that wait for their effect.
 #[derive(Default)]
 pub(super) struct Recalls {
     asked: BTreeMap<SessionId, Asked>,
 }
 
-#[derive(Clone, Copy)]
 struct Asked {
     epoch: Epoch,
     count: u32,
     since: Instant,
+    newest_lease: Option<Fence>,
+    /// How many of the worker's requests had been proposed at the previous check.
+    proposed: u64,
+    /// The state does not show whether the worker ignored this recall.
+    inconclusive: bool,
 }
 
 impl Recalls {
-    /// Takes what `Machine::recallable` says now.
-    pub fn nudge(&mut self, recallable: Vec<(SessionId, Epoch, u32)>, now: Instant) -> Vec<Nudge> {
-        let before = std::mem::take(&mut self.asked);
+    /// Takes what is recallable now.
+    pub fn nudge(&mut self, recallable: Vec<Recallable>, now: Instant) -> Vec<Nudge> {
+        let mut before = std::mem::take(&mut self.asked);
         let mut nudges = Vec::new();
-        for (session, epoch, count) in recallable {
-            let asked = before.get(&session).filter(|asked| asked.epoch == epoch && asked.count <= count);
+        for Recallable { session, epoch, count, newest_lease, unanswered } in recallable {
+            let asked = before.remove(&session).filter(|asked| asked.epoch == epoch && asked.count <= count);
+            let asked = asked.map(|asked| {
+                let commit_lags = unanswered.start < asked.proposed;
+                let inconclusive = asked.inconclusive || commit_lags || newest_lease > asked.newest_lease;
+                Asked { proposed: unanswered.end, inconclusive, ..asked }
+            });
             match asked {
-                Some(asked) if now.saturating_duration_since(asked.since) >= RECALL_ANSWER => {
-                    nudges.push(Nudge::Reclaim { session, epoch, count });
+                Some(asked) if now.saturating_duration_since(asked.since) < RECALL_ANSWER => {
+                    self.asked.insert(session, asked);
                 }
-                Some(asked) => _ = self.asked.insert(session, *asked),
-                // Not asked yet, or it gave some back and others still idle.
-                None => {
+                Some(asked) if !asked.inconclusive => nudges.push(Nudge::Reclaim { session, epoch, count }),
+                // Not asked yet, or it gave some back and others still idle, or the last recall was inconclusive.
+                _ => {
                     nudges.push(Nudge::Recall { session: session.clone(), count });
-                    self.asked.insert(session, Asked { epoch, count, since: now });
+                    let proposed = unanswered.end;
+                    let asked = Asked { epoch, count, since: now, newest_lease, proposed, inconclusive: false };
+                    self.asked.insert(session, asked);
                 }
             }
         }
@@ -93,7 +116,6 @@ impl Recalls {
 
 #[cfg(test)]
 mod tests {
-    use wharf_base::types::Fence;
     use wharf_machine::Reject;
 
     use super::super::outbox::{Message, Refusal, Settled};
@@ -162,10 +184,39 @@ mod tests {
         assert!(matches!(judge(&stream, Instant::now()), Some(End::Lagging)));
     }
 
+    fn recallable(count: u32) -> Recallable {
+        Recallable { session: "s".into(), epoch: Epoch(1), count, newest_lease: Some(Fence(9)), unanswered: 0..0 }
+    }
+
+    #[test]
+    fn an_inconclusive_recall_is_repeated_before_it_becomes_a_reclaim() {
+        let recall = || [Nudge::Recall { session: "s".into(), count: 5 }];
+        let reclaim = || [Nudge::Reclaim { session: "s".into(), epoch: Epoch(1), count: 5 }];
+        let start = Instant::now();
+        // The newest fence and the unanswered requests at three checks within the time to answer.
+        for (checks, repeated) in [
+            ([(9, 0..1), (9, 0..1), (9, 1..1)], true),
+            ([(9, 0..0), (12, 0..0), (12, 0..0)], true),
+            // A busy worker that ignores the recall, and whose requests commit promptly.
+            ([(9, 0..1), (9, 1..2), (8, 2..3)], false),
+        ] {
+            let mut recalls = Recalls::default();
+            let mut check = |(fence, unanswered), after| {
+                let recallable = Recallable { newest_lease: Some(Fence(fence)), unanswered, ..recallable(5) };
+                recalls.nudge(vec![recallable], start + after)
+            };
+            let [first, second, third] = checks;
+            assert_eq!(check(first, Duration::ZERO), recall());
+            assert_eq!(check(second, RECALL_ANSWER / 2), []);
+            assert_eq!(check(third.clone(), RECALL_ANSWER), if repeated { recall() } else { reclaim() });
+            assert_eq!(check(third, RECALL_ANSWER * 2), if repeated { reclaim() } else { recall() });
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn an_unanswered_recall_becomes_a_reclaim_once() {
         let mut recalls = Recalls::default();
-        let sits = || vec![(SessionId::from("s"), Epoch(1), 5)];
+        let sits = || vec![recallable(5)];
         let recall = Nudge::Recall { session: "s".into(), count: 5 };
         assert_eq!(recalls.nudge(sits(), Instant::now()), [recall]);
         tokio::time::advance(RECALL_ANSWER / 2).await;
@@ -179,7 +230,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_session_that_gives_back_is_asked_again_instead() {
         let mut recalls = Recalls::default();
-        let sits = |count| vec![(SessionId::from("s"), Epoch(1), count)];
+        let sits = |count| vec![recallable(count)];
         recalls.nudge(sits(5), Instant::now());
         tokio::time::advance(RECALL_ANSWER).await;
         let recall = Nudge::Recall { session: "s".into(), count: 3 };

@@ -5,6 +5,7 @@
 //! worker that goes then has heard all. A full outbox never drops one message: it ends the stream.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -175,6 +176,12 @@ impl Outbox {
         if inner.paid == inner.owed && inner.end.is_some() || inner.messages.front().is_some_and(held) {
             inner.woken();
         }
+    }
+
+    /// The sequence numbers of the requests that went to the machine and have no answer yet.
+    pub(super) fn unanswered(&self) -> Range<u64> {
+        let inner = self.inner.lock();
+        inner.paid..inner.owed
     }
 
     /// Ends the stream once what waits has left. Only the first end counts.

@@ -14,7 +14,7 @@ use wharf_machine::view::SessionStatus;
 use wharf_machine::{Effect, Outcome};
 
 use super::Shared;
-use super::liveness::{self, Nudge, Recalls, Watch};
+use super::liveness::{self, Nudge, Recallable, Recalls, Watch};
 use super::outbox::{End, Message};
 use super::registry::Gone;
 use super::waiters::Wake;
@@ -195,8 +195,15 @@ impl Pump {
     }
 
     fn recall(&mut self, now: Instant) {
-        let recallable = self.shared.raft.view(|machine| machine.recallable());
-        for nudge in self.recalls.nudge(recallable, now) {
+        let found: Vec<_> = self.shared.raft.view(|machine| {
+            machine.recallable().into_iter().map(|found| (machine.newest_lease(&found.0), found)).collect()
+        });
+        let recallable = found.into_iter().map(|(newest_lease, (session, epoch, count))| {
+            let stream = self.shared.registry.lock().serving(&session).cloned();
+            let unanswered = stream.map(|stream| stream.outbox.unanswered()).unwrap_or_default();
+            Recallable { session, epoch, count, newest_lease, unanswered }
+        });
+        for nudge in self.recalls.nudge(recallable.collect(), now) {
             match nudge {
                 Nudge::Recall { session, count } => {
                     if let Some(stream) = self.shared.registry.lock().serving(&session) {
