@@ -7,14 +7,10 @@ from support import GRPCIO, SOON, until
 from wharf.testing import free_port
 
 
-@pytest.mark.parametrize("busy", ["", "yes"], ids=["idle", "with-open-stream"])
-def test_a_used_client_works_on_both_sides_of_a_fork(node, client, queue, program, busy):
-    if busy and GRPCIO < (1, 86):
-        pytest.skip("old versions of grpcio crash when a process forks during a call")
+def test_a_used_client_works_on_both_sides_of_a_fork(node, client, queue, program):
     source = """
         import os, wharf
         client, queue = wharf.Client(), os.environ["QUEUE"]
-        events = client.watch(queue) if os.environ["BUSY"] else None
         for _ in range(10):
             client.submit(queue)
             if (child := os.fork()) == 0:
@@ -22,10 +18,44 @@ def test_a_used_client_works_on_both_sides_of_a_fork(node, client, queue, progra
                 client.submit_many([wharf.NewPackage(queue)])
                 os._exit(0)
             assert os.waitpid(child, 0)[1] == 0
-        assert not events or len({events.next(20).package.id for _ in range(30)}) == 30
     """
-    assert program(source, node.addr, QUEUE=queue, BUSY=busy).wait() == 0
+    assert program(source, node.addr, QUEUE=queue).wait() == 0
     assert client.get_queue(queue).stats.ready == 30
+
+
+def test_a_fork_waits_until_closed_streams_have_left_grpc(node, queue, program):
+    source = """
+        import os, threading
+        readers = []
+        # Hooks run in reverse order, so this one follows the SDK's.
+        os.register_at_fork(before=lambda: readers.extend(t for t in threading.enumerate() if t.name == "wharf-stream"))
+        import wharf
+        client, queue = wharf.Client(), os.environ["QUEUE"]
+        for _ in range(10):
+            client.submit_many([wharf.NewPackage(queue)])
+            client.watch(queue).close()
+            if (child := os.fork()) == 0:
+                os._exit(0)
+            os.waitpid(child, 0)
+        assert readers == []
+    """
+    assert program(source, node.addr, QUEUE=queue).wait() == 0
+
+
+@pytest.mark.skipif(GRPCIO < (1, 86), reason="old versions of grpcio crash when a process forks during a call")
+def test_a_watch_continues_in_the_parent_of_a_fork(node, queue, program):
+    source = """
+        import os, wharf
+        client, queue = wharf.Client(), os.environ["QUEUE"]
+        events = client.watch(queue)
+        for _ in range(10):
+            id = client.submit(queue).id
+            if (child := os.fork()) == 0:
+                os._exit(0)
+            assert os.waitpid(child, 0)[1] == 0
+            assert events.next(20).package.id == id
+    """
+    assert program(source, node.addr, QUEUE=queue).wait() == 0
 
 
 def test_gunicorn_with_preload(node, client, queue, program):

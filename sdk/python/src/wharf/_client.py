@@ -162,7 +162,8 @@ class Client:
         client = wharf.Client()
         print(client.submit("thumbnails", {"n": 21}).result(timeout=20))
 
-    It connects on first use, retries across failovers, and can be shared between threads and across `fork`.
+    It connects on first use, retries across failovers, and can be shared between threads. It survives a `fork` while no
+    call or stream is in progress.
     """
 
     def __init__(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import queue
 import threading
 import time
@@ -18,6 +19,23 @@ from .operation import Signal
 
 MAX_BUFFERED = 64
 """Responses that are read ahead. Beyond that, HTTP/2 flow control holds the server back."""
+FORK_WAIT = 1.0
+"""Seconds that a fork waits for the reader of a closed stream."""
+
+
+class _Reader(threading.Thread):
+    closed = False
+
+
+def _join_closed_readers() -> None:
+    """A child that is forked while a thread is inside gRPC can crash or hang in its first call."""
+    for thread in threading.enumerate():
+        if isinstance(thread, _Reader) and thread.closed and thread is not threading.current_thread():
+            thread.join(FORK_WAIT)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_join_closed_readers)
 
 
 class Stream:
@@ -31,10 +49,10 @@ class Stream:
         self._requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._responses: deque[bytes | Error] = deque()
         self._space = threading.Semaphore(MAX_BUFFERED)
-        self._closed = False
+        self._reader = _Reader(target=self._read, name="wharf-stream", daemon=True)
         start: Any = node.channel.stream_stream(method)
         self._call = start(iter(self._requests.get, None), metadata=nodes.metadata(node))
-        threading.Thread(target=self._read, name="wharf-stream", daemon=True).start()
+        self._reader.start()
 
     def send(self, request: bytes) -> None:
         self._requests.put(request)
@@ -57,7 +75,7 @@ class Stream:
         return response
 
     def close(self) -> None:
-        self._closed = True
+        self._reader.closed = True
         self._call.cancel()
         self.end_requests()
         self._space.release()
@@ -73,7 +91,7 @@ class Stream:
                 self.signal.set()
                 self._space.acquire()
         except grpc.RpcError:
-            if not self._closed:
+            if not self._reader.closed:
                 end = self._nodes.failed(self.node, self._call)
         finally:
             self._responses.append(end)
