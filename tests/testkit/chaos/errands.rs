@@ -163,7 +163,7 @@ where
 /// What a node that will not go on with its directory must tell, one of these.
 const INSTRUCTIONS: [&str; 5] = [
     "empty its data directory",
-    "put the identity file back",
+    "restore the identity file",
     "wharf cluster replace",
     "upgrade this node",
     "check the data directory and the node id",
