@@ -1,14 +1,16 @@
 #!/usr/bin/env python3
 """Upgrades a loaded three-node cluster, rolls it back, upgrades it again and finalizes the upgrade.
 
-Usage: upgrade.py OLD_BINARY NEW_BINARY
+Usage: upgrade.py OLD_COMMIT OLD_BINARY NEW_BINARY
 
 The old binary's `submit` and `work` stay attached throughout. Every confirmed package must run exactly once.
+If the old release has payload files, every node must also keep a growing backlog with published copies intact.
 After a failure, the logs and data directories are kept.
 """
 
 import json
 import os
+import shlex
 import shutil
 import signal
 import socket
@@ -24,8 +26,11 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-OLD_VERSION = 4
-NEW_VERSION = 5
+# The machine version of each release.
+OLD_VERSIONS = {"81a5aad": 4, "7af82eb": 5}
+NEW_VERSION = 6
+NEW_RELEASE = "0.2.0"
+PAYLOAD_FILES_VERSION = 5
 NODES = (1, 2, 3)
 DEADLINE_SECONDS = 120
 # Packages that are submitted but have not run yet.
@@ -48,8 +53,10 @@ def free_addresses(count: int) -> list[str]:
 class Cluster:
     """Three nodes, each of which runs the old or the new binary. Commands use the old binary by default."""
 
-    def __init__(self, root: Path, old: Path, new: Path, cleanup: ExitStack) -> None:
+    def __init__(self, root: Path, old_version: int, old: Path, new: Path, cleanup: ExitStack) -> None:
         self.root, self.old, self.new, self.cleanup = root, old, new, cleanup
+        self.old_version = old_version
+        self.has_payload_files = old_version >= PAYLOAD_FILES_VERSION
         addresses = free_addresses(3 * len(NODES))
         self.client, self.peer, self.admin = ({node: addresses.pop() for node in NODES} for _ in range(3))
         self.env = {key: value for key, value in os.environ.items() if not key.startswith("WHARF_")}
@@ -98,6 +105,7 @@ class Cluster:
         members = [f"{member}={address}" for member, address in self.peer.items()]
         # The old binary refuses keys that it does not know.
         hold = "upgrade.hold_version = true" if binary == self.new else ""
+        cache = 'limits.payload_cache = "1 MiB"' if self.has_payload_files else ""
         config.write_text(f"""
             node = {node}
             data_dir = "data{node}"
@@ -105,6 +113,7 @@ class Cluster:
             cluster.nodes = {json.dumps(members)}
             raft = {{ log_keep = "0 MiB", election_min = "1s", election_max = "2s" }}
             limits.log_segment = "4 MiB"
+            {cache}
             {hold}
         """)
         self.running[node] = self.spawn(f"node{node}", [binary, "serve", "--config", config])
@@ -133,11 +142,74 @@ class Cluster:
         wait_until(f"the machine version is {version}", reached)
 
 
+class Backlog:
+    """Packages that wait in payload files until the end: submitted ones, and the copies of published ones."""
+
+    QUEUES = ("backlog", "copies", "thinned")
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.payloads: dict[str, dict[str, str]] = {queue: {} for queue in self.QUEUES}
+        self.rounds = 0
+        for queue in self.QUEUES:
+            cluster.run("queue", "create", queue)
+            cluster.run("route", "create", queue, "--exact", "news", "--queue", queue)
+        for _ in range(3):
+            self.grow()
+        for node in NODES:
+            self.check(node)
+
+    def grow(self) -> None:
+        """Adds more than the payload cache holds."""
+        self.rounds += 1
+        prefix = f"submitted{self.rounds}"
+        lines = {f"{prefix}-{line}": os.urandom(40_000).hex() for line in range(1, 11)}
+        self.cluster.run("submit", "backlog", "--lines", "--id-prefix", prefix, stdin="\n".join(lines.values()))
+        self.payloads["backlog"] |= lines
+        published = {f"published{self.rounds}-{number}": os.urandom(50_000).hex() for number in range(3)}
+        for package, payload in published.items():
+            self.cluster.run("publish", "news", "--id", package, "--file", "-", stdin=payload)
+        for payloads in self.payloads.values():
+            payloads.update(published)
+        # Removing an old copy must not affect the others.
+        oldest = next(iter(self.payloads["thinned"]))
+        self.cluster.run("cancel", "thinned", oldest)
+        del self.payloads["thinned"][oldest]
+
+    def check(self, node: int, binary: Path | None = None) -> None:
+        """The node has payload files, and can read every payload without repairing one from a peer."""
+        cluster = self.cluster
+        files = cluster.root / f"data{node}" / "payloads"
+        wait_until(f"node {node} has payload files", lambda: any(files.glob("*")))
+        # A backup reads every payload. Until the upgrade is finalized, the old binary must accept it.
+        backup = str(cluster.root / "wharf.backup")
+        cluster.run("--addr", cluster.client[node], "backup", "create", backup, binary=binary)
+        cluster.run("backup", "verify", backup, binary=binary)
+        status = cluster.run("cluster", "status", "-o", "json")
+        assert "PAYLOAD_" not in status, f"a node raised a payload alarm:\n{status}"
+
+    def finish(self) -> None:
+        """Drains each queue through another leader, and compares the payloads."""
+        cluster = self.cluster
+        for node, (queue, expected) in zip(NODES, self.payloads.items(), strict=True):
+            self.check(node, cluster.new)
+            cluster.run("cluster", "transfer", "--to", str(node))
+            cluster.run("queue", "seal", queue)
+            folder = cluster.root / queue
+            folder.mkdir()
+            cluster.run("work", "--queue", queue, "--exec", f'cat >> {shlex.quote(str(folder))}/"$WHARF_ID"')
+            received = {file.name: file.read_text() for file in folder.iterdir()}
+            wrong = [package for package in expected | received if expected.get(package) != received.get(package)]
+            assert not wrong, f"{queue}: lost, changed or repeated payloads: {wrong[:5]}"
+        print(f"{sum(map(len, self.payloads.values())):,} waiting payloads were delivered intact")
+
+
 class Load:
     """The old binary's clients: a producer, a worker, and a second worker that holds one lease until the end."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
+        self.backlog = Backlog(cluster) if cluster.has_payload_files else None
         self.sent = 0
         self.stopping = threading.Event()
         self.confirmed: list[str] = []
@@ -217,6 +289,8 @@ def replace(cluster: Cluster, load: Load, node: int, binary: Path, snapshot_from
     cluster.run("cluster", "snapshot", "--node", str(node))
     cluster.stop(node)
     load.advance()
+    if load.backlog:
+        load.backlog.grow()
     if snapshot_from:
         missed = cluster.raft(snapshot_from)["last_log_index"] + 1
         # Enough to fill a log segment, so that the entries that the node needs are purged.
@@ -228,7 +302,9 @@ def replace(cluster: Cluster, load: Load, node: int, binary: Path, snapshot_from
     cluster.start(node, binary)
     cluster.await_ready(node)
     load.advance()
-    cluster.check(OLD_VERSION)
+    cluster.check(cluster.old_version)
+    if load.backlog:
+        load.backlog.check(node)
     if snapshot_from:
         log = cluster.log(node)[earlier:]
         for line in (f"receiving a snapshot from={snapshot_from}", "installed a snapshot"):
@@ -253,13 +329,36 @@ def old_binary_refuses(cluster: Cluster, load: Load, node: int) -> None:
     cluster.check(NEW_VERSION)
 
 
+def downgrade_from_backup(cluster: Cluster, backup: str) -> None:
+    """The new binary restores a backup from before finalization, and the old binary then takes over."""
+    for node in NODES:
+        cluster.stop(node)
+        (cluster.root / f"data{node}").rename(cluster.root / f"finalized{node}")
+    cluster.run("backup", "restore", backup, "--data-dir", str(cluster.root / "data1"), binary=cluster.new)
+    for node in NODES:
+        cluster.start(node, cluster.new)
+    for node in NODES:
+        cluster.await_ready(node)
+    cluster.check(cluster.old_version)
+    for node in NODES:
+        cluster.stop(node)
+        cluster.start(node, cluster.old)
+        cluster.await_ready(node)
+    cluster.check(cluster.old_version)
+    assert cluster.run("get", "held", "long", "--payload") == "long"
+    if cluster.has_payload_files:
+        cluster.run("backup", "create", str(cluster.root / "downgraded.backup"))
+    print("the old binary runs on a backup from before finalization")
+
+
 def scenario(cluster: Cluster) -> None:
     old, new = cluster.old, cluster.new
+    assert NEW_RELEASE in cluster.run("--version", binary=new), f"the new binary is not version {NEW_RELEASE}"
     for node in NODES:
         cluster.start(node, old)
     for node in NODES:
         cluster.await_ready(node)
-    cluster.await_version(OLD_VERSION)
+    cluster.await_version(cluster.old_version)
     cluster.run("queue", "create", "ballast")
     load = Load(cluster)
 
@@ -269,7 +368,8 @@ def scenario(cluster: Cluster) -> None:
     early = cluster.attempt("cluster", "finalize", binary=new)
     assert early.returncode == 3 and "node 3" in early.stderr, f"finalize did not wait for node 3: {early}"
     replace(cluster, load, 3, old, snapshot_from=1)
-    replace(cluster, load, 3, new)
+    # Node 3 is later rolled back on what a transfer between two new nodes has left.
+    replace(cluster, load, 3, new, snapshot_from=2)
 
     print("roll back")
     replace(cluster, load, 1, old)
@@ -279,28 +379,35 @@ def scenario(cluster: Cluster) -> None:
     print("upgrade again and finalize")
     for node in NODES:
         replace(cluster, load, node, new)
+    backup = str(cluster.root / "before-finalize.backup")
+    cluster.run("backup", "create", backup, binary=new)
     cluster.run("cluster", "finalize", binary=new)
     cluster.await_version(NEW_VERSION)
     load.advance()
+    if load.backlog:
+        load.backlog.grow()
     # The new version is only in node 1's log, but in node 2's snapshot.
     old_binary_refuses(cluster, load, 1)
     cluster.run("cluster", "snapshot", "--node", "2")
     old_binary_refuses(cluster, load, 2)
 
     load.finish()
+    if load.backlog:
+        load.backlog.finish()
     cluster.run("check")
     print(f"{load.sent:,} packages ran exactly once, and one lease lasted throughout")
+    downgrade_from_backup(cluster, backup)
 
 
 def main() -> None:
-    if len(sys.argv) != 3:
+    if len(sys.argv) != 4 or sys.argv[1] not in OLD_VERSIONS:
         sys.exit(__doc__)
-    old, new = (Path(argument).resolve(strict=True) for argument in sys.argv[1:])
+    old, new = (Path(argument).resolve(strict=True) for argument in sys.argv[2:])
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     root = Path(tempfile.mkdtemp(prefix="wharf-upgrade-"))
     try:
         with ExitStack() as cleanup:
-            scenario(Cluster(root, old, new, cleanup))
+            scenario(Cluster(root, OLD_VERSIONS[sys.argv[1]], old, new, cleanup))
     except BaseException:
         print(f"the logs and data are in {root}", file=sys.stderr)
         raise
