@@ -14,7 +14,7 @@ images:
   - name: wharf
     # Your build of deploy/docker/Dockerfile.
     newName: registry.example.org/wharf
-    newTag: 0.1.0
+    newTag: 0.2.0
 
 # Generated names end in a hash of the content, so changing one of these files restarts the pods one at a time.
 configMapGenerator:
