@@ -1,43 +1,17 @@
 //! A node opens a release's data directory and reads from it what the release read.
 //!
 //! `record` made the files: half of the state is in a snapshot, the other half only in the log of a killed node.
-
-use std::path::Path;
-use std::time::Duration;
+//! From 7af82eb on, the snapshot refers to payload files, and a backup and a recovery seed hold the same state.
 
 use serde_json::Value;
-use tokio::process::Command;
 use wharf::cli::local::Process;
 use wharf::client::Client;
 use wharf_testkit::wait;
 
-const DATA: &[u8] = include_bytes!("0.1.0/data.tar.zst");
-const READS: &str = include_str!("0.1.0/reads.jsonl");
-/// The loopback address is this test's own.
-const ADDR: &str = "127.251.0.1:27511";
+use crate::node::{Node, PATIENCE, fixture, read_fixture};
+
 /// These depend on when they are read.
-const VOLATILE: &[&str] = &["oldest_ready_age", "submit_rate", "complete_rate"];
-
-fn command() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_wharf"));
-    command.env("WHARF_ADDR", ADDR).kill_on_drop(true);
-    command
-}
-
-fn serve(dir: &Path) -> Process {
-    let mut serve = command();
-    serve.args(["serve", "--listen-client", ADDR, "--listen-peer", "127.251.0.1:27512"]);
-    serve.args(["--listen-admin", "127.251.0.1:27513", "--data-dir"]).arg(dir.join("data"));
-    serve.env("WHARF_HISTORY_KEEP", "87600h");
-    Process::start(serve, &dir.join("log")).expect("the node starts")
-}
-
-async fn run(dir: &Path, args: &str) -> String {
-    let output = command().args(["--timeout", "60s"]).args(args.split(' ')).output().await.expect("it starts");
-    let log = std::fs::read_to_string(dir.join("log")).unwrap_or_default();
-    assert!(output.status.success(), "{args}: {}\n{log}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("it prints text")
-}
+const VOLATILE: &[&str] = &["oldest_ready_age", "submit_rate", "complete_rate", "fail_rate"];
 
 /// Objects may have gained keys. Everything else must be equal.
 fn assert_contains(actual: &Value, expected: &Value, at: &str) {
@@ -56,41 +30,89 @@ fn assert_contains(actual: &Value, expected: &Value, at: &str) {
     }
 }
 
-async fn assert_reads_match(dir: &Path) {
-    assert!(READS.lines().count() > 20);
-    for line in READS.lines() {
-        let read: Value = serde_json::from_str(line).expect("each line is JSON");
+fn reads(release: &str) -> Vec<Value> {
+    let text = read_fixture(&format!("{release}/reads.jsonl"));
+    text.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
+}
+
+/// A new cluster starts without history.
+fn reads_without_history(release: &str) -> Vec<Value> {
+    reads(release).into_iter().filter(|read| !read["args"].as_str().unwrap().starts_with("history ")).collect()
+}
+
+async fn assert_reads_match(node: &Node, reads: &[Value]) {
+    assert!(reads.len() > 20);
+    for read in reads {
         let args = read["args"].as_str().expect("it has arguments");
-        let actual = serde_json::from_str(&run(dir, &format!("{args} -o json")).await).expect("it prints JSON");
+        let actual = serde_json::from_str(&node.run(&format!("{args} -o json")).await).expect("it prints JSON");
         assert_contains(&actual, &read["output"], args);
     }
-    // `check` calls the address in the membership, which the leader replaces with ADDR in the background.
-    let client = Client::builder(ADDR).follow_leader(false).build().unwrap();
-    let moved = || async { (client.status().await.ok()?.members[0].client_addr == ADDR).then_some(()) };
-    wait::until("the node's new address", Duration::from_secs(60), moved).await.unwrap();
-    run(dir, "check").await;
+    // `check` calls the address in the membership, which the leader updates in the background.
+    let mut client = Client::builder(&node.addr()).follow_leader(false).build().unwrap();
+    if let Some(token) = &node.token {
+        client = client.with_token(token).unwrap();
+    }
+    let moved = || async { (client.status().await.ok()?.members[0].client_addr == node.addr()).then_some(()) };
+    wait::until("the node's new address", PATIENCE, moved).await.unwrap();
+    node.run("check").await;
+}
+
+/// Returns the running node.
+async fn assert_opens_whole(node: &Node, reads: &[Value]) -> Process {
+    let mut process = node.serve();
+    assert_reads_match(node, reads).await;
+
+    // The same after this version has written its own snapshot.
+    node.run("cluster snapshot").await;
+    node.restart(&mut process).await;
+    assert_reads_match(node, reads).await;
+
+    // The stored content hash still identifies a repeated submit.
+    for half in ["snapshot", "tail"] {
+        let again = node.run(&format!("submit {half}-done --id done--5 --payload 5 -o json")).await;
+        assert_eq!(serde_json::from_str::<Value>(&again).unwrap()["duplicate"], true, "{again}");
+    }
+    process
+}
+
+async fn assert_7af82eb_opens_whole(mut node: Node, reads: &[Value]) {
+    node.token = Some(read_fixture("7af82eb/admin.token"));
+    let _process = assert_opens_whole(&node, reads).await;
+    for half in ["snapshot", "tail"] {
+        node.token = Some(read_fixture(&format!("7af82eb/{half}-reader.token")));
+        let payload = node.run(&format!("get {half}-stored copy --payload")).await;
+        assert!(payload.starts_with(&format!("{half} copy 1,2,")), "{payload}");
+        let denied = node.attempt(&format!("get {half}-copies copy")).await;
+        assert_eq!(denied.status.code(), Some(77), "{denied:?}");
+    }
 }
 
 #[tokio::test]
 async fn snapshot_log_tail_and_history_open_whole() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    let mut archive = tar::Archive::new(zstd::Decoder::new(DATA).unwrap());
-    archive.unpack(dir.join("data")).unwrap();
+    let node = Node::new(1);
+    node.unpack("0.1.0/data.tar.zst");
+    assert_opens_whole(&node, &reads("0.1.0")).await;
+}
 
-    let mut node = serve(dir);
-    assert_reads_match(dir).await;
+#[tokio::test]
+async fn payload_files_scheduling_and_tokens_open_whole() {
+    let node = Node::new(2);
+    node.unpack("7af82eb/data.tar.zst");
+    assert_7af82eb_opens_whole(node, &reads("7af82eb")).await;
+}
 
-    // The same after this version has written its own snapshot.
-    run(dir, "cluster snapshot").await;
-    node.terminate().unwrap();
-    assert!(node.ended(Duration::from_secs(60)).await.is_some_and(|status| status.success()));
-    let _node = serve(dir);
-    assert_reads_match(dir).await;
+#[tokio::test]
+async fn a_backup_restores_whole() {
+    let node = Node::new(3);
+    std::fs::copy(fixture("7af82eb/wharf.backup"), node.data().with_file_name("wharf.backup")).unwrap();
+    node.run("backup verify wharf.backup").await;
+    node.run("backup restore wharf.backup --data-dir data").await;
+    assert_7af82eb_opens_whole(node, &reads_without_history("7af82eb")).await;
+}
 
-    // The stored content hash still identifies a repeated submit.
-    for half in ["snapshot", "tail"] {
-        let again = run(dir, &format!("submit {half}-done --id done--5 --payload 5 -o json")).await;
-        assert_eq!(serde_json::from_str::<Value>(&again).unwrap()["duplicate"], true, "{again}");
-    }
+#[tokio::test]
+async fn a_recovery_seed_opens_whole() {
+    let node = Node::new(4);
+    node.unpack("7af82eb/recovered.tar.zst");
+    assert_7af82eb_opens_whole(node, &reads_without_history("7af82eb")).await;
 }

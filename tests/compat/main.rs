@@ -1,8 +1,14 @@
 //! Programs written against a release keep working, and its data opens whole.
 //!
-//! `0.1.0/` holds what that release (commit 81a5aad) had. Its files are never edited; a new release adds a directory.
+//! `0.1.0/` holds what that release (commit 81a5aad) had, and `7af82eb/` the next one, which also reported version 0.1.0.
+//! Their files are never edited; a new release adds a directory.
 
 mod data_dir;
+mod node;
+mod overloaded;
+#[expect(unused_imports, reason = "compiling it is the test")]
+#[path = "7af82eb/paths.rs"]
+mod paths_of_7af82eb;
 mod proto;
 
 /// Compiling these is the test.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
-const RELEASED: &[u8] = include_bytes!("0.1.0/wharf.v1.binpb");
+const RELEASES: &[&[u8]] = &[include_bytes!("0.1.0/wharf.v1.binpb"), include_bytes!("7af82eb/wharf.v1.binpb")];
 
 /// One line for each RPC, message, field and enum value, with all that generated code and the wire format depend on.
 fn declarations(descriptors: &[u8]) -> BTreeSet<String> {
@@ -43,8 +43,10 @@ fn add_types(scope: &str, messages: &[DescriptorProto], enums: &[EnumDescriptorP
 
 #[test]
 fn every_released_declaration_is_unchanged() {
-    let (released, current) = (declarations(RELEASED), declarations(wharf::proto::DESCRIPTOR_SET));
-    assert!(released.len() > 500, "only {} declarations were read", released.len());
-    let lost: Vec<_> = released.difference(&current).collect();
-    assert!(lost.is_empty(), "removed or changed: {lost:#?}");
+    let current = declarations(wharf::proto::DESCRIPTOR_SET);
+    for released in RELEASES.iter().copied().map(declarations) {
+        assert!(released.len() > 500, "only {} declarations were read", released.len());
+        let lost: Vec<_> = released.difference(&current).collect();
+        assert!(lost.is_empty(), "removed or changed: {lost:#?}");
+    }
 }
