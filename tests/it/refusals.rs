@@ -21,6 +21,8 @@ use wharf_testkit::history::Event;
 use wharf_testkit::wait;
 use wharf_testkit::workload::WorkerSpec;
 
+use super::background::Background;
+use super::cli::wharf;
 use super::harness::{QUEUE, SOON, Scene, binary, count_of, submit};
 
 /// One node refuses as well as three do.
@@ -154,6 +156,28 @@ async fn the_cluster_has_limits() {
     let _one = Stream::open(&channel, hello("one")).await.expect("the first session is taken");
     let (code, reason) = Stream::open(&channel, hello("two")).await.expect_err("one is the limit");
     assert_eq!((code, &*reason), (Code::ResourceExhausted, "TOO_MANY_SESSIONS"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_logs_a_refused_completion_and_retries_it() {
+    let scene = scene().await;
+    let client = &scene.client;
+    // The copies of the result need more memory than the completion frees.
+    for queue in ["a", "b", "c", "d", "e"] {
+        scene.queue(queue, QueueSettings::default()).await;
+        wharf(&scene.cluster.addrs(), &["route", "create", queue, "--exact", "next", "--queue", queue]).await.ok();
+    }
+    client.submit(NewPackage { forward_to: "next".into(), ..package("stuck") }).await.unwrap();
+    let default = client.set_cluster(ClusterSettings::default()).await.unwrap();
+    client.set_cluster(ClusterSettings { memory_budget_bytes: Some(1), ..Default::default() }).await.unwrap();
+
+    let args = ["work", "--queue", QUEUE, "--verbose", "--exec", "seq 1000"];
+    let worker = Background::start(&scene.cluster.addrs(), &args, scene.cluster.dir().join("work.log"));
+    worker.says("MEMORY_BUDGET").await;
+    client.set_cluster(default).await.unwrap();
+    worker.says(": completed").await;
+    let log = worker.log();
+    assert!(log.contains(&format!("the completion of {QUEUE}/stuck#")) && log.contains("refused; retrying"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,13 +2,14 @@ import asyncio
 import logging
 import sys
 import threading
+from contextlib import ExitStack
 
 import pytest
 
 import wharf
 from support import SOON, until
 from wharf import NewPackage
-from wharf.testing import free_port
+from wharf.testing import Cluster, free_port
 
 
 @pytest.fixture
@@ -309,3 +310,28 @@ def test_errors_that_stop_the_worker(node):
         worker.handler(queue)(print)
         with pytest.raises(error):
             worker.run()
+
+
+def test_refused_completions_are_logged_once_and_retried(stack: ExitStack, caplog: pytest.LogCaptureFixture) -> None:
+    node = stack.enter_context(Cluster())
+    client = stack.enter_context(wharf.Client(node.addr))
+    for queue in ("jobs", "next"):
+        client.create_queue(queue)
+    for number in range(3):
+        client.submit("jobs", b"", id=f"stuck-{number}")
+    node.run("cluster", "set", "--memory-budget-bytes", "1")
+    worker = wharf.Worker(node.addr, concurrency=3)
+
+    @worker.handler("jobs")
+    def fan_out(package: wharf.Delivery) -> None:
+        for _ in range(10):
+            package.add_child("next", b"child")
+
+    stack.enter_context(worker.background())
+    stack.callback(worker.stop, drain=False)
+    until(lambda: "was refused; retrying" in caplog.text)
+    node.run("cluster", "set", "--memory-budget-bytes", "1GiB")
+    until(lambda: client.get_queue("next").stats.ready == 30)
+    [warning] = [message for message in caplog.messages if "was refused" in message]
+    assert "jobs/stuck-" in warning
+    assert "MEMORY_BUDGET" in warning

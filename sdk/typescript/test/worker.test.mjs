@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { test } from "node:test";
 import { LeaseLostError, PermanentError, QueueNotFoundError, RetryAfterError, Worker } from "wharf";
 import { Cluster } from "./support/cluster.mjs";
-import { collect, Fixture, gate, sharedNode, until } from "./support/fixtures.mjs";
+import { collect, Fixture, gate, ownCluster, sharedNode, until } from "./support/fixtures.mjs";
 
 const node = sharedNode();
 const NO_BACKOFF = { backoff: { initial: 1, max: 1 } };
@@ -204,4 +204,22 @@ test("mistakes in the setup are reported", async (t) => {
     node.worker(t, (worker) => worker.handler("missing", () => {}), { connectTimeout: 1_000 }).done,
     QueueNotFoundError,
   );
+});
+
+test("refused completions are logged once and retried", async (t) => {
+  const own = await ownCluster(t, 1);
+  const [queue, next] = [await own.queue(), await own.queue()];
+  for (let n = 0; n < 3; n++) await own.client.submit(queue, n, { id: `stuck-${n}` });
+  await own.cluster.run("cluster", "set", "--memory-budget-bytes", "1");
+  const fanOut = (pkg) => {
+    for (let n = 0; n < 10; n++) pkg.addChild(next, n);
+  };
+  const { worker, logs } = own.worker(t, (worker) => worker.handler(queue, fanOut), { concurrency: 3 });
+  const warnings = () => logs.filter((line) => line.includes("was refused; retrying"));
+  await until(() => warnings().length > 0);
+  await own.cluster.run("cluster", "set", "--memory-budget-bytes", "1GiB");
+  await until(async () => (await own.client.getQueue(next)).stats.ready === 30);
+  await worker.stop();
+  assert.equal(warnings().length, 1);
+  assert.match(warnings()[0], new RegExp(`${queue}/stuck-.*MEMORY_BUDGET`));
 });

@@ -176,6 +176,7 @@ impl Persist {
             .concurrency(self.max_in_flight)
             .max_in_flight(self.max_in_flight)
             .drain_on(stop.drain.clone().cancelled_owned())
+            .on_completion_retry(|lease, error| work::report_retry("", lease, error))
             .on_event(|event| work::tell("", event, false));
         let quota = self.count.map(|left| Arc::new(Quota { left: AtomicU64::new(left), stop: stop.drain.clone() }));
         let worked = worker

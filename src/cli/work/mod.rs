@@ -22,7 +22,7 @@ use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use wharf_base::types::limits;
 use wharf_client::Client;
-use wharf_client::worker::{Event, Kind, Summary};
+use wharf_client::worker::{Event, Kind, Lease, Summary};
 
 pub use self::board::{Component, components};
 use self::manifest::Manifest;
@@ -219,6 +219,8 @@ impl Serving {
             worker = worker.label("component", component);
             before = format!("{}: ", self.name);
         }
+        let name = before.clone();
+        worker = worker.on_completion_retry(move |lease, error| report_retry(&name, lease, error));
         let (verbose, queues) = (self.verbose, self.queues.join(", "));
         worker = worker.on_event(move |event| match event {
             Event::Attached { node, reattached: false, .. } => {
@@ -304,6 +306,11 @@ pub fn tell(name: &str, event: &Event, verbose: bool) {
         Event::Started { lease } if verbose => note(format_args!("{lease}: started")),
         _ => {}
     }
+}
+
+/// Logs a refused completion, prefixed with the worker's name.
+pub fn report_retry(name: &str, lease: &Lease, error: &wharf_client::Error) {
+    output::note(format_args!("{name}the completion of {lease} was refused; retrying: {error}"));
 }
 
 /// Done at the first SIGTERM or SIGINT; a second one ends the process.

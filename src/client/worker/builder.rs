@@ -12,7 +12,7 @@ use tonic::Code;
 use wharf_base::types::limits;
 
 use super::delivery::{Completion, Delivery, Failure};
-use super::event::{Event, Summary};
+use super::event::{Event, Lease, Summary};
 use super::run::{Handle, Runner};
 use crate::call::FOREVER;
 use crate::{Client, Error};
@@ -26,6 +26,9 @@ pub struct Worker {
 
 /// See [`Builder::on_event`].
 pub(super) type Observer = Arc<dyn Fn(&Event) + Send + Sync>;
+
+/// See [`Builder::on_completion_retry`].
+pub(super) type RetryObserver = Box<dyn Fn(&Lease, &Error) + Send + Sync>;
 
 /// See [`Builder`].
 pub(super) struct Options {
@@ -45,6 +48,7 @@ pub(super) struct Options {
     pub drain_timeout: Duration,
     pub attach_timeout: Duration,
     pub on_event: Option<Observer>,
+    pub on_completion_retry: Option<RetryObserver>,
     /// See [`Worker::completed`].
     pub completed: Arc<AtomicU64>,
 }
@@ -75,6 +79,7 @@ impl Worker {
             drain_timeout: Duration::from_millis(limits::CLIENT_DRAIN_MS),
             attach_timeout: Duration::from_millis(limits::CLIENT_ATTACH_MS),
             on_event: None,
+            on_completion_retry: None,
             completed: Arc::default(),
         };
         Builder { worker: Worker { client, options, drain: futures::future::pending().boxed() } }
@@ -238,6 +243,13 @@ impl Builder {
     /// Called with everything that happens. It runs in the worker's loop: it must not block.
     pub fn on_event(mut self, observer: impl Fn(&Event) + Send + Sync + 'static) -> Self {
         self.worker.options.on_event = Some(Arc::new(observer));
+        self
+    }
+
+    /// Called when the cluster refuses a completion for lack of resources (such as `DISK_FULL`) and the worker will retry
+    /// it, at most once every 30 seconds. It runs in the worker's loop and must not block. Default: log a `tracing` warning.
+    pub fn on_completion_retry(mut self, observer: impl Fn(&Lease, &Error) + Send + Sync + 'static) -> Self {
+        self.worker.options.on_completion_retry = Some(Box::new(observer));
         self
     }
 

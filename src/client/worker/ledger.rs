@@ -27,6 +27,9 @@ use super::settle::{self, Refusal};
 use crate::Error;
 use crate::error::reason;
 
+/// Minimum time between two warnings about refused completions.
+const REFUSAL_WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
 /// See the module.
 #[derive(Default)]
 pub(super) struct Ledger {
@@ -48,6 +51,9 @@ pub(super) struct Ledger {
     credit_kept_back: bool,
     /// How many packages may be worked on at once.
     hands: usize,
+    /// See [`Self::take_warning`].
+    warning: Option<(Name, Error)>,
+    warned_at: Option<Instant>,
 }
 
 struct Entry {
@@ -245,6 +251,11 @@ impl Ledger {
         }
     }
 
+    /// Returns a refused completion that will be retried, at most one per [`REFUSAL_WARNING_INTERVAL`].
+    pub fn take_warning(&mut self) -> Option<(Name, Error)> {
+        self.warning.take()
+    }
+
     /// A Hello was answered: takes the verdicts, and makes ready to send again whatever has no
     /// outcome.
     pub fn reattached(&mut self, verdicts: Vec<Verdict>, now: Instant) -> Vec<Change> {
@@ -350,6 +361,13 @@ impl Ledger {
         let refusal = result.as_ref().err().filter(|_| !recorded).map(Refusal::of);
         match (refusal, kind) {
             (Some(Refusal::Again), _) => {
+                if let (Kind::Done, Err(error)) = (kind, result)
+                    && error.code() == Code::ResourceExhausted
+                    && self.warned_at.is_none_or(|at| now >= at + REFUSAL_WARNING_INTERVAL)
+                {
+                    self.warned_at = Some(now);
+                    self.warning = Some((entry.name.clone(), error));
+                }
                 *sent = false;
                 self.later.add(fence, ());
                 let at = now + Duration::from_millis(limits::CLIENT_RESEND_MS);

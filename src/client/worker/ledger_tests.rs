@@ -469,3 +469,21 @@ async fn messages_are_bounded_by_bytes_and_by_count() {
     }
     assert_eq!(messages(&mut ledger), ["done [1]", "done [2]", "done [3]"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn warnings_about_refused_completions_are_rate_limited() {
+    let began = Instant::now();
+    let mut ledger = ledger(&[1]);
+    start(&mut ledger, began);
+    ledger.finish(1, Ok(Completion::default()));
+    for (seconds, warns) in [(0, true), (1, false), (29, false), (30, true), (31, false)] {
+        let now = began + Duration::from_secs(seconds);
+        assert_eq!(messages(&mut ledger), ["done [1]"]);
+        ledger.outcome(outcome(1, Some(status(Code::ResourceExhausted, "DISK_FULL"))), now);
+        let warning = ledger.take_warning();
+        let warning = warning.as_ref().map(|(lease, error)| (lease.fence, error.reason()));
+        assert_eq!(warning, warns.then_some((1, "DISK_FULL")), "after {seconds}s");
+        // A reconnect resends the completion without extending the lease first.
+        ledger.reattached(Vec::new(), now);
+    }
+}

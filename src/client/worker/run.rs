@@ -319,6 +319,7 @@ impl Runner {
                         self.changed(change);
                     }
                 }
+                self.warn_of_refusal();
             }
             Response::Recall(recall) => self.ledger.recall(recall.count as usize),
             Response::Revoke(revoke) => {
@@ -336,6 +337,15 @@ impl Runner {
                 self.client.nodes.led_by(&goaway.leader);
                 self.detach(Error::unreachable(format_args!("sent away: {}", goaway.reason)), now);
             }
+        }
+    }
+
+    fn warn_of_refusal(&mut self) {
+        let Some((lease, error)) = self.ledger.take_warning() else { return };
+        let lease = lease.told();
+        match &self.options.on_completion_retry {
+            Some(observer) => observer(&lease, &error),
+            None => tracing::warn!(package = %lease, %error, "the completion was refused; retrying"),
         }
     }
 

@@ -8,6 +8,7 @@ import type { Notify, Settlement } from "./protocol";
 import type { Tickets } from "./tickets";
 
 const RESEND_MS = 50;
+const WARN_EVERY_MS = 30_000;
 const TEMPORARY = new Set(["RESOURCE_EXHAUSTED", "ABORTED", "INTERNAL", "UNAUTHENTICATED"]);
 const REJECTED = new Set(["INVALID_ARGUMENT", "OUT_OF_RANGE", "PERMISSION_DENIED"]);
 
@@ -19,6 +20,7 @@ export class Leases {
   /** After a release or revocation, the cluster delivers less until the credit is set again. */
   creditWithheld = false;
   readonly #due = new Set<Lease>();
+  #warnAt = 0;
 
   constructor(
     private readonly tickets: Tickets,
@@ -142,6 +144,7 @@ export class Leases {
     } else if (isTransient(error) || TEMPORARY.has(error.code) || error.reason === "EPOCH_OVER") {
       if (kind === "extend") lease.extendAt = now + RESEND_MS;
       if (kind !== "extend" || lease.sentCheckpoint) lease.resendAt = now + Math.max(RESEND_MS, error.retryAfter ?? 0);
+      if (kind === "done" && error.code === "RESOURCE_EXHAUSTED") this.#warnOfRefusal(lease, error, now);
     } else if (kind === "done" && (REJECTED.has(error.code) || error.reason === "CHILD_REJECTED")) {
       const message = `the completion was rejected: ${error.message}`;
       this.notify({ type: "log", level: "error", message: `package ${lease.queue}/${lease.id} failed: ${message}` });
@@ -153,6 +156,13 @@ export class Leases {
     } else {
       this.#lose(lease, error.message);
     }
+  }
+
+  #warnOfRefusal({ queue, id }: Lease, error: WharfError, now: number): void {
+    if (now < this.#warnAt) return;
+    this.#warnAt = now + WARN_EVERY_MS;
+    const message = `the completion of package ${queue}/${id} was refused; retrying: ${error.message} (${error.reason})`;
+    this.notify({ type: "log", level: "warn", message });
   }
 
   #checkpointed(lease: Lease, checkpoint: Checkpoint | undefined, error?: WharfError): void {

@@ -19,6 +19,7 @@ from .link import Link
 
 BATCH_ITEMS = 1000
 RESEND_SECONDS = 0.05
+WARN_EVERY_SECONDS = 30
 EXTEND = -1
 _REJECTED = ("INVALID_ARGUMENT", "OUT_OF_RANGE", "PERMISSION_DENIED")
 
@@ -61,6 +62,7 @@ class Leases:
         self.credit_withheld = False
         self._link = link
         self._due: dict[int, Lease] = {}
+        self._warn_at = 0.0
 
     def unsettled(self) -> int:
         return sum(not lease.settlement for lease in self.by_fence.values())
@@ -125,6 +127,10 @@ class Leases:
                 lease.extend_at = now + RESEND_SECONDS
             else:
                 lease.resend_at = now + max(RESEND_SECONDS, error.retry_after or 0)
+            if kind == DONE and error.code == "RESOURCE_EXHAUSTED" and now >= self._warn_at:
+                self._warn_at = now + WARN_EVERY_SECONDS
+                message = f"the completion of package {lease.queue}/{lease.id} was refused; retrying: {error}"
+                self._link.log(logging.WARNING, message)
         elif kind == DONE and (error.code in _REJECTED or error.reason == "CHILD_REJECTED"):
             message = f"the completion was rejected: {error}"
             self._link.log(logging.ERROR, f"package {lease.queue}/{lease.id} failed: {message}")
