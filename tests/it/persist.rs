@@ -308,6 +308,54 @@ async fn what_was_written_and_not_completed_is_not_written_again() {
     assert_once(&dir, PACKAGES, news);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compressed_files_have_checksums_and_corrupt_ones_are_kept() {
+    let scene = one_node().await;
+    let (dir, to) = below(&scene, "checksums");
+    let persist = async |step: &str, status: i32| {
+        let args = ["persist", "--exact", "news.eu", "--to", &to, "--zstd", "--until-idle"];
+        let mut persister = Background::start(&scene.cluster.addrs(), &args, scene.cluster.dir().join(step));
+        assert_eq!(persister.ended().await, status, "{}", persister.log());
+        persister.log()
+    };
+    // Content_Checksum_flag of the frame header.
+    let has_checksum = |frame: &[u8]| frame[4] & 0b100 != 0;
+    persist("create.log", 0).await;
+    publish(&scene.client, 0..50).await;
+    persist("write.log", 0).await;
+    let closed = files(&dir).pop().unwrap();
+    let open = closed.with_extension("zst.part");
+    let mut frame = fs::read(&closed).unwrap();
+    let text = zstd::decode_all(&frame[..]).unwrap();
+    let assert_whole = || {
+        let frame = fs::read(&closed).unwrap();
+        assert!(has_checksum(&frame));
+        assert_eq!(zstd::decode_all(&frame[..]).unwrap(), text);
+    };
+    assert_whole();
+
+    // Earlier releases wrote no checksum.
+    let old = zstd::encode_all(&text[..], 0).unwrap();
+    assert!(!has_checksum(&old));
+    fs::write(&closed, &old).unwrap();
+    persist("old-closed.log", 0).await;
+    fs::rename(&closed, &open).unwrap();
+    persist("old-open.log", 0).await;
+    assert_whole();
+    assert_eq!(files(&dir).len(), 1);
+
+    *frame.last_mut().unwrap() ^= 1;
+    fs::write(&closed, &frame).unwrap();
+    let log = persist("corrupt-closed.log", 1).await;
+    assert!(log.contains("match checksum") && log.contains(closed.to_str().unwrap()), "{log}");
+    fs::rename(&closed, &open).unwrap();
+    let log = persist("corrupt-open.log", 0).await;
+    assert!(log.contains("is corrupt") && log.contains("kept the original"), "{log}");
+    persist("afterwards.log", 0).await;
+    assert_whole();
+    assert_eq!(fs::read(open.with_extension("damaged.part")).unwrap(), frame);
+}
+
 /// Packed files, also of a killed run; counts; what an existing queue holds; ages of files.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_are_packed_and_closed_by_age_and_a_run_ends_as_it_is_told() {
@@ -337,6 +385,7 @@ async fn files_are_packed_and_closed_by_age_and_a_run_ends_as_it_is_told() {
     let mut persister = Background::start(&addrs, &[&args[..], &["--count", "30"]].concat(), &log);
     assert_eq!(persister.ended().await, 0, "{}", persister.log());
     assert!(persister.log().contains("recovered 50 lines"), "{}", persister.log());
+    fs::remove_file(open.with_extension("damaged.part")).expect("the undecodable original is kept");
     assert!(persister.log().contains("30 completed"), "{}", persister.log());
     let mut persister = Background::start(&addrs, &[&args[..], &["--until-idle"]].concat(), &log);
     assert_eq!(persister.ended().await, 0, "{}", persister.log());

@@ -164,7 +164,13 @@ impl Folder {
             let found = found.with_context(|| format!("cannot repair {}", part.display()))?;
             *name = name.closed();
             output::note(format_args!("{}: recovered {} lines from an interrupted run", closed.display(), found.lines));
-            if found.torn > 0 {
+            if found.damaged {
+                output::note(format_args!(
+                    "{} is corrupt, so recovered lines may be wrong or missing; kept the original as {}",
+                    part.display(),
+                    repair::damaged_path(&part).display()
+                ));
+            } else if found.torn > 0 {
                 output::note(format_args!("{}: removed a partial line of {} bytes", closed.display(), found.torn));
             }
             if found.broken > 0 {
@@ -192,8 +198,8 @@ impl Folder {
                 // It had no whole line.
                 continue;
             }
-            let (keys, read) =
-                repair::keys(&path, name.zstd, left).with_context(|| format!("cannot read {}", path.display()))?;
+            let unreadable = || format!("cannot read {} (if it is corrupt, move it elsewhere)", path.display());
+            let (keys, read) = repair::keys(&path, name.zstd, left).with_context(unreadable)?;
             lines += keys.len();
             bytes += read;
             found.push(keys);
@@ -328,6 +334,8 @@ mod tests {
             let part = files(&dir).pop().unwrap();
             std::io::Write::write_all(&mut fs::OpenOptions::new().append(true).open(&part).unwrap(), rubbish).unwrap();
             let mut folder = open(&dir, 1 << 20, zstd);
+            // Zeros decode as empty blocks.
+            assert_eq!(fs::remove_file(repair::damaged_path(&part)).is_ok(), zstd && rubbish[0] != 0);
             assert_eq!(ids(&dir), expected(0..50));
             folder.append(packages(0..50)).unwrap();
             assert_eq!(folder.kept().repeated, 50);

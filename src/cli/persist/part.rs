@@ -24,7 +24,13 @@ impl Part {
     /// Makes the file, which must not be there.
     pub fn create(path: &Path, zstd: bool) -> io::Result<Self> {
         let file = OpenOptions::new().write(true).create_new(true).open(path)?;
-        let to = if zstd { To::Zstd(zstd::Encoder::new(file, LEVEL)?) } else { To::Plain(file) };
+        let to = if zstd {
+            let mut encoder = zstd::Encoder::new(file, LEVEL)?;
+            encoder.include_checksum(true)?;
+            To::Zstd(encoder)
+        } else {
+            To::Plain(file)
+        };
         Ok(Self { to, synced: 0 })
     }
 

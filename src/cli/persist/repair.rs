@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::line;
 use super::part::Part;
@@ -18,6 +18,13 @@ pub struct Found {
     pub broken: u64,
     /// Bytes after the last whole line, which go. They were completed to nobody.
     pub torn: u64,
+    /// A compressed file was corrupt, not just truncated. The original is kept at [`damaged_path`].
+    pub damaged: bool,
+}
+
+/// Where a corrupt `.part` file is kept. Collectors skip it because of its suffix, and later runs ignore it.
+pub fn damaged_path(part: &Path) -> PathBuf {
+    part.with_extension("damaged.part")
 }
 
 /// Cuts the torn end off a file that was being written, and brings it to disk as `closed`.
@@ -58,13 +65,21 @@ fn unpack(part: &Path, closed: &Path) -> io::Result<Found> {
     let anew = closed.with_extension("repair");
     let open = || Ok::<_, io::Error>(BufReader::new(File::open(part)?));
     let mut found = repack(zstd::Decoder::with_buffer(open()?)?, false, &anew)?;
-    if found.is_none() {
+    let undecodable = found.is_none();
+    if undecodable {
         found = repack(zstd::Decoder::with_buffer(Bytewise(open()?))?, true, &anew)?;
     }
     fs::rename(&anew, closed)?;
-    fs::remove_file(part)?;
     // Byte by byte there is always an answer.
-    Ok(found.unwrap_or_default())
+    let mut found = found.unwrap_or_default();
+    found.damaged |= undecodable;
+    if found.damaged {
+        // It may hold the only copy of completed packages.
+        fs::rename(part, damaged_path(part))?;
+    } else {
+        fs::remove_file(part)?;
+    }
+    Ok(found)
 }
 
 /// Gives a decoder one byte at a time. What it has unpacked when it meets a byte that cannot be, it keeps to itself, if
@@ -113,6 +128,7 @@ fn repack(decoder: impl Read, bytewise: bool, anew: &Path) -> io::Result<Option<
             Err(_) => return Ok(None),
         }
         if line::key(&text).is_none() {
+            found.damaged = true;
             found.torn += text.len() as u64;
             continue;
         }
