@@ -1,7 +1,10 @@
 //! Members of different programs apply one log: it must lead each to the states that it led an earlier one to.
 //!
 //! `tests/fixtures/logs/vN.zst` holds random runs under machine version N, each entry with the hash of the state behind it.
-//! `WHARF_BLESS=1 cargo test --test machine logs` writes that of the current version if it is missing, never one that is there.
+//! `vN-scheduling.zst` adds scheduling, tokens and a tight memory budget.
+//! `WHARF_BLESS=1 cargo test --test machine logs` writes both for the current version if they are missing. It never overwrites one.
+
+mod pressure;
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +12,9 @@ use prost::Message;
 use wharf_machine::command::Batch;
 use wharf_machine::{Machine, Meta, version};
 
-use crate::random;
+use crate::{random, scheduling};
+
+type Log = Vec<(Meta, Option<Batch>)>;
 
 /// The first version of which logs were kept.
 const FIRST: u32 = 4;
@@ -52,26 +57,28 @@ impl Entry {
     }
 }
 
-fn path(version: u32) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../tests/fixtures/logs/v{version}.zst"))
+fn path(version: u32, suffix: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../tests/fixtures/logs/v{version}{suffix}.zst"))
 }
 
-fn record() -> Vec<u8> {
+fn record(runs: fn(u64) -> Log) -> Vec<u8> {
     let mut machine = Machine::new();
-    let entries = (0..SEEDS).flat_map(|seed| random::log(seed, STEPS)).map(|(Meta { index, term }, batch)| {
+    let entries = (0..SEEDS).flat_map(runs).map(|(Meta { index, term }, batch)| {
         let entry = Entry { index, term, batch, state: String::new() };
         Entry { state: entry.apply(&mut machine), ..entry }
     });
     zstd::encode_all(&Logs { entries: entries.collect() }.encode_to_vec()[..], 19).expect("it is in memory")
 }
 
-#[test]
-fn a_stored_log_gives_the_same_states_for_ever() {
-    if std::env::var("WHARF_BLESS").is_ok() && !path(version::CURRENT).exists() {
-        std::fs::write(path(version::CURRENT), record()).expect("the fixtures' folder is writable");
+/// Replays the log of every version since `first`. With `WHARF_BLESS`, `runs` provides a missing one for the current version.
+fn replay(suffix: &str, first: u32, runs: fn(u64) -> Log) {
+    let current = path(version::CURRENT, suffix);
+    if std::env::var("WHARF_BLESS").is_ok() && !current.exists() {
+        std::fs::write(current, record(runs)).expect("the fixtures' folder is writable");
     }
-    for version in FIRST..=version::CURRENT {
-        let stored = std::fs::read(path(version)).expect("`WHARF_BLESS=1 cargo test --test machine logs` writes it");
+    for version in first..=version::CURRENT {
+        let stored =
+            std::fs::read(path(version, suffix)).expect("`WHARF_BLESS=1 cargo test --test machine logs` writes it");
         let logs = Logs::decode(&zstd::decode_all(&stored[..]).expect("it is whole")[..]).expect("it decodes");
         assert!(logs.entries.len() > STEPS);
         let mut machine = Machine::new();
@@ -83,4 +90,17 @@ fn a_stored_log_gives_the_same_states_for_ever() {
             );
         }
     }
+}
+
+#[test]
+fn a_stored_log_gives_the_same_states_for_ever() {
+    replay("", FIRST, |seed| random::log(seed, STEPS));
+}
+
+#[test]
+fn a_stored_log_with_scheduling_tokens_and_a_tight_budget_gives_the_same_states() {
+    replay("-scheduling", version::SCHEDULING, |seed| {
+        let log = scheduling::log(seed);
+        [log.clone(), pressure::rerun(log)].concat()
+    });
 }

@@ -14,13 +14,13 @@ use wharf_base::proto::internal::new_package::{Expiry, Schedule as Delay};
 use wharf_base::proto::internal::{change_batch, change_schedule};
 use wharf_base::types::State;
 use wharf_machine::command::{
-    Attribute, Cancel, ChangeBatch, ChangeSchedule, Complete, Completion, CreateQueue, DeleteQueue, DetachSession,
-    Fail, Failed, FireSchedules, Flow, LeaderStarted, Lease, NewPackage, Op, OpenSession, PackageRef, PauseQueue,
-    Publish, Purge, QueueSettings, RaiseVersion, RateLimit, Reclaim, Redrive, Release, Retry, Schedule, SetAttribute,
-    SetCredit, Speaker, Submit, Tick, UpdateQueue,
+    Attribute, Batch, Cancel, ChangeBatch, ChangeSchedule, Complete, Completion, CreateQueue, DeleteQueue,
+    DetachSession, Fail, Failed, FireSchedules, Flow, LeaderStarted, Lease, NewPackage, Op, OpenSession, PackageRef,
+    PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, RateLimit, Reclaim, Redrive, Release, Retry, Schedule,
+    SetAttribute, SetCredit, Speaker, Submit, Tick, UpdateQueue,
 };
-use wharf_machine::version;
 use wharf_machine::view::BatchStatus;
+use wharf_machine::{Meta, version};
 
 use self::model::{Key, LETTERS, Model, Package};
 use crate::random::number;
@@ -54,7 +54,7 @@ struct Run {
 
 impl Run {
     fn go(&mut self) {
-        let mut setup = vec![Op::RaiseVersion(RaiseVersion { version: version::SCHEDULING })];
+        let mut setup = vec![Op::RaiseVersion(RaiseVersion { version: version::CURRENT })];
         setup.extend(ALL_QUEUES.map(|name| self.create_queue(name)));
         setup.extend(SCHEDULES.map(|(name, queue)| self.put_schedule(name, queue)));
         setup.push(self.hello());
@@ -367,15 +367,19 @@ fn of_schedule(name: &str, change: change_schedule::Change) -> Op {
     Op::ChangeSchedule(ChangeSchedule { name: name.into(), if_revision: None, change: Some(change) })
 }
 
-/// Returns the situations that the run has reached.
-fn run(seed: u64) -> BTreeSet<&'static str> {
+fn run(seed: u64) -> Run {
     let (rng, stage, model) = (StdRng::seed_from_u64(seed), Stage::new(), Model::default());
     let mut run = Run { rng, stage, model, counter: 0, firings: Vec::new(), trace: Vec::new() };
     if catch_unwind(AssertUnwindSafe(|| run.go())).is_err() {
         let last = run.trace[run.trace.len().saturating_sub(8)..].join("\n");
         panic!("{last}\n\nrun it again:\n  WHARF_SEED={seed} cargo test -p wharf-machine features_combined");
     }
-    run.model.seen
+    run
+}
+
+/// The entries of a run.
+pub fn log(seed: u64) -> Vec<(Meta, Option<Batch>)> {
+    run(seed).stage.log()
 }
 
 /// `WHARF_SEED` runs one seed. `WHARF_FULL` and `WHARF_SEEDS` run more.
@@ -387,6 +391,6 @@ fn features_combined_follow_the_model() {
     }
     let seeds =
         number("WHARF_SEEDS").unwrap_or(if std::env::var_os("WHARF_FULL").is_some() { FULL_SEEDS } else { SEEDS });
-    let seen: BTreeSet<&str> = (0..seeds).flat_map(run).collect();
+    let seen: BTreeSet<&str> = (0..seeds).flat_map(|seed| run(seed).model.seen).collect();
     assert_eq!(seen.len(), SITUATIONS, "the runs reach only {seen:?}");
 }
