@@ -1,6 +1,8 @@
 //! `wharf chaos`, as anybody runs it: real processes on hosts of their own, five mixtures of faults of half a minute
 //! or less. What this machine or user cannot do is told; in CI that is a failure.
 
+mod storage;
+
 use std::path::Path;
 use std::process::Command;
 

@@ -8,3 +8,4 @@ mod node;
 mod raft;
 mod scheduling;
 mod seeds;
+mod storage;

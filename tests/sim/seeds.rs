@@ -24,7 +24,7 @@ struct Tier {
 const QUICK: Tier = Tier { fixed: 1..7, fresh: 1, twice: 1, members: (1, 1) };
 const FULL: Tier = Tier { fixed: 1..101, fresh: 20, twice: 20, members: (20, 5) };
 
-fn is_full() -> bool {
+pub fn is_full() -> bool {
     std::env::var_os("WHARF_FULL").is_some()
 }
 

@@ -335,6 +335,12 @@ impl Stage {
         self.firewall.throttle((self.sim.lookup(from), self.sim.lookup(to)), bytes_per_second);
     }
 
+    /// The bytes that a node has received from the other nodes, across restarts.
+    pub fn received(&self, node: u64) -> u64 {
+        let ip = |node| self.sim.lookup(host(node));
+        (1..=self.nodes).map(|from| self.firewall.received((ip(from), ip(node)))).sum()
+    }
+
     /// The configuration of a node's next start.
     pub fn config(&self, node: u64) -> MutexGuard<'_, Config> {
         self.configs[&node].lock()
@@ -457,8 +463,8 @@ pub fn log_files(disk: &SimDisk) -> Vec<PathBuf> {
     files(disk, "log")
 }
 
-/// Those in this folder of a node's directory.
-fn files(disk: &SimDisk, below: &str) -> Vec<PathBuf> {
+/// The files in a subdirectory of a node's data directory, sorted by name.
+pub fn files(disk: &SimDisk, below: &str) -> Vec<PathBuf> {
     let dir = Path::new(DIR).join(below);
     disk.list(&dir).unwrap_or_default().into_iter().map(|name| dir.join(name)).collect()
 }
