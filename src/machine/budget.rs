@@ -3,13 +3,18 @@
 use wharf_base::types::limits;
 
 use super::state::Package;
-use super::{Machine, Reject, version};
+use super::{Machine, Reject, overhead, version};
 
 /// Packages get this share of a node's memory. A node holds two states while it installs a snapshot, and the allocator
 /// rounds sizes up.
 const PACKAGES_DIVISOR: u64 = 3;
 /// One tombstone is allowed for this much memory. It takes about a quarter of that.
 const BYTES_PER_TOMBSTONE: u64 = 256;
+
+/// What is kept of a failure message while the budget and its headroom are exceeded.
+const SHORT_FAILURE_BYTES: usize = 100;
+/// A checkpoint of this size is always accepted.
+const SMALL_CHECKPOINT_BYTES: usize = 256;
 
 impl Machine {
     /// The smallest memory limit among the members, as the leader last recorded it. 0: none has a limit.
@@ -26,13 +31,19 @@ impl Machine {
     /// The bytes that count against the memory budget.
     #[inline]
     pub(crate) fn memory_used(&self) -> u64 {
-        self.index.bytes - self.payload_bytes()
+        self.index.bytes - self.payload_bytes() + self.counted(self.index.overhead)
+    }
+
+    /// How much of this [`overhead`] counts against the memory budget.
+    #[inline(always)]
+    pub(crate) fn counted(&self, overhead: u64) -> u64 {
+        if self.state.version >= version::FULL_ACCOUNTING { overhead } else { 0 }
     }
 
     /// The same without finished packages, which are removed to make room.
     #[inline]
     pub(crate) fn memory_needed(&self) -> u64 {
-        self.memory_used() - self.index.finished_bytes
+        self.memory_used() - self.index.finished_bytes - self.counted(self.index.finished_overhead)
     }
 
     /// How much counts against the memory budget of a package of `bytes` with a payload of this length.
@@ -63,6 +74,31 @@ impl Machine {
         }
     }
 
+    fn exceeds_headroom(&self, bytes: u64) -> bool {
+        let budget = self.memory_budget();
+        self.state.version >= version::FULL_ACCOUNTING
+            && bytes > budget.saturating_add(budget / limits::COMPLETION_HEADROOM_DIVISOR)
+    }
+
+    /// Results grow the state while nothing is submitted, so completions remove finished packages too.
+    pub(crate) fn evict_excess_results(&mut self) {
+        if self.exceeds_headroom(self.memory_used()) {
+            self.make_room(0);
+        }
+    }
+
+    /// A failure cannot be refused, and every waiting package can fail, so its message is shortened instead.
+    pub(crate) fn max_failure_bytes(&self) -> usize {
+        if self.exceeds_headroom(self.memory_needed()) { SHORT_FAILURE_BYTES } else { limits::MAX_MESSAGE_BYTES }
+    }
+
+    /// Refusing a checkpoint delays work that would free memory, so the limit is half of a node's memory and not the budget.
+    pub(crate) fn checkpoint_fits(&self, package: &Package, len: usize) -> bool {
+        self.state.version < version::FULL_ACCOUNTING
+            || len <= package.carried().map_or(0, |carried| carried.checkpoint.len()).max(SMALL_CHECKPOINT_BYTES)
+            || self.memory_needed() <= self.usable_memory() / 2
+    }
+
     pub(crate) fn over_budget(&self) -> Reject {
         Reject::MemoryBudget { limit_bytes: self.memory_budget() }
     }
@@ -77,6 +113,7 @@ impl Machine {
         let excess = self.memory_needed().saturating_sub(budget);
         excess.max(budget / limits::COMPLETION_HEADROOM_DIVISOR)
             + self.memory_cost(freed.bytes(), freed.body.payload_len())
+            + self.counted(overhead::of(freed))
     }
 
     /// Like [`Machine::make_room`], for packages that may exceed the budget by `allowance`.

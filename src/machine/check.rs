@@ -100,6 +100,7 @@ impl Machine {
         same("queue names", live.queue_by_name == fresh.queue_by_name);
         same("session ids", live.session_by_id == fresh.session_by_id);
         same("bytes", (live.bytes, live.finished_bytes) == (fresh.bytes, fresh.finished_bytes));
+        same("overheads", (live.overhead, live.finished_overhead) == (fresh.overhead, fresh.finished_overhead));
         same("payload bytes", live.payloads == fresh.payloads);
         same("tombstones", live.tombstones == fresh.tombstones);
         same("leases", live.leases == fresh.leases);

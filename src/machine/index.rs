@@ -16,6 +16,7 @@ pub use related::{Blocked, Catalog, Group};
 use wharf_base::types::{QueueName, State as Phase, Ticks, Wall};
 
 use self::watches::Watches;
+use super::overhead;
 use super::pattern::Patterns;
 use super::payloads::PayloadBytes;
 use super::state::{Package, QueueNo, SessionNo, Slot, State};
@@ -48,6 +49,9 @@ pub struct Index {
     pub bytes: u64,
     /// Of them, those of finished packages that would go for new ones.
     pub finished_bytes: u64,
+    /// See [`overhead`]: of all packages, and of those in `finished_bytes`.
+    pub overhead: u64,
+    pub finished_overhead: u64,
     pub payloads: PayloadBytes,
     /// See `Scan::replacements`. Local to the node, and empty after a restore.
     pub replacements: BTreeSet<Slot>,
@@ -256,6 +260,8 @@ impl Index {
         if let Some(count) = line.count(phase) {
             *count += 1;
         }
+        let overhead = overhead::of(package);
+        self.overhead += overhead;
         match phase {
             Phase::Ready => {
                 line.enter_ready(slot, package);
@@ -275,6 +281,7 @@ impl Index {
                 let bytes = package.bytes();
                 line.finished_bytes += bytes;
                 self.finished_bytes += bytes;
+                self.finished_overhead += overhead;
                 self.keepers.insert(package.queue);
             }
             _ => {
@@ -300,6 +307,8 @@ impl Index {
         if let Some(count) = line.count(phase) {
             *count -= 1;
         }
+        let overhead = overhead::of(package);
+        self.overhead -= overhead;
         match phase {
             Phase::Ready => line.leave_ready(package),
             Phase::Scheduled if package.ticks.0 != 0 => {
@@ -315,6 +324,7 @@ impl Index {
                 let bytes = package.bytes();
                 line.finished_bytes -= bytes;
                 self.finished_bytes -= bytes;
+                self.finished_overhead -= overhead;
                 if line.finished.is_empty() {
                     self.keepers.remove(&package.queue);
                 }

@@ -30,6 +30,7 @@ mod life;
 mod list;
 mod matching;
 mod on;
+mod overhead;
 pub mod pattern;
 pub mod payloads;
 mod read;
@@ -152,6 +153,7 @@ struct Now {
     /// While a debounced package is replaced, its reply is put off until the end of the command.
     is_replacing: bool,
     replies: Vec<state::Package>,
+    fan_out: Option<payloads::FanOut>,
     /// Batches that may have finished.
     batches: Vec<std::sync::Arc<str>>,
 }

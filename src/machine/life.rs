@@ -235,7 +235,7 @@ impl Machine {
         let end = LeaseEnd::charged(blame.cause);
         let failure = FailureView {
             cause: blame.cause,
-            message: cut(blame.message, limits::MAX_MESSAGE_BYTES).into(),
+            message: cut(blame.message, self.max_failure_bytes()).into(),
             code: cut(blame.code, limits::MAX_CODE_BYTES).into(),
             time: self.state.wall,
             worker: blame.worker.clone(),

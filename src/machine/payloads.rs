@@ -3,21 +3,70 @@
 //! Invariants: where a payload is changes no reply, effect, budget or hash. `apply` copies references and never reads a file.
 
 use std::ops::Range;
+use std::sync::OnceLock;
 
-use wharf_base::types::Revision;
 use wharf_base::types::stored::StoredPayload;
+use wharf_base::types::{Revision, limits};
 
-use crate::state::{Package, QueueNo, Slot};
+use crate::state::{OVERHEAD_BYTES, Package, QueueNo, Slot};
 use crate::view::PackageBody;
 use crate::{Machine, version};
 
 /// Queues and packages that one step of a scan visits. `apply` waits meanwhile.
 const VISITS_PER_STEP: usize = 4_096;
 
-/// The bytes of the payloads above `INLINE_PAYLOAD_BYTES`. Only their sum is the same on every node.
+/// A payload in a file. It counts once towards the file's live bytes, however many packages hold it.
+pub type StoredRef = triomphe::Arc<StoredPayload>;
+
+/// A payload in memory that the copies of a publish share. It is written to a file once for all of them.
+pub struct SharedPayload {
+    bytes: Box<[u8]>,
+    stored: OnceLock<StoredRef>,
+}
+
+impl SharedPayload {
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    pub fn stored(&self) -> Option<&StoredRef> {
+        self.stored.get()
+    }
+
+    /// Records a durable copy, and returns the first one that was recorded.
+    pub fn store(&self, copy: StoredRef) -> &StoredRef {
+        self.stored.get_or_init(|| copy)
+    }
+}
+
+/// The payload of the publish that is being applied.
+pub(crate) struct FanOut {
+    source: bytes::Bytes,
+    shared: triomphe::Arc<SharedPayload>,
+}
+
+impl FanOut {
+    /// None if there is nothing to save by sharing.
+    pub fn new(payload: &bytes::Bytes, copies: usize) -> Option<Self> {
+        (copies > 1 && payload.len() > limits::INLINE_PAYLOAD_BYTES).then(|| {
+            let shared = SharedPayload { bytes: payload[..].into(), stored: OnceLock::new() }.into();
+            Self { source: payload.clone(), shared }
+        })
+    }
+
+    /// None for the payload of any other package that the command creates.
+    pub fn share(&self, payload: &[u8]) -> Option<triomphe::Arc<SharedPayload>> {
+        std::ptr::eq(payload, &self.source[..]).then(|| self.shared.clone())
+    }
+}
+
+/// The bytes of the payloads above `INLINE_PAYLOAD_BYTES`. A shared payload counts once per package. Only the sum of
+/// `cached` and `stored` is the same on every node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PayloadBytes {
     pub cached: u64,
+    /// The part of `cached` that is shared.
+    pub shared: u64,
     pub stored: u64,
 }
 
@@ -28,6 +77,7 @@ impl PayloadBytes {
             Some(_) => self.stored += body.payload_len() as u64,
             None => self.cached += body.cached_bytes(),
         }
+        self.shared += body.shared().map_or(0, |shared| shared.bytes.len() as u64);
     }
 
     #[inline(always)]
@@ -36,6 +86,7 @@ impl PayloadBytes {
             Some(_) => self.stored -= body.payload_len() as u64,
             None => self.cached -= body.cached_bytes(),
         }
+        self.shared -= body.shared().map_or(0, |shared| shared.bytes.len() as u64);
     }
 }
 
@@ -63,8 +114,16 @@ impl Scan {
 pub struct Found {
     slot: Slot,
     /// Slots and sequence numbers are reused, but revisions are not.
-    create_revision: Revision,
+    pub create_revision: Revision,
+    pub content_hash: u64,
     pub body: PackageBody,
+}
+
+impl Found {
+    pub(crate) fn new(slot: Slot, package: &Package) -> Self {
+        let Package { body, create_revision, content_hash, .. } = package;
+        Self { slot, create_revision: *create_revision, content_hash: *content_hash, body: body.clone() }
+    }
 }
 
 impl Machine {
@@ -77,7 +136,7 @@ impl Machine {
     /// The bytes of the payloads that may move to disk, or have moved.
     #[inline(always)]
     pub(crate) fn payload_bytes(&self) -> u64 {
-        let PayloadBytes { cached, stored } = self.index.payloads;
+        let PayloadBytes { cached, shared: _, stored } = self.index.payloads;
         if self.has_payload_files() { cached + stored } else { 0 }
     }
 
@@ -89,6 +148,11 @@ impl Machine {
     /// The bytes of the payloads in files.
     pub fn stored_payload_bytes(&self) -> u64 {
         self.index.payloads.stored
+    }
+
+    /// The index of the last log entry that was applied.
+    pub fn applied_index(&self) -> u64 {
+        self.state.index
     }
 
     /// The sequence number of the next package.
@@ -111,11 +175,12 @@ impl Machine {
             }
             visits += 1;
             if let Some(slot) = slot
-                && let Package { body, create_revision, .. } = self.state.packages.at(slot)
+                && let package @ Package { body, .. } = self.state.packages.at(slot)
                 && wanted(body)
             {
-                *bytes = bytes.saturating_sub(body.payload_len());
-                found.push(Found { slot, create_revision: *create_revision, body: body.clone() });
+                let is_written = body.shared().is_some_and(|shared| shared.stored().is_some());
+                *bytes = bytes.saturating_sub(if is_written { OVERHEAD_BYTES } else { body.payload_len() });
+                found.push(Found::new(slot, package));
             }
             true
         };
@@ -147,7 +212,8 @@ impl Machine {
     }
 
     /// Points a package at a durable copy of its payload, unless it has dropped the payload since it was found.
-    pub fn relocate(&mut self, found: &Found, to: StoredPayload) {
+    pub fn relocate(&mut self, found: &Found, to: impl Into<StoredRef>) {
+        let to = to.into();
         let is_same = self.state.packages.get(found.slot).is_some_and(|package| {
             package.create_revision == found.create_revision && package.body.payload_len() == to.location().len as usize
         });

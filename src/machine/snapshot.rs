@@ -7,6 +7,7 @@
 mod load;
 mod scheduling;
 
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::ops::Range;
 
@@ -22,15 +23,16 @@ use wharf_base::proto::internal::{
     SnapshotSession, SnapshotSweep,
 };
 use wharf_base::proto::write;
-use wharf_base::types::Revision;
 use wharf_base::types::mutant::{self, Mutant};
 use wharf_base::types::stored::{PayloadFile, Pins, StoredPayload};
+use wharf_base::types::{Revision, limits};
 
 use super::index::Counts;
+use super::payloads::Found;
 use super::state::{Alert, OVERHEAD_BYTES, Package, Queue, QueueNo, Rare, Route, Session, State, Sweep, Work};
 use super::tables::slab::{NONE, Slot};
 use super::tombstones::{Tombstone, Tombstones};
-use super::view::AttributeView;
+use super::view::{AttributeView, PackageBody};
 use super::{Broken, Machine, version};
 
 const FORMAT: u32 = 1;
@@ -75,7 +77,8 @@ impl Machine {
     pub fn snapshot_bytes(&self, stretch_len: u64) -> u64 {
         let packages = u64::from(self.state.packages.len());
         let carried = self.index.bytes - packages * OVERHEAD_BYTES as u64 + self.index.attribute_bytes as u64;
-        let carried = carried - self.stored_payload_bytes();
+        let shared = if self.has_payload_files() { self.index.payloads.shared } else { 0 };
+        let carried = carried - self.stored_payload_bytes() - shared;
         let carried = carried + self.index.catalog.schedule_bytes + self.index.catalog.batch_bytes;
         let tombstones = match self.index.tombstones {
             few if few < stretch_len => few,
@@ -107,14 +110,29 @@ impl Machine {
 impl Frozen {
     /// Writes the state in its canonical form.
     pub fn write(&self, to: &mut dyn Write) -> io::Result<()> {
-        self.write_all(to, None, store_package)
+        self.write_all(to, None, numbering_shared())
     }
 
     /// The payload files that it refers to.
     pub fn pins(&self) -> Pins {
         let mut pins = Pins::default();
-        self.state.packages.iter().filter_map(|(_, package)| package.body.stored()).for_each(|at| pins.add(at));
+        self.state.packages.iter().filter_map(|(_, package)| package.body.durable()).for_each(|at| pins.add(at));
         pins
+    }
+
+    /// The `wanted` packages among those whose payload is in a file, or may move to one.
+    pub fn payloads(&self, wanted: impl Fn(&PackageBody) -> bool) -> impl Iterator<Item = Found> {
+        let packages = self.state.packages.iter().take_while(|_| self.state.version >= version::PAYLOAD_FILES);
+        packages
+            .filter(move |(_, package)| {
+                package.body.payload_len() > limits::INLINE_PAYLOAD_BYTES && wanted(&package.body)
+            })
+            .map(|(slot, package)| Found::new(slot, package))
+    }
+
+    /// The index of the last log entry that was applied.
+    pub fn index(&self) -> u64 {
+        self.state.index
     }
 
     /// See [`Machine::next_seq`].
@@ -134,14 +152,14 @@ impl Frozen {
 
     /// Writes all but the stretches, and calls `gap` where each is missing. With those filled in, it can be restored.
     pub fn write_around<W: Write>(&self, to: &mut W, stretch_len: u64, gap: Gap<W>) -> io::Result<()> {
-        self.write_all(to, Some((stretch_len, gap)), store_package)
+        self.write_all(to, Some((stretch_len, gap)), numbering_shared())
     }
 
     fn write_all<W: Write + ?Sized>(
         &self,
         to: &mut W,
         gaps: Option<(u64, Gap<W>)>,
-        store: fn(&Package) -> SnapshotPackage,
+        mut store: impl FnMut(&Package) -> SnapshotPackage,
     ) -> io::Result<()> {
         let mut out = Records::new(to);
         out.put(Record::Globals(globals(&self.state)))?;
@@ -369,10 +387,26 @@ fn store_session(session: &Session) -> SnapshotSession {
     }
 }
 
+/// Like [`store_package`], and gives packages that share a stored payload the same number.
+fn numbering_shared() -> impl FnMut(&Package) -> SnapshotPackage {
+    let mut numbers = BTreeMap::new();
+    move |package| {
+        let (mut record, body) = (store_package(package), &package.body);
+        if record.stored.is_some()
+            && (body.shared().is_some() || body.payload_owners() > 1)
+            && let Some(stored) = body.durable()
+        {
+            let next = numbers.len() as u64 + 1;
+            record.shared_payload = *numbers.entry(std::ptr::from_ref(stored)).or_insert(next);
+        }
+        record
+    }
+}
+
 /// The same record wherever the payload is.
 fn digest_package(package: &Package) -> SnapshotPackage {
     let mut record = store_package(package);
-    if package.body.cached_bytes() > 0 {
+    if record.payload.len() > limits::INLINE_PAYLOAD_BYTES {
         let payload = std::mem::take(&mut record.payload);
         let (len, crc) = (payload.len() as u32, crc32c::crc32c(&payload));
         record.stored = Some(PayloadLocation { file: 0, offset: 0, len, crc });
@@ -383,12 +417,15 @@ fn digest_package(package: &Package) -> SnapshotPackage {
 
 fn store_package(package: &Package) -> SnapshotPackage {
     let body = &package.body;
+    let stored = body.durable().map(StoredPayload::location);
     SnapshotPackage {
         queue: package.queue,
         id: String::from(&*body.id().text()),
         kind: body.kind().to_string(),
-        payload: if body.stored().is_some() { Bytes::new() } else { body.share_payload() },
-        stored: body.stored().map(StoredPayload::location),
+        payload: if stored.is_some() { Bytes::new() } else { body.share_payload() },
+        stored,
+        shared_payload: 0,
+        held_as: 0,
         content_type: body.content_type().to_owned(),
         labels: body.labels().iter().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
         priority: body.priority().map(u32::from),

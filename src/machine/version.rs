@@ -5,7 +5,7 @@ use super::Broken;
 use super::command::{Batch, Op, QueueSettings};
 
 /// The highest version that this program can apply.
-pub const CURRENT: u32 = 5;
+pub const CURRENT: u32 = 6;
 
 /// From this version on an alert may call a webhook by https://. Members before it refuse that, and could not do it.
 pub const SECURE_WEBHOOKS: u32 = 2;
@@ -37,6 +37,13 @@ pub const SCHEDULING: u32 = 5;
 /// From this version on, payloads above `INLINE_PAYLOAD_BYTES` can move to disk. They no longer count against the memory
 /// budget, and the state hash covers their length and checksum instead of their bytes.
 pub const PAYLOAD_FILES: u32 = 5;
+
+/// From this version on, the memory budget also counts what options, timers, groups and failures allocate, and
+/// results, failure messages and checkpoints cannot exhaust memory.
+pub const FULL_ACCOUNTING: u32 = 6;
+
+/// From this version on, a backup contains a shared payload once. Nodes that know it accept incremental snapshot transfers.
+pub const SHARED_PAYLOADS: u32 = 6;
 
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
 /// command must not be proposed. New packages are checked one by one, for their `flow`.

@@ -4,20 +4,23 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use triomphe::ThinArc;
+use triomphe::{ArcUnion, ArcUnionBorrow, ThinArc};
 use wharf_base::proto::internal::{Alert, Attribute, QueueSettings, Route, Schedule};
 use wharf_base::types::fetch::fetch_bytes;
 use wharf_base::types::stored::StoredPayload;
 use wharf_base::types::{Blob, Cause, Epoch, Fence, PackageId, QueueName, Revision, State, Wall, limits};
 
+use crate::payloads::{SharedPayload, StoredRef};
 pub use crate::scheduling::view::{BatchStatus, BatchView, Input, Inputs, Relations, ScheduleView};
 
 /// What a package's submitter set; shared by reference between state, views and deliveries. There are
 /// millions of them, so each is one allocation, and what many have in common stands apart.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct PackageBody(ThinArc<BodyHead, u8>);
 
-#[derive(Clone, PartialEq, Eq)]
+/// A payload that is in a file, or in memory and shared by the copies of a publish.
+type External = ArcUnion<StoredPayload, SharedPayload>;
+
 struct BodyHead {
     profile: Arc<Profile>,
     id: PackageId,
@@ -25,8 +28,8 @@ struct BodyHead {
     priority: Option<u8>,
     /// Of its payload, id and options: many ask for them.
     bytes: u32,
-    /// Set if the payload is in a file instead of behind this head.
-    stored: Option<Box<StoredPayload>>,
+    /// Set if the payload is not behind this head.
+    external: Option<External>,
 }
 
 /// What packages have in common: those of one queue and kind without options share theirs, and so do those that follow each
@@ -229,7 +232,7 @@ impl PackageBody {
     #[inline(always)]
     pub fn new(profile: Arc<Profile>, id: PackageId, priority: Option<u8>, create: Wall, payload: &[u8]) -> Self {
         let bytes = (payload.len() + id.len() + profile.options.bytes()) as u32;
-        Self(ThinArc::from_header_and_slice(BodyHead { profile, id, create, priority, bytes, stored: None }, payload))
+        Self(ThinArc::from_header_and_slice(BodyHead { profile, id, create, priority, bytes, external: None }, payload))
     }
 
     /// A body whose payload is in a file.
@@ -238,10 +241,24 @@ impl PackageBody {
         id: PackageId,
         priority: Option<u8>,
         create: Wall,
-        at: StoredPayload,
+        at: impl Into<StoredRef>,
     ) -> Self {
-        let bytes = at.location().len + (id.len() + profile.options.bytes()) as u32;
-        let head = BodyHead { profile, id, create, priority, bytes, stored: Some(Box::new(at)) };
+        Self::external(profile, id, priority, create, External::from_first(at.into()))
+    }
+
+    pub(crate) fn external(
+        profile: Arc<Profile>,
+        id: PackageId,
+        priority: Option<u8>,
+        create: Wall,
+        payload: External,
+    ) -> Self {
+        let len = match payload.borrow() {
+            ArcUnionBorrow::First(stored) => stored.location().len as usize,
+            ArcUnionBorrow::Second(shared) => shared.bytes().len(),
+        };
+        let bytes = (len + id.len() + profile.options.bytes()) as u32;
+        let head = BodyHead { profile, id, create, priority, bytes, external: Some(payload) };
         Self(ThinArc::from_header_and_slice(head, &[]))
     }
 
@@ -287,25 +304,47 @@ impl PackageBody {
     /// If the payload is [in a file](Self::stored). Load it first.
     #[inline]
     pub fn payload(&self) -> &[u8] {
-        assert!(self.head().stored.is_none(), "the payload is on disk and was not loaded");
-        &self.0.slice
+        assert!(self.stored().is_none(), "the payload is on disk and was not loaded");
+        self.in_memory()
+    }
+
+    #[inline]
+    fn in_memory(&self) -> &[u8] {
+        self.shared().map_or(&self.0.slice, SharedPayload::bytes)
+    }
+
+    /// The payload, if it is in memory and belongs to all copies of a publish.
+    #[inline]
+    pub fn shared(&self) -> Option<&SharedPayload> {
+        Some(self.head().external.as_ref()?.as_second()?.get())
+    }
+
+    /// The payload's copy in a file, even if it is in memory too.
+    pub fn durable(&self) -> Option<&StoredPayload> {
+        self.stored().or_else(|| self.shared()?.stored().map(|stored| &**stored))
+    }
+
+    /// About how many packages share the payload on this node. `apply` must not use it.
+    pub fn payload_owners(&self) -> usize {
+        self.head().external.as_ref().map_or(1, ArcUnion::strong_count)
     }
 
     /// Where the payload is, if it is not in memory.
     #[inline]
     pub fn stored(&self) -> Option<&StoredPayload> {
-        self.head().stored.as_deref()
+        Some(self.head().external.as_ref()?.as_first()?.get())
     }
 
     #[inline]
     pub fn payload_len(&self) -> usize {
-        self.stored().map_or(self.0.slice.len(), |stored| stored.location().len as usize)
+        self.stored().map_or_else(|| self.in_memory().len(), |stored| stored.location().len as usize)
     }
 
     /// The payload's length if it is in memory and large enough to move to disk, otherwise 0.
     #[inline]
     pub fn cached_bytes(&self) -> u64 {
-        if self.0.slice.len() > limits::INLINE_PAYLOAD_BYTES { self.0.slice.len() as u64 } else { 0 }
+        let len = self.in_memory().len();
+        if len > limits::INLINE_PAYLOAD_BYTES { len as u64 } else { 0 }
     }
 
     /// Payload, id and options.
@@ -391,8 +430,8 @@ impl PackageBody {
 
     /// Another package with this one's payload and priority.
     pub(crate) fn copy(&self, profile: Arc<Profile>, id: PackageId, create: Wall) -> Self {
-        match self.stored() {
-            Some(stored) => Self::on_disk(profile, id, self.priority(), create, stored.clone()),
+        match &self.head().external {
+            Some(payload) => Self::external(profile, id, self.priority(), create, payload.clone()),
             None => Self::new(profile, id, self.priority(), create, self.payload()),
         }
     }
@@ -402,7 +441,7 @@ impl PackageBody {
         let BodyHead { profile, id, create, priority, bytes, .. } = self.head();
         let bytes = (*bytes as usize - self.payload_len() + payload.len()) as u32;
         let (profile, id, create, priority) = (profile.clone(), id.clone(), *create, *priority);
-        Self(ThinArc::from_header_and_slice(BodyHead { profile, id, create, priority, bytes, stored: None }, payload))
+        Self(ThinArc::from_header_and_slice(BodyHead { profile, id, create, priority, bytes, external: None }, payload))
     }
 
     /// The same without its payload.
@@ -445,10 +484,20 @@ impl Profile {
     }
 }
 
+impl PartialEq for PackageBody {
+    fn eq(&self, other: &Self) -> bool {
+        let BodyHead { profile, id, create, priority, bytes: _, external: _ } = self.head();
+        (profile, id, *create, *priority) == (other.profile(), other.id(), other.create(), other.priority())
+            && (self.stored(), self.in_memory()) == (other.stored(), other.in_memory())
+    }
+}
+
+impl Eq for PackageBody {}
+
 impl fmt::Debug for PackageBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The same wherever the payload is.
-        let crc = self.stored().map_or_else(|| crc32c::crc32c(&self.0.slice), |stored| stored.location().crc);
+        let crc = self.stored().map_or_else(|| crc32c::crc32c(self.in_memory()), |stored| stored.location().crc);
         let payload = match self.payload_len() {
             len if len > limits::INLINE_PAYLOAD_BYTES => format!("{len} bytes, crc32c {crc:08x}"),
             _ => self.0.slice.escape_ascii().to_string(),

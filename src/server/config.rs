@@ -71,6 +71,7 @@ pub const KEYS: &[&str] = &[
     "limits.log_segment",
     "limits.log_cache",
     "limits.payload_cache",
+    "limits.scrub_rate",
     "limits.memory",
     "keepalive.client_interval",
     "keepalive.client_timeout",
@@ -180,6 +181,9 @@ pub struct Limits {
     /// Bytes of payloads that stay in memory. The others wait on disk.
     #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub payload_cache: ByteSize,
+    /// Bytes per second that the background scrub reads. 0 disables it.
+    #[serde(serialize_with = "exact", deserialize_with = "de::size")]
+    pub scrub_rate: ByteSize,
     /// Memory that this node may use. `None`: the lowest of its cgroup limits and rlimits.
     #[serde(serialize_with = "exact_if_set", deserialize_with = "size_if_set")]
     pub memory: Option<ByteSize>,
@@ -322,6 +326,7 @@ impl Default for Limits {
         Self {
             connections: limits::MAX_CONNECTIONS,
             log_segment: ByteSize::b(limits::SEGMENT_BYTES),
+            scrub_rate: ByteSize::b(limits::SCRUB_BYTES_PER_SECOND),
             payload_cache: ByteSize::b(limits::PAYLOAD_CACHE_BYTES),
             log_cache: ByteSize::b(limits::LOG_CACHE_BYTES as u64),
             memory: None,

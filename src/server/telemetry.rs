@@ -83,7 +83,7 @@ const MODULES: &[(&str, &str)] = &[
     ("raft::data_dir", "server::raft::store::data_dir"),
     ("raft::failover", "server::raft::election::failover"),
     ("raft::leadership", "server::raft::election::leadership"),
-    ("raft::machine_adapter", "server::raft::apply::machine_adapter"),
+    ("raft::machine_adapter", "server::raft::apply"),
     ("raft::network", "server::raft::transport::network"),
     ("raft::peers", "server::raft::transport::peers"),
     ("raft::proposer", "server::raft::proposals::proposer"),
@@ -214,6 +214,9 @@ pub mod metric {
     pub const DISK_PAYLOAD_BYTES: &str = "disk_payload_bytes";
     pub const PAYLOAD_BYTES: &str = "payload_bytes";
     pub const PAYLOAD_CACHE_BYTES: &str = "payload_cache_bytes";
+    pub const SNAPSHOT_RECEIVED_BYTES: &str = "snapshot_received_bytes";
+    pub const SCRUBBED_BYTES: &str = "scrubbed_bytes";
+    pub const SCRUB_PASSES: &str = "scrub_passes";
     pub const PAYLOAD_FILES_DAMAGED: &str = "payload_files_damaged";
     pub const ALARM: &str = "alarm";
 }

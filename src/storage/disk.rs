@@ -1,11 +1,14 @@
-//! The disk, injected. [`Disk`] is the little that a node needs of a file system; [`RealDisk`] is
-//! the machine's, [`SimDisk`] lives in memory and can crash, tear and fail.
+//! The file system operations that a node needs. [`RealDisk`] is the host's file system. [`SimDisk`] is in memory, and injects
+//! crashes, torn writes and errors.
 //!
 //! Invariants: nothing is durable before [`File::sync`], no name before [`Disk::sync_dir`].
 //! Directories are 0700 and files 0600; wider ones are refused, not repaired.
 
 pub mod failing;
+mod pending;
+mod read_only;
 mod real;
+mod scratch;
 mod sim;
 
 use std::io;
@@ -13,26 +16,28 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use pending::PendingFile;
+pub use read_only::ReadOnlyDisk;
 pub use real::RealDisk;
+pub use scratch::ScratchDisk;
 pub use sim::{Crash, Fault, SimDisk};
 use wharf_base::types::limits;
 
-/// A write goes past the system's cache if its memory, its place and its length are multiples of this.
+/// A write uses direct I/O if its address, offset and length are multiples of this.
 pub const PAGE_BYTES: usize = 4096;
 
 /// A file system, as far as storage needs one. Errors name the operation and the path.
 pub trait Disk: Send + Sync + 'static {
-    /// Makes a directory (0700) and the way to it. One that is there already is checked.
+    /// Creates a directory (0700) and its parents, or checks an existing one.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// A new, empty file; one that is there is emptied.
+    /// Creates or truncates a file.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
-    /// A new file of `len` zeros that has its room on the disk, already synced: what is written into it later neither
-    /// makes it longer nor finds the disk full.
+    /// Creates and syncs a preallocated file of `len` zeros. Writes within it cannot fail for lack of space.
     fn create_zeroed(&self, path: &Path, len: u64) -> io::Result<Arc<dyn File>>;
 
-    /// A file that is there, to read and write.
+    /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
@@ -50,7 +55,7 @@ pub trait Disk: Send + Sync + 'static {
         Duration::ZERO
     }
 
-    /// What is left of the file system that holds `dir`.
+    /// The free and total space of the file system that holds `dir`.
     fn space(&self, dir: &Path) -> io::Result<Space>;
 
     /// Takes the exclusive lock of `path`, or fails with `WouldBlock` at once. Held until the
@@ -68,20 +73,22 @@ pub trait File: Send + Sync {
     /// Starts loading a range into the system's cache, without waiting for it.
     fn read_ahead(&self, _offset: u64, _len: u64) {}
 
+    /// Removes a range from the system's cache, so that the next read comes from the device.
+    fn uncache(&self, _offset: u64, _len: u64) {}
+
     /// Writes all of `bytes`.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Gives back the room behind `len`, of a file that is about to be removed. For those to whom it makes a difference.
+    /// Frees the space after `len`. An implementation may ignore it.
     fn shorten(&self, _len: u64) -> io::Result<()> {
         Ok(())
     }
 
-    /// Makes what was written durable (fdatasync). After an error the content is unknown: never
-    /// call it again hoping for better.
+    /// Makes writes durable (fdatasync). After an error the content is unknown, so never retry it.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// Room of a file system.
+/// The space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     /// Free for this user.
@@ -101,9 +108,8 @@ pub fn read_full(file: &dyn File, buf: &mut [u8], offset: u64) -> io::Result<usi
     Ok(read)
 }
 
-/// Removes a large file piece by piece. A file system may tell the disk of all that became free at once, and then every sync waits
-/// until the disk is done with it. `file` is the caller's own handle: if others have it too, they need all of it, and it goes at
-/// once. `rest` is called before each piece, and answers whether there is time for more.
+/// Removes a large file in steps, because one large discard delays every sync. If others hold `file` too, it is removed at
+/// once. `rest` is called before each step, and returns whether to continue slowly.
 pub fn remove_slowly(
     disk: &dyn Disk,
     path: &Path,

@@ -8,6 +8,11 @@ const REJOIN: &str = "Nothing was changed. If the other nodes are healthy, remov
                       its data directory and let it join again; otherwise keep a copy of the directory and restore \
                       from a backup";
 
+/// The text of an [`Error`] without its remedy, for damage that did not prevent a start.
+pub fn without_advice(message: &str) -> String {
+    message.trim_end_matches(REJOIN).trim_end_matches(". ").to_owned()
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Stored bytes are not what was written.

@@ -186,6 +186,9 @@ impl Home {
     pub fn check_covers(&self, snapshot: Option<LogId>) -> Result<(), Error> {
         let Ends { purged, .. } = self.log.ends();
         let covered = snapshot.map(|last| last.index);
+        if let Some((_, damage)) = self.log.skipped().filter(|(index, _)| covered < Some(*index)) {
+            return Err(damage);
+        }
         match purged {
             Some(purged) if covered < Some(purged.index) => Err(Error::Damaged {
                 file: self.dir.join("snapshots"),

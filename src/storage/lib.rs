@@ -1,9 +1,8 @@
-//! What a node keeps on disk: the log, the snapshots, payloads, its identity; and how much room is left.
+//! A node's files: the log, snapshots, payloads and its identity, and the free space for them.
 //!
-//! Invariants: nothing here knows openraft, a network or a clock on the wall. Every byte goes
-//! but those of `history` goes through [`disk::Disk`], so that a test or a simulation can drop, tear,
-//! flip and fail any operation. What was reported as durable is found again after a crash, or opening refuses and
-//! names the file, the offset and what to do. A failed sync is never retried.
+//! Invariants: nothing here depends on openraft, the network or the wall clock. All I/O except that of `history` goes through
+//! [`disk::Disk`], so that tests can inject faults. Data that was reported as durable survives a crash, or opening fails with the
+//! file, the offset and a remedy. A failed sync is never retried.
 //!
 //! Absent on purpose: what entries mean (the machine), when to snapshot and to purge (raft).
 

@@ -3,17 +3,16 @@
 //! ```text
 //! "WHARFSNP" | format u32 | header length u32 | header | crc32c u32
 //! length u32 | crc32c u32 | bytes          as often as needed
-//! 2^32 - 1   | crc32c u32                  among them: here stands the next of the header's parts
+//! 2^32 - 1   | crc32c u32                  a placeholder for the next of the header's parts
 //! 0 u32      | crc32c u32 | length of the state u64
 //! ```
 //!
-//! Little endian. A frame's checksum begins with the header's and the frame's number, so frames
-//! cannot be swapped, lost or taken from another snapshot; the last one proves that the file ends
-//! where it was meant to. What many snapshots have alike may stand in [`Part`]s, which are files of their own.
+//! Integers are little endian. A frame's checksum covers the header's checksum and the frame's number, so frames cannot be
+//! reordered, lost or taken from another snapshot. The last frame detects truncation. Data that successive snapshots share can be
+//! stored in separate files, called [`Part`]s.
 //!
-//! Invariants: a snapshot gets its name only when it is synced, and counts only when its name is.
-//! The state is checked at every read, also when it is sent; the follower that takes it in builds
-//! its own file from it. The caller purges the log only after `finish`.
+//! Invariants: a snapshot is synced before it is named, and used only once its name is synced. Every read verifies checksums.
+//! The caller purges the log only after `finish`.
 
 mod ahead;
 mod body;
@@ -44,7 +43,7 @@ use super::log::LogId;
 use super::stats::IoStats;
 
 const MAGIC: &[u8; 8] = b"WHARFSNP";
-/// The newest: its header names parts. A file that has none is written as the first was.
+/// The format whose header lists parts. A file without parts is written in the first format.
 const FORMAT: u32 = 2;
 const FIRST_FORMAT: u32 = 1;
 const SHARD: u32 = 0;
@@ -71,9 +70,9 @@ pub struct Meta {
 #[derive(Clone)]
 pub struct Snapshot {
     pub meta: Meta,
-    /// Of the state in it and its parts.
+    /// The size of the state, including its parts.
     pub state_bytes: u64,
-    /// Of its own file.
+    /// The size of the file, without its parts.
     pub file_bytes: u64,
     /// The payload files that it refers to. They are known only once it has been written or restored.
     pub payloads: Arc<Pins>,
@@ -89,7 +88,7 @@ pub struct Snapshot {
 /// The snapshots of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct Snapshots {
-    /// Of the log on the same disk.
+    /// Statistics of the log on the same disk.
     log: Arc<IoStats>,
     inner: Arc<Inner>,
 }
@@ -99,15 +98,14 @@ struct Inner {
     dir: PathBuf,
     /// Ascending by what they cover.
     stored: Mutex<Vec<Snapshot>>,
-    /// Why a file that was there could not be opened.
-    damaged: Vec<String>,
+    /// Files that could not be opened, with the reasons. The next snapshot removes them.
+    damaged: Mutex<Vec<(PathBuf, String)>>,
     temporaries: AtomicU64,
     parts: Parts,
 }
 
 impl Snapshots {
-    /// Opens the directory, makes it if need be, and clears what was not finished. A damaged file
-    /// stays where it is and is told by [`Snapshots::read_latest`].
+    /// Opens or creates the directory, and removes unfinished files. [`Snapshots::read_latest`] reports damaged ones.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, Error> {
         disk.create_dir(dir)?;
         let (mut stored, mut damaged) = (Vec::new(), Vec::new());
@@ -117,28 +115,28 @@ impl Snapshots {
             if name.ends_with(TEMPORARY) {
                 disk.remove(&path)?;
             } else if name.ends_with(SUFFIX) {
-                match Snapshot::open(&*disk, path, |reference| parts.of(reference)) {
+                match Snapshot::open(&*disk, path.clone(), |reference| parts.of(reference)) {
                     Ok(snapshot) => stored.push(snapshot),
-                    Err(error @ Error::Damaged { .. }) => damaged.push(error.to_string()),
+                    Err(error @ Error::Damaged { .. }) => damaged.push((path, error.to_string())),
                     Err(error) => return Err(error),
                 }
             }
         }
-        // A name that a dying process gave may not be on disk yet, and is relied on from now on.
+        // A rename just before a crash may not be durable yet.
         disk.sync_dir(dir)?;
         stored.sort_by_key(|snapshot| snapshot.meta.last);
         parts.note_others(&names);
-        let (stored, temporaries) = (Mutex::new(stored), AtomicU64::new(0));
+        let (stored, damaged, temporaries) = (Mutex::new(stored), Mutex::new(damaged), AtomicU64::new(0));
         let inner = Inner { disk, dir: dir.to_path_buf(), stored, damaged, temporaries, parts };
         Ok(Self { inner: Arc::new(inner), log: Arc::default() })
     }
 
-    /// They are written with regard for this log.
+    /// Paces writes, so that they do not delay this log's syncs.
     pub(super) fn beside(self, log: Arc<IoStats>) -> Self {
         Self { log, ..self }
     }
 
-    /// Whether a node has kept any in this directory.
+    /// Whether the directory contains a snapshot.
     pub fn are_in(disk: &dyn Disk, dir: &Path) -> bool {
         disk.list(dir).is_ok_and(|names| names.iter().any(|name| name.ends_with(SUFFIX)))
     }
@@ -148,10 +146,29 @@ impl Snapshots {
         self.inner.stored.lock().last().cloned()
     }
 
-    /// The newest snapshot whose every byte checks, with what `read` made of it, and why newer ones did not check. The caller
-    /// sees whether the log reaches back to it (`Home::check_covers`).
+    /// The snapshot that a start would fall back to.
+    pub fn previous(&self) -> Option<Snapshot> {
+        self.inner.stored.lock().iter().nth_back(1).cloned()
+    }
+
+    /// Removes all snapshots but the newest, which must be the one in use.
+    pub fn remove_previous(&self) {
+        self.inner.prune(1);
+    }
+
+    /// Whether a file could not be opened, or has failed a read.
+    pub fn has_damage(&self) -> bool {
+        !self.inner.damaged.lock().is_empty() || self.inner.stored.lock().iter().any(|snapshot| !snapshot.is_trusted())
+    }
+
+    fn unopened(&self) -> Vec<String> {
+        self.inner.damaged.lock().iter().map(|(_, error)| error.clone()).collect()
+    }
+
+    /// Returns the newest intact snapshot with the result of `read`, and the errors of the others. The caller must check that
+    /// the log reaches back to it (`Home::check_covers`).
     pub fn read_latest<T>(&self, read: impl Fn(&mut dyn Read) -> T) -> (Option<(Snapshot, T)>, Vec<String>) {
-        let mut errors = self.inner.damaged.clone();
+        let mut errors = self.unopened();
         let stored = self.inner.stored.lock().clone();
         for snapshot in stored.into_iter().rev() {
             let mut body = snapshot.body();
@@ -165,15 +182,14 @@ impl Snapshots {
         (None, errors)
     }
 
-    /// As for one who reads all, and does not mind errors.
+    /// Like [`Snapshots::read_latest`], discarding the state.
     #[cfg(test)]
     pub fn latest_valid(&self) -> (Option<Snapshot>, Vec<String>) {
         let (found, errors) = self.read_latest(|body| io::copy(body, &mut io::sink()));
         (found.map(|(snapshot, _)| snapshot), errors)
     }
 
-    /// Begins a snapshot of so many bytes that the leader sends. What has no room is refused before it takes all
-    /// that the log could use.
+    /// Like [`Snapshots::build`], but fails at once if a state of this size does not fit on the disk.
     pub fn receive(&self, meta: Meta, state_bytes: u64) -> io::Result<Builder> {
         let free_bytes = self.inner.disk.space(&self.inner.dir)?.free_bytes;
         if free_bytes < state_bytes {
@@ -189,13 +205,13 @@ impl Snapshots {
         self.build_of(meta, Vec::new())
     }
 
-    /// Begins one that has these parts, each where [`Builder::put_part`] says.
+    /// Begins a snapshot with these parts, which [`Builder::put_part`] places.
     pub fn build_of(&self, meta: Meta, parts: Vec<Arc<Part>>) -> io::Result<Builder> {
         let number = self.inner.temporaries.fetch_add(1, Ordering::Relaxed);
         self.begin(self.inner.dir.join(format!("{number}{TEMPORARY}")), &meta, parts)
     }
 
-    /// Writes a part. It stays for as long as it is held, as by a snapshot.
+    /// Writes a part. Its file is kept while the result, or a snapshot that lists it, is held.
     pub fn write_part(&self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<Arc<Part>> {
         let number = self.inner.parts.new_number();
         let mut builder = self.begin(self.inner.parts.path(number), &Meta::default(), Vec::new())?;
@@ -205,7 +221,7 @@ impl Snapshots {
         Ok(self.inner.parts.of(Reference { number, state_bytes: builder.state_bytes, digest: builder.digest }))
     }
 
-    /// Removes the parts that nobody holds. Each snapshot that is kept does so, too.
+    /// Removes unreferenced parts. Finishing a snapshot does so too.
     pub fn remove_unused_parts(&self) {
         self.inner.parts.remove_unused();
     }
@@ -240,11 +256,21 @@ impl Snapshots {
 }
 
 impl Inner {
-    /// Takes all but the newest from the list, and their names from them. One that keeps its name is only in the way: it is tried
-    /// again the next time.
-    fn prune(&self, stored: &mut Vec<Snapshot>) -> Vec<Snapshot> {
-        let mut surplus = Vec::new();
-        while stored.len() > limits::SNAPSHOTS_KEPT {
+    /// A snapshot is taken again at the same entry when payloads have moved. Its name sorts after the earlier ones.
+    fn new_path(&self, last: LogId) -> PathBuf {
+        let stem = format!("{:020}-{:020}", last.index, last.term);
+        let repeat = |other: &Snapshot| {
+            let number = other.path.file_stem()?.to_str()?.strip_prefix(&stem)?;
+            Some(number.trim_start_matches('_').parse().unwrap_or(0_u64) + 1)
+        };
+        let repeat = self.stored.lock().iter().filter_map(repeat).max();
+        self.dir.join(format!("{stem}{}{SUFFIX}", repeat.map(|number| format!("_{number:010}")).unwrap_or_default()))
+    }
+
+    /// Removes the oldest snapshots until `keep` are left. A failure is retried next time.
+    fn prune(&self, keep: usize) {
+        let (mut stored, mut surplus) = (self.stored.lock(), Vec::new());
+        while stored.len() > keep {
             let mut path = stored[0].path.clone().into_os_string();
             path.push(TEMPORARY);
             if self.disk.rename(&stored[0].path, Path::new(&path)).is_err() {
@@ -252,7 +278,15 @@ impl Inner {
             }
             surplus.push(Snapshot { path: path.into(), ..stored.remove(0) });
         }
-        surplus
+        drop(stored);
+        for Snapshot { path, file, .. } in surplus {
+            // What is left is removed at the next start.
+            let _ = disk::remove_slowly(&*self.disk, &path, file, || {
+                rest(Duration::MAX);
+                true
+            });
+        }
+        self.parts.remove_unused();
     }
 }
 
@@ -261,7 +295,7 @@ struct Temporary {
     inner: Arc<Inner>,
     path: PathBuf,
     file: Arc<dyn File>,
-    /// Those that its header names.
+    /// The parts that its header lists.
     parts: Vec<Arc<Part>>,
     named: bool,
 }
@@ -272,32 +306,27 @@ impl Temporary {
         let Inner { disk, dir, parts, .. } = &*self.inner;
         let mut snapshot = Snapshot::open(&**disk, self.path.clone(), |reference| parts.of(reference))?;
         if !self.parts.is_empty() {
-            // Their names are durable before its own can be.
+            // The parts' names must be durable before the snapshot's.
             disk.sync_dir(dir)?;
         }
         let last = snapshot.meta.last.unwrap_or(LogId { term: 0, index: 0 });
-        let name = format!("{:020}-{:020}{SUFFIX}", last.index, last.term);
-        snapshot.path = self.inner.dir.join(name);
+        snapshot.path = self.inner.new_path(last);
         self.inner.disk.rename(&self.path, &snapshot.path)?;
         self.named = true;
         if !mutant::is(Mutant::PublishUnnamed) {
             disk.sync_dir(dir).inspect_err(|_| parts.hold(&self.parts))?;
         }
-        let surplus = {
-            let mut stored = self.inner.stored.lock();
-            stored.retain(|other| other.path != snapshot.path);
-            stored.push(snapshot.clone());
-            stored.sort_by_key(|snapshot| snapshot.meta.last);
-            self.inner.prune(&mut stored)
-        };
-        for Snapshot { path, file, .. } in surplus {
-            // What is left is removed at the next start.
-            let _ = disk::remove_slowly(&*self.inner.disk, &path, file, || {
-                rest(Duration::MAX);
-                true
-            });
-        }
-        parts.remove_unused();
+        let mut stored = self.inner.stored.lock();
+        stored.push(snapshot.clone());
+        stored.sort_by_key(|snapshot| snapshot.meta.last);
+        let replaces_damaged =
+            matches!(&stored[..], [.., previous, newest] if newest.path == snapshot.path && !previous.is_trusted());
+        drop(stored);
+        // A damaged file that had this name has just been replaced.
+        self.inner.damaged.lock().retain(|(path, _)| {
+            *path != snapshot.path && disk.remove(path).is_err_and(|error| error.kind() != io::ErrorKind::NotFound)
+        });
+        self.inner.prune(if replaces_damaged { 1 } else { limits::SNAPSHOTS_KEPT });
         Ok(snapshot)
     }
 }
@@ -311,21 +340,21 @@ impl Drop for Temporary {
     }
 }
 
-/// Takes the state in and writes it framed. Dropped without [`Builder::finish`]: nothing happened.
+/// Writes a state in frames. Dropping it before [`Builder::finish`] removes the file.
 pub struct Builder {
     temporary: Temporary,
-    /// The rest of what came before the next frame, and that frame with its head left open. Whole pages leave from here, past the
-    /// system's cache: filling that and emptying it again takes longer than all the rest.
+    /// The last partial page, followed by the open frame. Whole pages are written with direct I/O, which is much faster than
+    /// filling and flushing the page cache.
     unwritten: Pages,
-    /// Where it begins in the file: at a page.
+    /// The page-aligned file offset of `unwritten`.
     at: u64,
-    /// Where the state's bytes begin in it.
+    /// Where the open frame's data begins in `unwritten`.
     body: usize,
     header_crc: u32,
     frames: u64,
-    /// Of the checksums of those frames.
+    /// A checksum of the frames' checksums.
     digest: u32,
-    /// So many have their places.
+    /// The number of parts that have been placed.
     parts: usize,
     state_bytes: u64,
     pace: Pace,
@@ -340,7 +369,7 @@ fn digest(before: u32, frame_crc: u32) -> u32 {
 }
 
 impl Builder {
-    /// Here stands the next of its parts.
+    /// Places the next part at the current position.
     pub fn put_part(&mut self) -> io::Result<()> {
         let part =
             self.temporary.parts.get(self.parts).ok_or_else(|| io::Error::other("the snapshot has no more parts"))?;
@@ -358,7 +387,7 @@ impl Builder {
         self.complete()?.keep()
     }
 
-    /// Writes and syncs what is left: to be kept it needs no more room.
+    /// Writes and syncs the rest, so that [`Complete::keep`] needs no more space.
     pub fn complete(mut self) -> io::Result<Complete> {
         self.end()?;
         Ok(Complete(self.temporary, Pins::default()))
@@ -377,7 +406,7 @@ impl Builder {
         Ok(())
     }
 
-    /// Of the state, in the frame that is open.
+    /// The bytes of state in the open frame.
     fn frame_bytes(&self) -> usize {
         self.unwritten.len() - self.body
     }
@@ -390,7 +419,7 @@ impl Builder {
         self.digest = digest(self.digest, crc);
     }
 
-    /// And opens the next.
+    /// Closes the frame and opens the next.
     fn close_frame(&mut self) {
         self.state_bytes += self.frame_bytes() as u64;
         self.close_frame_as(self.frame_bytes() as u32);
@@ -407,7 +436,7 @@ impl Builder {
         self.close_frame();
         let closed = self.body - FRAME_HEAD_BYTES;
         let pages = closed - closed % PAGE_BYTES;
-        // The log's own syncs wait for what is on its way to the disk. So each frame goes there by itself, and the next one later.
+        // The log's syncs wait behind these writes, so each frame is synced separately and followed by a pause.
         let begin = Instant::now();
         self.temporary.file.write_at(&self.unwritten[..pages], self.at)?;
         self.temporary.file.sync()?;
@@ -420,7 +449,7 @@ impl Builder {
     }
 }
 
-/// All of a snapshot but its name. Dropped without [`Complete::keep`]: nothing happened.
+/// A synced snapshot without its final name. Dropping it before [`Complete::keep`] removes the file.
 pub struct Complete(Temporary, Pins);
 
 impl Complete {
@@ -429,7 +458,7 @@ impl Complete {
         Self(self.0, payloads)
     }
 
-    /// It is the latest from now on if it is the newest; durable when this returns.
+    /// Names the snapshot durably.
     pub fn keep(self) -> io::Result<Snapshot> {
         Ok(self.0.publish()?.pinning(self.1))
     }
@@ -479,7 +508,7 @@ fn encode_header(meta: &Meta, parts: &[Arc<Part>]) -> Vec<u8> {
     header
 }
 
-/// What a header's own bytes say; None: too short.
+/// None if the header is too short.
 fn decode_header(mut header: Bytes, format: u32) -> Option<(Meta, Vec<Reference>)> {
     let take_id = |header: &mut Bytes| {
         let (there, id) = (header.get_u8() == 1, LogId { term: header.get_u64_le(), index: header.get_u64_le() });
@@ -505,7 +534,7 @@ impl Snapshot {
             return Err(damaged("not a snapshot file"));
         }
         let (found, len) = (u32_at(&head, 8), u32_at(&head, 12));
-        if found > FORMAT {
+        if found > FORMAT && !has_corrupt_format(&*file, len)? {
             return Err(Error::NewerFormat { file: path, found, known: FORMAT });
         }
         if len > MAX_HEADER_BYTES {
@@ -539,15 +568,29 @@ impl Snapshot {
         Self { payloads: Arc::new(payloads), ..self }
     }
 
-    /// False once a read has failed, of this one or of another with which it shares a part: it had better be taken again.
+    /// False once a read of this snapshot or of one of its parts has failed. It should then be replaced.
     pub fn is_trusted(&self) -> bool {
         !self.failed_a_read.load(Ordering::Relaxed) && self.parts.iter().all(|part| part.is_trusted())
     }
 
-    /// All of it: a read ends at the first damage, which seldom comes alone.
+    /// Marks the parts too, because a read stops at the first damage and there may be more.
     fn distrust(&self) {
         self.failed_a_read.store(true, Ordering::Relaxed);
         self.parts.iter().for_each(|part| part.distrust());
+    }
+
+    /// Whether the header is still intact. A snapshot that is open never reads it again.
+    pub fn verify_header(&self) -> bool {
+        let (mut header, end) = (vec![0; self.body.0 as usize], self.body.0 as usize - 4);
+        let is_intact = read_full(&*self.file, &mut header, 0).is_ok()
+            && [crc32c::crc32c(&header[..end]), u32_at(&header, end)] == [self.body.1; 2];
+        self.failed_a_read.fetch_or(!is_intact, Ordering::Relaxed);
+        is_intact
+    }
+
+    /// Removes its own file from the system's cache, so that the next read comes from the device.
+    pub fn uncache(&self) {
+        self.file.uncache(0, self.file_bytes);
     }
 
     /// Where it is, for messages.
@@ -559,6 +602,17 @@ impl Snapshot {
     pub fn body(&self) -> Body {
         Body::new(self.clone())
     }
+}
+
+/// Whether a header with an unknown format number would pass its checksum with a known one.
+fn has_corrupt_format(file: &dyn File, len: u32) -> io::Result<bool> {
+    let end = 16 + len.min(MAX_HEADER_BYTES) as usize;
+    let mut header = vec![0; end + 4];
+    read_full(file, &mut header, 0)?;
+    Ok((FIRST_FORMAT..=FORMAT).any(|format| {
+        header[8..12].copy_from_slice(&format.to_le_bytes());
+        crc32c::crc32c(&header[..end]) == u32_at(&header, end)
+    }))
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {

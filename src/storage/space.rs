@@ -1,11 +1,11 @@
-//! How much room is left, and what that allows. A reserve is set aside for completions, ticks and
-//! snapshots; submits stop when it is touched, the node steps down when it is gone.
+//! Classifies free disk space. A reserve is kept for completions, ticks and snapshots. Submits stop when it is in use, and a
+//! leader steps down when it is used up.
 
 use wharf_base::types::limits;
 
 use super::disk::Space;
 
-/// The disk's standing. The numbers travel in peer acks.
+/// The disk's status. Peers exchange the numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u32)]
 pub enum Room {
@@ -18,7 +18,7 @@ pub enum Room {
 }
 
 impl Room {
-    /// By the number in a peer ack; what is not known is taken for full.
+    /// An unknown number counts as full.
     pub fn of(number: u32) -> Self {
         match number {
             0 => Room::Ok,
@@ -35,24 +35,24 @@ impl Room {
         }
     }
 
-    /// The standing now. `self` is the one before: to get better takes a segment more than to get
-    /// worse, so that it does not flap. `log_full`: the log waits for room already.
+    /// The status that follows `self`. Improving takes one segment more free space than the threshold, so that it does not flap.
+    /// `log_full`: the log is already waiting for space.
     pub fn next(self, space: Space, snapshot_bytes: u64, log_full: bool) -> Self {
-        let standing = |free: u64| match free {
+        let status = |free: u64| match free {
             _ if log_full => Room::Full,
             free if free < limits::SEGMENT_BYTES => Room::Full,
             free if free < reserve_bytes(snapshot_bytes) => Room::Reserve,
             _ => Room::Ok,
         };
-        let now = standing(space.free_bytes);
+        let now = status(space.free_bytes);
         match now < self {
-            true => standing(space.free_bytes.saturating_sub(limits::SEGMENT_BYTES)).min(self),
+            true => status(space.free_bytes.saturating_sub(limits::SEGMENT_BYTES)).min(self),
             false => now,
         }
     }
 }
 
-/// What is set aside: room for two snapshots like the latest, and never less than a floor.
+/// The reserve: two snapshots of this size, and at least `DISK_RESERVE_BYTES`.
 pub fn reserve_bytes(snapshot_bytes: u64) -> u64 {
     limits::DISK_RESERVE_BYTES.max(snapshot_bytes.saturating_mul(2))
 }

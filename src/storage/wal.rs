@@ -43,6 +43,7 @@ use wharf_base::types::limits;
 use self::house::{House, Plot};
 use self::index::{Place, Plan};
 use self::record::{Encoder, Seed, State};
+use self::recover::Skipped;
 pub use self::replay::Replay;
 use self::segment::Segment;
 use self::shared::{Inner, Op, Shared};
@@ -90,6 +91,7 @@ impl Default for Options {
 
 /// See the module. One owner; `raft::log_store` shares it by `Arc`.
 pub struct Wal {
+    skipped: Option<Skipped>,
     shared: Arc<Shared>,
     house: Arc<House>,
     writer: Arc<Mutex<Writer>>,
@@ -176,7 +178,8 @@ impl Wal {
         house.prepare(found.active.number + 1);
 
         let flusher = options.flusher;
-        let mut wal = Self { shared, house, writer, flusher, threads: Mutex::default(), task: None };
+        let mut wal =
+            Self { shared, house, writer, flusher, threads: Mutex::default(), task: None, skipped: found.skipped };
         match flusher {
             Flusher::Thread => wal.start_threads()?,
             Flusher::Task => wal.start_task(disk),
@@ -269,6 +272,25 @@ impl Wal {
     /// Tells when the log fails, and why. A node must stop then.
     pub fn fatal(&self) -> watch::Receiver<Option<Arc<str>>> {
         self.shared.fatal()
+    }
+
+    /// How much can be appended without taking more disk space.
+    pub fn preallocated_bytes(&self) -> u64 {
+        let active = self
+            .shared
+            .lock()
+            .segments
+            .values()
+            .next_back()
+            .map(|known| known.segment.capacity.saturating_sub(known.used));
+        active.unwrap_or(0) + self.house.ready_bytes()
+    }
+
+    /// The last corrupt entry that recovery skipped because a snapshot covers it, unless it has been purged.
+    pub fn skipped(&self) -> Option<(u64, Error)> {
+        let Skipped { index, file, offset } = self.skipped.clone()?;
+        let error = Error::Damaged { file, offset, what: format!("entry {index} fails its checksum") };
+        self.ends().purged.is_none_or(|purged| purged.index < index).then_some((index, error))
     }
 
     /// Whether writes wait for room on the disk.

@@ -34,6 +34,7 @@ mod membership;
 mod memory;
 mod metrics;
 mod monitor;
+mod offline;
 mod pace;
 mod patterns;
 mod payloads;

@@ -18,14 +18,14 @@ use super::harness::{QUEUE, SOON, Scene, binary};
 
 const CACHE: ByteSize = ByteSize::kib(256);
 
-fn configure(config: &mut Config) {
+pub fn configure(config: &mut Config) {
     config.limits.payload_cache = CACHE;
     config.limits.log_segment = ByteSize::mib(4);
     config.raft.snapshot_every = ByteSize::mib(4);
     config.raft.log_keep = ByteSize::mib(1);
 }
 
-async fn start(options: Options) -> Scene {
+pub async fn start(options: Options) -> Scene {
     let scene = Scene::with(options).await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let is_raised = async || (scene.client.status().await.ok()?.machine_version >= 5).then_some(());
@@ -33,19 +33,19 @@ async fn start(options: Options) -> Scene {
     scene
 }
 
-async fn scene(nodes: u64) -> Scene {
+pub async fn scene(nodes: u64) -> Scene {
     start(Options { nodes, configure: Arc::new(configure), ..Options::new(binary()) }).await
 }
 
-async fn sh(scene: &Scene, script: &str) -> Ran {
+pub async fn sh(scene: &Scene, script: &str) -> Ran {
     shell(&scene.cluster.addrs(), scene.cluster.dir(), script).await
 }
 
-fn payload(id: u64) -> Vec<u8> {
+pub fn payload(id: u64) -> Vec<u8> {
     format!("<{id:06}>").repeat(1_000 + id as usize % 2_000).into_bytes()
 }
 
-async fn submit(scene: &Scene, ids: Range<u64>) {
+pub async fn submit(scene: &Scene, ids: Range<u64>) {
     let packages = ids.map(|id| NewPackage::new(QUEUE, payload(id)).with_id(id.to_string()));
     for result in scene.client.with_timeout(SOON).submit_many(packages.collect()).await {
         result.expect("confirmed");
@@ -53,7 +53,7 @@ async fn submit(scene: &Scene, ids: Range<u64>) {
 }
 
 /// Completes `count` more packages, and returns the ids of those whose payload was right.
-async fn drain(scene: &Scene, queue: &str, count: u64) -> BTreeSet<u64> {
+pub async fn drain(scene: &Scene, queue: &str, count: u64) -> BTreeSet<u64> {
     let completed = async || Some(scene.client.get_queue(queue).await.ok()?.stats?.completed);
     let (before, intact) =
         (wait::until("the queue", SOON, completed).await.unwrap(), Arc::new(Mutex::new(BTreeSet::new())));
@@ -69,12 +69,12 @@ async fn drain(scene: &Scene, queue: &str, count: u64) -> BTreeSet<u64> {
     std::mem::take(&mut intact.lock())
 }
 
-async fn data_dir(scene: &Scene, node: u64) -> PathBuf {
+pub async fn data_dir(scene: &Scene, node: u64) -> PathBuf {
     scene.cluster.status(node).await.unwrap().disk.unwrap().path.into()
 }
 
 /// Flips a bit in the payload of this package, wherever the node has it on disk.
-async fn corrupt(scene: &Scene, node: u64, id: u64) {
+pub async fn corrupt(scene: &Scene, node: u64, id: u64) {
     let (dir, mark) = (data_dir(scene, node).await.join("payloads"), format!("<{id:06}>"));
     let flip = |path: &Path| {
         let at = std::fs::read(path).ok()?.windows(mark.len()).position(|bytes| bytes == mark.as_bytes())?;
@@ -211,8 +211,20 @@ async fn a_backlog_that_fills_the_disk_is_refused_and_can_be_drained() {
         }
     };
     assert_eq!(refusal.reason(), "DISK_FULL", "{refusal}");
+    // So that the node cannot leave the reserve by purging its log.
+    disk.fill(wharf::types::limits::DISK_RESERVE_BYTES / 2);
     let full = disk.free_bytes();
-    assert_eq!(drain(&scene, QUEUE, count).await, (0..count).collect());
+
+    scene.queue("next", QueueSettings::default()).await;
+    let mut worker = client.call_worker("test", [QUEUE]);
+    let lease = worker.lease(1, SOON / 10).await.unwrap().leases.remove(0);
+    let with_child = |bytes| Ok(Completion::default().with_child(NewPackage::new("next", vec![0; bytes])));
+    assert_eq!(worker.settle(&lease, with_child(payload(0).len() + 1)).await.unwrap_err().reason(), "DISK_FULL");
+    assert!(sh(&scene, &format!("wharf explain {QUEUE} 0")).await.ok().contains("refused with DISK_FULL"));
+    worker.settle(&lease, with_child(payload(0).len())).await.expect("it frees as much as it adds");
+    assert_eq!(client.purge_packages("next", &[State::Ready], false).await.unwrap(), 1);
+
+    assert_eq!(drain(&scene, QUEUE, count - 1).await, (1..count).collect());
     let is_freed = async || (scene.cluster.status(1).await.ok()?.disk?.payload_bytes == 0).then_some(());
     wait::until("payload files to be removed", SOON, is_freed).await.unwrap();
     assert!(disk.free_bytes() > full);

@@ -7,6 +7,7 @@
 //! - `scheduling`: the scheduling features combined at random, against a model of their own.
 //! - `alerts`: their limits, and that every event is told.
 //! - `fairness`: equal workers end equal.
+//! - `memory`: the memory budget covers what packages allocate.
 //! - `fixtures`: bytes stored once must decode for ever.
 //! - `logs`: a log stored once must give the same states for ever.
 //!
@@ -22,6 +23,7 @@ mod fixtures;
 mod follower;
 mod limits;
 mod logs;
+mod memory;
 mod model;
 mod random;
 mod render;

@@ -12,6 +12,7 @@ pub const NAMES: &[&str] = &[
     "NODE_WIPED",
     "NO_QUORUM",
     "PAYLOAD_DAMAGED",
+    "REPLICATION_STALLED",
     "STATE_DIVERGED",
 ];
 
@@ -20,13 +21,16 @@ pub fn remedy(name: &str) -> &'static str {
     match name {
         "CERTIFICATE_EXPIRING" => "renew it with `wharf tls issue`, then send the node SIGHUP",
         "CLOCK_JUMP" | "CLOCK_SKEW" => "check time synchronisation (NTP) on the nodes",
-        "DISK_FULL" => "free space or enlarge the file system; do not delete log, snapshot or payload files",
+        "DISK_FULL" => {
+            "free space, such as before-recovery-* directories, or enlarge the file system; do not delete log, snapshot or payload files"
+        }
         "DISK_STALLED" => "check the node's kernel log and volume; do not stop another node",
         "LOG_REVERTED" => "run `wharf check`, and make sure that the disk honours fsync",
         "MEMORY_LIMIT" => "add workers, purge dead packages, or give the node more memory",
         "NODE_WIPED" => "restart it on its old data directory, or run `wharf cluster replace`",
         "NO_QUORUM" => "start the missing nodes; if a majority is lost for good, see `wharf cluster recover --help`",
         "PAYLOAD_DAMAGED" => "check the node's disk; purge dead packages whose payload no member has",
+        "REPLICATION_STALLED" => "fix the cause that the alarm names; do not stop another node meanwhile",
         "STATE_DIVERGED" => "run `wharf check`, and replace the node whose hash differs",
         _ => "see docs/reference/alarms.md of the node's release",
     }

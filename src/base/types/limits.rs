@@ -393,6 +393,8 @@ pub const LOG_CACHE_FULL_FOR_ENTRIES: u64 = 4_096;
 pub const INLINE_PAYLOAD_BYTES: usize = 64;
 /// Bytes of larger payloads that a node keeps in memory, by default.
 pub const PAYLOAD_CACHE_BYTES: u64 = 64 << 20;
+/// The default of `limits.scrub_rate`.
+pub const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
 /// Disk space set aside for completions and snapshots, at least.
 pub const DISK_RESERVE_BYTES: u64 = 256 << 20;
 

@@ -4,13 +4,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use crate::proto::internal::PayloadLocation;
 
 /// The number of a file that never exists. Payloads that a node did not receive refer to it.
 pub const MISSING_FILE: u64 = 0;
+
+/// The offset in [`MISSING_FILE`] of a payload that was dropped because its package is known to have finished.
+pub const DISCARDED_OFFSET: u32 = 1;
 
 /// What a node knows about one payload file. The file is removed once nothing holds this.
 #[derive(Debug, Default)]
@@ -20,6 +23,8 @@ pub struct PayloadFile {
     live: AtomicU64,
     is_open: AtomicBool,
     is_damaged: AtomicBool,
+    is_compacted: AtomicBool,
+    is_released: AtomicBool,
 }
 
 impl PayloadFile {
@@ -58,6 +63,26 @@ impl PayloadFile {
     pub fn mark_damaged(&self) -> bool {
         !self.is_damaged.swap(true, Relaxed)
     }
+
+    /// Call it before the state is pointed at copies of the file's payloads.
+    pub fn mark_compacted(&self) {
+        self.is_compacted.store(true, SeqCst);
+    }
+
+    /// Whether all of its packages have finished, so that a restart from a snapshot that refers to it would not miss it.
+    pub fn is_drained(&self) -> bool {
+        self.live.load(SeqCst) == 0 && !self.is_compacted.load(SeqCst) && !self.is_open()
+    }
+
+    /// Whether it was drained, and removed while a snapshot still referred to it.
+    pub fn is_released(&self) -> bool {
+        self.is_released.load(Relaxed)
+    }
+
+    pub fn mark_released(&self) {
+        self.is_released.store(true, Relaxed);
+        self.set_size(0);
+    }
 }
 
 /// A payload in a file.
@@ -93,7 +118,7 @@ impl Clone for StoredPayload {
 
 impl Drop for StoredPayload {
     fn drop(&mut self) {
-        self.file.live.fetch_sub(self.len.into(), Relaxed);
+        self.file.live.fetch_sub(self.len.into(), Release);
     }
 }
 
@@ -122,6 +147,10 @@ impl Pins {
     /// The total length of the payloads that were added.
     pub fn payload_bytes(&self) -> u64 {
         self.payload_bytes
+    }
+
+    pub fn files(&self) -> impl Iterator<Item = &Arc<PayloadFile>> {
+        self.files.values()
     }
 
     /// The files that no package needs any more. A new snapshot would release them.

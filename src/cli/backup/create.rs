@@ -1,14 +1,15 @@
 //! `wharf backup create`.
 
-use std::fs::File;
-use std::io::{self, BufReader, IsTerminal, Write};
+use std::io::{self, BufReader, IsTerminal, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
+use wharf_base::env::Env;
 use wharf_client::Client;
 use wharf_server::backup;
+use wharf_storage::disk::PendingFile;
 
 use crate::exit::{Exit, Failure};
 use crate::output;
@@ -60,13 +61,12 @@ impl Create {
             )
             .into());
         }
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let mut unfinished = tempfile::Builder::new().prefix(".wharf-backup-").tempfile_in(dir).with_context(failed)?;
-        let bytes = download(client, |data| unfinished.write_all(data).with_context(failed)).await?;
-        unfinished.as_file().sync_all().with_context(failed)?;
-        backup::check(BufReader::new(unfinished.reopen()?)).context("the backup that arrived cannot be used")?;
-        unfinished.persist(&path).map_err(|error| error.error).with_context(failed)?;
-        File::open(dir).and_then(|dir| dir.sync_all()).with_context(failed)?;
+        let temporary = path.with_file_name(format!(".wharf-backup-{:016x}", Env::real().random.next()));
+        let pending = PendingFile::create(temporary).with_context(failed)?;
+        let bytes = download(client, |data| pending.file().write_all(data).with_context(failed)).await?;
+        pending.file().rewind().with_context(failed)?;
+        backup::check(BufReader::new(pending.file())).context("the backup that arrived cannot be used")?;
+        pending.persist(&path).with_context(failed)?;
         Ok(bytes)
     }
 }

@@ -1,8 +1,9 @@
-//! `wharf backup …`, and `wharf cluster recover`.
+//! `wharf backup …`, `wharf cluster recover` and `wharf verify`.
 
 mod create;
 mod queue;
 pub mod recover;
+pub mod verify;
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -12,15 +13,17 @@ use std::sync::Arc;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use wharf_base::types::limits;
 use wharf_machine::Machine;
 use wharf_server::backup::{self, Header, seed};
-use wharf_storage::disk::RealDisk;
+use wharf_storage::disk::ScratchDisk;
 use wharf_storage::payloads::PayloadFiles;
 
 use super::args::{self, Output, Target};
 use super::exit::{Exit, Failure};
 use super::output::{self, Format, Row};
+
+/// Large, because each temporary file stays open.
+const SCRATCH_FILE_BYTES: u64 = 2 << 30;
 
 /// Create, verify and restore backups.
 #[derive(Args, Debug)]
@@ -88,10 +91,9 @@ impl BackupVerb {
             Verbs::Create(verb) => verb.run(&target.client()?).await,
             Verbs::Verify { file, output } => verify(&file, output.output),
             Verbs::Restore(Restore { file, queue: Some(queue), to, dead, .. }) => {
-                let (client, scratch) =
-                    (target.client()?, tempfile::tempdir().context("cannot create a temporary directory")?);
+                let client = target.client()?;
                 let payloads =
-                    PayloadFiles::open(Arc::new(RealDisk), &scratch.path().join("payloads"), limits::SEGMENT_BYTES)?;
+                    PayloadFiles::open(Arc::new(ScratchDisk::default()), &std::env::temp_dir(), SCRATCH_FILE_BYTES)?;
                 let (_, state) = read(&file, |from| backup::read_into(from, &payloads, Some(&queue)))?;
                 queue::restore(&client, (&state, &payloads), &queue, to.as_deref().unwrap_or(&queue), dead).await
             }

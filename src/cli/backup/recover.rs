@@ -38,6 +38,8 @@ impl Recover {
             survivor => survivor?,
         };
         let (identity, summary) = (survivor.identity(), survivor.state.summary());
+        let damage = super::verify::read_payloads(&survivor);
+        let lost = super::verify::lost_payloads(&damage);
         let position = |id: Option<wharf_storage::LogId>| {
             id.map_or("none".to_owned(), |id| format!("term {}, index {}", id.term, id.index))
         };
@@ -55,18 +57,35 @@ impl Recover {
             ("queues", summary.queues.to_string()),
             ("packages", summary.packages.to_string()),
             ("leases to return", summary.leases.to_string()),
+            ("damaged payloads", lost.clone().unwrap_or_else(|| "0".to_owned())),
         ])?;
+        damage.files.iter().take(super::verify::MAX_LINES).for_each(output::note);
+        if let Some(lost) = &lost {
+            output::note(format_args!(
+                "the payloads of {lost} will be lost; `wharf verify` lists them. Another surviving node may have intact copies"
+            ));
+        }
+        if let count @ 1.. = damage.finished_elsewhere {
+            output::note(format_args!(
+                "{count} packages have no payload here, because they had finished on the other nodes; they will fail with PAYLOAD_DAMAGED"
+            ));
+        }
         output::note_lines(
             "Whatever the other nodes confirmed after this node's last write will be lost, and packages completed since then\n\
              will run again. Never start the other nodes on their old data: together they could elect a second leader.",
         );
+        survivor.check_space()?;
         if self.consent.dry_run {
             return Ok(Exit::Ok);
         }
-        self.consent.ask(&format!("make node {} the only voter of a new cluster", identity.node))?;
+        let losing = lost.map(|lost| format!(", losing the payloads of {lost}")).unwrap_or_default();
+        self.consent.ask(&format!("make node {} the only voter of a new cluster{losing}", identity.node))?;
         let old = survivor.recover(Env::real().clock.wall(), self.paused)?;
         output::note(format_args!("recovered; the old files are in {} and can be deleted later", old.display()));
-        output::note("start this node, then add empty nodes with `wharf serve --join` and `wharf cluster add-node`");
+        output::note("until they are deleted, draining the recovered backlog frees no disk space");
+        output::note(
+            "start this node, then add empty nodes with `wharf serve --join` (instead of --cluster-node) and `wharf cluster add-node`",
+        );
         Ok(Exit::Ok)
     }
 }

@@ -11,6 +11,7 @@ use crate::entry::{WrittenCompletion, WrittenPackage};
 use crate::letters::{Label, STATE, letter_labels, result_of, under};
 use crate::on::settle::Room;
 use crate::on::submit::{Home, Verdict, cost};
+use crate::payloads::FanOut;
 use crate::state::Slot;
 use crate::tables::ids::Named;
 use crate::{Machine, Reject, Result, pattern};
@@ -120,12 +121,14 @@ impl Machine {
 
     /// `end`: the number of the end that it tells of, which no other has.
     pub(super) fn send_onward(&mut self, onward: Onward, end: u64) {
+        self.now.fan_out = onward.copies.first().and_then(|copy| FanOut::new(&copy.payload, onward.copies.len()));
         for copy in onward.copies {
             let Ok(name) = QueueName::parse(&copy.queue) else { continue };
             let Some(queue) = self.letter_box(&name) else { continue };
             let named = Named::from(&self.free_id(queue, &copy.id, end));
             self.obey(&WrittenPackage::of(&copy, named), Verdict::Take(Home::Queue(queue)));
         }
+        self.now.fan_out = None;
         if let Some(publish) = onward.published.filter(|_| self.listens) {
             self.tell_listeners(&publish);
         }

@@ -15,6 +15,7 @@ use crate::entry::WrittenPackage;
 use crate::letters::under;
 use crate::on::expect;
 use crate::on::submit::{Door, Planned, Verdict, check_fields, check_labels};
+use crate::payloads::FanOut;
 use crate::state::Route;
 use crate::tables::ids::Named;
 use crate::view::RouteView;
@@ -110,11 +111,13 @@ impl Machine {
         let repeated = !copies.is_empty() && verdicts.iter().all(|verdict| matches!(verdict, Verdict::Duplicate));
         let mut published = Vec::with_capacity(copies.len());
         package = under(&op.subject, package);
+        self.now.fan_out = FanOut::new(&package.payload, copies.len());
         for (copy, verdict) in copies.into_iter().zip(verdicts) {
             copy.onto(&mut package);
             let Submitted { duplicate, holder } = self.obey(&WrittenPackage::of(&package, named.clone()), verdict);
             published.push(Published { queue: copy.queue, duplicate, holder });
         }
+        self.now.fan_out = None;
         if self.listens && !repeated {
             self.tell_listeners(op);
         }

@@ -36,6 +36,7 @@ impl Machine {
         completions: &[WrittenCompletion<'_>],
     ) -> Result<Reply> {
         check_count("completions", completions.len())?;
+        self.evict_excess_results();
         let holder = self.hear_settler(speaker);
         let mut coming = self.warm_completions(holder, completions);
         let (mut room, only) = (Room::default(), self.confinement(speaker));
@@ -190,6 +191,9 @@ impl Machine {
                 field: format!("extensions[{place}].checkpoint"),
                 problem: format!("is {} bytes; the limit is {}", op.checkpoint.len(), limits::MAX_CHECKPOINT_BYTES),
             });
+        }
+        if !self.checkpoint_fits(self.state.packages.at(slot), op.checkpoint.len()) {
+            return Err(self.over_budget());
         }
         if !op.checkpoint.is_empty() {
             let package = self.state.packages.at_mut(slot);

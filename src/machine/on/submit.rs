@@ -16,7 +16,7 @@ use crate::settings::Settings;
 use crate::state::{OVERHEAD_BYTES, QueueNo, Slot};
 use crate::tables::ids::Named;
 use crate::view::{LABEL_BYTES, PackageBody, Profile};
-use crate::{Machine, Reject, Reply, Result, pattern, scheduling};
+use crate::{Machine, Reject, Reply, Result, overhead, pattern, scheduling};
 
 /// What an atomic submit would take so far.
 #[derive(Default)]
@@ -195,7 +195,7 @@ impl Machine {
 
     #[inline(always)]
     pub(crate) fn memory_cost_of(&self, new: &WrittenPackage<'_>) -> u64 {
-        self.memory_cost(cost(new), new.payload.len())
+        self.memory_cost(cost(new), new.payload.len()) + self.counted(overhead::of_new(new))
     }
 
     fn name_of<'a>(&'a self, home: &'a Home) -> &'a QueueName {
@@ -248,7 +248,11 @@ impl Machine {
     #[inline(always)]
     pub(crate) fn body_of(&self, new: &WrittenPackage<'_>, profile: Arc<Profile>) -> PackageBody {
         let priority = new.more.priority.map(|priority| priority.min(limits::MAX_PRIORITY) as u8);
-        PackageBody::new(profile, new.named.id.clone(), priority, self.state.wall, new.payload)
+        let (id, now) = (new.named.id.clone(), self.state.wall);
+        match self.now.fan_out.as_ref().and_then(|fan_out| fan_out.share(new.payload)) {
+            Some(shared) => PackageBody::external(profile, id, priority, now, triomphe::ArcUnion::from_second(shared)),
+            None => PackageBody::new(profile, id, priority, now, new.payload),
+        }
     }
 
     /// What the package has in common with others of its queue, shared with them where that is easily seen: it takes
@@ -438,7 +442,7 @@ impl Machine {
             return Err(Reject::DedupBudget { limit: self.dedup_budget() });
         }
         let budget = self.memory_budget();
-        let cost = self.memory_cost(cost, new.payload.len());
+        let cost = self.memory_cost(cost, new.payload.len()) + self.counted(overhead::of_new(new));
         if self.memory_needed().saturating_add(planned.bytes).saturating_add(cost)
             > budget.saturating_add(planned.allowance)
         {

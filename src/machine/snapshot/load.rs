@@ -21,6 +21,7 @@ use wharf_base::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as
 
 use super::{FORMAT, PACKAGE, TOMBSTONE_BYTES, scheduling};
 use crate::change::Carried;
+use crate::payloads::StoredRef;
 use crate::settings::{Cluster, Settings};
 use crate::state::{Alert, Happening, Package, Queue, QueueNo, Rare, Route, Session, Settlement, State, Sweep, Work};
 use crate::tables::slab::{NONE, Slab, Slot};
@@ -109,10 +110,15 @@ pub fn read_state(
     let mut sessions: Vec<Slot<Session>> = Vec::new();
     let mut profiles = Profiles::new();
     let mut state = State::new();
+    let mut shared = BTreeMap::new();
     let mut locate = |package: &SnapshotPackage| match package.stored {
         None => Ok(None),
         Some(at) if globals.version >= version::PAYLOAD_FILES && STORED_LENGTHS.contains(&(at.len as usize)) => {
-            Ok(Some(resolve(at)))
+            let stored = StoredRef::new(resolve(at));
+            Ok(Some(match package.shared_payload {
+                0 => stored,
+                number => shared.entry((number, at.file)).or_insert(stored).clone(),
+            }))
         }
         Some(_) => Err(broken("an invalid payload location")),
     };
@@ -258,7 +264,7 @@ fn load_session(stored: SnapshotSession) -> Session {
 /// Takes what it needs out of `stored`.
 fn load_package(
     stored: &mut SnapshotPackage,
-    (inline, on_disk): (&[u8], Option<StoredPayload>),
+    (inline, on_disk): (&[u8], Option<StoredRef>),
     queues: &[Slot<Queue>],
     profiles: &mut Profiles,
 ) -> Result<Package, Broken> {

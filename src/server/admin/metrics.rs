@@ -245,6 +245,13 @@ impl Write<'_> {
         self.gauge(metric::DISK_PAYLOAD_BYTES, "Bytes of payload files", disk.payload_bytes)?;
         let metrics = &sample.status.metrics;
         self.gauge(metric::PAYLOAD_CACHE_BYTES, "Bytes of payloads in memory", metrics.payload_cache_bytes)?;
+        self.counter(
+            metric::SNAPSHOT_RECEIVED_BYTES,
+            "Bytes of snapshots received from leaders",
+            metrics.snapshot_received_bytes,
+        )?;
+        self.counter(metric::SCRUBBED_BYTES, "Bytes read by the background scrub", metrics.scrubbed_bytes)?;
+        self.counter(metric::SCRUB_PASSES, "Completed passes of the background scrub", metrics.scrub_passes)?;
         self.counter(metric::PAYLOAD_FILES_DAMAGED, "Payload files found damaged", metrics.payload_files_damaged)?;
         let last_backup = sample.last_backup.map_or(0, |wall| wall.0 / 1_000);
         self.gauge(metric::LAST_BACKUP_SECONDS, "Unix time of the last confirmed backup, or 0", last_backup)?;

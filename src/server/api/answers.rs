@@ -28,16 +28,18 @@ pub fn taken(queue: &str, id: &str, fence: u64, Settled { count, written, .. }: 
     *count += 1;
 }
 
-/// The outcomes of settlements, for who made them.
-pub fn outcomes(settled: Settled) -> v1::Settled {
+/// The outcomes of settlements, for their worker. `on_refusal` gets the fence of each refused one.
+pub fn outcomes(settled: Settled, on_refusal: impl Fn(u64, &Refusal)) -> v1::Settled {
     if settled.refused.is_empty() {
         return v1::Settled::written(settled.written);
     }
     let mut told = v1::Settled::decode(&settled.written[..]).expect("it was written here");
     let mut budget = BatchBudget::default();
     for (place, refusal) in settled.refused {
-        let v1::Outcome { queue, id, status, .. } = &mut told.outcomes[place];
-        budget.fit(queue, id, status.insert(errors::message(Refusal::from(&*refusal))));
+        let v1::Outcome { queue, id, status, fence } = &mut told.outcomes[place];
+        let refusal = Refusal::from(&*refusal);
+        on_refusal(*fence, &refusal);
+        budget.fit(queue, id, status.insert(errors::message(refusal)));
     }
     told
 }
@@ -125,7 +127,7 @@ mod tests {
                 status: refused.contains(&place).then(|| errors::message(Refusal::from(&*refusal))),
             });
             let known = v1::Settled::from(known.collect::<Vec<_>>());
-            assert_eq!(outcomes(settled).encode_to_vec(), known.encode_to_vec());
+            assert_eq!(outcomes(settled, |_, _| {}).encode_to_vec(), known.encode_to_vec());
         }
     }
 
@@ -160,7 +162,7 @@ mod tests {
         let mut settled = with_capacity(count);
         (0..count).for_each(|_| taken("jobs", &"i".repeat(5_000), 1, &mut settled));
         settled.refused = (0..count).map(|place| (place, refusal.clone())).collect();
-        let told = outcomes(settled);
+        let told = outcomes(settled, |_, _| {});
         assert!(told.encoded_len() < 4 << 20, "{} bytes", told.encoded_len());
         let last = told.outcomes[count - 1].status.clone().expect("an error");
         assert_eq!(errors::reason(&errors::of_message(last)).as_deref(), Some("BAD_FIELD"));

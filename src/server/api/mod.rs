@@ -95,6 +95,7 @@ pub(crate) struct Core {
     doors: Doors,
     refused: Refused,
     releases: release_delay::ByPackage,
+    refusals: Arc<services::worker::capacity::Refusals>,
     /// Looks of calls that wait for packages.
     looks: Semaphore,
     /// Held by the backup under way.
@@ -132,6 +133,7 @@ impl Api {
             doors: Doors::default(),
             refused: Refused::default(),
             releases: release_delay::ByPackage::default(),
+            refusals: Arc::default(),
             looks: Semaphore::new(limits::WAIT_LOOKS_AT_ONCE),
             backing_up: Arc::new(Semaphore::new(1)),
             listeners: subscribe::Listeners::default(),

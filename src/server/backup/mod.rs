@@ -7,13 +7,13 @@
 //! 0 u32      | 0 u32      | BLAKE3 of all earlier bytes
 //! ```
 //!
-//! Integers are little endian. The canonical form (`snapshot.proto`) has every payload inline, and does not depend on how a
-//! node stores its state.
+//! Integers are little endian. The canonical form (`snapshot.proto`) has every payload inline, a shared one only once.
 //!
 //! Invariants: a frame is checked before it is decompressed. A file counts only once its final hash has been checked.
 
 pub mod rewrite;
 pub mod seed;
+mod survivor;
 
 use std::io::{self, BufWriter, Read, Write};
 
@@ -65,18 +65,19 @@ pub fn write(
 
 /// Reads a backup's state without the payloads that could be in files.
 pub fn read(from: impl Read) -> Result<(Header, Machine), Error> {
-    read_with(from, Extract::default(), |state| Machine::restore(state))
+    read_with(from, Some(Extract::default()), |state| Machine::restore(state))
 }
 
 /// Reads a backup's state, and writes the payloads of one queue, or of all, to `files`.
 pub fn read_into(from: impl Read, files: &PayloadFiles, queue: Option<&str>) -> Result<(Header, Machine), Error> {
     let payloads = queue.into_iter().fold(Extract::to(files), Extract::only);
-    read_with(from, payloads, |state| Machine::restore_with(state, version::CURRENT, &mut |at| files.resolve(at)))
+    read_with(from, Some(payloads), |state| Machine::restore_with(state, version::CURRENT, &mut |at| files.resolve(at)))
 }
 
+/// Without `payloads`, the state must refer to payload files instead of containing payloads.
 fn read_with(
     from: impl Read,
-    payloads: Extract,
+    payloads: Option<Extract>,
     restore: impl FnOnce(&mut dyn Read) -> Result<Machine, wharf_machine::Broken>,
 ) -> Result<(Header, Machine), Error> {
     let (header, mut frames) = FrameReader::open(from)?;
@@ -84,10 +85,21 @@ fn read_with(
         let (needs, knows) = (header.machine_version, version::CURRENT);
         return Err(Error::Newer(format!("machine version {needs}; this binary supports {knows}")));
     }
-    let mut records = Rewriter::new(zstd::Decoder::new(&mut frames)?, payloads);
-    let restored = restore(&mut records);
-    // A failure to store a payload is not the backup's fault.
-    let _pins = records.into_parts().1.finish()?;
+    // The seed of a recovery lacks its payloads anywhere else.
+    if header.keeps_payload_files != payloads.is_none() {
+        return Err(Error::NotABackup);
+    }
+    let mut decoder = zstd::Decoder::new(&mut frames)?;
+    let restored = match payloads {
+        None => restore(&mut decoder),
+        Some(payloads) => {
+            let mut records = Rewriter::new(&mut decoder, payloads);
+            let restored = restore(&mut records);
+            // A failure to store a payload is not the backup's fault.
+            records.into_parts().1.finish().map(|_| restored)?
+        }
+    };
+    drop(decoder);
     // What is wrong with the file explains what is wrong with its content.
     frames.finish()?;
     Ok((header, restored.map_err(|broken| Error::Damaged(broken.to_string()))?))

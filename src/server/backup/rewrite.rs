@@ -1,6 +1,8 @@
 //! Converts a serialized state between its two forms, one record at a time. A node's snapshots refer to its payload files.
 //! Backups and snapshot transfers have the payloads inline.
 
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
@@ -11,6 +13,7 @@ use wharf_base::proto::internal::snapshot_record::Record;
 use wharf_base::proto::internal::{PayloadLocation, SnapshotPackage, SnapshotRecord};
 use wharf_base::types::limits;
 use wharf_base::types::stored::{MISSING_FILE, Pins};
+use wharf_machine::payloads::{Found, StoredRef};
 use wharf_machine::version;
 use wharf_storage::payloads::{PayloadFiles, Reader, Writer};
 
@@ -24,28 +27,69 @@ pub trait Change {
     fn change(&mut self, queue: &str, package: &mut SnapshotPackage) -> io::Result<bool>;
 }
 
+/// Changes nothing.
+impl Change for () {
+    fn change(&mut self, _: &str, _: &mut SnapshotPackage) -> io::Result<bool> {
+        Ok(false)
+    }
+}
+
+/// Writes and syncs the payloads of these packages, which must be in memory. A shared payload is written only once.
+pub(crate) fn write_payloads(writer: &mut Writer, packages: &[Found]) -> io::Result<Vec<StoredRef>> {
+    let mut unsynced = BTreeMap::new();
+    let put = |Found { body, .. }: &Found| {
+        let Some(shared) = body.shared() else { return writer.put(body.payload()).map(StoredRef::new) };
+        Ok(match (shared.stored(), unsynced.entry(std::ptr::from_ref(shared))) {
+            (Some(stored), _) => stored.clone(),
+            (None, Entry::Occupied(entry)) => StoredRef::clone(entry.get()),
+            (None, Entry::Vacant(entry)) => entry.insert(StoredRef::new(writer.put(shared.bytes())?)).clone(),
+        })
+    };
+    let stored = packages.iter().map(put).collect::<io::Result<Vec<_>>>()?;
+    writer.sync()?;
+    let record = |(one, stored): (&Found, StoredRef)| match one.body.shared() {
+        Some(shared) => shared.store(stored).clone(),
+        None => stored,
+    };
+    Ok(packages.iter().zip(stored).map(record).collect())
+}
+
 /// Replaces locations with payloads.
 pub struct Inline<F> {
     files: PayloadFiles,
     reader: Reader,
     fallback: F,
+    /// The shared payloads that were inlined, if each is inlined only once.
+    inlined: Option<BTreeSet<u64>>,
 }
 
 impl<F: FnMut(&str, &SnapshotPackage) -> io::Result<Option<Bytes>>> Inline<F> {
     /// `fallback` supplies a payload that cannot be read. If it has none, the package is marked as missing its payload.
     pub fn new(files: &PayloadFiles, fallback: F) -> Self {
-        Self { files: files.clone(), reader: files.reader(), fallback }
+        Self { files: files.clone(), reader: files.reader(), fallback, inlined: None }
+    }
+
+    /// Whether a shared payload is inlined only in its first package. Readers before machine version 6 would lose the others.
+    pub fn deduplicating(self, is_on: bool) -> Self {
+        Self { inlined: is_on.then(BTreeSet::new), ..self }
     }
 }
 
 impl<F: FnMut(&str, &SnapshotPackage) -> io::Result<Option<Bytes>>> Change for Inline<F> {
     fn change(&mut self, queue: &str, package: &mut SnapshotPackage) -> io::Result<bool> {
         let Some(at) = package.stored else { return Ok(false) };
-        let payload = match self.reader.read(&self.files.resolve(at)) {
+        if package.shared_payload != 0 && self.inlined.as_mut().is_some_and(|all| !all.insert(package.shared_payload)) {
+            package.stored = Some(missing(at.len, at.crc));
+            return Ok(true);
+        }
+        let stored = self.files.resolve(at);
+        let payload = match self.reader.read(&stored) {
             Ok(payload) => Some(Bytes::copy_from_slice(payload)),
+            // A new snapshot without that file is about to be taken.
+            Err(error) if at.file != MISSING_FILE && stored.file().is_released() => return Err(error),
             Err(_) => (self.fallback)(queue, package)?,
         };
-        package.stored = payload.is_none().then_some(missing(at));
+        package.stored = payload.is_none().then_some(missing(at.len, at.crc));
         package.payload = payload.unwrap_or_default();
         Ok(true)
     }
@@ -56,6 +100,8 @@ impl<F: FnMut(&str, &SnapshotPackage) -> io::Result<Option<Bytes>>> Change for I
 pub struct Extract {
     writer: Option<Writer>,
     only_queue: Option<String>,
+    /// By `SnapshotPackage::shared_payload`.
+    shared: BTreeMap<u64, PayloadLocation>,
     pins: Pins,
     failure: Option<io::Error>,
 }
@@ -80,34 +126,37 @@ impl Extract {
 
 impl Change for Extract {
     fn change(&mut self, queue: &str, package: &mut SnapshotPackage) -> io::Result<bool> {
+        if let Some(at) = self.shared.get(&package.shared_payload) {
+            (package.payload, package.stored) = (Bytes::new(), Some(*at));
+            return Ok(true);
+        }
         if package.payload.len() <= limits::INLINE_PAYLOAD_BYTES {
             // Another node's location means nothing here.
-            package.stored = package.stored.map(missing);
+            package.stored = package.stored.map(|at| missing(at.len, at.crc));
             return Ok(package.stored.is_some());
         }
         let payload = std::mem::take(&mut package.payload);
-        let is_wanted = self.only_queue.as_ref().is_none_or(|only| only == queue);
+        // A later copy of a shared payload may be in the wanted queue.
+        let is_wanted = package.shared_payload != 0 || self.only_queue.as_ref().is_none_or(|only| only == queue);
         package.stored = Some(match self.writer.as_mut().filter(|_| is_wanted) {
             Some(writer) => {
                 let stored = writer.put(&payload);
                 let stored =
                     stored.inspect_err(|error| self.failure = Some(io::Error::new(error.kind(), error.to_string())))?;
                 self.pins.add(&stored);
+                self.shared
+                    .extend((package.shared_payload != 0).then_some((package.shared_payload, stored.location())));
                 stored.location()
             }
-            None => missing(PayloadLocation {
-                len: payload.len() as u32,
-                crc: crc32c::crc32c(&payload),
-                file: 0,
-                offset: 0,
-            }),
+            None => missing(payload.len() as u32, crc32c::crc32c(&payload)),
         });
         Ok(true)
     }
 }
 
-fn missing(at: PayloadLocation) -> PayloadLocation {
-    PayloadLocation { file: MISSING_FILE, offset: 0, ..at }
+/// The location of a payload that is in no file.
+pub(crate) fn missing(len: u32, crc: u32) -> PayloadLocation {
+    PayloadLocation { file: MISSING_FILE, offset: 0, len, crc }
 }
 
 /// Applies a [`Change`] to the state that is read from or written to `inner`.
@@ -132,6 +181,10 @@ impl<S, C: Change> Rewriter<S, C> {
     /// Whether the state's last record has passed.
     pub fn has_ended(&self) -> bool {
         self.has_ended
+    }
+
+    pub fn change_mut(&mut self) -> &mut C {
+        &mut self.change
     }
 
     pub fn into_parts(self) -> (S, C) {

@@ -1,34 +1,32 @@
 //! A seed is a backup in a data directory, from which the node forms a new cluster when it starts (`raft/membership`).
-//! `wharf backup restore` writes one from a backup file, and `wharf cluster recover` from the directory's own state.
+//! `wharf backup restore` writes one from a backup file, and `wharf cluster recover` from the directory's own state. The latter refers
+//! to the directory's payload files, which stay in place.
 //!
 //! Invariants: a seed appears by one rename, and nothing else changes before that. The files of the node that it replaces are
 //! moved aside afterwards, the identity last, and a start finishes that move if it was interrupted.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, Read};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::fs::{self, File};
+use std::io::{self, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use bytes::Bytes;
-use prost::Message;
-use wharf_base::proto::internal::Membership;
+use bytesize::ByteSize;
 use wharf_base::types::{Wall, limits};
-use wharf_machine::command::Batch;
-use wharf_machine::{Machine, Meta, version};
-use wharf_storage::disk::{Disk, RealDisk};
-use wharf_storage::home::Home;
-use wharf_storage::log::{Kind, Log, LogId};
+use wharf_machine::payloads::Found;
+use wharf_machine::view::PackageBody;
+use wharf_machine::{Machine, version};
+use wharf_storage::Identity;
+use wharf_storage::disk::{Disk, PendingFile, RealDisk};
 use wharf_storage::payloads::PayloadFiles;
-use wharf_storage::{Identity, wal};
 
-use super::rewrite::Inline;
+pub use super::survivor::{Damage, Survivor};
 use super::{FrameReader, Header};
 
-const SEED: &str = "seed";
+pub(super) const SEED: &str = "seed";
+pub(super) const PAYLOADS: &str = "payloads";
 const UNFINISHED: &str = "seed.tmp";
 /// What belongs to one incarnation of a node.
-const REPLACED: [&str; 5] = ["log", "snapshots", "payloads", "clean-stop", "identity"];
+const REPLACED: [&str; 5] = ["log", "snapshots", PAYLOADS, "clean-stop", "identity"];
 
 /// Why a data directory cannot be seeded or started.
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +71,10 @@ impl Seed {
             let aside = replaced_dir(dir, &header);
             RealDisk.create_dir(&aside)?;
             for name in REPLACED.into_iter().filter(|name| dir.join(name).exists()) {
-                fs::rename(dir.join(name), aside.join(name))?;
+                match name == PAYLOADS && header.keeps_payload_files {
+                    true => link_all(&dir.join(name), &aside.join(name))?,
+                    false => fs::rename(dir.join(name), aside.join(name))?,
+                }
                 RealDisk.sync_dir(&aside).and_then(|()| RealDisk.sync_dir(dir))?;
             }
         }
@@ -87,7 +88,13 @@ impl Seed {
 
     /// The first state of the new cluster, with its payloads in `files`.
     pub fn state(&self, now: Wall, files: &PayloadFiles) -> Result<Machine, Error> {
-        let read = super::read_into(BufReader::new(File::open(&self.path)?), files, None);
+        let from = BufReader::new(File::open(&self.path)?);
+        let read = match self.header.keeps_payload_files {
+            true => super::read_with(from, None, |state| {
+                Machine::restore_with(state, version::CURRENT, &mut |at| files.resolve(at))
+            }),
+            false => super::read_into(from, files, None),
+        };
         let (header, machine) = read.map_err(|error| Error::Unreadable(self.path.clone(), error))?;
         machine.reseeded(now, header.paused).map_err(|broken| Error::State(broken.to_string()))
     }
@@ -101,6 +108,20 @@ impl Seed {
     }
 }
 
+/// Hard links keep the replaced node's directory complete without a second copy of its payloads.
+fn link_all(from: &Path, to: &Path) -> io::Result<()> {
+    RealDisk.create_dir(to)?;
+    for name in RealDisk.list(from)? {
+        let (from, to) = (from.join(&name), to.join(&name));
+        // Left by an interrupted run. Copying onto a link would empty the original.
+        if to.try_exists()? {
+            fs::remove_file(&to)?;
+        }
+        fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop))?;
+    }
+    RealDisk.sync_dir(to)
+}
+
 fn lock(dir: &Path) -> Result<Box<dyn Send + Sync>, wharf_storage::Error> {
     RealDisk.lock(&dir.join("lock")).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => wharf_storage::Error::InUse { dir: dir.to_owned() },
@@ -108,7 +129,7 @@ fn lock(dir: &Path) -> Result<Box<dyn Send + Sync>, wharf_storage::Error> {
     })
 }
 
-fn replaced_dir(dir: &Path, header: &Header) -> PathBuf {
+pub(super) fn replaced_dir(dir: &Path, header: &Header) -> PathBuf {
     dir.join(format!("before-recovery-{:016x}", header.replaces))
 }
 
@@ -128,11 +149,13 @@ pub fn restore(dir: &Path, backup: impl Read, paused: bool) -> Result<Machine, E
     RealDisk.create_dir(dir)?;
     let _lock = lock(dir)?;
     check_empty(dir)?;
-    let restored = write(dir, |file| {
+    let restored = write(dir, |mut file| {
         let seed = |header| Header { paused, alone: false, replaces: 0, ..header };
         super::copy(backup, file, seed)?.map_err(Error::Backup)?;
-        let read = super::read(BufReader::new(File::open(dir.join(UNFINISHED))?));
-        read.and_then(|(_, state)| super::consistent(state)).map_err(Error::Backup)
+        file.rewind()?;
+        let state =
+            super::read(BufReader::new(file)).and_then(|(_, state)| super::consistent(state)).map_err(Error::Backup)?;
+        check_space(dir, &state, |_| true).map(|()| state)
     });
     if restored.is_err() && is_new {
         let _ = fs::remove_file(dir.join("lock")).and_then(|()| fs::remove_dir(dir));
@@ -141,101 +164,30 @@ pub fn restore(dir: &Path, backup: impl Read, paused: bool) -> Result<Machine, E
 }
 
 /// The file becomes the seed if `fill` succeeds.
-fn write<T>(dir: &Path, fill: impl FnOnce(&File) -> Result<T, Error>) -> Result<T, Error> {
-    let (unfinished, owner) = (dir.join(UNFINISHED), fs::metadata(dir)?);
-    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
-    // An operator may run this as root, in the directory of the service's user. Anyone else owns the files already.
-    for made in [&file, &File::open(dir.join("lock"))?] {
-        let _ = fchown(made, Some(owner.uid()), Some(owner.gid()));
-    }
-    let filled = fill(&file).inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
-    file.sync_all()?;
-    fs::rename(unfinished, dir.join(SEED))?;
-    RealDisk.sync_dir(dir)?;
+pub(super) fn write<T>(dir: &Path, fill: impl FnOnce(&File) -> Result<T, Error>) -> Result<T, Error> {
+    let pending = PendingFile::create(dir.join(UNFINISHED))?.owned_like_its_directory();
+    let filled = fill(pending.file())?;
+    pending.persist(&dir.join(SEED))?;
     Ok(filled)
 }
 
-/// A stopped node's data, which stays locked while this lives.
-pub struct Survivor {
-    home: Home,
-    /// With every entry of the log applied. Those after `committed` may have been confirmed to clients too.
-    pub state: Machine,
-    pub last: Option<LogId>,
-    /// The last entry that this node knew to be committed.
-    pub committed: Option<LogId>,
-    pub membership: Membership,
-}
-
-impl Survivor {
-    pub fn open(dir: &Path) -> Result<Self, Error> {
-        let identity = Identity::read(&RealDisk, dir)?.filter(|identity| identity.cluster.is_some());
-        if Seed::find(dir)?.is_some() {
-            return Err(Error::Seeded(dir.to_owned()));
-        }
-        let identity = identity.ok_or_else(|| Error::NoMember(dir.to_owned()))?;
-        let home = Home::open(Arc::new(RealDisk), dir, identity.node, identity.incarnation, wal::Options::default())?;
-        let broken = |error: &dyn std::fmt::Display| Error::State(error.to_string());
-        let restore =
-            |body: &mut dyn Read| Machine::restore_with(body, version::CURRENT, &mut |at| home.payloads.resolve(at));
-        let (meta, mut state) = match home.snapshots.read_latest(restore).0 {
-            Some((snapshot, state)) => (snapshot.meta, state.map_err(|error| broken(&error))?),
-            None => Default::default(),
-        };
-        home.check_covers(meta.last)?;
-        state.deliver(false);
-        let (mut last, mut membership) = (meta.last, meta.membership);
-        while last < home.log.ends().last {
-            let next = last.map_or(0, |id| id.index + 1);
-            let entries = home.log.read(next..u64::MAX, limits::MAX_APPEND_BYTES)?.wait()?;
-            if entries.first().is_none_or(|entry| entry.id.index != next) {
-                return Err(Error::State(format!("log entry {next} is missing")));
-            }
-            for entry in entries {
-                let meta = Meta { index: entry.id.index, term: entry.id.term };
-                let unusable =
-                    |error: &dyn std::fmt::Display| Error::State(format!("log entry {}: {error}", meta.index));
-                match entry.kind {
-                    Kind::Normal => {
-                        let batch = Batch::decode(entry.payload).map_err(|error| unusable(&error))?;
-                        state.apply(meta, &batch).map_err(|error| unusable(&error))?;
-                    }
-                    Kind::Membership => membership = entry.payload,
-                    Kind::Blank => {}
-                }
-                last = Some(entry.id);
-            }
-        }
-        let membership = Membership::decode(membership).map_err(|error| broken(&error))?;
-        if membership.members.is_empty() {
-            return Err(Error::NoMember(dir.to_owned()));
-        }
-        Ok(Self { committed: home.log.committed().max(meta.last), home, state, last, membership })
+/// Fails unless a node can start from a seed of this state, and store its `wanted` payloads.
+pub(super) fn check_space(dir: &Path, state: &Machine, wanted: impl Fn(&PackageBody) -> bool) -> Result<(), Error> {
+    let (mut payloads, mut inline) = (0, 0);
+    for Found { body, .. } in state.freeze().payloads(wanted) {
+        payloads += body.payload_len().div_ceil(body.payload_owners()) as u64;
+        inline += if body.shared().is_some() { 0 } else { body.cached_bytes() };
     }
-
-    pub fn identity(&self) -> Identity {
-        self.home.identity()
-    }
-
-    /// Makes the node form a new cluster by itself when it next starts. Returns where its old files are.
-    pub fn recover(self, now: Wall, paused: bool) -> Result<PathBuf, Error> {
-        let (identity, dir) = (self.identity(), self.home.dir().to_owned());
-        let header = Header {
-            cluster_id: identity.cluster.map(|id| id.0.to_vec()).unwrap_or_default().into(),
-            node: identity.node,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            machine_version: self.state.version(),
-            revision: self.state.revision().0,
-            create: now.0,
-            paused,
-            alone: true,
-            replaces: identity.incarnation,
-        };
-        // A damaged payload must not prevent the recovery of all others. The new cluster raises an alarm for it.
-        let payloads = Inline::new(&self.home.payloads, |_, _| Ok(None));
-        write(&dir, |file| Ok(super::write(&header, &self.state.freeze(), payloads, file, drop)?))?;
-        self.home.close();
-        drop(self);
-        Seed::find(&dir)?;
-        Ok(replaced_dir(&dir, &header))
-    }
+    // The seed, the first snapshot and the first two log segments.
+    let needed = payloads + 2 * (state.snapshot_bytes(u64::MAX) - inline) + 3 * limits::FIRST_SEGMENT_BYTES;
+    let free = RealDisk.space(dir)?.free_bytes;
+    let message = || {
+        format!(
+            "the node needs {} of free disk space to start, and {} has {}; free some space or use a larger disk",
+            ByteSize(needed),
+            dir.display(),
+            ByteSize(free)
+        )
+    };
+    if needed <= free { Ok(()) } else { Err(io::Error::new(io::ErrorKind::StorageFull, message()).into()) }
 }

@@ -201,6 +201,7 @@ fn the_bounds_and_paces_of_a_node_are_those_that_are_named() {
     assert_eq!(raft.snapshot_every.as_u64(), limits::SNAPSHOT_EVERY_LOG_BYTES);
     assert_eq!(raft.log_keep.as_u64(), limits::LOG_KEEP_BYTES);
     assert_eq!(Config::default().limits.payload_cache.as_u64(), limits::PAYLOAD_CACHE_BYTES);
+    assert_eq!(Config::default().limits.scrub_rate.as_u64(), limits::SCRUB_BYTES_PER_SECOND);
     let paces = [raft.heartbeat, raft.election_min, raft.election_max].map(|pace| pace.as_millis() as u64);
     assert_eq!(paces, [limits::HEARTBEAT_MS, limits::ELECTION_MIN_MS, limits::ELECTION_MAX_MS]);
 }

@@ -412,6 +412,7 @@ fn tuning(config: &Config, stretch_len: u64, blocking: Blocking) -> Tuning {
         snapshot_every_log_bytes: config.raft.snapshot_every.as_u64(),
         log_keep_bytes: config.raft.log_keep.as_u64(),
         stretch_len,
+        scrub_bytes_per_second: config.limits.scrub_rate.as_u64(),
         payload_cache_bytes: config.limits.payload_cache.as_u64(),
         keepalive: config.keepalive.to_peers(),
         memory_limit_bytes: memory_limit.unwrap_or(0),

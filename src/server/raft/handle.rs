@@ -26,8 +26,8 @@ use wharf_machine::{AttributeChange, Machine, Outcome, Publication, Reject, vers
 
 use super::alarms::Alarms;
 use super::apply::changes::Changes;
-use super::apply::machine_adapter::{Raft, State};
 use super::apply::ring::Ring;
+use super::apply::{Raft, State};
 pub use super::interface::{
     EffectBatch, Feed, FingerprintResult, Lane, Leader, ProposeError, Responder, Sink, Standing,
 };
@@ -62,6 +62,9 @@ pub(super) struct Inner {
     pub(super) standing: watch::Receiver<Standing>,
     pub(super) effects: Mutex<Option<mpsc::Receiver<Feed>>>,
     pub(super) disk: Arc<DataDir>,
+    pub(super) space: Arc<super::space::DiskSpace>,
+    #[cfg(test)]
+    pub(super) progress: Arc<super::transfer::progress::Progress>,
     pub(super) payloads: Arc<Payloads>,
     pub(super) alarms: Arc<Alarms>,
     pub(super) stopping: Arc<AtomicBool>,
@@ -123,6 +126,16 @@ impl Handle {
     /// Nothing new is taken: a quorum has disks without room.
     pub fn is_disk_full(&self) -> bool {
         self.inner.proposer.is_disk_full()
+    }
+
+    /// Whether a completion that stores, logs and frees so many bytes is accepted although the disks are full.
+    pub(crate) fn admits_completion(&self, stores: u64, logs: u64, frees: u64) -> bool {
+        self.inner.space.admits_completion(stores, logs, frees)
+    }
+
+    #[cfg(test)]
+    pub(super) fn progress(&self) -> &super::transfer::progress::Progress {
+        &self.inner.progress
     }
 
     /// A linearizable read point: confirms leadership with a quorum (read index, never a lease)

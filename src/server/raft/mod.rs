@@ -2,8 +2,8 @@
 //!
 //! A command goes from `handle` to `proposals` (group commit), through openraft to `store` and `transport`, and once
 //! committed to `apply`, whose outcome returns through the proposer. Beside that path are `election`, `membership`,
-//! `clock` (cluster time), `maintenance` (snapshots, log purging), `payloads`, `monitor` and `alarms`,
-//! `status` and `peer_server`.
+//! `clock` (cluster time), `maintenance` (snapshots, log purging), `transfer` (snapshots for followers), `payloads`,
+//! `space`, `probes`, `monitor` and `alarms`, `status` and `peer_server`.
 //!
 //! Invariants: nothing is confirmed that a quorum has not on disk; "not applied" is said only when
 //! it is certain; every peer call names who is meant, by incarnation. Only `raft` names
@@ -24,41 +24,44 @@ pub mod membership;
 mod monitor;
 pub mod payloads;
 pub mod peer_server;
+mod probes;
 mod proposals;
 mod runtime;
 mod settings;
+mod space;
 mod status;
 pub(crate) mod store;
 #[cfg(test)]
 pub(crate) mod tests;
+mod transfer;
 mod transport;
 pub mod types;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use apply::machine_adapter;
 use apply::recovery::{self, Recovered};
+pub use apply::state::died_applying;
+#[cfg(test)]
+pub(crate) use apply::state::naming as applying;
 pub use apply::{changes, ring};
 use election::{failover, leadership};
 pub use fatal::Fatal;
 pub use handle::Handle;
-pub use machine_adapter::died_applying;
-#[cfg(test)]
-pub(crate) use machine_adapter::naming as applying;
 pub use membership::bootstrap;
 use membership::bootstrap::{Bootstrap, BootstrapNode};
 use membership::reconfig;
 use membership::seeding::Seeding;
 use parking_lot::Mutex;
+use payloads::compaction::Job;
 use proposals::{proposer, read_index, ticker};
 pub use settings::{SkipEntry, Tuning};
 use status::counters;
 use store::data_dir;
 use store::log_store::LogStore;
-use store::snapshots::{Blocking, Shelf};
+use store::snapshots::{Blocking, SnapshotStore};
 pub use store::{log_store, snapshots};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use transport::network;
 use transport::peers::Peers;
 use types::Member;
@@ -67,6 +70,7 @@ use wharf_base::proto::direct::Direct;
 use wharf_base::proto::internal::peer_server::PeerServer;
 use wharf_base::types::{NodeId, limits};
 use wharf_storage::home::Claim;
+use wharf_storage::payloads::Journal;
 
 use crate::backup::seed::Seed;
 
@@ -117,33 +121,43 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
     let (fatal, fatal_out) = mpsc::channel(1);
     let counters = Arc::new(counters::Counters::default());
     let (state, effects) =
-        machine_adapter::State::new(node, machine_version, Arc::clone(&counters), blocking, skip_entry, fatal.clone());
+        apply::State::new(node, machine_version, Arc::clone(&counters), blocking, skip_entry, fatal.clone());
     let files = claim.payloads.clone();
     state.cache.configure(tuning.payload_cache_bytes);
-    tokio::spawn(payloads::cache::evict(Arc::clone(&state), files.clone()));
-    let Recovered { home, applier, snapshot } = recovery::recover(claim, &state).await?;
+    let (journaled, keeps_files) = (files.clone(), seed.as_ref().is_some_and(|seed| seed.header.keeps_payload_files));
+    let journal =
+        blocking.run(move || Journal::open(&journaled)).await.map_err(|error| Fatal::Log(error.to_string()))?;
+    let Recovered { home, applier, snapshot, fallback } = recovery::recover(claim, &state, keeps_files).await?;
     state.checks.enable();
     member.incarnation = home.identity().incarnation;
     let home = Arc::new(home);
     let disk = Arc::new(data_dir::DataDir::new(Arc::clone(&home)));
     let log = LogStore::new(disk.log());
-    let shelf = Arc::new(Shelf::new(disk.snapshots(), files.clone(), tuning.stretch_len));
-    snapshot.inspect(|kept| shelf.use_from_now(kept));
-    let adapter = machine_adapter::Adapter::new(applier, Arc::clone(&shelf), disk.log());
+    let store = Arc::new(SnapshotStore::new(disk.snapshots(), files.clone(), tuning.stretch_len));
+    snapshot.inspect(|kept| store.set_current(kept));
+    let adapter = apply::adapter::Adapter::new(applier, Arc::clone(&store), disk.log());
     let peers = Arc::new(Peers::new(node, member, home, machine_version, env));
-    peers.set_room(disk.look(state.machine.read().snapshot_bytes(u64::MAX)));
     peers.report(|health| {
         (health.memory_limit, health.holds_version) = (tuning.memory_limit_bytes, tuning.holds_version)
     });
     let first_term = disk.log().vote().map_or(0, |vote| vote.term);
     let channels = Arc::new(network::Channels::new(Arc::clone(&peers), tuning.keepalive));
     let gone_vote = Arc::new(network::GoneVote::default());
+    let (standing, standing_out) = watch::channel(handle::Standing::default());
+    let proposer =
+        Arc::new(proposer::Proposer::new(standing_out.clone(), Arc::clone(&state.version), Arc::clone(&counters)));
+    let alarms = Arc::new(alarms::Alarms::new(Arc::clone(&peers.env().clock)));
+    let space =
+        Arc::new(space::DiskSpace::new(state.clone(), disk.clone(), peers.clone(), proposer.clone(), alarms.clone()));
+    let progress = Arc::new(transfer::progress::Progress::default());
     let network = network::Network {
         peers: Arc::clone(&peers),
         channels: Arc::clone(&channels),
         gone_vote: Arc::clone(&gone_vote),
         spares: Arc::default(),
         payloads: files.clone(),
+        progress: Arc::clone(&progress),
+        space: Arc::clone(&space),
         blocking,
     };
     let stopped = |error: &dyn std::fmt::Display| Fatal::Raft(error.to_string());
@@ -151,13 +165,15 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
     let raft =
         openraft::Raft::new(node, config, network, log.clone(), adapter).await.map_err(|error| stopped(&error))?;
 
+    state.cache.end_replay();
+    if let Err(refused) = fallback.check(&files) {
+        let _ = raft.shutdown().await;
+        return Err(refused);
+    }
     let stamper = Arc::new(clock::Stamper::new(Arc::clone(&state.time), Arc::clone(&peers)));
-    let (standing, standing_out) = watch::channel(handle::Standing::default());
-    let proposer =
-        Arc::new(proposer::Proposer::new(standing_out.clone(), Arc::clone(&state.version), Arc::clone(&counters)));
     let stopping = Arc::new(AtomicBool::new(false));
-    let alarms = Arc::new(alarms::Alarms::new(Arc::clone(&peers.env().clock)));
     let payloads = Arc::new(payloads::Payloads {
+        reads: Arc::new(Semaphore::new(payloads::CONCURRENT_READS)),
         files,
         state: Arc::clone(&state),
         peers: Arc::clone(&peers),
@@ -192,23 +208,47 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         standing: standing_out.clone(),
         one: Arc::default(),
     });
-    let guard = peer_server::CommitGuard { log: log.clone(), fatal: fatal.clone() };
+    let guard = peer_server::CommitGuard { log: log.clone(), space: Arc::clone(&space), fatal: fatal.clone() };
     let maintenance = maintenance::Maintenance {
         raft: raft.clone(),
         log,
         state: Arc::clone(&state),
-        shelf: Arc::clone(&shelf),
+        snapshots: Arc::clone(&store),
         peers: Arc::clone(&peers),
-        channels: Arc::clone(&channels),
-        proposer: Arc::clone(&proposer),
+        progress: Arc::clone(&progress),
         reconfig: Arc::clone(&reconfig),
         disk: Arc::clone(&disk),
+        space: Arc::clone(&space),
         standing: standing_out.clone(),
-        alarms: Arc::clone(&alarms),
         tuning,
+    };
+    let prober = probes::Prober {
+        raft: raft.clone(),
+        peers: Arc::clone(&peers),
+        channels: Arc::clone(&channels),
+        alarms: Arc::clone(&alarms),
         fatal: fatal.clone(),
     };
+    let receiver = Arc::new(transfer::receive::Receiver {
+        raft: raft.clone(),
+        peers: Arc::clone(&peers),
+        state: Arc::clone(&state),
+        snapshots: Arc::clone(&store),
+        disk: Arc::clone(&disk),
+        space: Arc::clone(&space),
+        journal: Arc::new(journal.into()),
+    });
+    let reclaimer = payloads::reclaim::Reclaimer {
+        state: Arc::clone(&state),
+        snapshots: Arc::clone(&store),
+        receiver: Arc::clone(&receiver),
+        log: disk.log(),
+        space: Arc::clone(&space),
+        alarms: Arc::clone(&alarms),
+        keeps_files,
+    };
     let monitor = monitor::Monitor {
+        progress: Arc::clone(&progress),
         raft: raft.clone(),
         state: Arc::clone(&state),
         peers: Arc::clone(&peers),
@@ -224,7 +264,7 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         peers: Arc::clone(&peers),
         channels: Arc::clone(&channels),
         nodes: bootstrap.clone(),
-        seed: seed.clone().map(|seed| Seeding { seed, shelf: Arc::clone(&shelf), blocking }),
+        seed: seed.clone().map(|seed| Seeding { seed, store: Arc::clone(&store), blocking }),
     };
 
     tokio::spawn(leadership.run());
@@ -232,7 +272,15 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
     tokio::spawn(ticker::run(Arc::clone(&state), stamper, Arc::clone(&proposer), standing_out.clone()));
     tokio::spawn(Arc::clone(&failover).run(raft.clone()));
     tokio::spawn(maintenance.run());
-    tokio::spawn(payloads::compaction::run(Arc::clone(&payloads), Arc::clone(&disk), Arc::clone(&alarms)));
+    tokio::spawn(prober.run());
+    tokio::spawn(Arc::clone(&space).run(payloads.files.clone()));
+    tokio::spawn(reclaimer.run());
+    for job in [Job::Compact, Job::Repair] {
+        tokio::spawn(payloads::compaction::run(job, Arc::clone(&payloads), Arc::clone(&space)));
+    }
+    if let bytes_per_second @ 1.. = tuning.scrub_bytes_per_second {
+        tokio::spawn(payloads::scrub::Scrubber { state: Arc::clone(&state), snapshots: store, bytes_per_second }.run());
+    }
     tokio::spawn(monitor.run());
     tokio::spawn(Arc::clone(&state.changes).route());
     tokio::spawn(Arc::clone(&reconfig).run());
@@ -248,11 +296,9 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         peers: Arc::clone(&peers),
         failover,
         state: Arc::clone(&state),
-        shelf,
+        receiver,
         payloads: Arc::clone(&payloads),
-        blocking,
         bootstrap_digest: bootstrap::digest(&bootstrap),
-        installing: Arc::default(),
         guard,
         seed: seed.as_ref().map(Seed::origin).unwrap_or_default(),
     };
@@ -267,6 +313,9 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         standing: standing_out,
         effects: Mutex::new(Some(effects)),
         disk,
+        space,
+        #[cfg(test)]
+        progress,
         payloads,
         alarms,
         stopping,

@@ -15,12 +15,13 @@ use wharf_machine::command::{CheckState, Command, Op, SetNodeMemory};
 use wharf_machine::version;
 
 use super::alarms::{Alarms, list};
-use super::apply::machine_adapter::{Raft, State};
+use super::apply::{Raft, State};
 use super::clock::Stamper;
 use super::interface::{Lane, Responder, Standing};
 use super::membership::reconfig::Reconfig;
 use super::proposals::proposer::Proposer;
 use super::store::data_dir::DataDir;
+use super::transfer::progress::Progress;
 use super::transport::peers::{PeerView, Peers};
 
 const EVERY: Duration = Duration::from_millis(500);
@@ -40,6 +41,7 @@ pub struct Monitor {
     pub proposer: Arc<Proposer>,
     pub stamper: Arc<Stamper>,
     pub reconfig: Arc<Reconfig>,
+    pub progress: Arc<Progress>,
     pub disk: Arc<DataDir>,
     pub standing: watch::Receiver<Standing>,
     pub alarms: Arc<Alarms>,
@@ -75,6 +77,7 @@ impl Monitor {
             self.check_quorum(&mut has_quorum);
             self.check_clocks();
             self.check_logs();
+            self.check_replication(&others);
             self.check_states(&others, &mut diverged, &mut checked);
             self.check_memory(&others);
         }
@@ -136,6 +139,21 @@ impl Monitor {
         let jump = self.peers.clock.last_jump().filter(|(at, _)| at.elapsed() < EVENT_ALARM);
         let message = |(_, ms)| format!("the system clock of node {} jumped by {ms} ms", self.peers.node);
         self.alarms.set("CLOCK_JUMP", jump.map(message));
+    }
+
+    fn check_replication(&self, others: &[PeerView]) {
+        let view = self.raft.metrics().borrow_watched().clone();
+        let matched = |peer: &PeerView| Some(view.replication.as_ref()?.get(&peer.node)?.map_or(0, |id| id.index));
+        // A member whose Raft core waits for disk space answers nothing, but it still sends probes.
+        let runs = |peer: &PeerView| {
+            peer.is_out_of_space() && self.peers.last_word(peer.node).is_some_and(|at| at.elapsed() < DISK_STALL)
+        };
+        let others: Vec<_> =
+            others.iter().map(|peer| PeerView { reachable: peer.reachable || runs(peer), ..peer.clone() }).collect();
+        let peers: Vec<_> = others.iter().filter_map(|peer| Some((peer, matched(peer)?))).collect();
+        // The end of the log, because a stalled member may be what keeps entries from being committed.
+        self.progress.update(&peers, view.last_log_index.unwrap_or(0));
+        self.alarms.set("REPLICATION_STALLED", self.progress.alarm());
     }
 
     fn check_logs(&self) {

@@ -3,7 +3,6 @@
 //! Invariants: the envelope is checked on every call before anything else; a mismatch is refused
 //! with what to do. Nothing here decides: Raft, failover and bootstrap do.
 
-use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,6 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::AppendEntriesRequest;
-use openraft::{SnapshotMeta, StoredMembership};
 use tonic::{Request, Response, Status, Streaming};
 use wharf_base::proto::direct::Direct;
 use wharf_base::proto::incoming::Incoming;
@@ -19,17 +17,17 @@ use wharf_base::proto::internal as pb;
 use wharf_base::proto::internal::peer_server::{Peer, PeerServer};
 use wharf_base::types::limits;
 
-use super::apply::machine_adapter::{Raft, State};
+use super::apply::{Raft, State};
 use super::election::failover::Failover;
 use super::fatal::Fatal;
 use super::payloads::Payloads;
+use super::space::DiskSpace;
 use super::store::log_store::LogStore;
-use super::store::snapshots::{Blocking, Shelf, Snapshot, meta_to_stored};
+use super::transfer::receive::Receiver;
 use super::transport::convert;
 use super::transport::network::APPEND_STREAM;
 use super::transport::peers::{Inbound, Peers};
 use super::types::TypeConfig;
-use crate::backup::rewrite::{Extract, Rewriter};
 
 /// How the peer listener's server must be set: as the clients of `network` are.
 pub fn configure(server: tonic::transport::Server) -> tonic::transport::Server {
@@ -50,26 +48,29 @@ pub struct Service {
     pub(super) peers: Arc<Peers>,
     pub(super) failover: Arc<Failover>,
     pub(super) state: Arc<State>,
-    pub(super) shelf: Arc<Shelf>,
+    pub(super) receiver: Arc<Receiver>,
     pub(super) payloads: Arc<Payloads>,
-    pub(super) blocking: Blocking,
     pub(super) bootstrap_digest: Bytes,
-    /// Held while a snapshot is installed.
-    pub(super) installing: Arc<tokio::sync::Mutex<()>>,
     pub(super) guard: CommitGuard,
     /// See `Seed::origin`.
     pub(super) seed: Bytes,
 }
 
-/// Stops the node before it acknowledges entries that differ from its committed ones.
+/// Stops the node before it acknowledges entries that differ from its committed ones, and refuses entries while
+/// replication is paused.
 #[derive(Clone)]
 pub(super) struct CommitGuard {
     pub log: LogStore,
+    pub space: Arc<DiskSpace>,
     pub fatal: tokio::sync::mpsc::Sender<Fatal>,
 }
 
 impl CommitGuard {
     fn admit(&self, request: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+        let bytes = request.entries.iter().map(|entry| entry.payload.len() as u64).sum();
+        if bytes > 0 && !self.space.admits_entries(bytes) {
+            return Err(Status::resource_exhausted("the disk is nearly full"));
+        }
         let request = convert::append(request)?;
         self.log.check_append(&request).map_err(|why| {
             // An earlier reason takes precedence.
@@ -97,59 +98,10 @@ impl Service {
         let leader = self.raft.server_metrics().borrow_watched().current_leader;
         leader.is_none_or(|leader| leader != self.peers.node && !self.peers.hears(leader))
     }
-
-    async fn receive(&self, mut chunks: Streaming<pb::SnapshotChunk>) -> Result<pb::SnapshotResponse, Status> {
-        let first = chunks.message().await?.ok_or_else(|| Status::invalid_argument("no snapshot"))?;
-        let mut head = first.head.ok_or_else(|| Status::invalid_argument("the snapshot stream has no header"))?;
-        let from = self.peers.check(head.envelope.take())?;
-        let vote = convert::vote(head.vote.take())?;
-        let membership = convert::membership(head.membership.take().unwrap_or_default())?;
-        let meta = SnapshotMeta {
-            last_log_id: head.last_log_id.as_ref().map(convert::log_id),
-            last_membership: StoredMembership::new(head.membership_log_id.as_ref().map(convert::log_id), membership),
-        };
-        tracing::info!(from, size_bytes = head.size_bytes, "receiving a snapshot");
-
-        let failed = |error: std::io::Error| Status::internal(format!("cannot store the snapshot: {error}"));
-        let file = self.shelf.files().receive(meta_to_stored(&meta), head.size_bytes).map_err(failed)?;
-        let mut file = Rewriter::new(file, Extract::to(self.shelf.payloads()));
-        let mut received = 0;
-        let mut next = Some(first.data);
-        while let Some(data) = next {
-            received += data.len() as u64;
-            if received > head.size_bytes {
-                return Err(Status::invalid_argument("the snapshot is longer than its header declares"));
-            }
-            let written = self.blocking.run(move || file.write_all(&data).map(|()| file)).await;
-            file = written.and_then(|result| result).map_err(failed)?;
-            next = chunks.message().await?.map(|chunk| chunk.data);
-        }
-        if !file.has_ended() {
-            return Err(Status::data_loss("the snapshot stream ended early"));
-        }
-        // Whatever goes wrong once Raft has it ends the node.
-        let (file, payloads) = file.into_parts();
-        let complete = move || payloads.finish().and_then(|pins| Ok(file.complete()?.pinning(pins)));
-        let complete = self.blocking.run(complete).await.and_then(|result| result).map_err(failed)?;
-        let snapshot = openraft::Snapshot { meta, snapshot: Snapshot::Received(complete) };
-        // openraft answers a second snapshot before the first is durable, and lets apply overtake it. So one is installed at
-        // a time, in a task that outlives a cancelled call.
-        let (raft, turn) = (self.raft.clone(), Arc::clone(&self.installing).lock_owned().await);
-        let install = tokio::spawn(async move {
-            let _turn = turn;
-            let response = raft.install_full_snapshot(vote, snapshot).await?;
-            // It also answers at once if the log already covers the snapshot. A heartbeat waits until that log is flushed.
-            let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-            raft.append_entries(heartbeat).await?;
-            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(response)
-        });
-        let response = install.await.map_err(stopped)?.map_err(stopped)?;
-        Ok(pb::SnapshotResponse { vote: Some(convert::vote_to_proto(&response.vote)) })
-    }
 }
 
-/// Raft runs no more.
-fn stopped(error: impl std::fmt::Display) -> Status {
+/// Raft has stopped.
+pub(super) fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("the node is stopping: {error}"))
 }
 
@@ -223,7 +175,7 @@ impl Peer for Service {
         &self,
         request: Request<Streaming<pb::SnapshotChunk>>,
     ) -> Result<Response<pb::SnapshotResponse>, Status> {
-        self.receive(request.into_inner()).await.map(Response::new)
+        self.receiver.receive(request.into_inner()).await.map(Response::new)
     }
 
     async fn fetch_payload(

@@ -22,6 +22,8 @@ pub struct Tuning {
     pub stretch_len: u64,
     /// Bytes of payloads that stay in memory.
     pub payload_cache_bytes: u64,
+    /// How fast the background scrub reads. 0 disables it.
+    pub scrub_bytes_per_second: u64,
     pub keepalive: Keepalive,
     /// The memory that this process may use. 0: no limit.
     pub memory_limit_bytes: u64,
@@ -47,6 +49,7 @@ impl Default for Tuning {
             log_keep_bytes: limits::LOG_KEEP_BYTES,
             stretch_len: limits::TOMBSTONES_A_STRETCH,
             payload_cache_bytes: limits::PAYLOAD_CACHE_BYTES,
+            scrub_bytes_per_second: limits::SCRUB_BYTES_PER_SECOND,
             keepalive: Keepalive::TO_PEERS,
             memory_limit_bytes: 0,
             holds_version: false,

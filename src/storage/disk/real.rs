@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,14 +21,14 @@ const SHARED_READ_BYTES: usize = 16 << 20;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
-struct RealFile {
+pub(super) struct RealFile {
     file: fs::File,
     /// The same past the system's cache, where that is possible.
     direct: Option<fs::File>,
     path: PathBuf,
 }
 
-fn at<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> io::Error + 'a {
+pub(super) fn at<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> io::Error + 'a {
     move |error| io::Error::new(error.kind(), format!("cannot {what} {}: {error}", path.display()))
 }
 
@@ -54,7 +54,23 @@ fn make_private(path: &Path, file: &fs::File) -> io::Result<()> {
     Ok(())
 }
 
+/// Root may run a command in the directory of the service's user, who must be able to open what it creates.
+pub(super) fn inherit_owner(path: &Path, file: &fs::File) {
+    // Not through a link, which could lead to any file.
+    if rustix::process::geteuid().is_root()
+        && !path.is_symlink()
+        && let Some(Ok(parent)) = path.parent().map(fs::metadata)
+    {
+        let _ = fchown(file, Some(parent.uid()), Some(parent.gid()));
+    }
+}
+
 impl RealFile {
+    /// `path` is for error messages.
+    pub(super) fn buffered(file: fs::File, path: &Path) -> Self {
+        Self { file, direct: None, path: path.to_path_buf() }
+    }
+
     fn open(path: &Path, options: &OpenOptions) -> io::Result<Arc<dyn File>> {
         let mut file = Self::open_raw(path, options)?;
         file.go_direct();
@@ -64,7 +80,7 @@ impl RealFile {
     fn open_raw(path: &Path, options: &OpenOptions) -> io::Result<Self> {
         let file = options.open(path).map_err(at("open", path))?;
         make_private(path, &file)?;
-        Ok(Self { file, direct: None, path: path.to_path_buf() })
+        Ok(Self::buffered(file, path))
     }
 
     /// The same past the system's cache, where that is possible.
@@ -122,7 +138,7 @@ fn refuses(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported)
 }
 
-fn options() -> OpenOptions {
+pub(super) fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).mode(0o600);
     options
@@ -147,7 +163,10 @@ impl Disk for RealDisk {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        RealFile::open(path, options().create(true).truncate(true))
+        let mut file = RealFile::open_raw(path, options().create(true).truncate(true))?;
+        inherit_owner(path, &file.file);
+        file.go_direct();
+        Ok(Arc::new(file))
     }
 
     fn create_zeroed(&self, path: &Path, len: u64) -> io::Result<Arc<dyn File>> {
@@ -193,6 +212,7 @@ impl Disk for RealDisk {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let file = RealFile::open_raw(path, options().create(true))?.file;
+        inherit_owner(path, &file);
         flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|error| at("lock", path)(error.into()))?;
         Ok(Box::new(file))
     }
@@ -214,6 +234,10 @@ impl File for RealFile {
     fn read_ahead(&self, offset: u64, len: u64) {
         // Only a hint.
         let _ = fadvise(&self.file, offset, std::num::NonZero::new(len), Advice::WillNeed);
+    }
+
+    fn uncache(&self, offset: u64, len: u64) {
+        let _ = fadvise(&self.file, offset, std::num::NonZero::new(len), Advice::DontNeed);
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

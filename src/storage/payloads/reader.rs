@@ -10,7 +10,7 @@ use wharf_base::proto::internal::PayloadLocation;
 use wharf_base::types::stored::StoredPayload;
 
 use super::PayloadFiles;
-use crate::disk::{File, read_full};
+use crate::disk::{File, PAGE_BYTES, read_full};
 
 /// Consecutive small payloads are read together, up to this much.
 const WINDOW_BYTES: usize = 32 << 10;
@@ -30,11 +30,23 @@ pub struct Reader {
     window: Vec<u8>,
     /// The file and the offset at which the window starts.
     start: (u64, u64),
+    is_uncached: bool,
+    bytes_read: u64,
 }
 
 impl Reader {
     pub(super) fn new(files: PayloadFiles) -> Self {
-        Self { files, open: BTreeMap::new(), window: Vec::new(), start: (0, 0) }
+        Self { files, open: BTreeMap::new(), window: Vec::new(), start: (0, 0), is_uncached: false, bytes_read: 0 }
+    }
+
+    /// Does not read ahead, and leaves nothing in the system's cache.
+    pub fn uncached(self) -> Self {
+        Self { is_uncached: true, ..self }
+    }
+
+    /// How much it has read from files, in whole pages.
+    pub fn bytes_read(&self) -> u64 {
+        self.bytes_read
     }
 
     /// Returns the payload if it matches its checksum. Otherwise its file is marked as damaged.
@@ -45,6 +57,7 @@ impl Reader {
         }
         let cause = match self.fill(at).map(|()| self.find(at)) {
             Ok(Some(range)) => return Ok(&self.window[range]),
+            _ if payload.file().is_released() => return Err(io::Error::other("the package has finished")),
             Ok(None) => format!("the {} bytes at offset {} fail their checksum", at.len, at.offset),
             Err(error) if error.kind() == io::ErrorKind::NotFound => error.to_string(),
             Err(error) => {
@@ -77,12 +90,18 @@ impl Reader {
             Entry::Vacant(entry) => entry.insert(self.files.inner.disk.open(&self.files.path(at.file))?),
         };
         let end = offset + len as u64;
-        if offset == 0 || offset / READ_AHEAD_BYTES < end / READ_AHEAD_BYTES {
+        if !self.is_uncached && (offset == 0 || offset / READ_AHEAD_BYTES < end / READ_AHEAD_BYTES) {
             file.read_ahead(end, 2 * READ_AHEAD_BYTES);
         }
         self.start = (at.file, offset);
         self.window.resize(len, 0);
         let read = read_full(&**file, &mut self.window, offset);
+        let first_page = offset - offset % PAGE_BYTES as u64;
+        let pages = end.next_multiple_of(PAGE_BYTES as u64) - first_page;
+        self.bytes_read += pages;
+        if self.is_uncached {
+            file.uncache(first_page, pages);
+        }
         self.window.truncate(*read.as_ref().unwrap_or(&0));
         read.map(drop)
     }

@@ -123,3 +123,46 @@ fn a_writer_continues_in_a_new_file_after_a_full_disk() {
     assert!(second.file > first.file);
     assert_eq!(read(&files, &[first, second]), [true; 2]);
 }
+
+#[test]
+fn the_journal_keeps_its_payloads_through_a_power_loss_until_it_is_cleared() {
+    let disk = SimDisk::new();
+    let files = open(&disk).unwrap();
+    let (mut journal, locations) = (Journal::open(&files), write(&files, 4));
+    let key = |number: usize| Key::new(locations[number].len, locations[number].crc, 7, number as u64);
+    journal.append((0..12).map(|number| (key(number), files.resolve(locations[number]))).collect()).unwrap();
+    disk.crash(Crash::DropUnsynced);
+    disk.open(Path::new("/payloads/transfer.journal")).unwrap().write_at(b"x", 3 * 40 + 33).unwrap();
+    let lost = locations[11].file;
+    disk.remove(&files.path(lost)).unwrap();
+
+    let files = open(&disk).unwrap();
+    let mut journal = Journal::open(&files);
+    files.remove_unused().unwrap();
+    for (number, at) in locations.iter().enumerate() {
+        let read = journal.get(&key(number)).map(|stored| files.reader().read(stored).unwrap().to_vec());
+        assert_eq!(read, (number != 3 && at.file != lost).then(|| payload(number)));
+    }
+    assert!(write(&files, 1)[0].file > lost, "a listed file number is not reused");
+    assert!(!journal.is_obsolete(0) && journal.is_obsolete(11));
+    journal.clear().and_then(|()| files.remove_unused()).unwrap();
+    assert!(disk.list(Path::new("/payloads")).unwrap().is_empty());
+}
+
+#[test]
+fn a_released_file_is_not_damage_after_a_restart() {
+    let disk = SimDisk::new();
+    let files = open(&disk).unwrap();
+    let at = write(&files, 1)[0];
+    let file = Arc::clone(files.resolve(at).file());
+    assert!(file.is_drained());
+    files.release(&file).unwrap();
+    disk.sync_dir(Path::new("/payloads")).unwrap();
+    disk.crash(Crash::DropUnsynced);
+
+    let files = open(&disk).unwrap();
+    assert!(!is_damage(&files.reader().read(&files.resolve(at)).unwrap_err()));
+    assert_eq!((files.damages(), files.disk_bytes()), (0, 0));
+    files.remove_unused().unwrap();
+    assert!(disk.list(Path::new("/payloads")).unwrap().is_empty());
+}

@@ -66,7 +66,9 @@ impl Writer {
         let Current { file, handle, synced, unwritten } = &mut current;
         unwritten.resize(unwritten.len().next_multiple_of(PAGE_BYTES));
         let sync = || if mutant::is(Mutant::SkipPayloadSync) { Ok(()) } else { handle.sync() };
-        self.files.change(|_| handle.write_at(unwritten, *synced).and_then(|()| sync()))?;
+        let written = self.files.change(|_| handle.write_at(unwritten, *synced).and_then(|()| sync()));
+        // A partial write must not keep the last free space.
+        written.inspect_err(|_| _ = self.files.change(|_| handle.shorten(*synced)).map(|()| file.set_size(*synced)))?;
         *synced += unwritten.len() as u64;
         file.set_size(*synced);
         unwritten.resize(0);

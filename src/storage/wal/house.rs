@@ -21,6 +21,7 @@ use super::segment::Segment;
 use super::shared::Shared;
 use crate::disk::{self, Disk};
 
+const MIN_SEGMENT_BYTES: u64 = 256 << 10;
 const KEPT: Duration = Duration::from_millis(limits::FREED_SEGMENT_KEPT_MS);
 
 /// Where a log's segments are, and what they are like.
@@ -95,6 +96,11 @@ impl House {
         Self { plot, shared, ahead, chores: Mutex::default(), wake: Condvar::new() }
     }
 
+    /// The size of the next segment, if it is ready.
+    pub fn ready_bytes(&self) -> u64 {
+        self.ahead.try_lock().and_then(|ahead| Some(ahead.ready.as_ref()?.capacity)).unwrap_or(0)
+    }
+
     /// Asks for a segment ahead.
     pub fn prepare(&self, number: u32) {
         self.chores.lock().prepare = Some(number);
@@ -133,7 +139,10 @@ impl House {
     fn create(&self, number: u32, before_bytes: u64, room_bytes: u64) -> io::Result<Segment> {
         let Plot { disk, dir, incarnation, segment_bytes, .. } = &self.plot;
         let grown = before_bytes.saturating_mul(2).min(*segment_bytes);
-        let capacity = grown.max(room_bytes.next_multiple_of(4096));
+        // On a nearly full disk, a whole segment may not fit, or would take the space that compaction needs.
+        let share =
+            disk.space(dir).map_or(u64::MAX, |space| (space.free_bytes / 4).max(MIN_SEGMENT_BYTES) / 4096 * 4096);
+        let capacity = grown.min(share).max(room_bytes.next_multiple_of(4096));
         Segment::create(&**disk, dir, number, capacity, *incarnation)
     }
 

@@ -256,6 +256,15 @@ impl Encoder {
 
 /// Reads the record that begins `bytes`. `Err` says what is wrong with it.
 pub fn read(bytes: &[u8], seed: Seed) -> Result<Found<'_>, &'static str> {
+    decode(bytes, Some(seed))
+}
+
+/// The same without verifying the checksum.
+pub fn read_unchecked(bytes: &[u8]) -> Option<Found<'_>> {
+    decode(bytes, None).ok()
+}
+
+fn decode(bytes: &[u8], seed: Option<Seed>) -> Result<Found<'_>, &'static str> {
     let header = bytes.get(..HEADER_BYTES).ok_or("the file ends inside a record")?;
     let length = u32_at(header, 4) as usize;
     let kind = Type::of(header[16]).ok_or("no record begins here")?;
@@ -264,7 +273,9 @@ pub fn read(bytes: &[u8], seed: Seed) -> Result<Found<'_>, &'static str> {
     }
     let end = HEADER_BYTES + length;
     let checked = bytes.get(4..end).ok_or("the record is longer than its file")?;
-    if crc32c::crc32c_append(seed.0, checked) != u32_at(header, 0) && !mutant::is(Mutant::BelieveAnyRecord) {
+    if seed.is_some_and(|seed| crc32c::crc32c_append(seed.0, checked) != u32_at(header, 0))
+        && !mutant::is(Mutant::BelieveAnyRecord)
+    {
         return Err("the record fails its checksum");
     }
     let body = body(kind, &bytes[HEADER_BYTES..end]).ok_or("the record has a valid checksum but cannot be decoded")?;

@@ -7,6 +7,8 @@
 //! file and the offset. A file shorter than it was made is damage, too: no write of ours, whole or
 //! torn, changes a length.
 //!
+//! The exception is an entry that a snapshot covers: it is skipped if its header and the records around it are consistent.
+//!
 //! What a recycled segment held before is bad records of no later flush: a log that ends in one looks torn there, and loses nothing by it.
 
 use std::collections::BTreeMap;
@@ -37,6 +39,15 @@ pub struct Recovered {
     pub ahead: Option<Segment>,
     /// Segments that were freed, and neither removed nor recycled.
     pub retired: Vec<Segment>,
+    pub skipped: Option<Skipped>,
+}
+
+/// A corrupt entry that a snapshot covers. It must be purged, and never read.
+#[derive(Clone)]
+pub struct Skipped {
+    pub index: u64,
+    pub file: PathBuf,
+    pub offset: u64,
 }
 
 /// What is known of a segment that holds records.
@@ -57,6 +68,9 @@ struct Scan {
     /// What stands behind the last record read.
     stopped: Stop,
     replay: Replay,
+    /// The index of the newest snapshot.
+    covered: Option<u64>,
+    skipped: Option<Skipped>,
 }
 
 #[derive(Clone)]
@@ -107,7 +121,8 @@ pub fn recover(
     for number in &numbers {
         let segment = open(*number)?;
         segment.read_all(&mut bytes)?;
-        scan.segment(segment, &bytes)?;
+        let next = if *number < last && scan.covered.is_some() { first_flush(&open(number + 1)?)? } else { None };
+        scan.segment(segment, &bytes, next)?;
         if scan.segments.is_empty() {
             let what = format!("{}, or the segment belongs to another node's log", scan.stopped.what);
             return Err(damaged(&scan.stopped.file, 0, what));
@@ -153,6 +168,13 @@ pub fn recover(
     Ok(Recovered { ahead, ..scan.repair(disk, dir, incarnation, &bytes, &unused)? })
 }
 
+/// The flush with which a segment begins, if its first record is valid.
+fn first_flush(segment: &Segment) -> Result<Option<u64>, Error> {
+    let mut head = [0; record::MAX_SMALL_BYTES];
+    read_full(&*segment.file, &mut head, 0)?;
+    Ok(record::read(&head, segment.seed).ok().map(|found| found.flush))
+}
+
 fn damaged(file: &Path, offset: u64, what: impl Into<String>) -> Error {
     Error::Damaged { file: file.to_path_buf(), offset, what: what.into() }
 }
@@ -166,12 +188,21 @@ impl Stop {
 impl Scan {
     fn new(replay: Replay) -> Self {
         let stopped = Stop { file: PathBuf::new(), offset: 0, what: "" };
-        Self { index: Index::default(), segments: BTreeMap::new(), flush: 0, complete: true, stopped, replay }
+        Self {
+            index: Index::default(),
+            segments: BTreeMap::new(),
+            flush: 0,
+            complete: true,
+            stopped,
+            covered: replay.after,
+            skipped: None,
+            replay,
+        }
     }
 
     /// Reads a segment's records as far as they are good. A segment whose first record is bad is
-    /// not entered into `segments`.
-    fn segment(&mut self, segment: Segment, bytes: &[u8]) -> Result<(), Error> {
+    /// not entered into `segments`. `next`: the first flush of the following segment.
+    fn segment(&mut self, segment: Segment, bytes: &[u8], next: Option<u64>) -> Result<(), Error> {
         let path = segment.path.clone();
         let mut known = Known { segment, used: 0, last_index: None };
         let mut at = 0;
@@ -183,7 +214,10 @@ impl Scan {
             }
             let found = match record::read(rest, known.segment.seed) {
                 Ok(found) => found,
-                Err(what) => break what,
+                Err(what) => match self.skip_covered(&known.segment, bytes, at, next) {
+                    Some(found) => found,
+                    None => break what,
+                },
             };
             if at == 0 {
                 self.head(&path, &found, bytes.len() as u64)?;
@@ -206,6 +240,33 @@ impl Scan {
             self.segments.insert(known.segment.number, known);
         }
         Ok(())
+    }
+
+    /// Returns the corrupt record at this offset, if it is the expected entry, was once synced, and is covered by the snapshot.
+    fn skip_covered<'b>(
+        &mut self,
+        segment: &Segment,
+        bytes: &'b [u8],
+        at: usize,
+        next: Option<u64>,
+    ) -> Option<record::Found<'b>> {
+        let found = record::read_unchecked(&bytes[at..])?;
+        let Body::Entry { id, .. } = found.body else { return None };
+        let is_expected =
+            found.flush == self.flush + u64::from(self.complete) && self.index.last()?.index + 1 == id.index;
+        // A corrupt length could hide a vote, or any other record.
+        let hides_records = || {
+            record::later_flush(&bytes[..bytes.len().min(at + found.size)], at, segment.seed, found.flush - 1).is_some()
+        };
+        let was_synced =
+            || next > Some(found.flush) || record::later_flush(bytes, at, segment.seed, found.flush).is_some();
+        if at == 0 || !is_expected || Some(id.index) > self.covered || hides_records() || !was_synced() {
+            return None;
+        }
+        if self.skipped.as_ref().is_none_or(|skipped| skipped.index < id.index) {
+            self.skipped = Some(Skipped { index: id.index, file: segment.path.clone(), offset: at as u64 });
+        }
+        Some(found)
     }
 
     /// Checks a segment's first record against its file and what precedes it.
@@ -361,6 +422,16 @@ impl Scan {
         if let Some(known) = segments.get_mut(&active.number) {
             known.used = offset;
         }
-        Ok(Recovered { index: self.index, segments, active, offset, page, flush: self.flush + 1, ahead: None, retired })
+        Ok(Recovered {
+            index: self.index,
+            segments,
+            active,
+            offset,
+            page,
+            flush: self.flush + 1,
+            ahead: None,
+            retired,
+            skipped: self.skipped,
+        })
     }
 }

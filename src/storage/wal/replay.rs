@@ -22,7 +22,7 @@ type Taker = Box<dyn FnMut(Vec<Entry>) -> ControlFlow<()> + Send>;
 pub struct Replay {
     taker: Option<Taker>,
     /// The entries up to this index are not wanted.
-    after: Option<u64>,
+    pub(super) after: Option<u64>,
     /// Not known to be committed, and their bytes.
     open: VecDeque<Entry>,
     open_bytes: usize,
@@ -35,6 +35,11 @@ impl Replay {
     /// Of the entries after an index, in pieces of about `MAX_APPEND_BYTES`. Recovery waits for `taker`, and may yet fail afterwards.
     pub fn after(index: Option<u64>, taker: impl FnMut(Vec<Entry>) -> ControlFlow<()> + Send + 'static) -> Self {
         Self { taker: Some(Box::new(taker)), after: index, ..Self::default() }
+    }
+
+    /// Passes on no entries. A snapshot covers those up to this index.
+    pub fn covered(index: Option<u64>) -> Self {
+        Self { after: index, ..Self::default() }
     }
 
     /// The next record of the log.

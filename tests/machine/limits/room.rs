@@ -69,8 +69,8 @@ fn children_may_exceed_the_memory_budget_by_its_headroom() {
     let settings = ClusterSettings { memory_budget_bytes: Some(BUDGET), ..ClusterSettings::default() };
     assert_ok(one(&mut stage, Op::SetCluster(SetCluster { settings: Some(settings) })));
     let fence = leased(&mut stage, "parent");
-    // Each label takes 1 KiB.
-    let label = |n| (format!("{n:02}"), long(1_024 - 2 - wharf_machine::view::LABEL_BYTES));
+    // Each label takes 1 KiB, with its overhead.
+    let label = |n| (format!("{n:02}"), long(1_024 - 2 - 2 * wharf_machine::view::LABEL_BYTES));
     let sized = |id: &str, bytes: u64| NewPackage { labels: (0..bytes >> 10).map(label).collect(), ..package(id) };
     assert_ok(submit(&mut stage, sized("filler", BUDGET - MARGIN)));
     let mut complete = |bytes| {
@@ -119,4 +119,51 @@ fn memory_pressure_evicts_what_is_finished() {
     assert_ok(submit(&mut stage, NewPackage { payload: Bytes::from(vec![0; 600 << 10]), ..package("new") }));
     let done = stage.machine.package("mail", "done").expect("its tombstone is left, or its bare state");
     assert!(done.body.is_none() || done.result_evicted, "{done:?}");
+}
+
+#[test]
+fn checkpoints_and_failure_messages_stop_growing_when_memory_runs_out() {
+    use wharf_machine::command::{Extend, Extension, Fail, Failed};
+    let mut stage = current_stage();
+    let (queue, id, fence) = ("mail".to_owned(), "a".to_owned(), leased(&mut stage, "a"));
+    // A quarter of it is usable.
+    assert_ok(one(&mut stage, Op::SetNodeMemory(SetNodeMemory { bytes: 40_000 })));
+    let mut checkpoint = |len| {
+        let extensions = vec![Extension {
+            queue: queue.clone(),
+            id: id.clone(),
+            fence,
+            by_ms: None,
+            checkpoint: vec![0; len].into(),
+        }];
+        match one(&mut stage, Op::Extend(Extend { speaker: None, extensions })) {
+            Ok(Reply::Settled(mut results)) => results.remove(0),
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_ok(checkpoint(6_000));
+    assert!(matches!(checkpoint(6_001), Err(Reject::MemoryBudget { .. })));
+    assert_ok(checkpoint(6_000));
+    let failed = vec![Failed { queue, id, fence, message: long(4_000), ..Failed::default() }];
+    assert_ok(one(&mut stage, Op::Fail(Fail { speaker: None, failed })));
+    assert_eq!(stage.machine.package("mail", "a").unwrap().last_failure.unwrap().message.len(), 100);
+}
+
+#[test]
+fn results_are_evicted_although_nothing_is_submitted() {
+    let mut stage = current_stage();
+    let leases = ["a", "b", "c"].map(|id| {
+        assert_ok(submit(&mut stage, package(id)));
+        assert_ok(one(&mut stage, Op::OpenSession(hello(id))));
+        (id, stage.machine.package("mail", id).unwrap().fence.0)
+    });
+    let settings = ClusterSettings { memory_budget_bytes: Some(1 << 20), ..ClusterSettings::default() };
+    assert_ok(one(&mut stage, Op::SetCluster(SetCluster { settings: Some(settings) })));
+    for (id, fence) in leases {
+        let result = vec![0; 600 << 10].into();
+        let completion = Completion { queue: "mail".into(), id: id.into(), fence, result, ..Completion::default() };
+        assert_ok(one(&mut stage, Op::Complete(Complete { speaker: None, completions: vec![completion] })));
+    }
+    let is_kept = |id| stage.machine.package("mail", id).is_ok_and(|done| done.body.is_some() && !done.result_evicted);
+    assert_eq!(["a", "b", "c"].map(is_kept), [false, true, true]);
 }

@@ -99,6 +99,7 @@ impl Api {
                     raft.payloads().fetch(queue, &package.id, package.create, package.stored.unwrap_or_default());
                 tokio::runtime::Handle::current().block_on(fetch).map(Some).map_err(io::Error::other)
             });
+            let payloads = payloads.deduplicating(machine_version >= wharf_machine::version::SHARED_PAYLOADS);
             backup::write(&header, &state, payloads, Responses { sender, percent: &percent, revision }, progress)
         });
         let end = futures::stream::once(written).filter_map(async |written| match written {

@@ -171,6 +171,7 @@ async fn calls_that_wait_end_where_the_leader_does_not_hear_their_node() {
 async fn a_node_whose_raft_has_stopped_says_so_at_once() {
     let mut node = single().await;
     node.raft.halt().await;
+    eventually("the end of its term", async || node.raft.standing().borrow().leading.is_none()).await;
     let request = v1::SubmitRequest { packages: vec![package("jobs", "a")], atomic: false };
     let status = timeout(WAIT / 4, node.packages.submit(request)).await.expect("at once").unwrap_err();
     assert_eq!((status.code(), reason(&status).as_deref()), (Code::Unavailable, Some("NO_LEADER")), "{status:?}");

@@ -262,7 +262,8 @@ async fn what_is_finished_and_finds_no_room_is_not_given_to_others() {
         queue: "jobs".into(),
         id: delivery.package.as_ref().unwrap().id.clone(),
         fence: delivery.fence,
-        children: vec![package("jobs", "")],
+        // More than the completion frees.
+        children: vec![package("jobs", ""); 2],
         ..Default::default()
     };
     let done = || Ask::Done(v1::Done { completions: deliveries.iter().map(completion).collect() });
@@ -284,6 +285,10 @@ async fn what_is_finished_and_finds_no_room_is_not_given_to_others() {
         };
         assert!(worker.until(asked).await, "it is asked for what it has not begun, and nothing is taken");
     }
+
+    let explained =
+        node.packages.explain_package(v1::ExplainPackageRequest { queue: "jobs".into(), id: "b".into() }).await;
+    assert!(explained.unwrap().into_inner().reasons[0].why.contains("DISK_FULL"));
 
     node.disk.set_capacity(None);
     eventually("there is room", async || !node.raft.is_disk_full()).await;

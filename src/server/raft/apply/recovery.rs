@@ -1,91 +1,153 @@
-//! A start: one thread reads through the log, another restores the newest snapshot, and then this task applies the committed entries
-//! while the first still reads (`docs/adr/0032`).
+//! Rebuilds the state at startup. One thread reads the log, another restores the newest snapshot, and this task applies committed
+//! entries while the first is still reading (`docs/adr/0032`).
 //!
-//! Invariants: entries are applied without a gap, from the snapshot that was whole on; Raft applies those that did not come so. Nobody
-//! sees the state unless the whole log has checked and is durable, and reaches back to that snapshot.
+//! Invariants: entries are applied without a gap, and Raft applies the rest. The state is not used, and no file is removed, until
+//! the whole log has been verified and is known to reach back to the snapshot.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use bytesize::ByteSize;
 use tokio::sync::mpsc;
 use wharf_base::types::limits;
-use wharf_storage::Entry;
+use wharf_storage::error::without_advice;
 use wharf_storage::home::{Claim, Home};
 use wharf_storage::payloads::PayloadFiles;
-use wharf_storage::snapshots::{Snapshot as Kept, Snapshots};
+use wharf_storage::snapshots::{Snapshot as SnapshotFile, Snapshots};
 use wharf_storage::wal::Replay;
+use wharf_storage::{Entry, Log};
 
-use super::machine_adapter::{Applier, State};
+use super::State;
+use super::applier::Applier;
 use crate::raft::fatal::Fatal;
+use crate::raft::payloads::cache;
 use crate::raft::store::log_store::to_openraft;
 use crate::raft::store::snapshots::{self, Blocking};
 
-const PIECES_AHEAD: usize = limits::REPLAY_AHEAD_BYTES / limits::MAX_APPEND_BYTES as usize;
+const BATCHES_AHEAD: usize = limits::REPLAY_AHEAD_BYTES / limits::MAX_APPEND_BYTES as usize;
 
-/// What a node goes on from.
+/// The result of [`recover`].
 pub struct Recovered {
     pub home: Home,
     pub applier: Applier,
-    /// The one that the state was made of.
-    pub snapshot: Option<Kept>,
+    /// The snapshot that the state was restored from.
+    pub snapshot: Option<SnapshotFile>,
+    pub fallback: Fallback,
 }
 
-/// Slow for a large state or a long log.
-pub async fn recover(claim: Claim, state: &Arc<State>) -> Result<Recovered, Fatal> {
-    let (blocking, files) = (state.blocking, claim.snapshots.clone());
-    let payloads = claim.payloads.clone();
-    let (found, pieces) = mpsc::channel(PIECES_AHEAD);
-    let newest = files.latest().and_then(|kept| kept.meta.last);
-    let replay = Replay::after(newest.map(|id| id.index), move |piece| {
-        let is_taken = match blocking {
-            Blocking::Threads => found.blocking_send(piece).is_ok(),
-            // Nobody makes room meanwhile.
-            Blocking::Inline => found.try_send(piece).is_ok(),
+/// Whether corrupt snapshots were skipped.
+pub struct Fallback {
+    errors: Vec<String>,
+    has_peers: bool,
+}
+
+impl Fallback {
+    /// Call it once the log is applied. A node without peers must not give up payloads that only a corrupt snapshot locates.
+    pub fn check(&self, files: &PayloadFiles) -> Result<(), Fatal> {
+        if self.errors.is_empty() || self.has_peers || !files.has_damage() || files.protected_bytes() == 0 {
+            return Ok(());
+        }
+        Err(Fatal::Snapshot(format!(
+            "{}. The previous snapshot refers to payloads that have moved since, probably into {} of newer files. \
+             `wharf verify` lists them, and `wharf cluster recover` continues without them",
+            self.errors.join("; "),
+            ByteSize(files.protected_bytes())
+        )))
+    }
+}
+
+/// Also starts the evictor. `keeps_files`: a seed refers to the payload files. It is slow for a large state or a long log.
+pub async fn recover(claim: Claim, state: &Arc<State>, keeps_files: bool) -> Result<Recovered, Fatal> {
+    let (blocking, snapshots, files) = (state.blocking, claim.snapshots.clone(), claim.payloads.clone());
+    let (found, batches) = mpsc::channel(BATCHES_AHEAD);
+    let newest = snapshots.latest().and_then(|kept| kept.meta.last);
+    let replay = Replay::after(newest.map(|id| id.index), move |batch| {
+        let is_sent = match blocking {
+            Blocking::Threads => found.blocking_send(batch).is_ok(),
+            // The receiver cannot run meanwhile.
+            Blocking::Inline => found.try_send(batch).is_ok(),
         };
-        if is_taken { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if is_sent { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
-    let (home, made) =
-        tokio::join!(biased; blocking.run(move || claim.recover(replay)), make(files, payloads, pieces, state));
+    let start_evictor = || drop(tokio::spawn(cache::evict(Arc::clone(state), files.clone())));
+    let rebuild = async {
+        let (mut applier, snapshot, errors) = restore(snapshots, &files, state).await?;
+        files.protect();
+        // The log has the payloads that were written after the snapshot, and replay writes them again. If both copies may not
+        // fit, replay waits until the log is verified and the first copy is removed.
+        let unreferenced =
+            if errors.is_empty() && !keeps_files && !files.has_damage() { files.protected_bytes() } else { 0 };
+        let needs_space =
+            unreferenced > 0 && files.free_bytes().is_ok_and(|free| free < unreferenced + limits::DISK_RESERVE_BYTES);
+        if !needs_space {
+            start_evictor();
+            apply(&mut applier, batches, state).await?;
+        }
+        Ok::<_, Fatal>((applier, snapshot, errors, needs_space))
+    };
+    let (home, rebuilt) = tokio::join!(biased; blocking.run(move || claim.recover(replay)), rebuild);
     let home = home.and_then(|home| Ok(home?)).map_err(|error| Fatal::Log(error.to_string()))?;
-    let (applier, snapshot) = made?;
-    home.check_covers(snapshot.as_ref().and_then(|kept| kept.meta.last)).map_err(unusable)?;
-    // What a crash left may take the room for the next snapshot. Not before now: a start that is refused changes nothing.
-    let files = home.snapshots.clone();
-    blocking.run(move || files.remove_unused_parts()).await.map_err(unusable)?;
-    Ok(Recovered { home, applier, snapshot })
+    let (applier, snapshot, errors, needs_space) = rebuilt?;
+    let covered = snapshot.as_ref().and_then(|kept| kept.meta.last);
+    home.check_covers(covered).map_err(unusable)?;
+    if let Some(((index, _), covered)) = home.log.skipped().zip(covered) {
+        tracing::error!(index, "a log entry is corrupt; purging it, because the snapshot covers it. Check the disk");
+        home.log.purge(covered).map_err(|error| Fatal::Log(error.to_string()))?;
+    }
+    let (snapshots, payloads) = (home.snapshots.clone(), files.clone());
+    let clean_up = move || {
+        snapshots.remove_unused_parts();
+        if needs_space {
+            payloads.unprotect();
+            // It is retried, and logged, once the node runs.
+            let _ = payloads.remove_unused();
+        }
+    };
+    blocking.run(clean_up).await.map_err(unusable)?;
+    if needs_space {
+        start_evictor();
+    }
+    let has_peers = applier.membership.nodes().count() > 1;
+    Ok(Recovered { home, applier, snapshot, fallback: Fallback { errors, has_peers } })
 }
 
-/// The state, of the newest snapshot that is whole and the entries that follow it.
-async fn make(
-    files: Snapshots,
-    payloads: PayloadFiles,
-    mut pieces: mpsc::Receiver<Vec<Entry>>,
+/// Restores the newest intact snapshot. Also returns what is wrong with the others.
+async fn restore(
+    snapshots: Snapshots,
+    files: &PayloadFiles,
     state: &Arc<State>,
-) -> Result<(Applier, Option<Kept>), Fatal> {
-    let knows = state.machine_version;
-    let restore = move || files.read_latest(|body| snapshots::restore(body, knows, &payloads));
-    let (found, errors) = state.blocking.run(restore).await.map_err(unusable)?;
-    for error in errors {
+) -> Result<(Applier, Option<SnapshotFile>, Vec<String>), Fatal> {
+    let (knows, files) = (state.machine_version, files.clone());
+    let read = move || snapshots.read_latest(|body| snapshots::restore(body, knows, &files));
+    let (found, errors) = state.blocking.run(read).await.map_err(unusable)?;
+    // The node may start anyway, so the advice to replace it is premature.
+    let errors: Vec<_> = errors.iter().map(|error| without_advice(error)).collect();
+    for error in &errors {
         tracing::error!(%error, "a snapshot is corrupt; using the previous one");
     }
     let mut applier = Applier::new(Arc::clone(state));
-    let resume = |(kept, restored): (Kept, Result<_, _>)| {
+    let resume = |(kept, restored): (SnapshotFile, Result<_, _>)| {
         let (machine, pins) = restored.map_err(unusable)?;
         applier.resume(&kept, machine).map(|()| kept.pinning(pins)).map_err(unusable)
     };
     let snapshot = found.map(resume).transpose()?;
-    while let Some(piece) = pieces.recv().await {
-        for entry in piece {
+    Ok((applier, snapshot, errors))
+}
+
+/// Applies entries up to the first gap.
+async fn apply(applier: &mut Applier, mut batches: mpsc::Receiver<Vec<Entry>>, state: &State) -> Result<(), Fatal> {
+    while let Some(batch) = batches.recv().await {
+        for entry in batch {
             if entry.id.index != applier.next_index() {
-                return Ok((applier, snapshot));
+                return Ok(());
             }
             state.cache.admit().await;
             applier.apply(to_openraft(entry).map_err(|error| Fatal::Log(error.to_string()))?)?;
         }
-        // Signals, and who asks whether the node lives.
+        // Lets signals and health checks be handled.
         tokio::task::yield_now().await;
     }
-    Ok((applier, snapshot))
+    Ok(())
 }
 
 fn unusable(error: impl ToString) -> Fatal {

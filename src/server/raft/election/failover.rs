@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use wharf_base::proto::internal as pb;
 use wharf_base::types::{NodeId, limits};
 
-use crate::raft::apply::machine_adapter::Raft;
+use crate::raft::apply::Raft;
 use crate::raft::transport::convert::Membership;
 use crate::raft::transport::network::{Channels, GoneVote, Purpose};
 use crate::raft::transport::peers::Peers;

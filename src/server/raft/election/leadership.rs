@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use wharf_base::types::{NodeId, limits};
 use wharf_machine::command::{Command, LeaderStarted, Op};
 
-use crate::raft::apply::machine_adapter::{Raft, State};
+use crate::raft::apply::{Raft, State};
 use crate::raft::clock::Stamper;
 use crate::raft::fatal::Fatal;
 use crate::raft::interface::{Leader, ProposeError, Responder, Standing};
@@ -214,7 +214,7 @@ impl Leadership {
             sleep(TRY_AGAIN).await;
         }
         self.stamper.start();
-        self.state.serve_feed(term);
+        self.state.effects.set_term(term);
         loop {
             let node = self.peers.node;
             let started = Command { op: Some(Op::LeaderStarted(LeaderStarted { term, node })) };
@@ -249,7 +249,7 @@ impl Leadership {
             }
             false => self.proposer.close(),
         }
-        self.state.serve_feed(0);
+        self.state.effects.set_term(0);
         self.standing.send_modify(|standing| standing.leading = None);
     }
 }

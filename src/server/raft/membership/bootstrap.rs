@@ -24,7 +24,7 @@ use wharf_base::proto::internal as pb;
 use wharf_base::types::{NodeId, limits};
 
 use super::seeding::{self, Seeding};
-use crate::raft::apply::machine_adapter::Raft;
+use crate::raft::apply::Raft;
 pub use crate::raft::fatal::Refused;
 use crate::raft::transport::convert;
 use crate::raft::transport::network::{Channels, Purpose};

@@ -27,7 +27,7 @@ use wharf_machine::command::{Command, Op, RaiseVersion};
 
 use super::bootstrap;
 use super::rules::{Add, Error, Newcomer, Remove, Seen, View};
-use crate::raft::apply::machine_adapter::{Raft, State};
+use crate::raft::apply::{Raft, State};
 use crate::raft::interface::{Lane, Responder, Standing};
 use crate::raft::proposals::proposer::Proposer;
 use crate::raft::transport::network::{Channels, Purpose};
@@ -288,11 +288,14 @@ impl Reconfig {
                 false => peer.map_or(Duration::ZERO, PeerView::stalled),
             };
             let behind = if own { Some(0) } else { matched(node).map(|at| last.saturating_sub(at)) };
+            // A few entries can hold a large backlog, so their number says nothing about such a member.
+            let needs_snapshot = !own && matched(node) < metrics.purged.map(|id| id.index);
+            let is_paused = lately.is_some_and(|heard| heard.is_paused);
             Seen {
                 member: member.clone(),
                 reachable: own || peer.is_some_and(|peer| peer.reachable),
                 // A node that cannot flush acknowledges nothing, however much of the log it has.
-                behind: behind.filter(|_| stalled < STALLED),
+                behind: behind.filter(|_| stalled < STALLED && !needs_snapshot && !is_paused),
                 version: if own {
                     Some(self.peers.machine_version())
                 } else {

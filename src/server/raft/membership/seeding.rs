@@ -12,9 +12,9 @@ use wharf_base::types::{NodeId, Wall};
 use wharf_storage::LogId;
 
 use crate::backup::seed::Seed;
-use crate::raft::apply::machine_adapter::Raft;
+use crate::raft::apply::Raft;
 use crate::raft::store::log_store::id_to_openraft;
-use crate::raft::store::snapshots::{Blocking, Shelf, Snapshot, meta_to_stored};
+use crate::raft::store::snapshots::{Blocking, Snapshot, SnapshotStore, meta_to_stored};
 use crate::raft::types::{Member, TypeConfig};
 
 const FIRST: LogId = LogId { term: 1, index: 1 };
@@ -22,7 +22,7 @@ const FIRST: LogId = LogId { term: 1, index: 1 };
 /// See the module.
 pub struct Seeding {
     pub seed: Seed,
-    pub shelf: Arc<Shelf>,
+    pub store: Arc<SnapshotStore>,
     pub blocking: Blocking,
 }
 
@@ -46,8 +46,8 @@ impl Seeding {
         let id = Some(id_to_openraft(FIRST));
         let membership = Membership::new(vec![members.keys().copied().collect()], members)?;
         let meta = SnapshotMeta { last_log_id: id, last_membership: StoredMembership::new(id, membership) };
-        let (seed, mut file) = (self.seed.clone(), self.shelf.files().build(meta_to_stored(&meta))?);
-        let payloads = self.shelf.payloads().clone();
+        let (seed, mut file) = (self.seed.clone(), self.store.files().build(meta_to_stored(&meta))?);
+        let payloads = self.store.payloads().clone();
         let write = move || {
             let state = seed.state(now, &payloads)?;
             tracing::info!(

@@ -11,16 +11,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 use wharf_base::types::limits;
 use wharf_machine::Machine;
-use wharf_machine::payloads::{Found, Scan};
-use wharf_machine::view::PackageBody;
-use wharf_storage::payloads::{BATCH_BYTES, PayloadFiles, Writer};
+use wharf_machine::payloads::Scan;
+use wharf_storage::payloads::PayloadFiles;
 
-use crate::raft::apply::machine_adapter::State;
+use super::mover::{Mover, find};
+use crate::raft::apply::State;
 
 const TICK: Duration = Duration::from_secs(1);
 /// The cache is at most this fraction (1/n) of the memory budget.
@@ -40,6 +39,8 @@ pub struct Cache {
     is_stalled: AtomicBool,
     /// The last write failed.
     is_failing: AtomicBool,
+    /// The log is being replayed, so no other task removes payload files yet.
+    is_replaying: AtomicBool,
     pressure: Notify,
     progress: Notify,
 }
@@ -54,6 +55,7 @@ impl Default for Cache {
             snapshotted: 0.into(),
             is_stalled: false.into(),
             is_failing: false.into(),
+            is_replaying: true.into(),
             pressure: Notify::new(),
             progress: Notify::new(),
         }
@@ -81,6 +83,10 @@ impl Cache {
     /// A snapshot contains the packages below this sequence number.
     pub fn note_snapshot(&self, next_seq: u64) {
         self.snapshotted.fetch_max(next_seq, Relaxed);
+    }
+
+    pub fn end_replay(&self) {
+        self.is_replaying.store(false, Relaxed);
     }
 
     /// Whether payloads cannot be written at the moment.
@@ -111,47 +117,6 @@ impl Cache {
     }
 }
 
-/// Writes the payloads of packages to files, and points the state at them.
-pub(super) struct Mover {
-    state: Arc<State>,
-    writer: Arc<Mutex<Writer>>,
-}
-
-impl Mover {
-    pub fn new(state: Arc<State>, files: &PayloadFiles) -> Self {
-        Self { state, writer: Arc::new(Mutex::new(files.writer())) }
-    }
-
-    /// The next `wanted` packages with about one batch of payloads. Empty at the end of the scan.
-    pub async fn find(&self, scan: &mut Scan, wanted: impl Fn(&PackageBody) -> bool) -> Vec<Found> {
-        let (mut found, mut bytes) = (Vec::new(), BATCH_BYTES);
-        while self.state.machine.read().scan(scan, &mut bytes, &mut found, &wanted) && bytes > 0 {
-            tokio::task::yield_now().await;
-        }
-        found
-    }
-
-    /// The bodies must have their payloads in memory.
-    pub async fn store(&self, found: Vec<Found>) -> io::Result<()> {
-        let writer = Arc::clone(&self.writer);
-        let write = move || {
-            let mut writer = writer.lock();
-            let stored = found.iter().map(|one| writer.put(one.body.payload())).collect::<io::Result<Vec<_>>>()?;
-            writer.sync().map(|()| (found, stored))
-        };
-        let (found, stored) = self.state.blocking.run(write).await??;
-        let mut machine = self.state.machine.write();
-        found.iter().zip(stored).for_each(|(found, to)| machine.relocate(found, to));
-        self.state.cache.update(&machine);
-        Ok(())
-    }
-
-    /// See [`Writer::release_if_obsolete`].
-    pub fn release_if_obsolete(&self) {
-        self.writer.lock().release_if_obsolete();
-    }
-}
-
 /// The task that empties the cache. It runs until the data directory is closed.
 pub async fn evict(state: Arc<State>, files: PayloadFiles) {
     let (cache, mut evictor) = (&state.cache, Evictor { mover: Mover::new(Arc::clone(&state), &files), done: 0 });
@@ -165,6 +130,11 @@ pub async fn evict(state: Arc<State>, files: PayloadFiles) {
                 evictor.mover.release_if_obsolete();
             }
             () = cache.pressure.notified() => {}
+        }
+        if cache.is_replaying.load(Relaxed) && files.has_unused() {
+            let files = files.clone();
+            // It is retried, and logged, once the node runs.
+            let _ = state.blocking.run(move || files.remove_unused_new()).await;
         }
         let result = evictor.run(due).await;
         let was_failing = cache.is_failing.swap(result.is_err(), Relaxed);
@@ -221,7 +191,7 @@ impl Evictor {
         let (cache, mut any) = (&self.mover.state.cache, false);
         for mut scan in [Scan::replacements(), Scan::new(self.done..end)] {
             while cache.bytes.load(Relaxed) > 0 {
-                let found = self.mover.find(&mut scan, |body| body.cached_bytes() > 0).await;
+                let found = find(&self.mover.state, &mut scan, |body| body.cached_bytes() > 0).await;
                 if found.is_empty() {
                     break;
                 }

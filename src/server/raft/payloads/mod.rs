@@ -1,11 +1,14 @@
-//! Keeps waiting payloads on disk (`docs/adr/0035`). `cache` moves them out of memory, `compaction` reclaims and repairs their
-//! files, and this module loads them for whoever needs their bytes.
+//! Keeps waiting payloads on disk (`docs/adr/0035`). `cache` moves them out of memory, `scrub` verifies their files,
+//! `compaction` rewrites and `reclaim` removes them, and this module loads payloads.
 //!
 //! Invariants: files are read and written off the apply path. A payload is returned only if it matches its checksum, whether it
 //! came from this node's disk or from a peer.
 
 pub(super) mod cache;
 pub(super) mod compaction;
+pub(super) mod mover;
+pub(super) mod reclaim;
+pub(super) mod scrub;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 use wharf_base::env::link::Rate;
@@ -21,9 +25,13 @@ use wharf_base::types::limits;
 use wharf_machine::view::PackageBody;
 use wharf_storage::payloads::{PayloadFiles, is_damage};
 
-use super::apply::machine_adapter::State;
+use super::apply::State;
 use super::transport::network::{Channels, Purpose};
 use super::transport::peers::{PeerView, Peers};
+
+const CONCURRENT_FETCHES: usize = 16;
+/// Each takes a thread and twice its bytes, and a publish can start one for every worker at once.
+pub(super) const CONCURRENT_READS: usize = 8;
 
 /// A payload that neither this node nor a peer could supply.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -42,6 +50,7 @@ pub struct Unreadable {
 pub struct Payloads {
     pub(super) files: PayloadFiles,
     pub(super) state: Arc<State>,
+    pub(super) reads: Arc<Semaphore>,
     pub(super) peers: Arc<Peers>,
     pub(super) channels: Arc<Channels>,
 }
@@ -53,18 +62,21 @@ impl Payloads {
 
     /// Returns each body with its payload in memory.
     pub async fn load(&self, bodies: Vec<PackageBody>) -> Vec<Result<PackageBody, Unreadable>> {
-        let mut loaded = Vec::with_capacity(bodies.len());
-        for read in self.read(bodies).await {
-            loaded.push(match read {
+        let read = self.read(bodies).await;
+        if read.iter().all(Result::is_ok) {
+            return read.into_iter().flatten().map(Ok).collect();
+        }
+        let fetch = |read| async move {
+            match read {
                 Ok(body) => Ok(body),
                 Err(Failed { body, at, is_damaged }) => {
                     let fetched = self.fetch(body.queue().as_str(), &body.id().to_string(), body.create().0, at).await;
                     let fetched = fetched.map_err(|error| Unreadable { is_lost: error.is_lost && is_damaged, ..error });
                     fetched.map(|payload| body.with_payload(&payload))
                 }
-            });
-        }
-        loaded
+            }
+        };
+        futures::stream::iter(read).map(fetch).buffered(CONCURRENT_FETCHES).collect().await
     }
 
     /// [`Payloads::load`] for one body.
@@ -90,7 +102,13 @@ impl Payloads {
         };
         // It fails only if the runtime is shutting down.
         let unread = |_| bodies.iter().map(|body| each(body, &mut |_| Err(false))).collect();
-        self.state.blocking.run(read).await.unwrap_or_else(unread)
+        let (reads, blocking) = (Arc::clone(&self.reads), self.state.blocking);
+        // In a task, because a stream whose client does not read is not polled, and would keep its permit.
+        let task = tokio::spawn(async move {
+            let _permit = reads.acquire().await;
+            blocking.run(read).await
+        });
+        task.await.unwrap_or_else(|error| Err(error.into())).unwrap_or_else(unread)
     }
 
     /// Asks the other members for the payload of a package that was created at `create`.
@@ -102,7 +120,8 @@ impl Payloads {
             let envelope = Some(self.peers.envelope(peer.node, peer.member.incarnation));
             let request = FetchPayloadRequest { envelope, queue: queue.to_owned(), id: id.to_owned(), create };
             let mut client = self.channels.client(peer.node, &peer.member.peer_addr, Purpose::Forward);
-            let limit = Duration::from_millis(limits::PEER_ANSWER_MS) + Rate::PEER.time_for(at.len.into());
+            let limit = Duration::from_millis(limits::PEER_ANSWER_MS)
+                + Rate::PEER.time_for(u64::from(at.len) * CONCURRENT_FETCHES as u64);
             let answer = timeout(limit, client.fetch_payload(request)).await.map_err(|_| Code::DeadlineExceeded)?;
             let payload = answer.map_err(|status| status.code())?.into_inner().payload;
             let is_intact = payload.len() == at.len as usize && crc32c::crc32c(&payload) == at.crc;

@@ -30,7 +30,7 @@ use wharf_machine::{Outcome, Reply};
 use super::linger::{Linger, Pending};
 use super::pacing::Pace;
 use super::slots::{Load, Slots, Turn};
-use crate::raft::apply::machine_adapter::Raft;
+use crate::raft::apply::Raft;
 use crate::raft::clock::Stamper;
 use crate::raft::interface::{Lane, Leader, ProposeError, Responder, Standing};
 use crate::raft::status::counters::Counters;

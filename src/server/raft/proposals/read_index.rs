@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use wharf_base::types::limits;
 use wharf_base::types::mutant::{self, Mutant};
 
-use crate::raft::apply::machine_adapter::Raft;
+use crate::raft::apply::Raft;
 use crate::raft::interface::{ProposeError, Standing};
 
 type Answer = oneshot::Sender<Result<(), ProposeError>>;

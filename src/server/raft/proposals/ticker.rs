@@ -15,7 +15,7 @@ use wharf_machine::version;
 use wharf_machine::view::Summary;
 
 use super::proposer::Proposer;
-use crate::raft::apply::machine_adapter::State;
+use crate::raft::apply::State;
 use crate::raft::clock::{Stamper, is_far_ahead};
 use crate::raft::interface::{Lane, Responder, Standing};
 

@@ -91,6 +91,12 @@ pub struct Metrics {
     pub payload_cache_bytes: u64,
     /// Payload files that were found damaged.
     pub payload_files_damaged: u64,
+    /// Bytes of snapshots received from leaders.
+    pub snapshot_received_bytes: u64,
+    /// Bytes read by the background scrub.
+    pub scrubbed_bytes: u64,
+    /// Completed passes of the background scrub.
+    pub scrub_passes: u64,
     /// Packages that their queue's rules did not let in, by queue and rule.
     pub refused: Vec<Refused>,
 }

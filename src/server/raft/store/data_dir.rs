@@ -1,6 +1,7 @@
-//! The data directory as Raft's tasks look at it: its room, its size, what the log counts.
+//! Reports the data directory's free space, its size and the log's statistics.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use wharf_storage::Log;
@@ -17,12 +18,13 @@ pub struct DataDir {
     log: Arc<Wal>,
     snapshots: Snapshots,
     room: Mutex<Room>,
+    is_unreadable: AtomicBool,
 }
 
 impl DataDir {
     pub fn new(home: Arc<Home>) -> Self {
         let (log, snapshots) = (Arc::clone(&home.log), home.snapshots.clone());
-        Self { home, log, snapshots, room: Mutex::default() }
+        Self { home, log, snapshots, room: Mutex::default(), is_unreadable: false.into() }
     }
 
     pub fn log(&self) -> Arc<dyn Log> {
@@ -33,13 +35,25 @@ impl DataDir {
         self.snapshots.clone()
     }
 
-    /// Checks the free space, for a state of about this size. Cheap.
-    pub fn look(&self, state_bytes: u64) -> Room {
-        match self.home.room_for(state_bytes) {
-            Ok(room) => *self.room.lock() = room,
-            Err(error) => tracing::warn!(%error, "cannot read the free disk space"),
+    /// The disk's status for a state of about this size, and its free bytes. None if they cannot be read.
+    pub fn check_space(&self, state_bytes: u64) -> Option<(Room, u64)> {
+        let read = self.home.room_for(state_bytes).and_then(|room| Ok((room, self.home.space()?.free_bytes)));
+        match (&read, self.is_unreadable.swap(read.is_err(), Ordering::Relaxed)) {
+            (Ok((room, _)), _) => *self.room.lock() = *room,
+            (Err(error), false) => tracing::warn!(%error, "cannot read the free disk space"),
+            (Err(_), true) => {}
         }
-        *self.room.lock()
+        read.ok()
+    }
+
+    /// See [`Wal::preallocated_bytes`].
+    pub fn preallocated_bytes(&self) -> u64 {
+        self.log.preallocated_bytes()
+    }
+
+    /// The size of a log segment.
+    pub fn segment_bytes(&self) -> u64 {
+        2 * self.home.payloads.file_bytes()
     }
 
     /// The number of finished flushes, if another one is in progress and is not just waiting for free space.
@@ -69,12 +83,11 @@ impl DataDir {
         metrics.log_bytes_written = io.bytes_written;
     }
 
-    #[cfg(test)]
     pub fn log_waits_for_room(&self) -> bool {
         self.log.is_full()
     }
 
-    /// Why the log takes nothing any more.
+    /// The error that stopped the log.
     pub fn log_error(&self) -> Option<String> {
         self.log.fatal().borrow().as_ref().map(|error| error.to_string())
     }

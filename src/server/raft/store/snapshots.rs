@@ -1,32 +1,29 @@
-//! Snapshots on their way: between the machine, the files that keep them and a follower.
+//! Writes and restores this node's snapshots, and keeps the payload files that they refer to.
 //!
-//! Invariants: a snapshot counts only whole, checked and durable; one that was not finished leaves
-//! nothing behind. Its state travels in pieces, so that none is in memory whole, and is checked
-//! where it is read; the receiver keeps it in a file of its own.
-//! Reading and writing happen off the apply path.
+//! Invariants: a snapshot is used only once it is complete and durable, and an unfinished one leaves nothing behind. Reading and
+//! writing happen off the apply path.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
-use futures::{Stream, StreamExt};
 use openraft::alias::SnapshotMetaOf;
 use openraft::{SnapshotMeta, StoredMembership};
 use parking_lot::Mutex;
 use prost::Message;
 use wharf_base::proto::internal as pb;
-use wharf_base::types::limits;
-use wharf_base::types::stored::Pins;
+use wharf_base::types::stored::{PayloadFile, Pins};
 use wharf_machine::{Broken, Frozen, Machine, Stretch};
 use wharf_storage::payloads::PayloadFiles;
-use wharf_storage::snapshots::{Builder, Complete, Meta, Part, Snapshot as Kept, Snapshots};
+use wharf_storage::snapshots::{Builder, Complete, Meta, Part, Snapshot as SnapshotFile, Snapshots};
 
 use super::log_store::{Membership, id_from_openraft, id_to_openraft, membership_from_proto, membership_to_proto};
-use crate::backup::rewrite::{Inline, Rewriter};
+use crate::backup::rewrite::write_payloads;
+pub use crate::raft::transfer::send::chunks;
 use crate::raft::types::TypeConfig;
 
-/// Where work that blocks goes.
+/// Where blocking work runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blocking {
     /// Tokio's blocking threads.
@@ -46,73 +43,133 @@ impl Blocking {
 
 /// openraft's handle to a snapshot's content.
 pub enum Snapshot {
-    Kept(Kept),
-    /// Came from the leader; kept once Raft wants it.
+    Kept(SnapshotFile),
+    /// Received from the leader. It gets its name when Raft installs it.
     Received(Complete),
-    /// There was no room for it.
+    /// The disk was full.
     Unwritten,
 }
 
-/// A node's snapshots, and the one in use: the newest whose every byte checks.
-pub struct Shelf {
+/// The name of [`SnapshotStore`] in release 0.1.0.
+pub type Shelf = SnapshotStore;
+
+/// A node's snapshots. The current one is the newest that is intact.
+pub struct SnapshotStore {
     files: Snapshots,
     payloads: PayloadFiles,
-    /// So many tombstones make a part.
+    /// Tombstones per part.
     stretch_len: u64,
-    current: Mutex<Option<Kept>>,
+    current: Mutex<Option<SnapshotFile>>,
+    /// The payload files that a start from the previous snapshot would need.
+    fallback: Mutex<Vec<Arc<PayloadFile>>>,
     /// The payload files of snapshots that failed, but that a restart may find anyway.
     in_doubt: Mutex<Vec<Pins>>,
+    attempts: AtomicU64,
+    has_failed: AtomicBool,
 }
 
-impl Shelf {
+impl SnapshotStore {
     pub fn new(files: Snapshots, payloads: PayloadFiles, stretch_len: u64) -> Self {
-        Self { files, payloads, stretch_len, current: Mutex::default(), in_doubt: Mutex::default() }
+        let (current, fallback, in_doubt, attempts, has_failed) = Default::default();
+        Self { files, payloads, stretch_len, current, fallback, in_doubt, attempts, has_failed }
     }
 
     pub fn payloads(&self) -> &PayloadFiles {
         &self.payloads
     }
 
-    /// The bytes of payload files that only the snapshot in use still needs, and whether one of them is damaged.
+    /// The bytes of payload files that only snapshots still need, and whether one of them is damaged or released.
     pub fn obsolete_payloads(&self) -> (u64, bool) {
-        let pins = self.current().map(|current| current.payloads).unwrap_or_default();
-        pins.obsolete().fold((0, false), |(bytes, any), file| (bytes + file.size(), any || file.is_damaged()))
+        let (pins, fallback) = (self.pins(), self.fallback.lock());
+        let files = pins.files().chain(fallback.iter()).filter(|file| file.live() == 0);
+        let files: BTreeMap<_, _> = files.map(|file| (file.number, file)).collect();
+        (
+            files.values().map(|file| file.size()).sum(),
+            files.values().any(|file| file.is_damaged() || file.is_released()),
+        )
+    }
+
+    /// The payload files of the current snapshot.
+    pub(crate) fn pins(&self) -> Arc<Pins> {
+        self.current().map(|current| current.payloads).unwrap_or_default()
+    }
+
+    /// Keeps these files until the previous snapshot is replaced.
+    pub(crate) fn keep_for_fallback(&self, files: Vec<Arc<PayloadFile>>) {
+        self.fallback.lock().extend(files);
+    }
+
+    /// Lets go of the previous snapshot's payload files if a log that is purged up to this index cannot follow it.
+    pub(crate) fn expire_fallback(&self, purged: Option<u64>) {
+        let mut fallback = self.fallback.lock();
+        if self.files.previous().is_none_or(|previous| previous.meta.last.map(|id| id.index) < purged) {
+            fallback.clear();
+        }
+    }
+
+    /// Removes the previous snapshot to free its space. It blocks.
+    pub(crate) fn remove_fallback(&self) {
+        if !self.is_damaged() {
+            self.files.remove_previous();
+        }
+        self.fallback.lock().clear();
     }
 
     pub fn files(&self) -> &Snapshots {
         &self.files
     }
 
-    pub fn current(&self) -> Option<Kept> {
+    pub fn current(&self) -> Option<SnapshotFile> {
         self.current.lock().clone()
     }
 
-    /// The one in use has failed a read: no follower can have it, and this node could not start from it.
+    /// Whether a snapshot is unreadable, so that a new one is needed.
     pub fn is_damaged(&self) -> bool {
-        self.current.lock().as_ref().is_some_and(|current| !current.is_trusted())
+        self.current().is_some_and(|current| !current.is_trusted()) || self.files.has_damage()
     }
 
-    /// Writes a snapshot, and uses it from now on. `written` is of the machine that was frozen.
-    pub(crate) fn write(&self, meta: Meta, frozen: &Frozen, written: &Written) -> io::Result<Kept> {
-        // What a reader has let go of may take the room that is needed.
+    /// The size of the snapshots and payload files.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.files.disk_bytes() + self.payloads.disk_bytes()
+    }
+
+    /// How many writes of a snapshot have ended, with or without success.
+    pub(crate) fn attempts(&self) -> u64 {
+        self.attempts.load(Ordering::Relaxed)
+    }
+
+    /// Whether the last write failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed)
+    }
+
+    /// Writes a snapshot and makes it the current one. `written` belongs to the machine that was frozen.
+    pub(crate) fn write(&self, meta: Meta, frozen: &Frozen, written: &Written) -> io::Result<SnapshotFile> {
+        // Parts that a reader has released may take the space that is needed.
         self.files.remove_unused_parts();
         let write = || {
+            // Otherwise the snapshot would contain them once per copy.
+            let shared = frozen.payloads(|body| body.shared().is_some() && body.durable().is_none());
+            write_payloads(&mut self.payloads.writer(), &shared.collect::<Vec<_>>())?;
             let mut file = self.files.build_of(meta, written.parts(frozen, self)?)?;
             frozen.write_around(&mut file, self.stretch_len, Builder::put_part)?;
             let kept = file.complete()?.pinning(frozen.pins()).keep();
             kept.inspect(|_| self.in_doubt.lock().clear()).inspect_err(|_| self.in_doubt.lock().push(frozen.pins()))
         };
-        let kept = write().inspect(|kept| self.use_from_now(kept));
-        // Its own if it failed; or those of the one in use until now, if that had the same name.
+        let kept = write().inspect(|kept| self.set_current(kept));
         self.files.remove_unused_parts();
+        self.has_failed.store(kept.is_err(), Ordering::Relaxed);
+        self.attempts.fetch_add(1, Ordering::Relaxed);
         kept
     }
 
-    /// A newer one came meanwhile: it stays.
-    pub(crate) fn use_from_now(&self, kept: &Kept) {
+    /// If a newer snapshot was installed meanwhile, that one stays.
+    pub(crate) fn set_current(&self, kept: &SnapshotFile) {
         let mut current = self.current.lock();
-        if current.as_ref().is_none_or(|current| current.meta.last <= kept.meta.last) {
-            *current = Some(kept.clone());
+        if current.as_ref().is_none_or(|current| current.meta.last <= kept.meta.last)
+            && let Some(previous) = current.replace(kept.clone())
+        {
+            *self.fallback.lock() = previous.payloads.files().cloned().collect();
         }
     }
 }
@@ -123,18 +180,18 @@ pub struct Written(Mutex<BTreeMap<Stretch, Weak<Part>>>);
 
 impl Written {
     /// One for each stretch; writes those that are not there.
-    fn parts(&self, frozen: &Frozen, shelf: &Shelf) -> io::Result<Vec<Arc<Part>>> {
+    fn parts(&self, frozen: &Frozen, store: &SnapshotStore) -> io::Result<Vec<Arc<Part>>> {
         let mut known = self.0.lock();
         known.retain(|_, part| part.strong_count() > 0);
         let part_of = |stretch| match known.get(&stretch).and_then(Weak::upgrade) {
             Some(part) if part.is_trusted() => Ok(part),
             _ => {
-                let part = shelf.files.write_part(|to| frozen.write_stretch(stretch, to))?;
+                let part = store.files.write_part(|to| frozen.write_stretch(stretch, to))?;
                 known.insert(stretch, Arc::downgrade(&part));
                 Ok(part)
             }
         };
-        frozen.stretches(shelf.stretch_len).map(part_of).collect()
+        frozen.stretches(store.stretch_len).map(part_of).collect()
     }
 }
 
@@ -149,38 +206,7 @@ pub(crate) fn restore(body: &mut dyn Read, knows: u32, payloads: &PayloadFiles) 
     Ok((Machine::restore_with(body, knows, &mut resolve)?, pins))
 }
 
-/// A kept snapshot in the pieces that travel, `head` first, with its payloads inline. A read that fails ends them early: the
-/// receiver misses bytes and refuses. A damaged payload is left out, and the receiver fetches it later.
-pub fn chunks(
-    kept: Kept,
-    payloads: &PayloadFiles,
-    blocking: Blocking,
-    head: pb::SnapshotHead,
-) -> impl Stream<Item = pb::SnapshotChunk> + Send + use<> {
-    let first = pb::SnapshotChunk { head: Some(head), data: Bytes::new() };
-    let body: Box<dyn Read + Send> = match kept.payloads.payload_bytes() {
-        0 => Box::new(kept.body()),
-        _ => Box::new(Rewriter::new(kept.body(), Inline::new(payloads, |_, _| Ok(None)))),
-    };
-    let rest = futures::stream::unfold(body, move |mut body| async move {
-        let read = move || {
-            let mut data = Vec::with_capacity(limits::SNAPSHOT_CHUNK_BYTES);
-            let mut piece = (&mut body).take(limits::SNAPSHOT_CHUNK_BYTES as u64);
-            piece.read_to_end(&mut data).map(|_| (data, body))
-        };
-        match blocking.run(read).await.and_then(|read| read) {
-            Ok((data, _)) if data.is_empty() => None,
-            Ok((data, body)) => Some((pb::SnapshotChunk { head: None, data: data.into() }, body)),
-            Err(error) => {
-                tracing::error!(%error, "cannot read the snapshot that a follower needs");
-                None
-            }
-        }
-    });
-    futures::stream::iter([first]).chain(rest)
-}
-
-/// What a file says of the log, in openraft's words.
+/// Converts a file's header to openraft's type.
 pub fn meta_from_stored(meta: &Meta) -> io::Result<SnapshotMetaOf<TypeConfig>> {
     let membership = pb::Membership::decode(meta.membership.clone()).map_err(io::Error::other)?;
     // Before the cluster was formed there is none.

@@ -80,7 +80,7 @@ async fn a_backlog_that_grows_puts_the_snapshot_off_until_the_log_is_at_its_boun
     };
     let bound = 2 * limits::MAX_SNAPSHOT_DEFERRAL;
     fill(0..bound - 1).await;
-    tokio::time::sleep(3 * crate::raft::maintenance::LOOK_EVERY).await;
+    tokio::time::sleep(3 * crate::raft::maintenance::CHECK_EVERY).await;
     assert_eq!(leader.status().snapshot_index, 0);
     fill(bound - 1..bound).await;
     eventually("a snapshot", || if leader.status().snapshot_index > 0 { Ok(()) } else { Err(()) }).await;
@@ -95,7 +95,7 @@ async fn the_log_behind_a_snapshot_stays_while_one_travels() {
     cluster.start(1).await;
     let leader = cluster.leader().await;
     propose(&leader, create_queue()).await.unwrap();
-    let travels = leader.reconfig().channels.sending();
+    let travels = leader.progress().begin(2, 0);
     let mut snapshot = 0;
     for _ in 0..3 {
         for _ in 0..2 {

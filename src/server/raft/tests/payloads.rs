@@ -3,7 +3,7 @@
 use wharf_base::proto::internal::Flow;
 use wharf_machine::command::{Cancel, RaiseVersion};
 use wharf_machine::version;
-use wharf_storage::disk::Fault;
+use wharf_storage::disk::{Disk as _, Fault};
 
 use super::*;
 
@@ -127,4 +127,49 @@ fn debounced_replacements_leave_the_cache_although_they_keep_an_old_position() {
         verify(&node, &(PACKAGES / 2..PACKAGES).collect::<Vec<_>>()).await;
     });
     checked.expect("it starts");
+}
+
+/// Has six packages, a whole log, and snapshots after packages 1 and 3.
+fn with_two_snapshots() -> SimDisk {
+    let disk = SimDisk::new();
+    let filled = boot(&disk, async |node| {
+        propose(&node, create_queue()).await.unwrap();
+        for number in 0..6 {
+            let (id, payload) = (number.to_string(), payload(number).into());
+            let packages = vec![NewPackage { queue: "q".into(), id, payload, ..NewPackage::default() }];
+            propose(&node, Command { op: Some(Op::Submit(Submit { packages, atomic: true })) }).await.unwrap();
+            if matches!(number, 1 | 3) {
+                node.take_snapshot(WAIT).await.unwrap();
+            }
+        }
+    });
+    filled.expect("it starts");
+    disk.crash(Crash::DropUnsynced);
+    disk
+}
+
+#[test]
+fn a_corrupt_log_entry_prevents_a_start_only_if_no_intact_snapshot_covers_it() {
+    let whole = with_two_snapshots();
+    let files = |dir: &str| {
+        whole.list(Path::new(dir)).unwrap().iter().map(|name| Path::new(dir).join(name)).collect::<Vec<_>>()
+    };
+    for (number, falls_back, starts) in
+        [(1, false, true), (3, false, true), (4, false, false), (1, true, true), (3, true, false)]
+    {
+        let (disk, wanted) = (whole.fork(), payload(number));
+        disk.damage(&files("/data/log")[0], |bytes| {
+            let at = bytes.windows(wanted.len()).position(|window| window == wanted).unwrap();
+            bytes[at] ^= 1;
+        });
+        if falls_back {
+            // In the format number, which must not be taken for that of a later release.
+            disk.damage(files("/data/snapshots").last().unwrap(), |bytes| bytes[9] ^= 1);
+        }
+        for _ in 0..2 {
+            let started = boot(&disk, async |node| verify(&node, &[0, 1, 2, 3, 4, 5]).await);
+            assert_eq!(started.is_some(), starts, "package {number}, fallback {falls_back}");
+            disk.crash(Crash::DropUnsynced);
+        }
+    }
 }

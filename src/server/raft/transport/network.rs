@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
@@ -22,7 +21,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use wharf_base::env::link::{Keepalive, Link, NO_PING_TIMEOUT, Rate};
@@ -31,6 +30,7 @@ use wharf_base::proto::internal::append_response::Outcome;
 use wharf_base::proto::internal::peer_client::PeerClient;
 use wharf_base::proto::{internal as pb, outgoing};
 use wharf_base::types::{NodeId, limits};
+use wharf_machine::version;
 use wharf_storage::payloads::PayloadFiles;
 
 use super::acks::Acked;
@@ -39,12 +39,18 @@ use super::convert::{self, Malformed};
 use super::greeting::greet;
 use super::lazy_replication::{self, Follower, Spares};
 use super::peers::Peers;
-use crate::raft::store::snapshots::{self, Blocking, Snapshot};
+use crate::raft::space::DiskSpace;
+use crate::raft::store::snapshots::{Blocking, Snapshot};
+use crate::raft::transfer::progress::{Failure, Progress};
+use crate::raft::transfer::send::Sender;
 use crate::raft::types::{Member, TypeConfig};
 
 /// Forwarded calls that waited behind a connect which took all its time fail with it, for so long. Else each would
 /// make a connect of its own, one after the other.
 const FAIL_TOGETHER: Duration = Duration::from_millis(50);
+
+/// An offer reads the whole snapshot, so one that did not fit is repeated after four times its duration, within these bounds.
+const OFFER_PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 
 pub(crate) const APPEND_STREAM: &str = "/wharf.internal.v1.Peer/AppendStream";
 
@@ -69,22 +75,11 @@ pub struct Channels {
     peers: Arc<Peers>,
     keepalive: Keepalive,
     open: Mutex<BTreeMap<(NodeId, Purpose), (String, Channel)>>,
-    /// Snapshots on their way.
-    snapshots: AtomicUsize,
-}
-
-/// A snapshot on its way to another node.
-pub struct Sending<'c>(&'c Channels);
-
-impl Drop for Sending<'_> {
-    fn drop(&mut self) {
-        self.0.snapshots.fetch_sub(1, Ordering::Relaxed);
-    }
 }
 
 impl Channels {
     pub fn new(peers: Arc<Peers>, keepalive: Keepalive) -> Self {
-        Self { peers, keepalive, open: Mutex::default(), snapshots: AtomicUsize::new(0) }
+        Self { peers, keepalive, open: Mutex::default() }
     }
 
     /// A connection to `addr`, made when first used and again when it broke.
@@ -108,16 +103,6 @@ impl Channels {
     /// Makes the next call use a new connection.
     fn forget(&self, node: NodeId, purpose: Purpose) {
         self.open.lock().remove(&(node, purpose));
-    }
-
-    /// A snapshot is on its way for as long as the guard lives.
-    pub fn sending(&self) -> Sending<'_> {
-        self.snapshots.fetch_add(1, Ordering::Relaxed);
-        Sending(self)
-    }
-
-    pub fn sends_snapshots(&self) -> bool {
-        self.snapshots.load(Ordering::Relaxed) > 0
     }
 
     fn dial(&self, addr: &str, purpose: Purpose) -> Channel {
@@ -191,6 +176,8 @@ pub struct Network {
     pub gone_vote: Arc<GoneVote>,
     pub spares: Arc<Spares>,
     pub payloads: PayloadFiles,
+    pub progress: Arc<Progress>,
+    pub space: Arc<DiskSpace>,
     pub blocking: Blocking,
 }
 
@@ -382,7 +369,13 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let Snapshot::Kept(kept) = snapshot.snapshot else {
             return Err(Unreachable::from_string("cannot send a snapshot that is not on disk yet").into());
         };
-        let _sending = self.network.channels.sending();
+        let Network { peers, payloads: files, progress, space, blocking, .. } = &self.network;
+        let peer = peers.members().into_iter().find(|peer| peer.node == self.target);
+        // Its release decides the form of the transfer.
+        let heard = peer
+            .and_then(|peer| peer.heard)
+            .ok_or_else(|| Unreachable::from_string("the member has not answered yet"))?;
+        let transfer = progress.begin(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
         // A payload never grows a record by more than its length, because it replaces its location.
         let size_bytes = kept.state_bytes + kept.payloads.payload_bytes();
         let head = pb::SnapshotHead {
@@ -393,11 +386,28 @@ impl RaftNetworkV2<TypeConfig> for Client {
             membership: Some(convert::membership_to_proto(snapshot.meta.last_membership.membership())),
             snapshot_id: String::new(),
             size_bytes,
+            mode: pb::snapshot_head::Mode::Full.into(),
         };
-        let limit = Duration::from_millis(limits::SNAPSHOT_TRANSFER_MS) + Rate::PEER.time_for(size_bytes);
-        let chunks = snapshots::chunks(kept, &self.network.payloads, self.network.blocking, head);
-        let mut client = self.client();
-        let call = self.call(RPCTypes::InstallSnapshot, limit, client.snapshot(chunks));
+        let is_incremental = heard.machine_version >= version::SHARED_PAYLOADS;
+        let sender = Sender { client: self.client(), snapshot: kept, head, files, space, blocking: *blocking };
+        let call = async {
+            let start = Instant::now();
+            let status = match sender.send(is_incremental).await {
+                Ok(response) => {
+                    transfer.end(None);
+                    return Ok(response);
+                }
+                Err(status) => status,
+            };
+            let is_out_of_space = status.code() == Code::ResourceExhausted;
+            if transfer.end(Some(Failure { message: status.message().to_owned(), is_out_of_space })) {
+                tracing::warn!(peer = self.target, error = status.message(), "cannot send a snapshot; will retry");
+            }
+            if is_out_of_space {
+                sleep((4 * start.elapsed()).clamp(OFFER_PAUSE.0, OFFER_PAUSE.1)).await;
+            }
+            Err(unreachable_by(&status))
+        };
         let response = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),

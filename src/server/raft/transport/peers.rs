@@ -32,6 +32,9 @@ use crate::raft::types::Member;
 pub struct Heard {
     pub clock: Reading,
     pub room: Room,
+    pub free_bytes: Option<u64>,
+    /// It accepts no entries, for lack of disk space.
+    pub is_paused: bool,
     pub machine_version: u32,
     /// How long its log flush had been running.
     pub stalled: Duration,
@@ -76,6 +79,10 @@ pub struct PeerView {
 }
 
 impl PeerView {
+    pub fn is_out_of_space(&self) -> bool {
+        self.heard.is_some_and(|heard| heard.is_paused || heard.room == Room::Full)
+    }
+
     /// How long its log flush had been running when it was last heard.
     pub fn stalled(&self) -> Duration {
         self.heard.map_or(Duration::ZERO, |heard| heard.stalled)
@@ -193,10 +200,6 @@ impl Peers {
         (known != 0).then(|| rejoin(self.node, self.own.incarnation, known, &self.own.peer_addr))
     }
 
-    pub fn set_room(&self, room: Room) {
-        self.report(|health| health.disk = room as u32);
-    }
-
     pub fn room(&self) -> Room {
         Room::of(self.health.lock().disk)
     }
@@ -231,6 +234,8 @@ impl Peers {
                 holds_version: health.holds_version,
                 checked: (health.checked_index, health.checked_hash),
                 room: Room::of(health.disk),
+                free_bytes: health.free_bytes,
+                is_paused: health.is_paused,
                 machine_version: health.machine_version,
                 at: now,
             });

@@ -26,7 +26,12 @@ impl Rpc for v1::ExplainPackageRequest {
         let (explained, revision) = core.read(false, call, |machine| machine.explain(&queue, &self.id)).await?;
         let explained = explained?;
         let state = explained.state;
-        let reasons = explained.reasons.iter().map(|why| in_words(&queue, &self.id, state, why)).collect();
+        let leased =
+            core.raft.view(|machine| machine.package(&queue, &self.id)).ok().filter(|_| state == State::Leased);
+        let reasons = match leased.and_then(|package| core.refusals.explain(package.fence.0)) {
+            Some(refused) => vec![refused],
+            None => explained.reasons.iter().map(|why| in_words(&queue, &self.id, state, why)).collect(),
+        };
         Ok(v1::ExplainPackageResponse { state: state as i32, reasons, revision: revision.0 })
     }
 }

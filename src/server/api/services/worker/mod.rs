@@ -6,6 +6,7 @@
 //! `MAX_SETTLES_IN_FLIGHT_A_STREAM` requests have answers that the client has not taken; past that the
 //! stream is not read, and a client that takes nothing is cut off by dispatch.
 
+pub(crate) mod capacity;
 mod lease;
 mod presence;
 mod reader;
@@ -116,6 +117,7 @@ impl WorkerService for Api {
 
 /// A stream that said Hello, as reader, writer and proposer share it.
 pub(crate) struct Live {
+    refusals: Arc<capacity::Refusals>,
     pub(crate) stream: Arc<Stream>,
     raft: Handle,
     dispatch: dispatch::Handle,
@@ -189,6 +191,7 @@ pub(crate) async fn serve(
     };
     attachment.stream().allow_silence(max_silence);
     let live = Arc::new(Live {
+        refusals: Arc::clone(&core.refusals),
         stream: attachment.stream().clone(),
         raft: core.raft.clone(),
         dispatch: core.dispatch.clone(),
@@ -433,7 +436,9 @@ impl futures::Stream for Writer {
                 }
                 Ok(told(message, &live.dispatch))
             }
-            Taken::Settled(settled) => Ok(Told::Settled(answers::outcomes(settled))),
+            Taken::Settled(settled) => {
+                Ok(Told::Settled(answers::outcomes(settled, |fence, refusal| live.refusals.note(fence, refusal))))
+            }
             Taken::End(end) => {
                 *self = Writer::Over;
                 match end {

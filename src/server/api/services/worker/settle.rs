@@ -6,6 +6,7 @@ use wharf_base::types::limits;
 use wharf_machine::command::{Complete, Completion, Extend, Extension, Fail, Failed, Lease, Op, Release};
 use wharf_machine::{Reject, Reply};
 
+use super::capacity;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 use crate::api::request::context::Call;
@@ -21,11 +22,7 @@ fn lease(queue: String, id: String, fence: u64, at: At, problems: &mut Problems)
     Lease { queue, id, fence }
 }
 
-/// Children are new packages: like those of a submit they are refused while disks are full.
 pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &Core) -> Completion {
-    if !item.children.is_empty() && core.raft.is_disk_full() {
-        problems.disk_full();
-    }
     problems.result(at, item.result.len(), &item.result_content_type);
     let Lease { queue, id, fence } = lease(item.queue, item.id, item.fence, at, problems);
     if item.children.len() > limits::MAX_PACKAGES_A_SUBMIT {
@@ -42,7 +39,13 @@ pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &
             })
         }));
     }
-    Completion { queue, id, fence, result: item.result, result_content_type: item.result_content_type, children }
+    let completion =
+        Completion { queue, id, fence, result: item.result, result_content_type: item.result_content_type, children };
+    if !capacity::fits(core, &completion) {
+        core.refusals.note(fence, &ProposeError::DiskFull.into());
+        problems.disk_full();
+    }
+    completion
 }
 
 /// Payloads of children must satisfy the schemas of their queues, or the completion is refused as the machine does.
@@ -141,8 +144,12 @@ impl Rpc for v1::ReleasePackageRequest {
 
 /// Proposes one settlement and returns the revision after it.
 async fn settled(core: &Core, op: Op, call: &Call) -> Result<u64, Refusal> {
+    let completed = if let Op::Complete(op) = &op { op.completions.first().map(|one| one.fence) } else { None };
+    let note = |refusal: &Refusal| completed.into_iter().for_each(|fence| core.refusals.note(fence, refusal));
     match core.propose(Lane::Settle, op, call).await? {
-        (Reply::Settled(mut each), revision) => Ok(each.pop().unwrap_or(Ok(())).map(|()| revision.0)?),
+        (Reply::Settled(mut each), revision) => {
+            each.pop().unwrap_or(Ok(())).map(|()| revision.0).map_err(Refusal::from).inspect_err(note)
+        }
         _ => Err(Refusal::Internal("unexpected reply to a settlement")),
     }
 }

@@ -33,7 +33,7 @@ fn commit(disk: &SimDisk, indexes: Range<u64>, kind: Kind, payload: Bytes) {
     }
 }
 
-fn snapshot(disk: &SimDisk, index: u64) -> Kept {
+fn snapshot(disk: &SimDisk, index: u64) -> SnapshotFile {
     let mut file = claim(disk).snapshots.build(Meta { last: Some(id(index)), ..Meta::default() }).unwrap();
     Machine::new().freeze().write(&mut file).unwrap();
     file.finish().unwrap()
@@ -42,16 +42,16 @@ fn snapshot(disk: &SimDisk, index: u64) -> Kept {
 /// The index of the snapshot, and of the first entry that is left to Raft.
 async fn start(disk: &SimDisk, blocking: Blocking, skip: Option<SkipEntry>) -> Result<(Option<u64>, u64), Fatal> {
     let (state, _) = State::new(1, 1, Arc::default(), blocking, skip, mpsc::channel(1).0);
-    let Recovered { applier, snapshot, .. } = recover(claim(disk), &state).await?;
+    let Recovered { applier, snapshot, .. } = recover(claim(disk), &state, false).await?;
     Ok((snapshot.and_then(|kept| kept.meta.last).map(|id| id.index), applier.next_index()))
 }
 
 #[tokio::test]
 async fn more_than_is_read_ahead_is_applied_unless_there_is_one_thread_for_both() {
-    let (disk, count) = (SimDisk::new(), PIECES_AHEAD as u64 + 3);
+    let (disk, count) = (SimDisk::new(), BATCHES_AHEAD as u64 + 3);
     commit(&disk, 0..count, Kind::Blank, vec![0; limits::MAX_APPEND_BYTES as usize].into());
     assert_eq!(start(&disk, Blocking::Threads, None).await, Ok((None, count)));
-    assert_eq!(start(&disk, Blocking::Inline, None).await, Ok((None, PIECES_AHEAD as u64)));
+    assert_eq!(start(&disk, Blocking::Inline, None).await, Ok((None, BATCHES_AHEAD as u64)));
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::path::Path;
 
+use wharf_base::types::limits;
 use wharf_machine::command::{
     Batch, Cancel, Command, CreateQueue, DeleteQueue, NewPackage, Op, QueueSettings, Submit, Tick,
 };
@@ -20,7 +21,7 @@ struct Node {
     machine: Machine,
     written: Written,
     disk: SimDisk,
-    shelf: Shelf,
+    store: SnapshotStore,
     index: u64,
     ticks: u64,
 }
@@ -29,8 +30,9 @@ impl Node {
     fn new() -> Self {
         let disk = SimDisk::new();
         let payloads = PayloadFiles::open(Arc::new(SimDisk::new()), Path::new("/payloads"), 1).unwrap();
-        let shelf = Shelf::new(Snapshots::open(Arc::new(disk.clone()), Path::new(DIR)).unwrap(), payloads, STRETCH);
-        let mut node = Self { machine: Machine::new(), written: Written::default(), disk, shelf, index: 0, ticks: 0 };
+        let store =
+            SnapshotStore::new(Snapshots::open(Arc::new(disk.clone()), Path::new(DIR)).unwrap(), payloads, STRETCH);
+        let mut node = Self { machine: Machine::new(), written: Written::default(), disk, store, index: 0, ticks: 0 };
         node.create();
         node
     }
@@ -66,9 +68,9 @@ impl Node {
         }
     }
 
-    fn write(&self) -> io::Result<Kept> {
+    fn write(&self) -> io::Result<SnapshotFile> {
         let meta = Meta { last: Some(LogId { term: 1, index: self.index }), ..Meta::default() };
-        self.shelf.write(meta, &self.machine.freeze(), &self.written)
+        self.store.write(meta, &self.machine.freeze(), &self.written)
     }
 
     /// Takes one, sees that a start would find the state in it, and answers the numbers of all parts on the disk.
@@ -113,9 +115,9 @@ fn a_stretch_is_written_again_if_it_is_damaged_or_of_another_queue() {
         node.disk.damage(&Path::new(DIR).join(name), |bytes| bytes[999] ^= 1);
     }
     assert!(io::copy(&mut { kept }.body(), &mut io::sink()).is_err());
-    assert!(node.shelf.is_damaged());
+    assert!(node.store.is_damaged());
     assert_eq!(node.snapshot(), [3, 4]);
-    assert!(!node.shelf.is_damaged());
+    assert!(!node.store.is_damaged());
 
     // It has the same number, and its tombstones the same positions.
     node.apply([Op::DeleteQueue(DeleteQueue { name: "jobs".into(), ..DeleteQueue::default() })]);

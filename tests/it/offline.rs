@@ -1,0 +1,113 @@
+//! Commands that work on a stopped node's data directory, or on a backup.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use wharf::client::QueueSettings;
+use wharf::config::Config;
+use wharf_testkit::cluster::Options;
+use wharf_testkit::{skip, wait};
+
+use super::full_disk::SmallDisk;
+use super::harness::{QUEUE, SOON, binary};
+use super::payloads::{configure, corrupt, data_dir, drain, payload, scene, sh, start, submit};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn verify_and_a_dry_run_report_damage_and_change_nothing() {
+    let mut scene = scene(1).await;
+    submit(&scene, 0..100).await;
+    let dir = data_dir(&scene, 1).await.display().to_string();
+    let verify = format!("wharf verify --data-dir {dir}");
+    assert!(sh(&scene, &verify).await.fails(1).contains("in use"));
+    scene.cluster.kill_all().await.unwrap();
+    sh(&scene, &verify).await.ok();
+
+    scene.cluster.restart_all().await.unwrap();
+    let has_one_copy = async || (scene.cluster.status(1).await.ok()?.disk?.payload_bytes < 1 << 20).then_some(());
+    wait::until("the payloads from before the restart to be removed", SOON, has_one_copy).await.unwrap();
+    corrupt(&scene, 1, 5).await;
+    sh(&scene, "wharf cluster snapshot").await.ok();
+    scene.cluster.kill_all().await.unwrap();
+    let checksums = format!("find {dir} -type f | sort | xargs cksum");
+    let before = sh(&scene, &checksums).await.ok().to_owned();
+    let report: Value = serde_json::from_str(sh(&scene, &format!("{verify} -o json; test $? = 3")).await.ok()).unwrap();
+    assert_eq!(
+        report["damaged_packages"],
+        serde_json::json!([{"queue": QUEUE, "id": "5", "payload_bytes": payload(5).len()}])
+    );
+    let dry_run = sh(&scene, &format!("wharf cluster recover --data-dir {dir} --dry-run 2>&1")).await;
+    assert!(dry_run.ok().contains("the payloads of 1 package (7.9 KiB) will be lost"), "{}", dry_run.ok());
+    assert_eq!(sh(&scene, &checksums).await.ok(), before);
+
+    assert!(sh(&scene, &format!("rm {dir}/log/* && {verify}")).await.fails(3).contains("the node cannot start"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_reuses_the_payload_files_and_a_restore_checks_for_space() {
+    const COUNT: u64 = 3_000;
+    let Some(disk) = SmallDisk::mount() else {
+        skip::because("mounting a tmpfs takes root");
+        return;
+    };
+    let path = disk.path().join("data");
+    let dir = path.display().to_string();
+    let configure = move |config: &mut Config| {
+        configure(config);
+        config.data_dir = path.clone();
+    };
+    let mut scene = start(Options { nodes: 1, configure: Arc::new(configure), ..Options::new(binary()) }).await;
+    submit(&scene, 0..COUNT).await;
+    sh(&scene, "wharf cluster snapshot && wharf backup create b").await.ok();
+    scene.cluster.kill_all().await.unwrap();
+    // About half of the backlog.
+    disk.fill(22 << 20);
+    let restore = sh(&scene, &format!("wharf backup restore b --data-dir {dir}-new")).await;
+    assert!(restore.fails(1).contains("of free disk space to start"));
+    assert!(!disk.path().join("data-new").exists());
+    sh(&scene, &format!("wharf cluster recover --data-dir {dir} --yes")).await.ok();
+    scene.cluster.restart_all().await.unwrap();
+    assert_eq!(drain(&scene, QUEUE, COUNT).await, (0..COUNT).collect());
+    sh(&scene, &format!("wharf verify --data-dir {dir}/before-recovery-*")).await.ok();
+    scene.cluster.kill_all().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_restore_leaves_no_payloads_behind() {
+    let scene = scene(1).await;
+    let fill = format!("head -c 4000000 /dev/urandom | base64 -w 50000 | wharf submit {QUEUE} --lines");
+    sh(&scene, &format!("{fill} && wharf backup create b && mkdir scratch && mkfifo pipe")).await.ok();
+    for into in [format!("--queue {QUEUE}"), "--data-dir scratch/data".to_owned()] {
+        // The pipe stays open, so the restore has read all but a buffer of the backup and is waiting for its end.
+        let script = format!(
+            "TMPDIR=scratch {} backup restore pipe {into} & exec 3>pipe; cat b >&3 && kill -9 $! && ! wait $!",
+            binary().display()
+        );
+        sh(&scene, &script).await.ok();
+        assert_eq!(sh(&scene, "find scratch -type f -size +0").await.ok(), "");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn published_copies_stay_shared_through_a_backup_and_a_recovery() {
+    let mut scene = scene(1).await;
+    for n in 0..20 {
+        scene.queue(&format!("q{n}"), QueueSettings::default()).await;
+    }
+    let routes = "for n in $(seq 0 19); do wharf route create r$n --glob news --queue q$n; done";
+    sh(&scene, &format!("{routes}; head -c 900000 /dev/urandom >p && wharf publish news --id a --file p")).await.ok();
+    sh(&scene, "wharf cluster snapshot && wharf backup create b && test $(wc -c <b) -lt 1000000").await.ok();
+    let (dir, expected) =
+        (data_dir(&scene, 1).await.display().to_string(), std::fs::read(scene.cluster.dir().join("p")).unwrap());
+    for command in [
+        format!("rm -r {dir} && wharf backup restore b --data-dir {dir}"),
+        format!("wharf cluster recover --data-dir {dir} --yes"),
+    ] {
+        scene.cluster.kill_all().await.unwrap();
+        sh(&scene, &command).await.ok();
+        scene.cluster.restart_all().await.unwrap();
+        assert!(scene.client.with_timeout(SOON).get_package("q7", "a").await.unwrap().payload == expected);
+        assert!(scene.cluster.status(1).await.unwrap().disk.unwrap().payload_bytes < 1_000_000);
+    }
+    sh(&scene, "wharf backup restore b --queue q7 --to copy").await.ok();
+    assert!(scene.client.get_package("copy", "a").await.unwrap().payload == expected);
+}

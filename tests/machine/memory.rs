@@ -1,0 +1,155 @@
+//! The memory budget covers what packages allocate, and the copies of a publish share their payload.
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+
+use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+use wharf_base::proto::internal::{Flow, PayloadLocation};
+use wharf_base::types::stored::{PayloadFile, StoredPayload};
+use wharf_machine::command::{
+    Batch, Command, CreateQueue, Fail, Failed, NewPackage, Op, OpenSession, Publish, RaiseVersion, Submit,
+};
+use wharf_machine::{Applied, Effect, Machine, Meta, version};
+
+const COUNT: u64 = 20_000;
+const BATCH: u64 = 100;
+
+thread_local!(static ALLOCATED: Cell<i64> = const { Cell::new(0) });
+
+/// Counts each thread's allocations, rounded up to size classes as a node's allocator does.
+struct Counting;
+
+fn size_class(layout: Layout) -> i64 {
+    layout.size().next_multiple_of((layout.size().next_power_of_two() / 8).clamp(16, 4_096)) as i64
+}
+
+#[expect(unsafe_code, reason = "it passes every call to the system's allocator unchanged")]
+unsafe impl GlobalAlloc for Counting {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        ALLOCATED.set(ALLOCATED.get() + size_class(layout));
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        ALLOCATED.set(ALLOCATED.get() - size_class(layout));
+        unsafe { System.dealloc(pointer, layout) }
+    }
+}
+
+#[global_allocator]
+static ALLOCATOR: Counting = Counting;
+
+fn apply(machine: &mut Machine, op: Op) -> Applied {
+    let index = machine.applied_index() + 1;
+    let batch = Batch { ticks: index, wall: index, commands: vec![Command { op: Some(op) }], ..Batch::default() };
+    let applied = machine.apply(Meta { index, term: 1 }, &batch).unwrap();
+    assert!(applied.outcomes[0].result.is_ok(), "{:?}", applied.outcomes);
+    applied
+}
+
+fn machine_with(queues: &[String]) -> Machine {
+    let mut machine = Machine::new();
+    apply(&mut machine, Op::RaiseVersion(RaiseVersion { version: version::CURRENT }));
+    for name in queues {
+        apply(&mut machine, Op::CreateQueue(CreateQueue { name: name.clone(), settings: None }));
+    }
+    machine
+}
+
+/// The bytes that a waiting package allocates, and those that it is charged.
+fn measure(shape: fn(&mut NewPackage, u64), fails: bool) -> (u64, u64) {
+    let (mut machine, file) = (machine_with(&["q".into()]), PayloadFile::new(1, 0));
+    if fails {
+        let (session, worker, queues) = ("s".into(), "w".into(), vec!["q".into()]);
+        let (max_in_flight, max_in_flight_bytes) = (BATCH as u32, 1 << 20);
+        apply(
+            &mut machine,
+            Op::OpenSession(OpenSession {
+                session,
+                worker,
+                queues,
+                max_in_flight,
+                max_in_flight_bytes,
+                concurrency: max_in_flight,
+                ..OpenSession::default()
+            }),
+        );
+    }
+    let before = ALLOCATED.get();
+    for first in (0..COUNT).step_by(BATCH as usize) {
+        let package = |n: u64| {
+            let mut package = NewPackage {
+                queue: "q".into(),
+                id: n.to_string(),
+                payload: vec![0; 65].into(),
+                ..NewPackage::default()
+            };
+            shape(&mut package, n);
+            package
+        };
+        let packages = (first..first + BATCH).map(package).collect();
+        for effect in apply(&mut machine, Op::Submit(Submit { packages, atomic: true })).effects {
+            let Effect::Deliver { deliveries, .. } = effect else { continue };
+            let failed = deliveries.iter().map(|delivery| Failed {
+                queue: "q".into(),
+                id: delivery.body.id().to_string(),
+                fence: delivery.fence.0,
+                message: "x".into(),
+                code: "y".into(),
+                permanent: false,
+                retry_delay_ms: Some(60_000),
+            });
+            apply(&mut machine, Op::Fail(Fail { speaker: None, failed: failed.collect() }));
+        }
+    }
+    for found in machine.freeze().payloads(|_| true) {
+        machine.relocate(
+            &found,
+            StoredPayload::new(file.clone(), PayloadLocation { len: 65, ..PayloadLocation::default() }),
+        );
+    }
+    assert_eq!(machine.summary().packages, COUNT);
+    assert_eq!(machine.queues("")[0].lease_ends.iter().sum::<u64>(), if fails { COUNT } else { 0 });
+    ((ALLOCATED.get() - before) as u64 / COUNT, machine.summary().packages_bytes / COUNT)
+}
+
+#[test]
+fn a_package_is_charged_at_least_what_it_allocates() {
+    type Shape = fn(&mut NewPackage, u64);
+    let shapes: [(&str, Shape); 9] = [
+        ("bare", |_, _| {}),
+        ("long id", |new, n| new.id = format!("order-{n:043}")),
+        ("content type", |new, n| new.content_type = ["a", "b"][n as usize % 2].into()),
+        ("delayed", |new, n| new.schedule = Some(Schedule::DelayMs(60_000 + n))),
+        ("expiring", |new, n| new.expiry = Some(Expiry::TtlMs(60_000 + n))),
+        ("traced", |new, n| new.labels = [("traceparent".into(), format!("{n:055}"))].into()),
+        ("labels", |new, n| new.labels = (0..9).map(|key| (key.to_string(), (n % 7).to_string())).collect()),
+        ("own group", |new, n| new.flow = Some(Flow { group: n.to_string(), ..Flow::default() }.into())),
+        ("unique", |new, n| new.flow = Some(Flow { unique: n.to_string(), ..Flow::default() }.into())),
+    ];
+    let cases = shapes
+        .iter()
+        .flat_map(|shape| [(shape, false), (shape, true)])
+        .filter(|((name, _), fails)| !(*fails && *name == "delayed"));
+    let measured: Vec<_> = cases.map(|((name, shape), fails)| (name, fails, measure(*shape, fails))).collect();
+    println!("{measured:?}");
+    assert!(measured.iter().all(|(.., (allocated, charged))| (*allocated..2 * allocated).contains(charged)));
+}
+
+#[test]
+fn the_copies_of_a_publish_share_one_payload() {
+    const BYTES: usize = 500_000;
+    let queues: Vec<_> = (0..100).map(|n| format!("q{n}")).collect();
+    let mut machine = machine_with(&queues);
+    let mut publish = |id: &str| {
+        let package = Some(NewPackage { id: id.into(), payload: vec![7; BYTES].into(), ..NewPackage::default() });
+        apply(
+            &mut machine,
+            Op::Publish(Publish { subject: "news".into(), package, queues: queues.clone(), ..Publish::default() }),
+        );
+        ALLOCATED.get()
+    };
+    let (first, second) = (publish("a"), publish("b"));
+    assert!(second - first < 2 * BYTES as i64, "{} bytes", second - first);
+    assert_eq!(machine.package("q99", "b").unwrap().body.unwrap().payload(), vec![7; BYTES]);
+}
