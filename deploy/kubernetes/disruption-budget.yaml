@@ -1,4 +1,4 @@
-# Draining Kubernetes nodes evicts one pod at a time, so that the others keep a quorum.
+# Drains and ./rollout together evict one pod at a time, so that the others keep a quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -16,17 +16,20 @@ images:
     newName: registry.example.org/wharf
     newTag: 0.2.0
 
-# Generated names end in a hash of the content, so changing one of these files restarts the pods one at a time.
+# The generated name ends in a hash of the content, so ./rollout replaces the pods after a change.
 configMapGenerator:
   - name: wharf-config
     files: [wharf.toml]
 
+# These keep their names, so Kubernetes updates the files in the running pods.
 secretGenerator:
   - name: wharf-tls
     type: kubernetes.io/tls
+    options: {disableNameSuffixHash: true}
     files:
       - secrets/node-1/ca.crt
       - secrets/node-1/tls.crt
       - secrets/node-1/tls.key
   - name: wharf-admin-token
+    options: {disableNameSuffixHash: true}
     files: [secrets/admin.token]

@@ -13,8 +13,10 @@ spec:
     start: 1
   # No pod becomes ready without a quorum, so they must start together.
   podManagementPolicy: Parallel
-  # A ready pod may still be behind. This gives it time to catch up before a rollout stops the next one.
-  minReadySeconds: 30
+  # RollingUpdate ignores the disruption budget, and under Parallel it stops a pod while another is down.
+  # Run ./rollout to replace the pods after a change.
+  updateStrategy:
+    type: OnDelete
   selector:
     matchLabels:
       app.kubernetes.io/name: wharf
@@ -83,6 +85,8 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: {scheme: HTTPS, port: admin, path: /readyz}
+            # A ready pod allows the next eviction. By then, every peer's DNS cache must have dropped its old address.
+            initialDelaySeconds: 30
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3
