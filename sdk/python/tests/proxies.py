@@ -58,6 +58,17 @@ class Tunnel(Listener):
             sink.shutdown(socket.SHUT_RDWR)
 
 
+class SlowHandshakes(Tunnel):
+    """Accepts TCP at once, but serves a new connection only after `delay` seconds, like a node with a backlog."""
+
+    delay = 0
+
+    def serve(self, near):
+        time.sleep(self.delay)
+        super().serve(near)
+        near.close()
+
+
 class ErrorPages(Listener):
     """Answers each request with the next HTTP status and an HTML page, and then with `response`."""
 

@@ -24,6 +24,9 @@ from .link import Link
 
 PING_SECONDS = 1.0
 WELCOME_SECONDS = 5.0
+SLOW_WELCOME_SECONDS = 12.0
+"""Replaces `WELCOME_SECONDS` while the node answers probes. It doubles whenever it is exceeded."""
+MAX_WELCOME_SECONDS = 48.0
 STALL_SECONDS = 0.25
 WARN_AFTER_SECONDS = 2.0
 WARN_EVERY_SECONDS = 30.0
@@ -78,6 +81,7 @@ class Session:
         self._received_fence = self._epoch = self._workers = 0
         self._session_grace = 0.0
         self._link_silence = LINK_SILENCE_SECONDS
+        self._slow_welcome = SLOW_WELCOME_SECONDS
         self._tls_failures = 0
         self._draining = self._paused = False
         self._sent_at = self._progress_at = self._warn_at = 0.0
@@ -170,19 +174,25 @@ class Session:
         self._stream.send(request.SerializeToString())
 
     def _exchange(self, stream: Stream, now: float) -> None:
-        while (data := stream.receive()) is not None:
+        while (data := stream.receive(response_due=not self.attached)) is not None:
             self._handle(stream, data, now)
         if not self.attached:
-            if now - self._sent_at > WELCOME_SECONDS:
-                error = status.unresponsive(stream.node.address)
-                self._nodes.report(stream.node, error)
-                raise error
+            self._await_welcome(stream, now - self._sent_at)
             return
         self._finish_uploads(now)
         for request in self.leases.requests(now, self._upload):
             self._send(request)
         if self._credit.adjust():
             self._set_credit()
+
+    def _await_welcome(self, stream: Stream, waited: float) -> None:
+        if waited <= WELCOME_SECONDS:
+            return
+        if stream.node.is_connecting() or not self._nodes.is_only_slow(stream.node, stream.last_heard):
+            raise stream.timed_out()
+        if waited > self._slow_welcome:
+            self._slow_welcome = min(2 * self._slow_welcome, MAX_WELCOME_SECONDS)
+            raise stream.timed_out()
 
     def _handle(self, stream: Stream, data: bytes, now: float) -> None:
         response = proto.WorkResponse.FromString(data)
@@ -213,6 +223,7 @@ class Session:
     def _welcome(self, stream: Stream, welcome: proto.Welcome, now: float) -> None:
         self.attached, self._epoch, self._detached_at, self._backoff = True, welcome.epoch, None, Backoff()
         self._progress_at, self._session_grace = now, welcome.session_grace.ToMilliseconds() / 1000
+        self._slow_welcome = SLOW_WELCOME_SECONDS
         queues = ", ".join(self._queues)
         self._link.log(logging.INFO, f"connected to {stream.node.address} for {queues} (epoch {welcome.epoch})")
         self.leases.resume(welcome.verdicts, now)

@@ -144,13 +144,13 @@ def _retry(
             call.add_done_callback(signal.set)
             while not call.done():
                 yield signal, POLL_SECONDS
-                if not call.done() and repeat is not Repeat.NEVER and nodes.is_unresponsive(node, started):
+                if not call.done() and repeat is not Repeat.NEVER and nodes.is_unresponsive(node, started, not waits):
                     error = status.unresponsive(node.address)
                     break
         finally:
             call.cancel()
         if error is not None:
-            nodes.report(node, error)
+            nodes.timed_out(node, started)
         elif call.code() is grpc.StatusCode.OK:
             nodes.succeeded(node, call)
             result = response.FromString(call.result())
@@ -162,7 +162,7 @@ def _retry(
             error = DeadlineExceeded(f"{node.address} did not respond within {allowed:.3g}s", outcome_unknown=True)
             # A wait that times out, or a caller in a hurry, says nothing about the node.
             if not waits and allowed >= ATTEMPT_SECONDS:
-                nodes.report(node, error)
+                nodes.timed_out(node, started)
                 per_attempt *= 2
             error.reason = "DEADLINE"
         else:

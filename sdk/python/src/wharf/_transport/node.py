@@ -7,6 +7,7 @@ import os
 import ssl
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import grpc
 
@@ -54,6 +55,18 @@ class Node:
             self.channel = grpc.secure_channel(f"dns:///{address}", _tls_credentials(config), options)
         else:
             self.channel = grpc.insecure_channel(f"dns:///{address}", options)
+
+    def is_connecting(self) -> bool:
+        """Whether a connection attempt is in progress. gRPC gives it 20 seconds, even if no call waits for it."""
+        # The public `subscribe` would poll in a thread per channel, which makes `fork` unsafe.
+        channel: Any = self.channel
+        while hasattr(channel, "_channel"):  # Instrumentation adds a wrapper per interceptor.
+            channel = channel._channel
+        try:
+            state: int = channel.check_connectivity_state(False)
+        except (AttributeError, ValueError):  # The channel is of an unknown type, or closed.
+            return False
+        return state in grpc.ChannelConnectivity.CONNECTING.value
 
 
 def _tls_credentials(config: Config) -> grpc.ChannelCredentials:

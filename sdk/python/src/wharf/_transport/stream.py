@@ -60,19 +60,22 @@ class Stream:
     def end_requests(self) -> None:
         self._requests.put(None)
 
-    def receive(self) -> bytes | None:
+    def receive(self, response_due: bool = False) -> bytes | None:
         """Returns the next response, or None if there is none yet. Raises an error once the stream has ended."""
         if not self._responses:
-            if self._nodes.is_unresponsive(self.node, self.last_heard):
-                error = status.unresponsive(self.node.address)
-                self._nodes.report(self.node, error)
-                raise error
+            if self._nodes.is_unresponsive(self.node, self.last_heard, response_due):
+                raise self.timed_out()
             return None
         response = self._responses.popleft()
         if isinstance(response, Error):
             raise response
         self._space.release()
         return response
+
+    def timed_out(self) -> Error:
+        """Moves on to another node, and returns the error to raise."""
+        self._nodes.timed_out(self.node, self.last_heard)
+        return status.unresponsive(self.node.address)
 
     def close(self) -> None:
         self._reader.closed = True
