@@ -18,6 +18,8 @@ export const MAX_SUBSCRIPTIONS = 64;
 export const BATCH_BYTES = 256 << 10;
 /** The slowest link that is not mistaken for a dead one: a little under 1 Mbit/s. */
 export const SLOW_LINK_BYTES_PER_MS = 100;
+/** A timeout doubles each time that it expires, up to this multiple. */
+export const MAX_TIMEOUT_FACTOR = 8;
 /** Interval of liveness, lease and deadline checks. */
 export const TICK_MS = 100;
 /** The longest delay that `setTimeout` accepts. */

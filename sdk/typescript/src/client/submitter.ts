@@ -89,7 +89,7 @@ export class Submitter {
       call.write(
         encodeRequest("PackageService/SubmitStream", { seq: this.#seq, packages: batch.map((item) => item.bytes) }),
       );
-      call.expect(this.nodes.silenceTimeout);
+      call.expect(this.#retry.patience);
     }
   }
 
@@ -165,7 +165,7 @@ export class Submitter {
     this.#pause = setTimeout(() => {
       this.#pause = undefined;
       this.#flushSoon();
-    }, this.#retry.next(error.retryAfter));
+    }, this.#retry.after(error));
   }
 
   #markSent(): void {

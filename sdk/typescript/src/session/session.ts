@@ -17,6 +17,8 @@ import { Spread } from "./spread";
 import type { Tickets } from "./tickets";
 
 const PING_MS = 1_000;
+/** A `Hello` can be queued behind those of the whole fleet. A dead node is still detected by its silence. */
+const WELCOME_PATIENCE_FACTOR = 4;
 /** Without a finished package for this long, the prefetch shrinks. */
 const STALL_MS = 250;
 const WARN_AFTER_MS = 2_000;
@@ -179,7 +181,7 @@ export class Session {
   /** Sends a message that the cluster answers. */
   #request(request: WorkRequestInit): void {
     this.#send(request);
-    this.#stream?.call.expect(this.context.nodes.silenceTimeout);
+    this.#stream?.call.expect(this.#retry.patience * (request.hello ? WELCOME_PATIENCE_FACTOR : 1));
   }
 
   #setCredit(): void {
@@ -255,7 +257,7 @@ export class Session {
       const awaited = error.reason === "QUEUE_NOT_FOUND" ? "the queue to be created" : "the cluster";
       this.#log("warn", `waiting for ${awaited}: ${error.message}`);
     }
-    const pause = Math.max(this.#retry.next(error.retryAfter), this.#spread.pause() / (attached ? 1 : 3));
+    const pause = Math.max(this.#retry.after(error), this.#spread.pause() / (attached ? 1 : 3));
     this.#reconnect = setTimeout(() => {
       this.#reconnect = undefined;
       this.context.changed();

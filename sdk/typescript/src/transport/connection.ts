@@ -3,6 +3,9 @@
  *
  * Silence is counted in timer ticks, not by the clock, so a blocked event loop is never blamed on the node. Arriving
  * bytes reset it, and unanswered uploads extend its limit, so a slow link is never mistaken for a dead one.
+ *
+ * After a leader change, a node can have thousands of TLS handshakes queued. A call that times out moves to another node,
+ * but the connection stays open unless it is broken, because a new one would start at the end of that queue.
  */
 
 import type { SecureContext } from "node:tls";
@@ -19,6 +22,11 @@ import { SocketCredentials } from "./credentials";
 const PROGRESS_BYTES = 256;
 /** After this long without an expected response, the other nodes are asked who leads. */
 const PROBE_AFTER_MS = 300;
+/** A response that takes longer than an election suggests overload, so only this share of the ticks probe. */
+const ELECTION_MS = 3_000;
+const LATE_PROBE_SHARE = 0.1;
+/** A handshake that takes longer is replaced. */
+const HANDSHAKE_MS = 20_000;
 const WINDOW_BYTES = 8 << 20;
 /** Replaces the server's default deadline of 10 seconds. The SDK enforces the caller's timeout itself. */
 const NO_SERVER_DEADLINE = "24H";
@@ -28,6 +36,8 @@ const NEVER_SENT = /^(No connection established|Name resolution failed)/;
 export interface ConnectionOwner {
   readonly tlsContext: SecureContext | undefined;
   readonly silenceTimeout: number;
+  /** `silenceTimeout`, or more if earlier connections to this node have exceeded it. */
+  silenceLimit(connection: Connection): number;
   requestMetadata(connection: Connection): grpc.Metadata;
   learn(connection: Connection, metadata: grpc.Metadata): void;
   failed(connection: Connection, error: WharfError): void;
@@ -75,6 +85,26 @@ export class Connection {
   /** True if requests are being sent, as opposed to waiting for the connection to be established. */
   get ready(): boolean {
     return this.#client.getChannel().getConnectivityState(false) === grpc.connectivityState.READY;
+  }
+
+  /** True if the node has accepted the socket, and can still be expected to finish the TLS and HTTP/2 handshakes. */
+  get handshaking(): boolean {
+    const { socket, connectedAt } = this.#credentials;
+    return (
+      this.#client.getChannel().getConnectivityState(false) === grpc.connectivityState.CONNECTING &&
+      socket?.destroyed === false &&
+      performance.now() - connectedAt < HANDSHAKE_MS
+    );
+  }
+
+  /** True if the connection is worth keeping after a call has timed out. Two missed pings mean that it is not. */
+  get onlySlow(): boolean {
+    return this.ready ? this.#silentMs <= (this.owner.silenceLimit(this) * 2) / 3 : this.handshaking;
+  }
+
+  /** Starts to connect without a call. */
+  connect(): void {
+    this.#client.getChannel().getConnectivityState(true);
   }
 
   get idle(): boolean {
@@ -141,7 +171,7 @@ export class Connection {
     if (this.#calls.size > 0) return;
     clearInterval(this.#timer);
     this.#timer = undefined;
-    this.#silentMs = 0;
+    if (!this.ready) this.#silentMs = 0;
     if (this.#retired) this.retire();
   }
 
@@ -171,7 +201,9 @@ export class Connection {
 
     let uploadMs = 0;
     if (this.#everReady) for (const call of this.#calls) uploadMs += call.unansweredBytes / SLOW_LINK_BYTES_PER_MS;
-    if (this.#silentMs > this.owner.silenceTimeout + uploadMs) {
+    const limit = this.ready ? this.owner.silenceLimit(this) : this.owner.silenceTimeout;
+    if (this.#silentMs > limit + uploadMs) {
+      if (this.handshaking) return this.#abandonHandshakeWaiters();
       const message = `${this.addr} sent nothing for ${this.#silentMs} ms`;
       const error = this.#credentials.socket ? deadlineError(message, true) : unreachable(message);
       this.owner.failed(this, error);
@@ -180,17 +212,28 @@ export class Connection {
     for (const call of [...this.#calls]) {
       call.stalledMs = received > PROGRESS_BYTES || call.patience === Infinity ? 0 : call.stalledMs + TICK_MS;
       if (call.stalledMs > call.patience + uploadMs) this.#abandon(call, `did not respond for ${call.stalledMs} ms`);
-      else if (call.expectsLeader && call.stalledMs > PROBE_AFTER_MS && this.owner.isDeposed(this)) {
+      else if (call.expectsLeader && isProbeDue(call) && this.owner.isDeposed(this)) {
         this.#abandon(call, "is silent, and another node leads");
       }
     }
   }
 
+  #abandonHandshakeWaiters(): void {
+    const problem = `did not finish the handshake within ${this.#silentMs} ms`;
+    for (const call of [...this.#calls]) this.#abandon(call, problem);
+  }
+
   #abandon(call: Call, problem: string): void {
-    const error = deadlineError(`${this.addr} ${problem}`, true);
+    // With a later socket, the call may have been sent on an earlier one.
+    const neverSent = this.handshaking && this.#credentials.sockets === 1;
+    const error = deadlineError(`${this.addr} ${problem}`, !neverSent);
     this.owner.failed(this, error);
     call.finish(error);
   }
+}
+
+function isProbeDue({ stalledMs }: Call): boolean {
+  return stalledMs > PROBE_AFTER_MS && (stalledMs <= ELECTION_MS || Math.random() < LATE_PROBE_SHARE);
 }
 
 export function unreachable(message: string): WharfError {

@@ -45,6 +45,9 @@ export function tokenSource({ token, tokenFile }: Config): () => string | undefi
 export class SocketCredentials extends ChannelCredentials {
   /** The latest TCP socket. */
   socket: Socket | undefined;
+  /** When the latest socket connected, and how many have. */
+  connectedAt = 0;
+  sockets = 0;
   /** Why the latest TLS handshake failed, unless the network was at fault. */
   tlsFailure: string | undefined;
 
@@ -66,7 +69,10 @@ export class SocketCredentials extends ChannelCredentials {
   override _createSecureConnector(): experimental.SecureConnector {
     return {
       connect: async (socket) => {
-        this.socket = socket;
+        // A handshake can outlast its calls, and must not keep the process alive then.
+        this.socket = socket.unref();
+        this.connectedAt = performance.now();
+        this.sockets++;
         this.tlsFailure = undefined;
         return { socket: this.context ? await this.#handshake(socket) : socket, secure: this._isSecure() };
       },

@@ -5,28 +5,31 @@
  * address is therefore checked in the background before it is used, and every request to it names the expected cluster.
  */
 
+import { setTimeout as sleep } from "node:timers/promises";
 import type { SecureContext } from "node:tls";
 import { Metadata } from "@grpc/grpc-js";
 import { exposesToken, isAddress, type Config } from "../config";
 import { clientError, type WharfError } from "../errors";
 import type { GetStatusResponse } from "../generated/proto";
+import { MAX_TIMEOUT_FACTOR, TICK_MS } from "../limits";
 import { EMPTY } from "../wire/fields";
 import { Connection, type ConnectionOwner } from "./connection";
 import { createTlsContext, tokenSource } from "./credentials";
 
 const LEADER_KEY = "wharf-leader";
 const CLUSTER_KEY = "wharf-cluster";
-/** How long hints to a failed leader are ignored. An address that fails its check will probably never work. */
+/** How long a failed node is passed over. An address that fails its check will probably never work. */
 const AVOID_FAILED_MS = 1_000;
 const AVOID_UNUSABLE_MS = 30_000;
 const STATUS_PATIENCE_MS = 1_000;
+const SLOW_STATUS_PATIENCE_MS = 12_000;
 
 export class Nodes implements ConnectionOwner {
   readonly tlsContext: SecureContext | undefined;
   readonly silenceTimeout: number;
   readonly seeds: readonly string[];
   readonly #token: () => string | undefined;
-  /** Holds the seeds, the leader and the hint that is being checked. */
+  /** Holds the seeds, the latest leader and the hints that are being checked. */
   readonly #connections = new Map<string, Connection>();
   /** Replaced connections that still have calls. */
   #retired: Connection[] = [];
@@ -34,8 +37,10 @@ export class Nodes implements ConnectionOwner {
   #cursor = 0;
   #cluster: string | undefined;
   #leader: string | undefined;
-  #checking = false;
-  #avoided: { addr: string; until: number } | undefined;
+  #latestHint: string | undefined;
+  readonly #checking = new Set<string>();
+  readonly #avoidedUntil = new Map<string, number>();
+  readonly #silenceLimits = new Map<string, number>();
   #probedTerm = 0;
   #closed = false;
 
@@ -46,9 +51,12 @@ export class Nodes implements ConnectionOwner {
     this.#token = tokenSource(config);
   }
 
-  /** The connection to use now. */
+  /** The connection to use now. A connected seed forwards calls while the leader's handshake is in progress. */
   pick(): Connection {
-    return this.connection(this.#leader ?? this.seeds[this.#cursor]!);
+    const seed = this.seeds[this.#cursor]!;
+    const best = this.connection(this.#leader ?? seed);
+    const fallback = this.#connections.get(seed);
+    return best.handshaking && fallback?.ready ? fallback : best;
   }
 
   connection(addr: string): Connection {
@@ -58,9 +66,16 @@ export class Nodes implements ConnectionOwner {
     return connection;
   }
 
-  /** True if the leader is known and is another node. */
+  /** True if another node leads and is connected. Starts to connect to it if necessary. */
   hasBetter(connection: Connection): boolean {
-    return this.#leader !== undefined && this.#leader !== connection.addr;
+    if (this.#closed || this.#leader === undefined || this.#leader === connection.addr) return false;
+    const leader = this.connection(this.#leader);
+    leader.connect();
+    return leader.ready;
+  }
+
+  silenceLimit({ addr }: Connection): number {
+    return this.#silenceLimits.get(addr) ?? this.silenceTimeout;
   }
 
   close(): void {
@@ -80,37 +95,49 @@ export class Nodes implements ConnectionOwner {
 
   learn({ addr }: Connection, metadata: Metadata): void {
     const cluster = metadata.get(CLUSTER_KEY)[0]?.toString();
+    if (cluster) this.#silenceLimits.delete(addr);
     if (cluster && this.seeds.includes(addr)) this.#cluster = cluster;
     if (cluster && cluster === this.#cluster) this.hint(metadata.get(LEADER_KEY)[0]?.toString() ?? "");
   }
 
   /** A node says that `addr` leads. */
   hint(addr: string): void {
-    if (!this.config.followLeader || this.#closed || addr === this.#leader || !isAddress(addr)) return;
-    if (this.#avoided?.addr === addr && performance.now() < this.#avoided.until) return;
+    if (!this.config.followLeader || this.#closed || !addr) return;
+    this.#latestHint = addr;
+    if (addr === this.#leader || !isAddress(addr) || this.#isAvoided(addr)) return;
     if (this.seeds.includes(addr)) this.#setLeader(addr);
-    else if (this.#cluster && !this.#checking && !exposesToken(this.config, addr)) void this.#check(addr);
+    else if (this.#cluster && !this.#checking.has(addr) && !exposesToken(this.config, addr)) void this.#check(addr);
   }
 
   failed(connection: Connection, error: WharfError): void {
     const { addr } = connection;
     if (this.#connections.get(addr) !== connection) return; // a late report about a replaced connection
-    const broken = isConnectionFailure(error);
+    const timedOut = error.code === "DEADLINE_EXCEEDED";
+    const broken = timedOut ? !connection.onlySlow : isConnectionFailure(error);
+    if (timedOut && broken && connection.ready) {
+      const longest = MAX_TIMEOUT_FACTOR * this.silenceTimeout;
+      this.#silenceLimits.set(addr, Math.min(2 * this.silenceLimit(connection), longest));
+    }
+    if (broken || (timedOut && addr === this.#leader && connection.ready)) this.#avoid(addr, AVOID_FAILED_MS);
     if (broken) this.#drop(addr);
-    if (broken && addr === this.#leader) this.#avoid(addr, AVOID_FAILED_MS);
-    if (broken || error.code === "UNAVAILABLE") this.leave(addr);
+    if (timedOut || error.code === "UNAVAILABLE") this.leave(addr);
   }
 
   /** Uses another node next. */
   leave(addr: string): void {
-    if (this.#leader === addr) this.#setLeader(undefined);
-    if (this.seeds[this.#cursor] === addr) this.#cursor = (this.#cursor + 1) % this.seeds.length;
+    if (this.#leader === addr) this.#leader = undefined;
+    if (this.seeds[this.#cursor] !== addr) return;
+    const turns = this.seeds.map((_, step) => (this.#cursor + step + 1) % this.seeds.length);
+    this.#cursor = turns.find((turn) => !this.#isAvoided(this.seeds[turn]!)) ?? turns[0]!;
   }
 
   isDeposed(connection: Connection): boolean {
     if (this.hasBetter(connection)) return true;
     if (!this.config.followLeader) return false;
-    for (const seed of this.seeds) if (seed !== connection.addr && !this.#probing.has(seed)) void this.#probe(seed);
+    for (const seed of this.seeds) {
+      if (seed === connection.addr || this.#probing.has(seed) || this.#isAvoided(seed)) continue;
+      if (!this.#connections.get(seed)?.handshaking) void this.#probe(seed);
+    }
     return false;
   }
 
@@ -125,16 +152,25 @@ export class Nodes implements ConnectionOwner {
   }
 
   async #check(addr: string): Promise<void> {
-    this.#checking = true;
-    const { status, error } = await this.#status(addr);
-    this.#checking = false;
+    this.#checking.add(addr);
+    let { status, error } = await this.#status(addr);
+    const kept = this.#connections.get(addr);
+    if (kept && error?.code === "DEADLINE_EXCEEDED") {
+      // A pending call would keep the process alive.
+      while (kept.handshaking) await sleep(TICK_MS, undefined, { ref: false });
+      ({ status, error } = await this.#status(addr, SLOW_STATUS_PATIENCE_MS));
+    }
+    this.#checking.delete(addr);
     // A node of another cluster rejects the cluster id before it asks for credentials.
-    if (status?.clusterId === this.#cluster || error?.reason === "UNAUTHENTICATED") return this.#setLeader(addr);
-    this.#drop(addr);
-    this.#avoid(addr, AVOID_UNUSABLE_MS);
+    if (status?.clusterId !== this.#cluster && error?.reason !== "UNAUTHENTICATED") {
+      this.#drop(addr);
+      this.#avoid(addr, AVOID_UNUSABLE_MS);
+    } else if (addr === this.#latestHint) {
+      this.#setLeader(addr);
+    }
   }
 
-  #status(addr: string): Promise<{ status?: GetStatusResponse; error?: WharfError }> {
+  #status(addr: string, patience = STATUS_PATIENCE_MS): Promise<{ status?: GetStatusResponse; error?: WharfError }> {
     return new Promise((resolve) => {
       if (this.#closed) return resolve({});
       let status: GetStatusResponse | undefined;
@@ -142,19 +178,26 @@ export class Nodes implements ConnectionOwner {
         message: (response) => (status = response),
         end: (error) => resolve({ status, error }),
       });
-      call.patience = STATUS_PATIENCE_MS;
+      call.patience = patience;
       call.write(EMPTY);
       call.closeSend();
     });
   }
 
-  #setLeader(addr: string | undefined): void {
-    if (this.#leader && this.#leader !== addr && !this.seeds.includes(this.#leader)) this.#drop(this.#leader);
+  #setLeader(addr: string): void {
     this.#leader = addr;
+    for (const other of this.#connections.keys()) {
+      if (other !== addr && !this.seeds.includes(other) && !this.#checking.has(other)) this.#drop(other);
+    }
   }
 
   #avoid(addr: string, ms: number): void {
-    this.#avoided = { addr, until: performance.now() + ms };
+    for (const other of this.#avoidedUntil.keys()) if (!this.#isAvoided(other)) this.#avoidedUntil.delete(other);
+    this.#avoidedUntil.set(addr, performance.now() + ms);
+  }
+
+  #isAvoided(addr: string): boolean {
+    return performance.now() < (this.#avoidedUntil.get(addr) ?? 0);
   }
 
   #drop(addr: string): void {
@@ -168,7 +211,6 @@ export class Nodes implements ConnectionOwner {
 
 /** True if the connection is at fault, as opposed to a node that answered with an error. */
 function isConnectionFailure({ code, reason }: WharfError): boolean {
-  if (code === "DEADLINE_EXCEEDED") return true;
   return code === "UNAVAILABLE" && ["", "UNREACHABLE", "TLS_FAILED", "WRONG_CLUSTER"].includes(reason);
 }
 

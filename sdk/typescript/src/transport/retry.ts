@@ -1,10 +1,12 @@
 import { isTransient, type WharfError } from "../errors";
+import { MAX_TIMEOUT_FACTOR } from "../limits";
 import { Backoff } from "./backoff";
 import type { Nodes } from "./nodes";
 
 /** Decides whether and when to try again after consecutive failures. */
 export class Retry extends Backoff {
   readonly #tlsFailures = new Set<string>();
+  #timeoutFactor = 1;
 
   constructor(private readonly nodes: Nodes) {
     super();
@@ -13,6 +15,19 @@ export class Retry extends Backoff {
   override reset(): void {
     super.reset();
     this.#tlsFailures.clear();
+    this.#timeoutFactor = 1;
+  }
+
+  /** How long the next attempt waits for a response from a node that is otherwise alive. */
+  get patience(): number {
+    return this.nodes.silenceTimeout * this.#timeoutFactor;
+  }
+
+  /** Records a failed attempt, and returns the pause before the next. */
+  after({ code, outcomeUnknown, retryAfter }: WharfError): number {
+    if (code === "DEADLINE_EXCEEDED" && outcomeUnknown)
+      this.#timeoutFactor = Math.min(2 * this.#timeoutFactor, MAX_TIMEOUT_FACTOR);
+    return this.next(retryAfter);
   }
 
   /** True if another attempt can help. One node with a bad certificate is an outage, but all are a misconfiguration. */

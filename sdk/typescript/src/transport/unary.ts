@@ -103,11 +103,11 @@ export function unary<M extends keyof UnaryRpcs>(
           lastError = error ?? withOutcome(clientError(`${addr} sent no response`, "INTERNAL"), true);
           unknown ||= lastError.outcomeUnknown;
           if (!retry.allows(lastError, addr) || (effect === "once" && unknown)) return fail(lastError);
-          pause = setTimeout(attempt, retry.next(lastError.retryAfter));
+          pause = setTimeout(attempt, retry.after(lastError));
         },
       };
       call = connection.open(method, listener, waits || bytes.length > BATCH_BYTES);
-      if (!waits && effect !== "once") call.expect(nodes.silenceTimeout);
+      if (!waits && effect !== "once") call.expect(retry.patience);
       call.write(bytes);
       call.closeSend();
     }

@@ -33,6 +33,17 @@ export async function slowLink(t, addr, bytesPerSecond) {
   return `127.0.0.1:${await listen(t, createServer(forwardTo(addr, bytesPerSecond)))}`;
 }
 
+/** Accepts TCP at once, but serves a new connection only after `delay` milliseconds, like a node with a backlog. */
+export async function slowHandshakes(t, addr, delay = 0) {
+  const proxy = { delay, connections: 0 };
+  const server = createServer((near) => {
+    proxy.connections++;
+    const timer = setTimeout(forwardTo(addr), proxy.delay, near);
+    near.on("error", () => {}).on("close", () => clearTimeout(timer));
+  });
+  return Object.assign(proxy, { addr: `127.0.0.1:${await listen(t, server)}` });
+}
+
 function throttle(bytesPerSecond) {
   return new Transform({
     transform(chunk, _, done) {
