@@ -18,6 +18,7 @@ mod coordinator;
 mod crowd;
 mod cutoffs;
 mod deploy;
+mod dev;
 mod ends;
 mod exchange;
 mod failover;
