@@ -313,6 +313,22 @@ def replace(cluster: Cluster, load: Load, node: int, binary: Path, snapshot_from
     print(f"node {node} runs the {'old' if binary == cluster.old else 'new'} binary{source}", flush=True)
 
 
+def mixed_elections(cluster: Cluster, load: Load, leader: int, binary: Path) -> None:
+    """Freezes and then kills the leader, so that an old and a new node have to elect one of themselves."""
+    for fault in (signal.SIGSTOP, signal.SIGKILL):
+        cluster.run("cluster", "transfer", "--to", str(leader))
+        process = cluster.running[leader]
+        process.send_signal(fault)
+        wait_until("another node leads", lambda: any(cluster.raft(node)["leads"] for node in NODES if node != leader))
+        process.kill()
+        process.wait()
+        load.advance()
+        cluster.start(leader, binary)
+        cluster.await_ready(leader)
+        cluster.check(cluster.old_version)
+    print(f"an old and a new node replaced node {leader} as the leader", flush=True)
+
+
 def old_binary_refuses(cluster: Cluster, load: Load, node: int) -> None:
     """The old binary exits with an error that names the versions, and leaves the data usable."""
     cluster.stop(node)
@@ -364,7 +380,9 @@ def scenario(cluster: Cluster) -> None:
 
     print("upgrade, holding the machine version")
     replace(cluster, load, 1, new, snapshot_from=2)
+    mixed_elections(cluster, load, 2, old)
     replace(cluster, load, 2, new)
+    mixed_elections(cluster, load, 2, new)
     early = cluster.attempt("cluster", "finalize", binary=new)
     assert early.returncode == 3 and "node 3" in early.stderr, f"finalize did not wait for node 3: {early}"
     replace(cluster, load, 3, old, snapshot_from=1)

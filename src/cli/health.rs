@@ -18,7 +18,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// How often `--wait` asks.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
-/// Check whether a node is ready: recovered, listening and aware of a leader.
+/// Check whether a node is ready: the leader, or a follower that is caught up.
 ///
 /// This command uses the admin port (--admin), not the client port (--addr).
 #[derive(Args, Debug)]

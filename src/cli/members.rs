@@ -384,7 +384,9 @@ async fn watch_lag(client: &Client, node: u64, until: Instant, bar: &ProgressBar
         let lag = known.unwrap_or(status.last_log_index);
         bar.set_length(status.last_log_index);
         bar.set_position(status.last_log_index.saturating_sub(lag));
-        if seen.is_some_and(|member| member.reachable) && known.is_some_and(|lag| lag <= CAUGHT_UP) {
+        if seen.is_some_and(|member| {
+            member.caught_up.unwrap_or(member.reachable && known.is_some_and(|lag| lag <= CAUGHT_UP))
+        }) {
             return Ok(true);
         }
         if Instant::now() >= until {
@@ -399,7 +401,7 @@ async fn watch_lag(client: &Client, node: u64, until: Instant, bar: &ProgressBar
     }
 }
 
-/// Well below what a promotion takes.
+/// For leaders of release 0.1.0, which do not report whether a member is caught up.
 const CAUGHT_UP: u64 = wharf_base::types::limits::CAUGHT_UP_ENTRIES / 2;
 
 fn tell_voters(nodes: &[u64], changed: bool) {

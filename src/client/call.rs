@@ -191,8 +191,8 @@ impl Client {
         let (mut unknown, mut timeouts) = (false, 0);
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let error = match self.try_once(repeat, Limit::of_attempt(try_for, left, request, timeouts), request).await
-            {
+            let (limit, start) = (Limit::of_attempt(try_for, left, request, timeouts), Instant::now());
+            let error = match self.try_once(repeat, limit, request).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
@@ -202,6 +202,10 @@ impl Client {
             let repeatable = again && (repeat != Repeat::IfNotApplied || !error.is_unknown());
             unknown |= error.is_unknown();
             timeouts += u32::from(error.is_timeout() && error.is_transport());
+            // The node is alive, but commits take longer than this attempt allowed.
+            if !error.is_transport() && error.is_unknown() && start.elapsed() >= limit.first_byte / 5 * 4 {
+                timeouts += 3;
+            }
             let pause = backoff.pause(error.retry_after());
             if !repeatable || Instant::now() + pause >= deadline {
                 return Err(if repeat == Repeat::Read { error.certain() } else { error.or_unknown(unknown) });

@@ -10,8 +10,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::future::{BoxFuture, Shared};
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -33,6 +34,13 @@ const CLUSTER_KEY: &str = "wharf-cluster";
 /// Between two tries at addresses that all refused.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 
+/// A caller waits this long for a connection before it tries another node.
+const CONNECT: Duration = Duration::from_millis(limits::CLIENT_CONNECT_MS);
+/// The attempt continues for this long. Starting again would put it at the end of a busy node's queue.
+const HANDSHAKE: Duration = Duration::from_millis(limits::TLS_HANDSHAKE_MS);
+
+type Attempt = Shared<BoxFuture<'static, Result<Node, Error>>>;
+
 /// The nodes of one cluster, as one client knows them.
 pub(super) struct Nodes {
     env: Env,
@@ -44,6 +52,10 @@ pub(super) struct Nodes {
     book: Mutex<Book>,
     /// One connect at a time: whoever waited finds the connection made, or the next address.
     connecting: Arc<tokio::sync::Mutex<()>>,
+    /// The connections that are being made, by address.
+    attempts: Mutex<HashMap<String, Attempt>>,
+    /// Added to [`CONNECT`] in a large fleet, whose handshakes queue after a leader change.
+    pub connect_allowance: Mutex<Duration>,
     /// When the others were last asked about a node in doubt.
     asked: Mutex<Option<Instant>>,
     /// The cluster's id, once a node has returned it.
@@ -84,6 +96,8 @@ impl Nodes {
             follow_leader,
             book: Mutex::new(book),
             connecting: Arc::default(),
+            attempts: Mutex::default(),
+            connect_allowance: Mutex::default(),
             asked: Mutex::new(None),
             cluster: Mutex::new(None),
         }
@@ -178,7 +192,7 @@ impl Nodes {
     }
 
     /// A certain node, whether it leads or not.
-    pub async fn node(&self, addr: &str) -> Result<Node, Error> {
+    pub async fn node(self: &Arc<Self>, addr: &str) -> Result<Node, Error> {
         if let Some(node) = self.book.lock().open.get(addr) {
             return Ok(node.clone());
         }
@@ -225,23 +239,50 @@ impl Nodes {
         }
     }
 
-    async fn connect(&self, addr: &str) -> Result<Node, Error> {
-        let bound = Duration::from_millis(limits::CLIENT_CONNECT_MS);
+    /// Starts or joins the attempt to connect to `addr`, which outlives the caller.
+    async fn connect(self: &Arc<Self>, addr: &str) -> Result<Node, Error> {
+        let start = || {
+            let (nodes, addr) = (self.clone(), addr.to_owned());
+            let task = tokio::spawn(async move {
+                let result = nodes.open(&addr).await;
+                nodes.attempts.lock().remove(&addr);
+                result
+            });
+            task.map(|result| result.map_err(Error::unreachable)?).boxed().shared()
+        };
+        let attempt = {
+            let mut attempts = self.attempts.lock();
+            // One that has ended without removing itself was cancelled with its runtime.
+            attempts.retain(|_, attempt| attempt.peek().is_none());
+            attempts.entry(addr.to_owned()).or_insert_with(start).clone()
+        };
+        let bound = CONNECT + *self.connect_allowance.lock();
+        within(bound, addr, attempt).await
+    }
+
+    async fn open(&self, addr: &str) -> Result<Node, Error> {
         let is_seed = self.book.lock().seeds.iter().any(|seed| seed == addr);
         let cluster = self.cluster.lock().clone().filter(|_| !is_seed);
         let link = Link::default();
-        let channel = tokio::time::timeout(bound, self.dial(addr, cluster, link.clone()))
-            .await
-            .map_err(|_| Error::unreachable(format_args!("{addr} did not answer within {bound:?}")))??;
+        let channel = within(HANDSHAKE, addr, self.dial(addr, cluster, link.clone())).await?;
         self.rejected.lock().clear();
         let mut book = self.book.lock();
         book.made += 1;
         let node = Node { addr: addr.into(), channel, link, number: book.made };
+        // It was only slow.
+        if book.avoided.take_if(|(avoided, _)| avoided == addr).is_some() && book.leader.is_none() {
+            book.leader = Some(addr.to_owned());
+        }
         if is_seed || book.leader.as_deref() == Some(addr) {
             book.open.insert(addr.to_owned(), node.clone());
         }
         Ok(node)
     }
+}
+
+async fn within<T>(bound: Duration, addr: &str, attempt: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let late = |_| Error::unreachable(format_args!("{addr} did not answer within {bound:?}"));
+    tokio::time::timeout(bound, attempt).await.map_err(late)?
 }
 
 impl Book {
@@ -307,7 +348,7 @@ impl Nodes {
     /// Connects to `addr`. With `cluster`, also checks that the node belongs to that cluster.
     async fn dial(&self, addr: &str, cluster: Option<String>, link: Link) -> Result<Channel, Error> {
         self.credentials.check_address(addr).map_err(Error::unreachable)?;
-        let (keepalive, bound) = (self.keepalive, Duration::from_millis(limits::CLIENT_CONNECT_MS));
+        let (keepalive, bound, mut next_bound) = (self.keepalive, CONNECT + *self.connect_allowance.lock(), HANDSHAKE);
         let mut endpoint = endpoint(addr)?
             .http2_keep_alive_interval(keepalive.interval)
             .keep_alive_timeout(NO_PING_TIMEOUT)
@@ -318,10 +359,13 @@ impl Nodes {
         let (net, credentials, target) = (self.env.net.clone(), self.credentials.clone(), Arc::<str>::from(addr));
         let connector = tower::service_fn(move |_: Uri| {
             let (net, credentials, target, link) = (net.clone(), credentials.clone(), target.clone(), link.clone());
+            // A channel reconnects by itself for its next call, which cannot move to another node meanwhile.
+            let whole = std::mem::replace(&mut next_bound, bound);
             async move {
-                // A channel reconnects by itself for its next call, which may be one that waits for a long time.
-                let connect = async { credentials.secure(&target, net.connect(&target).await?).await };
-                let connected = tokio::time::timeout(bound, connect).await;
+                let connect = async {
+                    credentials.secure(&target, tokio::time::timeout(bound, net.connect(&target)).await??).await
+                };
+                let connected = tokio::time::timeout(whole, connect).await;
                 let stream = connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
                 stream.map(|stream| TokioIo::new(link.watch(stream, keepalive, Rate::CLIENT)))
             }
@@ -330,7 +374,7 @@ impl Nodes {
         if cluster.is_some() {
             // Failing here makes the client avoid the address, instead of following the same hint after every call. The
             // token is not sent before the cluster is known to be the right one.
-            let checked = check_cluster(Channel { plain: plain.clone(), credentials: Arc::default() }, bound).await;
+            let checked = check_cluster(Channel { plain: plain.clone(), credentials: Arc::default() }, HANDSHAKE).await;
             checked.map_err(|error| Error::unreachable(format_args!("cannot use {addr}: {}", error.message())))?;
         }
         Ok(Channel { plain, credentials: self.credentials.clone() })

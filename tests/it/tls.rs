@@ -183,9 +183,9 @@ async fn a_reload_keeps_connections_and_a_bad_one_keeps_the_certificates() {
         assert_eq!(expiry().await, second, "{damage}");
     }
 
+    // Without a signal.
     scene.sh(&issue).await.ok();
-    scene.reload(1, RELOADED).await;
-    assert!(expiry().await > first);
+    until("the renewed certificate", || async { (expiry().await > first).then_some(()) }).await;
     alarm(false).await;
     scene.client.submit(NewPackage::new(QUEUE, "x").with_id("after")).await.unwrap();
     while !format!("{:?}", timeout(SOON, events.message()).await.unwrap().unwrap().unwrap()).contains("after") {}
@@ -337,4 +337,21 @@ async fn init_protects_its_keys_and_never_replaces_a_ca() {
     sh("wharf tls issue --node 3 c.example && wharf config check --tls-dir tls/node-3").await.ok();
     assert_eq!(read("tls/node-3/ca.crt").matches("BEGIN").count(), 2);
     fails(sh("cp tls/node-1/tls.key tls/ca.key; wharf tls issue --client app").await, 1, "is not the key of");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_keeps_a_slow_handshake_instead_of_repeating_it() {
+    use wharf_testkit::proxy::{Direction, Proxy};
+    let scene = secured::start(1).await;
+    scene.sh(&format!("wharf tls issue --node 1 {} 127.0.0.1", scene.ip())).await.ok();
+    scene.reload(1, RELOADED).await;
+    let proxy = Proxy::start(scene.cluster.addr(1).unwrap()).await.unwrap();
+    proxy.cut(Direction::ToClient);
+    let client = client_at(&proxy.addr(), scene.cluster.security());
+    for _ in 0..2 {
+        assert_eq!(client.status_of(&proxy.addr(), SOON).await.unwrap_err().reason(), "UNREACHABLE");
+    }
+    proxy.heal();
+    until("a response", || async { client.status_of(&proxy.addr(), SOON).await.ok() }).await;
+    assert_eq!(proxy.counters().connections.load(SeqCst), 1);
 }

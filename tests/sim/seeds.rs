@@ -33,7 +33,7 @@ fn tier() -> Tier {
 }
 
 /// Kinds of faults.
-const KINDS: usize = 22;
+const KINDS: usize = 23;
 /// What these once showed is mended, so they stay among the fixed ones; true: with members that come and go.
 /// 4: a leader dialled a follower that was gone without a pause, and did nothing else any more.
 /// 1, with members: a client that waited for a package hung on a connection to a node that was gone for good.

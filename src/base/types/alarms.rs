@@ -6,6 +6,7 @@ pub const NAMES: &[&str] = &[
     "CLOCK_JUMP",
     "CLOCK_SKEW",
     "DISK_FULL",
+    "DISK_SLOW",
     "DISK_STALLED",
     "LOG_REVERTED",
     "MEMORY_LIMIT",
@@ -19,11 +20,12 @@ pub const NAMES: &[&str] = &[
 /// What an operator should do about an alarm. Commands are in backticks.
 pub fn remedy(name: &str) -> &'static str {
     match name {
-        "CERTIFICATE_EXPIRING" => "renew it with `wharf tls issue`, then send the node SIGHUP",
+        "CERTIFICATE_EXPIRING" => "renew it with `wharf tls issue`, and replace the node's files",
         "CLOCK_JUMP" | "CLOCK_SKEW" => "check time synchronisation (NTP) on the nodes",
         "DISK_FULL" => {
             "free space, such as before-recovery-* directories, or enlarge the file system; do not delete log, snapshot or payload files"
         }
+        "DISK_SLOW" => "check whether the volume is throttled or shared; every write waits for a majority's disks",
         "DISK_STALLED" => "check the node's kernel log and volume; do not stop another node",
         "LOG_REVERTED" => "run `wharf check`, and make sure that the disk honours fsync",
         "MEMORY_LIMIT" => "add workers, purge dead packages, or give the node more memory",

@@ -181,8 +181,10 @@ pub const SMALL_PROPOSAL_GAP_MS: u64 = 2;
 pub const MAX_COMMANDS_WAITING: usize = 16 * 1024;
 /// Bytes of commands that wait for a batch.
 pub const MAX_BYTES_WAITING: usize = 64 << 20;
-/// A proposal without an answer is reported as unknown after this.
+/// Background tasks wait this long for a proposal before they retry.
 pub const PROPOSAL_DEADLINE_MS: u64 = 5_000;
+/// A proposal that is not committed is reported as unknown after this. It allows for several slow flushes.
+pub const COMMIT_DEADLINE_MS: u64 = 30_000;
 
 /// Packages in one page of a list: by default and at most. Queues and workers: always at most.
 pub const DEFAULT_LIST_PAGE: usize = 100;
@@ -213,8 +215,9 @@ pub const MAX_REFUSAL_TEXT_BYTES: usize = 512;
 pub const MAX_REFUSAL_FIELDS_BYTES: usize = 2048;
 /// Bytes of log entries in one append.
 pub const MAX_APPEND_BYTES: u64 = 2 << 20;
-/// Bytes of package in one `Deliver`, unless it is a single one.
-pub const MAX_DELIVER_BYTES: usize = 1 << 20;
+/// Bytes of package in one `Deliver`, unless it is a single one. A worker confirms whole messages, so this bounds the time
+/// that it takes to distinguish a slow link from a worker that does not read.
+pub const MAX_DELIVER_BYTES: usize = 128 << 10;
 /// Messages queued for one stream to a client; a reader that lags further is cut off.
 pub const MAX_STREAM_QUEUE: usize = 1024;
 /// Packages of one submit stream whose answers its client has not taken; an empty request counts as one.
@@ -445,7 +448,7 @@ pub const CLIENT_SILENCE_MS: u64 = 3_000;
 /// again after the second.
 pub const CLIENT_DOUBT_MS: u64 = 300;
 pub const CLIENT_DOUBT_AGAIN_MS: u64 = 100;
-/// A Hello is answered within this, or another node is tried.
+/// The response to a Hello begins within this, or another node is tried.
 pub const CLIENT_WELCOME_MS: u64 = 2_500;
 /// In a fleet of more workers than this, each waits for a random time before it reconnects.
 pub const CLIENT_LARGE_FLEET: u32 = 250;
@@ -627,7 +630,7 @@ pub const MAX_UNVERIFIED_CALLS: usize = 16;
 /// Size of a request that needs no credentials: health checks and reflection.
 pub const MAX_PUBLIC_REQUEST_BYTES: usize = 1 << 10;
 /// A connection that has not finished its TLS handshake by then is closed.
-pub const TLS_HANDSHAKE_MS: u64 = 5_000;
+pub const TLS_HANDSHAKE_MS: u64 = 10_000;
 /// Size of a certificate, key or token file.
 pub const MAX_SECRET_FILE_BYTES: u64 = 4 << 20;
 /// A certificate raises an alarm this long before it expires, or in the last fifth of its lifetime if that is shorter.

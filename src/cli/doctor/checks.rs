@@ -20,11 +20,12 @@ const UNATTENDED: Duration = Duration::from_secs(60);
 const MAX_QUEUES_SHOWN: usize = 10;
 
 /// For each alarm: its check and its level.
-const ALARMS: [(&str, &str, Level); 12] = [
+const ALARMS: [(&str, &str, Level); 13] = [
     ("CERTIFICATE_EXPIRING", "certificates", Level::Failure),
     ("CLOCK_JUMP", "clocks", Level::Warning),
     ("CLOCK_SKEW", "clocks", Level::Failure),
     ("DISK_FULL", "disk", Level::Failure),
+    ("DISK_SLOW", "fsync", Level::Warning),
     ("DISK_STALLED", "fsync", Level::Failure),
     ("LOG_REVERTED", "alarms", Level::Failure),
     ("MEMORY_LIMIT", "memory", Level::Failure),
@@ -182,9 +183,14 @@ fn quorum(facts: &Facts, problems: &mut Problems) -> String {
 
 fn lag(facts: &Facts, problems: &mut Problems) -> String {
     let lags = || facts.members().iter().filter_map(|member| Some((member.node, member.lag?)));
-    for (node, lag) in lags().filter(|(_, lag)| *lag > MAX_LAG_ENTRIES) {
+    // Leaders of release 0.1.0 report only the lag.
+    let members = facts.members().iter();
+    for member in members
+        .filter(|member| member.caught_up.map_or(member.lag > Some(MAX_LAG_ENTRIES), |is| !is && member.reachable))
+    {
+        let lag = member.lag.map(|lag| format!("; it is {lag} log entries behind")).unwrap_or_default();
         let remedy = "if it does not catch up, check its disk, CPU and network";
-        problems.add(Level::Warning, format!("node {node} is {lag} log entries behind"), remedy);
+        problems.add(Level::Warning, format!("node {} is not caught up{lag}", member.node), remedy);
     }
     lags()
         .map(|(_, lag)| lag)
@@ -369,6 +375,7 @@ mod tests {
         assert_eq!(problems(|facts| facts.nodes[0].members[2].reachable = false), [("quorum", Level::Failure)]);
         let warns = |check, change: fn(&mut Facts)| assert_eq!(problems(change), [(check, Level::Warning)]);
         warns("quorum", |facts| facts.nodes[0].members[2].voter = false);
+        warns("lag", |facts| facts.nodes[0].members[1].caught_up = Some(false));
         warns("lag", |facts| facts.nodes[0].members[1].lag = Some(MAX_LAG_ENTRIES + 1));
         warns("fsync", |facts| facts.nodes[2].fsync_p99 = seconds(1));
         warns("disk", |facts| facts.nodes[1].disk.as_mut().unwrap().free_bytes = 20);

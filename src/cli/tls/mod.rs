@@ -49,7 +49,7 @@ struct Init {
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Writes ca.crt, tls.crt and a new tls.key to DIR/node-N or DIR/client-NAME, replacing earlier files.
-A node loads them on SIGHUP. Earlier certificates stay valid until they expire.
+A running node reloads its files when they change. Earlier certificates stay valid until they expire.
 
 Examples:
   wharf tls issue --node 4 wharf4 10.0.0.4
@@ -149,7 +149,7 @@ impl Issue {
         let Some(name) = self.client else {
             let hosts: Vec<String> = self.hosts.into_iter().flat_map(|Names(hosts)| hosts).collect();
             output::line(authority.node(self.node.unwrap_or_default(), &hosts, expires)?.display())?;
-            output::note("copy the files to the node's tls.dir; if the node is running, send it SIGHUP");
+            output::note("copy the files to the node's tls.dir; a running node reloads them within seconds");
             return Ok(());
         };
         let dir = authority.client(&name, expires)?;

@@ -131,7 +131,7 @@ async fn attach(client: &Client, greeting: Greeting, patience: Duration) -> Resu
         // This costs the cluster much less than a session that is opened through a follower first.
         let node = client.nodes.pick().await?;
         let status =
-            client.status_of(&node.addr, WELCOME + patience).await.inspect_err(|_| client.nodes.lost(&node))?;
+            client.status_of(&node.addr, WELCOME + 3 * patience).await.inspect_err(|_| client.nodes.lost(&node))?;
         client.nodes.led_by(&status.leader_client_addr);
     }
     let (up, welcome) = attach_once(client, greeting.clone(), patience).await?;
@@ -146,8 +146,9 @@ async fn attach(client: &Client, greeting: Greeting, patience: Duration) -> Resu
 /// Connect, Hello, Welcome.
 async fn attach_once(client: &Client, greeting: Greeting, patience: Duration) -> Result<Attached, Error> {
     let node = client.nodes.pick().await?;
-    let bound = WELCOME + patience;
-    let greeted = timeout(bound, greet(client, node.clone(), greeting));
+    // Opening a session takes a commit, which may be slow. A node that has begun its response is alive.
+    let bound = Duration::from_millis(limits::COMMIT_DEADLINE_MS);
+    let greeted = timeout(bound, greet(client, node.clone(), greeting, WELCOME + 3 * patience));
     let greeted = if patience.is_zero() { client.unless_deposed(&node, greeted).await? } else { greeted.await };
     match greeted {
         Ok(Ok(attached)) => Ok(attached),
@@ -162,7 +163,7 @@ async fn attach_once(client: &Client, greeting: Greeting, patience: Duration) ->
     }
 }
 
-async fn greet(client: &Client, node: Node, greeting: Greeting) -> Result<Attached, Error> {
+async fn greet(client: &Client, node: Node, greeting: Greeting, headers_within: Duration) -> Result<Attached, Error> {
     let Greeting { hello, received_fence, batch } = greeting;
     let (requests, receiver) = stream::queue(batch);
     // The Hello goes ahead: the node reads it before it answers with headers. Silence it minds only of who has pinged.
@@ -171,7 +172,13 @@ async fn greet(client: &Client, node: Node, greeting: Greeting) -> Result<Attach
         requests.try_send(first).map_err(|_| Error::unreachable("the new stream's send buffer is full"))?;
     }
     let refused = |status: &Status| Error::from_status(status);
-    let answer = match stream::open::<WorkResponse>(node.channel.clone(), METHOD, receiver).await {
+    let Ok(answer) =
+        timeout(headers_within, stream::open::<WorkResponse>(node.channel.clone(), METHOD, receiver)).await
+    else {
+        client.nodes.lost(&node);
+        return Err(Error::deadline(format!("{} did not accept the worker within {headers_within:?}", node.addr)));
+    };
+    let answer = match answer {
         Ok(answer) => answer,
         Err(status) => {
             let error = refused(&status);

@@ -352,6 +352,7 @@ impl Runner {
     fn fleet_has(&mut self, workers: u32) {
         // After a failover, the fleet looks small until it has reconnected.
         self.spread.workers = workers.max(self.spread.workers - self.spread.workers / 16);
+        *self.client.nodes.connect_allowance.lock() = 3 * self.spread.window();
         if let Link::Up(up) = &mut self.link {
             up.patience = self.spread.window();
             if !up.patience.is_zero() {

@@ -3,7 +3,7 @@
 //! | path | answer |
 //! |---|---|
 //! | `/livez` | 200 while the process runs. Never depends on a quorum: a restart heals no partition |
-//! | `/readyz` | 200 while the node is recovered, listens and knows a leader; else 503 and why (or how to join) |
+//! | `/readyz` | 200 while the node leads, or is a caught-up follower; else 503 and why (or how to join) |
 //! | `/metrics` | OpenMetrics text where it is asked for, else the older text of Prometheus |
 //! | `/stats.json` | the same numbers as one JSON object |
 //! | any other | the HTTP API and the console (`gateway`) where they are enabled, else 404 |
@@ -186,22 +186,16 @@ async fn others(State(node): State<Arc<Node>>, request: Request) -> Response {
 
 async fn readyz(State(node): State<Arc<Node>>) -> Response {
     let Some(Sources { raft, leaving, .. }) = node.sources() else {
-        return not_ready(
-            "recovering
-",
-        );
+        return not_ready("recovering\n");
     };
     if leaving.is_cancelled() {
         return not_ready("stopping\n");
     }
-    if raft.standing().borrow().leader.is_none() {
-        return not_ready(
-            raft.waiting().unwrap_or_else(|| "no leader is known".to_owned())
-                + "
-",
-        );
+    // A node knows a new leader a moment before that has committed anything.
+    if raft.why_not_ready().is_some() && raft.standing().borrow().leader.is_some() {
+        tokio::time::sleep(Duration::from_millis(wharf_base::types::limits::HEARTBEAT_MS)).await;
     }
-    "ok\n".into_response()
+    raft.why_not_ready().map_or_else(|| "ok\n".into_response(), |why| not_ready(why + "\n"))
 }
 
 async fn metrics(State(node): State<Arc<Node>>, Extension(remote): Extension<Remote>, headers: HeaderMap) -> Response {

@@ -188,7 +188,7 @@ impl Api {
     pub async fn run(&self, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
-            () = health::follow(&self.core.health, self.core.raft.standing()) => {}
+            () = health::follow(&self.core.health, &self.core.raft) => {}
             () = self.core.mind_the_leader() => {}
             () = self.core.auth.run() => {}
             () = self.core.sample_rates() => {}

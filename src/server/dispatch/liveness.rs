@@ -36,14 +36,14 @@ impl Watch {
     }
 }
 
-/// Why this stream must be cut off, if it must.
-pub(super) fn judge(stream: &Stream, now: Instant) -> Option<End> {
-    let limit = Duration::from_millis(stream.max_silence_ms());
+/// Why this stream must be cut off, if it must. `extra` is added to its limit.
+pub(super) fn judge(stream: &Stream, now: Instant, extra: Duration) -> Option<End> {
+    let limit = Duration::from_millis(stream.max_silence_ms()) + extra;
     // A slow link takes nothing new until it has delivered what it has.
     if stream.outbox.lag(now) > limit && stream.arrives_by().is_none_or(|by| by + limit < now) {
         return Some(End::Lagging);
     }
-    (stream.silence_ms(now) > stream.max_silence_ms()).then_some(End::Silent)
+    (stream.silence_ms(now) > limit.as_millis() as u64).then_some(End::Silent)
 }
 
 /// What to do about a session that sits on prefetch while others idle.
@@ -107,6 +107,11 @@ impl Recalls {
             }
         }
         nudges
+    }
+
+    /// The answers to the pending recalls may be waiting to be read, so none becomes a reclaim.
+    pub fn excuse(&mut self) {
+        self.asked.values_mut().for_each(|asked| asked.inconclusive = true);
     }
 
     pub fn clear(&mut self) {
@@ -182,6 +187,26 @@ mod tests {
         stream.push(Message::Pong);
         tokio::time::advance(SILENCE + Duration::from_millis(1)).await;
         assert!(matches!(judge(&stream, Instant::now()), Some(End::Lagging)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deliveries_in_transit_excuse_a_worker_only_while_it_makes_progress() {
+        let stream = Stream::new(1, 1, 1, "s".into());
+        (1..=64).for_each(|fence| stream.sent_bytes(fence, limits::MAX_DELIVER_BYTES as u64));
+        stream.push(Message::Pong);
+        for fence in 1..=10 {
+            tokio::time::advance(Duration::from_secs(5)).await;
+            assert!(judge(&stream, Instant::now()).is_none());
+            if fence % 2 == 0 { stream.received(fence) } else { stream.made_progress() }
+        }
+        tokio::time::advance(Duration::from_millis(5_400)).await;
+        stream.received(10);
+        assert!(matches!(judge(&stream, Instant::now()), Some(End::Lagging)));
+        assert!(super::judge(&stream, Instant::now(), SILENCE).is_none(), "the leader is overloaded");
+    }
+
+    fn judge(stream: &Stream, now: Instant) -> Option<End> {
+        super::judge(stream, now, Duration::ZERO)
     }
 
     fn recallable(count: u32) -> Recallable {

@@ -14,6 +14,7 @@
 mod ends;
 mod liveness;
 mod outbox;
+mod overload;
 mod pump;
 mod registry;
 mod stream;
@@ -49,6 +50,7 @@ struct Shared {
     /// Numbers streams. Begins at random, so that an attach number in a log entry of another
     /// leader never names a stream here.
     next_attach: AtomicU64,
+    overload: overload::Signs,
 }
 
 /// This node does not lead: no stream can be attached here.
@@ -64,6 +66,7 @@ pub fn new(raft: raft::Handle, env: &Env) -> (Handle, Pump) {
         registry: Mutex::new(Registry::default()),
         waiters: Arc::new(Waiters::new(limits::MAX_WAITERS)),
         next_attach: AtomicU64::new(env.random.next() | 1),
+        overload: overload::Signs::default(),
     });
     (Handle { shared: shared.clone() }, Pump::new(shared))
 }
@@ -81,6 +84,7 @@ impl Handle {
         let attach = self.shared.next_attach.fetch_add(1, Ordering::Relaxed);
         let stream = Arc::new(Stream::new(attach, term, office, session.into()));
         registry.insert(stream.clone());
+        self.shared.overload.new_streams.fetch_add(1, Ordering::Relaxed);
         Ok(Attachment { stream, shared: self.shared.clone() })
     }
 
@@ -102,6 +106,11 @@ impl Handle {
     /// Registers for the end of a sweep, which may have come already.
     pub fn wait_sweep(&self, sweep: u64) -> Result<Waiter, Full> {
         self.shared.waiters.wait_sweep(sweep)
+    }
+
+    /// Tasks are queueing on the threads that serve clients.
+    pub(crate) fn report_delay(&self) {
+        self.shared.overload.is_delayed.store(true, Ordering::Relaxed);
     }
 
     /// Live worker streams, for metrics.

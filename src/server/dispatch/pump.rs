@@ -16,6 +16,7 @@ use wharf_machine::{Effect, Outcome};
 use super::Shared;
 use super::liveness::{self, Nudge, Recallable, Recalls, Watch};
 use super::outbox::{End, Message};
+use super::overload::Overload;
 use super::registry::Gone;
 use super::waiters::Wake;
 use crate::raft::handle::{EffectBatch, Feed, Lane, ProposeError, Responder, Sink, Standing};
@@ -31,6 +32,7 @@ pub struct Pump {
     office: Option<u64>,
     recalls: Recalls,
     watch: Watch,
+    overload: Overload,
     recalled: Instant,
     /// Sessions that had no stream when the state was last looked through after a gap.
     orphans: BTreeMap<SessionId, Epoch>,
@@ -44,6 +46,7 @@ impl Pump {
             office: None,
             recalls: Recalls::default(),
             watch: Watch::new(now),
+            overload: Overload::new(now),
             recalled: now,
             orphans: BTreeMap::new(),
         }
@@ -102,6 +105,7 @@ impl Pump {
         let leader = standing.leader.as_ref().map(|leader| leader.member.client_addr.as_str()).unwrap_or_default();
         self.shared.registry.lock().leading(self.office, leader, "the leader changed");
         self.shared.waiters.wake_all(Wake::LeaderLost);
+        self.overload = Overload::new(Instant::now());
         self.recalls.clear();
         self.orphans.clear();
     }
@@ -154,8 +158,13 @@ impl Pump {
     fn look_after(&mut self, feed: &mpsc::Receiver<Feed>) {
         let now = Instant::now();
         let asleep = self.watch.round(now);
+        let allowance = self.overload.check(&self.shared.overload, now);
         if self.office.is_none() {
             return self.shared.registry.lock().forget_detachments();
+        }
+        self.shared.raft.discount_time(allowance.discount);
+        if !allowance.silence.is_zero() {
+            self.recalls.excuse();
         }
         let (streams, again) = {
             let mut registry = self.shared.registry.lock();
@@ -167,7 +176,7 @@ impl Pump {
         for stream in &streams {
             if asleep {
                 stream.excuse(now);
-            } else if let Some(end) = liveness::judge(stream, now) {
+            } else if let Some(end) = liveness::judge(stream, now, allowance.silence) {
                 tracing::info!(session = %stream.session, ?end, "closing an unresponsive worker stream");
                 // Its reader stops and drops the attachment, which detaches the session.
                 stream.end(end);

@@ -40,9 +40,19 @@ pub struct Stream {
     /// A lease may have timed out in the worker's hands: the next sign of life matters to the state.
     heard_matters: AtomicBool,
     max_silence_ms: AtomicU64,
-    /// The last fence that was sent, and when the slowest link would have delivered it.
-    in_transit: Mutex<Option<(u64, Instant)>>,
+    in_transit: Mutex<Option<InTransit>>,
     ended: CancellationToken,
+}
+
+/// The deliveries that the worker has not confirmed.
+#[derive(Clone, Copy)]
+struct InTransit {
+    last_fence: u64,
+    /// When the slowest link would have delivered all of them.
+    all_by: Instant,
+    /// How long it needs for the largest message.
+    per_message: Duration,
+    last_progress: Instant,
 }
 
 impl Stream {
@@ -102,7 +112,15 @@ impl Stream {
 
     /// The worker says that everything up to this fence has arrived.
     pub fn received(&self, fence: u64) {
-        self.received.fetch_max(fence, Ordering::Relaxed);
+        if self.received.fetch_max(fence, Ordering::Relaxed) < fence {
+            self.in_transit.lock().take_if(|transit| transit.last_fence <= fence);
+            self.made_progress();
+        }
+    }
+
+    /// The worker has done more than ping, or its pings are held up.
+    pub(crate) fn made_progress(&self) {
+        self.in_transit.lock().iter_mut().for_each(|transit| transit.last_progress = Instant::now());
     }
 
     /// A revision was seen.
@@ -127,16 +145,24 @@ impl Stream {
     /// These deliveries were handed to the connection.
     pub fn sent(&self, deliveries: &[Delivery]) {
         let Some(fence) = deliveries.iter().map(|delivery| delivery.fence.0).max() else { return };
-        let (now, bytes) = (Instant::now(), deliveries.iter().map(Delivery::weight).sum::<usize>());
-        let begins = self.arrives_by().map_or(now, |earlier| earlier.max(now));
-        let latest = now + Rate::CLIENT.time_for(limits::MAX_BYTES_IN_TRANSIT);
-        *self.in_transit.lock() = Some((fence, latest.min(begins + Rate::CLIENT.time_for(bytes as u64))));
+        self.sent_bytes(fence, deliveries.iter().map(Delivery::weight).sum::<usize>() as u64);
     }
 
-    /// When the deliveries that the worker has not confirmed would arrive over the slowest link.
+    pub(super) fn sent_bytes(&self, last_fence: u64, bytes: u64) {
+        let (now, time, mut transit) = (Instant::now(), Rate::CLIENT.time_for(bytes), self.in_transit.lock());
+        let transit =
+            transit.get_or_insert(InTransit { last_fence, all_by: now, per_message: time, last_progress: now });
+        if transit.all_by <= now {
+            transit.last_progress = now;
+        }
+        transit.all_by =
+            (transit.all_by.max(now) + time).min(now + Rate::CLIENT.time_for(limits::MAX_BYTES_IN_TRANSIT));
+        (transit.last_fence, transit.per_message) = (last_fence, transit.per_message.max(time));
+    }
+
+    /// When the next unconfirmed message would have arrived over the slowest link.
     pub(super) fn arrives_by(&self) -> Option<Instant> {
-        let (fence, by) = (*self.in_transit.lock())?;
-        (fence > self.received.load(Ordering::Relaxed)).then_some(by)
+        self.in_transit.lock().map(|transit| transit.all_by.min(transit.last_progress + transit.per_message))
     }
 
     /// The reader begins to wait for the client.

@@ -5,12 +5,15 @@
 //! connections share their threads with Raft, which is faster. The others, and all TLS handshakes, run on an [`Overflow`].
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -20,31 +23,52 @@ use wharf_base::types::limits;
 
 use super::listen::{Accepted, Port};
 use crate::config::Face;
+use crate::dispatch;
 
 /// Connections that wait for the overflow threads. More wait in the kernel's backlog.
 const HANDED_OVER: usize = 256;
 
-/// A second runtime, with as many threads as the current one.
-pub(super) struct Overflow(Option<Runtime>);
+/// A task that waits this long for its thread is a sign of overload.
+const MAX_DELAY: Duration = Duration::from_millis(250);
+
+/// Two more runtimes, each with as many threads as the current one. Handshakes have their own, so that established
+/// connections do not queue behind them.
+pub(super) struct Overflow {
+    connections: Handle,
+    handshakes: Handle,
+    runtimes: Vec<Runtime>,
+    dispatch: dispatch::Handle,
+}
 
 impl Overflow {
-    pub fn new() -> io::Result<Self> {
+    pub fn new(dispatch: dispatch::Handle) -> io::Result<Self> {
         let threads = Handle::current().metrics().num_workers();
-        Ok(Self(Some(
-            Builder::new_multi_thread().worker_threads(threads).thread_name("wharf-clients").enable_all().build()?,
-        )))
+        let runtime = |name| Builder::new_multi_thread().worker_threads(threads).thread_name(name).enable_all().build();
+        let runtimes = vec![runtime("wharf-clients")?, runtime("wharf-tls")?];
+        Ok(Self {
+            connections: runtimes[0].handle().clone(),
+            handshakes: runtimes[1].handle().clone(),
+            runtimes,
+            dispatch,
+        })
     }
 
-    fn handle(&self) -> Option<Handle> {
-        self.0.as_ref().map(|runtime| runtime.handle().clone())
+    /// Measures how long new tasks wait. It never returns.
+    async fn report_delays(&self) {
+        loop {
+            sleep(2 * MAX_DELAY).await;
+            let mut probes =
+                pin!(futures::future::join(self.connections.spawn(async {}), self.handshakes.spawn(async {})));
+            while timeout(MAX_DELAY, &mut probes).await.is_err() {
+                self.dispatch.report_delay();
+            }
+        }
     }
 }
 
 impl Drop for Overflow {
     fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
+        self.runtimes.drain(..).for_each(Runtime::shutdown_background);
     }
 }
 
@@ -63,15 +87,15 @@ impl Service {
     pub fn spawn(self, port: Port, overflow: Option<Overflow>) -> (&'static str, JoinHandle<()>) {
         let (face, keepalive) = (port.face, self.keepalive);
         let rate = if face == Face::Peer { Rate::PEER } else { Rate::CLIENT };
-        let runtime = overflow.as_ref().and_then(Overflow::handle);
-        let connections = Port { handshakes: runtime.clone(), ..port }.connections();
-        let Some(runtime) = runtime else {
+        let handshakes = overflow.as_ref().map(|overflow| overflow.handshakes.clone());
+        let connections = Port { handshakes, ..port }.connections();
+        let Some(overflow) = overflow else {
             let connections = connections.map(move |new| Accepted::new(new, keepalive, rate, None));
             return (face.as_str(), tokio::spawn(self.serve(face, connections)));
         };
         let (hand_over, handed_over) = mpsc::channel(HANDED_OVER);
         let others = ReceiverStream::new(handed_over).map(move |new| Accepted::new(new, keepalive, rate, None));
-        let others = runtime.spawn(self.clone().serve(face, others));
+        let others = overflow.connections.spawn(self.clone().serve(face, others));
         let places = Arc::new(Semaphore::new(limits::CONNECTIONS_BESIDE_RAFT));
         let first = connections.filter_map(move |new| {
             let (place, hand_over) = (Arc::clone(&places).try_acquire_owned(), hand_over.clone());
@@ -83,8 +107,10 @@ impl Service {
             }
         });
         let task = tokio::spawn(async move {
-            let _overflow = overflow;
-            self.serve(face, first).await;
+            tokio::select! {
+                () = self.serve(face, first) => {}
+                () = overflow.report_delays() => {}
+            }
             // It logs its own failure.
             let _ = others.await;
         });

@@ -34,7 +34,7 @@ use wharf_storage::home::Claim;
 use wharf_storage::wal::{self, Flusher};
 
 use self::listen::Port;
-use self::secrets::Secrets;
+use self::secrets::{CertificateFiles, Secrets};
 use crate::api::{self, Api, Mode};
 use crate::auth::Authenticator;
 use crate::auth::audit::Audit;
@@ -117,6 +117,7 @@ async fn run_in(
     let mut signals = Signals::new()?;
     let mut hangup = signal(SignalKind::hangup())?;
     machine::salt([around.env.random.next(), around.env.random.next()]);
+    let mut certificates = CertificateFiles::new(config.clone());
     let mut node = tokio::select! {
         started = Node::start(&config, around) => started?,
         // It serves nobody yet, and recovers from any end.
@@ -125,11 +126,20 @@ async fn run_in(
     // Without a service manager there is nobody to tell.
     let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
     let mut in_force = config.log.level.clone();
+    let has_tls = node.secrets.tls.is_some();
     let stopped = loop {
         tokio::select! {
             error = node.failed() => break Err(error),
             () = signals.next() => break Ok(()),
-            Some(()) = hangup.recv() => reload(&config, &mut in_force, &level, again().inspect(|read| node.reload(read))),
+            Some(()) = hangup.recv() => {
+                let read = again();
+                if let Ok(read) = &read {
+                    certificates = CertificateFiles::new(read.clone());
+                    node.reload(read);
+                }
+                reload(&config, &mut in_force, &level, read);
+            }
+            () = certificates.changed(), if has_tls => certificates.reload(&node.secrets),
         }
     };
     let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Stopping]);
@@ -250,8 +260,13 @@ impl Node {
         let mut auth = Authenticator::new(started.handle.clone(), env.clock.clone(), tokens, audit);
         auth.peers_authenticated = tls.as_ref().is_some_and(|tls| tls.is_required());
         let secrets = Secrets { tls: tls.clone(), auth: Arc::new(auth), clock: env.clock.clone() };
-        let api =
-            Api::with_auth(started.handle.clone(), to_dispatch, history.clone(), env.clone(), secrets.auth.clone());
+        let api = Api::with_auth(
+            started.handle.clone(),
+            to_dispatch.clone(),
+            history.clone(),
+            env.clone(),
+            secrets.auth.clone(),
+        );
         let routes = api.routes(Mode::Peer).add_service(started.peer);
         let server = raft::peer_server::configure(Server::builder());
         let service = |server, routes, keepalive| grpc::Service { server, routes, keepalive, closing: closing.clone() };
@@ -259,7 +274,7 @@ impl Node {
         let (client, routes) = (port(Face::Client, client, most_clients), api.routes(Mode::Client));
         let gateway = Arc::new(Gateway::new(routes.clone(), secrets.auth.clone(), config, admin_bound, most));
         // A simulation has one thread.
-        let overflow = (blocking == Blocking::Threads).then(grpc::Overflow::new).transpose()?;
+        let overflow = (blocking == Blocking::Threads).then(|| grpc::Overflow::new(to_dispatch)).transpose()?;
         listeners.push(service(api::server(), routes, config.keepalive.to_clients()).spawn(client, overflow));
         let services = tokio::spawn({
             let (leaving, tls, raft) = (leaving.clone(), tls.clone(), started.handle.clone());

@@ -1,7 +1,10 @@
-//! The certificates and tokens that a node reads from files, at startup and on SIGHUP.
+//! The certificates and tokens that a node reads from files, at startup and on SIGHUP. Certificates are also reloaded
+//! when their files change.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use wharf_base::env::Clock;
 use wharf_base::types::Wall;
@@ -64,5 +67,60 @@ impl Secrets {
             None
         });
         self.auth.set_local_tokens(LocalTokens { admin, recovery });
+    }
+}
+
+const POLL_EVERY: Duration = Duration::from_secs(2);
+
+/// The inode, size and change time of each file, behind any symbolic links.
+type Versions = Vec<Option<(u64, u64, i64, i64)>>;
+
+fn versions(tls: &config::Tls) -> Versions {
+    let files = tls.files().into_iter().chain([tls.client_ca.clone()]).flatten();
+    files
+        .map(|path| path.metadata().ok().map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec())))
+        .collect()
+}
+
+/// Polls the certificate files, because nothing sends SIGHUP when a mounted secret is renewed.
+pub(super) struct CertificateFiles {
+    config: Config,
+    loaded: Versions,
+    seen: Versions,
+    /// What was last logged as invalid.
+    rejected: Versions,
+}
+
+impl CertificateFiles {
+    /// Call it before the files are read, so that no change is missed.
+    pub fn new(config: Config) -> Self {
+        Self { loaded: versions(&config.tls), seen: Vec::new(), rejected: Vec::new(), config }
+    }
+
+    /// Waits until the files differ from the loaded ones, and are no longer being written. It is cancel safe.
+    pub async fn changed(&mut self) {
+        loop {
+            tokio::time::sleep(POLL_EVERY).await;
+            let tls = self.config.tls.clone();
+            let Ok(now) = tokio::task::spawn_blocking(move || versions(&tls)).await else { continue };
+            if std::mem::replace(&mut self.seen, now) == self.seen && self.seen != self.loaded {
+                return;
+            }
+        }
+    }
+
+    /// Invalid files are tried again at each poll, since a certificate may not be valid yet.
+    pub fn reload(&mut self, secrets: &Secrets) {
+        match secrets.tls.as_ref().map(|tls| tls.reload(&self.config, secrets.clock.wall())) {
+            Some(Ok(())) => {
+                tracing::info!("the certificate files changed; reloaded the certificates");
+                self.loaded.clone_from(&self.seen);
+            }
+            Some(Err(error)) if self.rejected != self.seen => {
+                tracing::error!(%error, "the certificate files changed, but are invalid; keeping the previous certificates");
+                self.rejected.clone_from(&self.seen);
+            }
+            _ => {}
+        }
     }
 }

@@ -115,6 +115,12 @@ impl Stamper {
         *self.counting.lock() = Counting { base, since: Instant::now(), ticks: base, wall };
     }
 
+    /// Subtracts from the time that has passed. Ticks do not go back, but stand still until it has passed again.
+    pub fn discount(&self, time: Duration) {
+        let mut counting = self.counting.lock();
+        counting.since = (counting.since + time).min(Instant::now());
+    }
+
     /// The stamps of the next batch.
     pub fn stamp(&self) -> (Ticks, Wall) {
         let quorum = quorum_wall(&self.clocks(|reading| reading.steady));

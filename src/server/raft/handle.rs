@@ -59,6 +59,7 @@ pub(super) struct Inner {
     pub(super) proposer: Arc<Proposer>,
     pub(super) state: Arc<State>,
     pub(super) reads: Arc<Reads>,
+    pub(super) stamper: Arc<super::clock::Stamper>,
     pub(super) standing: watch::Receiver<Standing>,
     pub(super) effects: Mutex<Option<mpsc::Receiver<Feed>>>,
     pub(super) disk: Arc<DataDir>,
@@ -322,6 +323,11 @@ impl Handle {
     /// Why this node takes no part yet; None once it does.
     pub fn waiting(&self) -> Option<String> {
         self.inner.peers.waiting()
+    }
+
+    /// Keeps this much of the recent past from counting towards leases and grace periods.
+    pub(crate) fn discount_time(&self, time: Duration) {
+        self.inner.stamper.discount(time);
     }
 
     /// Writes a snapshot now; answers with its index.

@@ -50,6 +50,7 @@ pub use fatal::Fatal;
 pub use handle::Handle;
 pub use membership::bootstrap;
 use membership::bootstrap::{Bootstrap, BootstrapNode};
+use membership::catch_up::CatchUp;
 use membership::reconfig;
 use membership::seeding::Seeding;
 use parking_lot::Mutex;
@@ -154,6 +155,7 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         peers: Arc::clone(&peers),
         channels: Arc::clone(&channels),
         gone_vote: Arc::clone(&gone_vote),
+        elections: Arc::clone(&log.elections),
         spares: Arc::default(),
         payloads: files.clone(),
         progress: Arc::clone(&progress),
@@ -199,7 +201,9 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         tuning,
         fatal: fatal.clone(),
     };
+    let catch_up = Arc::new(CatchUp::new(raft.clone(), Arc::clone(&peers), standing_out.clone(), &tuning));
     let reconfig = Arc::new(reconfig::Reconfig {
+        catch_up: Arc::clone(&catch_up),
         raft: raft.clone(),
         peers: Arc::clone(&peers),
         channels: Arc::clone(&channels),
@@ -208,7 +212,8 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         standing: standing_out.clone(),
         one: Arc::default(),
     });
-    let guard = peer_server::CommitGuard { log: log.clone(), space: Arc::clone(&space), fatal: fatal.clone() };
+    let guard =
+        peer_server::CommitGuard { log: log.clone(), space: Arc::clone(&space), catch_up, fatal: fatal.clone() };
     let maintenance = maintenance::Maintenance {
         raft: raft.clone(),
         log,
@@ -269,7 +274,7 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
 
     tokio::spawn(leadership.run());
     tokio::spawn(Arc::clone(&proposer).run(raft.clone(), Arc::clone(&stamper)));
-    tokio::spawn(ticker::run(Arc::clone(&state), stamper, Arc::clone(&proposer), standing_out.clone()));
+    tokio::spawn(ticker::run(Arc::clone(&state), Arc::clone(&stamper), Arc::clone(&proposer), standing_out.clone()));
     tokio::spawn(Arc::clone(&failover).run(raft.clone()));
     tokio::spawn(maintenance.run());
     tokio::spawn(prober.run());
@@ -310,6 +315,7 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         proposer,
         state,
         reads,
+        stamper,
         standing: standing_out,
         effects: Mutex::new(Some(effects)),
         disk,

@@ -3,7 +3,7 @@
 //!
 //! Invariant: nothing here waits for Raft's core or for another node, because either may be what hangs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ use super::transport::peers::{PeerView, Peers};
 
 const EVERY: Duration = Duration::from_millis(500);
 const DISK_STALL: Duration = Duration::from_millis(limits::DISK_STALL_MS);
+const SLOW_FLUSH: Duration = Duration::from_secs(1);
+const SLOW_FLUSH_WINDOW: Duration = Duration::from_secs(30);
 /// A stalled leader hands over this much after the alarm, so that its peers have learned why.
 const HAND_OVER_AFTER: Duration = Duration::from_secs(1);
 const EVENT_ALARM: Duration = Duration::from_millis(limits::EVENT_ALARM_MS);
@@ -53,6 +55,8 @@ struct Stall {
     /// The number of finished flushes at the previous check, if one was in progress.
     flushing: Option<u64>,
     lasted: Duration,
+    /// The recent slow flushes, by number: when each was last seen, and how long it had lasted.
+    slow: BTreeMap<u64, (Instant, Duration)>,
 }
 
 impl Stall {
@@ -60,7 +64,15 @@ impl Stall {
     fn check(&mut self, flushing: Option<u64>) -> Duration {
         let same = flushing.is_some() && flushing == self.flushing;
         (self.flushing, self.lasted) = (flushing, if same { self.lasted + EVERY } else { Duration::ZERO });
+        self.slow.extend(flushing.filter(|_| same).map(|flush| (flush, (Instant::now(), self.lasted))));
+        self.slow.retain(|_, (at, _)| at.elapsed() < SLOW_FLUSH_WINDOW);
         self.lasted
+    }
+
+    /// The longest recent flush, if several were slow. Otherwise zero.
+    fn slow_flush(&self) -> Duration {
+        let longest = self.slow.values().map(|(_, lasted)| *lasted).max();
+        longest.filter(|longest| self.slow.len() > 1 && *longest >= SLOW_FLUSH).unwrap_or_default()
     }
 }
 
@@ -74,6 +86,8 @@ impl Monitor {
             sleep(EVERY).await;
             let others: Vec<_> = self.peers.members().into_iter().filter(|peer| peer.node != self.peers.node).collect();
             self.check_disks(&others, stall.check(self.disk.flushing())).await;
+            self.check_slow_disks(&others, stall.slow_flush());
+            self.reconfig.catch_up.check();
             self.check_quorum(&mut has_quorum);
             self.check_clocks();
             self.check_logs();
@@ -103,14 +117,24 @@ impl Monitor {
             stalled.map(|peer| peer.node).chain((own >= DISK_STALL).then_some(self.peers.node)).collect();
         let message = |nodes| format!("a log flush on {nodes} has not finished for more than {DISK_STALL:?}");
         self.alarms.set("DISK_STALLED", list(stalled.iter().copied()).map(message));
+        let slow = others.iter().filter(|peer| peer.has_slow_disk()).map(|peer| peer.node);
         if own >= DISK_STALL + HAND_OVER_AFTER
             && self.leads()
-            && let Some(to) = self.reconfig.view().relief(&stalled)
+            && let Some(to) = self.reconfig.view().relief(&slow.chain(stalled).collect())
         {
             tracing::warn!(to, "the disk is stalled; transferring leadership");
             // It is tried again at the next check.
             let _ = timeout(EVERY, self.raft.trigger().transfer_leader(to)).await;
         }
+    }
+
+    fn check_slow_disks(&self, others: &[PeerView], own: Duration) {
+        self.peers.report(|health| health.slow_flush_ms = own.as_millis() as u64);
+        let others =
+            others.iter().filter(|peer| peer.reachable).filter_map(|peer| Some((peer.node, peer.heard?.slow_flush)));
+        let slow: BTreeMap<_, _> = others.chain([(self.peers.node, own)]).filter(|(_, took)| !took.is_zero()).collect();
+        let message = |nodes| format!("log flushes on {nodes} take more than {SLOW_FLUSH:?}");
+        self.alarms.set("DISK_SLOW", list(slow.into_keys()).map(message));
     }
 
     /// `last`: when this node last had a leader, or could reach enough voters to elect one.
@@ -209,5 +233,8 @@ mod tests {
         let mut stall = Stall::default();
         let checks = [None, None, Some(1), Some(2), Some(2), Some(2), Some(3)].map(|flushing| stall.check(flushing));
         assert_eq!(checks, [0, 0, 0, 0, 1, 2, 0].map(|count| EVERY * count));
+        assert_eq!(stall.slow_flush(), Duration::ZERO, "one slow flush is no pattern");
+        stall.check(Some(3));
+        assert_eq!(stall.slow_flush(), 2 * EVERY);
     }
 }

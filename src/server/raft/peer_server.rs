@@ -20,6 +20,7 @@ use wharf_base::types::limits;
 use super::apply::{Raft, State};
 use super::election::failover::Failover;
 use super::fatal::Fatal;
+use super::membership::catch_up::CatchUp;
 use super::payloads::Payloads;
 use super::space::DiskSpace;
 use super::store::log_store::LogStore;
@@ -62,6 +63,7 @@ pub struct Service {
 pub(super) struct CommitGuard {
     pub log: LogStore,
     pub space: Arc<DiskSpace>,
+    pub catch_up: Arc<CatchUp>,
     pub fatal: tokio::sync::mpsc::Sender<Fatal>,
 }
 
@@ -70,6 +72,9 @@ impl CommitGuard {
         let bytes = request.entries.iter().map(|entry| entry.payload.len() as u64).sum();
         if bytes > 0 && !self.space.admits_entries(bytes) {
             return Err(Status::resource_exhausted("the disk is nearly full"));
+        }
+        if let (Some(vote), Some(committed), false) = (request.vote, request.committed, request.lacks_quorum) {
+            self.catch_up.observe(vote.term, committed);
         }
         let request = convert::append(request)?;
         self.log.check_append(&request).map_err(|why| {
@@ -138,7 +143,7 @@ impl Peer for Service {
         let answers = self.raft.stream_append(input).map(move |result| match result {
             Ok(result) => Ok(pb::AppendResponse {
                 patient: !state.is_watched(),
-                ..convert::stream_result_to_proto(&result, peers.health())
+                ..convert::append_result_to_proto(&result, peers.health())
             }),
             Err(fatal) => Err(stopped(fatal)),
         });
@@ -152,14 +157,18 @@ impl Peer for Service {
         let mut request = request.into_inner();
         self.peers.check(request.envelope.take())?;
         let response = self.raft.append_entries(self.guard.admit(request)?).await.map_err(stopped)?;
-        Ok(Response::new(convert::append_response_to_proto(&response, self.peers.health())))
+        self.guard.catch_up.check();
+        Ok(Response::new(convert::append_result_to_proto(&response, self.peers.health())))
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         let mut request = request.into_inner();
         self.peers.check(request.envelope.take())?;
         let mut vote = convert::vote_request(&request)?;
-        vote.leadership_transfer |= self.believes_gone(&request);
+        if request.leadership_transfer || self.believes_gone(&request) {
+            // This overrides the lease of whichever leader this node follows. No read depends on that lease.
+            vote.leadership_transfer_from = Some(self.raft.server_metrics().borrow_watched().vote);
+        }
         let response = self.raft.vote(vote).await.map_err(stopped)?;
         Ok(Response::new(convert::vote_response_to_proto(&response)))
     }
@@ -233,6 +242,7 @@ impl Peer for Service {
         // What is in force may yet be undone, and nobody may stop because of that.
         let committed = self.raft.metrics().borrow_watched().committed_membership_config.clone();
         let known = committed.membership().get_node(&envelope.from_node).map_or(0, |member| member.incarnation);
+        self.guard.catch_up.check();
         Ok(Response::new(pb::ProbeResponse {
             node: self.peers.node,
             incarnation: self.peers.own.incarnation,

@@ -120,7 +120,7 @@ impl Expiry {
         let is_due = self.at.since(now) <= limits::CERTIFICATE_WARNING_MS.min(self.lifetime_ms / 5);
         let at = jiff::Timestamp::from_millisecond(self.at.0 as i64).ok().filter(|_| is_due)?;
         let verb = if now < self.at { "expires" } else { "expired" };
-        Some(format!("the certificate in {} {verb} at {at}; replace it and send SIGHUP", self.file.display()))
+        Some(format!("the certificate in {} {verb} at {at}; replace the file", self.file.display()))
     }
 }
 

@@ -67,6 +67,8 @@ enum Hold {
         chance: f64,
     },
     SlowDisk(u64, Duration),
+    /// All disks but this node's.
+    SlowMajority(u64, Duration),
     FullDisk(u64),
     /// Operations that shall fail after each start, the next one last.
     DiskFails {
@@ -285,6 +287,9 @@ impl Faults {
                 let before = stage.disks()[&node].operations();
                 (Hold::SlowDisk(node, Duration::from_millis(*ms)), Sign::DiskUsed(node, before))
             }
+            Fault::SlowMajority { except, ms } => {
+                (Hold::SlowMajority(node(except, stage)?, Duration::from_millis(*ms)), Sign::Seen)
+            }
             Fault::FullDisk { target } => {
                 // On a disk of no bytes no node can make its directory, and none is meant to start.
                 let node = node(target, stage).filter(|node| !stage.disks()[node].is_blank())?;
@@ -369,6 +374,7 @@ impl Faults {
             | Hold::Frozen { worker: false, .. }
             | Hold::Reset(_)
             | Hold::SlowDisk(..)
+            | Hold::SlowMajority(..)
             | Hold::Nothing => {}
             Hold::Delay(name, _) => {
                 for other in self.others(&name, stage) {
@@ -504,6 +510,7 @@ impl Faults {
         for (node, disk) in stage.disks() {
             let longest = self.active.iter().filter_map(|active| match &active.hold {
                 Hold::SlowDisk(hit, by) if hit == node => Some(*by),
+                Hold::SlowMajority(except, by) if except != node => Some(*by),
                 Hold::Frozen { name, .. } if *name == host(*node) => Some(active.until.saturating_sub(now)),
                 _ => None,
             });

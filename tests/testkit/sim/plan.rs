@@ -80,6 +80,8 @@ pub enum Fault {
     ClockStep { target: Target, by_ms: i64 },
     /// Each flush of a node's log takes so many milliseconds more.
     SlowDisk { target: Target, ms: u64 },
+    /// The same on every node but this one, so that each commit and each election waits for it.
+    SlowMajority { except: Target, ms: u64 },
     /// A node's disk has no room left.
     FullDisk { target: Target },
     /// An operation of a node's disk fails, the first of these from now; the power ends with the process that cannot
@@ -127,6 +129,7 @@ impl Fault {
             Fault::Delay { .. } => "delay",
             Fault::ClockStep { .. } => "clock_step",
             Fault::SlowDisk { .. } => "slow_disk",
+            Fault::SlowMajority { .. } => "slow_majority",
             Fault::FullDisk { .. } => "full_disk",
             Fault::DiskFails { .. } => "disk_fails",
             Fault::Wipe { .. } => "wipe",
@@ -182,6 +185,7 @@ impl Plan {
         once(3, &|target| Fault::Wipe { target });
         // Often: nothing else makes two leaders for long.
         once(2, &|_| Fault::Reset);
+        once(3, &|except| Fault::SlowMajority { except, ms: 500 * (1 + seed % 6) });
         Self { seed, nodes, founders: nodes, changes: Vec::new(), workers, suffer, skews_ms, faults }
     }
 
@@ -295,7 +299,7 @@ mod tests {
         let plans: Vec<Plan> = (0..200).map(draw).collect();
         let names: BTreeSet<_> =
             plans.iter().flat_map(|plan| &plan.faults).map(|planned| planned.fault.name()).collect();
-        assert_eq!(names.len(), 22, "{names:?}");
+        assert_eq!(names.len(), 23, "{names:?}");
         assert!(plans.iter().all(|plan| plan.faults.iter().all(|planned| planned.until <= plan.suffer)));
         assert!(plans.iter().any(|plan| plan.nodes == 5));
     }

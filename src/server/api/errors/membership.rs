@@ -112,7 +112,7 @@ pub(super) fn of_change(error: &Error) -> Parts {
             FailedPrecondition,
             "LEARNER_BEHIND",
             format!(
-                "learner {node} is {behind} log entries behind. Retry when it has caught up (see LAG in `wharf \
+                "node {node} is up to {behind} log entries behind. Retry when it has caught up (see LAG in `wharf \
                  cluster status`)"
             ),
         )

@@ -1,13 +1,15 @@
 //! gRPC health and reflection, on the client listener.
 
-use tokio::sync::watch;
+use std::time::Duration;
+
+use tokio::time::timeout;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 use wharf_base::proto::DESCRIPTOR_SET;
 
-use crate::raft::handle::Standing;
+use crate::raft::Handle;
 
 /// The node as a whole, and each service by name.
 const SERVICES: [&str; 15] = [
@@ -52,15 +54,16 @@ pub fn mount(routes: Routes, reporter: &HealthReporter) -> Routes {
     routes
 }
 
-/// Serving means that a call sent here can be answered: this node leads or knows who does.
-pub async fn follow(reporter: &HealthReporter, mut standing: watch::Receiver<Standing>) {
+/// Reports the same readiness as `/readyz`.
+pub async fn follow(reporter: &HealthReporter, raft: &Handle) {
+    let (mut standing, mut reported) = (raft.standing(), None);
     loop {
-        let serves = {
-            let standing = standing.borrow_and_update();
-            standing.leading.is_some() || standing.leader.is_some()
-        };
-        set(reporter, if serves { ServingStatus::Serving } else { ServingStatus::NotServing }).await;
-        if standing.changed().await.is_err() {
+        let is_ready = raft.why_not_ready().is_none();
+        if reported.replace(is_ready) != Some(is_ready) {
+            set(reporter, if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing }).await;
+        }
+        let pause = Duration::from_millis(if is_ready { 500 } else { 50 });
+        if let Ok(Err(_)) = timeout(pause, standing.changed()).await {
             return;
         }
     }

@@ -42,17 +42,9 @@ pub struct Failover {
 impl Failover {
     /// The task: until Raft stops.
     pub async fn run(self: Arc<Self>, raft: Raft) {
-        let mut metrics = raft.server_metrics();
-        loop {
-            tokio::select! {
-                biased;
-                () = self.peers.lost_notify.notified() => {}
-                // Only to notice the end.
-                changed = metrics.changed() => match changed {
-                    Ok(()) => continue,
-                    Err(_) => return,
-                },
-            }
+        while raft.metrics().borrow_watched().running_state.is_ok() {
+            // The timeout only serves to notice that Raft has stopped.
+            let _ = timeout(Duration::from_millis(500), self.peers.lost_notify.notified()).await;
             if let Some(lost) = self.peers.take_lost() {
                 self.on_lost(&raft, lost).await;
             }

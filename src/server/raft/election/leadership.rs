@@ -65,6 +65,11 @@ fn turn(held: Option<u64>, won: Option<u64>) -> (Option<u64>, Option<u64>) {
     if held == won { (None, None) } else { (held, won) }
 }
 
+/// The metrics that leadership depends on.
+fn summary(view: &RaftServerMetrics<TypeConfig>) -> impl PartialEq + use<> {
+    (view.vote, view.state, view.current_leader, *view.membership_config.log_id())
+}
+
 /// Waits until the office that is being taken can be opened; gives its term, once.
 async fn taken(office: &mut Option<Office>) -> u64 {
     if let Some(office) = office
@@ -120,9 +125,19 @@ impl Leadership {
                 office = Some(Office { term, taking: Some(self.clone().take(term).boxed()) });
             }
             let look_in = won.and_then(|_| self.quorum_lasts(&view)).map_or(LOOK_EVERY, |left| left.min(LOOK_EVERY));
+            self.peers.lacks_quorum.store(won != self.leads(&view), Ordering::Relaxed);
+            // On a follower, the time of the last contact changes with every append.
+            let changed = async {
+                while metrics.changed().await.is_ok() {
+                    if summary(&metrics.borrow_and_update()) != summary(&view) {
+                        return true;
+                    }
+                }
+                false
+            };
             tokio::select! {
                 biased;
-                changed = metrics.changed() => if changed.is_err() { break },
+                is_running = changed => if !is_running { break },
                 term = taken(&mut office) => self.open(term),
                 // A lost quorum or leader changes no metric.
                 () = sleep(look_in), if view.current_leader.is_some() => {}
@@ -154,7 +169,7 @@ impl Leadership {
     }
 
     /// For how much longer a quorum's last answer counts: until all followers who heard nothing since stand for election. Twice
-    /// as long while they still speak: then their disks are slow, and they elect nobody. None: it needs no answer, or has yet to
+    /// as long while they still speak: then they are busy, and they elect nobody. None: it needs no answer, or has yet to
     /// get its first.
     fn quorum_lasts(&self, view: &RaftServerMetrics<TypeConfig>) -> Option<Duration> {
         let unanswered = self.raft.metrics().borrow_watched().last_quorum_acked?.elapsed();

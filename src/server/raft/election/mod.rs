@@ -2,3 +2,4 @@
 
 pub(crate) mod failover;
 pub(crate) mod leadership;
+pub(crate) mod pacing;

@@ -6,10 +6,26 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use wharf_base::types::NodeId;
 
 use super::{Handle, MemberStatus, Status};
+use crate::raft::membership::rules::Seen;
 use crate::raft::transport::peers::PeerView;
 use crate::raft::types::TypeConfig;
 
 impl Handle {
+    /// Why this node is not ready to serve. None: it leads, or is a caught-up follower.
+    pub(crate) fn why_not_ready(&self) -> Option<String> {
+        let standing = self.inner.standing.borrow().clone();
+        match (standing.leading, standing.leader) {
+            (Some(_), _) => None,
+            (None, None) => Some(self.waiting().unwrap_or_else(|| "no leader is known".to_owned())),
+            (None, Some(_)) => self.inner.reconfig.catch_up.check().map(str::to_owned),
+        }
+    }
+
+    /// Whether a member is reachable and caught up. Only the leader knows.
+    pub(crate) fn is_caught_up(&self, node: NodeId) -> bool {
+        self.inner.reconfig.view().members.get(&node).is_some_and(Seen::is_current)
+    }
+
     /// How far each member's log is known to agree; empty on followers.
     pub(super) fn matched(&self) -> BTreeMap<NodeId, u64> {
         let replication = self.inner.raft.metrics().borrow_watched().replication.clone();

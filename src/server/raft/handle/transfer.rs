@@ -3,10 +3,13 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use wharf_base::types::{NodeId, limits};
 
 use super::{Handle, Leader};
+
+/// Enough for a node that has just restarted to be contacted.
+const CATCH_UP_WAIT: Duration = Duration::from_millis(1_500);
 
 impl Handle {
     /// Moves leadership to `to`, or to the most current voter. Answers with the new leader.
@@ -38,6 +41,21 @@ impl Handle {
         }
     }
 
+    /// Whether `node` is a reachable voter that does not catch up with this leader within a moment.
+    pub(crate) async fn stays_behind(&self, node: NodeId) -> bool {
+        let reconfig = &self.inner.reconfig;
+        let applies =
+            || node != self.node() && self.standing().borrow().leading.is_some() && reconfig.view().is_voter(node);
+        let until = Instant::now() + CATCH_UP_WAIT;
+        while applies() && reconfig.answers(node).await && !self.is_caught_up(node) {
+            if Instant::now() >= until {
+                return true;
+            }
+            sleep(CATCH_UP_WAIT / 30).await;
+        }
+        false
+    }
+
     /// Who takes over: the one asked for, or the voter that has most of the log. It must answer now: one
     /// that just died would let nobody write until an election.
     async fn successor(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
@@ -53,7 +71,7 @@ impl Handle {
         let matched = self.matched();
         let mut others: Vec<_> = voters.iter().filter(|peer| peer.node != self.node() && peer.reachable).collect();
         // The lowest number among equals.
-        others.sort_by_key(|peer| (Reverse(matched.get(&peer.node)), peer.node));
+        others.sort_by_key(|peer| (!self.is_caught_up(peer.node), Reverse(matched.get(&peer.node)), peer.node));
         for peer in others {
             if self.inner.reconfig.answers(peer.node).await {
                 return Ok(peer.node);

@@ -1,6 +1,7 @@
 //! Forms a cluster and changes its members.
 
 pub mod bootstrap;
+pub(crate) mod catch_up;
 pub(crate) mod reconfig;
 pub(crate) mod rules;
 pub(crate) mod seeding;

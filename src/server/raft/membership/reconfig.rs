@@ -26,6 +26,7 @@ use wharf_base::types::{NodeId, limits};
 use wharf_machine::command::{Command, Op, RaiseVersion};
 
 use super::bootstrap;
+use super::catch_up::CatchUp;
 use super::rules::{Add, Error, Newcomer, Remove, Seen, View};
 use crate::raft::apply::{Raft, State};
 use crate::raft::interface::{Lane, Responder, Standing};
@@ -42,12 +43,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// What a peer said longer ago than this does not count for its version.
 const VERSION_STALE: Duration = Duration::from_millis(limits::PEER_CLOCK_STALE_MS);
-/// A member whose log flush has taken this long does not count towards a quorum.
+/// A member of release 0.1.0 is not caught up while a log flush has taken this long.
 const STALLED: Duration = Duration::from_secs(1);
 
 /// See the module.
 pub struct Reconfig {
     pub raft: Raft,
+    pub catch_up: Arc<CatchUp>,
     pub peers: Arc<Peers>,
     pub channels: Arc<Channels>,
     pub proposer: Arc<Proposer>,
@@ -283,19 +285,18 @@ impl Reconfig {
             let own = *node == self.peers.node;
             let peer = heard.get(node).filter(|peer| peer.member.incarnation == member.incarnation);
             let lately = peer.and_then(|peer| peer.heard).filter(|heard| heard.at.elapsed() < VERSION_STALE);
-            let stalled = match own {
-                true => Duration::from_millis(self.peers.health().stalled_ms),
-                false => peer.map_or(Duration::ZERO, PeerView::stalled),
+            let lag = matched(node).map(|at| last.saturating_sub(at));
+            let behind = match lately.and_then(|heard| heard.is_caught_up) {
+                _ if own => self.catch_up.check().is_none().then_some(0),
+                Some(is_caught_up) => lag.filter(|_| is_caught_up).map(|lag| lag.min(limits::CAUGHT_UP_ENTRIES)),
+                // Release 0.1.0 reports no verdict, so the number of entries decides.
+                None => lag.filter(|_| lately.is_some_and(|heard| heard.stalled < STALLED)),
             };
-            let behind = if own { Some(0) } else { matched(node).map(|at| last.saturating_sub(at)) };
-            // A few entries can hold a large backlog, so their number says nothing about such a member.
             let needs_snapshot = !own && matched(node) < metrics.purged.map(|id| id.index);
-            let is_paused = lately.is_some_and(|heard| heard.is_paused);
             Seen {
                 member: member.clone(),
                 reachable: own || peer.is_some_and(|peer| peer.reachable),
-                // A node that cannot flush acknowledges nothing, however much of the log it has.
-                behind: behind.filter(|_| stalled < STALLED && !needs_snapshot && !is_paused),
+                behind: behind.filter(|_| !needs_snapshot),
                 version: if own {
                     Some(self.peers.machine_version())
                 } else {
@@ -333,6 +334,7 @@ impl Reconfig {
     pub async fn answers(&self, node: NodeId) -> bool {
         let Some(member) = self.peers.member(node) else { return false };
         let answer = self.probe(node, &member.peer_addr).await;
+        let answer = answer.inspect(|answer| self.peers.heard(node, answer.incarnation, answer.health));
         answer.is_ok_and(|answer| answer.incarnation == member.incarnation)
     }
 
@@ -345,6 +347,7 @@ impl Reconfig {
                 return Some((node, self.peers.own.incarnation));
             }
             let answer = self.probe(node, &seen.member.peer_addr).await.ok()?;
+            self.peers.heard(node, answer.incarnation, answer.health);
             Some((node, answer.incarnation))
         });
         futures::future::join_all(probes).await.into_iter().flatten().collect()

@@ -79,7 +79,7 @@ impl From<ProposeError> for Error {
 pub struct Seen {
     pub member: Member,
     pub reachable: bool,
-    /// Log entries that it is behind. None: the leader does not know.
+    /// Log entries that it is behind. None: the leader does not know, or the member is not caught up.
     pub behind: Option<u64>,
     /// The highest machine version that it applies, as it said lately.
     pub version: Option<u32>,
@@ -88,8 +88,8 @@ pub struct Seen {
 }
 
 impl Seen {
-    /// It answers, and has nearly all of the log.
-    fn is_current(&self) -> bool {
+    /// It is reachable and caught up; see `catch_up`.
+    pub(crate) fn is_current(&self) -> bool {
         self.reachable && self.behind.is_some_and(|behind| behind <= limits::CAUGHT_UP_ENTRIES)
     }
 }
@@ -214,10 +214,8 @@ impl View {
             if !seen.reachable {
                 return Err(Error::Silent(*node));
             }
-            match seen.behind {
-                Some(behind) if behind <= limits::CAUGHT_UP_ENTRIES => {}
-                Some(behind) => return Err(Error::Behind { node: *node, behind }),
-                None => return Err(Error::Behind { node: *node, behind: self.last }),
+            if !seen.is_current() {
+                return Err(Error::Behind { node: *node, behind: seen.behind.unwrap_or(self.last) });
             }
             learners.insert(*node);
         }

@@ -39,7 +39,7 @@ use crate::raft::types::{EntryBytes, TypeConfig};
 /// What needs a later machine version stands in the log behind the entry that raised it.
 const MIN_VERSION: u64 = 1;
 
-const PROPOSAL_DEADLINE: Duration = Duration::from_millis(limits::PROPOSAL_DEADLINE_MS);
+const PROPOSAL_DEADLINE: Duration = Duration::from_millis(limits::COMMIT_DEADLINE_MS);
 
 /// A command of a package or a few.
 const SMALL_COMMAND_BYTES: usize = 1 << 10;

@@ -26,6 +26,7 @@ use wharf_base::types::{NodeId, limits};
 use wharf_storage::memory::MemoryLog;
 use wharf_storage::{Entry, Kind, Log, LogId, Vote, log};
 
+use crate::raft::election::pacing::ElectionPacing;
 use crate::raft::types::{EntryBytes, Member, TypeConfig};
 
 /// The membership as openraft holds it.
@@ -35,11 +36,12 @@ pub type Membership = openraft::Membership<NodeId, Arc<Member>>;
 #[derive(Clone)]
 pub struct LogStore {
     log: Arc<dyn Log>,
+    pub(in crate::raft) elections: Arc<ElectionPacing>,
 }
 
 impl LogStore {
     pub fn new(log: Arc<dyn Log>) -> Self {
-        Self { log }
+        Self { log, elections: Arc::default() }
     }
 
     /// Over memory: as durable as the process.
@@ -98,9 +100,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<EntryOf<TypeConfig>>, io::Error> {
-        let entries = self.read(start..end, limits::MAX_APPEND_BYTES).await?;
-        // A purge can overtake a replication task. openraft would send what remains as if it began at `start`.
-        Ok(if entries.first().is_some_and(|first| first.log_id.index == start) { entries } else { Vec::new() })
+        self.read(start..end, limits::MAX_APPEND_BYTES).await
     }
 
     /// Reads piece by piece: a node that catches up may have far more to apply
@@ -186,9 +186,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<TypeConfig>) -> Result<(), io::Error> {
-        let (done, saved) = oneshot::channel();
+        let ((done, saved), start) = (oneshot::channel(), tokio::time::Instant::now());
         self.log.save_vote(vote_from_openraft(vote), Box::new(move |result| drop(done.send(result))))?;
-        saved.await.map_err(|_| io::Error::other("the log closed before the vote was saved"))?
+        saved.await.map_err(|_| io::Error::other("the log closed before the vote was saved"))??;
+        self.elections.saved_vote(start.elapsed());
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<TypeConfig>>) -> Result<(), io::Error> {

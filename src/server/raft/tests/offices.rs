@@ -13,7 +13,8 @@ async fn depose(handle: &Handle) {
     let ahead = id_to_openraft(LogId { term, index: u64::MAX });
     let vote = vote_to_openraft(Vote { term, node: 99, committed: false });
     let mut request = VoteRequest::new(vote, Some(ahead));
-    request.leadership_transfer = true;
+    request.leadership_transfer_from =
+        Some(vote_to_openraft(Vote { term: term - 1, node: handle.node(), committed: true }));
     handle.inner_raft().vote(request).await.expect("raft answers");
 }
 
@@ -138,19 +139,19 @@ async fn a_transfer_to_a_node_that_hangs_is_answered_in_time_and_the_cluster_goe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_leader_waits_longer_for_a_slow_disk_than_for_a_silent_follower() {
+async fn a_leader_stays_while_its_follower_s_disk_hangs() {
     let cluster = Cluster::started(2).await;
     let leader = cluster.leader().await;
     cluster.settled().await;
     let disk = &cluster.stores[cluster.follower().await.node() as usize - 1].disk;
-    let began = Instant::now();
+    let office = leader.standing().borrow().office();
     disk.hang(true);
     leader.send(Lane::Settle, create_queue(), Responder::None);
-    eventually("the end of its office", || leader.standing().borrow().leading.map_or(Ok(()), Err)).await;
-    let took = began.elapsed();
+    let has_alarm = || leader.status().alarms.iter().any(|alarm| alarm.name == "DISK_STALLED");
+    eventually("the alarm", || has_alarm().then_some(()).ok_or(())).await;
     disk.hang(false);
-    assert!(took > cluster.tuning.patience().end * 4 / 3, "{took:?}");
-    propose(&cluster.leader().await, submit("later", 1)).await.expect("it leads again");
+    assert_eq!(leader.standing().borrow().office(), office);
+    propose(&leader, submit("later", 1)).await.expect("it still leads");
 }
 
 /// For all it knows another one leads by now, and has confirmed what it lacks.

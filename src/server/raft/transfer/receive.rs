@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytesize::ByteSize;
 use openraft::alias::{SnapshotMetaOf, VoteOf};
-use openraft::raft::AppendEntriesRequest;
 use openraft::{SnapshotMeta, StoredMembership};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::timeout;
@@ -178,14 +177,10 @@ impl Receiver {
         };
         let (complete, journal) = self.run(complete).await?;
         let (raft, snapshot) = (self.raft.clone(), openraft::Snapshot { meta, snapshot: Snapshot::Received(complete) });
-        // The task outlives a cancelled call.
+        // The journal stays locked until the install has finished, even if the call is cancelled.
         let install = tokio::spawn(async move {
             let _journal = journal;
-            let response = raft.install_full_snapshot(vote, snapshot).await?;
-            // It answers at once if the log already covers the snapshot. A heartbeat waits until that log is flushed.
-            let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-            raft.append_entries(heartbeat).await?;
-            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(response)
+            raft.install_full_snapshot(vote, snapshot).await
         });
         let response = install.await.map_err(stopped)?.map_err(stopped)?;
         Ok(pb::SnapshotResponse { vote: Some(convert::vote_to_proto(&response.vote)), ..Default::default() })

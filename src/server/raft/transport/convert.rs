@@ -6,8 +6,7 @@ use bytes::Bytes;
 use openraft::alias::{LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, LogId, Vote};
 use prost::Message;
@@ -117,6 +116,7 @@ pub fn append_to_proto(
         prev: request.prev_log_id.as_ref().map(log_id_to_proto),
         committed: request.leader_commit.as_ref().map(log_id_to_proto),
         entries: request.entries.iter().map(entry_to_proto).collect(),
+        lacks_quorum: false,
     }
 }
 
@@ -153,54 +153,27 @@ pub fn append(from: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig
     })
 }
 
-pub fn stream_result_to_proto(result: &StreamAppendResult<TypeConfig>, health: pb::Health) -> pb::AppendResponse {
+pub fn append_result_to_proto(result: &AppendResult<TypeConfig>, health: pb::Health) -> pb::AppendResponse {
     use pb::append_response::Outcome;
     let (outcome, log_id, vote) = match result {
         Ok(flushed) => (Outcome::Success, flushed.as_ref().map(log_id_to_proto), None),
-        Err(StreamAppendError::Conflict(at)) => (Outcome::Conflict, Some(log_id_to_proto(at)), None),
-        Err(StreamAppendError::HigherVote(vote)) => (Outcome::HigherVote, None, Some(vote_to_proto(vote))),
+        Err(AppendError::Conflict { log_id: at, hint: _ }) => (Outcome::Conflict, Some(log_id_to_proto(at)), None),
+        Err(AppendError::HigherVote(vote)) => (Outcome::HigherVote, None, Some(vote_to_proto(vote))),
     };
     pb::AppendResponse { outcome: outcome as i32, log_id, vote, health: Some(health), patient: false }
 }
 
-pub fn stream_result(from: pb::AppendResponse) -> Result<StreamAppendResult<TypeConfig>, Malformed> {
+pub fn append_result(from: pb::AppendResponse) -> Result<AppendResult<TypeConfig>, Malformed> {
     use pb::append_response::Outcome;
     match Outcome::try_from(from.outcome) {
         Ok(Outcome::Success | Outcome::Partial) => Ok(Ok(optional_log_id(&from.log_id))),
         Ok(Outcome::Conflict) => {
             let at = from.log_id.as_ref().ok_or(Malformed("a conflict without a log id"))?;
-            Ok(Err(StreamAppendError::Conflict(log_id(at))))
+            Ok(Err(AppendError::Conflict { log_id: log_id(at), hint: None }))
         }
-        Ok(Outcome::HigherVote) => Ok(Err(StreamAppendError::HigherVote(vote(from.vote)?))),
+        Ok(Outcome::HigherVote) => Ok(Err(AppendError::HigherVote(vote(from.vote)?))),
         Err(_) => Err(Malformed("an append's outcome")),
     }
-}
-
-pub fn append_response_to_proto(
-    response: &AppendEntriesResponse<TypeConfig>,
-    health: pb::Health,
-) -> pb::AppendResponse {
-    use pb::append_response::Outcome;
-    let (outcome, log_id, vote) = match response {
-        AppendEntriesResponse::Success => (Outcome::Success, None, None),
-        AppendEntriesResponse::PartialSuccess(flushed) => {
-            (Outcome::Partial, flushed.as_ref().map(log_id_to_proto), None)
-        }
-        AppendEntriesResponse::Conflict => (Outcome::Conflict, None, None),
-        AppendEntriesResponse::HigherVote(vote) => (Outcome::HigherVote, None, Some(vote_to_proto(vote))),
-    };
-    pb::AppendResponse { outcome: outcome as i32, log_id, vote, health: Some(health), patient: false }
-}
-
-pub fn append_response(from: pb::AppendResponse) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
-    use pb::append_response::Outcome;
-    Ok(match Outcome::try_from(from.outcome) {
-        Ok(Outcome::Success) => AppendEntriesResponse::Success,
-        Ok(Outcome::Partial) => AppendEntriesResponse::PartialSuccess(optional_log_id(&from.log_id)),
-        Ok(Outcome::Conflict) => AppendEntriesResponse::Conflict,
-        Ok(Outcome::HigherVote) => AppendEntriesResponse::HigherVote(vote(from.vote)?),
-        Err(_) => return Err(Malformed("an append's outcome")),
-    })
 }
 
 pub fn vote_request_to_proto(
@@ -212,15 +185,13 @@ pub fn vote_request_to_proto(
         envelope: Some(envelope),
         vote: Some(vote_to_proto(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(log_id_to_proto),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
         leader_gone,
     }
 }
 
 pub fn vote_request(from: &pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Malformed> {
-    let mut request = VoteRequest::new(vote(from.vote)?, optional_log_id(&from.last_log_id));
-    request.leadership_transfer = from.leadership_transfer;
-    Ok(request)
+    Ok(VoteRequest::new(vote(from.vote)?, optional_log_id(&from.last_log_id)))
 }
 
 pub fn vote_response_to_proto(response: &VoteResponse<TypeConfig>) -> pb::VoteResponse {
@@ -299,6 +270,7 @@ mod tests {
                 prev: log_id,
                 committed: log_id,
                 entries: entries[..count].to_vec(),
+                lacks_quorum: false,
             };
             assert!(written(append.clone()).to_vec() == append.encode_to_vec(), "with {count} entries");
         }
@@ -309,6 +281,6 @@ mod tests {
         assert!(vote(None).is_err());
         assert!(entry(pb::Entry::default()).is_err());
         assert!(entry(pb::Entry { log_id: Some(pb::LogId::default()), kind: 9, ..pb::Entry::default() }).is_err());
-        assert!(stream_result(pb::AppendResponse { outcome: 2, ..pb::AppendResponse::default() }).is_err());
+        assert!(append_result(pb::AppendResponse { outcome: 2, ..pb::AppendResponse::default() }).is_err());
     }
 }

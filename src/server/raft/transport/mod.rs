@@ -1,9 +1,9 @@
 //! Connections to the other nodes, and what is sent over them.
 
-mod acks;
 pub(crate) mod commit_notices;
 pub(crate) mod convert;
 mod greeting;
 pub(crate) mod lazy_replication;
 pub(crate) mod network;
 pub(crate) mod peers;
+mod reversions;

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
@@ -16,8 +17,8 @@ use openraft::alias::{SnapshotOf, VoteOf};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
@@ -33,12 +34,13 @@ use wharf_base::types::{NodeId, limits};
 use wharf_machine::version;
 use wharf_storage::payloads::PayloadFiles;
 
-use super::acks::Acked;
 use super::commit_notices;
 use super::convert::{self, Malformed};
 use super::greeting::greet;
 use super::lazy_replication::{self, Follower, Spares};
 use super::peers::Peers;
+use super::reversions::Acked;
+use crate::raft::election::pacing::ElectionPacing;
 use crate::raft::space::DiskSpace;
 use crate::raft::store::snapshots::{Blocking, Snapshot};
 use crate::raft::transfer::progress::{Failure, Progress};
@@ -51,6 +53,9 @@ const FAIL_TOGETHER: Duration = Duration::from_millis(50);
 
 /// An offer reads the whole snapshot, so one that did not fit is repeated after four times its duration, within these bounds.
 const OFFER_PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
+
+/// A voter flushes before it answers. A dead connection is detected sooner, by its keepalive.
+const VOTE_TIMEOUT: Duration = Duration::from_millis(limits::COMMIT_DEADLINE_MS);
 
 pub(crate) const APPEND_STREAM: &str = "/wharf.internal.v1.Peer/AppendStream";
 
@@ -174,6 +179,7 @@ pub struct Network {
     pub peers: Arc<Peers>,
     pub channels: Arc<Channels>,
     pub gone_vote: Arc<GoneVote>,
+    pub elections: Arc<ElectionPacing>,
     pub spares: Arc<Spares>,
     pub payloads: PayloadFiles,
     pub progress: Arc<Progress>,
@@ -276,15 +282,22 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let message = convert::append_to_proto(Some(self.envelope()), &request);
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let lacks_quorum = self.network.peers.lacks_quorum.load(Ordering::Relaxed);
+        let message = pb::AppendRequest { lacks_quorum, ..convert::append_to_proto(Some(self.envelope()), &request) };
         let (mut client, acked) = (self.client(), self.acked(&request.vote));
         let response = self.call(RPCTypes::AppendEntries, option.hard_ttl(), client.append(message)).await?;
         if let Some(previous) = request.prev_log_id.filter(|_| response.outcome() == Outcome::Conflict) {
             self.network.peers.acks.conflict(self.target, acked, previous.index);
         }
         self.network.peers.heard(self.target, self.member.incarnation, response.health);
-        Ok(convert::append_response(response).map_err(malformed)?)
+        // Release 0.1.0 omits the log id where the request implies it.
+        let log_id = match response.outcome() {
+            Outcome::Success => request.last_log_id().as_ref().map(convert::log_id_to_proto),
+            Outcome::Conflict => request.prev_log_id.as_ref().map(convert::log_id_to_proto),
+            Outcome::Partial | Outcome::HigherVote => response.log_id,
+        };
+        Ok(convert::append_result(pb::AppendResponse { log_id, ..response }).map_err(malformed)?)
     }
 
     fn stream_append<'s, S>(
@@ -293,7 +306,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -339,12 +352,13 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let _pending = self.network.elections.requesting(self.target);
         let gone = self.network.gone_vote.armed();
         let message = convert::vote_request_to_proto(self.envelope(), &request, gone);
         let mut client = self.client();
-        let response = self.call(RPCTypes::Vote, option.hard_ttl(), client.vote(message)).await?;
+        let response = self.call(RPCTypes::Vote, VOTE_TIMEOUT, client.vote(message)).await?;
         Ok(convert::vote_response(response).map_err(malformed)?)
     }
 
@@ -353,6 +367,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        if self.network.elections.must_wait_for(self.target) {
+            return Err(Unreachable::from_string("the previous election may still be waiting for a disk").into());
+        }
         let message = convert::vote_request_to_proto(self.envelope(), &request, false);
         let mut client = self.client();
         let response = self.call(RPCTypes::Vote, option.hard_ttl(), client.pre_vote(message)).await?;
@@ -451,7 +468,7 @@ struct Answers<'s> {
 
 impl Answers<'_> {
     /// None: the peer ended the stream.
-    async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> {
+    async fn next(&mut self) -> Option<Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>> {
         let Client { network, target, .. } = self.client;
         loop {
             let owed = self.unanswered.lock().front().copied();
@@ -459,6 +476,10 @@ impl Answers<'_> {
             let answer = match timeout(limit, self.answers.message()).await {
                 // Idle is fine; an answer owed since before the wait is not.
                 Err(_) if owed.is_none() => continue,
+                // Sending the entries again would not make a disk faster.
+                Err(_) if network.peers.members().iter().any(|peer| peer.node == *target && peer.has_slow_disk()) => {
+                    continue;
+                }
                 Err(_) => {
                     network.channels.forget(*target, Purpose::Log);
                     return Some(Err(self.client.timed_out(RPCTypes::AppendEntries, limit).into()));
@@ -471,14 +492,12 @@ impl Answers<'_> {
             let index = answer.log_id.map(|id| id.index);
             match (answer.outcome(), index) {
                 (Outcome::Conflict, Some(index)) => network.peers.acks.conflict(*target, self.acked, index),
-                (Outcome::Success | Outcome::Partial, _) if !network.peers.acks.success(*target, self.acked, index) => {
-                    return Some(Err(Unreachable::from_string("the follower's log went backwards").into()));
-                }
+                (Outcome::Success | Outcome::Partial, _) => network.peers.acks.success(*target, self.acked, index),
                 _ => {}
             }
             self.follower.answered(answer.log_id.map_or(0, |id| id.index), answer.patient);
             self.client.network.peers.heard(self.client.target, self.client.member.incarnation, answer.health);
-            return Some(convert::stream_result(answer).map_err(|error| malformed(error).into()));
+            return Some(convert::append_result(answer).map_err(|error| malformed(error).into()));
         }
     }
 }

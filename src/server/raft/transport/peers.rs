@@ -23,7 +23,7 @@ use wharf_storage::home::Home;
 use wharf_storage::identity::ClusterId;
 use wharf_storage::space::Room;
 
-use super::acks::Acks;
+use super::reversions::Acks;
 use crate::raft::clock::{Reading, SteadyClock};
 use crate::raft::types::Member;
 
@@ -38,6 +38,10 @@ pub struct Heard {
     pub machine_version: u32,
     /// How long its log flush had been running.
     pub stalled: Duration,
+    /// The longest of its recent flushes, if several were slow.
+    pub slow_flush: Duration,
+    /// None: its release does not report that.
+    pub is_caught_up: Option<bool>,
     /// 0: none.
     pub memory_limit: u64,
     pub holds_version: bool,
@@ -79,6 +83,10 @@ pub struct PeerView {
 }
 
 impl PeerView {
+    pub fn has_slow_disk(&self) -> bool {
+        self.reachable && self.heard.is_some_and(|heard| !heard.slow_flush.max(heard.stalled).is_zero())
+    }
+
     pub fn is_out_of_space(&self) -> bool {
         self.heard.is_some_and(|heard| heard.is_paused || heard.room == Room::Full)
     }
@@ -95,6 +103,8 @@ pub struct Peers {
     pub own: Member,
     pub clock: SteadyClock,
     pub acks: Acks,
+    /// Raft regards this node as the leader, but no quorum answers it.
+    pub lacks_quorum: AtomicBool,
     env: Env,
     /// What this node reports of itself, apart from its clock.
     health: Mutex<pb::Health>,
@@ -123,8 +133,9 @@ impl Peers {
             own,
             clock: SteadyClock::new(Arc::clone(&env.clock)),
             acks: Acks::default(),
+            lacks_quorum: AtomicBool::new(false),
             env,
-            health: Mutex::new(pb::Health { machine_version, ..pb::Health::default() }),
+            health: Mutex::new(pb::Health { machine_version, is_caught_up: Some(false), ..pb::Health::default() }),
             home,
             machine_version,
             cluster_id: Mutex::new(cluster_id),
@@ -230,6 +241,8 @@ impl Peers {
             peer.heard = Some(Heard {
                 clock: Reading { system: Wall(health.wall_ms), steady: Wall(steady) },
                 stalled: Duration::from_millis(health.stalled_ms),
+                slow_flush: Duration::from_millis(health.slow_flush_ms),
+                is_caught_up: health.is_caught_up,
                 memory_limit: health.memory_limit,
                 holds_version: health.holds_version,
                 checked: (health.checked_index, health.checked_hash),

@@ -13,7 +13,7 @@ use crate::api::request::forward::{Place, Rpc};
 use crate::raft::handle::Status;
 
 /// The members of a status, as messages.
-pub(crate) fn members(status: &Status) -> Vec<v1::Member> {
+pub(crate) fn members(core: &Core, status: &Status) -> Vec<v1::Member> {
     let leader = status.leader.as_ref().map_or(0, |leader| leader.node);
     let leads = leader == status.node;
     let member = |member: &crate::raft::handle::MemberStatus| v1::Member {
@@ -26,6 +26,7 @@ pub(crate) fn members(status: &Status) -> Vec<v1::Member> {
         reachable: member.reachable,
         matched_index: member.matched_index.filter(|_| leads),
         lag: member.matched_index.filter(|_| leads).map(|matched| status.last_log_index.saturating_sub(matched)),
+        caught_up: leads.then(|| core.raft.is_caught_up(member.node)),
         incarnation: format!("{:016x}", member.member.incarnation),
         machine_version: member.machine_version.unwrap_or(0),
     };
@@ -43,7 +44,7 @@ impl Rpc for v1::AddMemberRequest {
         }
         problems.check()?;
         let added = core.raft.add_member(self.node, &self.peer_addr, self.replace, self.force, call.left()).await?;
-        let members = members(&core.raft.status());
+        let members = members(core, &core.raft.status());
         Ok(v1::AddMemberResponse { members, changed: added, revision: core.revision() })
     }
 }
@@ -51,7 +52,7 @@ impl Rpc for v1::AddMemberRequest {
 impl Rpc for v1::PromoteMemberRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let changed = core.raft.promote_members(&some_nodes(&self.nodes)?, call.left()).await?;
-        let members = members(&core.raft.status());
+        let members = members(core, &core.raft.status());
         Ok(v1::PromoteMemberResponse { members, changed, revision: core.revision() })
     }
 }
@@ -59,7 +60,7 @@ impl Rpc for v1::PromoteMemberRequest {
 impl Rpc for v1::RemoveMemberRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         core.raft.remove_members(&some_nodes(&self.nodes)?, self.force, call.left()).await?;
-        let members = members(&core.raft.status());
+        let members = members(core, &core.raft.status());
         Ok(v1::RemoveMemberResponse { members, revision: core.revision() })
     }
 }

@@ -70,7 +70,7 @@ impl Rpc for v1::GetStatusRequest {
             applied_index: status.applied_index,
             snapshot_index: status.snapshot_index,
             purged_index: status.purged_index,
-            members: members(&status),
+            members: members(core, &status),
             change_under_way: status.change_under_way,
             waiting: core.raft.waiting().unwrap_or_default(),
             disk: Some(v1::Disk {
@@ -143,6 +143,15 @@ impl Core {
 impl Rpc for v1::TransferLeadershipRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let to = Some(self.to).filter(|to| *to != 0);
+        if core.raft.stays_behind(self.to).await {
+            let status = core.raft.status();
+            let lag = members(core, &status).iter().find(|member| member.node == self.to).and_then(|member| member.lag);
+            return Err(crate::raft::membership::Error::Behind {
+                node: self.to,
+                behind: lag.unwrap_or(status.last_log_index),
+            }
+            .into());
+        }
         let leader = core.raft.transfer_leadership(to, call.left()).await.map_err(|error| match error {
             TransferError::NotLeader { leader } => ProposeError::NotLeader { leader }.into(),
             other => Refusal::Transfer(other),

@@ -90,7 +90,7 @@ fn checked(request: &v1::LeasePackagesRequest) -> Result<(OpenSession, Duration)
 }
 
 fn settle_time() -> Duration {
-    Duration::from_millis(limits::PROPOSAL_DEADLINE_MS)
+    Duration::from_millis(limits::COMMIT_DEADLINE_MS)
 }
 
 /// Opens the session for this call.

@@ -313,7 +313,7 @@ async fn work(
     stream.received(hello.received_fence);
     let credit = if hello.max_in_flight == 0 { limits::DEFAULT_MAX_IN_FLIGHT } else { hello.max_in_flight };
     let op = Op::OpenSession(OpenSession { attach: stream.attach, ..hello });
-    let wait = Duration::from_millis(limits::PROPOSAL_DEADLINE_MS);
+    let wait = Duration::from_millis(limits::COMMIT_DEADLINE_MS);
     let opened = core.raft.propose(Lane::Settle, Command { op: Some(op) }, wait).await?;
     stream.reached(opened.revision);
     opened.result?;

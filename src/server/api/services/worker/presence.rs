@@ -2,6 +2,7 @@
 //!
 //! A `Ping` cannot overtake a large result, and it is not read while HTTP/2 waits to write. In both cases the node that
 //! has the worker's connection inserts pings of its own. The leader's replies tell the worker that the stream is alive.
+//! An empty `Extend` follows each inserted ping, so that the leader does not conclude that the worker only pings.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -13,7 +14,7 @@ use wharf_base::env::link::Link;
 use wharf_base::proto::durations::std_duration;
 use wharf_base::proto::incoming::Incoming;
 use wharf_base::proto::v1::work_request::Request;
-use wharf_base::proto::v1::{Hello, Ping, WorkRequest};
+use wharf_base::proto::v1::{Extend, Hello, Ping, WorkRequest};
 use wharf_base::types::limits;
 
 const EVERY: Duration = Duration::from_millis(limits::CLIENT_PING_EVERY_MS);
@@ -32,11 +33,12 @@ pub struct Presence {
     /// Set by the worker's first ping. Before that, one would switch on a check that it has not asked for.
     checks: Option<Interval>,
     partial_bytes: usize,
+    owes_extend: bool,
 }
 
 impl Presence {
     pub fn new(requests: Incoming<WorkRequest>, link: Option<Link>) -> Self {
-        Self { requests, link, checks: None, partial_bytes: 0 }
+        Self { requests, link, checks: None, partial_bytes: 0, owes_extend: false }
     }
 
     fn note(&mut self, request: &WorkRequest) {
@@ -56,6 +58,10 @@ impl Stream for Presence {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
+        let inserted = |request| Poll::Ready(Some(Ok(WorkRequest { received_fence: 0, request: Some(request) })));
+        if std::mem::take(&mut this.owes_extend) {
+            return inserted(Request::Extend(Extend::default()));
+        }
         if let Poll::Ready(next) = this.requests.poll_next_unpin(cx) {
             if let Some(Ok(request)) = &next {
                 this.note(request);
@@ -66,7 +72,8 @@ impl Stream for Presence {
             let partial = this.requests.partial_bytes();
             let uploads = std::mem::replace(&mut this.partial_bytes, partial) != partial && partial > 0;
             if uploads || this.link.as_ref().is_some_and(Link::is_congested) {
-                return Poll::Ready(Some(Ok(WorkRequest { received_fence: 0, request: Some(Request::Ping(Ping {})) })));
+                this.owes_extend = true;
+                return inserted(Request::Ping(Ping {}));
             }
         }
         Poll::Pending

@@ -100,6 +100,9 @@ impl<'a> Reader<'a> {
     pub async fn take(&mut self, request: v1::WorkRequest, others: Vec<v1::WorkRequest>) -> Result<(), Refusal> {
         let stream = &self.live.stream;
         self.hear(others.iter().map(|other| other.received_fence).fold(request.received_fence, u64::max)).await;
+        if !matches!(request.request, Some(Asked::Ping(_))) {
+            stream.made_progress();
+        }
         match request.request {
             Some(Asked::Done(_) | Asked::Fail(_)) => self.rounds = Rounds::default(),
             Some(Asked::Release(_)) => self.released = true,

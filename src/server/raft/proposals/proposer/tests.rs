@@ -127,7 +127,7 @@ async fn a_proposal_without_an_answer_is_unknown_after_its_deadline_or_soon_afte
     };
     let within = |took: u64, limit: u64| (limit..limit + 10).contains(&took);
     let took = follow().await.expect("it ends");
-    assert!(within(took, limits::PROPOSAL_DEADLINE_MS), "{took} ms");
+    assert!(within(took, limits::COMMIT_DEADLINE_MS), "{took} ms");
     assert!(matches!(refused(&answers)[..], [ProposeError::Unknown { why: "the write was not committed in time" }]));
     for (end, grace) in [(Proposer::close as fn(&Proposer), limits::STEP_DOWN_GRACE_MS), (Proposer::cut_off, 0)] {
         proposer.open(1);

@@ -1,5 +1,7 @@
 //! Faults that are neither a crash nor a partition: slow links, a hung disk, clock jumps and restored data directories.
 
+mod availability;
+
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;

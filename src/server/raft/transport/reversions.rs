@@ -1,7 +1,4 @@
-//! Notices when a follower's log goes backwards, and discards its acknowledgements from before that.
-//!
-//! openraft resets a follower's progress after such a conflict, but still counts acknowledgements that were in flight.
-//! They could complete a quorum with entries that the follower no longer has.
+//! Detects that a follower has lost entries that it acknowledged, for the alarm LOG_REVERTED.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,14 +33,13 @@ impl Acks {
         Acked { of: (term, incarnation), ..*acked }
     }
 
-    /// The follower has the log up to `index`. False: the acknowledgement may be from before a reversion.
-    pub fn success(&self, node: NodeId, began: Acked, index: Option<u64>) -> bool {
-        let mut all = self.0.lock();
-        let Some(acked) = all.get_mut(&node).filter(|acked| acked.of == began.of) else { return true };
-        if acked.epoch == began.epoch {
+    /// The follower has the log up to `index`. An acknowledgement from before a reversion is ignored.
+    pub fn success(&self, node: NodeId, began: Acked, index: Option<u64>) {
+        if let Some(acked) =
+            self.0.lock().get_mut(&node).filter(|acked| (acked.of, acked.epoch) == (began.of, began.epoch))
+        {
             acked.index = acked.index.max(index);
         }
-        acked.epoch == began.epoch
     }
 
     /// The follower lacks the entry at `index`.
@@ -75,14 +71,14 @@ mod tests {
         let acks = Acks::default();
         let reverted = || acks.reverted_within(Duration::MAX);
         let first = acks.begin(2, 1, 22);
-        assert!(acks.success(2, first, Some(10)));
+        acks.success(2, first, Some(10));
         acks.conflict(2, first, 5);
         acks.conflict(2, acks.begin(2, 1, 22), 11);
         assert_eq!(reverted(), [0; 0], "neither call began after index 5 or 11 was acknowledged");
         acks.conflict(2, acks.begin(2, 1, 22), 10);
         assert_eq!(reverted(), [2]);
-        assert!(!acks.success(2, first, Some(12)), "it was in flight");
-        assert!(acks.success(2, acks.begin(2, 1, 22), Some(12)));
+        acks.success(2, first, Some(12));
+        assert_eq!(acks.begin(2, 1, 22).index, None, "it was in flight");
     }
 
     #[test]
