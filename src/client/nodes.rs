@@ -54,8 +54,8 @@ pub(super) struct Nodes {
     connecting: Arc<tokio::sync::Mutex<()>>,
     /// The connections that are being made, by address.
     attempts: Mutex<HashMap<String, Attempt>>,
-    /// Added to [`CONNECT`] in a large fleet, whose handshakes queue after a leader change.
-    pub connect_allowance: Mutex<Duration>,
+    /// The time over which a large fleet spreads its reconnects; see `worker::spread`. Timeouts and ping intervals grow with it.
+    pub fleet_window: Mutex<Duration>,
     /// When the others were last asked about a node in doubt.
     asked: Mutex<Option<Instant>>,
     /// The cluster's id, once a node has returned it.
@@ -97,7 +97,7 @@ impl Nodes {
             book: Mutex::new(book),
             connecting: Arc::default(),
             attempts: Mutex::default(),
-            connect_allowance: Mutex::default(),
+            fleet_window: Mutex::default(),
             asked: Mutex::new(None),
             cluster: Mutex::new(None),
         }
@@ -256,8 +256,11 @@ impl Nodes {
             attempts.retain(|_, attempt| attempt.peek().is_none());
             attempts.entry(addr.to_owned()).or_insert_with(start).clone()
         };
-        let bound = CONNECT + *self.connect_allowance.lock();
-        within(bound, addr, attempt).await
+        within(self.connect_timeout(), addr, attempt).await
+    }
+
+    fn connect_timeout(&self) -> Duration {
+        CONNECT + 3 * *self.fleet_window.lock()
     }
 
     async fn open(&self, addr: &str) -> Result<Node, Error> {
@@ -348,9 +351,12 @@ impl Nodes {
     /// Connects to `addr`. With `cluster`, also checks that the node belongs to that cluster.
     async fn dial(&self, addr: &str, cluster: Option<String>, link: Link) -> Result<Channel, Error> {
         self.credentials.check_address(addr).map_err(Error::unreachable)?;
-        let (keepalive, bound, mut next_bound) = (self.keepalive, CONNECT + *self.connect_allowance.lock(), HANDSHAKE);
+        let keepalive =
+            Keepalive { interval: self.keepalive.interval + *self.fleet_window.lock() / 4, ..self.keepalive };
+        let (bound, mut next_bound) = (self.connect_timeout(), HANDSHAKE);
         let mut endpoint = endpoint(addr)?
-            .http2_keep_alive_interval(keepalive.interval)
+            // A little late, or it would race with a worker's own pings and double their cost.
+            .http2_keep_alive_interval(keepalive.interval + keepalive.interval.min(keepalive.timeout) / 4)
             .keep_alive_timeout(NO_PING_TIMEOUT)
             .keep_alive_while_idle(true);
         if let Some(id) = &cluster {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use wharf_base::types::limits;
@@ -23,6 +24,16 @@ use super::tally::Tally;
 const CONFIRM_WITHIN: Duration = Duration::from_secs(60);
 /// Consumers that connect at once.
 const CONNECTING: u32 = 64;
+/// More consumers run apart from the producers, whose latencies would otherwise include the consumers' handshakes.
+const SHARED_CONSUMERS: u64 = 1_000;
+
+/// A runtime like the current one, for the rest of the process's life.
+fn fleet_runtime() -> std::io::Result<Handle> {
+    let threads = Handle::current().metrics().num_workers();
+    let runtime =
+        Builder::new_multi_thread().worker_threads(threads).thread_name("wharf-fleet").enable_all().build()?;
+    Ok(Box::leak(Box::new(runtime)).handle().clone())
+}
 /// What the consumers are called.
 const NAME: &str = "wharf-bench";
 
@@ -66,9 +77,10 @@ impl Scene {
     pub async fn consume(&self) -> anyhow::Result<Crew> {
         wharf_server::node::listen::raise_open_file_limit();
         let (mut crew, connecting) = (Crew::new(), Arc::new(Semaphore::new(CONNECTING as usize)));
+        let runtime = if self.plan.consumers > SHARED_CONSUMERS { fleet_runtime()? } else { Handle::current() };
         for consumer in 0..self.plan.consumers {
             let turn = connecting.clone().acquire_owned().await?;
-            crew.spawn(self.clone().work(self.client()?, consumer, turn));
+            crew.spawn_on(self.clone().work(self.client()?, consumer, turn), &runtime);
         }
         if self.plan.consumers > CONNECTING.into() {
             drop(connecting.acquire_many(CONNECTING).await?);

@@ -352,7 +352,7 @@ impl Runner {
     fn fleet_has(&mut self, workers: u32) {
         // After a failover, the fleet looks small until it has reconnected.
         self.spread.workers = workers.max(self.spread.workers - self.spread.workers / 16);
-        *self.client.nodes.connect_allowance.lock() = 3 * self.spread.window();
+        *self.client.nodes.fleet_window.lock() = self.spread.window();
         if let Link::Up(up) = &mut self.link {
             up.patience = self.spread.window();
             if !up.patience.is_zero() {
@@ -541,7 +541,7 @@ impl Runner {
             } else if let Some(request) = self.ledger.credit_for_free_hands(credit) {
                 self.ledger.message(request)
             } else {
-                self.next_ping = now + Duration::from_millis(limits::CLIENT_PING_EVERY_MS);
+                self.next_ping = now + Duration::from_millis(limits::CLIENT_PING_EVERY_MS) + up.patience / 4;
                 self.ledger.message(Request::Ping(Ping {}))
             };
             room.send(message);
