@@ -684,7 +684,8 @@ class Member(_Message):
     lag: _b.int
     incarnation: _b.str
     machine_version: _b.int
-    def __init__(self, *, node: _t.Any = ..., client_addr: _t.Any = ..., peer_addr: _t.Any = ..., admin_addr: _t.Any = ..., voter: _t.Any = ..., leader: _t.Any = ..., reachable: _t.Any = ..., matched_index: _t.Any = ..., lag: _t.Any = ..., incarnation: _t.Any = ..., machine_version: _t.Any = ...) -> None: ...
+    caught_up: _b.bool
+    def __init__(self, *, node: _t.Any = ..., client_addr: _t.Any = ..., peer_addr: _t.Any = ..., admin_addr: _t.Any = ..., voter: _t.Any = ..., leader: _t.Any = ..., reachable: _t.Any = ..., matched_index: _t.Any = ..., lag: _t.Any = ..., incarnation: _t.Any = ..., machine_version: _t.Any = ..., caught_up: _t.Any = ...) -> None: ...
 
 class StateHash(_Message):
     index: _b.int
