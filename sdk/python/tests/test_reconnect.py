@@ -36,7 +36,7 @@ def answering_node(client):
 
 @pytest.mark.parametrize(
     ("fault", "delay"),
-    [("kill", 2), pytest.param("kill", 10, marks=pytest.mark.full), pytest.param("freeze", 10, marks=pytest.mark.full)],
+    [("kill", 2), pytest.param("kill", 7, marks=pytest.mark.full), pytest.param("freeze", 7, marks=pytest.mark.full)],
 )
 def test_a_failover_takes_one_handshake_per_node(stack, fault, delay):
     cluster, runs, gate = stack.enter_context(ProxiedCluster(stack, 3)), [], threading.Event()
@@ -79,7 +79,7 @@ def test_a_follower_serves_calls_until_the_leader_is_connected(stack, is_seed):
     cluster = stack.enter_context(ProxiedCluster(stack, 3))
     leader = cluster.leader()
     proxy, follower = cluster.proxies[leader], leader % 3 + 1
-    proxy.delay = 10 if is_seed else 2
+    proxy.delay = 7 if is_seed else 2
     client = cluster.client([proxy.addr] * is_seed + [cluster.address(follower)])
     assert answering_node(client) == follower
     until(lambda: answering_node(client) == leader, "the move to the leader")
@@ -116,7 +116,8 @@ def test_a_handshake_that_never_finishes_is_replaced(stack):
     cluster = stack.enter_context(ProxiedCluster(stack, 1))
     proxy = cluster.proxies[1]
     proxy.delay = 3600
-    client = cluster.client(proxy.addr, timeout=60)
+    # The two timeouts add up to the default failover grace period.
+    client = cluster.client(proxy.addr, timeout=13)
     with pytest.raises(wharf.DeadlineExceeded):
         client.submit("jobs", timeout=2)
     proxy.delay = 0

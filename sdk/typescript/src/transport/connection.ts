@@ -25,8 +25,8 @@ const PROBE_AFTER_MS = 300;
 /** A response that takes longer than an election suggests overload, so only this share of the ticks probe. */
 const ELECTION_MS = 3_000;
 const LATE_PROBE_SHARE = 0.1;
-/** A handshake that takes longer is replaced. */
-const HANDSHAKE_MS = 20_000;
+/** A handshake that takes longer is replaced, within the default failover grace period. The server has the same limit. */
+const HANDSHAKE_MS = 10_000;
 const WINDOW_BYTES = 8 << 20;
 /** Replaces the server's default deadline of 10 seconds. The SDK enforces the caller's timeout itself. */
 const NO_SERVER_DEADLINE = "24H";
@@ -89,11 +89,13 @@ export class Connection {
 
   /** True if the node has accepted the socket, and can still be expected to finish the TLS and HTTP/2 handshakes. */
   get handshaking(): boolean {
-    const { socket, connectedAt } = this.#credentials;
+    return this.#awaitsHandshake && performance.now() - this.#credentials.connectedAt < HANDSHAKE_MS;
+  }
+
+  get #awaitsHandshake(): boolean {
     return (
       this.#client.getChannel().getConnectivityState(false) === grpc.connectivityState.CONNECTING &&
-      socket?.destroyed === false &&
-      performance.now() - connectedAt < HANDSHAKE_MS
+      this.#credentials.socket?.destroyed === false
     );
   }
 
@@ -202,9 +204,12 @@ export class Connection {
     let uploadMs = 0;
     if (this.#everReady) for (const call of this.#calls) uploadMs += call.unansweredBytes / SLOW_LINK_BYTES_PER_MS;
     const limit = this.ready ? this.owner.silenceLimit(this) : this.owner.silenceTimeout;
-    if (this.#silentMs > limit + uploadMs) {
+    const handshakeExpired = !this.#everReady && this.#awaitsHandshake && !this.handshaking;
+    if (handshakeExpired || this.#silentMs > limit + uploadMs) {
       if (this.handshaking) return this.#abandonHandshakeWaiters();
-      const message = `${this.addr} sent nothing for ${this.#silentMs} ms`;
+      const message = handshakeExpired
+        ? `${this.addr} did not finish the handshake within ${HANDSHAKE_MS} ms`
+        : `${this.addr} sent nothing for ${this.#silentMs} ms`;
       const error = this.#credentials.socket ? deadlineError(message, true) : unreachable(message);
       this.owner.failed(this, error);
       return this.destroy(error);

@@ -1,4 +1,4 @@
-// Nodes that take 10 seconds to accept a connection or a session, as when a large fleet reconnects.
+// Nodes that take many seconds to accept a connection or a session, as when a large fleet reconnects.
 
 import assert from "node:assert/strict";
 import { connect, createServer } from "node:http2";
@@ -32,7 +32,7 @@ describe("slow nodes", { concurrency: true }, () => {
       const { three, leader, followers } = await proxiedCluster(t);
       // The server cannot see the proxies' backlog, so it does not extend the grace period by itself.
       await three.cluster.run("cluster", "set", "--failover-grace", "60s");
-      for (const proxy of followers) proxy.delay = 10_000;
+      for (const proxy of followers) proxy.delay = 7_000;
       const [queue, runs, finish] = [await three.queue(), [], gate()];
       const options = { ...three.cluster.admin, addr: [leader, ...followers].map(({ addr }) => addr) };
       three.worker(t, (worker) => worker.handler(queue, (pkg) => (runs.push(pkg.id), finish.opened)), options);
@@ -55,14 +55,14 @@ describe("slow nodes", { concurrency: true }, () => {
   });
 
   test("a slow submit is repeated on the same connection with a longer timeout", async (t) => {
-    const proxy = await slowCalls(t, 4_500);
+    const proxy = await slowCalls(t, 9_000); // a commit with 3-second flushes
     await new Client({ addr: proxy.addr }).submit(await node.queue());
     assert.equal(proxy.connections, 1);
   });
 
-  test("a handshake that never finishes is replaced", async (t) => {
+  test("a handshake that never finishes is replaced within the failover grace period", async (t) => {
     const proxy = await slowHandshakes(t, node.addr, 3_600_000);
-    const status = new Client({ addr: proxy.addr, timeout: 60_000 }).status();
+    const status = new Client({ addr: proxy.addr, timeout: 15_000 }).status();
     await until(() => proxy.connections);
     proxy.delay = 0;
     await status;

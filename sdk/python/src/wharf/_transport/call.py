@@ -24,6 +24,9 @@ from .operation import Operation, Signal, sleep
 
 ATTEMPT_SECONDS = 5.0
 """Time for the first attempt of a call that can be repeated. It doubles whenever an attempt times out."""
+SLOW_COMMIT_SHARE = 0.8
+"""A node that reports an unknown outcome after this share of the attempt's time is alive, but commits slowly."""
+SLOW_COMMIT_FACTOR = 8
 WAIT_ATTEMPT_SECONDS = 300.0
 POLL_SECONDS = 0.5
 MIN_RETRY_SECONDS = 0.5
@@ -167,4 +170,6 @@ def _retry(
             error.reason = "DEADLINE"
         else:
             error = nodes.failed(node, call)
+        if error.reason == "OUTCOME_UNKNOWN" and time.monotonic() - started >= SLOW_COMMIT_SHARE * allowed:
+            per_attempt *= SLOW_COMMIT_FACTOR
         yield from retries.pause(error)

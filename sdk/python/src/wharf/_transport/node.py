@@ -19,6 +19,8 @@ MAX_MESSAGE_BYTES = 16 << 20
 BATCH_BYTES = 256 << 10
 """Batches end at this size, which also keeps them below the server's limit of 65,536 items per message."""
 SLOW_LINK_BYTES_PER_SECOND = 100_000
+HANDSHAKE_SECONDS = 10
+"""The server's own limit. It leaves time to replace a stuck connection within the default failover grace period."""
 
 
 class Lane(enum.Enum):
@@ -45,6 +47,7 @@ class Node:
             ("grpc.keepalive_timeout_ms", longest_upload_ms if lane is Lane.UPLOADS else 15_000),
             ("grpc.http2.ping_timeout_ms", longest_upload_ms),
             ("grpc.http2.max_pings_without_data", 0),
+            ("grpc.min_reconnect_backoff_ms", 1000 * HANDSHAKE_SECONDS),  # Despite its name, the connect timeout.
             ("grpc.max_reconnect_backoff_ms", 1_000),
             ("grpc.use_local_subchannel_pool", 1),
             ("grpc.enable_http_proxy", 0),
@@ -57,7 +60,7 @@ class Node:
             self.channel = grpc.insecure_channel(f"dns:///{address}", options)
 
     def is_connecting(self) -> bool:
-        """Whether a connection attempt is in progress. gRPC gives it 20 seconds, even if no call waits for it."""
+        """Whether a connection attempt is in progress. It gets `HANDSHAKE_SECONDS`, even if no call waits for it."""
         # The public `subscribe` would poll in a thread per channel, which makes `fork` unsafe.
         channel: Any = self.channel
         while hasattr(channel, "_channel"):  # Instrumentation adds a wrapper per interceptor.

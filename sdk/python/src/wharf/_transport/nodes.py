@@ -30,7 +30,7 @@ PROBE_TIMEOUT = 1.5
 MAX_PROBE_TIMEOUT = 12.0
 WIDEN_PROBE_AFTER = 0.25
 VERIFY_TIMEOUT = 20.0
-"""Covers a queued handshake. Calls use the seeds meanwhile."""
+"""Covers a queued handshake and a slow response. Calls use the seeds meanwhile."""
 AVOID_SEED = 1.0
 AVOID_HINT = 30.0
 _GET_STATUS = proto.METHODS["wharf.v1.GetStatusRequest"]

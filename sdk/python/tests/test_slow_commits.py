@@ -1,0 +1,36 @@
+"""A live node whose commits take longer than a call's first attempt, as with slow disks."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+import pytest
+
+import wharf
+from wharf import proto
+from wharf._transport import call, status
+
+
+@pytest.mark.parametrize("late", [True, False])
+def test_only_a_late_unknown_outcome_extends_the_next_attempt(stack, monkeypatch, late):
+    monkeypatch.setattr(call, "SLOW_COMMIT_SHARE", 0.3)  # Keeps the response well clear of the deadline.
+    allowed = []
+
+    def submit(_, context):
+        allowed.append(context.time_remaining())
+        if len(allowed) > 1:
+            return proto.SubmitResponse(results=[{"queue": "jobs", "id": "one"}]).SerializeToString()
+        if late:
+            time.sleep(call.SLOW_COMMIT_SHARE * call.ATTEMPT_SECONDS + 0.1)
+        details = status.to_status(wharf.OutcomeUnknown("not committed yet"))
+        context.set_trailing_metadata([("grpc-status-details-bin", details.SerializeToString())])
+        return context.abort(grpc.StatusCode.UNAVAILABLE, details.message)
+
+    methods = {"Submit": grpc.unary_unary_rpc_method_handler(submit)}
+    service = grpc.method_handlers_generic_handler("wharf.v1.PackageService", methods)
+    server = grpc.server(ThreadPoolExecutor(2), [service])
+    client = stack.enter_context(wharf.Client(f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"))
+    server.start()
+    stack.callback(server.stop, None)
+    client.submit("jobs", id="one")
+    assert (allowed[1] > 3 * call.ATTEMPT_SECONDS) == late
