@@ -21,9 +21,7 @@ pub const FILES: [&str; 3] = ["ca.crt", "tls.crt", "tls.key"];
 
 #[allow(deprecated, reason = "ring has no post-quantum algorithms; the other provider needs cmake")]
 pub fn provider() -> Arc<CryptoProvider> {
-    // The default prefers P-384, which makes a handshake several times as expensive for both sides.
-    let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
-    Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
+    Arc::new(ring::default_provider())
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {

@@ -336,6 +336,9 @@ async fn dispatch(verb: Verb, target: &Target, told: Told) -> anyhow::Result<Exi
     let client = || target.client();
     match verb {
         Verb::Serve(verb) => verb.run().await,
+        Verb::Dev(verb) if verb.injects_faults() && told.addr == Some(ValueSource::CommandLine) => {
+            Err(Failure::new(Exit::Usage, "`wharf dev` injects faults only into its own nodes; remove --addr").into())
+        }
         Verb::Dev(verb) => verb.run().await,
         Verb::Bench(verb) => verb.run(target, told.addr).await,
         Verb::Demo(verb) => verb.run().await,

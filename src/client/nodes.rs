@@ -80,6 +80,8 @@ pub(super) struct Node {
     pub addr: Arc<str>,
     pub channel: Channel,
     link: Link,
+    /// How much later than configured this connection is pinged.
+    pub ping_delay: Duration,
     /// Tells connections to one address apart, so that a late complaint never closes a new one.
     number: u64,
 }
@@ -266,12 +268,12 @@ impl Nodes {
     async fn open(&self, addr: &str) -> Result<Node, Error> {
         let is_seed = self.book.lock().seeds.iter().any(|seed| seed == addr);
         let cluster = self.cluster.lock().clone().filter(|_| !is_seed);
-        let link = Link::default();
-        let channel = within(HANDSHAKE, addr, self.dial(addr, cluster, link.clone())).await?;
+        let (link, ping_delay) = (Link::default(), *self.fleet_window.lock() / 6);
+        let channel = within(HANDSHAKE, addr, self.dial(addr, cluster, link.clone(), ping_delay)).await?;
         self.rejected.lock().clear();
         let mut book = self.book.lock();
         book.made += 1;
-        let node = Node { addr: addr.into(), channel, link, number: book.made };
+        let node = Node { addr: addr.into(), channel, link, ping_delay, number: book.made };
         // It was only slow.
         if book.avoided.take_if(|(avoided, _)| avoided == addr).is_some() && book.leader.is_none() {
             book.leader = Some(addr.to_owned());
@@ -349,14 +351,19 @@ pub(super) fn endpoint(addr: &str) -> Result<Endpoint, Error> {
 
 impl Nodes {
     /// Connects to `addr`. With `cluster`, also checks that the node belongs to that cluster.
-    async fn dial(&self, addr: &str, cluster: Option<String>, link: Link) -> Result<Channel, Error> {
+    async fn dial(
+        &self,
+        addr: &str,
+        cluster: Option<String>,
+        link: Link,
+        ping_delay: Duration,
+    ) -> Result<Channel, Error> {
         self.credentials.check_address(addr).map_err(Error::unreachable)?;
-        let keepalive =
-            Keepalive { interval: self.keepalive.interval + *self.fleet_window.lock() / 4, ..self.keepalive };
+        let keepalive = Keepalive { interval: self.keepalive.interval + ping_delay, ..self.keepalive };
         let (bound, mut next_bound) = (self.connect_timeout(), HANDSHAKE);
         let mut endpoint = endpoint(addr)?
             // A little late, or it would race with a worker's own pings and double their cost.
-            .http2_keep_alive_interval(keepalive.interval + keepalive.interval.min(keepalive.timeout) / 4)
+            .http2_keep_alive_interval(keepalive.interval + keepalive.interval.min(keepalive.timeout) / 2)
             .keep_alive_timeout(NO_PING_TIMEOUT)
             .keep_alive_while_idle(true);
         if let Some(id) = &cluster {

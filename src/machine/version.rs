@@ -42,9 +42,6 @@ pub const PAYLOAD_FILES: u32 = 5;
 /// results, failure messages and checkpoints cannot exhaust memory.
 pub const FULL_ACCOUNTING: u32 = 6;
 
-/// From this version on, an attempt to extend a lost lease restores the session's withheld credit.
-pub const LOST_LEASE_CREDIT: u32 = 6;
-
 /// From this version on, a backup contains a shared payload once. Nodes that know it accept incremental snapshot transfers.
 pub const SHARED_PAYLOADS: u32 = 6;
 

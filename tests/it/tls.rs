@@ -355,13 +355,3 @@ async fn a_client_keeps_a_slow_handshake_instead_of_repeating_it() {
     until("a response", || async { client.status_of(&proxy.addr(), SOON).await.ok() }).await;
     assert_eq!(proxy.counters().connections.load(SeqCst), 1);
 }
-
-/// The libraries default to P-384 for both.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn handshakes_use_cheap_curves() {
-    let scene = secured::start(1).await;
-    for file in ["tls/ca.key", "tls/node-1/tls.key"] {
-        assert!(KeyPair::from_pem(&scene.read(file)).unwrap().is_compatible(&rcgen::PKCS_ECDSA_P256_SHA256), "{file}");
-    }
-    assert_eq!(tls::provider().kx_groups[0].name(), tokio_rustls::rustls::NamedGroup::X25519);
-}

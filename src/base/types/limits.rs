@@ -183,8 +183,8 @@ pub const MAX_COMMANDS_WAITING: usize = 16 * 1024;
 pub const MAX_BYTES_WAITING: usize = 64 << 20;
 /// Background tasks wait this long for a proposal before they retry.
 pub const PROPOSAL_DEADLINE_MS: u64 = 5_000;
-/// A proposal that is not committed is reported as unknown after this. It allows for several slow flushes.
-pub const COMMIT_DEADLINE_MS: u64 = 30_000;
+/// A proposal that is not committed is reported as unknown after this. It allows for three flushes just short of a stall.
+pub const COMMIT_DEADLINE_MS: u64 = 15_000;
 
 /// Packages in one page of a list: by default and at most. Queues and workers: always at most.
 pub const DEFAULT_LIST_PAGE: usize = 100;

@@ -63,6 +63,10 @@ pub struct Dev {
 }
 
 impl Dev {
+    pub fn injects_faults(&self) -> bool {
+        self.chaos || self.redeliver.is_some()
+    }
+
     pub async fn run(self) -> anyhow::Result<Exit> {
         // Who listens there would answer in the place of these nodes, and they would seem to be ready.
         let ports = local::fixed_ports(self.port, self.nodes)?;
@@ -75,9 +79,9 @@ impl Dev {
         let mut terminate = signal(SignalKind::terminate())?;
         let options = Options {
             nodes: self.nodes,
-            dir: self.dir,
+            dir: self.dir.clone(),
             first_port: Some(self.port),
-            log_level: self.log_level,
+            log_level: self.log_level.clone(),
             secure: self.secure,
             ..Options::default()
         };
@@ -89,7 +93,7 @@ impl Dev {
             _ = terminate.recv() => return Ok(Exit::Ok),
         }
         let mut stop = async || tokio::select! { _ = interrupt.recv() => {} _ = terminate.recv() => {} };
-        if self.chaos || self.redeliver.is_some() {
+        if self.injects_faults() {
             let seed = self.seed.unwrap_or_else(|| Env::real().random.next() % 1_000_000);
             let own = OwnNodes::of(&cluster).await?;
             let mut observer = Observer::new(&own, self.redeliver, seed);

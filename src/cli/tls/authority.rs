@@ -49,7 +49,7 @@ impl Authority {
         let mut params = params(&name, &[], at_least.max(10 * YEAR))?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = new_key()?;
+        let key = KeyPair::generate()?;
         write(&dir.join(CA_KEY), &key.serialize_pem(), Access::Owner)?;
         write(&Self::certificate(dir), &params.self_signed(&key)?.pem(), Access::Everyone)?;
         Self::open(dir)
@@ -92,7 +92,7 @@ impl Authority {
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        let (dir, secret) = (self.dir.join(name), new_key()?);
+        let (dir, secret) = (self.dir.join(name), KeyPair::generate()?);
         let [ca, cert, key] = FILES.map(|file| dir.join(file));
         write(&ca, &std::fs::read_to_string(Self::certificate(&self.dir))?, Access::Everyone)?;
         write(&cert, &params.signed_by(&secret, &self.issuer)?.pem(), Access::Everyone)?;
@@ -129,9 +129,4 @@ pub fn write(path: &Path, text: &str, access: Access) -> anyhow::Result<()> {
         file.persist(path).map(drop).map_err(std::io::Error::from)
     };
     replace().with_context(|| format!("cannot write {}", path.display()))
-}
-
-/// rcgen's default is P-384, whose signatures would dominate the cost of a handshake.
-fn new_key() -> Result<KeyPair, rcgen::Error> {
-    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }

@@ -15,6 +15,7 @@ use wharf_base::proto::v1::{Hello, Ping, Welcome, WorkRequest, WorkResponse};
 use wharf_base::proto::write::Written;
 use wharf_base::types::limits;
 
+use super::spread::in_turn;
 use crate::doubt::DOUBT;
 use crate::nodes::Node;
 use crate::{Client, Error, stream};
@@ -94,7 +95,9 @@ impl Link {
         let client = client.clone();
         Self::Down(Box::pin(async move {
             sleep(pause).await;
-            attach(&client, greeting, patience).await.map(Box::new)
+            let can_wait = !patience.is_zero() && greeting.hello.held.is_empty() && client.security().uses_tls();
+            let attempt = attach(&client, greeting, patience);
+            if can_wait { in_turn(attempt).await } else { attempt.await }.map(Box::new)
         }))
     }
 

@@ -541,7 +541,8 @@ impl Runner {
             } else if let Some(request) = self.ledger.credit_for_free_hands(credit) {
                 self.ledger.message(request)
             } else {
-                self.next_ping = now + Duration::from_millis(limits::CLIENT_PING_EVERY_MS) + up.patience / 4;
+                self.next_ping =
+                    now + Duration::from_millis(limits::CLIENT_PING_EVERY_MS) + up.node.ping_delay + up.patience / 12;
                 self.ledger.message(Request::Ping(Ping {}))
             };
             room.send(message);

@@ -6,11 +6,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 use wharf_base::env::Random;
 use wharf_base::types::limits;
 
 /// About what a reconnect costs the cluster.
 const PER_WORKER: Duration = Duration::from_micros(300);
+
+/// Runs an attempt to reconnect once few others of this process are running. Thousands of concurrent handshakes would all time out.
+pub(super) async fn in_turn<T>(attempt: impl Future<Output = T>) -> T {
+    static TURNS: Semaphore = Semaphore::const_new(32);
+    let (turn, mut attempt) = (TURNS.acquire().await, Box::pin(attempt));
+    // An attempt at a frozen node must not hold up the others for long.
+    match timeout(Duration::from_secs(2), &mut attempt).await {
+        Ok(result) => result,
+        Err(_) => {
+            drop(turn);
+            attempt.await
+        }
+    }
+}
 
 /// The time over which the fleet's reconnects are spread.
 pub(super) struct Spread {

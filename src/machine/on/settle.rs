@@ -12,7 +12,7 @@ use crate::entry::{WrittenCompletion, WrittenPackage, written};
 use crate::lease::Standing;
 use crate::life::Blame;
 use crate::state::{SessionNo, Settlement, Slot};
-use crate::{Machine, Reject, Reply, Result, version};
+use crate::{Machine, Reject, Reply, Result};
 
 /// What the completions of one command may still make, so that it comes to an end.
 pub(super) struct Room {
@@ -180,21 +180,7 @@ impl Machine {
         check_count("extensions", op.extensions.len())?;
         let speaker = op.speaker.as_ref().map(|speaker| self.hear(Some(speaker))).transpose()?;
         let each = op.extensions.iter().enumerate();
-        let results: Vec<_> = each.map(|(place, extension)| self.extend(speaker, place, extension)).collect();
-        // If someone else released the lease, its credit is withheld, and this worker will now send no Done to restore it.
-        let is_lost = |result: &Result<()>| {
-            matches!(
-                result,
-                Err(Reject::LeaseLost { .. } | Reject::AlreadyFinished { .. } | Reject::PackageNotFound { .. })
-            )
-        };
-        if let Some(number) = speaker
-            && self.state.version >= version::LOST_LEASE_CREDIT
-            && results.iter().any(is_lost)
-        {
-            self.restore_credit(number);
-        }
-        Ok(Reply::Settled(results))
+        Ok(Reply::Settled(each.map(|(place, extension)| self.extend(speaker, place, extension)).collect()))
     }
 
     fn extend(&mut self, speaker: Option<SessionNo>, place: usize, op: &Extension) -> Result<()> {

@@ -23,6 +23,10 @@ use crate::tls::Tls;
 /// After a failed accept (no file handles left, say) the listener rests for so long.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
 
+/// A connection that has waited this long for its handshake to start is closed, so that CPU time goes to handshakes that can
+/// finish before their clients give up.
+const MAX_HANDSHAKE_QUEUE: Duration = Duration::from_secs(3);
+
 /// Clients get half of this many open files, and most of those beyond.
 const SHARED_FILES: usize = 8_192;
 
@@ -121,8 +125,11 @@ impl Port {
             return accepted.map(move |(addr, stream)| (stream, remote(addr, Proof::Nothing))).boxed();
         };
         let handshakes = accepted.map(move |(addr, stream)| {
-            let tls = tls.clone();
+            let (tls, accepted) = (tls.clone(), tokio::time::Instant::now());
             runtime.clone().unwrap_or_else(tokio::runtime::Handle::current).spawn(async move {
+                if accepted.elapsed() > MAX_HANDSHAKE_QUEUE {
+                    return None;
+                }
                 tls.accept(face, stream, addr).await.map(|(stream, proof)| (stream, remote(addr, proof)))
             })
         });

@@ -16,6 +16,7 @@ mod settle;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
 use futures::TryStreamExt;
@@ -33,7 +34,7 @@ use wharf_base::types::limits;
 use wharf_base::types::permission::Action;
 use wharf_machine::command::{Command, Op, OpenSession};
 use wharf_machine::effect::{Delivery, Verdict, VerdictKind};
-use wharf_machine::{Outcome, Reply};
+use wharf_machine::{Outcome, Reject, Reply};
 
 use self::presence::Presence;
 use self::reader::Reader;
@@ -123,6 +124,8 @@ pub(crate) struct Live {
     dispatch: dispatch::Handle,
     /// The next message, while it waits for payloads from disk.
     loading: Mutex<Option<BoxFuture<'static, Vec<Delivery>>>>,
+    /// An extension found its lease lost. If another client released it, its credit is withheld, and the worker does not know.
+    needs_credit: AtomicBool,
     /// Why the reader gave up, for the writer to say.
     refusal: Mutex<Option<Status>>,
     /// Settlements that wait for the machine, by token.
@@ -160,6 +163,7 @@ struct Owed {
     indexes: Vec<usize>,
     /// So many requests joined the first.
     joined: u32,
+    is_extension: bool,
 }
 
 /// A worker's requests.
@@ -196,6 +200,7 @@ pub(crate) async fn serve(
         raft: core.raft.clone(),
         dispatch: core.dispatch.clone(),
         loading: Mutex::default(),
+        needs_credit: AtomicBool::new(false),
         refusal: Mutex::default(),
         waiting: Mutex::default(),
     });
@@ -365,7 +370,7 @@ impl Sink for Live {
             }
             return;
         }
-        let Some((Owed { mut settled, indexes, .. }, place)) = self.waiting.lock().remove(&token) else {
+        let Some((Owed { mut settled, indexes, is_extension, .. }, place)) = self.waiting.lock().remove(&token) else {
             return;
         };
         let refusal = match result {
@@ -373,6 +378,17 @@ impl Sink for Live {
                 self.stream.reached(revision);
                 match result {
                     Ok(Reply::Settled(each)) => {
+                        let is_lost = |result: &Result<(), Reject>| {
+                            matches!(
+                                result,
+                                Err(Reject::LeaseLost { .. }
+                                    | Reject::AlreadyFinished { .. }
+                                    | Reject::PackageNotFound { .. })
+                            )
+                        };
+                        if is_extension && each.iter().any(is_lost) {
+                            self.needs_credit.store(true, Ordering::Relaxed);
+                        }
                         let refused = (0..settled.count).zip(each).filter_map(|(nth, result)| {
                             let reject = placed(result.err()?, indexes[nth]);
                             Some((nth, Arc::new(dispatch::Refusal::Reject(reject))))

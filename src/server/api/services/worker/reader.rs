@@ -1,6 +1,7 @@
 //! What a worker says after its Hello: checked, and made into commands.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -122,7 +123,7 @@ impl<'a> Reader<'a> {
             Some(Asked::Ping(v1::Ping {})) => {
                 stream.pinged();
                 stream.push(Message::Pong);
-                Ok(())
+                if self.live.needs_credit.swap(false, Ordering::Relaxed) { self.send_credit().await } else { Ok(()) }
             }
             Some(Asked::Hello(_)) => Err(bad("hello", "must be sent only once per stream")),
             None => Err(bad("request", "is empty, or of a type that this server does not support")),
@@ -181,6 +182,7 @@ impl<'a> Reader<'a> {
 
     async fn extend(&mut self, extend: v1::Extend) -> Result<(), Refusal> {
         let mut batch = Batch::new("extend.extensions", extend.extensions.len())?;
+        batch.owed.is_extension = true;
         for (index, item) in extend.extensions.into_iter().enumerate() {
             batch.name(index, &item.queue, &item.id, item.fence);
             if batch.denies(self.check.need(Action::Work, &item.queue)) {
@@ -266,7 +268,7 @@ impl<T> Batch<T> {
         problems.check()?;
         Ok(Self {
             items: Vec::with_capacity(len),
-            owed: Owed { settled: answers::with_capacity(len), indexes: Vec::with_capacity(len), joined: 0 },
+            owed: Owed { settled: answers::with_capacity(len), indexes: Vec::with_capacity(len), ..Owed::default() },
             refused: Settled::default(),
             last: 0,
             problems: Problems::default(),
