@@ -377,8 +377,8 @@ impl Bench {
         }
         if consumes {
             let ended = async {
-                if self.blocked_group.is_some() {
-                    // Its queue never ends.
+                if self.blocked_group.is_some() || (self.kill_leader && plan.consumers > workload::SHARED_CONSUMERS) {
+                    // A blocked group's queue never ends, and idle workers may still be reconnecting.
                     while tally.settled_count() < tally.confirmed_count() {
                         sleep(Duration::from_millis(5)).await;
                     }

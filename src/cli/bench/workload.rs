@@ -25,7 +25,7 @@ const CONFIRM_WITHIN: Duration = Duration::from_secs(60);
 /// Consumers that connect at once.
 const CONNECTING: u32 = 64;
 /// More consumers run apart from the producers, whose latencies would otherwise include the consumers' handshakes.
-const SHARED_CONSUMERS: u64 = 1_000;
+pub const SHARED_CONSUMERS: u64 = 1_000;
 
 /// A runtime like the current one, for the rest of the process's life.
 fn fleet_runtime() -> std::io::Result<Handle> {
@@ -76,14 +76,17 @@ impl Scene {
     /// A large fleet starts a few at a time, and is connected when this returns.
     pub async fn consume(&self) -> anyhow::Result<Crew> {
         wharf_server::node::listen::raise_open_file_limit();
-        let (mut crew, connecting) = (Crew::new(), Arc::new(Semaphore::new(CONNECTING as usize)));
+        // More handshakes at once would delay each worker so much that it probes the other nodes.
+        let at_once =
+            if self.cluster.security().uses_tls() && self.plan.consumers > CONNECTING.into() { 16 } else { CONNECTING };
+        let (mut crew, connecting) = (Crew::new(), Arc::new(Semaphore::new(at_once as usize)));
         let runtime = if self.plan.consumers > SHARED_CONSUMERS { fleet_runtime()? } else { Handle::current() };
         for consumer in 0..self.plan.consumers {
             let turn = connecting.clone().acquire_owned().await?;
             crew.spawn_on(self.clone().work(self.client()?, consumer, turn), &runtime);
         }
         if self.plan.consumers > CONNECTING.into() {
-            drop(connecting.acquire_many(CONNECTING).await?);
+            drop(connecting.acquire_many(at_once).await?);
         }
         Ok(crew)
     }

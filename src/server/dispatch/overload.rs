@@ -17,7 +17,7 @@ const EXTRA_SILENCE: Duration = Duration::from_secs(30);
 /// One sign of overload counts for this long.
 const HOLD: Duration = Duration::from_secs(2);
 /// Later in a term, many new streams are not the result of the leader change.
-const RECONNECT_PERIOD: Duration = Duration::from_secs(120);
+const RECONNECT_PERIOD: Duration = Duration::from_secs(45);
 
 /// What other tasks have observed since the last check.
 #[derive(Default)]
