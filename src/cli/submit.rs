@@ -94,7 +94,9 @@ impl Submit {
         let package = self.content.package(&self.queue, id.clone(), payload);
         let payload = package.payload.clone();
         let taken = client.submit(package).await;
-        let taken = taken.map_err(|error| content::blame_encoding(explain(error, &self.queue, &id), &payload))?;
+        let mut taken = taken.map_err(|error| content::blame_encoding(explain(error, &self.queue, &id), &payload))?;
+        // Only a retry of this command can have used the generated id.
+        taken.duplicate &= self.id.is_some() || taken.id != id;
         let state = if taken.duplicate { report_duplicate(client, &taken.queue, &taken.id).await } else { None };
         if self.wait {
             return self.await_result(client, &taken.id).await;

@@ -1,5 +1,7 @@
 //! The leader dies, or freezes, under load.
 
+use std::time::Duration;
+
 use wharf::client::QueueSettings;
 use wharf_testkit::workload::Producer;
 
@@ -64,4 +66,20 @@ async fn leadership_transferred_under_load() {
     }
     let history = scene.judge_to_the_end(produced.keys).await;
     assert!(reattached(&history) > 0, "inconclusive: no worker reattached");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_leader_is_replaced_without_waiting_for_the_election_timeout() {
+    let _claim = Claim::exclusive();
+    let mut options = wharf_testkit::cluster::Options::new(super::harness::binary());
+    options.configure = std::sync::Arc::new(|config| {
+        (config.raft.election_min, config.raft.election_max) = (Duration::from_secs(2), Duration::from_secs(3));
+    });
+    let mut scene = Scene::with(options).await;
+    scene.cluster.check_agreement().await.unwrap();
+    let leader = scene.cluster.leader().await.unwrap();
+    scene.cluster.kill(leader).await.unwrap();
+    scene.cluster.successor(leader).await.unwrap();
+    let logs: String = scene.cluster.ids().into_iter().map(|node| scene.cluster.log(node).unwrap()).collect();
+    assert!(logs.contains("the leader is unreachable; starting an election"), "{logs}");
 }

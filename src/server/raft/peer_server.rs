@@ -4,6 +4,7 @@
 //! with what to do. Nothing here decides: Raft, failover and bootstrap do.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -120,7 +121,9 @@ impl Peer for Service {
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         // The first message may come late: the response stream must not wait for it.
+        let has_ended = Arc::new(AtomicBool::new(false));
         let requests = Requests {
+            has_ended: Arc::clone(&has_ended),
             stream: Incoming::requests(request)?,
             peers: Arc::clone(&self.peers),
             guard: self.guard.clone(),
@@ -140,7 +143,10 @@ impl Peer for Service {
             }
         });
         let (peers, state) = (Arc::clone(&self.peers), Arc::clone(&self.state));
-        let answers = self.raft.stream_append(input).map(move |result| match result {
+        let answers = self.raft.stream_append(input).inspect(move |result| {
+            has_ended.fetch_or(!matches!(result, Ok(Ok(_))), Ordering::Relaxed);
+        });
+        let answers = answers.map(move |result| match result {
             Ok(result) => Ok(pb::AppendResponse {
                 patient: !state.is_watched(),
                 ..convert::append_result_to_proto(&result, peers.health())
@@ -265,20 +271,25 @@ struct Requests {
     guard: CommitGuard,
     /// Some once the envelope was found good.
     inbound: Option<Inbound>,
+    /// One of the two nodes has ended the stream on purpose.
+    has_ended: Arc<AtomicBool>,
+}
+
+impl Drop for Requests {
+    /// When the connection breaks, openraft may drop this before it has read the error.
+    fn drop(&mut self) {
+        if let Some(inbound) = self.inbound.as_mut().filter(|_| !self.has_ended.load(Ordering::Relaxed)) {
+            inbound.broke();
+        }
+    }
 }
 
 impl Requests {
     /// None: the leader ended the stream.
     async fn next(&mut self) -> Result<Option<AppendEntriesRequest<TypeConfig>>, Status> {
-        let mut message = match self.stream.message().await {
-            Ok(Some(message)) => message,
-            Ok(None) => return Ok(None),
-            Err(status) => {
-                if let Some(inbound) = &mut self.inbound {
-                    inbound.broke();
-                }
-                return Err(status);
-            }
+        let Some(mut message) = self.stream.message().await? else {
+            self.has_ended.store(true, Ordering::Relaxed);
+            return Ok(None);
         };
         if let Some(inbound) = &self.inbound {
             inbound.asked();
@@ -286,6 +297,6 @@ impl Requests {
             let from = self.peers.check(message.envelope.take())?;
             self.inbound = Some(self.peers.inbound(from));
         }
-        Ok(Some(self.guard.admit(message)?))
+        self.guard.admit(message).map(Some).inspect_err(|_| self.has_ended.store(true, Ordering::Relaxed))
     }
 }

@@ -160,7 +160,7 @@ pub(super) fn of_transfer(error: &TransferError) -> Parts {
             "TRANSFER_TIMED_OUT",
             format!(
                 "the leadership transfer to node {node} timed out. Writes pause until the next election, in about a \
-                 second. Retry then, or choose another node"
+                 second unless disks are slow. Retry then, or choose another node"
             ),
         )
         .retry_ms(1_000)
