@@ -123,7 +123,7 @@ impl Observer {
         let _ = timeout(10 * IDLE, async { while let Ok(Ok(())) = timeout(IDLE, self.step()).await {} }).await;
         let stats = || queues.iter().filter_map(|queue| Some((&queue.name, queue.stats.as_ref()?)));
         let total = |count: fn(&QueueStats) -> u64| stats().map(|(_, stats)| count(stats)).sum::<u64>();
-        output::line(format_args!("injected {node_faults} node faults and took {} leases", self.taken))?;
+        print(format_args!("injected {node_faults} node faults and took {} leases", self.taken));
         for (name, count, meaning) in [
             ("completed", self.completed, ""),
             ("repeated", self.repeated, " (delivered again after a lost lease or a failure)"),
@@ -131,12 +131,12 @@ impl Observer {
             ("scheduled", total(|stats| stats.scheduled), " (delayed, or waiting for a retry or another package)"),
             ("dead", self.dead, ""),
         ] {
-            output::line(format_args!("{name:<10} {count}{meaning}"))?;
+            print(format_args!("{name:<10} {count}{meaning}"));
         }
         for (queue, QueueStats { ready, leased, workers, .. }) in
             stats().filter(|(_, stats)| stats.ready + stats.leased > 0)
         {
-            output::line(format_args!("queue {queue}: {ready} ready, {leased} leased, {workers} workers"))?;
+            print(format_args!("queue {queue}: {ready} ready, {leased} leased, {workers} workers"));
         }
         if self.owed > self.taken / 10 {
             output::note(format_args!("{} more leases were to be taken, but the handlers finished first", self.owed));
@@ -145,5 +145,12 @@ impl Observer {
             output::note("some events were missed, so more packages may have completed, repeated or died");
         }
         Ok(())
+    }
+}
+
+/// Ctrl-C also ends a `tee` that the output is piped to.
+fn print(line: std::fmt::Arguments<'_>) {
+    if output::line(line).is_err() {
+        output::note(line);
     }
 }

@@ -109,3 +109,15 @@ fn a_worker_that_prefetches_megabytes_over_the_slowest_link_keeps_its_stream() {
     });
     assert_eq!((summary.delivered, summary.completed, summary.reattached), (400, 400, 0));
 }
+
+#[test]
+fn nodes_with_hung_disks_are_neither_ready_nor_given_the_leadership() {
+    let mut cluster = Cluster::start();
+    let leader = cluster.leader();
+    cluster.stage.disks().values().for_each(|disk| disk.slow_down(seconds(3_600)));
+    cluster.spawn(async |client| client.submit(NewPackage::new(QUEUE, "x")).await);
+    cluster.pass(seconds(8));
+    assert_eq!(NODES.map(|node| cluster.is_ready(node)), [false; 3]);
+    let refusal = cluster.run(async |client| client.transfer_leadership(0).await.expect_err("refused"));
+    assert_eq!((refusal.reason(), cluster.leads(leader)), ("LEARNER_BEHIND", true));
+}

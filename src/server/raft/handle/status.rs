@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use wharf_base::types::NodeId;
+use wharf_base::types::{NodeId, limits};
 
 use super::{Handle, MemberStatus, Status};
 use crate::raft::membership::rules::Seen;
@@ -15,9 +15,9 @@ impl Handle {
     pub(crate) fn why_not_ready(&self) -> Option<String> {
         let standing = self.inner.standing.borrow().clone();
         match (standing.leading, standing.leader) {
-            (Some(_), _) => None,
+            (Some(_), _) if self.inner.peers.health().stalled_ms < limits::DISK_STALL_MS => None,
             (None, None) => Some(self.waiting().unwrap_or_else(|| "no leader is known".to_owned())),
-            (None, Some(_)) => self.inner.reconfig.catch_up.check().map(str::to_owned),
+            _ => self.inner.reconfig.catch_up.check().map(str::to_owned),
         }
     }
 

@@ -41,19 +41,19 @@ impl Handle {
         }
     }
 
-    /// Whether `node` is a reachable voter that does not catch up with this leader within a moment.
-    pub(crate) async fn stays_behind(&self, node: NodeId) -> bool {
-        let reconfig = &self.inner.reconfig;
-        let applies =
-            || node != self.node() && self.standing().borrow().leading.is_some() && reconfig.view().is_voter(node);
+    /// The node that a transfer would go to, if it does not catch up with this leader within a moment.
+    pub(crate) async fn lagging_successor(&self, to: Option<NodeId>) -> Option<NodeId> {
         let until = Instant::now() + CATCH_UP_WAIT;
-        while applies() && reconfig.answers(node).await && !self.is_caught_up(node) {
+        loop {
+            let node = self.successor(to).await.ok()?;
+            if node == self.node() || self.standing().borrow().leading.is_none() || self.is_caught_up(node) {
+                return None;
+            }
             if Instant::now() >= until {
-                return true;
+                return Some(node);
             }
             sleep(CATCH_UP_WAIT / 30).await;
         }
-        false
     }
 
     /// Who takes over: the one asked for, or the voter that has most of the log. It must answer now: one

@@ -143,14 +143,12 @@ impl Core {
 impl Rpc for v1::TransferLeadershipRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let to = Some(self.to).filter(|to| *to != 0);
-        if core.raft.stays_behind(self.to).await {
+        if let Some(node) = core.raft.lagging_successor(to).await {
             let status = core.raft.status();
-            let lag = members(core, &status).iter().find(|member| member.node == self.to).and_then(|member| member.lag);
-            return Err(crate::raft::membership::Error::Behind {
-                node: self.to,
-                behind: lag.unwrap_or(status.last_log_index),
-            }
-            .into());
+            let lag = members(core, &status).iter().find(|member| member.node == node).and_then(|member| member.lag);
+            return Err(
+                crate::raft::membership::Error::Behind { node, behind: lag.unwrap_or(status.last_log_index) }.into()
+            );
         }
         let leader = core.raft.transfer_leadership(to, call.left()).await.map_err(|error| match error {
             TransferError::NotLeader { leader } => ProposeError::NotLeader { leader }.into(),
