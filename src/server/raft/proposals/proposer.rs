@@ -54,6 +54,8 @@ const WORTH_AN_ENTRY: usize = 8;
 
 /// Submits that their pace holds back are looked at again after so long.
 const HELD_BACK: Duration = Duration::from_millis(1);
+/// A commit that takes this long waits for a disk or a link, so smaller batches would not speed up completions.
+const SLOW_COMMIT: Duration = Duration::from_millis(500);
 
 /// Who may propose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +126,8 @@ struct Queue {
     pace: Pace,
     /// The next submit does not fit beside completions: the next batch is its own.
     large: bool,
+    /// The last commit took at least [`SLOW_COMMIT`].
+    is_slow: bool,
 }
 
 impl Queue {
@@ -204,9 +208,9 @@ impl Queue {
         }
     }
 
-    /// Completions come in.
+    /// Whether submits are limited in favour of completions.
     fn is_busy(&self, now: Instant) -> bool {
-        self.settled.is_some_and(|at| now - at < Duration::from_millis(limits::TICK_EVERY_MS))
+        !self.is_slow && self.settled.is_some_and(|at| now - at < Duration::from_millis(limits::TICK_EVERY_MS))
     }
 
     /// So many packages were published. Nobody knew how many it would be, so they are counted afterwards.
@@ -275,6 +279,7 @@ impl Proposer {
                 settled: None,
                 pace: Pace::new(Instant::now()),
                 large: false,
+                is_slow: false,
             }),
             work: Notify::new(),
             room: Notify::new(),
@@ -414,9 +419,13 @@ impl Proposer {
             Lane::Submit => &self.submitters,
         };
         let _first = line.lock().await;
+        self.until(|queue| queue.is_ready(lane)).await;
+    }
+
+    async fn until(&self, condition: impl Fn(&Queue) -> bool) {
         loop {
             let room = self.room.notified();
-            if self.queue.lock().is_ready(lane) {
+            if condition(&self.queue.lock()) {
                 return;
             }
             room.await;
@@ -427,6 +436,8 @@ impl Proposer {
     /// behind hundreds.
     pub async fn ready_for_stream(&self) {
         let _first = self.streams.lock().await;
+        // Unary calls wait behind whatever streams have queued, so that must fit into one round of commits.
+        self.until(|queue| queue.bytes < if queue.is_slow { 1 } else { 4 } * limits::MAX_BATCH_BYTES).await;
         self.ready(Lane::Submit).await;
     }
 
@@ -501,14 +512,15 @@ impl Proposer {
                 return;
             }
             tokio::select! {
-                biased;
-                Some((after, bytes)) = answers.next(), if !answers.is_empty() => {
-                    slots.answered(after);
-                    bytes_in_flight -= bytes;
-                }
-                () = self.work.notified(), if slots.in_flight() < limits::MAX_PROPOSALS_IN_FLIGHT => {}
-                Some(()) = OptionFuture::from(look_again.map(sleep_until)) => {}
-            }
+                            biased;
+                            Some((after, bytes)) = answers.next(), if !answers.is_empty() => {
+                                slots.answered(after);
+            self.queue.lock().is_slow = after >= SLOW_COMMIT;
+                                bytes_in_flight -= bytes;
+                            }
+                            () = self.work.notified(), if slots.in_flight() < limits::MAX_PROPOSALS_IN_FLIGHT => {}
+                            Some(()) = OptionFuture::from(look_again.map(sleep_until)) => {}
+                        }
             if self.queue.lock().is_trickle() {
                 // What has arrived at this node and is not read yet goes into the same entry. Nothing is waited for.
                 tokio::task::yield_now().await;

@@ -340,3 +340,20 @@ fn a_few_small_commands_are_a_small_load_and_many_or_a_large_one_are_not() {
         assert_eq!(proposer.load(), load, "{count} commands");
     }
 }
+
+#[test]
+fn with_slow_commits_a_stream_delays_a_call_by_one_batch() {
+    let (proposer, _) = proposer();
+    proposer.open(1);
+    proposer.queue.lock().is_slow = true;
+    while proposer.ready_for_stream().now_or_never().is_some() {
+        proposer.send(Lane::Submit, &submit(100_000), Responder::None);
+    }
+    assert!(proposer.ready(Lane::Submit).now_or_never().is_some());
+    proposer.send(Lane::Submit, &submit(1), Responder::None);
+    for _ in 0..2 {
+        proposer.send(Lane::Settle, &complete(1), Responder::None);
+        proposer.take().unwrap();
+    }
+    assert_eq!(proposer.waiting(), 0);
+}
