@@ -29,6 +29,7 @@ use super::transfer::receive::Receiver;
 use super::transport::convert;
 use super::transport::network::APPEND_STREAM;
 use super::transport::peers::{Inbound, Peers};
+use super::transport::window::Window;
 use super::types::TypeConfig;
 
 /// How the peer listener's server must be set: as the clients of `network` are.
@@ -122,7 +123,9 @@ impl Peer for Service {
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         // The first message may come late: the response stream must not wait for it.
         let has_ended = Arc::new(AtomicBool::new(false));
+        let window = Arc::new(Window::new());
         let requests = Requests {
+            window: Arc::clone(&window),
             has_ended: Arc::clone(&has_ended),
             stream: Incoming::requests(request)?,
             peers: Arc::clone(&self.peers),
@@ -144,6 +147,7 @@ impl Peer for Service {
         });
         let (peers, state) = (Arc::clone(&self.peers), Arc::clone(&self.state));
         let answers = self.raft.stream_append(input).inspect(move |result| {
+            window.answered();
             has_ended.fetch_or(!matches!(result, Ok(Ok(_))), Ordering::Relaxed);
         });
         let answers = answers.map(move |result| match result {
@@ -266,6 +270,7 @@ impl Peer for Service {
 
 /// The requests of one append stream, checked.
 struct Requests {
+    window: Arc<Window>,
     stream: Incoming<pb::AppendRequest>,
     peers: Arc<Peers>,
     guard: CommitGuard,
@@ -297,6 +302,7 @@ impl Requests {
             let from = self.peers.check(message.envelope.take())?;
             self.inbound = Some(self.peers.inbound(from));
         }
+        self.window.enter(prost::Message::encoded_len(&message)).await;
         self.guard.admit(message).map(Some).inspect_err(|_| self.has_ended.store(true, Ordering::Relaxed))
     }
 }

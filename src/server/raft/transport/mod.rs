@@ -7,3 +7,4 @@ pub(crate) mod lazy_replication;
 pub(crate) mod network;
 pub(crate) mod peers;
 mod reversions;
+pub(in crate::raft) mod window;
