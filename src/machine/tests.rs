@@ -7,11 +7,14 @@ use prost::Message;
 use wharf_base::proto::internal::CreateQueue;
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::internal::route::Pattern;
+use wharf_base::types::{QueueName, Wall, limits};
 
 use super::command::*;
-use super::life::{is_profile_of, options_of};
+use super::model::options::{is_profile_of, options_of};
 use super::view::Profile;
 use super::*;
+use crate::model::QueueNo;
+use crate::model::reject::Result;
 
 struct Run {
     machine: Machine,
@@ -344,10 +347,10 @@ fn packages_in_a_row_share_what_their_submitters_set_alike() {
     run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings: None })).0.expect("created");
     let labelled = |id: &str, value: &str| NewPackage { labels: [("a".into(), value.into())].into(), ..package(id) };
     let packages = vec![labelled("a", "x"), labelled("b", "x"), labelled("c", "y"), package("d"), labelled("e", "y")];
-    let told = run.apply(vec![Op::Submit(Submit { packages, atomic: false })]).changes;
-    let shared = told.iter().zip(told.iter().skip(1)).map(|(one, next)| Arc::ptr_eq(one.profile, next.profile));
+    let notified = run.apply(vec![Op::Submit(Submit { packages, atomic: false })]).changes;
+    let shared = notified.iter().zip(notified.iter().skip(1)).map(|(one, next)| Arc::ptr_eq(one.profile, next.profile));
     assert_eq!(shared.collect::<Vec<_>>(), [true, false, false, false]);
-    let labels = told.iter().map(|change| change.profile.options.labels.first().map(|(_, value)| &**value));
+    let labels = notified.iter().map(|change| change.profile.options.labels.first().map(|(_, value)| &**value));
     assert_eq!(labels.collect::<Vec<_>>(), [Some("x"), Some("x"), Some("y"), None, Some("y")]);
 }
 
@@ -362,9 +365,9 @@ fn the_changes_of_a_publish_find_room_for_as_many_as_the_last_one_made() {
         Op::Publish(Publish { subject: "orders".into(), package, queues: queues.clone(), unrouted_ok: false })
     };
     run.one(publish("a")).0.expect("published");
-    let told = run.apply(vec![publish("b"), publish("c")]).changes;
-    assert_eq!(told.len(), 20);
-    assert!(told.capacity() <= 25, "{}", told.capacity());
+    let notified = run.apply(vec![publish("b"), publish("c")]).changes;
+    assert_eq!(notified.len(), 20);
+    assert!(notified.capacity() <= 25, "{}", notified.capacity());
 }
 
 #[test]
@@ -495,14 +498,14 @@ fn packages_that_end_together_share_what_is_rare_and_nothing_else() {
     let ends = ends.map(|end| (end.finish.map(|wall| wall.0 - 1_000_000), end.worker.is_some(), end.result.len()));
     let usual = (Some(0), true, 0);
     assert_eq!(ends, [usual, (Some(0), true, 1), usual, usual, (Some(1_000), true, 0), (Some(0), false, 0)]);
-    let rare = |slot| run.machine.state.packages.at(slot).rare.as_ref().expect("it has ended").heap_ptr();
-    assert_eq!(rare(0), rare(2));
+    let extra = |slot| run.machine.state.packages.at(slot).extra.as_ref().expect("it has ended").heap_ptr();
+    assert_eq!(extra(0), extra(2));
 }
 
 /// There may be millions of them.
 #[test]
 fn packages_are_small() {
-    assert!(size_of::<state::Package>() <= 96, "{}", size_of::<state::Package>());
+    assert!(size_of::<model::package::Package>() <= 96, "{}", size_of::<model::package::Package>());
 }
 
 #[test]
@@ -519,7 +522,7 @@ fn payloads_that_can_move_to_disk_leave_the_memory_budget_with_the_version_that_
     run.one(Op::RaiseVersion(RaiseVersion { version: version::PAYLOAD_FILES })).0.expect("raised");
     assert!(submit(&mut run, "b", 600_000) && submit(&mut run, "c", limits::INLINE_PAYLOAD_BYTES));
     let summary = run.machine.summary();
-    let metadata = 3 * (state::OVERHEAD_BYTES + 1) + limits::INLINE_PAYLOAD_BYTES;
+    let metadata = 3 * (model::package::OVERHEAD_BYTES + 1) + limits::INLINE_PAYLOAD_BYTES;
     assert_eq!((summary.packages_bytes, summary.payload_bytes), (metadata as u64, 1_200_000));
 }
 

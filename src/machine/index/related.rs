@@ -5,10 +5,13 @@ use std::sync::Arc;
 
 use wharf_base::types::{QueueName, State as Phase, Wall};
 
-use super::{Index, Timer};
-use crate::settings::Settings;
-use crate::state::{Package, QueueNo, Slot, State};
-use crate::view::{AttributeView, BatchView, ScheduleView};
+use crate::index::{Index, Timer};
+use crate::model::package::Package;
+use crate::model::scheduling::{BatchView, ScheduleView};
+use crate::model::settings::Settings;
+use crate::model::state::State;
+use crate::model::view::AttributeView;
+use crate::model::{QueueNo, Slot};
 
 /// The unfinished and DEAD packages of one group. The maps are by sequence.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -19,8 +22,8 @@ pub struct Group {
     pub leased: u32,
     /// Its one package in the queue's ready order.
     pub offered: Option<Slot>,
-    /// It is in [`Index::unsettled`].
-    pub unsettled: bool,
+    /// It is in [`Index::dirty`].
+    pub dirty: bool,
 }
 
 /// Why a group cannot start a package.
@@ -78,43 +81,47 @@ fn add(total: &mut u64, bytes: u64, present: bool) {
 impl Index {
     /// Enters a package, in its current state, into its group and under its unique key, or takes it out.
     #[inline(never)]
-    pub(super) fn relate(&mut self, slot: Slot, package: &Package, enters: bool) {
-        let line = &mut self.lines[package.queue as usize];
+    pub(crate) fn relate(&mut self, slot: Slot, package: &Package, enters: bool) {
+        let queue_index = &mut self.by_queue[package.queue as usize];
         if let Some(key) = package.body.unique_key().filter(|_| !package.phase.is_finished()) {
-            toggle(&mut line.unique, (key.clone(), package.seq), slot, enters);
+            toggle(&mut queue_index.unique, (key.clone(), package.seq), slot, enters);
         }
-        let Some(key) = package.body.group().filter(|_| !package.leaves()) else { return };
-        let group = line.groups.entry(key.clone()).or_default();
+        let Some(key) = package.body.group().filter(|_| !package.is_removable()) else { return };
+        let group = queue_index.groups.entry(key.clone()).or_default();
         match package.phase {
             Phase::Ready => {
                 toggle(&mut group.ready, package.seq, slot, enters);
                 if package.position().is_some() {
                     group.offered = enters.then_some(slot);
                 }
-                if enters { line.grouped.insert(package.seq, slot) } else { line.grouped.remove(package.seq) }
+                if enters {
+                    queue_index.grouped.insert(package.seq, slot)
+                } else {
+                    queue_index.grouped.remove(package.seq)
+                }
             }
             Phase::Scheduled => toggle(&mut group.scheduled, package.seq, slot, enters),
             Phase::Leased => group.leased = if enters { group.leased + 1 } else { group.leased - 1 },
             _ => toggle(&mut group.dead, package.seq, slot, enters),
         }
-        if !std::mem::replace(&mut group.unsettled, true) {
-            self.unsettled.push_back((package.queue, key.clone()));
+        if !std::mem::replace(&mut group.dirty, true) {
+            self.dirty.push_back((package.queue, key.clone()));
         }
     }
 
     /// Has the group's next package determined again, if the group has packages.
-    pub fn unsettle(&mut self, queue: QueueNo, key: &Arc<str>) {
-        if let Some(group) = self.lines[queue as usize].groups.get_mut(key)
-            && !std::mem::replace(&mut group.unsettled, true)
+    pub fn mark_group_dirty(&mut self, queue: QueueNo, key: &Arc<str>) {
+        if let Some(group) = self.by_queue[queue as usize].groups.get_mut(key)
+            && !std::mem::replace(&mut group.dirty, true)
         {
-            self.unsettled.push_back((queue, key.clone()));
+            self.dirty.push_back((queue, key.clone()));
         }
     }
 
     /// Completes a rebuild. Stored groups are settled.
-    pub(super) fn add_scheduling(&mut self, state: &State) {
-        for (queue, key) in std::mem::take(&mut self.unsettled) {
-            self.lines[queue as usize].groups.entry(key).and_modify(|group| group.unsettled = false);
+    pub(crate) fn add_scheduling(&mut self, state: &State) {
+        for (queue, key) in std::mem::take(&mut self.dirty) {
+            self.by_queue[queue as usize].groups.entry(key).and_modify(|group| group.dirty = false);
         }
         for (name, schedule) in &state.schedules {
             self.list_schedule(name, schedule, true);

@@ -2,57 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_base::proto::internal;
 use wharf_base::proto::internal::alert::When;
-use wharf_base::types::mutant::{self, Mutant};
-use wharf_base::types::{QueueName, Ticks, Wall};
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{QueueName, Ticks, Wall, mutant};
 
-use super::{Alarm, Index, Timer, rearm};
-use crate::state::{Alert, Happening, State};
-
-/// Where the packages wait whose webhooks are to be called; made with the first such alert.
-pub const WEBHOOKS: &str = "wharf/alerts";
-
-/// What an alert waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Event {
-    PackageDied,
-    QueueDepth,
-    QueueAge,
-    WorkerLost,
-    SubmitRefused,
-    NodeAlarm,
-}
+use crate::index::{Alarm, Index, Timer, rearm};
+use crate::model::alert::{Alert, Event, watched};
+use crate::model::state::State;
 
 const EVENTS: usize = 6;
-
 /// Packages of each priority among which the oldest of a queue is looked for. Fixed.
 const LOOKS: usize = 1_000;
-
-impl Event {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::PackageDied => "package_died",
-            Self::QueueDepth => "queue_depth",
-            Self::QueueAge => "queue_age",
-            Self::WorkerLost => "worker_lost",
-            Self::SubmitRefused => "submit_refused",
-            Self::NodeAlarm => "node_alarm",
-        }
-    }
-
-    /// With the queue that is meant; empty: any.
-    pub fn of(when: &When) -> (Self, &str) {
-        match when {
-            When::PackageDied(when) => (Self::PackageDied, &when.queue),
-            When::QueueDepth(when) => (Self::QueueDepth, &when.queue),
-            When::QueueAge(when) => (Self::QueueAge, &when.queue),
-            When::WorkerLost(when) => (Self::WorkerLost, &when.queue),
-            When::SubmitRefused(when) => (Self::SubmitRefused, &when.queue),
-            When::NodeAlarm(_) => (Self::NodeAlarm, ""),
-        }
-    }
-}
 
 /// Who wants to hear of what, and the timers of those who wait. Part of the index.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -117,13 +77,13 @@ impl Index {
             self.arm_pause(state, alert);
             self.arm_age(state, alert);
             if let Some(number) = watched(&alert.stored).and_then(|queue| self.queue_by_name.get(queue).copied()) {
-                self.line_mut(number).watched = true;
+                self.of_queue_mut(number).watched = true;
             }
         }
     }
 
     pub(crate) fn arm_pause(&mut self, state: &State, alert: &Alert) {
-        let due = state.unsaid(alert).map(|_| alert.next).filter(|_| !mutant::is(Mutant::ForgetFiring));
+        let due = state.next_notification(alert).map(|_| alert.next).filter(|_| !mutant::is(Mutant::ForgetFiring));
         let number = alert.revision.0;
         let before = match due {
             Some(due) => self.watches.pauses.insert(number, due),
@@ -154,9 +114,11 @@ impl Index {
     /// Since when the queue's oldest ready package could have been worked on. That need not be the first in line: one
     /// that was to wait may have become ready after others that were submitted later.
     pub(crate) fn ready_since(&self, state: &State, queue: &str) -> Option<Wall> {
-        let line = self.line(*self.queue_by_name.get(queue)?);
+        let queue_index = self.of_queue(*self.queue_by_name.get(queue)?);
         let mut oldest: Option<Wall> = None;
-        for level in line.all.plain.levels().iter().chain(line.all.suspects.levels()).chain([&line.grouped]) {
+        for level in
+            queue_index.all.plain.levels().iter().chain(queue_index.all.suspects.levels()).chain([&queue_index.grouped])
+        {
             for slot in level.slots().take(LOOKS) {
                 let body = &state.packages.at(slot).body;
                 if oldest.is_some_and(|oldest| body.create() >= oldest) {
@@ -169,57 +131,4 @@ impl Index {
         }
         oldest
     }
-}
-
-/// What an alert has to say.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Word {
-    /// So many events; the latest of them.
-    Events(u64, Happening),
-    /// This crossed the threshold, or stands.
-    Raised(String),
-    /// And came back, or is over.
-    Cleared(String),
-    Test,
-}
-
-impl State {
-    /// What the alert has not told yet.
-    pub(crate) fn unsaid(&self, alert: &Alert) -> Option<Word> {
-        let compared = |standing: &mut dyn Iterator<Item = &String>| {
-            let standing: BTreeSet<&String> = standing.collect();
-            let raised = standing.iter().find(|subject| !alert.told.contains(**subject));
-            let raised = raised.map(|subject| Word::Raised((*subject).clone()));
-            let cleared = || alert.told.iter().find(|subject| !standing.contains(subject)).cloned();
-            raised.or_else(|| cleared().map(Word::Cleared))
-        };
-        match alert.stored.when.as_ref()? {
-            When::QueueDepth(internal::alert::QueueDepth { queue, .. })
-            | When::QueueAge(internal::alert::QueueAge { queue, .. }) => {
-                compared(&mut std::iter::once(queue).filter(|_| alert.raised))
-            }
-            When::NodeAlarm(when) => compared(&mut self.node_alarms.keys().filter(|name| means(&when.names, name))),
-            _ => (alert.waiting > 0).then(|| Word::Events(alert.waiting, alert.latest.clone())),
-        }
-    }
-}
-
-/// Is it in the list, or does the list mean everything?
-pub(crate) fn means(list: &[String], name: &str) -> bool {
-    list.is_empty() || list.iter().any(|meant| meant == name)
-}
-
-/// The queue whose threshold it is about.
-pub(crate) fn watched(alert: &internal::Alert) -> Option<&str> {
-    match alert.when.as_ref()? {
-        When::QueueDepth(when) => Some(&when.queue),
-        When::QueueAge(when) => Some(&when.queue),
-        _ => None,
-    }
-}
-
-/// The queues where an alert's firings go.
-pub(crate) fn targets(alert: &internal::Alert) -> impl Iterator<Item = &str> {
-    let webhooks = (!alert.webhook.is_empty()).then_some(WEBHOOKS);
-    Some(alert.queue.as_str()).filter(|queue| !queue.is_empty()).into_iter().chain(webhooks)
 }

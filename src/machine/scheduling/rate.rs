@@ -6,22 +6,13 @@ use std::sync::Arc;
 
 use wharf_base::types::{Ticks, limits};
 
-use crate::Machine;
-use crate::command::RateLimit;
-use crate::state::{Queue, QueueNo, Slot};
+use crate::machine::Machine;
+use crate::model::command::RateLimit;
+use crate::model::queue::{Bucket, NANOS_PER_MS};
+use crate::model::{QueueNo, Slot};
 
-pub const NANOS_PER_MS: u128 = 1_000_000;
 /// Without a burst, a start may be this early. It makes up for timers that ring late. Fixed.
 const DEFAULT_TOLERANCE_MS: u128 = 25;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bucket {
-    /// The theoretical arrival time, in nanoseconds of ticks: when the bucket is full again.
-    pub tat: u128,
-    /// When it has a token again if it is `empty`, and otherwise when it is full.
-    pub due: Ticks,
-    pub empty: bool,
-}
 
 fn ticks_at(nanos: u128) -> Ticks {
     Ticks(u64::try_from(nanos.div_ceil(NANOS_PER_MS)).unwrap_or(u64::MAX))
@@ -37,13 +28,6 @@ impl Bucket {
         let tat = before.map_or(now, |before| before.tat.max(now)) + interval;
         let empty = tat > now + tolerance;
         Self { tat, due: ticks_at(if empty { tat - tolerance } else { tat }), empty }
-    }
-}
-
-impl Queue {
-    /// Whether the rate limit of a group, or with the empty key that of the queue, allows no start.
-    pub fn is_throttled(&self, key: &str) -> bool {
-        self.buckets.get(key).is_some_and(|bucket| bucket.empty)
     }
 }
 
@@ -65,34 +49,35 @@ impl Machine {
     }
 
     pub(crate) fn buckets_due(&mut self, number: QueueNo) {
-        self.index.line_mut(number).bucket_timer = None;
-        while self.now.changes < limits::MAX_CHANGES_A_COMMAND
-            && let Some((_, key)) = self.index.line(number).buckets.first().filter(|(due, _)| *due <= self.state.ticks)
+        self.index.of_queue_mut(number).bucket_timer = None;
+        while self.pending.work < limits::MAX_CHANGES_A_COMMAND
+            && let Some((_, key)) =
+                self.index.of_queue(number).buckets.first().filter(|(due, _)| *due <= self.state.ticks)
         {
             let tat = self.state.queues.at(number).buckets[key].tat;
             let refilling =
                 Some(Bucket { tat, due: ticks_at(tat), empty: false }).filter(|bucket| bucket.due > self.state.ticks);
             self.set_bucket(number, key.clone(), refilling);
-            self.now.changes += 1;
+            self.pending.work += 1;
         }
         self.index.candidates.insert(number);
         self.index.arm_queue(&self.state, number);
     }
 
     fn set_bucket(&mut self, number: QueueNo, key: Arc<str>, bucket: Option<Bucket>) {
-        let (buckets, line) = (&mut self.state.queues.at_mut(number).buckets, self.index.line_mut(number));
+        let (buckets, queue_index) = (&mut self.state.queues.at_mut(number).buckets, self.index.of_queue_mut(number));
         let before = match bucket {
             Some(bucket) => buckets.insert(key.clone(), bucket),
             None => buckets.remove(&key),
         };
         if let Some(before) = before {
-            line.buckets.remove(&(before.due, key.clone()));
+            queue_index.buckets.remove(&(before.due, key.clone()));
         }
-        line.buckets.extend(bucket.map(|bucket| (bucket.due, key.clone())));
+        queue_index.buckets.extend(bucket.map(|bucket| (bucket.due, key.clone())));
         if key.is_empty() {
-            line.throttled = bucket.is_some_and(|bucket| bucket.empty);
+            queue_index.throttled = bucket.is_some_and(|bucket| bucket.empty);
         } else {
-            self.index.unsettle(number, &key);
+            self.index.mark_group_dirty(number, &key);
         }
     }
 }

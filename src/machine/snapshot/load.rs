@@ -19,15 +19,20 @@ use wharf_base::proto::internal::{
 use wharf_base::types::stored::StoredPayload;
 use wharf_base::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall, limits};
 
-use super::{FORMAT, PACKAGE, TOMBSTONE_BYTES, scheduling};
-use crate::change::Carried;
-use crate::payloads::StoredRef;
-use crate::settings::{Cluster, Settings};
-use crate::state::{Alert, Happening, Package, Queue, QueueNo, Rare, Route, Session, Settlement, State, Sweep, Work};
+use crate::model::alert::{Alert, EventDetail};
+use crate::model::body::{BodyOptions, PackageBody, Profile};
+use crate::model::package::{Carried, Extra, Package, Settlement};
+use crate::model::payload::StoredRef;
+use crate::model::queue::{Queue, Route, Sweep, SweepKind};
+use crate::model::reject::Broken;
+use crate::model::session::Session;
+use crate::model::settings::{Cluster, Settings};
+use crate::model::state::State;
+use crate::model::view::{AttributeView, FailureView};
+use crate::model::{QueueNo, version};
+use crate::snapshot::{FORMAT, PACKAGE, TOMBSTONE_BYTES, scheduling};
 use crate::tables::slab::{NONE, Slab, Slot};
-use crate::tombstones::{Tombstone, Tombstones};
-use crate::view::{AttributeView, BodyOptions, FailureView, PackageBody, Profile};
-use crate::{Broken, version};
+use crate::tables::tombstones::{Tombstone, Tombstones};
 
 /// No record is larger: a package at its ceilings and then some.
 const MAX_RECORD_BYTES: usize = 64 << 20;
@@ -37,7 +42,7 @@ const READ_BYTES: usize = 32 << 10;
 const PAYLOAD: u32 = 4;
 const STORED_LENGTHS: Range<usize> = limits::INLINE_PAYLOAD_BYTES + 1..MAX_RECORD_BYTES;
 
-pub(super) fn broken(problem: impl std::fmt::Display) -> Broken {
+pub(crate) fn broken(problem: impl std::fmt::Display) -> Broken {
     Broken::Snapshot(problem.to_string())
 }
 
@@ -144,11 +149,11 @@ pub fn read_state(
                 let payload = (&inline[..], locate(&package)?);
                 state.packages.append(Slot::Used(load_package(&mut package, payload, &queues, &mut profiles)?));
             }
-            Record::Tombstones(graves) => {
-                let Some(Slot::Used(queue)) = queues.get_mut(graves.queue as usize) else {
+            Record::Tombstones(tombstones) => {
+                let Some(Slot::Used(queue)) = queues.get_mut(tombstones.queue as usize) else {
                     return Err(broken("tombstones of a queue that is not there"));
                 };
-                unpack(graves.packed, queue)?;
+                unpack(tombstones.packed, queue)?;
             }
             Record::Sweep(sweep) => {
                 let (number, sweep) = load_sweep(sweep)?;
@@ -302,8 +307,8 @@ fn load_package(
         ticks: Ticks(stored.ticks),
         create_revision: Revision(stored.create_revision),
         revision: Revision(stored.revision),
-        finish_seq: stored.rare.as_ref().map_or(0, |rare| rare.finish_seq),
-        rare: stored.rare.take().map(load_rare).transpose()?.map(Into::into),
+        finish_seq: stored.rare.as_ref().map_or(0, |extra| extra.finish_seq),
+        extra: stored.rare.take().map(load_extra).transpose()?.map(Into::into),
     })
 }
 
@@ -339,7 +344,7 @@ fn load_name(text: &str) -> Result<Option<QueueName>, Broken> {
     (!text.is_empty()).then(|| QueueName::parse(text)).transpose().map_err(broken)
 }
 
-fn load_rare(stored: SnapshotRare) -> Result<Rare, Broken> {
+fn load_extra(stored: SnapshotRare) -> Result<Extra, Broken> {
     let failure = stored.failure.map(|failure| {
         let cause = Cause::from_number(failure.cause).ok_or_else(|| broken("an unknown cause"))?;
         Ok(Arc::new(FailureView {
@@ -358,7 +363,7 @@ fn load_rare(stored: SnapshotRare) -> Result<Rare, Broken> {
         failure: failure.transpose()?,
         inputs: scheduling::load_inputs(stored.inputs)?,
     };
-    Ok(Rare {
+    Ok(Extra {
         carried: (carried != Carried::default()).then(|| Arc::new(carried)),
         result_evicted: stored.result_evicted,
         renewals: stored.renewals.try_into().map_err(broken)?,
@@ -420,18 +425,18 @@ fn load_alert(stored: SnapshotAlert) -> Result<(QueueName, Alert), Broken> {
         last: stored.last.map(Wall),
         next: Ticks(stored.next),
         raised: stored.raised,
-        told: stored.told.into_iter().collect(),
+        notified: stored.told.into_iter().collect(),
         waiting: stored.waiting,
-        latest: Happening { queue: stored.queue, id: stored.id, detail: stored.detail },
+        latest: EventDetail { queue: stored.queue, id: stored.id, detail: stored.detail },
     };
     Ok((name, alert))
 }
 
 fn load_sweep(stored: SnapshotSweep) -> Result<(u64, Sweep), Broken> {
     let work = match stored.work.ok_or_else(|| broken("a sweep of an unknown kind"))? {
-        StoredWork::Purge(phases) => Work::Purge { phases },
-        StoredWork::Delete(_) => Work::Delete,
-        StoredWork::Redrive(redrive) => Work::Redrive { to: load_name(&redrive.to)?, left: redrive.left },
+        StoredWork::Purge(phases) => SweepKind::Purge { phases },
+        StoredWork::Delete(_) => SweepKind::Delete,
+        StoredWork::Redrive(redrive) => SweepKind::Redrive { to: load_name(&redrive.to)?, left: redrive.left },
     };
     let sweep = Sweep {
         work,

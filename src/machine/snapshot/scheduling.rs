@@ -8,11 +8,11 @@ use wharf_base::proto::internal::{
 };
 use wharf_base::types::{Blob, QueueName, Revision, Ticks, Wall};
 
-use super::load::broken;
-use crate::Broken;
-use crate::scheduling::{Bucket, Cascade, NANOS_PER_MS, key};
-use crate::state::State;
-use crate::view::{BatchStatus, BatchView, Input, Inputs, Relations, ScheduleView};
+use crate::model::queue::{Bucket, NANOS_PER_MS};
+use crate::model::reject::Broken;
+use crate::model::scheduling::{BatchStatus, BatchView, Cascade, Input, Inputs, Relations, ScheduleView, key};
+use crate::model::state::State;
+use crate::snapshot::load::broken;
 
 pub fn records(state: &State) -> impl Iterator<Item = Record> {
     let schedules = state.schedules.values().map(|schedule| Record::Schedule(store_schedule(schedule)));

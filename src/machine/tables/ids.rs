@@ -19,11 +19,11 @@ pub fn salt(salt: [u64; 2]) {
 
 /// What stands under an id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Known {
+pub enum IdTarget {
     /// A package, by its slot.
     Package(u32),
     /// A tombstone, by the low half of its position; see [`super::Fifo::position`].
-    Grave(u32),
+    Tombstone(u32),
 }
 
 /// Where it is noted what is known under an id. Who keeps the number changes that without a search.
@@ -116,7 +116,7 @@ impl Ids {
     }
 
     /// Which of several comes first is not the same on every node.
-    pub fn find(&self, hash: u128, mut is_it: impl FnMut(Known) -> bool) -> Option<Known> {
+    pub fn find(&self, hash: u128, mut is_it: impl FnMut(IdTarget) -> bool) -> Option<IdTarget> {
         self.alike(self.short(hash)).map(|(_, card)| self.cards.read(card)).find(|known| is_it(*known))
     }
 
@@ -140,7 +140,7 @@ impl Ids {
         fetch_bytes(table.places.as_ptr().wrapping_add(table.home(short)).cast(), size_of::<[Entry; 6]>());
     }
 
-    pub fn insert(&mut self, hash: u128, known: Known) -> CardNo {
+    pub fn insert(&mut self, hash: u128, known: IdTarget) -> CardNo {
         if self.leaving.is_none() {
             self.leaving = self.too_full();
         }
@@ -187,7 +187,7 @@ impl Ids {
         (leaving.moved < ALL).then_some(leaving)
     }
 
-    pub fn remove(&mut self, hash: u128, known: Known) {
+    pub fn remove(&mut self, hash: u128, known: IdTarget) {
         let short = self.short(hash);
         let Some((place, card)) = self.alike(short).find(|(_, card)| self.cards.read(*card) == known) else { return };
         self.table_mut(short).vacate(place);
@@ -195,13 +195,13 @@ impl Ids {
     }
 
     /// What is noted on a card that is in use.
-    pub fn read(&self, card: CardNo) -> Known {
+    pub fn read(&self, card: CardNo) -> IdTarget {
         self.cards.read(card)
     }
 
     /// What is there changes into something else under the same id.
     #[inline]
-    pub fn replace(&mut self, card: CardNo, by: Known) {
+    pub fn replace(&mut self, card: CardNo, by: IdTarget) {
         self.cards.write(card, by);
     }
 
@@ -223,7 +223,7 @@ struct Cards {
 
 impl Cards {
     #[inline]
-    fn take(&mut self, known: Known) -> CardNo {
+    fn take(&mut self, known: IdTarget) -> CardNo {
         let card = if self.free == 0 {
             self.made += 1;
             self.made - 1
@@ -241,16 +241,16 @@ impl Cards {
         self.free += 1;
     }
 
-    fn read(&self, card: CardNo) -> Known {
+    fn read(&self, card: CardNo) -> IdTarget {
         let cell = self.cells.at(card);
-        if cell & 1 == 0 { Known::Package(cell >> 1) } else { Known::Grave(cell >> 1) }
+        if cell & 1 == 0 { IdTarget::Package(cell >> 1) } else { IdTarget::Tombstone(cell >> 1) }
     }
 
     #[inline]
-    fn write(&mut self, card: CardNo, known: Known) {
+    fn write(&mut self, card: CardNo, known: IdTarget) {
         let cell = match known {
-            Known::Package(slot) => slot << 1,
-            Known::Grave(position) => position << 1 | 1,
+            IdTarget::Package(slot) => slot << 1,
+            IdTarget::Tombstone(position) => position << 1 | 1,
         };
         self.cells.set(card, cell);
     }
@@ -396,13 +396,13 @@ pub fn hash_of(bytes: impl AsRef<[u8]>) -> u64 {
 
 /// An id and the hash by which queues know it: made once for all look-ups.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Named {
+pub struct HashedId {
     /// It stands in tombstones, and leads into [`Ids`]. Part of the machine version. First, for it is quickly compared.
     pub hash: u128,
     pub id: PackageId,
 }
 
-impl Named {
+impl HashedId {
     /// The hash alone, without a copy of the id.
     #[inline(always)]
     pub fn hash_of(id: &PackageId) -> u128 {
@@ -410,13 +410,13 @@ impl Named {
     }
 }
 
-impl From<&PackageId> for Named {
+impl From<&PackageId> for HashedId {
     fn from(id: &PackageId) -> Self {
         Self { hash: Self::hash_of(id), id: id.clone() }
     }
 }
 
-impl From<&str> for Named {
+impl From<&str> for HashedId {
     fn from(text: &str) -> Self {
         Self::from(&PackageId::from(text))
     }
@@ -446,22 +446,22 @@ mod tests {
                 let there = model.range((hash, 0)..=(hash, u32::MAX)).next().map(|((_, slot), card)| (*slot, *card));
                 match (there, roll(4)) {
                     (Some((slot, _)), 0 | 1) => {
-                        ids.remove(hash, Known::Package(slot));
+                        ids.remove(hash, IdTarget::Package(slot));
                         model.remove(&(hash, slot));
-                        assert_eq!(ids.find(hash, |known| known == Known::Package(slot)), None);
+                        assert_eq!(ids.find(hash, |known| known == IdTarget::Package(slot)), None);
                     }
                     (Some((slot, card)), 2) => {
-                        ids.replace(card, Known::Package(step));
+                        ids.replace(card, IdTarget::Package(step));
                         model.remove(&(hash, slot));
                         model.insert((hash, step), card);
                     }
-                    _ => drop(model.insert((hash, step), ids.insert(hash, Known::Package(step)))),
+                    _ => drop(model.insert((hash, step), ids.insert(hash, IdTarget::Package(step)))),
                 }
                 most = most.max(model.len());
                 assert_eq!((ids.len(), ids.cards.made as usize), (model.len(), most), "cards are used again");
                 if step % 50 == 0 {
                     for (hash, slot) in model.keys() {
-                        let wanted = Known::Package(*slot);
+                        let wanted = IdTarget::Package(*slot);
                         assert_eq!(ids.find(*hash, |known| known == wanted), Some(wanted), "{hash} at step {step}");
                     }
                 }
@@ -471,52 +471,52 @@ mod tests {
 
     #[test]
     fn many_ids_grow_their_room_bit_by_bit() {
-        let hash = |slot: u32| Named::from(slot.to_string().as_str()).hash;
+        let hash = |slot: u32| HashedId::from(slot.to_string().as_str()).hash;
         let room = |ids: &Ids| ids.shards.iter().map(|table| table.places.len()).sum::<usize>();
         let mut ids = Ids { salt: SOME_SALT, ..Ids::default() };
         const MANY: u32 = 1_400_000;
         for thousand in 0..MANY / 1_000 {
             let before = room(&ids);
             for slot in (thousand * 1_000..).take(1_000) {
-                ids.insert(hash(slot), Known::Package(slot));
+                ids.insert(hash(slot), IdTarget::Package(slot));
             }
             assert!(room(&ids) - before <= WHOLE, "from {before} to {} places", room(&ids));
             assert!(room(&ids) < 4 * ids.len(), "{} places for {}", room(&ids), ids.len());
         }
         // In the middle of a round.
         assert!(!ids.shards.len().is_power_of_two() && ids.shards.iter().all(|table| table.places.len() == WHOLE));
-        (0..MANY).step_by(2).for_each(|slot| ids.remove(hash(slot), Known::Package(slot)));
+        (0..MANY).step_by(2).for_each(|slot| ids.remove(hash(slot), IdTarget::Package(slot)));
         let copy = ids.clone();
         for slot in 0..MANY {
-            assert_eq!(copy.find(hash(slot), |known| known == Known::Package(slot)).is_some(), slot % 2 == 1);
+            assert_eq!(copy.find(hash(slot), |known| known == IdTarget::Package(slot)).is_some(), slot % 2 == 1);
         }
     }
 
     /// What happened: the insert at which a table was split took 8 to 12 ms.
     #[test]
     fn no_insert_moves_many_and_all_is_found_meanwhile() {
-        let hash = |slot: u32| Named::from(slot.to_string().as_str()).hash;
+        let hash = |slot: u32| HashedId::from(slot.to_string().as_str()).hash;
         let settled = |ids: &Ids| ids.shards.iter().map(|table| table.len).sum::<usize>();
         let has = |ids: &Ids, slot, known| ids.find(hash(slot), |found| found == known).is_some();
         let mut ids = Ids { salt: SOME_SALT, ..Ids::default() };
         let (mut meanwhile, mut cards) = (0, Vec::new());
         for slot in 0..400_000 {
             let (before, was_leaving) = (settled(&ids), ids.leaving.is_some());
-            cards.push(ids.insert(hash(slot), Known::Package(slot)));
+            cards.push(ids.insert(hash(slot), IdTarget::Package(slot)));
             let Some(leaving) = &ids.leaving else { continue };
             let taken_out = if was_leaving { 0 } else { leaving.table.len };
             assert!(settled(&ids) + taken_out <= before + PLACES_A_STEP as usize, "at {slot}");
             // An older one becomes a tombstone, goes, and is there again.
-            let (old, package, grave) = (slot / 2, Known::Package(slot / 2), Known::Grave(slot / 2));
-            ids.replace(cards[old as usize], grave);
-            assert!(has(&ids, old, grave) && !has(&ids, old, package), "{old} at {slot}");
-            ids.remove(hash(old), grave);
-            assert!(!has(&ids, old, grave), "{old} at {slot}");
+            let (old, package, tombstone) = (slot / 2, IdTarget::Package(slot / 2), IdTarget::Tombstone(slot / 2));
+            ids.replace(cards[old as usize], tombstone);
+            assert!(has(&ids, old, tombstone) && !has(&ids, old, package), "{old} at {slot}");
+            ids.remove(hash(old), tombstone);
+            assert!(!has(&ids, old, tombstone), "{old} at {slot}");
             cards[old as usize] = ids.insert(hash(old), package);
             meanwhile += 1;
         }
         assert!(meanwhile > 20_000 && ids.shards.len() == 4 && ids.leaving.is_none(), "{meanwhile} came meanwhile");
-        assert!((0..400_000).all(|slot| has(&ids, slot, Known::Package(slot))));
+        assert!((0..400_000).all(|slot| has(&ids, slot, IdTarget::Package(slot))));
         assert_eq!((settled(&ids), ids.len()), (400_000, 400_000), "each is there once");
     }
 
@@ -535,14 +535,14 @@ mod tests {
             let mut ids = Ids { salt: SOME_SALT, ..Ids::default() };
             let hash = |slot: u32| u128::from(slot) << shift;
             for slot in 0..10_000 {
-                ids.insert(hash(slot), Known::Package(slot));
+                ids.insert(hash(slot), IdTarget::Package(slot));
             }
             let mut looks = 0;
             let found = ids.find(hash(7), |known| {
                 looks += 1;
-                known == Known::Package(7)
+                known == IdTarget::Package(7)
             });
-            assert_eq!(found, Some(Known::Package(7)));
+            assert_eq!(found, Some(IdTarget::Package(7)));
             assert!(looks < 10, "{looks} looks");
             let longest =
                 (0..10_000).map(|slot| ids.short(hash(slot))).map(|short| ids.table(short).row(short).count()).max();

@@ -4,8 +4,10 @@ pub mod cells;
 pub mod fifo;
 pub mod ids;
 pub mod ordered;
+pub mod pattern;
 pub mod ready;
 pub mod slab;
+pub mod tombstones;
 
 pub use cells::Cells;
 pub use fifo::Fifo;

@@ -1,0 +1,180 @@
+//! Applies a log entry: runs its commands, then matches packages to workers and fires alerts.
+
+use wharf_base::types::{Ticks, Wall, limits};
+
+use crate::machine::{Machine, Meta};
+use crate::model::change::{AttributeChange, ChangeList, Publication};
+use crate::model::command::{Batch, Op, Outcome, Reply};
+use crate::model::effect::Effect;
+use crate::model::entry::Step;
+use crate::model::reject::{Broken, Result};
+use crate::model::{entry, version};
+
+/// What one batch gave.
+#[derive(Debug, Default)]
+pub struct Applied {
+    /// One for each command, in order.
+    pub outcomes: Vec<Outcome>,
+    /// In the order in which they must leave. Only the leader acts on them.
+    pub effects: Vec<Effect>,
+    /// What happened to packages, in the order of revisions. The same on every node.
+    pub changes: ChangeList,
+    /// What happened to attributes, in the order of revisions. The same on every node.
+    pub attributes: Vec<AttributeChange>,
+    /// What was published, if somebody listens.
+    pub publications: Vec<Publication>,
+    /// Packages that are left ready in the queues of which the batch completed some. None: it completed none.
+    pub backlog: Option<u64>,
+}
+
+/// About how many changes a command makes, with those of what is leased for it; `last_fan_out`: see [`Machine`].
+pub(crate) fn expected(step: &Step<'_>, last_fan_out: usize) -> usize {
+    match step {
+        Step::Submit { packages, .. } => packages.len(),
+        Step::Complete(_, completions) => completions.iter().map(|one| 2 + one.children.len()).sum(),
+        Step::Other(Op::Publish(_)) => last_fan_out,
+        Step::Other(_) => 0,
+    }
+}
+
+/// How many packages a command submitted or settled.
+pub(crate) fn packages(outcome: &Outcome) -> usize {
+    match &outcome.result {
+        Ok(Reply::Submitted(all)) => all.len(),
+        Ok(Reply::Settled(all)) => all.len(),
+        _ => 0,
+    }
+}
+
+impl Machine {
+    /// Applies one log entry. Total: refusals are outcomes; an error halts the node.
+    pub fn apply(&mut self, meta: Meta, batch: &Batch) -> std::result::Result<Applied, Broken> {
+        version::check(batch, self.knows)?;
+        // All are read before any is applied.
+        let steps = batch.commands.iter().map(Step::read).collect::<std::result::Result<Vec<_>, _>>()?;
+        self.stamp(meta, batch);
+
+        // Room at once: growing would copy what is there again and again. A guess asks for no more than is ever kept.
+        let changes: usize = steps.iter().map(|step| expected(step, self.last_fan_out)).sum();
+        self.pending.changes.reserve(changes.min(limits::CHANGES_KEPT));
+
+        // Whatever a worker or client said by now beats the passing of time.
+        let mut outcomes: Vec<Option<Outcome>> = Vec::new();
+        outcomes.resize_with(steps.len(), || None);
+        for ticks in [false, true] {
+            for (step, outcome) in steps.iter().zip(&mut outcomes) {
+                if matches!(step, Step::Other(Op::Tick(_))) == ticks {
+                    *outcome = Some(self.take(meta, step));
+                }
+            }
+        }
+        self.match_packages(outcomes.iter().flatten().map(packages).sum());
+        if self.alert() {
+            self.match_packages(0);
+        }
+        self.arm_alerts();
+        // Last, for one command may end a queue and the next bring it work again.
+        self.announce_ends();
+        let outcomes = outcomes.into_iter().flatten().collect();
+        let pending = &mut self.pending;
+        let ready = std::iter::from_fn(|| pending.worked.pop_first()).map(|queue| self.index.of_queue(queue).backlog());
+        Ok(Applied {
+            backlog: ready.reduce(|sum, ready| sum + ready),
+            outcomes,
+            effects: std::mem::take(&mut pending.effects),
+            changes: std::mem::take(&mut pending.changes),
+            attributes: std::mem::take(&mut pending.attributes),
+            publications: std::mem::take(&mut pending.publications),
+        })
+    }
+
+    /// Notes an entry without commands (blank, membership).
+    pub fn skip(&mut self, meta: Meta) {
+        self.state.index = meta.index;
+        self.state.term = meta.term;
+    }
+
+    /// Ticks advance by at most one step per batch. The wall clock goes back only with `RewindClock`.
+    fn stamp(&mut self, meta: Meta, batch: &Batch) {
+        let latest = self.state.ticks.plus(limits::MAX_TICK_STEP_MS);
+        self.state.ticks = Ticks(batch.ticks).clamp(self.state.ticks, latest);
+        let rewinds = batch.commands.iter().any(|command| matches!(command.op, Some(Op::RewindClock(_))));
+        self.state.wall = if rewinds { Wall(batch.wall) } else { self.state.wall.max(Wall(batch.wall)) };
+        self.skip(meta);
+    }
+
+    pub(crate) fn take(&mut self, meta: Meta, step: &Step<'_>) -> Outcome {
+        self.pending.work = 0;
+        let result = match step {
+            Step::Submit { packages, atomic } => self.on_submit(packages, *atomic),
+            Step::Complete(speaker, completions) => self.on_complete(*speaker, completions),
+            Step::Other(op) => self.run(meta, op),
+        };
+        self.expire_overdue();
+        self.follow_up();
+        Outcome { revision: self.state.revision, result }
+    }
+
+    fn run(&mut self, meta: Meta, op: &Op) -> Result<Reply> {
+        match op {
+            Op::Submit(_) | Op::SubmitRows(_) | Op::Complete(_) | Op::CompleteRows(_) => {
+                unreachable!("each has its own step")
+            }
+            Op::Fail(op) => self.on_fail(op),
+            Op::Extend(op) => self.on_extend(op),
+            Op::Release(op) => self.on_release(op),
+            Op::SetCredit(op) => self.on_set_credit(op),
+            Op::OpenSession(op) => self.on_open_session(meta, op),
+            Op::DetachSession(op) => self.on_detach_session(op),
+            Op::DrainSession(op) => self.on_drain_session(op),
+            Op::CloseSession(op) => self.on_close_session(op),
+            Op::Reclaim(op) => self.on_reclaim(op),
+            Op::Heard(op) => self.on_heard(op),
+            Op::Cancel(op) => self.on_cancel(op),
+            Op::Retry(op) => self.on_retry(op),
+            Op::Purge(op) => self.on_purge(op),
+            Op::Redrive(op) => self.on_redrive(op),
+            Op::ResolveDead(op) => self.on_resolve_dead(op),
+            Op::CreateQueue(op) => self.on_create_queue(op),
+            Op::UpdateQueue(op) => self.on_update_queue(op),
+            Op::DeleteQueue(op) => self.on_delete_queue(op),
+            Op::PauseQueue(op) => self.on_pause_queue(op),
+            Op::SealQueue(op) => self.on_seal_queue(op),
+            Op::SetCluster(op) => self.on_set_cluster(op),
+            Op::RaiseVersion(op) => self.on_raise_version(op),
+            Op::LeaderStarted(op) => self.on_leader_started(meta, op),
+            Op::Tick(_) => self.on_tick(),
+            Op::Advance(_) => self.on_advance(),
+            Op::CreateRoute(op) => self.on_create_route(op),
+            Op::DeleteRoute(op) => self.on_delete_route(op),
+            Op::Publish(op) => self.on_publish(op),
+            Op::ApplyTopology(op) => self.on_apply_topology(op),
+            Op::SetAttribute(op) => self.on_set_attribute(op),
+            Op::DeleteAttribute(op) => self.on_delete_attribute(op),
+            Op::CreateAlert(op) => self.on_create_alert(op),
+            Op::DeleteAlert(op) => self.on_delete_alert(op),
+            Op::Report(op) => self.on_report(op),
+            Op::ChangeAccess(op) => self.on_change_access(op),
+            Op::Restore(op) => self.on_restore(&entry::written(&op.packages)),
+            Op::NoteBackup(_) => {
+                self.state.last_backup = self.state.wall;
+                Ok(Reply::Done)
+            }
+            Op::SetNodeMemory(op) => {
+                self.state.node_memory = op.bytes;
+                Ok(Reply::Done)
+            }
+            Op::ChangeSchedule(op) => self.on_change_schedule(op),
+            Op::FireSchedules(op) => self.on_fire_schedules(op),
+            Op::ChangeBatch(op) => self.on_change_batch(op),
+            // The batch's stamp has set the clock already.
+            Op::RewindClock(_) => self.rewind_schedules(),
+            // It acts on the batch as a whole.
+            Op::CheckState(_) => Ok(Reply::Done),
+            Op::Fingerprint(_) => {
+                self.pending.effects.push(Effect::Fingerprint);
+                Ok(Reply::Done)
+            }
+        }
+    }
+}

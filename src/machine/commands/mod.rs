@@ -1,0 +1,30 @@
+//! One room for each family of commands. Each handler checks everything first, then changes.
+
+pub mod access;
+pub mod alert;
+pub mod apply;
+pub mod attribute;
+pub mod batch;
+pub mod cluster;
+pub mod package;
+pub mod queue;
+pub mod route;
+pub mod schedule;
+pub mod session;
+pub mod settle;
+pub mod submit;
+pub mod sweep;
+pub mod tick;
+pub mod topology;
+
+use wharf_base::types::Revision;
+
+use crate::model::reject::{Reject, Result};
+
+/// Refuses who believes that something stands at another revision.
+pub(crate) fn expect(actual: Revision, expected: Option<u64>) -> Result<()> {
+    match expected.map(Revision) {
+        Some(expected) if expected != actual => Err(Reject::RevisionMismatch { expected, actual }),
+        _ => Ok(()),
+    }
+}

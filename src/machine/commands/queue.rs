@@ -1,0 +1,127 @@
+//! Queues: create, update, pause, seal. (`DeleteQueue` is a sweep.)
+
+use std::sync::Arc;
+
+use wharf_base::types::QueueName;
+
+use crate::commands::expect;
+use crate::machine::Machine;
+use crate::model::QueueNo;
+use crate::model::command::{CreateQueue, PauseQueue, Reply, SealQueue, UpdateQueue};
+use crate::model::reject::{Reject, Result};
+use crate::model::settings::Settings;
+
+impl Machine {
+    pub(crate) fn on_create_queue(&mut self, op: &CreateQueue) -> Result<Reply> {
+        let name = QueueName::parse(&op.name)
+            .map_err(|error| Reject::BadField { field: "name".to_owned(), problem: error.to_string() })?;
+        let wanted = op.settings.clone().unwrap_or_default();
+        let settings = Settings::default().merged(&wanted)?;
+        if let Some(number) = self.index.queue_by_name.get(&name).copied() {
+            let queue = self.state.queues.at(number);
+            if queue.deleting {
+                return Err(Reject::SweepUnderWay { queue: name.to_string() });
+            }
+            if queue.settings != settings {
+                return Err(Reject::QueueExists { queue: name.to_string() });
+            }
+            self.touch(number);
+            return Ok(self.reply_queue(number));
+        }
+        self.check_queue_count(0)?;
+        self.check_dead_letter(&name, &settings)?;
+        let number = self.create_queue(name, settings);
+        Ok(self.reply_queue(number))
+    }
+
+    /// The dead-letter queue must be there, and following them must come to an end.
+    fn check_dead_letter(&self, name: &QueueName, settings: &Settings) -> Result<()> {
+        let mut next = settings.dead_letter_queue.clone();
+        let mut steps = 0;
+        while !next.is_empty() {
+            let target = QueueName::parse(&next).map_err(|_| Reject::QueueNotFound { queue: next.clone() })?;
+            steps += 1;
+            if target == *name || steps > self.state.queues.len() {
+                return Err(Reject::DeadLetterCycle { queue: next });
+            }
+            let number = self.queue_no(&next)?;
+            next = self.state.queues.at(number).settings.dead_letter_queue.clone();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn on_update_queue(&mut self, op: &UpdateQueue) -> Result<Reply> {
+        let number = self.queue_no(&op.name)?;
+        self.check_queue_revision(number, op.if_revision)?;
+        let queue = self.state.queues.at(number);
+        let settings = queue.settings.merged(&op.settings.clone().unwrap_or_default())?;
+        self.check_dead_letter(&queue.name, &settings)?;
+        self.set_settings(number, settings);
+        Ok(self.reply_queue(number))
+    }
+
+    /// From now on these, which were checked, hold.
+    pub(crate) fn set_settings(&mut self, number: QueueNo, settings: Settings) {
+        let after = settings.dead_letter_queue.clone();
+        let has_schema = settings.has_schema();
+        let revision = self.state.next_revision();
+        let queue = self.state.queues.at_mut(number);
+        let before = std::mem::replace(&mut queue.settings, settings);
+        queue.revision = revision;
+        let window = queue.settings.dedup_window_ms;
+        if window < before.dedup_window_ms {
+            // Or one that lasts long would keep all that come after it.
+            queue.old_tombstones = queue.tombstones.len();
+            queue.old_until = self.state.ticks.plus(window);
+        }
+        self.index.schemas -= u64::from(before.has_schema());
+        self.index.schemas += u64::from(has_schema);
+        self.apply_scheduling_settings(number, &before);
+        self.touch(number);
+        self.refer(&before.dead_letter_queue, false);
+        self.refer(&after, true);
+        self.trim(number);
+        self.offer(number);
+    }
+
+    pub(crate) fn on_pause_queue(&mut self, op: &PauseQueue) -> Result<Reply> {
+        let number = self.queue_no(&op.name)?;
+        self.check_queue_revision(number, op.if_revision)?;
+        if self.state.queues.at(number).paused != op.paused {
+            let revision = self.state.next_revision();
+            let queue = self.state.queues.at_mut(number);
+            queue.paused = op.paused;
+            queue.revision = revision;
+            self.offer(number);
+        }
+        Ok(self.reply_queue(number))
+    }
+
+    pub(crate) fn on_seal_queue(&mut self, op: &SealQueue) -> Result<Reply> {
+        let number = self.queue_no(&op.name)?;
+        self.check_queue_revision(number, op.if_revision)?;
+        if self.state.queues.at(number).sealed != op.sealed {
+            let revision = self.state.next_revision();
+            let queue = self.state.queues.at_mut(number);
+            queue.sealed = op.sealed;
+            queue.revision = revision;
+            self.pending.emptied.push(number);
+        }
+        Ok(self.reply_queue(number))
+    }
+
+    /// Something may be granted here now.
+    fn offer(&mut self, number: QueueNo) {
+        if self.index.of_queue(number).ready > 0 {
+            self.index.candidates.insert(number);
+        }
+    }
+
+    fn check_queue_revision(&self, number: QueueNo, expected: Option<u64>) -> Result<()> {
+        expect(self.state.queues.at(number).revision, expected)
+    }
+
+    fn reply_queue(&self, number: QueueNo) -> Reply {
+        Reply::Queue(Arc::new(self.queue_view(number)))
+    }
+}

@@ -1,0 +1,125 @@
+//! Routes, and packages that are published: to every queue that wants them, or to none.
+
+use std::sync::Arc;
+
+use wharf_base::proto::internal::route::Pattern;
+use wharf_base::types::{QueueName, limits};
+
+use crate::commands::expect;
+use crate::lifecycle::validate::check_labels;
+use crate::machine::Machine;
+use crate::model::command::{CreateRoute, DeleteRoute, Op, Reply, Route as Stored};
+use crate::model::queue::Route;
+use crate::model::reject::{Reject, Result};
+use crate::model::version;
+use crate::queries::catalog::route_view;
+use crate::tables::pattern;
+
+impl Machine {
+    pub(crate) fn on_create_route(&mut self, op: &CreateRoute) -> Result<Reply> {
+        let mut stored = op.route.clone().unwrap_or_default();
+        let name = check_route(&stored, self.state.version)?;
+        let queue = self.queue_no(&stored.queue)?;
+        if self.state.queues.at(queue).deleting {
+            return Err(Reject::QueueNotFound { queue: stored.queue });
+        }
+        stored.name = name.to_string();
+        stored.queue = self.state.queues.at(queue).name.to_string();
+        if let Some(route) = self.state.routes.get(&name) {
+            return match route.stored == stored {
+                true => Ok(Reply::Route(Arc::new(route_view(route)))),
+                false => Err(Reject::RouteExists { route: name.to_string() }),
+            };
+        }
+        if self.state.routes.len() >= limits::MAX_ROUTES {
+            return Err(Reject::TooManyRoutes { limit: limits::MAX_ROUTES as u64 });
+        }
+        let many = self.index.patterns.regexes() >= limits::MAX_REGEX_ROUTES;
+        if many && matches!(stored.pattern, Some(Pattern::Regex(_))) {
+            return Err(Reject::TooManyRoutes { limit: limits::MAX_REGEX_ROUTES as u64 });
+        }
+        Ok(Reply::Route(Arc::new(route_view(&self.insert_route(name, stored)))))
+    }
+
+    /// A new route, checked.
+    pub(crate) fn insert_route(&mut self, name: QueueName, stored: Stored) -> Arc<Route> {
+        if let Some(pattern) = &stored.pattern {
+            self.index.patterns.insert(&name, pattern);
+        }
+        self.refer(&stored.queue, true);
+        let route = Arc::new(Route { stored, revision: self.state.next_revision() });
+        self.state.routes.insert(name, route.clone());
+        route
+    }
+
+    pub(crate) fn on_delete_route(&mut self, op: &DeleteRoute) -> Result<Reply> {
+        let not_found = || Reject::RouteNotFound { route: op.name.clone() };
+        let name = QueueName::parse(&op.name).map_err(|_| not_found())?;
+        let route = self.state.routes.get(&name).ok_or_else(not_found)?;
+        expect(route.revision, op.if_revision)?;
+        self.forget_route(&name);
+        Ok(Reply::Done)
+    }
+
+    /// Nothing happens if it is not there.
+    pub(crate) fn forget_route(&mut self, name: &QueueName) {
+        let Some(route) = self.state.routes.remove(name) else { return };
+        if let Some(pattern) = &route.stored.pattern {
+            self.index.patterns.remove(name, pattern);
+        }
+        self.refer(&route.stored.queue, false);
+        self.state.next_revision();
+    }
+}
+
+/// What the machine depends on; its name in canonical form.
+pub(crate) fn check_route(route: &Stored, version: u32) -> Result<QueueName> {
+    let bad = |field: &str, problem: String| Reject::BadField { field: format!("route.{field}"), problem };
+    let name = QueueName::parse(&route.name).map_err(|error| bad("name", error.to_string()))?;
+    // Whether an expression compiles is the library's verdict, which may differ between two nodes' binaries.
+    let is_checked = version >= version::BOUNDED
+        && matches!(&route.pattern, Some(Pattern::Regex(regex)) if (1..=limits::MAX_REGEX_BYTES).contains(&regex.len()));
+    if !is_checked {
+        pattern::check(route.pattern.as_ref()).map_err(|(field, problem)| bad(field, problem))?;
+    }
+    if route.kinds.len() > limits::MAX_KINDS_A_ROUTE {
+        let problem = format!("has {} items; the limit is {}", route.kinds.len(), limits::MAX_KINDS_A_ROUTE);
+        return Err(bad("kinds", problem));
+    }
+    if let Some(kind) = route.kinds.iter().find(|kind| kind.len() > limits::MAX_WORD_BYTES) {
+        return Err(bad(
+            "kinds",
+            format!("has an item of {} bytes; the limit is {}", kind.len(), limits::MAX_WORD_BYTES),
+        ));
+    }
+    check_labels(&route.labels).map_err(|problem| bad("labels", problem))?;
+    if let Some(priority) = route.priority.filter(|priority| *priority > limits::MAX_PRIORITY) {
+        return Err(bad("priority", format!("must be 0 to {}, got {priority}", limits::MAX_PRIORITY)));
+    }
+    if route.ttl_ms == Some(0) {
+        return Err(bad("ttl", "must be longer than zero".to_owned()));
+    }
+    Ok(name)
+}
+
+/// Compiles the regular expressions of a command. Call it before proposing one: `apply` does not.
+pub fn check_expressions(op: &Op) -> Result<()> {
+    match op {
+        Op::CreateRoute(CreateRoute { route: Some(route) }) => check_expression(route, format_args!("route")),
+        Op::ApplyTopology(op) => check_declared_expressions(&op.routes),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn check_declared_expressions(routes: &[Stored]) -> Result<()> {
+    let mut routes = routes.iter().enumerate();
+    routes.try_for_each(|(place, route)| check_expression(route, format_args!("topology.routes[{place}]")))
+}
+
+fn check_expression(route: &Stored, at: std::fmt::Arguments<'_>) -> Result<()> {
+    if !matches!(route.pattern, Some(Pattern::Regex(_))) {
+        return Ok(());
+    }
+    let bad = |(field, problem)| Reject::BadField { field: format!("{at}.{field}"), problem };
+    pattern::check(route.pattern.as_ref()).map_err(bad)
+}

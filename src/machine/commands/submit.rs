@@ -1,0 +1,121 @@
+//! `Submit` and `Publish`.
+
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{State as Phase, limits, mutant};
+
+use crate::lifecycle::admit::Decision;
+use crate::lifecycle::capacity::Planned;
+use crate::lifecycle::origin::Origin;
+use crate::machine::Machine;
+use crate::model::QueueNo;
+use crate::model::command::{Publish, Published, Reply, Submitted};
+use crate::model::entry::WrittenPackage;
+use crate::model::labels::under;
+use crate::model::payload::FanOut;
+use crate::model::reject::{Reject, Result};
+use crate::tables::ids::HashedId;
+
+impl Machine {
+    pub(crate) fn on_publish(&mut self, op: &Publish) -> Result<Reply> {
+        // One package, addressed to each queue in turn: there may be many.
+        let mut package = op.package.clone().unwrap_or_default();
+        let mut copies = self.addresses(&package, op)?;
+        self.last_fan_out = copies.len();
+        let named = HashedId::from(package.id.as_str());
+        if mutant::is(Mutant::PublishInPart) {
+            copies.retain(|copy| {
+                copy.onto(&mut package);
+                let queue = self.index.queue(&copy.queue);
+                let new = WrittenPackage::of(&package, named.clone());
+                self.check_alone(Origin::Publisher, queue, &new, &mut Planned::default()).is_ok()
+            });
+        }
+        let mut planned = Planned::default();
+        let mut decisions = Vec::with_capacity(copies.len());
+        let queues = self.index.queues(copies.iter().map(|copy| copy.queue.as_str()));
+        for (copy, queue) in copies.iter().zip(queues) {
+            copy.onto(&mut package);
+            let refused = |cause| Reject::NotPublished { queue: copy.queue.clone(), cause: Box::new(cause) };
+            let new = WrittenPackage::of(&package, named.clone());
+            decisions.push(self.check_alone(Origin::Publisher, queue, &new, &mut planned).map_err(refused)?);
+        }
+        let bytes = planned.bytes();
+        if !self.reserve_memory(bytes) {
+            return Err(self.over_budget());
+        }
+        if copies.is_empty() {
+            // Only for who listens: it has a revision nevertheless.
+            self.state.next_revision();
+        }
+        let repeated = !copies.is_empty() && decisions.iter().all(|decision| matches!(decision, Decision::Duplicate));
+        let mut published = Vec::with_capacity(copies.len());
+        package = under(&op.subject, package);
+        self.pending.fan_out = FanOut::new(&package.payload, copies.len());
+        for (copy, decision) in copies.into_iter().zip(decisions) {
+            copy.onto(&mut package);
+            let Submitted { duplicate, holder } = self.commit(&WrittenPackage::of(&package, named.clone()), decision);
+            published.push(Published { queue: copy.queue, duplicate, holder });
+        }
+        self.pending.fan_out = None;
+        if self.listens && !repeated {
+            self.notify_listeners(op);
+        }
+        Ok(Reply::Published(published))
+    }
+
+    pub(crate) fn on_submit(&mut self, packages: &[WrittenPackage<'_>], atomic: bool) -> Result<Reply> {
+        if packages.len() > limits::MAX_PACKAGES_A_SUBMIT {
+            let (max, count) = (limits::MAX_PACKAGES_A_SUBMIT, packages.len());
+            return Err(Reject::BadField {
+                field: "packages".to_owned(),
+                problem: format!("has {count} items; the limit is {max}"),
+            });
+        }
+        let queue = self.same_queue(packages);
+        let each = packages.iter().enumerate();
+        if !atomic {
+            let taken = each.map(|(place, new)| {
+                queue.inspect(|queue| self.preload_submit(*queue, packages, place));
+                self.submit_one(Origin::Client(place), queue, new)
+            });
+            return Ok(Reply::Submitted(taken.collect()));
+        }
+        // All are checked against the state and each other; then nothing can refuse one of them.
+        let mut planned = Planned::default();
+        let mut decisions = Vec::with_capacity(packages.len());
+        for (place, new) in each {
+            queue.inspect(|queue| self.preload_submit(*queue, packages, place));
+            match self.check_planned(Origin::Client(place), new, &mut planned) {
+                Ok(decision) => decisions.push(decision),
+                Err(cause) => return Err(Reject::AtomicRefused { index: place as u32, cause: Box::new(cause) }),
+            }
+        }
+        if !self.reserve_memory(planned.bytes) {
+            let cause = Box::new(self.over_budget());
+            return Err(Reject::AtomicRefused { index: 0, cause });
+        }
+        let taken = packages.iter().zip(decisions).map(|(new, decision)| Ok(self.commit(new, decision)));
+        Ok(Reply::Submitted(taken.collect()))
+    }
+
+    /// The queue of them all, if there are several of one queue and it is there: no submit removes it.
+    fn same_queue(&self, packages: &[WrittenPackage<'_>]) -> Option<QueueNo> {
+        let [first, others @ ..] = packages else { return None };
+        let same = !others.is_empty()
+            && others.iter().all(|new| std::ptr::eq(new.queue, first.queue) || new.queue == first.queue);
+        if same { self.index.queue(first.queue) } else { None }
+    }
+
+    pub(crate) fn on_restore(&mut self, packages: &[WrittenPackage<'_>]) -> Result<Reply> {
+        let each = packages.iter().take(limits::MAX_PACKAGES_A_SUBMIT).enumerate().map(|(place, new)| {
+            let number = self.queue_no(new.queue)?;
+            let is_done =
+                self.find_tombstone(number, &new.named).is_some_and(|tombstone| tombstone.phase == Phase::Completed);
+            if is_done || self.find(number, &new.named).is_some() {
+                return Ok(Submitted { duplicate: true, holder: None });
+            }
+            self.submit_one(Origin::Restore(place), Some(number), new)
+        });
+        Ok(Reply::Submitted(each.collect()))
+    }
+}

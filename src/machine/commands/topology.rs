@@ -1,0 +1,429 @@
+//! A topology as it is declared: queues, routes, alerts and schedules, all in one step or none.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use wharf_base::proto::internal::route::Pattern;
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{QueueName, limits, mutant};
+
+use crate::commands::alert::{check_alert, subject};
+use crate::commands::route::{check_declared_expressions, check_route};
+use crate::machine::Machine;
+use crate::model::QueueNo;
+use crate::model::alert::targets;
+use crate::model::command::{Alert, ApplyTopology, Reply, Route, Schedule};
+use crate::model::queue::{Queue, SweepKind};
+use crate::model::reject::{Reject, Result};
+use crate::model::settings::Settings;
+use crate::model::view::Difference;
+
+/// What is to be done, checked: nothing can refuse it any more.
+#[derive(Default)]
+struct Plan {
+    /// With the numbers of those that are there.
+    queues: BTreeMap<QueueName, (Option<QueueNo>, Settings)>,
+    routes: BTreeMap<QueueName, Route>,
+    alerts: BTreeMap<QueueName, Alert>,
+    gone_queues: Vec<QueueNo>,
+    gone_routes: BTreeSet<QueueName>,
+    gone_alerts: BTreeSet<QueueName>,
+    schedules: BTreeMap<QueueName, Schedule>,
+    gone_schedules: BTreeSet<QueueName>,
+}
+
+/// The settings of every queue that will be there, by name.
+type PlannedSettings = BTreeMap<QueueName, Settings>;
+
+impl Machine {
+    pub(crate) fn on_apply_topology(&mut self, op: &ApplyTopology) -> Result<Reply> {
+        if op.only_first && self.state.declared.0 != 0 {
+            return Ok(Reply::Topology(Vec::new()));
+        }
+        let plan = self.plan_topology(op)?;
+        let differences = self.differences(&plan);
+        self.apply_plan(plan);
+        self.state.declared = self.state.next_revision();
+        Ok(Reply::Topology(differences))
+    }
+
+    /// What would change. Changes nothing.
+    pub fn compare_topology(&self, op: &ApplyTopology) -> Result<Vec<Difference>> {
+        check_declared_expressions(&op.routes)?;
+        Ok(self.differences(&self.plan_topology(op)?))
+    }
+
+    fn plan_topology(&self, op: &ApplyTopology) -> Result<Plan> {
+        let (count, max) =
+            (op.queues.len() + op.routes.len() + op.alerts.len() + op.schedules.len(), limits::MAX_DECLARED);
+        if count > max {
+            return Err(bad(
+                "topology",
+                format!("has {count} queues, routes, alerts and schedules; the limit is {max}"),
+            ));
+        }
+        let (queues, routes, alerts) = (self.plan_queues(op)?, plan_routes(op, self.state.version)?, plan_alerts(op)?);
+        let mut plan = Plan { queues, routes, alerts, ..Plan::default() };
+        for alert in plan.alerts.values() {
+            self.check_version(alert)?;
+            if let Some((name, settings)) = self.missing_webhook_queue(alert)? {
+                plan.queues.entry(name).or_insert((None, settings));
+            }
+        }
+        for (place, schedule) in op.schedules.iter().enumerate() {
+            let at = At { list: "schedules", place };
+            let name = at.name(&schedule.name, &op.prefix)?;
+            let queue = schedule.package.as_ref().map_or("", |package| &package.queue);
+            let declared = plan.queues.get(queue).map(|(_, settings)| settings);
+            self.check_schedule(schedule, declared).map_err(|reject| at.refusal("schedule.", reject))?;
+            at.declare(&mut plan.schedules, name, schedule.clone())?;
+        }
+        if op.prune {
+            plan = self.prune(&op.prefix, plan);
+            let names = self.state.schedules.keys().filter(|name| name.as_str().starts_with(&op.prefix));
+            plan.gone_schedules =
+                names.filter(|name| op.prune_schedules && !plan.schedules.contains_key(*name)).cloned().collect();
+        }
+        self.check_plan(&plan)?;
+        Ok(plan)
+    }
+
+    fn plan_queues(&self, op: &ApplyTopology) -> Result<BTreeMap<QueueName, (Option<QueueNo>, Settings)>> {
+        let mut queues = BTreeMap::new();
+        for (place, queue) in op.queues.iter().enumerate() {
+            let at = At { list: "queues", place };
+            let name = at.name(&queue.name, &op.prefix)?;
+            let wanted = queue.settings.clone().unwrap_or_default();
+            let settings = Settings::default().merged(&wanted).map_err(|reject| at.refusal("", reject))?;
+            let number = self.index.queue_by_name.get(&name).copied();
+            if number.is_some_and(|number| self.state.queues.at(number).deleting) {
+                return Err(Reject::SweepUnderWay { queue: name.to_string() });
+            }
+            at.declare(&mut queues, name, (number, settings))?;
+        }
+        Ok(queues)
+    }
+
+    /// What is there and not declared goes. What goes by itself nobody declares: it stays, with the routes and alerts that
+    /// name it; and so does what the cluster made for itself.
+    fn prune(&self, prefix: &str, plan: Plan) -> Plan {
+        let is_temporary = |queue: &Queue| queue.settings.expire_after_idle_ms > 0;
+        let goes_with = |queue: &str| {
+            let queue = self.index.queue(queue).map(|number| self.state.queues.at(number));
+            queue.is_some_and(|queue| is_temporary(queue) && !plan.queues.contains_key(&queue.name))
+        };
+        let routes = self.state.routes.iter().filter(|(name, route)| {
+            name.as_str().starts_with(prefix) && !plan.routes.contains_key(*name) && !goes_with(&route.stored.queue)
+        });
+        let gone_routes = routes.map(|(name, _)| name.clone()).collect();
+        let alerts = self.state.alerts.iter().filter(|(name, alert)| {
+            let about = subject(&alert.stored).map_or("", |(_, queue)| queue);
+            let stays = goes_with(about) || goes_with(&alert.stored.queue);
+            name.as_str().starts_with(prefix) && !plan.alerts.contains_key(*name) && !stays
+        });
+        let gone_alerts = alerts.map(|(name, _)| name.clone()).collect();
+        let queues = self.index.queue_by_name.iter().filter(|(name, number)| {
+            let queue = self.state.queues.at(**number);
+            let stays = is_temporary(queue) || queue.deleting || name.is_own();
+            name.as_str().starts_with(prefix) && !plan.queues.contains_key(*name) && !stays
+        });
+        let gone_queues = queues.map(|(_, number)| *number).collect();
+        Plan { gone_queues, gone_routes, gone_alerts, ..plan }
+    }
+
+    /// What is left and what comes must fit together.
+    fn check_plan(&self, plan: &Plan) -> Result<()> {
+        self.check_counts(plan)?;
+        let future = self.future(plan);
+        check_dead_letters(plan, &future)?;
+        if let Some(route) = plan.routes.values().find(|route| !future.contains_key(route.queue.as_str())) {
+            return Err(Reject::QueueNotFound { queue: route.queue.clone() });
+        }
+        let mut targets = plan.schedules.values().flat_map(|schedule| &schedule.package).map(|package| &package.queue);
+        if let Some(queue) = targets.find(|queue| !future.contains_key(queue.as_str())) {
+            return Err(Reject::QueueNotFound { queue: queue.clone() });
+        }
+        self.check_schedule_limits(plan.schedules.iter(), plan.gone_schedules.iter())?;
+        for (name, alert) in &plan.alerts {
+            // One that stands so may be about a queue that was deleted since.
+            let stands = self.state.alerts.get(name).is_some_and(|before| before.stored == *alert);
+            let deleted =
+                |queue: &str| self.index.queue(queue).is_none_or(|number| self.state.queues.at(number).deleting);
+            let missing = |queue: &str| !(future.contains_key(queue) || (stands && deleted(queue)));
+            let named = [alert.queue.as_str(), subject(alert).map_or("", |(_, queue)| queue)];
+            if let Some(queue) = named.into_iter().find(|queue| !queue.is_empty() && missing(queue)) {
+                return Err(Reject::QueueNotFound { queue: queue.to_owned() });
+            }
+        }
+        let referred = if plan.gone_queues.is_empty() { BTreeMap::new() } else { self.referrals(plan, &future) };
+        plan.gone_queues.iter().try_for_each(|number| self.check_prunable(*number, &referred))
+    }
+
+    fn check_counts(&self, plan: &Plan) -> Result<()> {
+        let new = plan.queues.values().filter(|(number, _)| number.is_none()).count() as u64;
+        let limit = u64::from(self.state.cluster.max_queues);
+        if new > 0 && u64::from(self.state.queues.len()) + new > limit {
+            return Err(Reject::TooManyQueues { limit });
+        }
+        let routes = self.other_routes(plan).map(|(_, route)| route).chain(plan.routes.values());
+        let is_regex: Vec<bool> = routes.map(|route| matches!(route.pattern, Some(Pattern::Regex(_)))).collect();
+        let regexes = is_regex.iter().filter(|regex| **regex).count();
+        for (count, limit) in [(is_regex.len(), limits::MAX_ROUTES), (regexes, limits::MAX_REGEX_ROUTES)] {
+            if count > limit {
+                return Err(Reject::TooManyRoutes { limit: limit as u64 });
+            }
+        }
+        if self.other_alerts(plan).count() + plan.alerts.len() > limits::MAX_ALERTS {
+            return Err(Reject::TooManyAlerts { limit: limits::MAX_ALERTS as u64 });
+        }
+        Ok(())
+    }
+
+    /// Those that are there, and that the plan does not touch.
+    fn other_routes(&self, plan: &Plan) -> impl Iterator<Item = (&QueueName, &Route)> {
+        let others = self.state.routes.iter();
+        let others =
+            others.filter(move |(name, _)| !plan.routes.contains_key(*name) && !plan.gone_routes.contains(*name));
+        others.map(|(name, route)| (name, &route.stored))
+    }
+
+    /// Those that are there, and that the plan does not touch.
+    fn other_alerts(&self, plan: &Plan) -> impl Iterator<Item = (&QueueName, &Alert)> {
+        let others = self.state.alerts.iter();
+        let others =
+            others.filter(move |(name, _)| !plan.alerts.contains_key(*name) && !plan.gone_alerts.contains(*name));
+        others.map(|(name, alert)| (name, &alert.stored))
+    }
+
+    fn future(&self, plan: &Plan) -> PlannedSettings {
+        let gone: BTreeSet<&QueueNo> = plan.gone_queues.iter().collect();
+        let stay = self.state.queues.iter().filter(|(number, queue)| !queue.deleting && !gone.contains(number));
+        let mut future: PlannedSettings = stay.map(|(_, queue)| (queue.name.clone(), queue.settings.clone())).collect();
+        future.extend(plan.queues.iter().map(|(name, (_, settings))| (name.clone(), settings.clone())));
+        future
+    }
+
+    /// Queues that something which stays refers to, each with why it cannot go.
+    fn referrals(&self, plan: &Plan, future: &PlannedSettings) -> BTreeMap<QueueName, Reject> {
+        let mut referred = BTreeMap::new();
+        let mut hold = |target: &str, why: &dyn Fn(String) -> Reject| {
+            if let Ok(target) = QueueName::parse(target) {
+                let why = why(target.to_string());
+                referred.entry(target).or_insert(why);
+            }
+        };
+        for (by, settings) in future {
+            hold(&settings.dead_letter_queue, &|queue| Reject::QueueReferred { queue, by: by.to_string() });
+        }
+        for (alert, stored) in self.other_alerts(plan) {
+            for target in targets(stored) {
+                hold(target, &|queue| Reject::QueueAlerted { queue, alert: alert.to_string() });
+            }
+        }
+        for (route, stored) in self.other_routes(plan) {
+            hold(&stored.queue, &|queue| Reject::QueueRouted { queue, route: route.to_string() });
+        }
+        for (name, schedule) in &self.state.schedules {
+            if !plan.schedules.contains_key(name) && !plan.gone_schedules.contains(name) {
+                hold(schedule.queue(), &|queue| Reject::QueueScheduled { queue, schedule: name.to_string() });
+            }
+        }
+        referred
+    }
+
+    /// Nothing waits in it, nobody works it, nothing is done to it, nobody refers to it.
+    fn check_prunable(&self, number: QueueNo, referred: &BTreeMap<QueueName, Reject>) -> Result<()> {
+        let (name, queue_index) = (&self.state.queues.at(number).name, self.index.of_queue(number));
+        let queue = name.to_string();
+        if queue_index.counted() > 0 {
+            return Err(Reject::QueueNotEmpty { queue, packages: queue_index.counted() });
+        }
+        if queue_index.sessions > 0 {
+            return Err(Reject::QueueInUse { queue, workers: queue_index.sessions });
+        }
+        if self.is_swept(number) {
+            return Err(Reject::SweepUnderWay { queue });
+        }
+        referred.get(name).cloned().map_or(Ok(()), Err)
+    }
+
+    fn differences(&self, plan: &Plan) -> Vec<Difference> {
+        let mut all = Vec::new();
+        for (name, (number, settings)) in &plan.queues {
+            let before = number.map(|number| &self.state.queues.at(number).settings);
+            if before != Some(settings) {
+                let before = before.map(Settings::show);
+                all.push(Difference::Queue { name: name.clone(), before, after: Some(settings.show()) });
+            }
+        }
+        for name in plan.routes.keys().chain(&plan.gone_routes) {
+            let before = self.state.routes.get(name).map(|route| route.stored.clone());
+            let after = plan.routes.get(name).cloned();
+            if before != after {
+                all.push(Difference::Route { name: name.clone(), before, after });
+            }
+        }
+        for name in plan.alerts.keys().chain(&plan.gone_alerts) {
+            let before = self.state.alerts.get(name).map(|alert| alert.stored.clone());
+            let after = plan.alerts.get(name).cloned();
+            if before != after {
+                all.push(Difference::Alert { name: name.clone(), before, after });
+            }
+        }
+        for name in plan.schedules.keys().chain(&plan.gone_schedules) {
+            let before = self.state.schedules.get(name).map(|schedule| Schedule::clone(&schedule.stored));
+            let after = plan.schedules.get(name).cloned();
+            if before != after {
+                all.push(Difference::Schedule { name: name.clone(), before, after });
+            }
+        }
+        for number in &plan.gone_queues {
+            let queue = self.state.queues.at(*number);
+            all.push(Difference::Queue { name: queue.name.clone(), before: Some(queue.settings.show()), after: None });
+        }
+        all
+    }
+
+    fn apply_plan(&mut self, plan: Plan) {
+        // Two steps, for a queue may name one as its dead-letter queue that is made after it.
+        let mut made = Vec::with_capacity(plan.queues.len());
+        for (name, (number, settings)) in plan.queues {
+            let number = number.unwrap_or_else(|| {
+                self.create_queue(name, Settings { dead_letter_queue: String::new(), ..settings.clone() })
+            });
+            made.push((number, settings));
+        }
+        for (number, settings) in made {
+            if self.state.queues.at(number).settings != settings {
+                self.set_settings(number, settings);
+            } else {
+                self.touch(number);
+            }
+        }
+        for name in plan.gone_routes {
+            self.forget_route(&name);
+        }
+        for (name, stored) in plan.routes.into_iter().filter(|_| !mutant::is(Mutant::ApplyInPart)) {
+            if self.state.routes.get(&name).is_none_or(|route| route.stored != stored) {
+                self.forget_route(&name);
+                self.insert_route(name, stored);
+            }
+        }
+        for name in plan.gone_alerts {
+            self.forget_alert(&name);
+        }
+        for (name, stored) in plan.alerts {
+            if self.state.alerts.get(&name).is_none_or(|alert| alert.stored != stored) {
+                self.insert_alert(name, stored);
+            }
+        }
+        for name in plan.gone_schedules {
+            self.forget_schedule(&name);
+        }
+        for (name, stored) in plan.schedules {
+            self.put_schedule(name, &stored);
+        }
+        for number in plan.gone_queues {
+            // Whom it referred to may be gone before it.
+            let referred = std::mem::take(&mut self.state.queues.at_mut(number).settings.dead_letter_queue);
+            self.refer(&referred, false);
+            self.begin_sweep(number, SweepKind::Delete).expect("it was checked that no sweep is under way");
+        }
+    }
+}
+
+fn bad(field: impl Into<String>, problem: impl Into<String>) -> Reject {
+    Reject::BadField { field: field.into(), problem: problem.into() }
+}
+
+/// Where something is declared.
+struct At {
+    list: &'static str,
+    place: usize,
+}
+
+impl At {
+    fn field(&self, field: &str) -> String {
+        format!("topology.{}[{}].{field}", self.list, self.place)
+    }
+
+    /// A declared name in canonical form, which begins with the prefix.
+    fn name(&self, name: &str, prefix: &str) -> Result<QueueName> {
+        let name = QueueName::parse(name).map_err(|error| bad(self.field("name"), error.to_string()))?;
+        match name.as_str().starts_with(prefix) {
+            true => Ok(name),
+            false => Err(bad(self.field("name"), format!("`{name}` does not begin with the prefix `{prefix}`"))),
+        }
+    }
+
+    /// Adds it, unless the name is taken.
+    fn declare<T>(&self, all: &mut BTreeMap<QueueName, T>, name: QueueName, declared: T) -> Result<()> {
+        match all.entry(name) {
+            Entry::Vacant(free) => {
+                free.insert(declared);
+                Ok(())
+            }
+            Entry::Occupied(taken) => Err(bad(self.field("name"), format!("`{}` is declared twice", taken.key()))),
+        }
+    }
+
+    /// The refusal of what stands here, whose fields were named as of a message of its own.
+    fn refusal(&self, message: &str, reject: Reject) -> Reject {
+        match reject {
+            Reject::BadField { field, problem } => {
+                bad(self.field(field.strip_prefix(message).unwrap_or(&field)), problem)
+            }
+            other => other,
+        }
+    }
+}
+
+fn plan_routes(op: &ApplyTopology, version: u32) -> Result<BTreeMap<QueueName, Route>> {
+    let mut routes = BTreeMap::new();
+    for (place, route) in op.routes.iter().enumerate() {
+        let at = At { list: "routes", place };
+        let name = at.name(&route.name, &op.prefix)?;
+        check_route(route, version).map_err(|reject| at.refusal("route.", reject))?;
+        let queue = QueueName::parse(&route.queue).map_err(|error| bad(at.field("queue"), error.to_string()))?;
+        let route = Route { name: name.to_string(), queue: queue.to_string(), ..route.clone() };
+        at.declare(&mut routes, name, route)?;
+    }
+    Ok(routes)
+}
+
+fn plan_alerts(op: &ApplyTopology) -> Result<BTreeMap<QueueName, Alert>> {
+    let mut alerts = BTreeMap::new();
+    for (place, alert) in op.alerts.iter().enumerate() {
+        let at = At { list: "alerts", place };
+        let name = at.name(&alert.name, &op.prefix)?;
+        let mut alert = alert.clone();
+        check_alert(&mut alert).map_err(|reject| at.refusal("alert.", reject))?;
+        at.declare(&mut alerts, name, alert)?;
+    }
+    Ok(alerts)
+}
+
+/// Dead-letter queues will be there, and following them comes to an end.
+fn check_dead_letters(plan: &Plan, future: &PlannedSettings) -> Result<()> {
+    // From these it does: chains have much of their way in common, which is gone once.
+    let mut ending: BTreeSet<&QueueName> = BTreeSet::new();
+    for queue in plan.queues.keys() {
+        let mut path: BTreeSet<&QueueName> = BTreeSet::new();
+        let mut at = future.get_key_value(queue);
+        while let Some((name, settings)) = at.filter(|(name, _)| !ending.contains(name)) {
+            path.insert(name);
+            let next = &settings.dead_letter_queue;
+            if next.is_empty() {
+                break;
+            }
+            let not_found = || Reject::QueueNotFound { queue: next.clone() };
+            let target = QueueName::parse(next).map_err(|_| not_found())?;
+            if path.contains(&target) {
+                return Err(Reject::DeadLetterCycle { queue: next.clone() });
+            }
+            at = Some(future.get_key_value(&target).ok_or_else(not_found)?);
+        }
+        ending.extend(path);
+    }
+    Ok(())
+}

@@ -1,0 +1,48 @@
+//! The public paths of the crate. They are released, so they stay the same when the code moves.
+
+pub use crate::commands::apply::Applied;
+pub use crate::commands::route::check_expressions;
+pub use crate::machine::{Machine, Meta};
+pub use crate::model::change::{AttributeChange, Change, ChangeList, Publication};
+pub use crate::model::command::{Outcome, Reply};
+pub use crate::model::effect::Effect;
+pub use crate::model::labels::{result_of, under};
+pub use crate::model::reject::{Broken, Reject};
+pub use crate::model::{command, effect, entry, reject, rows, version};
+pub use crate::queries::dead::Dead;
+pub use crate::queries::list::{Listed, Wanted};
+pub use crate::snapshot::{Frozen, Stretch};
+pub use crate::tables::ids::salt;
+pub use crate::tables::pattern;
+
+pub mod access {
+    pub use crate::model::state::Access;
+}
+
+pub mod alerts {
+    pub use crate::index::watches::Watches;
+    pub use crate::model::alert::{ALERT, Event, KIND, NOTIFIER, Notification as Word, WEBHOOKS, detail};
+}
+
+pub mod change {
+    pub use crate::model::change::{AttributeChange, Change, ChangeList, Holder, LeaseEnd, Publication};
+    pub use crate::model::package::Carried;
+}
+
+pub mod explain {
+    pub use crate::queries::explain::{Explanation, Why};
+}
+
+pub mod payloads {
+    pub use crate::model::payload::{SharedPayload, StoredRef};
+    pub use crate::snapshot::payloads::{Found, Scan};
+}
+
+pub mod view {
+    pub use crate::model::body::{BodyOptions, LABEL_BYTES, PackageBody, Profile};
+    pub use crate::model::scheduling::{BatchStatus, BatchView, Input, Inputs, Relations, ScheduleView};
+    pub use crate::model::view::{
+        AlertView, AttributeView, Difference, FailureView, PackageView, QueueView, RouteView, SessionStatus,
+        SessionView, Summary,
+    };
+}

@@ -1,0 +1,444 @@
+//! What is computed from the state: orders, look-ups, timers, counts. Rebuilt on restore, and
+//! equal then to what it was (`check` compares them).
+
+pub mod queue;
+pub mod related;
+pub mod sessions;
+pub mod watches;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound::{Included, Unbounded};
+use std::sync::Arc;
+
+use wharf_base::types::{QueueName, State as Phase, Ticks, Wall};
+
+use crate::index::queue::QueueIndex;
+use crate::index::related::Catalog;
+use crate::index::sessions::{Class, ClassKey, ClassNo, SessionIndex};
+use crate::index::watches::Watches;
+use crate::model::alert::targets;
+use crate::model::package::Package;
+use crate::model::payload::PayloadBytes;
+use crate::model::state::State;
+use crate::model::{QueueNo, SessionNo, Slot, overhead};
+use crate::tables::Cells;
+use crate::tables::ids::{HashedId, IdTarget};
+use crate::tables::pattern::Patterns;
+
+/// A rebuild asks for the memory of what it enters so many steps later.
+const AHEAD: u32 = 8;
+
+#[derive(Clone, Debug, Default)]
+pub struct Index {
+    pub queue_by_name: BTreeMap<QueueName, QueueNo>,
+    pub session_by_id: BTreeMap<Arc<str>, SessionNo>,
+    /// By queue number.
+    pub by_queue: Vec<QueueIndex>,
+    /// By slot: the package's card among the ids of its queue.
+    pub id_entries: Cells,
+    /// By session number.
+    pub by_session: Vec<SessionIndex>,
+    pub classes: Vec<Class>,
+    pub class_by_key: BTreeMap<ClassKey, ClassNo>,
+    pub timers: BTreeSet<(Ticks, Timer)>,
+    pub alarms: BTreeSet<(Wall, Alarm)>,
+    /// Queues where something may be granted: the match debt.
+    pub candidates: BTreeSet<QueueNo>,
+    /// Queues that keep more finished packages than they should.
+    pub over_retention: BTreeSet<QueueNo>,
+    /// Queues that keep finished packages.
+    pub with_finished: BTreeSet<QueueNo>,
+    pub bytes: u64,
+    /// Of them, those of finished packages that would go for new ones.
+    pub finished_bytes: u64,
+    /// See [`overhead`]: of all packages, and of those in `finished_bytes`.
+    pub overhead: u64,
+    pub finished_overhead: u64,
+    pub payloads: PayloadBytes,
+    /// See `Scan::replacements`. Local to the node, and empty after a restore.
+    pub replacements: BTreeSet<Slot>,
+    pub tombstones: u64,
+    pub leases: u64,
+    pub patterns: Patterns,
+    /// Of attributes.
+    pub attribute_bytes: usize,
+    /// Queues with a schema for their payloads.
+    pub schemas: u64,
+    pub watches: Watches,
+    /// Watched queues whose counts changed in the batch under way.
+    pub touched: Vec<QueueNo>,
+    /// Groups whose next package may have changed. Empty between batches.
+    pub dirty: VecDeque<(QueueNo, Arc<str>)>,
+    /// Waiting packages, by the creation revisions of the package that they wait for and of themselves.
+    pub dependents: BTreeMap<(u64, u64), Slot>,
+    pub catalog: Catalog,
+}
+
+/// Timers of cluster time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Timer {
+    /// The first of a session's leases in hand may end: one that ended before, or was extended, leaves its timer
+    /// as it was.
+    Lease(SessionNo),
+    /// A backoff ends.
+    Backoff(Slot),
+    /// A session without a stream is closed.
+    Grace(SessionNo),
+    /// Sessions that did not come back after a change of leader are closed.
+    Failover,
+    /// A queue's oldest finished package goes.
+    Finished(QueueNo),
+    /// A queue's oldest tombstone goes.
+    Tombstone(QueueNo),
+    /// A queue that nobody works goes.
+    Idle(QueueNo),
+    /// An alert, by its number, may tell what it has not told yet.
+    Alert(u64),
+    /// The first of a queue's rate limit buckets has a token again, or is full.
+    Bucket(QueueNo),
+    /// The batch that was opened at this revision expires, or is forgotten.
+    Batch(u64),
+    /// The attribute that was set at this revision expires.
+    Attribute(u64),
+}
+
+/// Timers of the calendar.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Alarm {
+    /// `not_before` comes.
+    Due(Slot),
+    /// `expire_time` comes.
+    Expire(Slot),
+    /// The oldest ready package is older than an alert, by its number, allows.
+    Age(u64),
+}
+
+impl Index {
+    pub fn rebuild(state: &State) -> Self {
+        let mut index = Self::default();
+        for (number, queue) in state.queues.iter() {
+            index.queue_by_name.insert(queue.name.clone(), number);
+            let queue_index = index.of_queue_mut(number);
+            queue_index.index_rate_limits(queue);
+            for (position, tombstone) in queue.tombstones.iter() {
+                queue.tombstones.id_hash(position + u64::from(AHEAD)).inspect(|later| queue_index.ids.fetch(*later));
+                queue_index.ids.insert(tombstone.id_hash, IdTarget::Tombstone(position as u32));
+            }
+            index.tombstones += queue.tombstones.len();
+        }
+        for (_, queue) in state.queues.iter() {
+            index.count_reference(&queue.settings.dead_letter_queue);
+            index.schemas += u64::from(queue.settings.has_schema());
+        }
+        for (name, route) in &state.routes {
+            index.count_reference(&route.stored.queue);
+            if let Some(pattern) = &route.stored.pattern {
+                index.patterns.insert(name, pattern);
+            }
+        }
+        index.attribute_bytes = state.attributes.values().map(|attribute| attribute.bytes()).sum();
+        for alert in state.alerts.values() {
+            targets(&alert.stored).for_each(|queue| index.count_reference(queue));
+        }
+        for (number, session) in state.sessions.iter() {
+            index.session_by_id.insert(session.id.clone(), number);
+            index.join_class(number, session);
+            if let Some(since) = session.detached {
+                index.timers.insert((since.plus(state.cluster.session_grace_ms), Timer::Grace(number)));
+            }
+        }
+        for (slot, package) in state.packages.iter() {
+            if let Some(later) = state.packages.get(slot + AHEAD) {
+                index.of_queue(later.queue).ids.fetch(HashedId::hash_of(later.body.id()));
+            }
+            state.packages.get(slot + 2 * AHEAD).inspect(|later| later.body.fetch());
+            index.add(slot, package, HashedId::hash_of(package.body.id()));
+            if package.phase == Phase::Leased {
+                index.add_lease(slot, package);
+            }
+            if package.phase == Phase::Scheduled {
+                index.dependents.extend(package.awaited().map(|awaited| ((awaited, package.create_revision.0), slot)));
+            }
+        }
+        index.add_scheduling(state);
+        for (number, session) in state.sessions.iter() {
+            index.refresh(state.leader_index, number, session);
+        }
+        for (number, _) in state.queues.iter() {
+            index.arm_queue(state, number);
+            if index.of_queue(number).ready > 0 {
+                index.candidates.insert(number);
+            }
+            if index.exceeds_retention(state, number) {
+                index.over_retention.insert(number);
+            }
+        }
+        index.watch_all(state);
+        if state.failover_armed {
+            index.timers.insert((state.leader_ticks.plus(state.cluster.failover_grace_ms), Timer::Failover));
+        }
+        index
+    }
+
+    pub(crate) fn count_reference(&mut self, target: &str) {
+        let target = QueueName::parse(target).ok().and_then(|name| self.queue_by_name.get(&name).copied());
+        if let Some(target) = target {
+            self.of_queue_mut(target).referred += 1;
+        }
+    }
+
+    /// The queue that is known by this name, canonical or not.
+    pub fn queue(&self, name: &str) -> Option<QueueNo> {
+        let known = |name: &str| self.queue_by_name.get(name).copied();
+        known(name).or_else(|| QueueName::parse(name).ok().and_then(|name| known(name.as_str())))
+    }
+
+    /// The same for each of these names. Mostly they are in order: each is then the next after the one before it.
+    pub fn queues<'a>(&'a self, names: impl Iterator<Item = &'a str>) -> impl Iterator<Item = Option<QueueNo>> {
+        let mut rest = self.queue_by_name.range::<str, _>(..);
+        names.map(move |name| {
+            let mut next = rest.next();
+            if next.is_none_or(|(next, _)| next.as_str() != name) {
+                rest = self.queue_by_name.range::<str, _>((Included(name), Unbounded));
+                next = rest.next();
+            }
+            match next {
+                Some((next, number)) if next.as_str() == name => Some(*number),
+                // Not there by this name, but perhaps by its canonical form.
+                _ => self.queue(name),
+            }
+        })
+    }
+
+    pub fn of_queue(&self, queue: QueueNo) -> &QueueIndex {
+        &self.by_queue[queue as usize]
+    }
+
+    #[inline]
+    pub fn of_queue_mut(&mut self, queue: QueueNo) -> &mut QueueIndex {
+        reach(&mut self.by_queue, queue as usize)
+    }
+
+    /// Enters a package: its id, by its hash, its kind, counts, and its place for the state it is in.
+    #[inline(always)]
+    pub fn add(&mut self, slot: Slot, package: &Package, id_hash: u128) {
+        let queue_index = &mut self.by_queue[package.queue as usize];
+        self.id_entries.set(slot, queue_index.ids.insert(id_hash, IdTarget::Package(slot)));
+        queue_index.by_seq.insert(package.seq, slot);
+        match queue_index.kinds.get_mut(package.body.kind()) {
+            Some(kind) => kind.packages += 1,
+            None => queue_index.add_kind(package.body.profile().plain()),
+        }
+        let bytes = package.bytes();
+        queue_index.bytes += bytes;
+        self.bytes += bytes;
+        self.payloads.add(&package.body);
+        self.link(slot, package);
+    }
+
+    /// Forgets a package that was displaced before; but for its id.
+    #[inline(always)]
+    pub fn forget(&mut self, package: &Package) {
+        let bytes = package.bytes();
+        let queue_index = &mut self.by_queue[package.queue as usize];
+        queue_index.by_seq.remove(package.seq);
+        if let Some(kind) = queue_index.kinds.get_mut(package.body.kind()) {
+            kind.packages -= 1;
+            if kind.packages == 0 {
+                queue_index.kinds.remove(package.body.kind());
+            }
+        }
+        queue_index.bytes -= bytes;
+        self.bytes -= bytes;
+        self.payloads.remove(&package.body);
+    }
+
+    /// Enters a package into the orders and timers of its state. A lease's session is told apart
+    /// (`session_index`).
+    #[inline(always)]
+    pub fn link(&mut self, slot: Slot, package: &Package) {
+        let (queue_index, phase) = (&mut self.by_queue[package.queue as usize], package.phase);
+        queue_index.touch(package.queue, &mut self.touched);
+        if let Some(count) = queue_index.count(phase) {
+            *count += 1;
+        }
+        let overhead = overhead::of(package);
+        self.overhead += overhead;
+        match phase {
+            Phase::Ready => {
+                queue_index.enter_ready(slot, package);
+                self.candidates.insert(package.queue);
+            }
+            Phase::Scheduled if package.ticks.0 != 0 => {
+                self.timers.insert((package.ticks, Timer::Backoff(slot)));
+            }
+            Phase::Scheduled if package.awaited().next().is_some() => {}
+            Phase::Scheduled => {
+                self.alarms.insert((package.body.not_before().unwrap_or_default(), Alarm::Due(slot)));
+            }
+            Phase::Leased => self.leases += 1,
+            _ if package.is_removable() => {
+                queue_index.finished.insert(package.finish_seq, slot);
+                queue_index.kept[phase as usize] += 1;
+                let bytes = package.bytes();
+                queue_index.finished_bytes += bytes;
+                self.finished_bytes += bytes;
+                self.finished_overhead += overhead;
+                self.with_finished.insert(package.queue);
+            }
+            _ => {
+                queue_index.dead.insert(package.seq, slot);
+                queue_index.kept[phase as usize] += 1;
+            }
+        }
+        if matches!(phase, Phase::Scheduled | Phase::Ready)
+            && let Some(expire) = package.body.expire()
+        {
+            self.alarms.insert((expire, Alarm::Expire(slot)));
+        }
+        if package.body.relations().is_some() {
+            self.relate(slot, package, true);
+        }
+    }
+
+    /// Takes a package out of what `place` put it in. To be called before its state changes.
+    #[inline(always)]
+    pub fn unlink(&mut self, slot: Slot, package: &Package) {
+        let (queue_index, phase) = (&mut self.by_queue[package.queue as usize], package.phase);
+        queue_index.touch(package.queue, &mut self.touched);
+        if let Some(count) = queue_index.count(phase) {
+            *count -= 1;
+        }
+        let overhead = overhead::of(package);
+        self.overhead -= overhead;
+        match phase {
+            Phase::Ready => queue_index.leave_ready(package),
+            Phase::Scheduled if package.ticks.0 != 0 => {
+                self.timers.remove(&(package.ticks, Timer::Backoff(slot)));
+            }
+            Phase::Scheduled => {
+                self.alarms.remove(&(package.body.not_before().unwrap_or_default(), Alarm::Due(slot)));
+            }
+            Phase::Leased => self.leases -= 1,
+            _ if package.is_removable() => {
+                queue_index.finished.remove(package.finish_seq);
+                queue_index.kept[phase as usize] -= 1;
+                let bytes = package.bytes();
+                queue_index.finished_bytes -= bytes;
+                self.finished_bytes -= bytes;
+                self.finished_overhead -= overhead;
+                if queue_index.finished.is_empty() {
+                    self.with_finished.remove(&package.queue);
+                }
+            }
+            _ => {
+                queue_index.dead.remove(package.seq);
+                queue_index.kept[phase as usize] -= 1;
+            }
+        }
+        if matches!(phase, Phase::Scheduled | Phase::Ready)
+            && let Some(expire) = package.body.expire()
+        {
+            self.alarms.remove(&(expire, Alarm::Expire(slot)));
+        }
+        if package.body.relations().is_some() {
+            self.relate(slot, package, false);
+        }
+    }
+
+    /// Keeps the byte counts of a package whose bytes changed from `before`.
+    pub fn resized(&mut self, package: &Package, before: u64) {
+        let after = package.bytes();
+        let queue_index = self.of_queue_mut(package.queue);
+        queue_index.bytes = queue_index.bytes - before + after;
+        if package.is_removable() {
+            queue_index.finished_bytes = queue_index.finished_bytes - before + after;
+            self.finished_bytes = self.finished_bytes - before + after;
+        }
+        self.bytes = self.bytes - before + after;
+        if package.phase == Phase::Leased {
+            let session_index = self.of_session_mut(package.session);
+            session_index.bytes = session_index.bytes - before + after;
+        }
+    }
+
+    /// Arms the timers of a queue: of its oldest finished package and tombstone, and of its own end.
+    pub fn arm_queue(&mut self, state: &State, number: QueueNo) {
+        let queue = state.queues.at(number);
+        let queue_index = &mut self.by_queue[number as usize];
+        let oldest = queue_index.finished.first().map(|(_, slot)| state.packages.at(slot).ticks);
+        let finished = oldest.map(|ticks| ticks.plus(queue.settings.keep_finished_ms));
+        let tombstone = queue.next_tombstone_expiry();
+        let expires = queue.settings.expire_after_idle_ms > 0 && queue_index.sessions == 0 && !queue.deleting;
+        let idle = expires.then(|| queue.idle_since.plus(queue.settings.expire_after_idle_ms));
+        let bucket = queue_index.buckets.first().map(|(due, _)| *due);
+        for (armed, wanted, timer) in [
+            (&mut queue_index.bucket_timer, bucket, Timer::Bucket(number)),
+            (&mut queue_index.finished_timer, finished, Timer::Finished(number)),
+            (&mut queue_index.tombstone_timer, tombstone, Timer::Tombstone(number)),
+            (&mut queue_index.idle_timer, idle, Timer::Idle(number)),
+        ] {
+            if *armed != wanted {
+                let before = std::mem::replace(armed, wanted);
+                rearm(&mut self.timers, timer, before, wanted);
+            }
+        }
+    }
+
+    pub fn exceeds_retention(&self, state: &State, number: QueueNo) -> bool {
+        let settings = &state.queues.at(number).settings;
+        let queue_index = self.of_queue(number);
+        queue_index.finished.len() as u64 > settings.keep_finished_count
+            || queue_index.finished_bytes > settings.keep_finished_bytes
+    }
+
+    pub fn counts(&self) -> Counts {
+        let of = |queue_index: &QueueIndex| {
+            let (dead, finished) = (queue_index.dead.len() as u64, queue_index.finished.len() as u64);
+            [
+                queue_index.scheduled,
+                queue_index.ready,
+                queue_index.leased,
+                dead,
+                finished,
+                queue_index.bytes,
+                queue_index.sessions,
+            ]
+        };
+        let queues =
+            self.queue_by_name.iter().map(|(name, number)| (name.clone(), of(self.of_queue(*number)))).collect();
+        Counts { bytes: self.bytes, tombstones: self.tombstones, leases: self.leases, queues }
+    }
+}
+
+/// What stands at this place of a list that grows as far as it must.
+#[inline]
+fn reach<T: Default>(list: &mut Vec<T>, place: usize) -> &mut T {
+    #[cold]
+    #[inline(never)]
+    fn grow<T: Default>(list: &mut Vec<T>, len: usize) {
+        list.resize_with(len, T::default);
+    }
+    if list.len() <= place {
+        grow(list, place + 1);
+    }
+    &mut list[place]
+}
+
+/// Moves a timer, or an alarm. None: it is not armed.
+pub fn rearm<At: Ord, T: Copy + Ord>(timers: &mut BTreeSet<(At, T)>, timer: T, before: Option<At>, after: Option<At>) {
+    if let Some(before) = before {
+        timers.remove(&(before, timer));
+    }
+    timers.extend(after.map(|after| (after, timer)));
+}
+
+/// The running counts: what a recount must give.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Counts {
+    bytes: u64,
+    tombstones: u64,
+    leases: u64,
+    /// By queue: scheduled, ready, leased, dead, finished, bytes, sessions.
+    queues: BTreeMap<QueueName, [u64; 7]>,
+}

@@ -1,0 +1,269 @@
+//! What is computed of sessions: the leases that each holds, and whose turn it is among those with one subscription.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{Ticks, mutant};
+
+use crate::index::{Index, Timer, reach, rearm};
+use crate::model::change::Holder;
+use crate::model::package::Package;
+use crate::model::session::Session;
+use crate::model::{QueueNo, SessionNo, Slot};
+use crate::tables::ordered::Ordered;
+
+pub type ClassNo = u32;
+
+/// What a session holds.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SessionIndex {
+    /// By fence. The oldest are in hand, prefetch lies beyond.
+    pub leases: Ordered,
+    pub bytes: u64,
+    pub suspects: u32,
+    pub running: usize,
+    /// When its timer rings: not after the first lease in hand ends.
+    pub alarm: Option<Ticks>,
+    /// What changes tell of the session.
+    names: Option<Arc<Holder>>,
+    pub class: ClassNo,
+    /// Its place among those with credit, while it has some.
+    pub place: Option<Place>,
+    /// It stands there among those that hold no suspect.
+    pub without_suspect: bool,
+    /// It subscribes to a rate-limited queue. It gets no prefetch, which could later start all at once.
+    pub limited: bool,
+}
+
+impl SessionIndex {
+    pub fn has_prefetch(&self) -> bool {
+        self.running < self.leases.len()
+    }
+}
+
+/// Lowest share in use first (in 65536ths of its credit), then the longest unserved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    pub share: u32,
+    pub served: u64,
+    pub session: SessionNo,
+}
+
+/// Queues by number and kinds by name; no kinds: all.
+pub type ClassKey = (Vec<QueueNo>, Vec<Arc<str>>);
+
+/// Sessions with one subscription.
+#[derive(Clone, Debug, Default)]
+pub struct Class {
+    pub key: ClassKey,
+    pub sessions: u32,
+    /// With credit, and no suspect among what they hold: they may take one.
+    pub without_suspect: BTreeSet<Place>,
+    /// With credit, and a suspect.
+    pub with_suspect: BTreeSet<Place>,
+}
+
+impl Class {
+    pub fn takes(&self, kind: &str) -> bool {
+        self.key.1.is_empty() || self.key.1.binary_search_by(|known| (**known).cmp(kind)).is_ok()
+    }
+
+    fn places(&mut self, without_suspect: bool) -> &mut BTreeSet<Place> {
+        if without_suspect { &mut self.without_suspect } else { &mut self.with_suspect }
+    }
+
+    /// Who is next to get something; a suspect, if it is one.
+    #[inline(always)]
+    pub fn next(&self, suspect: bool) -> Option<&Place> {
+        match (self.without_suspect.first(), self.with_suspect.first().filter(|_| !suspect)) {
+            (Some(without_suspect), Some(with_suspect)) => Some(without_suspect.min(with_suspect)),
+            (without_suspect, with_suspect) => without_suspect.or(with_suspect),
+        }
+    }
+}
+
+impl Index {
+    /// The subscriptions that take from the queue.
+    pub fn classes_of(&self, queue: QueueNo) -> impl Iterator<Item = &Class> {
+        self.of_queue(queue).classes.iter().map(move |class| &self.classes[*class as usize])
+    }
+
+    pub fn of_session(&self, session: SessionNo) -> &SessionIndex {
+        &self.by_session[session as usize]
+    }
+
+    #[inline]
+    pub fn of_session_mut(&mut self, session: SessionNo) -> &mut SessionIndex {
+        reach(&mut self.by_session, session as usize)
+    }
+
+    /// What changes tell of a session, if there is one.
+    pub fn holder(&self, session: SessionNo) -> Option<&Arc<Holder>> {
+        self.by_session.get(session as usize)?.names.as_ref()
+    }
+
+    /// Enters a lease into its session's hold.
+    #[inline(always)]
+    pub fn add_lease(&mut self, slot: Slot, package: &Package) {
+        let session_index = self.of_session_mut(package.session);
+        session_index.leases.insert(package.fence.0, slot);
+        session_index.bytes += package.bytes();
+        session_index.suspects += u32::from(package.suspect);
+        if package.is_running() {
+            session_index.running += 1;
+            if session_index.alarm.is_none_or(|alarm| package.ticks < alarm) {
+                self.arm_lease_timer(package.session, package.ticks);
+            }
+        }
+    }
+
+    /// A lease in the session's hand ends then.
+    pub fn arm_lease_timer(&mut self, number: SessionNo, due: Ticks) {
+        let alarm = &mut self.of_session_mut(number).alarm;
+        if alarm.is_none_or(|alarm| due < alarm) {
+            let before = alarm.replace(due);
+            rearm(&mut self.timers, Timer::Lease(number), before, Some(due));
+        }
+    }
+
+    /// The session is gone, and all that it held.
+    pub fn forget_session(&mut self, number: SessionNo) {
+        let SessionIndex { alarm, .. } = std::mem::take(self.of_session_mut(number));
+        rearm(&mut self.timers, Timer::Lease(number), alarm, None);
+    }
+
+    /// Takes a lease out of its session's hold; answers what is left.
+    #[inline(always)]
+    pub fn remove_lease(&mut self, package: &Package) -> &SessionIndex {
+        let session_index = &mut self.by_session[package.session as usize];
+        session_index.leases.remove(package.fence.0);
+        session_index.bytes -= package.bytes();
+        session_index.suspects -= u32::from(package.suspect);
+        session_index.running -= usize::from(package.is_running());
+        session_index
+    }
+
+    /// How many classes there would be with this subscription.
+    pub fn classes_with(&self, key: &ClassKey) -> usize {
+        self.class_by_key.len() + usize::from(!self.class_by_key.contains_key(key))
+    }
+
+    pub fn join_class(&mut self, number: SessionNo, session: &Session) {
+        let key = (session.queues.clone(), session.kinds.clone());
+        let class = match self.class_by_key.get(&key) {
+            Some(class) => *class,
+            None => {
+                // The number orders nothing, so any free one will do.
+                let free = self.classes.iter().position(|class| class.sessions == 0);
+                let class = free.unwrap_or(self.classes.len());
+                if free.is_none() {
+                    self.classes.push(Class::default());
+                }
+                self.classes[class].key = key.clone();
+                self.class_by_key.insert(key, class as ClassNo);
+                class as ClassNo
+            }
+        };
+        self.classes[class as usize].sessions += 1;
+        for queue in &session.queues {
+            let queue_index = self.of_queue_mut(*queue);
+            if let Err(place) = queue_index.classes.binary_search(&class) {
+                queue_index.classes.insert(place, class);
+            }
+            queue_index.sessions += 1;
+        }
+        self.note_limits(number, session);
+        let session_index = self.of_session_mut(number);
+        session_index.class = class;
+        session_index.names =
+            Some(Arc::new(Holder { worker: session.worker.clone(), session: Some(session.id.clone()) }));
+    }
+
+    /// See [`SessionIndex::limited`].
+    pub fn note_limits(&mut self, number: SessionNo, session: &Session) {
+        self.of_session_mut(number).limited = session.queues.iter().any(|queue| self.of_queue(*queue).limited);
+    }
+
+    pub fn leave_class(&mut self, number: SessionNo, session: &Session) {
+        self.withdraw(number);
+        let class_no = self.of_session(number).class;
+        let class = &mut self.classes[class_no as usize];
+        class.sessions -= 1;
+        let empty = class.sessions == 0;
+        if empty {
+            let key = std::mem::take(&mut class.key);
+            self.class_by_key.remove(&key);
+        }
+        for queue in &session.queues {
+            let queue_index = self.of_queue_mut(*queue);
+            queue_index.sessions -= 1;
+            if empty {
+                queue_index.classes.retain(|class| *class != class_no);
+            }
+        }
+    }
+
+    /// Takes the session from among those with credit.
+    fn withdraw(&mut self, number: SessionNo) {
+        let session_index = self.of_session_mut(number);
+        let (place, without_suspect, class) =
+            (session_index.place.take(), std::mem::take(&mut session_index.without_suspect), session_index.class);
+        if let Some(place) = place {
+            self.classes[class as usize].places(without_suspect).remove(&place);
+        }
+    }
+
+    /// Puts the session where its credit says, after anything about it changed. `leader_index`: that of the state.
+    #[inline(always)]
+    pub fn refresh(&mut self, leader_index: u64, number: SessionNo, session: &Session) {
+        let session_index = &mut self.by_session[number as usize];
+        // Withheld credit counts as used, or what was just taken back would return to the same hands.
+        let used = (session_index.leases.len() as u32).saturating_add(session.withheld);
+        let has_credit = session.is_attached(leader_index)
+            && !session.draining
+            && !session.silent
+            && (used < session.max_in_flight || mutant::is(Mutant::CreditWithoutEnd))
+            && !(session_index.limited && session_index.leases.len() >= session.max_running())
+            && session_index.bytes < session.max_in_flight_bytes;
+        let place = has_credit.then(|| Place {
+            share: ((u64::from(used) << 16) / u64::from(session.max_in_flight)) as u32,
+            served: session.served,
+            session: number,
+        });
+        let without_suspect = has_credit && session_index.suspects == 0;
+        if session_index.place == place && session_index.without_suspect == without_suspect {
+            return;
+        }
+        let gained =
+            (has_credit && session_index.place.is_none()) || (without_suspect && !session_index.without_suspect);
+        let class = &mut self.classes[session_index.class as usize];
+        if let Some(before) = std::mem::replace(&mut session_index.place, place) {
+            class.places(session_index.without_suspect).remove(&before);
+        }
+        session_index.without_suspect = without_suspect;
+        if let Some(place) = place {
+            class.places(without_suspect).insert(place);
+        }
+        if gained {
+            for queue in &session.queues {
+                if self.by_queue[*queue as usize].ready > 0 {
+                    self.candidates.insert(*queue);
+                }
+            }
+        }
+    }
+
+    /// A new leader: whoever was attached is not any more.
+    pub fn detach_all(&mut self) {
+        for class in &mut self.classes {
+            let (without_suspect, with_suspect) =
+                (std::mem::take(&mut class.without_suspect), std::mem::take(&mut class.with_suspect));
+            for place in without_suspect.iter().chain(with_suspect.iter()) {
+                let session_index = &mut self.by_session[place.session as usize];
+                session_index.place = None;
+                session_index.without_suspect = false;
+            }
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! What follows at the end of a command: deferred replies, updates of dependents, and batch callbacks.
+
+use std::sync::Arc;
+
+use wharf_base::types::{Cause, State as Phase, limits};
+
+use crate::index::Alarm;
+use crate::machine::Machine;
+use crate::model::scheduling::Cascade;
+use crate::model::view::FailureView;
+use crate::model::{Slot, truncate};
+
+impl Machine {
+    /// What follows from a command once its own packages are in place.
+    #[inline]
+    pub(crate) fn follow_up(&mut self) {
+        for package in std::mem::take(&mut self.pending.replies) {
+            self.send_reply(&package);
+        }
+        if !self.state.cascades.is_empty() {
+            self.run_cascades();
+        }
+        for name in std::mem::take(&mut self.pending.batches) {
+            self.finish_batch(&name);
+            // A callback may be overdue from the start. It has no batch or dependents, so nothing more follows.
+            self.expire_overdue();
+        }
+    }
+
+    /// Records why the cluster cancels a package.
+    pub(crate) fn note_cancellation(&mut self, slot: Slot, code: &str, message: &str) {
+        let (message, time) = (truncate(message, limits::MAX_MESSAGE_BYTES).into(), self.state.wall);
+        self.note_failure(
+            slot,
+            FailureView { cause: Cause::Released, message, code: code.into(), time, worker: "".into() },
+        );
+    }
+
+    /// Takes a bounded number of steps. `Advance` continues with the rest.
+    pub(crate) fn run_cascades(&mut self) {
+        for _ in 0..limits::MAX_CHANGES_A_COMMAND {
+            let Some(cascade) = self.state.cascades.front().cloned() else { return };
+            let waiting = (cascade.create_revision, 0)..=(cascade.create_revision, cascade.revision);
+            let mut waiting = self.index.dependents.range(waiting).map(|(edge, slot)| (*edge, *slot));
+            let (next, is_last) = (waiting.next(), waiting.next().is_none());
+            if is_last {
+                self.state.cascades.pop_front();
+            }
+            if let Some((edge, slot)) = next {
+                self.index.dependents.remove(&edge);
+                self.update_dependent(slot, &cascade);
+            }
+        }
+    }
+
+    fn update_dependent(&mut self, slot: Slot, outcome: &Cascade) {
+        let package = self.state.packages.at(slot);
+        let needs_it =
+            package.each_input().any(|input| input.awaits == outcome.create_revision && !input.is_predecessor);
+        if let Some(failure) = outcome.failure.as_ref().filter(|_| needs_it) {
+            self.note_cancellation(slot, "DEPENDENCY_FAILED", failure);
+            return self.finish(slot, Phase::Cancelled);
+        }
+        let (before, mut space) =
+            (package.bytes(), self.input_space(package.each_input().map(|input| input.result.len()).sum()));
+        let package = self.state.packages.at_mut(slot);
+        let inputs = package.carried_mut().inputs.iter_mut().flat_map(Arc::make_mut);
+        inputs
+            .filter(|input| input.awaits == outcome.create_revision)
+            .for_each(|input| input.receive(outcome, &mut space));
+        let (is_waiting, not_before) = (package.awaited().next().is_some(), package.body.not_before());
+        self.note_resize(slot, before);
+        match not_before {
+            _ if is_waiting => {}
+            Some(due) if due > self.state.wall => drop(self.index.alarms.insert((due, Alarm::Due(slot)))),
+            _ => self.make_ready(slot, None),
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! What an alert has to say, as packages with a JSON payload.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use wharf_base::types::{QueueName, limits};
+
+use crate::machine::Machine;
+use crate::model::alert::{ALERT, Alert, EVENT, Event, EventDetail, KIND, Notification, targets};
+use crate::model::body::{BodyOptions, PackageBody, Profile};
+use crate::model::package::OVERHEAD_BYTES;
+use crate::model::reject::{Reject, Result};
+use crate::model::{QueueNo, truncate};
+use crate::tables::ids::hash_of;
+
+impl Machine {
+    /// Tells it by packages: one for each place where the alert tells. Refused if one of the places has no room.
+    pub(crate) fn fire(&mut self, name: &QueueName, notification: Notification) -> Result<()> {
+        let Some(alert) = self.state.alerts.get(name).cloned() else { return Ok(()) };
+        let number = alert.fired + 1;
+        let payload = self.payload(&alert, number, &notification);
+        let targets: Vec<QueueNo> = targets(&alert.stored).filter_map(|target| self.index.queue(target)).collect();
+        self.check_alert_capacity(&targets, payload.len())?;
+        let event = match (&notification, &alert.stored.when) {
+            (Notification::Test, _) | (_, None) => "test",
+            (_, Some(when)) => Event::of(when).0.as_str(),
+        };
+        for target in targets {
+            let queue = self.state.queues.at(target).name.clone();
+            let stem = truncate(name.as_str(), limits::MAX_ID_BYTES - "#18446744073709551615".len());
+            let id = self.free_id(target, &format!("{stem}#{number}"), number);
+            let labels: Vec<(Box<str>, Box<str>)> =
+                vec![(ALERT.into(), name.as_str().into()), (EVENT.into(), event.into())];
+            let options = BodyOptions {
+                content_type: "application/json".into(),
+                labels: labels.into(),
+                ..BodyOptions::default()
+            };
+            let profile = Arc::new(Profile { queue, kind: KIND.into(), options });
+            let body = PackageBody::new(profile, id, None, self.state.wall, payload.as_bytes());
+            self.insert(target, body, hash_of(&payload));
+        }
+        let wall = self.state.wall;
+        if let Some(alert) = self.state.alerts.get_mut(name) {
+            let alert = Arc::make_mut(alert);
+            alert.fired = number;
+            alert.last = Some(wall);
+            match notification {
+                Notification::Events(..) => (alert.waiting, alert.latest) = (0, EventDetail::default()),
+                Notification::Raised(subject) => drop(alert.notified.insert(subject)),
+                Notification::Cleared(subject) => drop(alert.notified.remove(&subject)),
+                Notification::Test => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// As a submit is asked, but for seals: alerts must not fill memory.
+    fn check_alert_capacity(&mut self, targets: &[QueueNo], payload: usize) -> Result<()> {
+        let bytes = (payload + limits::MAX_ID_BYTES + OVERHEAD_BYTES) as u64;
+        for target in targets {
+            let queue = self.state.queues.at(*target);
+            let queue_index = self.index.of_queue(*target);
+            let full = |limit, unit| Reject::QueueFull { queue: queue.name.to_string(), limit, unit };
+            if queue_index.counted() >= queue.settings.max_packages {
+                return Err(full(queue.settings.max_packages, "packages"));
+            }
+            if queue_index.bytes.saturating_add(bytes) > queue.settings.max_bytes {
+                return Err(full(queue.settings.max_bytes, "bytes"));
+            }
+        }
+        if !self.reserve_memory(self.memory_cost(bytes, payload) * targets.len() as u64) {
+            return Err(self.over_budget());
+        }
+        Ok(())
+    }
+
+    /// What a firing says, as JSON.
+    fn payload(&self, alert: &Alert, number: u64, notification: &Notification) -> String {
+        let mut json = Json::begin();
+        json.text("alert", &alert.stored.name);
+        json.number("firing", number);
+        let event = alert.stored.when.as_ref().map_or("", |when| Event::of(when).0.as_str());
+        json.text("event", if *notification == Notification::Test { "test" } else { event });
+        match notification {
+            Notification::Events(count, occurrence) => {
+                json.text("state", "fired");
+                json.text("queue", &occurrence.queue);
+                if !occurrence.id.is_empty() {
+                    json.text("id", &occurrence.id);
+                }
+                json.text("detail", &occurrence.detail);
+                json.number("count", *count);
+            }
+            Notification::Raised(subject) | Notification::Cleared(subject) => {
+                json.text("state", if matches!(notification, Notification::Raised(_)) { "raised" } else { "cleared" });
+                if let Some((value, above, unit)) = self.measure(&alert.stored) {
+                    json.text("queue", subject);
+                    json.number("value", value);
+                    json.number("threshold", above);
+                    json.text("unit", unit);
+                } else {
+                    json.text("id", subject);
+                    json.text("detail", self.state.node_alarms.get(subject).map_or("", String::as_str));
+                }
+            }
+            Notification::Test => json.text("state", "fired"),
+        }
+        json.number("time_ms", self.state.wall.0);
+        json.end()
+    }
+}
+
+/// An object, written field by field: its bytes are part of the state, so no library decides them.
+struct Json(String);
+
+impl Json {
+    fn begin() -> Self {
+        Self("{".to_owned())
+    }
+
+    fn key(&mut self, key: &str) {
+        let comma = if self.0.len() > 1 { "," } else { "" };
+        let _ = write!(self.0, "{comma}\"{key}\":");
+    }
+
+    fn number(&mut self, key: &str, value: u64) {
+        self.key(key);
+        let _ = write!(self.0, "{value}");
+    }
+
+    fn text(&mut self, key: &str, value: &str) {
+        self.key(key);
+        self.0.push('"');
+        for c in value.chars() {
+            match c {
+                '"' | '\\' => self.0.extend(['\\', c]),
+                c if u32::from(c) < 0x20 => drop(write!(self.0, "\\u{:04x}", u32::from(c))),
+                c => self.0.push(c),
+            }
+        }
+        self.0.push('"');
+    }
+
+    fn end(mut self) -> String {
+        self.0.push('}');
+        self.0
+    }
+}

@@ -1,0 +1,322 @@
+//! Leases and the sessions that hold them: granting, what is in hand, ending, and who is to blame.
+
+use std::sync::Arc;
+
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{Cause, Fence, PackageId, State as Phase, Ticks, limits, mutant};
+
+use crate::lifecycle::finish::FailedAttempt;
+use crate::machine::Machine;
+use crate::model::effect::{Delivery, Effect, LeaseRef};
+use crate::model::package::{Package, Settlement};
+use crate::model::reject::{Reject, Result};
+use crate::model::{SessionNo, Slot, version};
+use crate::tables::ids::HashedId;
+
+/// What a settlement found.
+pub enum LeaseStatus {
+    /// The lease is current.
+    Current(Slot),
+    /// It was settled just so before: the recorded answer is OK.
+    AlreadySettled,
+}
+
+impl Machine {
+    /// Leases a ready package to a session; what goes out is the caller's to tell.
+    #[inline(always)]
+    pub(crate) fn lease(&mut self, slot: Slot, number: SessionNo) {
+        let (revision, now) = (self.state.next_revision(), self.state.clocks());
+        let package = self.state.packages.at_mut(slot);
+        let queue = self.state.queues.at_mut(package.queue);
+        let session = self.state.sessions.at_mut(number);
+        self.state.grants += 1;
+        queue.grants += 1;
+        session.served = self.state.grants;
+        self.index.unlink(slot, package);
+        package.end_turn();
+        package.session = number;
+        package.fence = Fence(revision.0);
+        package.ticks = Ticks(0);
+        package.revision = revision;
+        // While a hand is free, no prefetch waits for it.
+        if self.index.of_session(number).running < session.max_running() {
+            package.start_running(&queue.settings, now.ticks, 1);
+        }
+        package.phase = Phase::Leased;
+        self.index.link(slot, package);
+        self.index.add_lease(slot, package);
+        self.index.refresh(self.state.leader_index, number, session);
+        self.pending.changes.record(
+            (package, &queue.settings, now),
+            Some(Phase::Ready),
+            self.index.holder(number),
+            None,
+        );
+    }
+
+    /// A leased package as its holder gets it.
+    pub(crate) fn delivery(&self, slot: Slot) -> Delivery {
+        let package = self.state.packages.at(slot);
+        let settings = &self.state.queues.at(package.queue).settings;
+        Delivery {
+            body: package.body.clone(),
+            fence: package.fence,
+            lease_ms: settings.first_lease_ms(),
+            attempt: package.attempts + 1,
+            max_attempts: package.body.max_attempts().unwrap_or(settings.max_attempts),
+            priority: u32::from(package.level),
+            checkpoint: package.carried().map(|carried| carried.checkpoint.clone()).unwrap_or_default(),
+            inputs: package.inputs(),
+        }
+    }
+
+    /// Fills a session's free hands with its oldest prefetch, whose time begins now.
+    #[inline(never)]
+    fn promote(&mut self, number: SessionNo) {
+        while let session_index = self.index.of_session(number)
+            && session_index.running < self.state.sessions.at(number).max_running()
+            && let Some(slot) = session_index.leases.nth(session_index.running)
+        {
+            self.start_running(slot, 1);
+            self.index.of_session_mut(number).running += 1;
+        }
+    }
+
+    /// See [`Package::start_running`].
+    #[inline]
+    pub(crate) fn start_running(&mut self, slot: Slot, parts: u64) {
+        let package = self.state.packages.at_mut(slot);
+        package.start_running(&self.state.queues.at(package.queue).settings, self.state.ticks, parts);
+        self.index.arm_lease_timer(package.session, package.ticks);
+    }
+
+    /// Gives a running lease at least half its length from now, because its worker has reconnected. Only an extension
+    /// shows that the worker is making progress, so this works a limited number of times between extensions.
+    pub(crate) fn renew(&mut self, slot: Slot) {
+        let bounded = self.state.version >= version::BOUNDED;
+        let package = self.state.packages.at(slot);
+        let before = package.ticks;
+        if bounded && package.renewals() >= limits::MAX_LEASE_RENEWALS {
+            return self.index.arm_lease_timer(package.session, before);
+        }
+        self.start_running(slot, 2);
+        let package = self.state.packages.at_mut(slot);
+        if bounded && package.ticks > before {
+            package.extra().renewals += 1;
+        }
+    }
+
+    /// Moves a lease's end, within the queue's `max_run`; never nearer, so that a worker's own
+    /// heartbeat does not undo what its handler asked for.
+    pub(crate) fn extend_lease(&mut self, slot: Slot, by_ms: Option<u64>) {
+        if !self.state.packages.at(slot).is_running() {
+            return;
+        }
+        let (now, revision) = (self.state.ticks, self.state.next_revision());
+        let package = self.state.packages.at_mut(slot);
+        let settings = &self.state.queues.at(package.queue).settings;
+        let end = package.capped(settings.max_run_ms, now, now.plus(by_ms.unwrap_or(settings.lease_ms)));
+        package.ticks = package.ticks.max(end);
+        if package.renewals() > 0 {
+            package.extra().renewals = 0;
+        }
+        package.revision = revision;
+    }
+
+    /// Takes a lease out of its session's hold. The caller then moves the package on, and calls
+    /// [`Machine::after_release`].
+    #[inline(always)]
+    pub(crate) fn detach_lease(&mut self, slot: Slot) -> SessionNo {
+        let package = self.state.packages.at(slot);
+        let (number, queue) = (package.session, package.queue);
+        if self.index.remove_lease(package).has_prefetch() {
+            self.promote(number);
+        }
+        // The queue's own cap has room again.
+        if self.state.queues.at(queue).settings.max_in_flight > 0 {
+            self.index.candidates.insert(queue);
+        }
+        number
+    }
+
+    /// Which package a settlement means, by the fence alone. `holder`, who speaks, is only where to look first.
+    #[inline(always)]
+    pub(crate) fn lease_status(
+        &self,
+        holder: Option<SessionNo>,
+        queue: &str,
+        id: &PackageId,
+        fence: u64,
+        how: Settlement,
+    ) -> Result<LeaseStatus> {
+        let fence = Fence(fence);
+        if let Some(slot) = self.lease_of(holder, fence) {
+            let package = self.state.packages.at(slot);
+            // Its queue is at hand, and need not be sought among all.
+            let target = self.state.queues.at(package.queue);
+            if target.name.as_str() == queue && !target.deleting && package.body.id() == id {
+                return Ok(LeaseStatus::Current(slot));
+            }
+        }
+        self.lease_status_by_id(queue, id, fence, how)
+    }
+
+    /// The same where it is no lease of the speaker's.
+    fn lease_status_by_id(&self, queue: &str, id: &PackageId, fence: Fence, how: Settlement) -> Result<LeaseStatus> {
+        let number = self.queue_no(queue)?;
+        let named = HashedId::from(id);
+        if let Some(slot) = self.find(number, &named) {
+            let package = self.state.packages.at(slot);
+            return if package.phase == Phase::Leased && (package.fence == fence || mutant::is(Mutant::AcceptAnyFence)) {
+                Ok(LeaseStatus::Current(slot))
+            } else if package.settled == fence
+                && package.settlement == how
+                && fence.0 != 0
+                && !mutant::is(Mutant::ForgetSettlement)
+            {
+                Ok(LeaseStatus::AlreadySettled)
+            } else if package.phase.is_finished() {
+                Err(Reject::AlreadyFinished { state: package.phase })
+            } else {
+                Err(Reject::LeaseLost { current: package.fence })
+            };
+        }
+        let Some(tombstone) = self.find_tombstone(number, &named) else {
+            return Err(Reject::PackageNotFound { queue: queue.to_owned(), id: id.to_string() });
+        };
+        let same =
+            matches!((how, tombstone.phase), (Settlement::Done, Phase::Completed) | (Settlement::Failed, Phase::Dead));
+        if same && tombstone.fence == fence && fence.0 != 0 {
+            Ok(LeaseStatus::AlreadySettled)
+        } else {
+            Err(Reject::AlreadyFinished { state: tombstone.phase })
+        }
+    }
+
+    /// The lease that a session holds under this fence: few are held, and many packages wait.
+    fn lease_of(&self, holder: Option<SessionNo>, fence: Fence) -> Option<Slot> {
+        self.index.of_session(holder?).leases.get(fence.0)
+    }
+
+    /// Records how the holder ended its lease. One that did the work, well or not, did not die of the package.
+    #[inline(always)]
+    pub(crate) fn settle(&mut self, slot: Slot, how: Settlement) -> &mut Package {
+        let package = self.state.packages.at_mut(slot);
+        package.settled = package.fence;
+        package.settlement = how;
+        if how != Settlement::Released {
+            package.clear_suspicion();
+        }
+        package
+    }
+
+    pub(crate) fn lease_ref(&self, slot: Slot) -> LeaseRef {
+        let package = self.state.packages.at(slot);
+        LeaseRef { queue: package.body.queue().clone(), id: package.body.id().clone(), fence: package.fence }
+    }
+
+    /// Tells a live session that leases are gone without its doing.
+    pub(crate) fn revoke(&mut self, number: SessionNo, leases: Vec<LeaseRef>, reason: &'static str) {
+        let session = self.state.sessions.at(number);
+        if !leases.is_empty() && session.is_attached(self.state.leader_index) {
+            let (session, epoch) = (session.id.clone(), session.epoch);
+            self.pending.effects.push(Effect::Revoke { session, epoch, leases, reason });
+        }
+    }
+
+    /// The session's prefetch, youngest first.
+    pub(crate) fn prefetch(&self, number: SessionNo) -> Vec<Slot> {
+        let session_index = self.index.of_session(number);
+        session_index.leases.slots().rev().take(session_index.leases.len() - session_index.running).collect()
+    }
+
+    /// Takes back prefetch, youngest first: free, each to its old place.
+    pub(crate) fn reclaim_prefetch(&mut self, number: SessionNo, count: usize, reason: &'static str) -> usize {
+        let slots: Vec<_> = self.prefetch(number).into_iter().take(count).collect();
+        let leases = slots.iter().map(|slot| self.lease_ref(*slot)).collect();
+        self.revoke(number, leases, reason);
+        for slot in &slots {
+            self.detach_lease(*slot);
+            self.requeue(*slot, Cause::Reclaimed);
+        }
+        slots.len()
+    }
+
+    /// The lease in hand ran out: that package is charged, the prefetch goes back free, and the
+    /// session gets nothing until it is heard from. A stream is to be read: what it never read is charged
+    /// too, while what was granted to a call and never given to its caller is charged to nobody.
+    pub(crate) fn time_out(&mut self, slot: Slot) {
+        let package = self.state.packages.at(slot);
+        let (number, fence) = (package.session, package.fence);
+        let session = self.state.sessions.at_mut(number);
+        // Who calls for work is heard by that.
+        session.silent = !session.unary;
+        let unknown = session.unary && fence > session.received;
+        let worker = session.worker.clone();
+        self.reclaim_prefetch(number, usize::MAX, "a lease of this worker timed out");
+        let lease = self.lease_ref(slot);
+        self.revoke(number, vec![lease], "the lease timed out");
+        self.detach_lease(slot);
+        if unknown {
+            self.requeue(slot, Cause::Released);
+            self.after_release(number);
+            return;
+        }
+        let message = match self.state.version >= version::BOUNDED {
+            true => "the lease expired while the package was running",
+            false => "the lease ran out while the package was in hand",
+        };
+        self.fail_attempt(
+            slot,
+            &FailedAttempt {
+                cause: Cause::TimedOut,
+                message,
+                code: "",
+                worker,
+                permanent: false,
+                retry_delay_ms: None,
+            },
+        );
+        self.after_release(number);
+    }
+
+    /// Ends a lease that its worker no longer lists after reconnecting. `lost`: the worker had received it, so it has
+    /// probably crashed and restarted under the same session id.
+    pub(crate) fn forget_lease(&mut self, slot: Slot, lost: bool) {
+        let package = self.state.packages.at(slot);
+        let (ran, worker) = (lost && package.is_running(), self.state.sessions.at(package.session).worker.clone());
+        self.index.remove_lease(package);
+        if ran && package.losses() > limits::MAX_UNCOUNTED_LOSSES {
+            return self.fail_lost_attempt(slot, worker);
+        }
+        if ran {
+            self.count_loss(slot);
+        }
+        self.requeue(slot, Cause::Released);
+    }
+
+    pub(crate) fn count_loss(&mut self, slot: Slot) {
+        if self.state.version >= version::BOUNDED {
+            let extra = self.state.packages.at_mut(slot).extra();
+            extra.losses = extra.losses.saturating_add(1);
+        }
+    }
+
+    pub(crate) fn fail_lost_attempt(&mut self, slot: Slot, worker: Arc<str>) {
+        // The message is stored, so it is part of the machine version.
+        let message = match self.state.version >= version::BOUNDED {
+            true => "workers were lost repeatedly while running this package",
+            false => "the worker died twice with this package in hand",
+        };
+        let cause = Cause::WorkerLost;
+        self.fail_attempt(
+            slot,
+            &FailedAttempt { cause, message, code: "", worker, permanent: false, retry_delay_ms: None },
+        );
+    }
+
+    pub(crate) fn mark_suspect(&mut self, slot: Slot) {
+        let package = self.state.packages.at_mut(slot);
+        package.suspect = true;
+    }
+}

@@ -1,0 +1,21 @@
+//! Every change of a package's state: admission, leases, final states, derived packages and removal.
+
+pub mod admit;
+pub mod alerts;
+pub mod capacity;
+pub mod cascade;
+pub mod derive;
+pub mod finish;
+pub mod firing;
+pub mod forward;
+pub mod insert;
+pub mod lease;
+pub mod matching;
+pub mod origin;
+pub mod queues;
+pub mod redrive;
+pub mod retention;
+pub mod routing;
+pub mod session;
+pub mod transition;
+pub mod validate;

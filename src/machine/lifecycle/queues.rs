@@ -1,0 +1,125 @@
+//! Creates and removes queues.
+
+use wharf_base::types::{QueueName, Ticks, limits};
+
+use crate::index::Timer;
+use crate::machine::Machine;
+use crate::model::QueueNo;
+use crate::model::effect::Effect;
+use crate::model::queue::Queue;
+use crate::model::reject::{Reject, Result};
+use crate::model::settings::Settings;
+use crate::tables::tombstones::Tombstones;
+
+impl Machine {
+    pub(crate) fn check_queue_count(&self, planned: u64) -> Result<()> {
+        let limit = u64::from(self.state.cluster.max_queues);
+        if u64::from(self.state.queues.len()) + planned >= limit {
+            Err(Reject::TooManyQueues { limit })
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(crate) fn create_queue(&mut self, name: QueueName, settings: Settings) -> QueueNo {
+        let revision = self.state.next_revision();
+        let target = settings.dead_letter_queue.clone();
+        self.index.schemas += u64::from(settings.has_schema());
+        let number = self.state.queues.insert(Queue {
+            name: name.clone(),
+            settings,
+            paused: false,
+            sealed: false,
+            deleting: false,
+            revision,
+            submitted: 0,
+            completed: 0,
+            cancelled: 0,
+            expired: 0,
+            lease_ends: [0; 7],
+            grants: 0,
+            idle_since: self.state.ticks,
+            tombstones: Tombstones::new(),
+            old_tombstones: 0,
+            old_until: Ticks(0),
+            buckets: Default::default(),
+        });
+        self.index.queue_by_name.insert(name.clone(), number);
+        *self.index.of_queue_mut(number) = Default::default();
+        self.index.of_queue_mut(number).index_rate_limits(self.state.queues.at(number));
+        self.index.arm_queue(&self.state, number);
+        self.rewatch(&name);
+        self.refer(&target, true);
+        number
+    }
+
+    /// A queue that is made as it is named. One whose name nobody chose goes by itself, as the one before it did.
+    pub(crate) fn auto_create_queue(&mut self, name: QueueName) -> QueueNo {
+        let expire_after_idle_ms = if name.is_private() { limits::PRIVATE_QUEUE_IDLE_MS } else { 0 };
+        self.create_queue(name, Settings { expire_after_idle_ms, ..Settings::default() })
+    }
+
+    /// The time that the queue may be without a worker begins anew.
+    pub(crate) fn touch(&mut self, number: QueueNo) {
+        self.state.queues.at_mut(number).idle_since = self.state.ticks;
+        self.index.arm_queue(&self.state, number);
+    }
+
+    /// Counts who refers to a queue, and keeps it from being deleted.
+    pub(crate) fn refer(&mut self, target: &str, more: bool) {
+        let target = QueueName::parse(target).ok().and_then(|name| self.index.queue_by_name.get(&name).copied());
+        if let Some(target) = target {
+            let referred = &mut self.index.of_queue_mut(target).referred;
+            *referred = if more { *referred + 1 } else { *referred - 1 };
+        }
+    }
+
+    /// The queue is empty: forget it, and who subscribed to it.
+    pub(crate) fn forget_queue(&mut self, number: QueueNo) {
+        let name = self.state.queues.at(number).name.clone();
+        let sessions = self.state.sessions.iter();
+        let subscribers = sessions.filter(|(_, session)| session.queues.binary_search(&number).is_ok());
+        // Mostly there is none, and many queues may expire at one time.
+        let workers = self.index.of_queue(number).sessions as usize;
+        let subscribers: Vec<_> = subscribers.take(workers).map(|(session, _)| session).collect();
+        for session in subscribers {
+            let (id, epoch) = self.address(session);
+            let before = self.state.sessions.at(session).clone();
+            self.index.leave_class(session, &before);
+            let after = self.state.sessions.at_mut(session);
+            after.queues.retain(|queue| *queue != number);
+            let after = after.clone();
+            self.index.join_class(session, &after);
+            self.refresh(session);
+            if after.is_attached(self.state.leader_index) {
+                self.pending.effects.push(Effect::EndOfWork { session: id, epoch, queue: name.clone() });
+            }
+        }
+        self.pending.effects.push(Effect::QueueEnded { queue: name.clone() });
+        let queue = self.state.queues.remove(number);
+        self.refer(&queue.settings.dead_letter_queue, false);
+        self.index.schemas -= u64::from(queue.settings.has_schema());
+        self.index.queue_by_name.remove(&name);
+        self.index.tombstones -= queue.tombstones.len();
+        let queue_index = self.index.of_queue_mut(number);
+        let timers = [
+            (queue_index.finished_timer, Timer::Finished(number)),
+            (queue_index.tombstone_timer, Timer::Tombstone(number)),
+            (queue_index.idle_timer, Timer::Idle(number)),
+            (queue_index.bucket_timer, Timer::Bucket(number)),
+        ];
+        *queue_index = Default::default();
+        for (due, timer) in timers {
+            if let Some(due) = due {
+                self.index.timers.remove(&(due, timer));
+            }
+        }
+        self.index.candidates.remove(&number);
+        self.index.over_retention.remove(&number);
+        self.index.with_finished.remove(&number);
+        self.rewatch(&name);
+        self.state.next_revision();
+        // Many may expire at one time.
+        self.pending.work += 1;
+    }
+}

@@ -1,0 +1,110 @@
+//! Removes packages: when a queue keeps too many finished ones, when memory is needed, or on request.
+
+use wharf_base::types::{State as Phase, limits};
+
+use crate::machine::Machine;
+use crate::machine::preload::Lookahead;
+use crate::model::{QueueNo, Slot};
+use crate::tables::ids::{HashedId, IdTarget};
+use crate::tables::tombstones::Tombstone;
+
+impl Machine {
+    /// Takes a package away for good, leaving a tombstone if `keep_tombstone`.
+    #[inline(always)]
+    pub(crate) fn remove(&mut self, slot: Slot, keep_tombstone: bool) {
+        let package = self.state.packages.remove(slot);
+        let number = package.queue;
+        self.index.unlink(slot, &package);
+        self.index.forget(&package);
+        if !self.index.replacements.is_empty() {
+            self.index.replacements.remove(&slot);
+        }
+        let id_hash = HashedId::hash_of(package.body.id());
+        self.state.next_revision();
+        self.pending.work += 1;
+        if keep_tombstone {
+            let queue = self.state.queues.at_mut(number);
+            let position = queue.tombstones.push(Tombstone {
+                id_hash,
+                content_hash: package.content_hash,
+                fence: package.settled,
+                until: self.state.ticks.plus(queue.settings.dedup_window_ms),
+                phase: package.phase,
+            });
+            self.index.by_queue[number as usize]
+                .ids
+                .replace(self.index.id_entries.at(slot), IdTarget::Tombstone(position as u32));
+            self.index.tombstones += 1;
+        } else {
+            self.index.of_queue_mut(number).ids.remove(id_hash, IdTarget::Package(slot));
+        }
+        if !package.phase.is_finished() && self.index.of_queue(number).live() == 0 {
+            self.pending.emptied.push(number);
+        }
+    }
+
+    /// Finished packages beyond what the queue keeps go, first finished first, a bounded number a
+    /// command.
+    pub(crate) fn trim(&mut self, queue: QueueNo) {
+        let mut lookahead = Lookahead::default();
+        while self.index.exceeds_retention(&self.state, queue) && self.pending.work < limits::MAX_CHANGES_A_COMMAND * 2
+        {
+            if lookahead.is_over() {
+                lookahead = self.preload_trim(queue);
+            }
+            self.preload_next(&mut lookahead);
+            let Some((_, slot)) = self.index.of_queue(queue).finished.first() else { break };
+            self.remove(slot, true);
+        }
+        if self.index.exceeds_retention(&self.state, queue) {
+            self.index.over_retention.insert(queue);
+        } else {
+            self.index.over_retention.remove(&queue);
+        }
+        self.index.arm_queue(&self.state, queue);
+    }
+
+    /// Makes room in the memory budget: results first, then finished packages, queue by queue.
+    #[inline]
+    pub(crate) fn reserve_memory(&mut self, bytes: u64) -> bool {
+        self.memory_used().saturating_add(bytes) <= self.memory_budget() || self.evict(bytes)
+    }
+
+    #[cold]
+    fn evict(&mut self, bytes: u64) -> bool {
+        let budget = self.memory_budget();
+        let mut left = limits::MAX_CHANGES_A_COMMAND;
+        while self.memory_used().saturating_add(bytes) > budget && left > 0 {
+            let Some(queue) = self.index.with_finished.first().copied() else { break };
+            let Some((_, slot)) = self.index.of_queue(queue).finished.first() else { break };
+            self.remove(slot, true);
+            self.index.arm_queue(&self.state, queue);
+            left -= 1;
+        }
+        self.memory_used().saturating_add(bytes) <= budget
+    }
+
+    /// Results grow the state while nothing is submitted, so completions remove finished packages too.
+    pub(crate) fn evict_excess_results(&mut self) {
+        if self.exceeds_headroom(self.memory_used()) {
+            self.reserve_memory(0);
+        }
+    }
+
+    /// Like [`Machine::reserve_memory`], for packages that may exceed the budget by `allowance`.
+    pub(crate) fn reserve_memory_within(&mut self, bytes: u64, allowance: u64) -> bool {
+        self.reserve_memory(bytes) || {
+            let wanted = self.memory_needed().saturating_add(bytes);
+            allowance > 0 && wanted <= self.memory_budget().saturating_add(allowance)
+        }
+    }
+
+    /// What still waited ends as CANCELLED first, so that its outcome is told and kept. It pushes out no
+    /// other package: only what the sweep means goes.
+    pub(crate) fn end_and_remove(&mut self, slot: Slot, keep_tombstone: bool) {
+        if !self.state.packages.at(slot).phase.is_finished() {
+            self.end(slot, Phase::Cancelled, None, None);
+        }
+        self.remove(slot, keep_tombstone);
+    }
+}

@@ -1,0 +1,183 @@
+//! A session's credit, grace period and end, and what these do to its leases.
+
+use wharf_base::types::{Cause, Fence, Ticks, limits};
+
+use crate::index::Timer;
+use crate::machine::Machine;
+use crate::model::command::Speaker;
+use crate::model::effect::Effect;
+use crate::model::package::Package;
+use crate::model::reject::{Reject, Result};
+use crate::model::session::Session;
+use crate::model::{SessionNo, Slot};
+
+impl Machine {
+    /// A session that holds less: more credit, or, when it drains, its end.
+    pub(crate) fn after_release(&mut self, number: SessionNo) {
+        let session = self.state.sessions.at(number);
+        let empty = self.index.of_session(number).leases.is_empty();
+        // One without a stream hears of it by its next call.
+        let hears = !session.unary || session.is_attached(self.state.leader_index);
+        if session.draining && empty && hears {
+            self.remove_session(number, "drained");
+            return;
+        }
+        if session.unary && empty {
+            self.arm_grace(number);
+        }
+        self.refresh(number);
+    }
+
+    /// The session has no stream any more, or its call is over: its grace begins.
+    pub(crate) fn detach(&mut self, number: SessionNo) {
+        let before = self.state.sessions.at(number).clone();
+        self.disarm_grace(number, &before);
+        self.state.sessions.at_mut(number).detached = Some(self.state.ticks);
+        self.arm_grace(number);
+        self.state.next_revision();
+        self.refresh(number);
+    }
+
+    fn arm_grace(&mut self, number: SessionNo) {
+        if let Some(since) = self.state.sessions.at(number).detached {
+            let due = since.plus(self.state.cluster.session_grace_ms);
+            self.index.timers.insert((due, Timer::Grace(number)));
+        }
+    }
+
+    pub(crate) fn refresh(&mut self, number: SessionNo) {
+        self.index.refresh(self.state.leader_index, number, self.state.sessions.at(number));
+    }
+
+    /// The session that speaks, if its epoch is the current one. It is alive, and tells what arrived.
+    pub(crate) fn note_activity(&mut self, speaker: Option<&Speaker>) -> Result<SessionNo> {
+        let speaker = speaker.ok_or_else(|| Reject::SessionNotFound { session: String::new() })?;
+        let number = self.session_no(&speaker.session)?;
+        let session = self.state.sessions.at_mut(number);
+        if session.epoch.0 != speaker.epoch {
+            return Err(Reject::EpochOver { current: session.epoch.0 });
+        }
+        session.received = session.received.max(Fence(speaker.received_fence));
+        if session.silent {
+            session.silent = false;
+            self.refresh(number);
+        }
+        Ok(number)
+    }
+
+    /// A Done, Fail or SetCredit: withheld credit comes back.
+    pub(crate) fn restore_credit(&mut self, number: SessionNo) {
+        let session = self.state.sessions.at_mut(number);
+        if session.withheld > 0 {
+            session.withheld = 0;
+            self.refresh(number);
+        }
+    }
+
+    /// A session ends with all it holds. `died`: its worker is to blame for what it had in hand.
+    pub(crate) fn close(&mut self, number: SessionNo, died: bool, cause: Cause, reason: &'static str) {
+        if cause == Cause::WorkerLost {
+            self.note_loss(number);
+        }
+        let session = self.state.sessions.at(number);
+        let (received, worker) = (session.received, session.worker.clone());
+        let slots: Vec<Slot> = self.index.of_session(number).leases.slots().collect();
+        let held = slots.iter().map(|slot| self.state.packages.at(*slot));
+        // A worker that dies on receipt never confirms it, so repeated losses count as receipt.
+        let begun = |package: &Package| {
+            package.is_running() && (package.fence <= received || package.losses() >= limits::MAX_UNCOUNTED_LOSSES)
+        };
+        let guilty =
+            slots.iter().zip(held).find(|(_, package)| begun(package) && package.suspect).map(|(slot, _)| *slot);
+        let marks: Vec<bool> =
+            slots.iter().map(|slot| died && guilty.is_none() && begun(self.state.packages.at(*slot))).collect();
+        for (slot, mark) in slots.into_iter().zip(marks) {
+            // Nothing is promoted meanwhile: its time must not begin.
+            let package = self.state.packages.at(slot);
+            self.index.candidates.insert(package.queue);
+            self.index.remove_lease(package);
+            if died && guilty == Some(slot) {
+                self.fail_lost_attempt(slot, worker.clone());
+                continue;
+            }
+            if died && package.is_running() && package.fence > received {
+                self.count_loss(slot);
+            }
+            if mark {
+                self.mark_suspect(slot);
+            }
+            self.requeue(slot, cause);
+        }
+        self.remove_session(number, reason);
+    }
+
+    /// Forgets a session that holds nothing.
+    pub(crate) fn remove_session(&mut self, number: SessionNo, reason: &'static str) {
+        let session = self.state.sessions.at(number).clone();
+        if session.is_attached(self.state.leader_index) {
+            let (id, epoch) = (session.id.clone(), session.epoch);
+            self.pending.effects.push(Effect::SessionClosed { session: id, epoch, reason });
+        }
+        self.disarm_grace(number, &session);
+        self.leave(number, &session);
+        self.index.session_by_id.remove(&session.id);
+        self.index.forget_session(number);
+        self.state.sessions.remove(number);
+        self.state.next_revision();
+    }
+
+    pub(crate) fn disarm_grace(&mut self, number: SessionNo, session: &Session) {
+        if let Some(since) = session.detached {
+            let due = since.plus(self.state.cluster.session_grace_ms);
+            self.index.timers.remove(&(due, Timer::Grace(number)));
+        }
+    }
+
+    /// Sorts a session's leases anew into those in hand and prefetch, each deadline at least half a
+    /// lease from now: after a Hello, which may bring another `concurrency`.
+    pub(crate) fn reassign_running(&mut self, number: SessionNo) {
+        let max_running = self.state.sessions.at(number).max_running();
+        let slots: Vec<Slot> = self.index.of_session(number).leases.slots().collect();
+        self.index.of_session_mut(number).running = slots.len().min(max_running);
+        for (place, slot) in slots.into_iter().enumerate() {
+            if place < max_running {
+                match self.state.packages.at(slot).is_running() {
+                    true => self.renew(slot),
+                    false => self.start_running(slot, 1),
+                }
+            } else {
+                self.state.packages.at_mut(slot).ticks = Ticks(0);
+            }
+        }
+    }
+
+    /// Its queues have one worker more.
+    pub(crate) fn join(&mut self, number: SessionNo) {
+        let session = self.state.sessions.at(number);
+        self.index.join_class(number, session);
+        for queue in &session.queues {
+            self.index.arm_queue(&self.state, *queue);
+        }
+    }
+
+    /// Its queues have one worker less.
+    pub(crate) fn leave(&mut self, number: SessionNo, session: &Session) {
+        self.index.leave_class(number, session);
+        for queue in &session.queues {
+            if self.index.of_queue(*queue).sessions == 0 {
+                self.touch(*queue);
+            }
+        }
+    }
+
+    /// After a change of leader everybody has `failover_grace` instead, and then [`Machine::close_stale`] comes by.
+    pub(crate) fn is_in_failover_grace(&self, number: SessionNo) -> bool {
+        let comes = self.state.failover_armed || self.state.stale_cursor.is_some_and(|next| next <= number);
+        comes && self.state.sessions.at(number).attached < self.state.leader_index
+    }
+
+    /// It holds leases that run on without a stream; its grace counts again once they have ended.
+    pub(crate) fn has_unary_leases(&self, number: SessionNo) -> bool {
+        self.state.sessions.at(number).unary && !self.index.of_session(number).leases.is_empty()
+    }
+}

@@ -1,0 +1,126 @@
+//! The memory and deduplication budgets in force: the configured ones, capped by what the smallest node can hold.
+
+use wharf_base::types::limits;
+
+use crate::machine::Machine;
+use crate::model::package::Package;
+use crate::model::payload::PayloadBytes;
+use crate::model::reject::Reject;
+use crate::model::{overhead, version};
+
+/// Packages get this share of a node's memory. A node holds two states while it installs a snapshot, and the allocator
+/// rounds sizes up.
+const PACKAGES_DIVISOR: u64 = 3;
+/// One tombstone is allowed for this much memory. It takes about a quarter of that.
+const BYTES_PER_TOMBSTONE: u64 = 256;
+/// What is kept of a failure message while the budget and its headroom are exceeded.
+const SHORT_FAILURE_BYTES: usize = 100;
+/// A checkpoint of this size is always accepted.
+const SMALL_CHECKPOINT_BYTES: usize = 256;
+
+impl Machine {
+    /// The smallest memory limit among the members, as the leader last recorded it. 0: none has a limit.
+    pub fn node_memory(&self) -> u64 {
+        self.state.node_memory
+    }
+
+    /// The bytes of packages above which submits are refused.
+    #[inline]
+    pub fn memory_budget(&self) -> u64 {
+        self.state.cluster.memory_budget_bytes.min(self.usable_memory() / PACKAGES_DIVISOR)
+    }
+
+    /// The bytes that count against the memory budget.
+    #[inline]
+    pub(crate) fn memory_used(&self) -> u64 {
+        self.index.bytes - self.payload_bytes() + self.counted(self.index.overhead)
+    }
+
+    /// How much of this [`overhead`] counts against the memory budget.
+    #[inline(always)]
+    pub(crate) fn counted(&self, overhead: u64) -> u64 {
+        if self.state.version >= version::FULL_ACCOUNTING { overhead } else { 0 }
+    }
+
+    /// The same without finished packages, which are removed to make room.
+    #[inline]
+    pub(crate) fn memory_needed(&self) -> u64 {
+        self.memory_used() - self.index.finished_bytes - self.counted(self.index.finished_overhead)
+    }
+
+    /// How much counts against the memory budget of a package of `bytes` with a payload of this length.
+    #[inline(always)]
+    pub(crate) fn memory_cost(&self, bytes: u64, payload_len: usize) -> u64 {
+        let can_move = self.has_payload_files() && payload_len > limits::INLINE_PAYLOAD_BYTES;
+        if can_move { bytes - payload_len as u64 } else { bytes }
+    }
+
+    /// Whether the state is within a tenth of a budget that the nodes' memory has lowered.
+    pub fn is_near_node_memory(&self) -> bool {
+        let near = |used: u64, budget: u64, configured: u64| budget < configured && used >= budget - budget / 10;
+        let (cluster, live) = (&self.state.cluster, self.memory_needed());
+        near(live, self.memory_budget(), cluster.memory_budget_bytes)
+            || near(self.index.tombstones, self.dedup_budget(), cluster.dedup_budget)
+    }
+
+    #[inline]
+    pub(crate) fn dedup_budget(&self) -> u64 {
+        self.state.cluster.dedup_budget.min(self.usable_memory() / BYTES_PER_TOMBSTONE)
+    }
+
+    #[inline]
+    fn usable_memory(&self) -> u64 {
+        match self.state.node_memory {
+            0 => u64::MAX,
+            bytes => bytes - limits::NODE_BASE_MEMORY_BYTES.min(bytes - bytes / 4),
+        }
+    }
+
+    pub(crate) fn exceeds_headroom(&self, bytes: u64) -> bool {
+        let budget = self.memory_budget();
+        self.state.version >= version::FULL_ACCOUNTING
+            && bytes > budget.saturating_add(budget / limits::COMPLETION_HEADROOM_DIVISOR)
+    }
+
+    /// A failure cannot be refused, and every waiting package can fail, so its message is shortened instead.
+    pub(crate) fn max_failure_bytes(&self) -> usize {
+        if self.exceeds_headroom(self.memory_needed()) { SHORT_FAILURE_BYTES } else { limits::MAX_MESSAGE_BYTES }
+    }
+
+    /// Refusing a checkpoint delays work that would free memory, so the limit is half of a node's memory and not the budget.
+    pub(crate) fn checkpoint_fits(&self, package: &Package, len: usize) -> bool {
+        self.state.version < version::FULL_ACCOUNTING
+            || len <= package.carried().map_or(0, |carried| carried.checkpoint.len()).max(SMALL_CHECKPOINT_BYTES)
+            || self.memory_needed() <= self.usable_memory() / 2
+    }
+
+    pub(crate) fn over_budget(&self) -> Reject {
+        Reject::MemoryBudget { limit_bytes: self.memory_budget() }
+    }
+
+    /// By how much the packages that a completion creates may exceed the memory budget. `freed`: the package that it
+    /// completes. A completion that does not grow the state always fits.
+    pub(crate) fn completion_allowance(&self, freed: &Package) -> u64 {
+        if self.state.version < version::BOUNDED {
+            return 0;
+        }
+        let budget = self.memory_budget();
+        let excess = self.memory_needed().saturating_sub(budget);
+        excess.max(budget / limits::COMPLETION_HEADROOM_DIVISOR)
+            + self.memory_cost(freed.bytes(), freed.body.payload_len())
+            + self.counted(overhead::of(freed))
+    }
+
+    /// Whether payloads may move to disk.
+    #[inline(always)]
+    pub fn has_payload_files(&self) -> bool {
+        self.state.version >= version::PAYLOAD_FILES
+    }
+
+    /// The bytes of the payloads that may move to disk, or have moved.
+    #[inline(always)]
+    pub(crate) fn payload_bytes(&self) -> u64 {
+        let PayloadBytes { cached, shared: _, stored } = self.index.payloads;
+        if self.has_payload_files() { cached + stored } else { 0 }
+    }
+}

@@ -1,0 +1,343 @@
+//! The immutable part of a package: its id, payload and options.
+
+use std::fmt;
+use std::mem::size_of;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use triomphe::{ArcUnion, ArcUnionBorrow, ThinArc};
+use wharf_base::types::fetch::fetch_bytes;
+use wharf_base::types::stored::StoredPayload;
+use wharf_base::types::{PackageId, QueueName, Wall, limits};
+
+use crate::model::payload::{SharedPayload, StoredRef};
+use crate::model::scheduling::Relations;
+
+/// What a package's submitter set; shared by reference between state, views and deliveries. There are
+/// millions of them, so each is one allocation, and what many have in common stands apart.
+#[derive(Clone)]
+pub struct PackageBody(ThinArc<BodyHead, u8>);
+
+/// A payload that is in a file, or in memory and shared by the copies of a publish.
+type External = ArcUnion<StoredPayload, SharedPayload>;
+
+struct BodyHead {
+    profile: Arc<Profile>,
+    id: PackageId,
+    create: Wall,
+    priority: Option<u8>,
+    /// Of its payload, id and options: many ask for them.
+    bytes: u32,
+    /// Set if the payload is not behind this head.
+    external: Option<External>,
+}
+
+/// What packages have in common: those of one queue and kind without options share theirs, and so do those that follow each
+/// other with the same.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Profile {
+    pub queue: QueueName,
+    pub kind: Arc<str>,
+    pub options: BodyOptions,
+}
+
+/// What few submitters set.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BodyOptions {
+    pub content_type: Box<str>,
+    pub labels: Box<[(Box<str>, Box<str>)]>,
+    pub not_before: Option<Wall>,
+    pub expire: Option<Wall>,
+    pub max_attempts: Option<u32>,
+    /// Where to tell of its end, whatever that is.
+    pub reply_to: Option<QueueName>,
+    /// Where its result goes: the name of a queue, or a subject.
+    pub forward_to: Option<Box<str>>,
+    /// Set if the package has a group, a unique key, a batch or dependencies.
+    pub relations: Option<Box<Relations>>,
+}
+
+/// What a label takes in memory besides its texts. Fixed.
+pub const LABEL_BYTES: usize = 32;
+
+impl PackageBody {
+    /// The payload is copied: a slice of a message would keep the whole message in memory.
+    #[inline(always)]
+    pub fn new(profile: Arc<Profile>, id: PackageId, priority: Option<u8>, create: Wall, payload: &[u8]) -> Self {
+        let bytes = (payload.len() + id.len() + profile.options.bytes()) as u32;
+        Self(ThinArc::from_header_and_slice(BodyHead { profile, id, create, priority, bytes, external: None }, payload))
+    }
+
+    /// A body whose payload is in a file.
+    pub fn on_disk(
+        profile: Arc<Profile>,
+        id: PackageId,
+        priority: Option<u8>,
+        create: Wall,
+        at: impl Into<StoredRef>,
+    ) -> Self {
+        Self::external(profile, id, priority, create, External::from_first(at.into()))
+    }
+
+    pub(crate) fn external(
+        profile: Arc<Profile>,
+        id: PackageId,
+        priority: Option<u8>,
+        create: Wall,
+        payload: External,
+    ) -> Self {
+        let len = match payload.borrow() {
+            ArcUnionBorrow::First(stored) => stored.location().len as usize,
+            ArcUnionBorrow::Second(shared) => shared.bytes().len(),
+        };
+        let bytes = (len + id.len() + profile.options.bytes()) as u32;
+        let head = BodyHead { profile, id, create, priority, bytes, external: Some(payload) };
+        Self(ThinArc::from_header_and_slice(head, &[]))
+    }
+
+    #[inline]
+    fn head(&self) -> &BodyHead {
+        &self.0.header.header
+    }
+
+    /// Asks for the memory of all but its payload, which is wanted soon.
+    #[inline]
+    pub fn fetch(&self) {
+        // With the count of references before it, and the payload's length behind.
+        fetch_bytes(self.0.heap_ptr().cast(), size_of::<(usize, BodyHead, usize)>());
+    }
+
+    /// The same of its payload's beginning: what follows, the processor asks for by itself.
+    #[inline]
+    pub fn fetch_payload(&self) {
+        fetch_bytes(self.0.slice.as_ptr(), self.0.slice.len().min(512));
+    }
+
+    #[inline]
+    pub fn profile(&self) -> &Arc<Profile> {
+        &self.head().profile
+    }
+
+    #[inline]
+    pub fn queue(&self) -> &QueueName {
+        &self.profile().queue
+    }
+
+    #[inline]
+    pub fn id(&self) -> &PackageId {
+        &self.head().id
+    }
+
+    #[inline]
+    pub fn kind(&self) -> &Arc<str> {
+        &self.profile().kind
+    }
+
+    /// # Panics
+    /// If the payload is [in a file](Self::stored). Load it first.
+    #[inline]
+    pub fn payload(&self) -> &[u8] {
+        assert!(self.stored().is_none(), "the payload is on disk and was not loaded");
+        self.in_memory()
+    }
+
+    #[inline]
+    fn in_memory(&self) -> &[u8] {
+        self.shared().map_or(&self.0.slice, SharedPayload::bytes)
+    }
+
+    /// The payload, if it is in memory and belongs to all copies of a publish.
+    #[inline]
+    pub fn shared(&self) -> Option<&SharedPayload> {
+        Some(self.head().external.as_ref()?.as_second()?.get())
+    }
+
+    /// The payload's copy in a file, even if it is in memory too.
+    pub fn durable(&self) -> Option<&StoredPayload> {
+        self.stored().or_else(|| self.shared()?.stored().map(|stored| &**stored))
+    }
+
+    /// About how many packages share the payload on this node. `apply` must not use it.
+    pub fn payload_owners(&self) -> usize {
+        self.head().external.as_ref().map_or(1, ArcUnion::strong_count)
+    }
+
+    /// Where the payload is, if it is not in memory.
+    #[inline]
+    pub fn stored(&self) -> Option<&StoredPayload> {
+        Some(self.head().external.as_ref()?.as_first()?.get())
+    }
+
+    #[inline]
+    pub fn payload_len(&self) -> usize {
+        self.stored().map_or_else(|| self.in_memory().len(), |stored| stored.location().len as usize)
+    }
+
+    /// The payload's length if it is in memory and large enough to move to disk, otherwise 0.
+    #[inline]
+    pub fn cached_bytes(&self) -> u64 {
+        let len = self.in_memory().len();
+        if len > limits::INLINE_PAYLOAD_BYTES { len as u64 } else { 0 }
+    }
+
+    /// Payload, id and options.
+    pub fn bytes(&self) -> usize {
+        self.head().bytes as usize
+    }
+
+    #[inline]
+    pub fn create(&self) -> Wall {
+        self.head().create
+    }
+
+    /// What its submitter chose; none: the queue's default.
+    pub fn priority(&self) -> Option<u8> {
+        self.head().priority
+    }
+
+    pub fn content_type(&self) -> &str {
+        &self.options().content_type
+    }
+
+    pub fn labels(&self) -> &[(Box<str>, Box<str>)] {
+        &self.options().labels
+    }
+
+    pub fn not_before(&self) -> Option<Wall> {
+        self.options().not_before
+    }
+
+    pub fn expire(&self) -> Option<Wall> {
+        self.options().expire
+    }
+
+    pub fn max_attempts(&self) -> Option<u32> {
+        self.options().max_attempts
+    }
+
+    pub fn reply_to(&self) -> Option<&QueueName> {
+        self.options().reply_to.as_ref()
+    }
+
+    pub fn forward_to(&self) -> Option<&str> {
+        self.options().forward_to.as_deref()
+    }
+
+    #[inline(always)]
+    pub fn relations(&self) -> Option<&Relations> {
+        self.options().relations.as_deref()
+    }
+
+    #[inline(always)]
+    pub fn group(&self) -> Option<&Arc<str>> {
+        self.relations()?.group.as_ref()
+    }
+
+    pub fn unique_key(&self) -> Option<&Arc<str>> {
+        self.relations()?.unique.as_ref()
+    }
+
+    pub fn batch(&self) -> Option<&Arc<str>> {
+        self.relations()?.batch.as_ref()
+    }
+
+    pub fn options(&self) -> &BodyOptions {
+        &self.profile().options
+    }
+
+    /// The payload for whoever sends it: not copied, the body lives as long.
+    pub fn share_payload(&self) -> Bytes {
+        struct Shared(PackageBody);
+        impl AsRef<[u8]> for Shared {
+            fn as_ref(&self) -> &[u8] {
+                self.0.payload()
+            }
+        }
+        if self.payload().is_empty() { Bytes::new() } else { Bytes::from_owner(Shared(self.clone())) }
+    }
+
+    /// The same with another profile.
+    pub fn with_profile(&self, profile: Profile) -> Self {
+        self.copy(Arc::new(profile), self.id().clone(), self.create())
+    }
+
+    /// Another package with this one's payload and priority.
+    pub(crate) fn copy(&self, profile: Arc<Profile>, id: PackageId, create: Wall) -> Self {
+        match &self.head().external {
+            Some(payload) => Self::external(profile, id, self.priority(), create, payload.clone()),
+            None => Self::new(profile, id, self.priority(), create, self.payload()),
+        }
+    }
+
+    /// The same with this payload in memory.
+    pub fn with_payload(&self, payload: &[u8]) -> Self {
+        let BodyHead { profile, id, create, priority, bytes, .. } = self.head();
+        let bytes = (*bytes as usize - self.payload_len() + payload.len()) as u32;
+        let (profile, id, create, priority) = (profile.clone(), id.clone(), *create, *priority);
+        Self(ThinArc::from_header_and_slice(BodyHead { profile, id, create, priority, bytes, external: None }, payload))
+    }
+
+    /// The same without its payload.
+    pub fn without_payload(&self) -> Self {
+        self.with_payload(&[])
+    }
+}
+
+impl BodyOptions {
+    /// None is given.
+    pub fn is_empty(&self) -> bool {
+        let Self { content_type, labels, not_before, expire, max_attempts, reply_to, forward_to, relations } = self;
+        content_type.is_empty()
+            && relations.is_none()
+            && labels.is_empty()
+            && matches!((not_before, expire, max_attempts, reply_to, forward_to), (None, None, None, None, None))
+    }
+
+    /// Of all that may be long.
+    pub fn bytes(&self) -> usize {
+        let labels: usize = self.labels.iter().map(|(key, value)| key.len() + value.len() + LABEL_BYTES).sum();
+        let reply_to = self.reply_to.as_ref().map_or(0, |queue| queue.as_str().len());
+        let forward_to = self.forward_to.as_ref().map_or(0, |to| to.len());
+        self.content_type.len() + labels + reply_to + forward_to + self.relations.as_deref().map_or(0, Relations::bytes)
+    }
+}
+
+impl Profile {
+    /// The same with these options.
+    pub fn with(self: &Arc<Self>, options: BodyOptions) -> Arc<Self> {
+        if self.options == options {
+            return self.clone();
+        }
+        Arc::new(Self { queue: self.queue.clone(), kind: self.kind.clone(), options })
+    }
+
+    /// The same without options.
+    pub fn plain(self: &Arc<Self>) -> Arc<Self> {
+        self.with(BodyOptions::default())
+    }
+}
+
+impl PartialEq for PackageBody {
+    fn eq(&self, other: &Self) -> bool {
+        let BodyHead { profile, id, create, priority, bytes: _, external: _ } = self.head();
+        (profile, id, *create, *priority) == (other.profile(), other.id(), other.create(), other.priority())
+            && (self.stored(), self.in_memory()) == (other.stored(), other.in_memory())
+    }
+}
+
+impl Eq for PackageBody {}
+
+impl fmt::Debug for PackageBody {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The same wherever the payload is.
+        let crc = self.stored().map_or_else(|| crc32c::crc32c(self.in_memory()), |stored| stored.location().crc);
+        let payload = match self.payload_len() {
+            len if len > limits::INLINE_PAYLOAD_BYTES => format!("{len} bytes, crc32c {crc:08x}"),
+            _ => self.0.slice.escape_ascii().to_string(),
+        };
+        let BodyHead { profile, id, create, priority, .. } = self.head();
+        let mut shown = f.debug_struct("PackageBody");
+        shown.field("id", id).field("profile", profile).field("create", create);
+        shown.field("priority", priority).field("payload", &payload).finish()
+    }
+}

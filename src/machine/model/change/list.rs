@@ -1,0 +1,278 @@
+//! The changes of one batch, as they are kept. There are three for each package, written to memory that is in no cache and
+//! freed long after: so each is one row of a cache line, and counts no reference. What neighbours have in common stands beside them, once.
+
+use std::fmt;
+use std::mem::size_of;
+use std::sync::Arc;
+
+use wharf_base::types::fetch::fetch_line;
+use wharf_base::types::{Fence, PackageId, Revision, State as Phase, Wall};
+
+use crate::model::body::Profile;
+use crate::model::change::{Change, Holder, LeaseEnd};
+use crate::model::package::Carried;
+
+/// What a change takes that has nothing in common with the one before it.
+pub(crate) const ALONE_BYTES: usize = size_of::<Row>() + size_of::<Common>();
+/// A holder is sought among so many of the latest: sessions take turns.
+const HOLDERS_SOUGHT: usize = 8;
+/// The place of no holder, and of nothing that is carried.
+const NOWHERE: u32 = u32::MAX;
+
+/// See the module. In the order of revisions.
+#[derive(Default)]
+pub struct ChangeList {
+    /// The revision of the first.
+    first: u64,
+    rows: Vec<Row>,
+    commons: Vec<Common>,
+    holders: Vec<Arc<Holder>>,
+    carried: Vec<Arc<Carried>>,
+    /// The sum of [`Change::bytes`].
+    bytes: usize,
+    /// Some id has memory of its own.
+    has_long_ids: bool,
+}
+
+/// To look at each row for something to free would be to wait for all of their memory once more.
+impl Drop for ChangeList {
+    fn drop(&mut self) {
+        if !self.has_long_ids {
+            std::mem::forget(self.rows.drain(..));
+        }
+    }
+}
+
+struct Row {
+    id: PackageId,
+    fence: Fence,
+    create_revision: Revision,
+    /// Its revision, counted from the first: the work of a batch is bounded.
+    step: u32,
+    attempts: u32,
+    /// Places in the lists of those names.
+    common: u32,
+    holder: u32,
+    carried: u32,
+    from: Option<Phase>,
+    to: Phase,
+    lease_end: Option<LeaseEnd>,
+}
+
+struct Common {
+    profile: Arc<Profile>,
+    /// Of the profile's options.
+    options_bytes: u32,
+    history: u32,
+    priority: u32,
+    max_attempts: u32,
+    create: Wall,
+    time: Wall,
+    until: Option<Wall>,
+}
+
+impl Common {
+    fn of(change: &Change<'_>) -> Self {
+        let &Change { profile, history, priority, max_attempts, create, time, until, .. } = change;
+        let options_bytes = profile.options.bytes() as u32;
+        Self { profile: profile.clone(), options_bytes, history, priority, max_attempts, create, time, until }
+    }
+
+    #[inline]
+    fn is_of(&self, change: &Change<'_>) -> bool {
+        let Self { profile, options_bytes: _, history, priority, max_attempts, create, time, until } = self;
+        Arc::ptr_eq(profile, change.profile)
+            && (*history, *priority, *max_attempts) == (change.history, change.priority, change.max_attempts)
+            && (*create, *time, *until) == (change.create, change.time, change.until)
+    }
+}
+
+impl ChangeList {
+    /// Makes room for so many more.
+    pub fn reserve(&mut self, changes: usize) {
+        self.rows.reserve(changes);
+    }
+
+    /// How many it has room for.
+    pub fn capacity(&self) -> usize {
+        self.rows.capacity()
+    }
+
+    /// Gives back room of which much is unused: it may be kept for long.
+    pub fn trim(&mut self) {
+        trim(&mut self.rows);
+        trim(&mut self.commons);
+        trim(&mut self.holders);
+        trim(&mut self.carried);
+    }
+
+    /// Adds one that is later than all before.
+    #[inline(always)]
+    pub fn push(&mut self, change: Change<'_>) {
+        if self.rows.is_empty() {
+            self.first = change.revision.0;
+        }
+        if !self.commons.last().is_some_and(|common| common.is_of(&change)) {
+            self.commons.push(Common::of(&change));
+        }
+        let common = self.commons.len() - 1;
+        self.bytes += change.own_bytes() + self.commons[common].options_bytes as usize;
+        self.has_long_ids |= !change.id.is_in_place();
+        fetch_line(self.rows.as_ptr_range().end.wrapping_add(6));
+        self.rows.push(Row {
+            id: change.id.clone(),
+            fence: change.fence,
+            create_revision: change.create_revision,
+            step: u32::try_from(change.revision.0 - self.first).expect("a batch changes a bounded number of packages"),
+            attempts: change.attempts,
+            common: common as u32,
+            holder: place(&mut self.holders, change.holder, HOLDERS_SOUGHT),
+            carried: place(&mut self.carried, change.carried, 0),
+            from: change.from,
+            to: change.to,
+            lease_end: change.lease_end,
+        });
+    }
+
+    pub fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// About what it keeps in memory at most: the sum of [`Change::bytes`].
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The revision of the last.
+    pub fn latest(&self) -> Option<Revision> {
+        self.rows.last().map(|row| self.revision(row))
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Change<'_>> {
+        self.from(Revision(0))
+    }
+
+    /// Those of this revision and later.
+    pub fn from(&self, revision: Revision) -> impl Iterator<Item = Change<'_>> + Clone {
+        let is_whole = revision.0 <= self.first;
+        let begin = if is_whole { 0 } else { self.rows.partition_point(|row| self.revision(row) < revision) };
+        self.rows[begin..].iter().map(|row| self.change(row))
+    }
+
+    fn revision(&self, row: &Row) -> Revision {
+        Revision(self.first + u64::from(row.step))
+    }
+
+    #[inline(always)]
+    fn change<'a>(&'a self, row: &'a Row) -> Change<'a> {
+        let common = &self.commons[row.common as usize];
+        Change {
+            revision: self.revision(row),
+            from: row.from,
+            to: row.to,
+            lease_end: row.lease_end,
+            history: common.history,
+            profile: &common.profile,
+            id: &row.id,
+            create: common.create,
+            priority: common.priority,
+            max_attempts: common.max_attempts,
+            attempts: row.attempts,
+            fence: row.fence,
+            holder: self.holders.get(row.holder as usize),
+            time: common.time,
+            until: common.until,
+            create_revision: row.create_revision,
+            carried: self.carried.get(row.carried as usize),
+        }
+    }
+}
+
+/// Where it stands in the list: among so many of the last, or from now on behind them.
+#[inline]
+fn place<T>(list: &mut Vec<Arc<T>>, item: Option<&Arc<T>>, sought: usize) -> u32 {
+    let Some(item) = item else { return NOWHERE };
+    if let Some(back) = list.iter().rev().take(sought).position(|known| Arc::ptr_eq(known, item)) {
+        return (list.len() - 1 - back) as u32;
+    }
+    list.push(item.clone());
+    (list.len() - 1) as u32
+}
+
+fn trim<T>(list: &mut Vec<T>) {
+    if list.capacity() > list.len() + list.len() / 4 {
+        list.shrink_to_fit();
+    }
+}
+
+impl<'a> FromIterator<Change<'a>> for ChangeList {
+    fn from_iter<I: IntoIterator<Item = Change<'a>>>(changes: I) -> Self {
+        let mut list = Self::default();
+        changes.into_iter().for_each(|change| list.push(change));
+        list
+    }
+}
+
+/// The changes alone: what they share differs from node to node.
+impl fmt::Debug for ChangeList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.iter()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wharf_base::types::{Blob, Cause, QueueName};
+
+    use super::*;
+    use crate::tables::ids::hash_of;
+    use crate::view::BodyOptions;
+
+    #[test]
+    fn it_gives_what_it_was_given_whatever_neighbours_share() {
+        let plain = Profile { queue: QueueName::parse("q").unwrap(), kind: "".into(), options: Default::default() };
+        let plain = Arc::new(plain);
+        let profiles = [plain.with(BodyOptions { content_type: "a/b".into(), ..Default::default() }), plain];
+        let holder = |number: usize| Arc::new(Holder { worker: number.to_string().into(), session: None });
+        let holders: Vec<_> = (0..2 * HOLDERS_SOUGHT).map(holder).collect();
+        let carried =
+            [1, 2].map(|size| Arc::new(Carried { result: Blob::copied(&vec![7; size]), ..Default::default() }));
+        let ids = ["a", "01a20e32-c931-7b7d-adb0-6221947be5b6", &"x".repeat(100)].map(PackageId::from);
+        let change = |step: u64| {
+            // Each field is another than usual in one of eight.
+            let noise = hash_of(step.to_le_bytes());
+            let odd = |field: u32| (noise >> (3 * field)) & 7 == 0;
+            Change {
+                revision: Revision((1 << 48) + 2 * step),
+                from: odd(0).then_some(Phase::Ready),
+                to: if odd(1) { Phase::Dead } else { Phase::Leased },
+                lease_end: LeaseEnd::free(Cause::Released).filter(|_| odd(2)),
+                history: odd(3).into(),
+                profile: &profiles[usize::from(odd(4))],
+                id: &ids[step as usize % 3],
+                create: Wall(odd(5).into()),
+                priority: odd(6).into(),
+                max_attempts: odd(7).into(),
+                attempts: step as u32,
+                fence: Fence(noise),
+                holder: holders.get((noise >> 40) as usize % 20),
+                time: Wall(odd(8).into()),
+                until: odd(9).then_some(Wall(0)),
+                create_revision: Revision(step),
+                carried: carried.get((noise >> 50) as usize % 4),
+            }
+        };
+        let given: Vec<_> = (0..1_000).map(change).collect();
+        let list: ChangeList = given.iter().copied().collect();
+        assert!(list.iter().eq(given.iter().copied()));
+        assert_eq!((list.latest(), list.bytes()), (Some(given[999].revision), given.iter().map(Change::bytes).sum()));
+        for (revision, begin) in [(0, 0), (1, 1), (2, 1), (1_998, 999), (1_999, 1_000)] {
+            assert!(list.from(Revision((1 << 48) + revision)).eq(given[begin..].iter().copied()), "{revision}");
+        }
+        assert!(list.commons.len() < 900 && size_of::<Row>() == 64);
+    }
+}

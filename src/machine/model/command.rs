@@ -1,0 +1,85 @@
+//! What goes in and what comes back. Commands are the stored messages themselves
+//! (`proto::internal`), so that a batch is encoded once and decoded once.
+
+use std::sync::Arc;
+
+pub use wharf_base::proto::internal::command::Op;
+pub use wharf_base::proto::internal::{
+    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, ChangeBatch, ChangeSchedule, CheckState,
+    CloseSession, ClusterSettings, Command, Complete, CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute,
+    DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail,
+    Failed, Fingerprint, FireSchedules, Flow, Heard, LeaderStarted, Lease, Names, NewPackage, NoteBackup, OpenSession,
+    PackageRef, PauseQueue, Principal, Publish, Purge, QueueSettings, RaiseVersion, RateLimit, Reclaim, Redrive,
+    Release, Report, ResolveDead, Restore, RestoredResult, Retry, RewindClock, Route, Schedule, SealQueue,
+    SetAttribute, SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, SubmitRows, Tick, UpdateQueue,
+};
+use wharf_base::types::{PackageId, Revision};
+
+use crate::model::reject::Reject;
+use crate::model::scheduling::{BatchView, ScheduleView};
+use crate::model::view::{AlertView, AttributeView, Difference, PackageView, QueueView, RouteView, SessionView};
+
+/// A command's answer and the state's revision after it.
+#[derive(Clone, Debug)]
+pub struct Outcome {
+    pub revision: Revision,
+    pub result: Result<Reply, Reject>,
+}
+
+/// What a command answers when it was taken.
+#[derive(Clone, Debug)]
+pub enum Reply {
+    /// Nothing to tell.
+    Done,
+    /// `Submit`, one for each package. With `atomic`, one reject refuses the command as a whole.
+    Submitted(Vec<Result<Submitted, Reject>>),
+    /// `Complete`, `Fail`, `Extend`, `Release`: one for each, in order.
+    Settled(Vec<Result<(), Reject>>),
+    /// `Cancel`, `Retry`.
+    Package(Arc<PackageView>),
+    /// The queue commands.
+    Queue(Arc<QueueView>),
+    /// `CreateRoute`.
+    Route(Arc<RouteView>),
+    /// `SetAttribute`.
+    Attribute(Arc<AttributeView>),
+    /// `ApplyTopology`: what was changed.
+    Topology(Vec<Difference>),
+    /// `CreateAlert`, and `Report` of a test.
+    Alert(Arc<AlertView>),
+    /// `Publish`: one for each queue.
+    Published(Vec<Published>),
+    /// `DrainSession`.
+    Session(Arc<SessionView>),
+    /// `Purge`, `Redrive`, `DeleteQueue`: the work goes on as a sweep; `Effect::SweepFinished`
+    /// carries this number when it ends (it may be in the same batch).
+    Sweep(u64),
+    /// `SetCluster`: the settings in force.
+    Cluster(Arc<ClusterSettings>),
+    /// `ChangeAccess`, if the principal still exists.
+    Principal(Arc<Principal>),
+    /// `ResolveDead`: how many packages it changed.
+    Count(u64),
+    /// `ChangeSchedule`, unless it deletes. After a trigger, `last_id` names the package.
+    Schedule(Arc<ScheduleView>),
+    /// `ChangeBatch`, unless it deletes.
+    Batch(Arc<BatchView>),
+}
+
+/// What a queue got of a package that was published.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Published {
+    pub queue: String,
+    pub duplicate: bool,
+    /// The package that holds its unique key, if that made it a duplicate.
+    pub holder: Option<PackageId>,
+}
+
+/// A package that was taken.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Submitted {
+    /// It was there before, with the same content, or its unique key is held.
+    pub duplicate: bool,
+    /// The package that holds its unique key.
+    pub holder: Option<PackageId>,
+}

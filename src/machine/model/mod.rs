@@ -1,0 +1,41 @@
+//! The stored state, and the commands, replies, effects and views that go in and out.
+
+pub mod alert;
+pub mod body;
+pub mod change;
+pub mod command;
+pub mod effect;
+pub mod entry;
+pub mod labels;
+pub mod options;
+pub mod overhead;
+pub mod package;
+pub mod payload;
+pub mod queue;
+pub mod reject;
+pub mod rows;
+pub mod scheduling;
+pub mod session;
+pub mod settings;
+pub mod state;
+pub mod version;
+pub mod view;
+
+use crate::tables::slab;
+
+/// Numbers of slots in the tables.
+pub type Slot = u32;
+pub type QueueNo = u32;
+
+pub type SessionNo = u32;
+/// No slot, no session.
+pub const NONE: u32 = slab::NONE;
+
+/// At most `max` bytes, whole characters.
+pub(crate) fn truncate(text: &str, max: usize) -> &str {
+    let mut end = text.len().min(max);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    &text[..end]
+}

@@ -1,0 +1,77 @@
+//! The options and the size of a package that is about to be admitted.
+
+use wharf_base::types::{QueueName, Wall};
+
+use crate::model::body::{BodyOptions, LABEL_BYTES, Profile};
+use crate::model::entry::WrittenPackage;
+use crate::model::package::OVERHEAD_BYTES;
+use crate::model::scheduling::{Relations, flow_bytes};
+use crate::tables::pattern;
+
+/// Its submitter set something beside the usual; most set nothing.
+#[inline(always)]
+pub(crate) fn has_options(new: &WrittenPackage<'_>) -> bool {
+    let more = &new.more;
+    let texts = !new.content_type.is_empty() || !more.labels.is_empty();
+    let texts = texts || !more.reply_to.is_empty() || !more.forward_to.is_empty();
+    texts || more.schedule.is_some() || more.expiry.is_some() || more.max_attempts.is_some() || more.flow.is_some()
+}
+
+/// What a new package's submitter set.
+pub(crate) fn options_of(new: &WrittenPackage<'_>, now: Wall) -> BodyOptions {
+    use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+    let more = &new.more;
+    let forward_to = Some(&more.forward_to).filter(|to| !to.is_empty());
+    BodyOptions {
+        content_type: new.content_type.into(),
+        labels: more.labels.iter().map(|(key, value)| (key.as_str().into(), value.as_str().into())).collect(),
+        not_before: more.schedule.map(|schedule| match schedule {
+            Schedule::NotBeforeWall(wall) => Wall(wall),
+            Schedule::DelayMs(delay) => now.plus(delay),
+        }),
+        expire: more.expiry.map(|expiry| match expiry {
+            Expiry::ExpireWall(wall) => Wall(wall),
+            Expiry::TtlMs(ttl) => now.plus(ttl),
+        }),
+        max_attempts: more.max_attempts,
+        // Checked before, and none if empty.
+        reply_to: QueueName::parse(&more.reply_to).ok(),
+        forward_to: forward_to.and_then(|to| pattern::destination(to).ok()).map(Into::into),
+        relations: more.flow.as_deref().map(|flow| Box::new(Relations::of(flow))),
+    }
+}
+
+/// Whether the new package, of the same queue, has just this in common with others; found without making its options. Never
+/// where times are set: those are mostly each package's own.
+pub(crate) fn is_profile_of(profile: &Profile, new: &WrittenPackage<'_>) -> bool {
+    let more = &new.more;
+    let BodyOptions { content_type, labels, not_before, expire, max_attempts, reply_to, forward_to, relations } =
+        &profile.options;
+    let timeless = not_before.is_none() && expire.is_none() && more.schedule.is_none() && more.expiry.is_none();
+    timeless
+        && relations
+            .as_deref()
+            .map_or(more.flow.is_none(), |known| more.flow.as_deref().is_some_and(|flow| known.is_of(flow)))
+        && *max_attempts == more.max_attempts
+        && labels.len() == more.labels.len()
+        && is_same(&profile.kind, new.kind)
+        && is_same(content_type, new.content_type)
+        && is_same(reply_to.as_ref().map_or("", QueueName::as_str), &more.reply_to)
+        && is_same(forward_to.as_deref().unwrap_or_default(), &more.forward_to)
+        && labels.iter().zip(&more.labels).all(|(one, other)| is_same(&one.0, other.0) && is_same(&one.1, other.1))
+}
+
+/// Most are empty, and then not read: see `tables/words.rs`.
+fn is_same(one: &str, other: &str) -> bool {
+    one.len() == other.len() && (one.is_empty() || one == other)
+}
+
+/// Bytes that the package will count against budgets.
+#[inline(always)]
+pub(crate) fn cost(new: &WrittenPackage<'_>) -> u64 {
+    let more = &new.more;
+    let labels: usize = more.labels.iter().map(|(key, value)| key.len() + value.len() + LABEL_BYTES).sum();
+    let options = new.content_type.len() + labels + more.reply_to.len() + more.forward_to.len();
+    let options = options + more.flow.as_deref().map_or(0, flow_bytes);
+    (new.payload.len() + new.named.id.len() + options + OVERHEAD_BYTES) as u64
+}

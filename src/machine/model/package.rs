@@ -1,0 +1,202 @@
+//! A stored package: its state, lease and history. What its submitter set is in its [body](super::body).
+
+use std::sync::Arc;
+
+use wharf_base::types::{Blob, Fence, Revision, State as Phase, Ticks, Wall};
+
+use crate::model::body::PackageBody;
+use crate::model::scheduling::{Input, Inputs};
+use crate::model::settings::Settings;
+use crate::model::view::FailureView;
+use crate::model::{QueueNo, SessionNo};
+
+/// A package. Only what its submitter set, where it stands, and what happened to it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Package {
+    pub body: PackageBody,
+    pub queue: QueueNo,
+    /// Who holds it, while LEASED.
+    pub session: SessionNo,
+    pub attempts: u32,
+    pub phase: Phase,
+    /// Its priority, settled when it last became ready.
+    pub level: u8,
+    /// It was in hand when a worker died.
+    pub suspect: bool,
+    /// How the lease `settled` ended.
+    pub settlement: Settlement,
+    pub seq: u64,
+    pub content_hash: u64,
+    /// The current or last lease.
+    pub fence: Fence,
+    /// The last lease that its holder settled.
+    pub settled: Fence,
+    /// LEASED: when the lease ends, 0 if not in hand. SCHEDULED: when the backoff ends, 0 if it waits for
+    /// `not_before`. Finished: when it finished.
+    pub ticks: Ticks,
+    pub create_revision: Revision,
+    pub revision: Revision,
+    /// Given as it finishes: see [`State::next_finish`].
+    pub finish_seq: u64,
+    /// Shared by those that end together, and have nothing else.
+    pub extra: Option<triomphe::Arc<Extra>>,
+}
+
+/// What few packages have while they wait.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Extra {
+    /// Shared with the changes that tell of it. None: nothing.
+    pub carried: Option<Arc<Carried>>,
+    pub result_evicted: bool,
+    /// How often reconnecting has renewed the current lease since it was last extended.
+    pub renewals: u8,
+    /// How often it vanished with a worker, uncounted, since a worker last reported an outcome.
+    pub losses: u8,
+    /// While it is READY and next in its group: its position in the queue's ready order. Otherwise 0.
+    pub turn: u64,
+    /// Since when the current lease counts against `max_run`; none: it does not yet.
+    pub leased: Option<Ticks>,
+    pub finish: Wall,
+    /// The last holder's name, kept once it is finished.
+    pub worker: Option<Arc<str>>,
+}
+
+/// How a holder ended its lease; repeating it gives the same answer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Settlement {
+    #[default]
+    None = 0,
+    Done = 1,
+    Failed = 2,
+    Released = 3,
+}
+
+/// What a package got on its way.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Carried {
+    pub checkpoint: Blob,
+    pub result: Blob,
+    pub result_content_type: Option<Arc<str>>,
+    pub moved_to: Option<Arc<str>>,
+    pub failure: Option<Arc<FailureView>>,
+    pub inputs: Inputs,
+}
+
+impl Package {
+    /// To be changed: its own from now on.
+    pub fn extra(&mut self) -> &mut Extra {
+        triomphe::Arc::make_mut(self.extra.get_or_insert_default())
+    }
+
+    /// What it got on its way, if anything.
+    pub fn carried(&self) -> Option<&Arc<Carried>> {
+        self.extra.as_ref()?.carried.as_ref()
+    }
+
+    /// To be given something.
+    pub fn carried_mut(&mut self) -> &mut Carried {
+        Arc::make_mut(self.extra().carried.get_or_insert_default())
+    }
+
+    /// Bytes that count against budgets.
+    pub fn bytes(&self) -> u64 {
+        (self.body.bytes() + self.carried().map_or(0, |carried| carried.bytes()) + OVERHEAD_BYTES) as u64
+    }
+
+    /// See [`Extra::losses`].
+    pub fn losses(&self) -> u8 {
+        self.extra.as_ref().map_or(0, |extra| extra.losses)
+    }
+
+    /// See [`Extra::renewals`].
+    pub fn renewals(&self) -> u8 {
+        self.extra.as_ref().map_or(0, |extra| extra.renewals)
+    }
+
+    /// Forgets every sign that it kills workers.
+    #[inline(always)]
+    pub fn clear_suspicion(&mut self) {
+        self.suspect = false;
+        if self.losses() > 0 {
+            self.extra().losses = 0;
+        }
+    }
+
+    /// The position of a READY package in its queue's ready order. None: its group holds it back.
+    #[inline(always)]
+    pub fn position(&self) -> Option<u64> {
+        match self.body.group() {
+            None => Some(self.seq),
+            Some(_) => self.extra.as_ref().map(|extra| extra.turn).filter(|turn| *turn != 0),
+        }
+    }
+
+    /// It has left the ready order.
+    #[inline(always)]
+    pub fn end_turn(&mut self) {
+        if self.extra.as_ref().is_some_and(|extra| extra.turn != 0) {
+            self.extra().turn = 0;
+        }
+    }
+
+    /// LEASED and being worked on.
+    pub fn is_running(&self) -> bool {
+        self.phase == Phase::Leased && self.ticks.0 != 0
+    }
+
+    /// Starts its lease's time: a whole one, or half for who returns (`parts` = 2), within the queue's `max_run`.
+    #[inline(always)]
+    pub fn start_running(&mut self, settings: &Settings, now: Ticks, parts: u64) {
+        if self.ticks.0 == 0 && self.extra.is_some() {
+            self.extra().leased = None;
+            self.extra().renewals = 0;
+        }
+        let end = now.plus((settings.first_lease_ms() / parts).max(1));
+        self.ticks = self.ticks.max(self.capped(settings.max_run_ms, now, end));
+    }
+
+    /// The end of its lease as `max_run` allows it (0: any). A cap that is younger than the lease counts from `now`.
+    pub fn capped(&mut self, max_run_ms: u64, now: Ticks, end: Ticks) -> Ticks {
+        if max_run_ms == 0 {
+            return end;
+        }
+        let begin = *self.extra().leased.get_or_insert(now);
+        end.min(begin.plus(max_run_ms))
+    }
+
+    /// Final in its own queue, with a copy elsewhere.
+    pub fn moved(&self) -> bool {
+        self.carried().is_some_and(|carried| carried.moved_to.is_some())
+    }
+
+    /// Finished and on its way out; DEAD ones stay until somebody decides.
+    pub fn is_removable(&self) -> bool {
+        self.phase.is_finished() && (self.phase != Phase::Dead || self.moved())
+    }
+
+    #[inline(always)]
+    pub fn inputs(&self) -> Inputs {
+        self.carried()?.inputs.clone()
+    }
+
+    pub(crate) fn each_input(&self) -> impl Iterator<Item = &Input> {
+        self.carried().and_then(|carried| carried.inputs.as_deref()).into_iter().flatten()
+    }
+
+    /// The creation revisions of the packages that it has not heard from.
+    pub fn awaited(&self) -> impl Iterator<Item = u64> {
+        self.each_input().map(|input| input.awaits).filter(|awaits| *awaits != 0)
+    }
+}
+
+/// What a package costs besides what it carries. Fixed.
+pub const OVERHEAD_BYTES: usize = 256;
+
+impl Carried {
+    /// Of all that may be long.
+    pub(crate) fn bytes(&self) -> usize {
+        let failure = self.failure.as_ref().map_or(0, |failure| failure.message.len() + failure.code.len());
+        self.checkpoint.len() + self.result.len() + failure + Input::bytes_of(&self.inputs)
+    }
+}

@@ -1,0 +1,117 @@
+//! Stored queues, with their routes, rate limit buckets and sweeps.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use wharf_base::proto::internal;
+use wharf_base::types::{Cause, QueueName, Revision, State as Phase, Ticks};
+
+use crate::model::reject::{Reject, Result};
+use crate::model::settings::Settings;
+use crate::model::{QueueNo, Slot};
+use crate::tables::tombstones::Tombstones;
+
+#[derive(Clone, Debug)]
+pub struct Queue {
+    pub name: QueueName,
+    pub settings: Settings,
+    pub paused: bool,
+    pub sealed: bool,
+    /// Being deleted: nothing new.
+    pub deleting: bool,
+    pub revision: Revision,
+    /// Lifetime counts.
+    pub submitted: u64,
+    pub completed: u64,
+    pub cancelled: u64,
+    pub expired: u64,
+    /// Lifetime counts by cause (its number).
+    pub lease_ends: [u64; 7],
+    /// Grants from this queue; every so many take the oldest.
+    pub grants: u64,
+    /// Without a session: since then.
+    pub idle_since: Ticks,
+    pub tombstones: Tombstones,
+    /// So many of them, the oldest, are from before the dedup window became shorter: they go by `old_until`.
+    pub old_tombstones: u64,
+    pub old_until: Ticks,
+    /// The rate limits that have been used recently, by group. That of the whole queue has the empty key.
+    pub buckets: BTreeMap<Arc<str>, Bucket>,
+}
+
+impl Queue {
+    /// When the oldest tombstone goes.
+    pub fn next_tombstone_expiry(&self) -> Option<Ticks> {
+        let until = self.tombstones.front()?.until;
+        Some(if self.old_tombstones > 0 { until.min(self.old_until) } else { until })
+    }
+
+    pub fn count_lease_end(&mut self, cause: Cause) {
+        self.lease_ends[cause as usize] += 1;
+    }
+
+    /// Whether the rate limit of a group, or with the empty key that of the queue, allows no start.
+    pub fn is_throttled(&self, key: &str) -> bool {
+        self.buckets.get(key).is_some_and(|bucket| bucket.empty)
+    }
+}
+
+/// Where packages go that are published under matching subjects.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Route {
+    /// As it was created, names in canonical form.
+    pub stored: internal::Route,
+    pub revision: Revision,
+}
+
+/// Work too large for one command. Touches only what existed when it began.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Sweep {
+    pub work: SweepKind,
+    pub queue: QueueNo,
+    /// Younger packages are left alone.
+    pub begin: Revision,
+    /// The next slot to look at, below `end`.
+    pub cursor: Slot,
+    pub end: Slot,
+    pub changed: u64,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum SweepKind {
+    /// Bit n: packages in the state with number n.
+    Purge { phases: u32 },
+    /// Everything goes, then the queue.
+    Delete,
+    /// DEAD packages, and dead-letter copies, go back to work. `to` empty: where they came from.
+    Redrive { to: Option<QueueName>, left: u64 },
+}
+
+pub const NANOS_PER_MS: u128 = 1_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bucket {
+    /// The theoretical arrival time, in nanoseconds of ticks: when the bucket is full again.
+    pub tat: u128,
+    /// When it has a token again if it is `empty`, and otherwise when it is full.
+    pub due: Ticks,
+    pub empty: bool,
+}
+
+/// The states to purge, as bits. Empty: all but LEASED.
+pub(crate) fn phases(states: &[u32]) -> Result<u32> {
+    let mut bits = 0;
+    for (place, number) in states.iter().enumerate() {
+        let phase = Phase::from_number(*number).filter(|phase| *phase != Phase::Leased);
+        let Some(phase) = phase else {
+            let problem = "must be a state other than LEASED; cancel leased packages first".to_owned();
+            return Err(Reject::BadField { field: format!("states[{place}]"), problem });
+        };
+        bits |= 1 << phase as u32;
+    }
+    if states.is_empty() {
+        bits =
+            Phase::ALL.iter().filter(|phase| **phase != Phase::Leased).fold(0, |bits, phase| bits | 1 << *phase as u32);
+    }
+    Ok(bits)
+}

@@ -1,0 +1,477 @@
+//! Submits and completions as rows: most of a log is these, and neighbours have nearly all in common.
+//!
+//! ```text
+//! package:    flags | queue? | id | kind? | content type? | options?  | content hash | length of the payload
+//! completion: flags | queue? | id |         content type? | children? | fence        | length of the result
+//! ```
+//!
+//! The flags, one byte, tell which of the parts with a `?` are there. One that is not is as in the row before, and empty in the
+//! first; only children are always a row's own. An id is a text, or the 16 bytes of a canonical UUID. Options are a `NewPackage`
+//! and children a `Completion` with nothing else set. Texts and messages stand behind their length;
+//! numbers are varints, but for the hash: 8 bytes, little endian.
+//!
+//! Invariants: this form is stored, and never changes. A command in rows does just what it does in its plain form.
+
+use std::borrow::Cow;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use prost::encoding::{encoded_len_varint, key_len};
+use prost::{DecodeError, Message};
+use wharf_base::proto::{read, write};
+use wharf_base::types::PackageId;
+
+use crate::model::body::LABEL_BYTES;
+use crate::model::command::{Command, Complete, CompleteRows, Completion, NewPackage, Op, Speaker, Submit, SubmitRows};
+use crate::model::entry::{CompletionCommon, More, PackageCommon, Step, WrittenCompletion, WrittenPackage, written};
+use crate::model::reject::Broken;
+use crate::model::version;
+use crate::tables::ids::HashedId;
+
+const QUEUE: u8 = 1;
+const UUID: u8 = 2;
+
+const KIND: u8 = 4;
+const CONTENT_TYPE: u8 = 8;
+
+/// Options, or children.
+const MORE: u8 = 16;
+/// More are written into each row: it is by its bytes that the work of an entry is bounded.
+const SHARED_LABELS_BYTES: usize = 256;
+/// The numbers of `Batch.commands`, of the two commands, and of their payloads or results.
+const COMMANDS: u32 = 4;
+const SUBMIT_ROWS: u32 = 41;
+
+const COMPLETE_ROWS: u32 = 42;
+const BODIES: u32 = 4;
+
+/// What the other fields of `Batch` take at most: three numbers.
+pub const STAMPS_BYTES: usize = 3 * 11;
+
+/// A command as a field of `Batch`, with room for the stamps behind it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Framed {
+    pub bytes: Vec<u8>,
+    /// How many packages it submits or settles.
+    pub packages: usize,
+}
+
+/// For a state of this version.
+pub fn frame(command: &Command, version: u32) -> Framed {
+    let packages = match &command.op {
+        Some(Op::Submit(Submit { packages, atomic })) if version >= version::ROWS => {
+            let rows = Writer::all(packages, Writer::package);
+            return submit_rows(rows, *atomic, packages.iter().map(|package| &*package.payload));
+        }
+        Some(Op::Complete(Complete { speaker, completions })) if version >= version::ROWS => {
+            let rows = Writer::all(completions, Writer::completion);
+            return complete_rows(rows, speaker.clone(), completions.iter().map(|completion| &*completion.result));
+        }
+        Some(Op::Submit(submit)) => submit.packages.len(),
+        Some(Op::Complete(complete)) => complete.completions.len(),
+        Some(Op::Fail(fail)) => fail.failed.len(),
+        Some(Op::Release(release)) => release.leases.len(),
+        _ => 0,
+    };
+    let mut bytes = begin(command.encoded_len());
+    command.encode_raw(&mut bytes);
+    Framed { bytes, packages }
+}
+
+fn submit_rows<'a>(rows: Bytes, atomic: bool, payloads: impl Bodies<'a>) -> Framed {
+    with_bodies(
+        SUBMIT_ROWS,
+        &SubmitRows { count: payloads.len() as u32, rows, atomic, payloads: Bytes::new() },
+        payloads,
+    )
+}
+
+fn complete_rows<'a>(rows: Bytes, speaker: Option<Speaker>, results: impl Bodies<'a>) -> Framed {
+    with_bodies(
+        COMPLETE_ROWS,
+        &CompleteRows { count: results.len() as u32, rows, speaker, results: Bytes::new() },
+        results,
+    )
+}
+
+/// One for each row.
+trait Bodies<'a>: ExactSizeIterator<Item = &'a [u8]> + Clone {}
+
+impl<'a, I: ExactSizeIterator<Item = &'a [u8]> + Clone> Bodies<'a> for I {}
+
+/// What stands before a command of this length, with room for the rest.
+fn begin(len: usize) -> Vec<u8> {
+    let mut framed = Vec::with_capacity(write::message_len(len) + STAMPS_BYTES);
+    write::head(COMMANDS, len, &mut framed);
+    framed
+}
+
+/// Frames `op` as if it held these, which are copied only once that way.
+fn with_bodies<'a>(tag: u32, op: &impl Message, bodies: impl Bodies<'a>) -> Framed {
+    let (packages, bodies_len) = (bodies.len(), bodies.clone().map(<[u8]>::len).sum());
+    let len = op.encoded_len() + write::message_len(bodies_len);
+    let mut framed = begin(key_len(tag) + encoded_len_varint(len as u64) + len);
+    write::head(tag, len, &mut framed);
+    op.encode_raw(&mut framed);
+    write::head(BODIES, bodies_len, &mut framed);
+    bodies.filter(|body| !body.is_empty()).for_each(|body| framed.extend_from_slice(body));
+    Framed { bytes: framed, packages }
+}
+
+struct Writer {
+    rows: Vec<u8>,
+    /// Of the row under way.
+    flags: u8,
+}
+
+impl Writer {
+    /// `row` gets each item with the one before it.
+    fn all<T: Default>(items: &[T], mut row: impl FnMut(&mut Self, &T, &T)) -> Bytes {
+        const USUAL_BYTES: usize = 28;
+        let mut writer = Self { rows: Vec::with_capacity((items.len() + 3) * USUAL_BYTES), flags: 0 };
+        let mut before = &T::default();
+        for item in items {
+            let begin = writer.rows.len();
+            writer.rows.push(0);
+            row(&mut writer, item, before);
+            writer.rows[begin] = std::mem::take(&mut writer.flags);
+            before = item;
+        }
+        writer.rows.into()
+    }
+
+    fn package(&mut self, package: &NewPackage, before: &NewPackage) {
+        let labels_bytes: usize = package.labels.iter().map(|(key, value)| key.len() + value.len() + LABEL_BYTES).sum();
+        let depends = package.flow.as_ref().is_some_and(|flow| !flow.after.is_empty());
+        let tells = labels_bytes > SHARED_LABELS_BYTES || depends || options(package) != options(before);
+        self.changed(QUEUE, &package.queue, &before.queue);
+        self.id(&package.id);
+        self.changed(KIND, &package.kind, &before.kind);
+        self.changed(CONTENT_TYPE, &package.content_type, &before.content_type);
+        if tells {
+            let (queue, id, kind, content_type, payload, content_hash) = Default::default();
+            self.more(&NewPackage { queue, id, kind, content_type, payload, content_hash, ..package.clone() });
+        }
+        self.rows.extend_from_slice(&package.content_hash.to_le_bytes());
+        self.length(package.payload.len());
+    }
+
+    fn completion(&mut self, completion: &Completion, before: &Completion) {
+        let Completion { queue, id, fence, result, result_content_type, children } = completion;
+        self.changed(QUEUE, queue, &before.queue);
+        self.id(id);
+        self.changed(CONTENT_TYPE, result_content_type, &before.result_content_type);
+        if !children.is_empty() {
+            self.more(&Completion { children: children.clone(), ..Completion::default() });
+        }
+        write::varint(*fence, &mut self.rows);
+        self.length(result.len());
+    }
+
+    #[inline]
+    fn changed(&mut self, flag: u8, text: &str, before: &str) {
+        if word(text) != word(before) {
+            self.flags |= flag;
+            self.text(text);
+        }
+    }
+
+    fn id(&mut self, id: &str) {
+        let Some(uuid) = PackageId::uuid_of(id) else { return self.text(id) };
+        self.flags |= UUID;
+        self.rows.extend_from_slice(&uuid);
+    }
+
+    fn more(&mut self, message: &impl Message) {
+        self.flags |= MORE;
+        self.length(message.encoded_len());
+        message.encode_raw(&mut self.rows);
+    }
+
+    fn text(&mut self, text: &str) {
+        self.length(text.len());
+        self.rows.extend_from_slice(text.as_bytes());
+    }
+
+    fn length(&mut self, len: usize) {
+        write::varint(len as u64, &mut self.rows);
+    }
+}
+
+/// What has no place of its own in a row. Each field is named, so that none which comes later is forgotten.
+fn options(package: &NewPackage) -> impl PartialEq {
+    let NewPackage {
+        queue: _,
+        id: _,
+        kind: _,
+        content_type: _,
+        payload: _,
+        content_hash: _,
+        labels,
+        priority,
+        schedule,
+        expiry,
+        max_attempts,
+        reply_to,
+        forward_to,
+        forward_heard,
+        flow,
+    } = package;
+    (labels, priority, schedule, expiry, max_attempts, word(reply_to), word(forward_to), forward_heard, flow)
+}
+
+/// Most are empty, and comparing two empty strings through their dangling pointers is slow on some CPUs.
+fn word(text: &str) -> Option<&str> {
+    Some(text).filter(|text| !text.is_empty())
+}
+
+impl<'a> Step<'a> {
+    pub fn read(command: &'a Command) -> Result<Self, Broken> {
+        let malformed = || Broken::Invariant("a command's rows are malformed".to_owned());
+        Ok(match command.op.as_ref().ok_or(Broken::UnknownCommand)? {
+            Op::Submit(op) => Self::Submit { packages: written(&op.packages), atomic: op.atomic },
+            Op::SubmitRows(op) => Self::Submit { packages: packages(op).ok_or_else(malformed)?, atomic: op.atomic },
+            Op::Complete(op) => Self::Complete(op.speaker.as_ref(), written(&op.completions)),
+            Op::CompleteRows(op) => Self::Complete(op.speaker.as_ref(), completions(op).ok_or_else(malformed)?),
+            op => Self::Other(op),
+        })
+    }
+}
+
+/// The packages, where they stand. None: the rows are malformed.
+pub fn packages(op: &SubmitRows) -> Option<Vec<WrittenPackage<'_>>> {
+    let mut common = Rc::<PackageCommon<'_>>::default();
+    Reader::all(op.count, &op.rows, &op.payloads, |row| {
+        if row.has(QUEUE) {
+            Rc::make_mut(&mut common).queue = row.text();
+        }
+        let id = row.id();
+        if row.has(KIND) {
+            Rc::make_mut(&mut common).kind = row.text();
+        }
+        if row.has(CONTENT_TYPE) {
+            Rc::make_mut(&mut common).content_type = row.text();
+        }
+        if row.has(MORE) {
+            Rc::make_mut(&mut common).more = More::Read(Rc::new(row.message(NewPackage::decode)));
+        }
+        let (content_hash, payload) = (u64::from_le_bytes(row.fixed()), row.body());
+        WrittenPackage {
+            named: HashedId { hash: HashedId::hash_of(&id), id },
+            payload,
+            content_hash,
+            common: common.clone(),
+        }
+    })
+}
+
+/// The same of completions.
+pub fn completions(op: &CompleteRows) -> Option<Vec<WrittenCompletion<'_>>> {
+    let (around, children) = (&op.results, Cow::Borrowed(&[][..]));
+    let mut childless = Rc::new(CompletionCommon { queue: "", around, result_content_type: "", children });
+    Reader::all(op.count, &op.rows, &op.results, |row| {
+        if row.has(QUEUE) {
+            Rc::make_mut(&mut childless).queue = row.text();
+        }
+        let id = row.id();
+        if row.has(CONTENT_TYPE) {
+            Rc::make_mut(&mut childless).result_content_type = row.text();
+        }
+        let mut common = childless.clone();
+        if row.has(MORE) {
+            let children = row.message(|bytes| Completion::decode(op.rows.slice_ref(bytes))).children;
+            Rc::make_mut(&mut common).children = children.into();
+        }
+        WrittenCompletion { id, fence: row.number(), result: row.body(), common }
+    })
+}
+
+/// What is left to read. What cannot be read is given as empty, and spoils all: so each row is made where it is to stand, not
+/// beside it.
+struct Reader<'a> {
+    rows: &'a [u8],
+    bodies: &'a [u8],
+    /// Of the row under way, as far as nobody has asked for them.
+    flags: u8,
+    is_spoilt: bool,
+}
+
+impl<'a> Reader<'a> {
+    /// No byte and no flag may be left over.
+    fn all<T>(count: u32, rows: &'a [u8], bodies: &'a [u8], mut row: impl FnMut(&mut Self) -> T) -> Option<Vec<T>> {
+        let mut reader = Self { rows, bodies, flags: 0, is_spoilt: false };
+        let count = Some(count as usize).filter(|count| *count <= rows.len())?;
+        let items = (0..count).map(|_| {
+            reader.is_spoilt |= reader.flags != 0;
+            [reader.flags] = reader.fixed();
+            row(&mut reader)
+        });
+        let items = items.collect();
+        (!reader.is_spoilt && reader.flags == 0 && reader.rows.is_empty() && reader.bodies.is_empty()).then_some(items)
+    }
+
+    #[inline(always)]
+    fn sound<T: Default>(&mut self, read: Option<T>) -> T {
+        self.is_spoilt |= read.is_none();
+        read.unwrap_or_default()
+    }
+
+    fn has(&mut self, flag: u8) -> bool {
+        let has = self.flags & flag != 0;
+        self.flags &= !flag;
+        has
+    }
+
+    #[inline(always)]
+    fn id(&mut self) -> PackageId {
+        if self.has(UUID) { PackageId::uuid(self.fixed()) } else { self.text().into() }
+    }
+
+    fn message<M: Default>(&mut self, decode: impl FnOnce(&'a [u8]) -> Result<M, DecodeError>) -> M {
+        let message = decode(self.bytes()).ok();
+        self.sound(message)
+    }
+
+    fn text(&mut self) -> &'a str {
+        let text = str::from_utf8(self.bytes()).ok();
+        self.sound(text)
+    }
+
+    fn bytes(&mut self) -> &'a [u8] {
+        let bytes = usize::try_from(self.number()).ok().and_then(|len| self.rows.split_off(..len));
+        self.sound(bytes)
+    }
+
+    #[inline]
+    fn body(&mut self) -> &'a [u8] {
+        let body = usize::try_from(self.number()).ok().and_then(|len| self.bodies.split_off(..len));
+        self.sound(body)
+    }
+
+    #[inline]
+    fn fixed<const N: usize>(&mut self) -> [u8; N]
+    where
+        [u8; N]: Default,
+    {
+        let bytes = self.rows.split_off(..N).and_then(|bytes| bytes.try_into().ok());
+        self.sound(bytes)
+    }
+
+    #[inline]
+    fn number(&mut self) -> u64 {
+        let number = read::varint(&mut self.rows);
+        self.sound(number)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+
+    use super::*;
+    use crate::command::Batch;
+
+    const ID: &str = "01890a5d-ac96-774b-bcce-b302099a8057";
+    const SORTS: usize = 16;
+
+    /// Each sort differs from the first in one thing.
+    fn package(sort: usize) -> NewPackage {
+        let (payload, content_hash) = (vec![sort as u8; sort * 13].into(), u64::MAX - sort as u64);
+        let plain = NewPackage { queue: "jobs".into(), id: ID.into(), payload, content_hash, ..NewPackage::default() };
+        match sort {
+            1 => NewPackage { kind: "mail".into(), ..plain },
+            2 => NewPackage { content_type: "text/plain".into(), ..plain },
+            3 => NewPackage { labels: [("a".into(), "b".into())].into(), ..plain },
+            4 => NewPackage { priority: Some(0), ..plain },
+            5 => NewPackage { schedule: Some(Schedule::DelayMs(7)), ..plain },
+            6 => NewPackage { expiry: Some(Expiry::TtlMs(7)), ..plain },
+            7 => NewPackage { max_attempts: Some(7), ..plain },
+            8 => NewPackage { reply_to: "answers".into(), ..plain },
+            9 => NewPackage { forward_to: "results".into(), ..plain },
+            10 => NewPackage { forward_heard: true, ..plain },
+            11 => NewPackage { queue: "mail".into(), ..plain },
+            12 => NewPackage { id: ID.to_uppercase(), ..plain },
+            13 => NewPackage { id: "größe".into(), ..plain },
+            14 => NewPackage { payload: vec![1; 20_000].into(), ..plain },
+            15 => NewPackage::default(),
+            _ => plain,
+        }
+    }
+
+    fn completion(sort: usize) -> Completion {
+        let NewPackage { queue, id, payload: result, content_type: result_content_type, .. } = package(sort);
+        let children = (0..sort % 3).map(package).collect();
+        Completion { queue, id, fence: u64::MAX >> (4 * sort), result, result_content_type, children }
+    }
+
+    fn stored(op: &Op, version: u32) -> Op {
+        let framed = frame(&Command { op: Some(op.clone()) }, version);
+        Batch::decode(&framed.bytes[..]).expect("a batch").commands.remove(0).op.expect("known")
+    }
+
+    /// The plain form of a command in rows.
+    fn plain(op: &Op) -> Option<Op> {
+        let package =
+            |new: WrittenPackage<'_>| NewPackage { payload: Bytes::copy_from_slice(new.payload), ..new.bare() };
+        let completion = |one: WrittenCompletion<'_>| Completion {
+            queue: one.queue.to_owned(),
+            id: one.id.to_string(),
+            fence: one.fence,
+            result: one.around.slice_ref(one.result),
+            result_content_type: one.result_content_type.to_owned(),
+            children: one.children.to_vec(),
+        };
+        Some(match op {
+            Op::SubmitRows(op) => {
+                Op::Submit(Submit { packages: packages(op)?.into_iter().map(package).collect(), atomic: op.atomic })
+            }
+            Op::CompleteRows(op) => {
+                let completions = completions(op)?.into_iter().map(completion).collect();
+                Op::Complete(Complete { speaker: op.speaker.clone(), completions })
+            }
+            other => panic!("not in rows: {other:?}"),
+        })
+    }
+
+    fn both(sorts: &[usize]) -> [Op; 2] {
+        let speaker = sorts.first().map(|_| Speaker { session: "s".into(), epoch: 3, received_fence: 4 });
+        [
+            Op::Submit(Submit { packages: sorts.iter().copied().map(package).collect(), atomic: speaker.is_some() }),
+            Op::Complete(Complete { speaker, completions: sorts.iter().copied().map(completion).collect() }),
+        ]
+    }
+
+    #[test]
+    fn each_sort_reads_back_behind_each_other() {
+        let pairs = (0..SORTS).flat_map(|one| (0..SORTS).flat_map(move |other| both(&[one, other, other, one])));
+        for op in pairs.chain(both(&[])) {
+            assert_eq!(stored(&op, version::ROWS - 1), op, "older members know no rows");
+            assert_eq!(plain(&stored(&op, version::ROWS)), Some(op));
+        }
+    }
+
+    #[test]
+    fn what_neighbours_share_is_written_once_unless_it_is_much() {
+        let second_row = |package: NewPackage| {
+            let [one, two] = [1, 2].map(|count| Writer::all(&vec![package.clone(); count], Writer::package).len());
+            two - one
+        };
+        assert_eq!(second_row(package(3)), 1 + 16 + 8 + 1);
+        let labels = [("a".into(), "b".repeat(SHARED_LABELS_BYTES))].into();
+        assert!(second_row(NewPackage { labels, ..package(3) }) > SHARED_LABELS_BYTES);
+    }
+
+    #[test]
+    fn rows_that_are_cut_or_have_more_than_they_say_are_refused() {
+        let Op::SubmitRows(whole) = stored(&both(&[1, 3, 13])[0], version::ROWS) else { panic!("not in rows") };
+        let with = |rows| SubmitRows { rows, ..whole.clone() };
+        let mut wrong: Vec<_> = (0..whole.rows.len()).map(|len| with(whole.rows.slice(..len))).collect();
+        wrong.push(with([&[whole.rows[0] | MORE << 1], &whole.rows[1..]].concat().into()));
+        wrong.extend([2, 4, u32::MAX].map(|count| SubmitRows { count, ..whole.clone() }));
+        let payloads = [whole.payloads.slice(1..), whole.payloads.repeat(2).into()];
+        wrong.extend(payloads.map(|payloads| SubmitRows { payloads, ..whole.clone() }));
+        for op in wrong {
+            assert!(packages(&op).is_none(), "{op:?}");
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! The stored values of groups, dependencies, batches and schedules.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use wharf_base::types::{Blob, QueueName, Revision, Ticks, Wall, limits};
+
+use crate::model::command::{Flow, NewPackage, Schedule};
+use crate::model::options::cost;
+
+/// None for the empty text.
+pub fn key(text: &str) -> Option<Arc<str>> {
+    (!text.is_empty()).then(|| text.into())
+}
+
+/// What a package's flow will count against budgets, before any result arrives.
+pub fn flow_bytes(flow: &Flow) -> usize {
+    let after = flow.after.iter().map(|after| Input::OVERHEAD_BYTES + after.id.len());
+    Relations::OVERHEAD_BYTES + flow.group.len() + flow.unique.len() + flow.batch.len() + after.sum::<usize>()
+}
+
+/// A copy that does not keep the whole log entry in memory.
+pub(crate) fn owned(package: &NewPackage) -> NewPackage {
+    NewPackage { payload: Bytes::copy_from_slice(&package.payload), ..package.clone() }
+}
+
+/// How a package relates to others.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Relations {
+    pub group: Option<Arc<str>>,
+    pub unique: Option<Arc<str>>,
+    /// Of a debounced package: replacements cannot postpone it beyond this.
+    pub deadline: Option<Wall>,
+    pub batch: Option<Arc<str>>,
+}
+
+impl Relations {
+    /// Fixed.
+    pub(crate) const OVERHEAD_BYTES: usize = 256;
+
+    pub(crate) fn of(flow: &Flow) -> Self {
+        Self { group: key(&flow.group), unique: key(&flow.unique), deadline: None, batch: key(&flow.batch) }
+    }
+
+    pub(crate) fn is_of(&self, flow: &Flow) -> bool {
+        self.deadline.is_none() && self.keys() == [&flow.group, &flow.unique, &flow.batch]
+    }
+
+    /// The group, the unique key and the batch. Each is empty if it is unset.
+    pub fn keys(&self) -> [&str; 3] {
+        [&self.group, &self.unique, &self.batch].map(|key| key.as_deref().unwrap_or_default())
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        Self::OVERHEAD_BYTES + self.keys().map(str::len).iter().sum::<usize>()
+    }
+}
+
+/// Never an empty list.
+pub type Inputs = Option<Arc<Vec<Input>>>;
+
+/// A package that another one waits for, or has waited for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Input {
+    pub queue: QueueName,
+    pub id: Arc<str>,
+    /// Its creation revision, until it has been completed. Then 0.
+    pub awaits: u64,
+    /// It is the previous holder of a debounced package's key, and may finish in any state.
+    pub is_predecessor: bool,
+    pub result: Blob,
+    pub content_type: Option<Arc<str>>,
+    pub omitted: bool,
+}
+
+impl Input {
+    /// Fixed.
+    pub(crate) const OVERHEAD_BYTES: usize = 128;
+
+    pub fn bytes_of(inputs: &Inputs) -> usize {
+        let bytes = |input: &Self| Self::OVERHEAD_BYTES + input.id.len() + input.result.len();
+        inputs.as_ref().map_or(0, |inputs| inputs.iter().map(bytes).sum())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct ScheduleView {
+    pub stored: Arc<Schedule>,
+    /// Of the last change to `stored` or `paused`.
+    pub revision: Revision,
+    pub paused: bool,
+    /// Occurrences up to this time have been dealt with.
+    pub handled: Wall,
+    /// When the leader must look at it next.
+    pub due: Wall,
+    /// The ids of its latest packages that were unfinished when it last looked.
+    pub running: Vec<String>,
+    pub last_id: String,
+    /// 0: never.
+    pub last: Wall,
+    pub fired: u64,
+    pub skipped: u64,
+    pub missed: u64,
+    pub failed: u64,
+    pub last_error: String,
+}
+
+impl ScheduleView {
+    pub fn queue(&self) -> &str {
+        self.stored.package.as_ref().map_or("", |package| &package.queue)
+    }
+
+    pub fn bytes(&self) -> u64 {
+        schedule_bytes(&self.stored)
+    }
+}
+
+pub(crate) fn schedule_bytes(schedule: &Schedule) -> u64 {
+    schedule.package.as_ref().map_or(0, |package| cost(&package.into()))
+        + (schedule.name.len() + schedule.cron.len()) as u64
+}
+
+/// The numbers are those of the API, and are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchStatus {
+    Open = 1,
+    Sealed = 2,
+    Finished = 3,
+    Expired = 4,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct BatchView {
+    pub name: Arc<str>,
+    /// Once the batch has ended, only its queue, id and content hash.
+    pub callback: Arc<NewPackage>,
+    pub idle_ms: u64,
+    /// Of its creation. Its packages are younger, unlike those of an earlier batch with its name.
+    pub revision: Revision,
+    pub status: BatchStatus,
+    pub pending: u64,
+    /// Completed, dead, cancelled and expired packages.
+    pub outcomes: [u64; 4],
+    pub create: Wall,
+    /// 0: it has not ended.
+    pub finish: Wall,
+    /// When a package last joined it, or when it ended.
+    pub since: Ticks,
+    pub callback_id: String,
+}
+
+impl BatchView {
+    pub fn is_active(&self) -> bool {
+        matches!(self.status, BatchStatus::Open | BatchStatus::Sealed)
+    }
+
+    pub fn total(&self) -> u64 {
+        self.pending + self.outcomes.iter().sum::<u64>()
+    }
+
+    /// When it expires, or is forgotten.
+    pub(crate) fn due(&self) -> Option<Ticks> {
+        match self.status {
+            BatchStatus::Open => Some(self.since.plus(self.idle_ms)),
+            BatchStatus::Sealed => None,
+            BatchStatus::Finished | BatchStatus::Expired => Some(self.since.plus(limits::KEEP_BATCH_MS)),
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        if self.is_active() { cost(&(&*self.callback).into()) } else { 0 }
+    }
+}
+
+/// The outcome of a package whose dependents have not all been updated.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Cascade {
+    pub create_revision: u64,
+    /// Dependents that are younger than this wait for a retry of the package.
+    pub revision: u64,
+    /// Why its dependents are cancelled. None: it was completed.
+    pub failure: Option<Arc<str>>,
+    pub result: Blob,
+    pub content_type: Option<Arc<str>>,
+}

@@ -1,0 +1,319 @@
+//! Settings of queues and of the cluster: what is in force, how a change is checked and merged.
+
+use bytes::Bytes;
+use wharf_base::proto::internal;
+use wharf_base::proto::internal::{Names, RateLimit};
+use wharf_base::types::limits;
+
+use crate::model::reject::Reject;
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+/// No duration in a setting is longer. Fixed.
+const LONGEST_MS: u64 = 3650 * DAY_MS;
+
+/// A queue's settings in force.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    pub lease_ms: u64,
+    /// 0: no cap.
+    pub max_run_ms: u64,
+    pub max_attempts: u32,
+    pub backoff_initial_ms: u64,
+    pub backoff_max_ms: u64,
+    pub backoff_multiplier_milli: u32,
+    /// Empty: none.
+    pub dead_letter_queue: String,
+    pub max_packages: u64,
+    pub max_bytes: u64,
+    pub max_payload: u64,
+    pub max_result: u64,
+    /// 0: no cap.
+    pub max_in_flight: u32,
+    pub keep_finished_ms: u64,
+    pub keep_finished_count: u64,
+    pub keep_finished_bytes: u64,
+    pub dedup_window_ms: u64,
+    pub history: u32,
+    pub default_priority: u32,
+    /// 0: never.
+    pub expire_after_idle_ms: u64,
+    /// Empty: none. The API alone reads it.
+    pub payload_schema: Bytes,
+    /// Empty: all.
+    pub allowed_kinds: Names,
+    pub allowed_content_types: Names,
+    pub required_labels: Names,
+    /// 0: no cap.
+    pub group_concurrency: u32,
+    pub dead_blocks_group: bool,
+    /// With a count of 0: none.
+    pub rate_limit: RateLimit,
+    pub group_rate_limit: RateLimit,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            lease_ms: 60_000,
+            max_run_ms: 0,
+            max_attempts: 5,
+            backoff_initial_ms: 1_000,
+            backoff_max_ms: 300_000,
+            backoff_multiplier_milli: 2_000,
+            dead_letter_queue: String::new(),
+            max_packages: u64::MAX,
+            max_bytes: u64::MAX,
+            max_payload: 1 << 20,
+            max_result: 1 << 20,
+            max_in_flight: 0,
+            keep_finished_ms: 3_600_000,
+            keep_finished_count: 10_000,
+            keep_finished_bytes: 64 << 20,
+            dedup_window_ms: 60_000,
+            history: 2,
+            default_priority: 4,
+            expire_after_idle_ms: 0,
+            payload_schema: Bytes::new(),
+            allowed_kinds: Names::default(),
+            allowed_content_types: Names::default(),
+            required_labels: Names::default(),
+            group_concurrency: 1,
+            dead_blocks_group: false,
+            rate_limit: RateLimit::default(),
+            group_rate_limit: RateLimit::default(),
+        }
+    }
+}
+
+/// Names every field once for merging and for showing.
+macro_rules! fields {
+    ($apply:ident) => {
+        $apply!(
+            lease_ms,
+            max_run_ms,
+            max_attempts,
+            backoff_initial_ms,
+            backoff_max_ms,
+            backoff_multiplier_milli,
+            dead_letter_queue,
+            max_packages,
+            max_bytes,
+            max_payload,
+            max_result,
+            max_in_flight,
+            keep_finished_ms,
+            keep_finished_count,
+            keep_finished_bytes,
+            dedup_window_ms,
+            history,
+            default_priority,
+            expire_after_idle_ms,
+            payload_schema,
+            allowed_kinds,
+            allowed_content_types,
+            required_labels
+        )
+    };
+}
+
+impl Settings {
+    /// These, with what `change` sets.
+    pub fn merged(&self, change: &internal::QueueSettings) -> Result<Self, Reject> {
+        let mut merged = self.clone();
+        macro_rules! take {
+            ($($field:ident),*) => {
+                $(if let Some(value) = &change.$field { merged.$field = value.clone(); })*
+            };
+        }
+        fields!(take);
+        take!(group_concurrency, dead_blocks_group, rate_limit, group_rate_limit);
+        if let Some(schema) = &change.payload_schema {
+            // A slice of a message would keep the whole message in memory.
+            merged.payload_schema = Bytes::copy_from_slice(schema);
+        }
+        merged.validate()?;
+        Ok(merged)
+    }
+
+    /// How long a lease lasts that nobody extends.
+    pub fn first_lease_ms(&self) -> u64 {
+        if self.max_run_ms == 0 { self.lease_ms } else { self.lease_ms.min(self.max_run_ms) }
+    }
+
+    pub fn has_schema(&self) -> bool {
+        !self.payload_schema.is_empty()
+    }
+
+    pub fn is_rate_limited(&self) -> bool {
+        self.rate_limit.count > 0 || self.group_rate_limit.count > 0
+    }
+
+    /// Every field set. The last four are set only if they differ from their defaults, so that older members agree on the hash.
+    pub fn show(&self) -> internal::QueueSettings {
+        macro_rules! give {
+            ($($field:ident),*) => {
+                internal::QueueSettings {
+                    $($field: Some(self.$field.clone()),)*
+                    group_concurrency: Some(self.group_concurrency).filter(|max| *max != 1),
+                    dead_blocks_group: self.dead_blocks_group.then_some(true),
+                    rate_limit: Some(self.rate_limit).filter(|limit| limit.count > 0),
+                    group_rate_limit: Some(self.group_rate_limit).filter(|limit| limit.count > 0),
+                }
+            };
+        }
+        fields!(give)
+    }
+
+    fn validate(&self) -> Result<(), Reject> {
+        let within = |field: &str, value: u64, low: u64, high: u64| {
+            if (low..=high).contains(&value) {
+                return Ok(());
+            }
+            Err(Reject::BadField {
+                field: format!("settings.{field}"),
+                problem: format!("must be {low} to {high}, got {value}"),
+            })
+        };
+        within("lease", self.lease_ms, 1, DAY_MS)?;
+        within("max_run", self.max_run_ms, 0, LONGEST_MS)?;
+        within("max_attempts", u64::from(self.max_attempts), 1, 1_000_000)?;
+        within("backoff.initial", self.backoff_initial_ms, 0, LONGEST_MS)?;
+        within("backoff.max", self.backoff_max_ms, self.backoff_initial_ms, LONGEST_MS)?;
+        within("backoff.multiplier", u64::from(self.backoff_multiplier_milli), 1_000, 16_000)?;
+        within("max_payload", self.max_payload, 0, limits::MAX_PAYLOAD_CEILING_BYTES)?;
+        within("max_result", self.max_result, 0, limits::MAX_PAYLOAD_CEILING_BYTES)?;
+        within("keep_finished", self.keep_finished_ms, 0, LONGEST_MS)?;
+        within("dedup_window", self.dedup_window_ms, 0, 30 * DAY_MS)?;
+        within("history", u64::from(self.history), 1, 3)?;
+        within("expire_after_idle", self.expire_after_idle_ms, 0, LONGEST_MS)?;
+        within("default_priority", u64::from(self.default_priority), 0, u64::from(limits::MAX_PRIORITY))?;
+        for (field, limit) in [("rate_limit", &self.rate_limit), ("group_rate_limit", &self.group_rate_limit)] {
+            if *limit != RateLimit::default() {
+                within(&format!("{field}.period"), limit.period_ms, 1, 365 * DAY_MS)?;
+                within(
+                    &format!("{field}.count"),
+                    limit.count.into(),
+                    1,
+                    (limit.period_ms * 1_000_000).min(1_000_000_000),
+                )?;
+                within(&format!("{field}.burst"), limit.burst.into(), 0, 1_000_000)?;
+            }
+        }
+        self.validate_rules()
+    }
+
+    /// The rules at the door.
+    fn validate_rules(&self) -> Result<(), Reject> {
+        let bad = |field: &str, problem: String| Err(Reject::BadField { field: format!("settings.{field}"), problem });
+        let schema = self.payload_schema.len();
+        if schema > limits::MAX_SCHEMA_BYTES {
+            return bad("payload_schema", format!("is {schema} bytes; the limit is {}", limits::MAX_SCHEMA_BYTES));
+        }
+        for (field, Names { names }, longest) in [
+            ("allowed_kinds", &self.allowed_kinds, limits::MAX_WORD_BYTES),
+            ("allowed_content_types", &self.allowed_content_types, limits::MAX_WORD_BYTES),
+            ("required_labels", &self.required_labels, limits::MAX_LABEL_KEY_BYTES),
+        ] {
+            if names.len() > limits::MAX_NAMES_A_RULE {
+                return bad(field, format!("has {} items; the limit is {}", names.len(), limits::MAX_NAMES_A_RULE));
+            }
+            if let Some(name) = names.iter().find(|name| name.len() > longest) {
+                return bad(field, format!("has an item of {} bytes; the limit is {longest}", name.len()));
+            }
+        }
+        Ok(())
+    }
+
+    /// How long a package rests after its `attempts`-th attempt: exponential, within ten percent
+    /// either way by `noise`, so that what failed together does not return together.
+    pub fn backoff_ms(&self, attempts: u32, noise: u64) -> u64 {
+        let mut rest = self.backoff_initial_ms;
+        for _ in 1..attempts {
+            if rest >= self.backoff_max_ms {
+                break;
+            }
+            rest = rest.saturating_mul(u64::from(self.backoff_multiplier_milli)) / 1_000;
+        }
+        let rest = rest.min(self.backoff_max_ms);
+        rest.saturating_mul(9_000 + noise % 2_001) / 10_000
+    }
+}
+
+/// The cluster's settings in force: the numbers that `apply` reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cluster {
+    pub session_grace_ms: u64,
+    pub failover_grace_ms: u64,
+    pub auto_create_queues: bool,
+    pub memory_budget_bytes: u64,
+    pub dedup_budget: u64,
+    pub max_queues: u32,
+    pub max_sessions: u32,
+}
+
+impl Default for Cluster {
+    fn default() -> Self {
+        Self {
+            session_grace_ms: limits::DEFAULT_SESSION_GRACE_MS,
+            failover_grace_ms: limits::DEFAULT_FAILOVER_GRACE_MS,
+            auto_create_queues: false,
+            memory_budget_bytes: limits::DEFAULT_MEMORY_BUDGET_BYTES,
+            dedup_budget: limits::DEFAULT_DEDUP_BUDGET,
+            max_queues: limits::DEFAULT_MAX_QUEUES,
+            max_sessions: limits::DEFAULT_MAX_SESSIONS,
+        }
+    }
+}
+
+impl Cluster {
+    pub fn merged(&self, change: &internal::ClusterSettings) -> Result<Self, Reject> {
+        let merged = Self {
+            session_grace_ms: change.session_grace_ms.unwrap_or(self.session_grace_ms),
+            failover_grace_ms: change.failover_grace_ms.unwrap_or(self.failover_grace_ms),
+            auto_create_queues: change.auto_create_queues.unwrap_or(self.auto_create_queues),
+            memory_budget_bytes: change.memory_budget_bytes.unwrap_or(self.memory_budget_bytes),
+            dedup_budget: change.dedup_budget.unwrap_or(self.dedup_budget),
+            max_queues: change.max_queues.unwrap_or(self.max_queues),
+            max_sessions: change.max_sessions.unwrap_or(self.max_sessions),
+        };
+        for (field, value) in [("session_grace", merged.session_grace_ms), ("failover_grace", merged.failover_grace_ms)]
+        {
+            if !(1..=DAY_MS).contains(&value) {
+                return Err(Reject::BadField {
+                    field: format!("settings.{field}"),
+                    problem: format!("must be 1 ms to 1 day, got {value} ms"),
+                });
+            }
+        }
+        Ok(merged)
+    }
+
+    /// Every field set.
+    pub fn show(&self) -> internal::ClusterSettings {
+        internal::ClusterSettings {
+            session_grace_ms: Some(self.session_grace_ms),
+            failover_grace_ms: Some(self.failover_grace_ms),
+            auto_create_queues: Some(self.auto_create_queues),
+            memory_budget_bytes: Some(self.memory_budget_bytes),
+            dedup_budget: Some(self.dedup_budget),
+            max_queues: Some(self.max_queues),
+            max_sessions: Some(self.max_sessions),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backoff_grows_to_its_cap_within_ten_percent() {
+        let settings = Settings::default();
+        for (attempts, middle) in [(1, 1_000), (2, 2_000), (3, 4_000), (10, 300_000), (1_000_000, 300_000)] {
+            for noise in [0, 1_000, 2_000, u64::MAX] {
+                let rest = settings.backoff_ms(attempts, noise);
+                assert!(rest >= middle * 9 / 10 && rest <= middle * 11 / 10, "{attempts} {noise}: {rest}");
+            }
+        }
+    }
+}

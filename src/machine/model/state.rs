@@ -1,0 +1,154 @@
+//! What is stored: the whole of it goes into a snapshot, and nothing else does.
+//!
+//! Cloning is cheap (pages are shared), which is how a snapshot is taken. Everything that can be
+//! computed from it lives in [`super::index`].
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem::size_of;
+use std::sync::Arc;
+
+use wharf_base::types::{QueueName, Revision, Ticks, Wall};
+
+use crate::model::alert::Alert;
+use crate::model::command::Principal;
+use crate::model::package::Package;
+use crate::model::queue::{Queue, Route, Sweep};
+use crate::model::scheduling::{BatchView, Cascade, ScheduleView};
+use crate::model::session::Session;
+use crate::model::settings::Cluster;
+use crate::model::view::AttributeView;
+use crate::model::{QueueNo, SessionNo};
+use crate::tables::{Slab, slab};
+
+/// A page fills a block of 4 KiB, with the count of its references: who writes to a slot looks at both, in one page of memory.
+pub type Packages = Slab<Package, { ((4 << 10) - size_of::<usize>()) / size_of::<slab::Slot<Package>>() }>;
+pub type Queues = Slab<Queue, 16>;
+
+pub type Sessions = Slab<Session, 32>;
+
+#[derive(Clone, Debug)]
+pub struct State {
+    /// The last applied entry.
+    pub index: u64,
+    pub term: u64,
+    pub version: u32,
+    pub cluster: Cluster,
+    pub ticks: Ticks,
+    pub wall: Wall,
+    pub revision: Revision,
+    /// Given to each package at submit; its place in line for ever.
+    pub next_seq: u64,
+    /// Given to each package as it finishes; the order in which they go.
+    pub next_finish: u64,
+    /// Counts grants over all queues: who was served last.
+    pub grants: u64,
+    /// The queue whose turn it is.
+    pub cursor: QueueNo,
+    /// Where the last `LeaderStarted` stands: sessions attached before are detached.
+    pub leader_index: u64,
+    pub leader_ticks: Ticks,
+    /// The grace after that still runs.
+    pub failover_armed: bool,
+    /// Closing what did not come back after a change of leader: the next session to look at.
+    pub stale_cursor: Option<SessionNo>,
+    pub next_sweep: u64,
+    /// When a topology was applied last; 0: never.
+    pub declared: Revision,
+    /// The smallest memory limit among the members. 0: none.
+    pub node_memory: u64,
+    pub access: Arc<Access>,
+    /// 0: never.
+    pub last_backup: Wall,
+    pub sweeps: BTreeMap<u64, Sweep>,
+    pub packages: Packages,
+    pub queues: Queues,
+    pub sessions: Sessions,
+    /// By name.
+    pub routes: BTreeMap<QueueName, Arc<Route>>,
+    /// By name.
+    pub attributes: BTreeMap<Arc<str>, Arc<AttributeView>>,
+    pub alerts: BTreeMap<QueueName, Arc<Alert>>,
+    /// The nodes' alarms that stand, with what they say, as the leader reported them; empty while no alert
+    /// wants to know.
+    pub node_alarms: BTreeMap<String, String>,
+    pub schedules: BTreeMap<QueueName, Arc<ScheduleView>>,
+    pub batches: BTreeMap<Arc<str>, Arc<BatchView>>,
+    /// Oldest first.
+    pub cascades: VecDeque<Cascade>,
+}
+
+impl State {
+    pub fn new() -> Self {
+        Self {
+            index: 0,
+            term: 0,
+            version: 1,
+            cluster: Cluster::default(),
+            ticks: Ticks(0),
+            wall: Wall(0),
+            revision: Revision(0),
+            next_seq: 0,
+            next_finish: 0,
+            grants: 0,
+            cursor: 0,
+            leader_index: 0,
+            leader_ticks: Ticks(0),
+            failover_armed: false,
+            stale_cursor: None,
+            next_sweep: 1,
+            declared: Revision(0),
+            node_memory: 0,
+            access: Arc::default(),
+            last_backup: Wall(0),
+            sweeps: BTreeMap::new(),
+            packages: Slab::new(),
+            queues: Slab::new(),
+            sessions: Slab::new(),
+            routes: BTreeMap::new(),
+            attributes: BTreeMap::new(),
+            alerts: BTreeMap::new(),
+            node_alarms: BTreeMap::new(),
+            schedules: BTreeMap::new(),
+            batches: BTreeMap::new(),
+            cascades: VecDeque::new(),
+        }
+    }
+
+    pub fn clocks(&self) -> Clocks {
+        Clocks { ticks: self.ticks, wall: self.wall }
+    }
+
+    /// The next revision.
+    pub fn next_revision(&mut self) -> Revision {
+        self.revision.0 += 1;
+        self.revision
+    }
+}
+
+/// Both clocks of the state, for who changes a part of it meanwhile.
+#[derive(Clone, Copy, Debug)]
+pub struct Clocks {
+    pub ticks: Ticks,
+    pub wall: Wall,
+}
+
+impl Clocks {
+    /// What the calendar will show then, if it goes as ticks do.
+    pub fn wall_of(self, later: Ticks) -> Wall {
+        self.wall.plus(later.since(self.ticks))
+    }
+}
+
+/// The state replaces it as a whole, so a copy of the `Arc` shows whether anything has changed.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    /// None: it has never been enabled.
+    pub enabled: Option<bool>,
+    pub principals: BTreeMap<String, Arc<Principal>>,
+}
+
+impl Access {
+    pub fn is_enabled(&self) -> bool {
+        self.enabled == Some(true)
+    }
+}

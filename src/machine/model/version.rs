@@ -1,0 +1,75 @@
+//! The machine version gates every change of behaviour. It is raised by a logged command once all
+//! members know it, so that no two nodes ever apply one entry differently.
+
+use crate::model::command::{Batch, Op, QueueSettings};
+use crate::model::reject::Broken;
+
+/// The highest version that this program can apply.
+pub const CURRENT: u32 = 6;
+/// From this version on an alert may call a webhook by https://. Members before it refuse that, and could not do it.
+pub const SECURE_WEBHOOKS: u32 = 2;
+/// From this version on a Hello speaks for its own time only: what had not arrived when it was said is sent again.
+/// Before, one that was held up on its way gave back what its worker had got since.
+pub const HELLO_OF_ITS_TIME: u32 = 3;
+/// From this version on submits and completions are logged as [rows](rows).
+pub const ROWS: u32 = 4;
+/// From this version on, lease renewals by reconnecting and uncounted losses are bounded, completions may exceed the memory
+/// budget, and regular expressions are compiled before they are proposed instead of in `apply`. It also adds the commands
+/// `SetNodeMemory`, `RewindClock` and `CheckState`.
+pub const BOUNDED: u32 = 5;
+/// From this version on there are principals, sessions have owners, and webhooks have headers and signatures.
+pub const ACCESS: u32 = 5;
+/// From this version on there are the commands `Restore` and `NoteBackup`.
+pub const BACKUP: u32 = 5;
+/// From this version on there is the command `ResolveDead`.
+pub const RESOLVE_DEAD: u32 = 5;
+/// From this version on there are schedules, groups, rate limits, unique keys, batches, dependencies and attribute TTLs.
+pub const SCHEDULING: u32 = 5;
+/// From this version on, payloads above `INLINE_PAYLOAD_BYTES` can move to disk. They no longer count against the memory
+/// budget, and the state hash covers their length and checksum instead of their bytes.
+pub const PAYLOAD_FILES: u32 = 5;
+/// From this version on, the memory budget also counts what options, timers, groups and failures allocate, and
+/// results, failure messages and checkpoints cannot exhaust memory.
+pub const FULL_ACCOUNTING: u32 = 6;
+/// From this version on, a backup contains a shared payload once. Nodes that know it accept incremental snapshot transfers.
+pub const SHARED_PAYLOADS: u32 = 6;
+
+/// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
+/// command must not be proposed. New packages are checked one by one, for their `flow`.
+pub fn uses_scheduling(op: &Op) -> bool {
+    let is_new = |settings: &Option<QueueSettings>| {
+        settings.as_ref().is_some_and(|settings| {
+            let QueueSettings { group_concurrency, dead_blocks_group, rate_limit, group_rate_limit, .. } = settings;
+            group_concurrency.is_some_and(|max| max != 1)
+                || *dead_blocks_group == Some(true)
+                || [rate_limit, group_rate_limit].into_iter().flatten().any(|limit| limit.count > 0)
+        })
+    };
+    match op {
+        Op::ChangeSchedule(_) | Op::FireSchedules(_) | Op::ChangeBatch(_) => true,
+        Op::CreateQueue(op) => is_new(&op.settings),
+        Op::UpdateQueue(op) => is_new(&op.settings),
+        Op::ApplyTopology(op) => !op.schedules.is_empty() || op.queues.iter().any(|queue| is_new(&queue.settings)),
+        Op::SetAttribute(op) => op.attribute.as_ref().is_some_and(|attribute| attribute.ttl_ms > 0),
+        _ => false,
+    }
+}
+
+/// Refuses what a version above `knows` wrote, before anything is applied.
+pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
+    let needed = batch.commands.iter().filter_map(|command| match &command.op {
+        Some(Op::RaiseVersion(op)) => Some(op.version),
+        Some(Op::SubmitRows(_) | Op::CompleteRows(_)) => Some(ROWS),
+        Some(Op::SetNodeMemory(_) | Op::RewindClock(_) | Op::CheckState(_)) => Some(BOUNDED),
+        Some(Op::ChangeAccess(_)) => Some(ACCESS),
+        Some(Op::Restore(_) | Op::NoteBackup(_)) => Some(BACKUP),
+        Some(Op::ResolveDead(_)) => Some(RESOLVE_DEAD),
+        Some(op) if uses_scheduling(op) => Some(SCHEDULING),
+        _ => None,
+    });
+    let needs = needed.chain([batch.min_version]).max().unwrap_or(0);
+    if needs > knows {
+        return Err(Broken::NewerVersion { needs, knows });
+    }
+    Ok(())
+}

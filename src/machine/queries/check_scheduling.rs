@@ -1,0 +1,59 @@
+//! The invariants of the scheduling features, for `Machine::check`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wharf_base::types::State as Phase;
+
+use crate::machine::Machine;
+use crate::model::scheduling::BatchStatus;
+
+impl Machine {
+    pub(crate) fn check_scheduling(&self, expect: &mut dyn FnMut(bool, &dyn Fn() -> String)) {
+        let state = &self.state;
+        let mut awaitable: BTreeSet<u64> = state.cascades.iter().map(|cascade| cascade.create_revision).collect();
+        let mut pending: BTreeMap<&str, u64> = BTreeMap::new();
+        for (slot, package) in state.packages.iter() {
+            let name = || format!("{}/{}", package.body.queue(), package.body.id());
+            let group = package.body.group().and_then(|key| self.index.of_queue(package.queue).groups.get(key));
+            let is_offered = group.is_some_and(|group| group.offered == Some(slot));
+            let has_turn = package.extra.as_ref().is_some_and(|extra| extra.turn != 0);
+            expect(has_turn == is_offered, &|| format!("{}: its turn disagrees with its group", name()));
+            if package.phase.is_finished() {
+                continue;
+            }
+            let may_wait = package.phase == Phase::Scheduled || package.awaited().next().is_none();
+            expect(may_wait, &|| format!("{}: {:?} before its dependencies", name(), package.phase));
+            if !self.index.dependents.is_empty() {
+                awaitable.insert(package.create_revision.0);
+            }
+            if let Some(batch) = self.batch_of(package) {
+                *pending.entry(&batch.name).or_default() += 1;
+            }
+        }
+        for ((awaited, _), slot) in &self.index.dependents {
+            expect(awaitable.contains(awaited), &|| format!("slot {slot} waits for a package that will never finish"));
+        }
+        for (name, batch) in state.batches.iter().filter(|(_, batch)| batch.is_active()) {
+            let found = pending.get(&**name).copied().unwrap_or(0);
+            expect(batch.pending == found, &|| format!("batch {name}: counts {} pending of {found}", batch.pending));
+            expect(batch.status == BatchStatus::Open || found > 0, &|| {
+                format!("batch {name}: done without a callback")
+            });
+        }
+        for (name, schedule) in &state.schedules {
+            expect(self.queue_no(schedule.queue()).is_ok(), &|| format!("schedule {name}: its queue does not exist"));
+        }
+        for (number, queue) in state.queues.iter() {
+            let queue_index = self.index.of_queue(number);
+            for (key, group) in &queue_index.groups {
+                let next = group.next(&queue.settings).ok().filter(|_| !queue.is_throttled(key));
+                expect(group.offered == next, &|| format!("group {key} of {}: offers the wrong package", queue.name));
+            }
+            for (((key, _), _), ((same, _), slot)) in queue_index.unique.iter().zip(queue_index.unique.iter().skip(1)) {
+                let waits =
+                    state.packages.at(*slot).each_input().any(|input| input.is_predecessor && input.awaits != 0);
+                expect(key != same || waits, &|| format!("unique key {key} of {}: has two holders", queue.name));
+            }
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Reads of the state, and checks of its invariants. Nothing here mutates.
+
+pub mod catalog;
+pub mod check;
+pub mod check_scheduling;
+pub mod dead;
+pub mod explain;
+pub mod list;
+pub mod read;
+pub mod restore;

@@ -1,0 +1,378 @@
+//! Looks at the state: owned views for the API, dispatch and metrics.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use wharf_base::proto::internal::{ClusterSettings, NewPackage};
+use wharf_base::types::{Blob, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
+
+use crate::machine::Machine;
+use crate::model::effect::{Delivery, SessionId};
+use crate::model::package::Carried;
+use crate::model::queue::phases;
+use crate::model::reject::{Reject, Result};
+use crate::model::view::{PackageView, QueueView, SessionStatus, SessionView, Summary};
+use crate::model::{QueueNo, SessionNo, Slot};
+use crate::tables::pattern;
+use crate::tables::tombstones::Tombstone;
+
+/// So many idle sessions of a class are counted when prefetch is shared out anew.
+const MAX_IDLE: usize = 64;
+
+impl Machine {
+    /// A package, or what its tombstone tells.
+    pub fn package(&self, queue: &str, id: &str) -> Result<PackageView> {
+        let number = self.queue_no(queue)?;
+        let named = id.into();
+        if let Some(slot) = self.find(number, &named) {
+            return Ok(self.package_view(slot));
+        }
+        match self.find_tombstone(number, &named) {
+            Some(tombstone) => Ok(self.tombstone_view(number, id, tombstone)),
+            None => Err(Reject::PackageNotFound { queue: queue.to_owned(), id: id.to_owned() }),
+        }
+    }
+
+    /// The numbers of schedules, and of open or sealed batches.
+    pub fn scheduling_counts(&self) -> (usize, usize) {
+        (self.state.schedules.len(), self.state.batches.len() - self.index.catalog.ended_batches.len())
+    }
+
+    pub fn route_count(&self) -> usize {
+        self.state.routes.len()
+    }
+
+    /// Queues with a schema for their payloads.
+    pub fn schemas(&self) -> u64 {
+        self.index.schemas
+    }
+
+    /// The schema that the payload of a new package must satisfy. None: its queue has none, or took the very same
+    /// package already, which is answered as the first time.
+    pub fn schema_for(&self, new: &NewPackage) -> Option<Bytes> {
+        let number = self.queue_no(&new.queue).ok()?;
+        let schema = &self.state.queues.at(number).settings.payload_schema;
+        if schema.is_empty() {
+            return None;
+        }
+        let named = new.id.as_str().into();
+        let known = match self.find(number, &named) {
+            Some(slot) => Some(self.state.packages.at(slot).content_hash),
+            None => self.find_tombstone(number, &named).map(|tombstone| tombstone.content_hash),
+        };
+        (known != Some(new.content_hash)).then(|| schema.clone())
+    }
+
+    pub(crate) fn package_view(&self, slot: Slot) -> PackageView {
+        let package = self.state.packages.at(slot);
+        let body = &package.body;
+        let settings = &self.state.queues.at(package.queue).settings;
+        let session = self.state.sessions.get(package.session);
+        let extra = package.extra.as_deref();
+        let carried = package.carried().map(|carried| Carried::clone(carried)).unwrap_or_default();
+        let wall_of = |ticks: Ticks| self.state.wall.plus(ticks.since(self.state.ticks));
+        PackageView {
+            queue: body.queue().clone(),
+            id: body.id().clone(),
+            state: package.phase,
+            priority: body.priority().map_or(settings.default_priority, u32::from),
+            max_attempts: body.max_attempts().unwrap_or(settings.max_attempts),
+            attempts: package.attempts,
+            fence: package.fence,
+            worker: session
+                .map(|session| session.worker.clone())
+                .or_else(|| extra.and_then(|extra| extra.worker.clone())),
+            session: session.map(|session| session.id.clone()),
+            lease_expire: package.is_running().then(|| wall_of(package.ticks)),
+            due: match package.ticks.0 {
+                _ if package.phase != Phase::Scheduled => None,
+                0 => body.not_before(),
+                _ => Some(wall_of(package.ticks)),
+            },
+            finish: package.phase.is_finished().then(|| extra.map_or(Wall(0), |extra| extra.finish)),
+            checkpoint: carried.checkpoint,
+            result: carried.result,
+            result_content_type: carried.result_content_type.unwrap_or_else(|| "".into()),
+            result_evicted: extra.is_some_and(|extra| extra.result_evicted),
+            moved_to: carried.moved_to,
+            last_failure: carried.failure.as_deref().cloned(),
+            inputs: carried.inputs,
+            seq: package.seq,
+            create_revision: package.create_revision,
+            revision: package.revision,
+            body: Some(package.body.clone()),
+        }
+    }
+
+    fn tombstone_view(&self, queue: QueueNo, id: &str, tombstone: Tombstone) -> PackageView {
+        PackageView {
+            body: None,
+            queue: self.state.queues.at(queue).name.clone(),
+            id: id.into(),
+            state: tombstone.phase,
+            priority: 0,
+            max_attempts: 0,
+            attempts: 0,
+            fence: tombstone.fence,
+            worker: None,
+            session: None,
+            lease_expire: None,
+            due: None,
+            finish: None,
+            checkpoint: Blob::default(),
+            result: Blob::default(),
+            result_content_type: "".into(),
+            result_evicted: false,
+            moved_to: None,
+            last_failure: None,
+            inputs: None,
+            seq: 0,
+            create_revision: Revision(0),
+            revision: Revision(0),
+        }
+    }
+
+    pub fn queue(&self, name: &str) -> Result<QueueView> {
+        self.queue_no(name).map(|number| self.queue_view(number))
+    }
+
+    /// In the order of their names; `prefix` may be empty.
+    pub fn queues(&self, prefix: &str) -> Vec<QueueView> {
+        self.queues_after(prefix, None, usize::MAX)
+    }
+
+    /// The same, at most so many, from after a name on, which need not be that of a queue any more.
+    pub fn queues_after(&self, prefix: &str, after: Option<&str>, max: usize) -> Vec<QueueView> {
+        let from = match after.filter(|after| *after >= prefix) {
+            Some(after) => Bound::Excluded(after),
+            None => Bound::Included(prefix),
+        };
+        let names = self.index.queue_by_name.range::<str, _>((from, Bound::Unbounded));
+        let selected = names.take_while(|(name, _)| name.as_str().starts_with(prefix)).take(max);
+        selected.map(|(_, number)| self.queue_view(*number)).collect()
+    }
+
+    pub(crate) fn queue_view(&self, number: QueueNo) -> QueueView {
+        let queue = self.state.queues.at(number);
+        let queue_index = self.index.of_queue(number);
+        let oldest = self.index.ready_since(&self.state, queue.name.as_str());
+        QueueView {
+            name: queue.name.clone(),
+            settings: queue.settings.show(),
+            paused: queue.paused,
+            sealed: queue.sealed,
+            ended: queue.sealed && queue_index.live() == 0,
+            revision: queue.revision,
+            scheduled: queue_index.scheduled,
+            ready: queue_index.ready,
+            leased: queue_index.leased,
+            completed: queue.completed,
+            dead: queue_index.dead.len() as u64,
+            cancelled: queue.cancelled,
+            expired: queue.expired,
+            submitted: queue.submitted,
+            bytes: queue_index.bytes,
+            oldest_ready_age_ms: oldest.map_or(0, |since| self.state.wall.since(since)),
+            workers: queue_index.sessions,
+            lease_ends: queue.lease_ends,
+            groups: queue_index.groups.len() as u64,
+            throttled: queue_index.throttled,
+        }
+    }
+
+    pub fn session(&self, session: &str) -> Result<SessionView> {
+        self.session_no(session).map(|number| self.session_view(number))
+    }
+
+    /// Sessions that subscribe to the queue, or all; in the order of their ids.
+    pub fn sessions(&self, queue: Option<&str>) -> Vec<SessionView> {
+        self.sessions_after(queue, None, usize::MAX)
+    }
+
+    /// The same, at most so many, from after an id on, which need not be that of a session any more.
+    pub fn sessions_after(&self, queue: Option<&str>, after: Option<&str>, max: usize) -> Vec<SessionView> {
+        let queue = match queue.map(|name| self.queue_no(name)) {
+            Some(Err(_)) => return Vec::new(),
+            Some(Ok(number)) => Some(number),
+            None => None,
+        };
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let numbers = self.index.session_by_id.range::<str, _>((from, Bound::Unbounded)).map(|(_, number)| *number);
+        let selected = numbers.filter(|number| {
+            queue.is_none_or(|queue| self.state.sessions.at(*number).queues.binary_search(&queue).is_ok())
+        });
+        selected.take(max).map(|number| self.session_view(number)).collect()
+    }
+
+    pub(crate) fn session_view(&self, number: SessionNo) -> SessionView {
+        let session = self.state.sessions.at(number);
+        let session_index = self.index.of_session(number);
+        let status = if session.draining {
+            SessionStatus::Draining
+        } else if !session.is_attached(self.state.leader_index) {
+            SessionStatus::Detached
+        } else if session.silent {
+            SessionStatus::Silent
+        } else {
+            SessionStatus::Attached
+        };
+        SessionView {
+            session: session.id.clone(),
+            worker: session.worker.clone(),
+            epoch: session.epoch,
+            status,
+            queues: session.queues.iter().map(|queue| self.state.queues.at(*queue).name.clone()).collect(),
+            kinds: session.kinds.clone(),
+            labels: session.labels.clone(),
+            max_in_flight: session.max_in_flight,
+            max_in_flight_bytes: session.max_in_flight_bytes,
+            concurrency: session.concurrency,
+            leased: session_index.leases.len() as u32,
+            leased_bytes: session_index.bytes,
+            prefetched: (session_index.leases.len() - session_index.running) as u32,
+            open: session.open,
+        }
+    }
+
+    /// The highest fence that the session is known to have got; 0: none, or there is no such session.
+    pub fn received(&self, session: &str) -> Fence {
+        self.session_no(session).map_or(Fence(0), |number| self.state.sessions.at(number).received)
+    }
+
+    /// Everything that the session holds, oldest first: what dispatch sends again after a rebuild.
+    pub fn held(&self, session: &str) -> Vec<Delivery> {
+        let Ok(number) = self.session_no(session) else { return Vec::new() };
+        self.index.of_session(number).leases.slots().map(|slot| self.delivery(slot)).collect()
+    }
+
+    /// The packages of a session's oldest leases.
+    pub fn held_packages(&self, session: &str, max: usize) -> Vec<PackageView> {
+        let Ok(number) = self.session_no(session) else { return Vec::new() };
+        self.index.of_session(number).leases.slots().take(max).map(|slot| self.package_view(slot)).collect()
+    }
+
+    /// The queues whose dead-letter queue has this canonical name.
+    pub fn dead_letter_sources(&self, queue: &str) -> Vec<QueueName> {
+        self.index.queue_by_name.keys().filter(|source| self.dead_letters_to(source, queue)).cloned().collect()
+    }
+
+    /// Whether the pattern of any route matches a subject.
+    pub fn has_route_for(&self, subject: &str) -> bool {
+        pattern::check_subject(subject).is_ok() && !self.index.patterns.matching(subject).is_empty()
+    }
+
+    /// Whether a submit creates its queue.
+    pub fn creates_queues(&self) -> bool {
+        self.state.cluster.auto_create_queues
+    }
+
+    /// The fence and holder of a leased package, if it is leased.
+    pub fn holder(&self, queue: &str, id: &str) -> Option<(Fence, SessionId)> {
+        let slot = self.find(self.queue_no(queue).ok()?, &id.into())?;
+        let package = self.state.packages.at(slot);
+        let session = self.state.sessions.get(package.session)?;
+        Some((package.fence, session.id.clone()))
+    }
+
+    /// Packages that `Purge` with these states would remove now.
+    pub fn count_purgeable(&self, queue: &str, states: &[u32]) -> Result<u64> {
+        let number = self.queue_no(queue)?;
+        let phases = phases(states)?;
+        let queue_index = self.index.of_queue(number);
+        let selected = Phase::ALL.into_iter().filter(|phase| phases & (1 << *phase as u32) != 0);
+        let count = |phase: Phase| match phase {
+            Phase::Scheduled => queue_index.scheduled,
+            Phase::Ready => queue_index.ready,
+            Phase::Leased => queue_index.leased,
+            finished => queue_index.kept[finished as usize],
+        };
+        Ok(selected.map(count).sum())
+    }
+
+    /// Sessions that hold prefetch while another session idles with credit for the same work:
+    /// (session, epoch, how many to recall). Used by dispatch's liveness; best effort.
+    pub fn recallable(&self) -> Vec<(SessionId, Epoch, u32)> {
+        let mut found = Vec::new();
+        for (number, session) in self.state.sessions.iter() {
+            let session_index = self.index.of_session(number);
+            let prefetched = session_index.leases.len() - session_index.running;
+            if prefetched == 0 || !session.is_attached(self.state.leader_index) {
+                continue;
+            }
+            let Some((_, slot)) = session_index.leases.last() else { continue };
+            let package = self.state.packages.at(slot);
+            let workers_for = self.index.classes_of(package.queue).filter(|class| class.takes(package.body.kind()));
+            let idle: usize = workers_for
+                .flat_map(|class| [&class.without_suspect, &class.with_suspect])
+                .map(|places| places.iter().take_while(|place| place.share == 0).take(MAX_IDLE).count())
+                .sum();
+            if idle > 0 {
+                // An equal part for each of them and for who has it now.
+                let count = (prefetched * idle).div_ceil(idle + 1);
+                found.push((session.id.clone(), session.epoch, count as u32));
+            }
+        }
+        found
+    }
+
+    /// The fence of the session's newest lease, which is the first that a reclaim takes.
+    pub fn newest_lease(&self, session: &str) -> Option<Fence> {
+        let (fence, _) = self.index.of_session(self.session_no(session).ok()?).leases.last()?;
+        Some(Fence(fence))
+    }
+
+    pub fn cluster_settings(&self) -> ClusterSettings {
+        self.state.cluster.show()
+    }
+
+    /// The state's revision.
+    pub fn revision(&self) -> Revision {
+        self.state.revision
+    }
+
+    /// The state's wall clock.
+    pub fn wall(&self) -> wharf_base::types::Wall {
+        self.state.wall
+    }
+
+    pub fn summary(&self) -> Summary {
+        Summary {
+            revision: self.state.revision,
+            applied_index: self.state.index,
+            ticks: self.state.ticks,
+            wall: self.state.wall,
+            machine_version: self.state.version,
+            queues: u64::from(self.state.queues.len()),
+            packages: u64::from(self.state.packages.len()),
+            packages_bytes: self.memory_used(),
+            payload_bytes: self.payload_bytes(),
+            tombstones: self.index.tombstones,
+            sessions: u64::from(self.state.sessions.len()),
+            leases: self.index.leases,
+            needs_advance: !self.state.sweeps.is_empty()
+                || !self.index.candidates.is_empty()
+                || !self.index.over_retention.is_empty()
+                || !self.state.cascades.is_empty()
+                || self.state.stale_cursor.is_some(),
+            overdue_ms: self.index.timers.first().map_or(0, |(due, _)| self.state.ticks.since(*due)),
+            next_timer_ms: self.index.timers.first().map(|(due, _)| due.since(self.state.ticks)),
+            next_alarm: self.index.alarms.first().map(|(due, _)| *due),
+        }
+    }
+
+    /// The name that people use for this queue, if it exists.
+    pub fn queue_name(&self, name: &str) -> Option<QueueName> {
+        self.queue_no(name).ok().map(|number| self.state.queues.at(number).name.clone())
+    }
+
+    /// The name of the worker behind a session.
+    pub fn worker_name(&self, session: &str) -> Option<Arc<str>> {
+        self.session_no(session).ok().map(|number| self.state.sessions.at(number).worker.clone())
+    }
+
+    /// When the last backup was confirmed.
+    pub fn last_backup(&self) -> Option<Wall> {
+        Some(self.state.last_backup).filter(|wall| wall.0 > 0)
+    }
+}
