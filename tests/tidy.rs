@@ -15,7 +15,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("history", &["raft"]),
     ("auth", &["raft"]),
     ("tls", &["raft", "auth", "config"]),
-    ("api", &["backup", "raft", "dispatch", "history", "auth"]),
+    ("cron", &["raft"]),
+    ("api", &["backup", "cron", "raft", "dispatch", "history", "auth"]),
     ("notify", &["raft", "dispatch"]),
     ("gateway", &["api", "auth", "config"]),
     ("admin", &["raft", "auth", "tls", "history", "notify", "gateway", "telemetry"]),
@@ -283,6 +284,21 @@ fn modules_import_only_what_the_table_allows() {
             if is_module && import != module && !allowed.contains(&import.as_str()) {
                 problems.push(format!("{path}: `{module}` must not import `{import}`"));
             }
+        }
+    }
+    report(problems);
+}
+
+#[test]
+fn the_machine_imports_in_one_direction() {
+    const LAYERS: [&str; 9] =
+        ["tables", "model", "index", "machine", "scheduling", "lifecycle", "queries", "commands", "snapshot"];
+    let mut problems = Vec::new();
+    for (depth, layer) in LAYERS.iter().enumerate() {
+        for source in sources(&format!("src/machine/{layer}")) {
+            let upward =
+                crate_imports(&source.code).into_iter().filter(|import| !LAYERS[..=depth].contains(&import.as_str()));
+            problems.extend(upward.map(|import| format!("{} must not import `{import}`", relative(&source.path))));
         }
     }
     report(problems);

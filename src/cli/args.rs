@@ -38,6 +38,11 @@ pub struct Target {
     pub security: security::Flags,
 }
 
+/// A client whose timeout also covers a purge or redrive of this many packages, which yields to other traffic.
+pub(crate) fn for_sweep(client: &Client, packages: u64) -> Client {
+    client.with_timeout(client.timeout() + Duration::from_millis(packages / 4))
+}
+
 impl Target {
     /// A client of it.
     pub fn client(&self) -> Result<Client, Error> {

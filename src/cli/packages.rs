@@ -305,7 +305,7 @@ impl Purge {
         if count > 0 {
             self.consent.ask(&format!("permanently delete {} from queue {}", consent::packages(count), self.queue))?;
         }
-        output::line(client.purge_packages(&self.queue, &states, false).await?)?;
+        output::line(crate::args::for_sweep(client, count).purge_packages(&self.queue, &states, false).await?)?;
         output::note("packages purged");
         Ok(Exit::Ok)
     }

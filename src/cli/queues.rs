@@ -301,7 +301,10 @@ impl QueueVerb {
             Verbs::Delete(verb) => verb.run(client).await?,
             Verbs::Redrive(verb) => {
                 let to = verb.to.unwrap_or_default();
-                output::line(client.redrive_queue(&verb.from, &to, verb.max).await?)?;
+                let stats = client.get_queue(&verb.from).await.ok().and_then(|queue| queue.stats).unwrap_or_default();
+                output::line(
+                    args::for_sweep(client, stats.dead + stats.ready).redrive_queue(&verb.from, &to, verb.max).await?,
+                )?;
                 output::note("packages redriven");
                 let left =
                     client.get_queue(&verb.from).await.ok().and_then(|queue| queue.stats).unwrap_or_default().dead;

@@ -89,14 +89,26 @@ impl Client {
         self.call(Repeat::Safe, ConfirmBackupRequest {}).await.map(drop)
     }
 
-    /// Submits packages from a backup. Each result is true if the package was restored, and false if the queue still has it
-    /// or has completed it.
+    /// Submits packages from a backup. Each result is true if the package was restored, and false if it was skipped.
     pub async fn restore_packages(&self, packages: Vec<RestoredPackage>) -> Result<Vec<Result<bool, Error>>, Error> {
-        let results = self.call(Repeat::Safe, RestorePackagesRequest { packages }).await?.results;
-        Ok(results
-            .iter()
-            .map(|result| result.error.as_ref().map_or(Ok(!result.duplicate), |error| Err(Error::from_rpc(error))))
-            .collect())
+        let results = self.restore_packages_with_reasons(packages).await?;
+        Ok(results.into_iter().map(|result| result.map(|skipped| skipped.is_none())).collect())
+    }
+
+    /// Like [`Client::restore_packages`]. Each result is `None` if the package was restored, or else why it was skipped.
+    pub async fn restore_packages_with_reasons(
+        &self,
+        packages: Vec<RestoredPackage>,
+    ) -> Result<Vec<Result<Option<String>, Error>>, Error> {
+        let response = self.call(Repeat::Safe, RestorePackagesRequest { packages }).await?;
+        // Older nodes give no reasons.
+        let reasons =
+            response.skip_reasons.into_iter().chain(std::iter::repeat("the id or unique key is in use".to_owned()));
+        let results = response.results.iter().zip(reasons).map(|(result, reason)| match &result.error {
+            Some(error) => Err(Error::from_rpc(error)),
+            None => Ok(result.duplicate.then_some(reason)),
+        });
+        Ok(results.collect())
     }
 
     /// Raises the machine version to the highest that every member supports. An upgrade cannot be rolled back afterwards.

@@ -11,6 +11,7 @@ pub use crate::model::reject::{Broken, Reject};
 pub use crate::model::{command, effect, entry, reject, rows, version};
 pub use crate::queries::dead::Dead;
 pub use crate::queries::list::{Listed, Wanted};
+pub use crate::queries::restore::Restorable;
 pub use crate::snapshot::{Frozen, Stretch};
 pub use crate::tables::ids::salt;
 pub use crate::tables::pattern;

@@ -12,6 +12,7 @@ pub mod auth;
 pub mod backup;
 /// One node's configuration, read once.
 pub mod config;
+mod cron;
 /// The leader's live worker streams.
 pub mod dispatch;
 /// The HTTP/JSON API and the web console.

@@ -54,6 +54,8 @@ pub struct Runner {
     list: Option<(u64, u64)>,
     /// What `declare` gathered for `apply`.
     declared: ApplyTopology,
+    /// The state at the last `note_backup`.
+    backup: Vec<u8>,
 }
 
 impl Runner {
@@ -66,6 +68,7 @@ impl Runner {
             attach: 0,
             list: None,
             declared: ApplyTopology::default(),
+            backup: Vec::new(),
         }
     }
 

@@ -254,7 +254,10 @@ fn samples() -> Vec<Op> {
         Op::SetNodeMemory(SetNodeMemory { bytes: 1 << 33 }),
         Op::RewindClock(RewindClock {}),
         Op::CheckState(CheckState {}),
-        Op::Restore(Restore { packages: vec![NewPackage { queue: queue(), id: "p".into(), ..NewPackage::default() }] }),
+        Op::Restore(Restore {
+            details: Vec::new(),
+            packages: vec![NewPackage { queue: queue(), id: "p".into(), ..NewPackage::default() }],
+        }),
         Op::NoteBackup(NoteBackup {}),
         Op::ResolveDead(ResolveDead { queue: queue(), seqs: vec![3, 1 << 33], max_revision: 77, purge: true }),
         access(Change::Create(Create { allow: vec!["submit:a/*".into()], hash: "h".into(), lifetime_ms: 1 << 33 })),

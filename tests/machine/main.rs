@@ -5,6 +5,7 @@
 //! - `limits`: each limit of the machine is hit and answers by its name.
 //! - `random`: random operations against a reference model that scans everything.
 //! - `scheduling`: the scheduling features combined at random, against a model of their own.
+//! - `combined`: the same with restores, full queues and an upgrade; the advice of `explain` unblocks everything.
 //! - `alerts`: their limits, and that every event is told.
 //! - `fairness`: equal workers end equal.
 //! - `memory`: the memory budget covers what packages allocate.
@@ -17,6 +18,7 @@
 
 mod alerts;
 mod build;
+mod combined;
 mod dialect;
 mod fairness;
 mod fixtures;

@@ -108,6 +108,14 @@ pub fn outcome(outcome: &Outcome, ids: &[String]) -> String {
                 Err(reject) => format!("refused: {}", self::reject(reject)),
             }),
         ),
+        Ok(Reply::Restored(results)) => grouped(
+            ids,
+            results.iter().map(|result| match result {
+                Ok(None) => "taken".to_owned(),
+                Ok(Some(reason)) => format!("skipped: {reason}"),
+                Err(reject) => format!("refused: {}", self::reject(reject)),
+            }),
+        ),
         Ok(Reply::Settled(results)) => grouped(
             ids,
             results.iter().map(|result| match result {

@@ -58,4 +58,5 @@ scripts! { stories:
     paused_queue leader_dies_before_sending atomic_limits bytes_credit capped_queue max_run suspects lone_clock nothing_kept
     lease_calls lease_calls_drain lease_calls_failover lists purge_exact doors bounded_renewals bounded_losses completions_at_budget
     group_order group_turns rate_limits rate_and_prefetch unique_keys debounce batches dependencies cascades attribute_ttl declared_schedules
+    redrive_whole undo_purge group_progress callback_queue net_limits schedules_fire_once sweep_turns
 }

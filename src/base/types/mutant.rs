@@ -56,6 +56,14 @@ mutants! {
     SkipPayloadSync,
     SkipSync,
     StaleRead,
+    CountFinishedBytes,
+    DropCheckpoint,
+    ForgetCallback,
+    IgnoreDependencies,
+    IgnoreGroupOrder,
+    IgnoreOverlap,
+    IgnoreRateLimit,
+    IgnoreUniqueKey,
 }
 
 /// The environment variable that selects the mutant of a process.

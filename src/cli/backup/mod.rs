@@ -81,6 +81,10 @@ struct Restore {
     dead: bool,
 }
 
+fn cluster_id(header: &backup::Header) -> String {
+    header.cluster_id.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 impl BackupVerb {
     pub fn needs_cluster(&self) -> bool {
         matches!(&self.verb, Verbs::Create(_) | Verbs::Restore(Restore { queue: Some(_), .. }))
@@ -94,8 +98,15 @@ impl BackupVerb {
                 let client = target.client()?;
                 let payloads =
                     PayloadFiles::open(Arc::new(ScratchDisk::default()), &std::env::temp_dir(), SCRATCH_FILE_BYTES)?;
-                let (_, state) = read(&file, |from| backup::read_into(from, &payloads, Some(&queue)))?;
-                queue::restore(&client, (&state, &payloads), &queue, to.as_deref().unwrap_or(&queue), dead).await
+                let (header, state) = read(&file, |from| backup::read_into(from, &payloads, Some(&queue)))?;
+                queue::restore(
+                    &client,
+                    (&cluster_id(&header), &state, &payloads),
+                    &queue,
+                    to.as_deref().unwrap_or(&queue),
+                    dead,
+                )
+                .await
             }
             Verbs::Restore(Restore { file, data_dir, paused, .. }) => {
                 let dir = data_dir.context("--data-dir is required")?;
@@ -219,7 +230,7 @@ fn verify(file: &Path, format: Format) -> anyhow::Result<Exit> {
     });
     let contents = Contents {
         create_time: time(header.create),
-        cluster_id: header.cluster_id.iter().map(|byte| format!("{byte:02x}")).collect(),
+        cluster_id: cluster_id(&header),
         version: header.version,
         machine_version: header.machine_version,
         revision: header.revision,

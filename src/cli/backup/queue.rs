@@ -1,10 +1,13 @@
 //! `wharf backup restore --queue`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use anyhow::Context;
+use wharf_base::proto::v1::RestoredPackage;
 use wharf_base::types::limits;
-use wharf_client::Client;
-use wharf_machine::Machine;
-use wharf_server::api::to_restore;
+use wharf_client::{Client, Error};
+use wharf_machine::{Machine, version};
+use wharf_server::api::{restored_package, to_restore};
 use wharf_storage::payloads::PayloadFiles;
 
 use crate::exit::{Exit, Failure};
@@ -12,17 +15,19 @@ use crate::output;
 
 /// Packages and payload bytes per request. One package may be larger.
 const BATCH: (usize, usize) = (limits::MAX_PACKAGES_A_SUBMIT / 2, 1 << 20);
+/// The packages that are named for each reason.
+const EXAMPLES: usize = 3;
 
 pub async fn restore(
     client: &Client,
-    (state, payloads): (&Machine, &PayloadFiles),
+    (cluster_id, state, payloads): (&str, &Machine, &PayloadFiles),
     from: &str,
     to: &str,
     dead: bool,
 ) -> anyhow::Result<Exit> {
     let missing =
         || Failure::new(Exit::NotFound, format!("the backup has no queue `{from}`")).next("wharf backup verify FILE");
-    let (settings, packages) = to_restore(state, payloads, from, dead).ok_or_else(missing)?;
+    let (settings, _) = to_restore(state, payloads, from, dead).ok_or_else(missing)?;
     match client.get_queue(to).await {
         Err(error) if error.is_not_found() => {
             client.create_queue(to, settings).await.with_context(|| format!("cannot create queue `{to}`"))?;
@@ -30,37 +35,104 @@ pub async fn restore(
         }
         found => drop(found?),
     }
-    let (mut packages, bar) = (packages.peekable(), output::bar(None, "restoring"));
-    let (mut restored, mut skipped, mut rejected, mut first_error) = (0, 0, 0, None);
-    while packages.peek().is_some() {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while let Some(next) = packages.next_if(|_| batch.len() < BATCH.0 && bytes < BATCH.1) {
-            let mut next = next.context("cannot read a payload from the temporary directory")?;
-            let package = next.package.get_or_insert_default();
-            to.clone_into(&mut package.queue);
-            package
-                .after
-                .iter_mut()
-                .filter(|after| after.queue == from)
-                .for_each(|after| to.clone_into(&mut after.queue));
-            bytes += prost::Message::encoded_len(&next);
-            batch.push(next);
+
+    // Positions, batches and dependents in other queues mean something only where the packages came from.
+    let status = client.status().await?;
+    let is_undo = from == to && status.cluster_id == cluster_id && status.machine_version >= version::LIFE_CYCLE;
+    let packages = state.plan_restore(from, dead).map_err(|_| missing())?;
+    let (mut report, mut reader, bar) = (Report::default(), payloads.reader(), output::bar(None, "restoring"));
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    for mut found in packages.filter(|found| is_undo || !found.details.only_if_waiting) {
+        bar.inc(1);
+        if found.is_superseded {
+            report.skip("an unfinished or newer package in the backup has the unique key".to_owned(), found.package.id);
+            continue;
         }
-        bar.inc(batch.len() as u64);
-        for result in
-            client.restore_packages(batch).await.context("the restore is incomplete, and is safe to repeat")?
-        {
-            match result {
-                Ok(true) => restored += 1,
-                Ok(false) => skipped += 1,
-                Err(error) => (rejected, _) = (rejected + 1, first_error.get_or_insert(error)),
-            }
+        if !is_undo {
+            (found.details.seq, found.details.batch, found.package.queue) = (None, 0, to.to_owned());
+            let after = found.package.flow.iter_mut().flat_map(|flow| &mut flow.after);
+            after.filter(|after| after.queue == from).for_each(|after| to.clone_into(&mut after.queue));
+        }
+        let package =
+            restored_package(found, &mut reader).context("cannot read a payload from the temporary directory")?;
+        bytes += prost::Message::encoded_len(&package);
+        batch.push(package);
+        if batch.len() >= BATCH.0 || bytes >= BATCH.1 {
+            report.send(client, to, std::mem::take(&mut batch)).await?;
+            bytes = 0;
         }
     }
+    report.send(client, to, batch).await?;
     bar.finish_and_clear();
-    output::line(format_args!(
-        "{restored} restored, {skipped} skipped (still there or completed), {rejected} rejected"
-    ))?;
-    first_error
-        .map_or(Ok(Exit::Ok), |error| Err(anyhow::Error::new(error).context("some packages were rejected; the first")))
+    report.print()
+}
+
+#[derive(Default)]
+struct Report {
+    restored: usize,
+    /// How many of them are dependents in other queues.
+    elsewhere: usize,
+    /// By reason: how many, and the first ids.
+    skipped: BTreeMap<String, (usize, Vec<String>)>,
+    rejected: usize,
+    first_error: Option<Error>,
+    /// The queues and keys of groups with a package that did not fit. Their later packages must not overtake it.
+    stopped_groups: BTreeSet<(String, String)>,
+}
+
+impl Report {
+    async fn send(&mut self, client: &Client, own_queue: &str, mut batch: Vec<RestoredPackage>) -> anyhow::Result<()> {
+        let names = |restored: &RestoredPackage| {
+            let names =
+                restored.package.as_ref().map(|new| ((new.queue.clone(), new.group_key.clone()), new.id.clone()));
+            names.unwrap_or_default()
+        };
+        self.rejected += batch.extract_if(.., |restored| self.stopped_groups.contains(&names(restored).0)).count();
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let sent: Vec<_> = batch.iter().map(names).collect();
+        let results = client
+            .restore_packages_with_reasons(batch)
+            .await
+            .context("the restore is incomplete, and is safe to repeat")?;
+        for (((queue, group), id), result) in sent.into_iter().zip(results) {
+            match result {
+                Ok(None) => {
+                    self.restored += 1;
+                    self.elsewhere += usize::from(queue != own_queue);
+                }
+                Ok(Some(reason)) => self.skip(reason, if queue == own_queue { id } else { format!("{queue}={id}") }),
+                Err(error) => {
+                    if error.retry_after().is_some() && !group.is_empty() {
+                        self.stopped_groups.insert((queue, group));
+                    }
+                    self.rejected += 1;
+                    self.first_error.get_or_insert(error);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn skip(&mut self, reason: String, id: String) {
+        let (count, examples) = self.skipped.entry(reason).or_default();
+        *count += 1;
+        examples.extend((*count <= EXAMPLES).then_some(id));
+    }
+
+    fn print(self) -> anyhow::Result<Exit> {
+        let skipped: usize = self.skipped.values().map(|(count, _)| count).sum();
+        output::line(format_args!("{} restored, {skipped} skipped, {} rejected", self.restored, self.rejected))?;
+        if self.elsewhere > 0 {
+            output::line(format_args!("  {} restored as dependents in other queues", self.elsewhere))?;
+        }
+        for (reason, (count, examples)) in self.skipped {
+            let more = if count > EXAMPLES { ", ..." } else { "" };
+            output::line(format_args!("  {count} skipped ({reason}): {}{more}", examples.join(", ")))?;
+        }
+        self.first_error.map_or(Ok(Exit::Ok), |error| {
+            Err(anyhow::Error::new(error).context("some packages were rejected; the first"))
+        })
+    }
 }

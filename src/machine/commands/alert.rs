@@ -69,9 +69,7 @@ impl Machine {
     /// watch the same, so does how it stands.
     pub(crate) fn insert_alert(&mut self, name: QueueName, stored: Stored) -> AlertView {
         let before = self.forget_alert(&name);
-        for target in targets(&stored) {
-            self.refer(target, true);
-        }
+        self.index.references.set_alert(&stored, true);
         let same = before.as_ref().is_some_and(|before| subject(&before.stored) == subject(&stored));
         let revision = self.state.next_revision();
         let fresh = Alert {
@@ -108,9 +106,7 @@ impl Machine {
     /// Takes it away, if it is there.
     pub(crate) fn forget_alert(&mut self, name: &QueueName) -> Option<Arc<Alert>> {
         let alert = self.unwatch(name)?;
-        for target in targets(&alert.stored) {
-            self.refer(target, false);
-        }
+        self.index.references.set_alert(&alert.stored, false);
         Some(alert)
     }
 

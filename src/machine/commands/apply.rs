@@ -8,7 +8,7 @@ use crate::model::command::{Batch, Op, Outcome, Reply};
 use crate::model::effect::Effect;
 use crate::model::entry::Step;
 use crate::model::reject::{Broken, Result};
-use crate::model::{entry, version};
+use crate::model::version;
 
 /// What one batch gave.
 #[derive(Debug, Default)]
@@ -155,7 +155,7 @@ impl Machine {
             Op::DeleteAlert(op) => self.on_delete_alert(op),
             Op::Report(op) => self.on_report(op),
             Op::ChangeAccess(op) => self.on_change_access(op),
-            Op::Restore(op) => self.on_restore(&entry::written(&op.packages)),
+            Op::Restore(op) => self.on_restore(op),
             Op::NoteBackup(_) => {
                 self.state.last_backup = self.state.wall;
                 Ok(Reply::Done)

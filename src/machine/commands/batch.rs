@@ -4,13 +4,14 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use wharf_base::proto::internal::change_batch::{Change, Open};
-use wharf_base::types::{Wall, limits};
+use wharf_base::types::{QueueName, Wall, limits};
 
 use crate::machine::Machine;
 use crate::model::command::{ChangeBatch, NewPackage, Reply};
 use crate::model::reject::{Reject, Result};
 use crate::model::scheduling::{BatchStatus, BatchView, owned};
 use crate::model::settings::Settings;
+use crate::model::version;
 
 impl Machine {
     /// The settings of a callback's queue, which need not exist yet if submits create queues.
@@ -56,6 +57,19 @@ impl Machine {
             return if is_same { Ok(()) } else { Err(Reject::BatchExists { batch: name.to_owned() }) };
         }
         self.check_template("callback", &callback, &*self.settings_for(&callback.queue)?)?;
+        // The batch keeps its callback's queue, so that must exist from the start.
+        let missing = match self.queue_no(&callback.queue) {
+            Err(not_found) if self.state.has(version::LIFE_CYCLE) => {
+                self.check_queue_count(0)?;
+                Some(
+                    QueueName::parse(&callback.queue)
+                        .ok()
+                        .filter(|name| !self.index.queue_by_name.contains_key(name))
+                        .ok_or(not_found)?,
+                )
+            }
+            _ => None,
+        };
         let mut batch = BatchView {
             name: name.into(),
             callback: Arc::new(callback),
@@ -78,6 +92,9 @@ impl Machine {
             self.forget_batch(
                 &oldest.ok_or(Reject::TooManyBatches { limit: limits::MAX_BATCHES as u64, unit: "batches" })?,
             );
+        }
+        if let Some(queue) = missing {
+            self.auto_create_queue(queue);
         }
         batch.revision = self.state.next_revision();
         self.index.list_batch(&batch, true);

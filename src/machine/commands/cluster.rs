@@ -31,6 +31,7 @@ impl Machine {
     /// `version::check` has refused what this program does not know.
     pub(crate) fn on_raise_version(&mut self, op: &RaiseVersion) -> Result<Reply> {
         self.state.version = self.state.version.max(op.version);
+        self.index.resubscribed.extend(self.index.queue_by_name.values());
         self.state.next_revision();
         Ok(Reply::Done)
     }

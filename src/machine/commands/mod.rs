@@ -8,6 +8,7 @@ pub mod batch;
 pub mod cluster;
 pub mod package;
 pub mod queue;
+pub mod restore;
 pub mod route;
 pub mod schedule;
 pub mod session;

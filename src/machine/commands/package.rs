@@ -9,13 +9,17 @@ use crate::machine::Machine;
 use crate::model::command::{Cancel, Reply, ResolveDead, Retry};
 use crate::model::reject::{Reject, Result};
 use crate::model::view::{FailureView, PackageView};
-use crate::model::{Slot, truncate};
+use crate::model::{Slot, truncate, version};
 
 impl Machine {
     pub(crate) fn on_resolve_dead(&mut self, op: &ResolveDead) -> Result<Reply> {
         let queue = self.queue_no(&op.queue)?;
         let mut count = 0;
-        for seq in op.seqs.iter().take(limits::MAX_CHANGES_A_COMMAND) {
+        let mut seqs: Vec<_> = op.seqs.iter().take(limits::MAX_CHANGES_A_COMMAND).collect();
+        if self.state.has(version::LIFE_CYCLE) {
+            seqs.sort_unstable();
+        }
+        for seq in seqs {
             let Some(slot) = self.index.of_queue(queue).by_seq.get(*seq) else { continue };
             let package = self.state.packages.at(slot);
             if !package.is_dead() || package.revision.0 > op.max_revision {
@@ -75,11 +79,9 @@ impl Machine {
         if package.phase != Phase::Dead || package.moved() {
             return Err(Reject::NotDead { state: package.phase });
         }
-        if let Some(holder) = self.holder_of(package.queue, package.body.unique_key()) {
-            return Err(Reject::UniqueKeyHeld { holder: self.state.packages.at(holder).body.id().to_string() });
-        }
+
         let before = self.package_view(slot);
-        self.revive(slot);
+        self.retry(slot)?;
         Ok(self.reply_package(slot, before))
     }
 

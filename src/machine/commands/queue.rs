@@ -6,10 +6,10 @@ use wharf_base::types::QueueName;
 
 use crate::commands::expect;
 use crate::machine::Machine;
-use crate::model::QueueNo;
 use crate::model::command::{CreateQueue, PauseQueue, Reply, SealQueue, UpdateQueue};
 use crate::model::reject::{Reject, Result};
 use crate::model::settings::Settings;
+use crate::model::{QueueNo, version};
 
 impl Machine {
     pub(crate) fn on_create_queue(&mut self, op: &CreateQueue) -> Result<Reply> {
@@ -62,12 +62,13 @@ impl Machine {
 
     /// From now on these, which were checked, hold.
     pub(crate) fn set_settings(&mut self, number: QueueNo, settings: Settings) {
-        let after = settings.dead_letter_queue.clone();
         let has_schema = settings.has_schema();
         let revision = self.state.next_revision();
         let queue = self.state.queues.at_mut(number);
         let before = std::mem::replace(&mut queue.settings, settings);
         queue.revision = revision;
+        self.index.references.set_dead_letters(&queue.name, &before, false);
+        self.index.references.set_dead_letters(&queue.name, &queue.settings, true);
         let window = queue.settings.dedup_window_ms;
         if window < before.dedup_window_ms {
             // Or one that lasts long would keep all that come after it.
@@ -77,9 +78,12 @@ impl Machine {
         self.index.schemas -= u64::from(before.has_schema());
         self.index.schemas += u64::from(has_schema);
         self.apply_scheduling_settings(number, &before);
+        if self.state.has(version::LIFE_CYCLE) && self.state.queues.at(number).settings.restricts_starts_beyond(&before)
+        {
+            self.reclaim_queue(number);
+        }
         self.touch(number);
-        self.refer(&before.dead_letter_queue, false);
-        self.refer(&after, true);
+
         self.trim(number);
         self.offer(number);
     }

@@ -46,7 +46,7 @@ impl Machine {
         if let Some(pattern) = &stored.pattern {
             self.index.patterns.insert(&name, pattern);
         }
-        self.refer(&stored.queue, true);
+        self.index.references.set_route(&stored, true);
         let route = Arc::new(Route { stored, revision: self.state.next_revision() });
         self.state.routes.insert(name, route.clone());
         route
@@ -67,7 +67,7 @@ impl Machine {
         if let Some(pattern) = &route.stored.pattern {
             self.index.patterns.remove(name, pattern);
         }
-        self.refer(&route.stored.queue, false);
+        self.index.references.set_route(&route.stored, false);
         self.state.next_revision();
     }
 }

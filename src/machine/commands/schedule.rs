@@ -5,20 +5,26 @@
 
 use std::sync::Arc;
 
+use wharf_base::proto::internal::TimeSpan;
 use wharf_base::proto::internal::change_schedule::{Change, Create};
 use wharf_base::proto::internal::fire_schedules::Firing;
-use wharf_base::types::{QueueName, Wall, limits};
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{QueueName, Wall, limits, mutant};
 
 use crate::commands::expect;
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::command::{ChangeSchedule, FireSchedules, NewPackage, Reply, Schedule, Submitted};
+use crate::model::labels::SCHEDULE;
 use crate::model::reject::{Reject, Result};
 use crate::model::scheduling::{ScheduleView, owned, schedule_bytes};
 use crate::model::settings::Settings;
+use crate::model::version;
 
 /// So many unfinished packages of a schedule are remembered for `overlap`. Fixed.
 const MAX_RUNNING: usize = 16;
+/// The length of `handled_spans`. Fixed.
+const MAX_SPANS: usize = 8;
 
 impl Machine {
     pub(crate) fn on_change_schedule(&mut self, op: &ChangeSchedule) -> Result<Reply> {
@@ -114,7 +120,14 @@ impl Machine {
         let schedule = match before.map(Arc::unwrap_or_clone) {
             // A new payload must not lose an occurrence that is due.
             Some(before) if timing(&before.stored) == timing(&stored) => ScheduleView { stored, revision, ..before },
-            Some(before) => ScheduleView { stored, revision, handled: before.handled.max(now), due: now, ..before },
+            Some(before) => ScheduleView {
+                stored,
+                revision,
+                handled: before.handled.max(now),
+                due: now,
+                handled_spans: Vec::new(),
+                ..before
+            },
             None => ScheduleView {
                 stored,
                 revision,
@@ -129,9 +142,10 @@ impl Machine {
                 missed: 0,
                 failed: 0,
                 last_error: String::new(),
+                handled_spans: Vec::new(),
             },
         };
-        self.refer(schedule.queue(), true);
+        self.index.references.set_schedule(&name, &schedule, true);
         self.index.list_schedule(&name, &schedule, true);
         self.state.schedules.insert(name, Arc::new(schedule));
     }
@@ -139,7 +153,7 @@ impl Machine {
     pub(crate) fn forget_schedule(&mut self, name: &QueueName) -> Option<Arc<ScheduleView>> {
         let schedule = self.state.schedules.remove(name)?;
         self.index.list_schedule(name, &schedule, false);
-        self.refer(schedule.queue(), false);
+        self.index.references.set_schedule(name, &schedule, false);
         self.state.next_revision();
         Some(schedule)
     }
@@ -165,11 +179,12 @@ impl Machine {
         if (schedule.revision.0, schedule.handled.0) != (*revision, *from) || schedule.paused || is_early {
             return false;
         }
-        let (name, overlaps) =
-            (name.clone(), !schedule.stored.allow_overlap && self.running(schedule).next().is_some());
+        let is_repeat = schedule.handled_spans.iter().any(|span| (span.first..=span.last).contains(until));
+        let (name, skips) = (name.clone(), is_repeat || self.overlaps(name, schedule));
+        let keeps_spans = self.state.has(version::LIFE_CYCLE);
         let outcome = match time.as_str() {
             "" => None,
-            _ if overlaps => Some(Ok(true)),
+            _ if skips => Some(Ok(true)),
             time => {
                 Some(self.submit_scheduled(&name, format!("{name}@{time}"), time).map(|submitted| submitted.duplicate))
             }
@@ -179,6 +194,9 @@ impl Machine {
             schedule.missed += missed;
             let Some(outcome) = outcome else { return };
             schedule.last_error.clear();
+            if keeps_spans && !is_repeat {
+                add_span(&mut schedule.handled_spans, (*missed == 0).then_some(*from), *until);
+            }
             match outcome {
                 Ok(false) => {}
                 Ok(true) | Err(Reject::IdConflict { .. }) => schedule.skipped += 1,
@@ -190,7 +208,17 @@ impl Machine {
         true
     }
 
-    /// The ids of a schedule's unfinished packages.
+    /// Whether an unfinished package of the schedule keeps it from firing.
+    fn overlaps(&self, name: &QueueName, schedule: &ScheduleView) -> bool {
+        let has_run = |queue| self.index.of_queue(queue).schedule_runs.contains_key(name.as_str());
+        let is_running = match self.state.has(version::LIFE_CYCLE) {
+            true => self.index.queue(schedule.queue()).is_some_and(has_run),
+            false => self.running(schedule).next().is_some(),
+        };
+        is_running && !schedule.stored.allow_overlap && !mutant::is(Mutant::IgnoreOverlap)
+    }
+
+    /// Before machine version 6: the ids of a schedule's unfinished packages.
     fn running<'a>(&'a self, schedule: &'a ScheduleView) -> impl Iterator<Item = &'a String> {
         let queue = self.index.queue(schedule.queue());
         schedule.running.iter().filter(move |id| {
@@ -201,12 +229,19 @@ impl Machine {
 
     fn submit_scheduled(&mut self, name: &QueueName, id: String, time: &str) -> Result<Submitted> {
         let mut package = NewPackage { id, ..self.state.schedules[name].stored.package.clone().unwrap_or_default() };
-        package.labels.insert("wharf.schedule".to_owned(), name.to_string());
+        package.labels.insert(SCHEDULE.to_owned(), name.to_string());
         package.labels.insert("wharf.scheduled-time".to_owned(), time.to_owned());
-        let submitted = self.submit_one(Origin::Client(0), None, &(&package).into())?;
+        let submitted = self.admit(Origin::Schedule, self.index.queue(&package.queue), &(&package).into())?;
         if !submitted.duplicate {
             let running = self.running(&self.state.schedules[name]).take(MAX_RUNNING - 1).cloned();
-            let (running, now) = ([package.id.clone()].into_iter().chain(running).collect(), self.state.wall);
+            let (running, now) = (
+                [package.id.clone()]
+                    .into_iter()
+                    .chain(running)
+                    .filter(|_| !self.state.has(version::LIFE_CYCLE))
+                    .collect(),
+                self.state.wall,
+            );
             let schedule = Arc::make_mut(self.state.schedules.get_mut(name).expect("the caller found it"));
             (schedule.running, schedule.last_id, schedule.last) = (running, package.id, now);
             schedule.fired += 1;
@@ -222,6 +257,21 @@ impl Machine {
             self.change_schedule(&name, |schedule| (schedule.handled, schedule.due) = (now, now));
         }
         Ok(Reply::Done)
+    }
+}
+
+/// Records the occurrence at `time`, which directly follows the one at `previous`. Beyond the limit, the shortest gap is closed: the
+/// long ones are where the clock has jumped, and may return to.
+fn add_span(spans: &mut Vec<TimeSpan>, previous: Option<u64>, time: u64) {
+    let at = spans.partition_point(|span| span.last < time);
+    match spans[..at].last_mut().filter(|span| Some(span.last) == previous) {
+        Some(span) => span.last = time,
+        None => spans.insert(at, TimeSpan { first: time, last: time }),
+    }
+    if spans.len() > MAX_SPANS
+        && let Some(at) = (1..spans.len()).min_by_key(|at| spans[*at].first - spans[at - 1].last)
+    {
+        spans[at - 1].last = spans.remove(at).last;
     }
 }
 

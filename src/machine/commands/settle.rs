@@ -8,7 +8,7 @@ use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{Blob, Cause, Fence, State as Phase, limits, mutant};
 
 use crate::lifecycle::admit::Decision;
-use crate::lifecycle::capacity::Planned;
+use crate::lifecycle::capacity::Plan;
 use crate::lifecycle::finish::FailedAttempt;
 use crate::lifecycle::forward::CompletionLimits;
 use crate::lifecycle::lease::LeaseStatus;
@@ -112,11 +112,13 @@ impl Machine {
         let children = self.in_batch_of(parent, children);
         let children: Vec<WrittenPackage<'_>> = written(&children);
         self.pending.parent = Some(parent);
-        let result = self.check_children(parent, place, &children).map(|decisions| {
+        let parent_queue = self.state.packages.at(parent).queue;
+        let origin = |index| Origin::Child { completion: place, index, parent_queue };
+        let result = self.check_children(parent, origin, &children).map(|decisions| {
             room.children = left;
-            for (child, decision) in children.iter().zip(decisions) {
+            for (index, (child, decision)) in children.iter().zip(decisions).enumerate() {
                 if !mutant::is(Mutant::ForgetChildren) {
-                    self.commit(child, decision);
+                    self.commit(origin(index), child, decision);
                 }
             }
         });
@@ -250,22 +252,22 @@ impl Machine {
     pub(crate) fn check_children(
         &mut self,
         parent: Slot,
-        completion: usize,
+        origin: impl Fn(usize) -> Origin<'static>,
         children: &[WrittenPackage<'_>],
     ) -> Result<Vec<Decision>> {
         let parent = self.state.packages.at(parent);
-        let mut planned = Planned { allowance: self.completion_allowance(parent), ..Planned::default() };
-        let parent = parent.queue;
+        let mut plan = Plan { allowance: self.completion_allowance(parent), ..Plan::default() };
+
         let mut decisions = Vec::with_capacity(children.len());
         for (place, new) in children.iter().enumerate() {
-            match self.check_planned(Origin::Child { completion, place, parent }, new, &mut planned) {
+            match self.plan_admission(origin(place), new, &mut plan) {
                 Ok(decision) => decisions.push(decision),
                 // The fault is not the child's: it will do later.
                 Err(cause @ (Reject::MemoryBudget { .. } | Reject::DedupBudget { .. })) => return Err(cause),
                 Err(cause) => return Err(Reject::ChildRejected { index: place as u32, cause: Box::new(cause) }),
             }
         }
-        if !self.reserve_memory_within(planned.bytes, planned.allowance) {
+        if !self.reserve_memory_within(plan.memory, plan.allowance) {
             return Err(self.over_budget());
         }
         Ok(decisions)

@@ -1,10 +1,11 @@
 //! `Submit` and `Publish`.
 
 use wharf_base::types::mutant::Mutant;
-use wharf_base::types::{State as Phase, limits, mutant};
+use wharf_base::types::{limits, mutant};
 
 use crate::lifecycle::admit::Decision;
-use crate::lifecycle::capacity::Planned;
+use crate::lifecycle::capacity::{EMPTY_PLAN, Plan};
+use crate::lifecycle::ordering::Refused;
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::QueueNo;
@@ -27,20 +28,21 @@ impl Machine {
                 copy.onto(&mut package);
                 let queue = self.index.queue(&copy.queue);
                 let new = WrittenPackage::of(&package, named.clone());
-                self.check_alone(Origin::Publisher, queue, &new, &mut Planned::default()).is_ok()
+                self.check_admission(Origin::Publish, queue, &new, &EMPTY_PLAN).is_ok()
             });
         }
-        let mut planned = Planned::default();
+        let mut plan = Plan::default();
         let mut decisions = Vec::with_capacity(copies.len());
         let queues = self.index.queues(copies.iter().map(|copy| copy.queue.as_str()));
         for (copy, queue) in copies.iter().zip(queues) {
             copy.onto(&mut package);
             let refused = |cause| Reject::NotPublished { queue: copy.queue.clone(), cause: Box::new(cause) };
             let new = WrittenPackage::of(&package, named.clone());
-            decisions.push(self.check_alone(Origin::Publisher, queue, &new, &mut planned).map_err(refused)?);
+            let decision = self.check_admission(Origin::Publish, queue, &new, &plan).map_err(refused)?;
+            plan.add_alone(&decision);
+            decisions.push(decision);
         }
-        let bytes = planned.bytes();
-        if !self.reserve_memory(bytes) {
+        if !self.reserve_memory(plan.memory) {
             return Err(self.over_budget());
         }
         if copies.is_empty() {
@@ -53,7 +55,8 @@ impl Machine {
         self.pending.fan_out = FanOut::new(&package.payload, copies.len());
         for (copy, decision) in copies.into_iter().zip(decisions) {
             copy.onto(&mut package);
-            let Submitted { duplicate, holder } = self.commit(&WrittenPackage::of(&package, named.clone()), decision);
+            let Submitted { duplicate, holder } =
+                self.commit(Origin::Publish, &WrittenPackage::of(&package, named.clone()), decision);
             published.push(Published { queue: copy.queue, duplicate, holder });
         }
         self.pending.fan_out = None;
@@ -74,27 +77,37 @@ impl Machine {
         let queue = self.same_queue(packages);
         let each = packages.iter().enumerate();
         if !atomic {
+            let mut refused = Refused::default();
             let taken = each.map(|(place, new)| {
                 queue.inspect(|queue| self.preload_submit(*queue, packages, place));
-                self.submit_one(Origin::Client(place), queue, new)
+                self.admit_in_order(
+                    Origin::Submit(place),
+                    queue.or_else(|| self.index.queue(new.queue)),
+                    new,
+                    &mut refused,
+                )
             });
             return Ok(Reply::Submitted(taken.collect()));
         }
         // All are checked against the state and each other; then nothing can refuse one of them.
-        let mut planned = Planned::default();
+        let mut plan = Plan::default();
         let mut decisions = Vec::with_capacity(packages.len());
         for (place, new) in each {
             queue.inspect(|queue| self.preload_submit(*queue, packages, place));
-            match self.check_planned(Origin::Client(place), new, &mut planned) {
+            match self.plan_admission(Origin::Submit(place), new, &mut plan) {
                 Ok(decision) => decisions.push(decision),
                 Err(cause) => return Err(Reject::AtomicRefused { index: place as u32, cause: Box::new(cause) }),
             }
         }
-        if !self.reserve_memory(planned.bytes) {
+        if !self.reserve_memory(plan.memory) {
             let cause = Box::new(self.over_budget());
             return Err(Reject::AtomicRefused { index: 0, cause });
         }
-        let taken = packages.iter().zip(decisions).map(|(new, decision)| Ok(self.commit(new, decision)));
+        let taken = packages
+            .iter()
+            .zip(decisions)
+            .enumerate()
+            .map(|(place, (new, decision))| Ok(self.commit(Origin::Submit(place), new, decision)));
         Ok(Reply::Submitted(taken.collect()))
     }
 
@@ -104,18 +117,5 @@ impl Machine {
         let same = !others.is_empty()
             && others.iter().all(|new| std::ptr::eq(new.queue, first.queue) || new.queue == first.queue);
         if same { self.index.queue(first.queue) } else { None }
-    }
-
-    pub(crate) fn on_restore(&mut self, packages: &[WrittenPackage<'_>]) -> Result<Reply> {
-        let each = packages.iter().take(limits::MAX_PACKAGES_A_SUBMIT).enumerate().map(|(place, new)| {
-            let number = self.queue_no(new.queue)?;
-            let is_done =
-                self.find_tombstone(number, &new.named).is_some_and(|tombstone| tombstone.phase == Phase::Completed);
-            if is_done || self.find(number, &new.named).is_some() {
-                return Ok(Submitted { duplicate: true, holder: None });
-            }
-            self.submit_one(Origin::Restore(place), Some(number), new)
-        });
-        Ok(Reply::Submitted(each.collect()))
     }
 }

@@ -1,19 +1,28 @@
-//! Work too large for one command: done in bounded steps, the first at once, the others by
-//! `Advance`. A sweep touches only what existed when it began.
+//! Sweeps: purges, redrives and queue deletions, which can be too large for one command.
+//!
+//! A sweep walks its queue in submission order, and skips packages that are younger than itself. Its command takes the first step,
+//! and each `Advance` takes one of the sweep that has waited longest. Steps are small while the cluster has other work.
 
+use wharf_base::proto::internal::SweepProgress;
 use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{QueueName, State as Phase, limits, mutant};
 
+use crate::index::queue::QueueIndex;
+use crate::index::references::Referrer;
 use crate::machine::Machine;
-use crate::model::alert::targets;
 use crate::model::command::{DeleteQueue, Purge, Redrive, Reply};
 use crate::model::effect::Effect;
+use crate::model::package::Package;
 use crate::model::queue::{Sweep, SweepKind, phases};
 use crate::model::reject::{Reject, Result};
-use crate::model::{QueueNo, Slot};
+use crate::model::{QueueNo, Slot, version};
 
 /// Slots that one step looks at. Fixed.
 const VISITS_PER_STEP: u32 = 20_000;
+/// The changes of a step while the cluster has other work. Fixed.
+const YIELDING_STEP: usize = 128;
+/// For how long a sweep yields after any other change to the state. Fixed.
+const YIELD_MS: u64 = 250;
 
 impl Machine {
     pub(crate) fn on_purge(&mut self, op: &Purge) -> Result<Reply> {
@@ -42,24 +51,9 @@ impl Machine {
     pub(crate) fn on_delete_queue(&mut self, op: &DeleteQueue) -> Result<Reply> {
         let number = self.queue_no(&op.name)?;
         let queue_index = self.index.of_queue(number);
-        if queue_index.referred > 0 {
-            let refers =
-                |name: &str| QueueName::parse(name).is_ok_and(|name| name == self.state.queues.at(number).name);
-            let queue = op.name.clone();
-            if let Some((route, _)) = self.state.routes.iter().find(|(_, route)| refers(&route.stored.queue)) {
-                return Err(Reject::QueueRouted { queue, route: route.to_string() });
-            }
-            let alert = self.state.alerts.iter();
-            let mut alert = alert.filter(|(_, alert)| targets(&alert.stored).any(refers));
-            if let Some((alert, _)) = alert.next() {
-                return Err(Reject::QueueAlerted { queue, alert: alert.to_string() });
-            }
-            if let Some((schedule, _)) = self.state.schedules.iter().find(|(_, schedule)| refers(schedule.queue())) {
-                return Err(Reject::QueueScheduled { queue, schedule: schedule.to_string() });
-            }
-            let by = self.state.queues.iter().find(|(_, queue)| refers(&queue.settings.dead_letter_queue));
-            let by = by.map_or_else(String::new, |(_, queue)| queue.name.to_string());
-            return Err(Reject::QueueReferred { queue, by });
+        let name = &self.state.queues.at(number).name;
+        if let Some((referrer, by)) = self.index.references.to(name, self.state.version).next() {
+            return Err(referrer.refusal(by, name));
         }
         if queue_index.counted() > 0 && !op.force {
             return Err(Reject::QueueNotEmpty { queue: op.name.clone(), packages: queue_index.counted() });
@@ -67,20 +61,14 @@ impl Machine {
         self.begin_sweep(number, SweepKind::Delete)
     }
 
-    /// Deletes a queue with the routes that lead to it, unless it is a dead-letter queue, an alert tells there, or
-    /// it is under a sweep.
+    /// Deletes an idle queue with the routes to it, unless anything else refers to it or it is being swept.
     pub(crate) fn expire_queue(&mut self, number: QueueNo) -> bool {
-        let (name, referred) = (self.state.queues.at(number).name.as_str(), self.index.of_queue(number).referred);
-        // Only as far as there are some: many queues may expire at one time, each with a route of its own.
-        let routes = self.state.routes.iter().filter(|(_, route)| route.stored.queue == name);
-        let routes: Vec<QueueName> = routes.map(|(name, _)| name.clone()).take(referred as usize).collect();
-        let buries = referred > routes.len() as u64;
-        if buries || self.is_swept(number) {
-            return false;
-        }
-        for route in routes {
-            self.forget_route(&route);
-        }
+        let references = self.index.references.to(&self.state.queues.at(number).name, self.state.version);
+        let routes: Option<Vec<_>> = references
+            .map(|(referrer, name)| QueueName::parse(name).ok().filter(|_| referrer == Referrer::Route))
+            .collect();
+        let Some(routes) = routes.filter(|_| !self.is_swept(number)) else { return false };
+        routes.iter().for_each(|route| self.forget_route(route));
         self.begin_sweep(number, SweepKind::Delete).is_ok()
     }
 
@@ -99,8 +87,10 @@ impl Machine {
         self.state.next_sweep += 1;
         let begin = self.state.revision;
         let end = self.state.packages.slots();
-        self.state.sweeps.insert(sweep, Sweep { work, queue, begin, cursor: 0, end, changed: 0 });
-        if self.state.sweeps.len() == 1 {
+        let progress = SweepProgress { end_seq: self.state.next_seq, revision: begin.0, ..SweepProgress::default() };
+        let progress = self.state.has(version::LIFE_CYCLE).then_some(progress);
+        self.state.sweeps.insert(sweep, Sweep { progress, work, queue, begin, cursor: 0, end, changed: 0 });
+        if self.state.sweeps.len() == 1 || progress.is_some() {
             self.step(sweep);
         }
         Ok(Reply::Sweep(sweep))
@@ -109,8 +99,8 @@ impl Machine {
     pub(crate) fn on_advance(&mut self) -> Result<Reply> {
         // Sessions that are gone hold packages that others could work: they go first.
         self.close_stale();
-        // The oldest goes first, to its end; so each step looks at a bounded number of slots.
-        if let Some(sweep) = self.state.sweeps.keys().next().copied() {
+        let next = self.state.sweeps.iter().min_by_key(|(_, sweep)| sweep.progress.map(|progress| progress.last_step));
+        if let Some((&sweep, _)) = next {
             self.step(sweep);
         }
         let over_retention: Vec<QueueNo> = self.index.over_retention.iter().copied().collect();
@@ -126,15 +116,14 @@ impl Machine {
     /// One bounded step. The last one tells how much was changed.
     fn step(&mut self, number: u64) {
         let Some(mut sweep) = self.state.sweeps.remove(&number) else { return };
-        if sweep.work == SweepKind::Delete {
-            self.clear(&mut sweep);
-        } else {
-            self.search(&mut sweep);
-        }
+        let is_done = match sweep.progress {
+            Some(progress) => self.walk(&mut sweep, progress),
+            None => self.scan_slots(&mut sweep),
+        };
         // What went left tombstones, and was perhaps the next to go by age.
         self.index.arm_queue(&self.state, sweep.queue);
         let exhausted = matches!(sweep.work, SweepKind::Redrive { left: 0, .. });
-        if sweep.cursor < sweep.end && !exhausted {
+        if !is_done && !exhausted {
             self.state.sweeps.insert(number, sweep);
             return;
         }
@@ -144,35 +133,56 @@ impl Machine {
         self.pending.effects.push(Effect::SweepFinished { sweep: number, changed: sweep.changed });
     }
 
-    /// A queue that goes takes nothing new: all that is left in it goes, whatever other queues hold.
-    fn clear(&mut self, sweep: &mut Sweep) {
-        while self.pending.work < limits::MAX_CHANGES_A_COMMAND
-            && let Some((_, slot)) = self.index.of_queue(sweep.queue).by_seq.first()
-        {
-            self.sweep_one(slot, &mut sweep.work);
-            sweep.changed += 1;
+    /// Visits the next packages of the sweep's queue. Returns whether it has reached the end.
+    fn walk(&mut self, sweep: &mut Sweep, mut progress: SweepProgress) -> bool {
+        if progress.revision != self.state.revision.0 {
+            progress.yield_until = self.state.ticks.0 + YIELD_MS;
         }
-        if self.index.of_queue(sweep.queue).by_seq.is_empty() {
-            sweep.cursor = sweep.end;
+        let budget =
+            if self.state.ticks.0 < progress.yield_until { YIELDING_STEP } else { limits::MAX_CHANGES_A_COMMAND };
+        let only_dead = sweep.work == SweepKind::Purge { phases: 1 << Phase::Dead as u32 };
+        for _ in 0..budget * VISITS_PER_STEP as usize / limits::MAX_CHANGES_A_COMMAND {
+            let QueueIndex { by_seq, dead, kept, .. } = self.index.of_queue(sweep.queue);
+            // `dead` lacks packages that have moved to a dead-letter queue.
+            let order = if only_dead && kept[Phase::Dead as usize] == dead.len() as u64 { dead } else { by_seq };
+            let next = order.from(progress.next_seq).next().filter(|(seq, _)| *seq < progress.end_seq);
+            let Some((seq, slot)) = next else { return true };
+            if self.pending.work >= budget {
+                break;
+            }
+            progress.next_seq = seq + 1;
+            self.visit(slot, sweep);
+        }
+        sweep.progress =
+            Some(SweepProgress { revision: self.state.revision.0, last_step: self.state.index, ..progress });
+        false
+    }
+
+    fn visit(&mut self, slot: Slot, sweep: &mut Sweep) {
+        let is_covered = |package: &Package| package.queue == sweep.queue && package.create_revision <= sweep.begin;
+        if self.state.packages.get(slot).is_some_and(is_covered) && self.sweep_one(slot, &mut sweep.work) {
+            sweep.changed += 1;
         }
     }
 
-    /// Looks at the next slots for what was there when the sweep began.
-    fn search(&mut self, sweep: &mut Sweep) {
+    /// The step of a sweep that began before machine version 6. Returns whether it has reached the end.
+    fn scan_slots(&mut self, sweep: &mut Sweep) -> bool {
+        let is_deletion = sweep.work == SweepKind::Delete;
+        while is_deletion
+            && self.pending.work < limits::MAX_CHANGES_A_COMMAND
+            && let Some((_, slot)) = self.index.of_queue(sweep.queue).by_seq.first()
+        {
+            sweep.changed += u64::from(self.sweep_one(slot, &mut sweep.work));
+        }
         if self.index.of_queue(sweep.queue).by_seq.is_empty() {
-            // Nothing to look for among what other queues hold.
-            sweep.cursor = sweep.end;
+            return true;
         }
         let stop = sweep.end.min(sweep.cursor.saturating_add(VISITS_PER_STEP));
-        while sweep.cursor < stop && self.pending.work < limits::MAX_CHANGES_A_COMMAND {
-            let slot = sweep.cursor;
+        while !is_deletion && sweep.cursor < stop && self.pending.work < limits::MAX_CHANGES_A_COMMAND {
+            self.visit(sweep.cursor, sweep);
             sweep.cursor += 1;
-            let package = self.state.packages.get(slot);
-            let selected = package.is_some_and(|p| p.queue == sweep.queue && p.create_revision <= sweep.begin);
-            if selected && self.sweep_one(slot, &mut sweep.work) {
-                sweep.changed += 1;
-            }
         }
+        sweep.cursor >= sweep.end
     }
 
     fn sweep_one(&mut self, slot: Slot, work: &mut SweepKind) -> bool {

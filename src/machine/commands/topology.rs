@@ -9,9 +9,9 @@ use wharf_base::types::{QueueName, limits, mutant};
 
 use crate::commands::alert::{check_alert, subject};
 use crate::commands::route::{check_declared_expressions, check_route};
+use crate::index::references::Referrer;
 use crate::machine::Machine;
 use crate::model::QueueNo;
-use crate::model::alert::targets;
 use crate::model::command::{Alert, ApplyTopology, Reply, Route, Schedule};
 use crate::model::queue::{Queue, SweepKind};
 use crate::model::reject::{Reject, Result};
@@ -155,8 +155,8 @@ impl Machine {
                 return Err(Reject::QueueNotFound { queue: queue.to_owned() });
             }
         }
-        let referred = if plan.gone_queues.is_empty() { BTreeMap::new() } else { self.referrals(plan, &future) };
-        plan.gone_queues.iter().try_for_each(|number| self.check_prunable(*number, &referred))
+
+        plan.gone_queues.iter().try_for_each(|number| self.check_prunable(*number, plan, &future))
     }
 
     fn check_counts(&self, plan: &Plan) -> Result<()> {
@@ -203,36 +203,19 @@ impl Machine {
         future
     }
 
-    /// Queues that something which stays refers to, each with why it cannot go.
-    fn referrals(&self, plan: &Plan, future: &PlannedSettings) -> BTreeMap<QueueName, Reject> {
-        let mut referred = BTreeMap::new();
-        let mut hold = |target: &str, why: &dyn Fn(String) -> Reject| {
-            if let Ok(target) = QueueName::parse(target) {
-                let why = why(target.to_string());
-                referred.entry(target).or_insert(why);
-            }
-        };
-        for (by, settings) in future {
-            hold(&settings.dead_letter_queue, &|queue| Reject::QueueReferred { queue, by: by.to_string() });
+    /// Whether the plan deletes or redefines something. What it declares is checked against the queues that will exist.
+    fn is_replaced(&self, plan: &Plan, future: &PlannedSettings, referrer: Referrer, name: &str) -> bool {
+        match referrer {
+            Referrer::Route => plan.routes.contains_key(name) || plan.gone_routes.contains(name),
+            Referrer::Alert => plan.alerts.contains_key(name) || plan.gone_alerts.contains(name),
+            Referrer::Schedule => plan.schedules.contains_key(name) || plan.gone_schedules.contains(name),
+            Referrer::Queue => plan.queues.contains_key(name) || !future.contains_key(name),
+            Referrer::Batch => false,
         }
-        for (alert, stored) in self.other_alerts(plan) {
-            for target in targets(stored) {
-                hold(target, &|queue| Reject::QueueAlerted { queue, alert: alert.to_string() });
-            }
-        }
-        for (route, stored) in self.other_routes(plan) {
-            hold(&stored.queue, &|queue| Reject::QueueRouted { queue, route: route.to_string() });
-        }
-        for (name, schedule) in &self.state.schedules {
-            if !plan.schedules.contains_key(name) && !plan.gone_schedules.contains(name) {
-                hold(schedule.queue(), &|queue| Reject::QueueScheduled { queue, schedule: name.to_string() });
-            }
-        }
-        referred
     }
 
     /// Nothing waits in it, nobody works it, nothing is done to it, nobody refers to it.
-    fn check_prunable(&self, number: QueueNo, referred: &BTreeMap<QueueName, Reject>) -> Result<()> {
+    fn check_prunable(&self, number: QueueNo, plan: &Plan, future: &PlannedSettings) -> Result<()> {
         let (name, queue_index) = (&self.state.queues.at(number).name, self.index.of_queue(number));
         let queue = name.to_string();
         if queue_index.counted() > 0 {
@@ -244,7 +227,9 @@ impl Machine {
         if self.is_swept(number) {
             return Err(Reject::SweepUnderWay { queue });
         }
-        referred.get(name).cloned().map_or(Ok(()), Err)
+        let mut references = self.index.references.to(name, self.state.version);
+        let remaining = references.find(|(referrer, by)| !self.is_replaced(plan, future, *referrer, by));
+        remaining.map_or(Ok(()), |(referrer, by)| Err(referrer.refusal(by, name)))
     }
 
     fn differences(&self, plan: &Plan) -> Vec<Difference> {
@@ -325,8 +310,9 @@ impl Machine {
         }
         for number in plan.gone_queues {
             // Whom it referred to may be gone before it.
-            let referred = std::mem::take(&mut self.state.queues.at_mut(number).settings.dead_letter_queue);
-            self.refer(&referred, false);
+            let queue = self.state.queues.at_mut(number);
+            self.index.references.set_dead_letters(&queue.name, &queue.settings, false);
+            queue.settings.dead_letter_queue.clear();
             self.begin_sweep(number, SweepKind::Delete).expect("it was checked that no sweep is under way");
         }
     }

@@ -1,7 +1,9 @@
 //! What is computed from the state: orders, look-ups, timers, counts. Rebuilt on restore, and
 //! equal then to what it was (`check` compares them).
 
+pub mod group;
 pub mod queue;
+pub mod references;
 pub mod related;
 pub mod sessions;
 pub mod watches;
@@ -13,10 +15,10 @@ use std::sync::Arc;
 use wharf_base::types::{QueueName, State as Phase, Ticks, Wall};
 
 use crate::index::queue::QueueIndex;
+use crate::index::references::References;
 use crate::index::related::Catalog;
 use crate::index::sessions::{Class, ClassKey, ClassNo, SessionIndex};
 use crate::index::watches::Watches;
-use crate::model::alert::targets;
 use crate::model::package::Package;
 use crate::model::payload::PayloadBytes;
 use crate::model::state::State;
@@ -72,6 +74,11 @@ pub struct Index {
     /// Waiting packages, by the creation revisions of the package that they wait for and of themselves.
     pub dependents: BTreeMap<(u64, u64), Slot>,
     pub catalog: Catalog,
+    pub references: References,
+    /// The sum over all queues.
+    pub repeated_result_bytes: u64,
+    /// Queues whose `served_kinds` may have changed. Empty between log entries.
+    pub resubscribed: BTreeSet<QueueNo>,
 }
 
 /// Timers of cluster time.
@@ -127,18 +134,18 @@ impl Index {
             index.tombstones += queue.tombstones.len();
         }
         for (_, queue) in state.queues.iter() {
-            index.count_reference(&queue.settings.dead_letter_queue);
+            index.references.set_dead_letters(&queue.name, &queue.settings, true);
             index.schemas += u64::from(queue.settings.has_schema());
         }
         for (name, route) in &state.routes {
-            index.count_reference(&route.stored.queue);
+            index.references.set_route(&route.stored, true);
             if let Some(pattern) = &route.stored.pattern {
                 index.patterns.insert(name, pattern);
             }
         }
         index.attribute_bytes = state.attributes.values().map(|attribute| attribute.bytes()).sum();
         for alert in state.alerts.values() {
-            targets(&alert.stored).for_each(|queue| index.count_reference(queue));
+            index.references.set_alert(&alert.stored, true);
         }
         for (number, session) in state.sessions.iter() {
             index.session_by_id.insert(session.id.clone(), number);
@@ -178,13 +185,6 @@ impl Index {
             index.timers.insert((state.leader_ticks.plus(state.cluster.failover_grace_ms), Timer::Failover));
         }
         index
-    }
-
-    pub(crate) fn count_reference(&mut self, target: &str) {
-        let target = QueueName::parse(target).ok().and_then(|name| self.queue_by_name.get(&name).copied());
-        if let Some(target) = target {
-            self.of_queue_mut(target).referred += 1;
-        }
     }
 
     /// The queue that is known by this name, canonical or not.
@@ -233,6 +233,10 @@ impl Index {
         queue_index.bytes += bytes;
         self.bytes += bytes;
         self.payloads.add(&package.body);
+        self.count_results(package, true);
+        if !package.phase.is_finished() {
+            self.count_schedule_run(package, true);
+        }
         self.link(slot, package);
     }
 
@@ -251,6 +255,7 @@ impl Index {
         queue_index.bytes -= bytes;
         self.bytes -= bytes;
         self.payloads.remove(&package.body);
+        self.count_results(package, false);
     }
 
     /// Enters a package into the orders and timers of its state. A lease's session is told apart
@@ -441,4 +446,14 @@ pub struct Counts {
     leases: u64,
     /// By queue: scheduled, ready, leased, dead, finished, bytes, sessions.
     queues: BTreeMap<QueueName, [u64; 7]>,
+}
+
+/// Inserts or removes an entry.
+fn toggle<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V, present: bool) {
+    let _ = if present { map.insert(key, value) } else { map.remove(&key) };
+}
+
+/// Inserts or removes a key.
+fn mark<K: Ord>(set: &mut BTreeSet<K>, key: K, present: bool) {
+    let _ = if present { set.insert(key) } else { set.remove(&key) };
 }

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use wharf_base::types::{State as Phase, Ticks};
 
-use crate::index::related::Group;
+use crate::index::group::Group;
 use crate::index::sessions::ClassNo;
 use crate::model::body::Profile;
 use crate::model::package::Package;
 use crate::model::queue::Queue;
+use crate::model::scheduling::SharedResult;
 use crate::model::{QueueNo, Slot};
 use crate::tables::ids::Ids;
 use crate::tables::ordered::Ordered;
@@ -68,8 +69,14 @@ pub struct QueueIndex {
     /// In order. Each grant goes through them.
     pub classes: Vec<ClassNo>,
     pub sessions: u64,
-    /// Queues whose dead-letter queue this is, and routes and alerts that lead to it.
-    pub referred: u64,
+    /// Large results among the inputs of its packages, with the number of inputs that have each.
+    pub results: BTreeMap<SharedResult, u64>,
+    /// The part of `bytes` that counts these results a second or further time.
+    pub repeated_result_bytes: u64,
+    /// The number of unfinished packages of each schedule.
+    pub schedule_runs: BTreeMap<Box<str>, u64>,
+    /// The kinds that its workers subscribe to. Empty if it has no worker, or one that takes every kind.
+    pub served_kinds: BTreeSet<Arc<str>>,
     /// The armed timers.
     pub finished_timer: Option<Ticks>,
     pub tombstone_timer: Option<Ticks>,

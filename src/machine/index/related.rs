@@ -5,53 +5,13 @@ use std::sync::Arc;
 
 use wharf_base::types::{QueueName, State as Phase, Wall};
 
-use crate::index::{Index, Timer};
+use crate::index::{Index, Timer, mark, toggle};
+use crate::model::labels::{SCHEDULE, label};
 use crate::model::package::Package;
 use crate::model::scheduling::{BatchView, ScheduleView};
-use crate::model::settings::Settings;
 use crate::model::state::State;
 use crate::model::view::AttributeView;
-use crate::model::{QueueNo, Slot};
-
-/// The unfinished and DEAD packages of one group. The maps are by sequence.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Group {
-    pub ready: BTreeMap<u64, Slot>,
-    pub scheduled: BTreeMap<u64, Slot>,
-    pub dead: BTreeMap<u64, Slot>,
-    pub leased: u32,
-    /// Its one package in the queue's ready order.
-    pub offered: Option<Slot>,
-    /// It is in [`Index::dirty`].
-    pub dirty: bool,
-}
-
-/// Why a group cannot start a package.
-pub enum Blocked {
-    NothingReady,
-    /// By an earlier package that is SCHEDULED or DEAD.
-    Behind(Slot),
-    Full,
-}
-
-impl Group {
-    pub fn is_empty(&self) -> bool {
-        self.leased == 0 && self.ready.is_empty() && self.scheduled.is_empty() && self.dead.is_empty()
-    }
-
-    /// The package that may start next, apart from rate limits.
-    pub fn next(&self, settings: &Settings) -> Result<Slot, Blocked> {
-        let (seq, slot) = self.ready.first_key_value().ok_or(Blocked::NothingReady)?;
-        if settings.group_concurrency == 1 {
-            let dead = self.dead.first_key_value().filter(|_| settings.dead_blocks_group);
-            let first = dead.into_iter().chain(self.scheduled.first_key_value()).min();
-            if let Some((_, blocker)) = first.filter(|(earlier, _)| *earlier < seq) {
-                return Err(Blocked::Behind(*blocker));
-            }
-        }
-        if (1..=self.leased).contains(&settings.group_concurrency) { Err(Blocked::Full) } else { Ok(*slot) }
-    }
-}
+use crate::model::{QueueNo, Slot, version};
 
 /// Look-ups and totals for schedules, batches and attributes.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -66,16 +26,16 @@ pub struct Catalog {
     pub schedule_bytes: u64,
 }
 
-fn toggle<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V, present: bool) {
-    let _ = if present { map.insert(key, value) } else { map.remove(&key) };
-}
-
-fn mark<K: Ord>(set: &mut BTreeSet<K>, key: K, present: bool) {
-    let _ = if present { set.insert(key) } else { set.remove(&key) };
-}
-
 fn add(total: &mut u64, bytes: u64, present: bool) {
     *total = if present { *total + bytes } else { *total - bytes };
+}
+
+/// Adds or removes one occurrence of a key. Returns the number of its other occurrences.
+fn count<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K, present: bool) -> u64 {
+    let (key, before) = counts.remove_entry(&key).unwrap_or((key, 0));
+    let after = if present { before + 1 } else { before - 1 };
+    counts.extend((after > 0).then_some((key, after)));
+    before.min(after)
 }
 
 impl Index {
@@ -88,21 +48,9 @@ impl Index {
         }
         let Some(key) = package.body.group().filter(|_| !package.is_removable()) else { return };
         let group = queue_index.groups.entry(key.clone()).or_default();
-        match package.phase {
-            Phase::Ready => {
-                toggle(&mut group.ready, package.seq, slot, enters);
-                if package.position().is_some() {
-                    group.offered = enters.then_some(slot);
-                }
-                if enters {
-                    queue_index.grouped.insert(package.seq, slot)
-                } else {
-                    queue_index.grouped.remove(package.seq)
-                }
-            }
-            Phase::Scheduled => toggle(&mut group.scheduled, package.seq, slot, enters),
-            Phase::Leased => group.leased = if enters { group.leased + 1 } else { group.leased - 1 },
-            _ => toggle(&mut group.dead, package.seq, slot, enters),
+        group.set(slot, package, enters);
+        if package.phase == Phase::Ready {
+            if enters { queue_index.grouped.insert(package.seq, slot) } else { queue_index.grouped.remove(package.seq) }
         }
         if !std::mem::replace(&mut group.dirty, true) {
             self.dirty.push_back((package.queue, key.clone()));
@@ -123,12 +71,47 @@ impl Index {
         for (queue, key) in std::mem::take(&mut self.dirty) {
             self.by_queue[queue as usize].groups.entry(key).and_modify(|group| group.dirty = false);
         }
+        while let Some(queue) = self.resubscribed.pop_first() {
+            self.update_served_kinds(state, queue);
+        }
         for (name, schedule) in &state.schedules {
             self.list_schedule(name, schedule, true);
-            self.count_reference(schedule.queue());
+            self.references.set_schedule(name, schedule, true);
         }
         state.batches.values().for_each(|batch| self.list_batch(batch, true));
         state.attributes.values().for_each(|attribute| self.list_attribute(attribute, true));
+    }
+
+    /// Returns whether they have changed.
+    pub fn update_served_kinds(&mut self, state: &State, queue: QueueNo) -> bool {
+        let is_selective =
+            state.has(version::LIFE_CYCLE) && self.classes_of(queue).all(|class| !class.key.1.is_empty());
+        let kinds = self.classes_of(queue).filter(|_| is_selective).flat_map(|class| &class.key.1).cloned().collect();
+        let served = &mut self.of_queue_mut(queue).served_kinds;
+        std::mem::replace(served, kinds) != *served
+    }
+
+    /// Adds or removes a package's references to shared results.
+    #[inline(always)]
+    pub fn count_results(&mut self, package: &Package, present: bool) {
+        for result in package.shared_results() {
+            let (queue_index, bytes) = (&mut self.by_queue[package.queue as usize], result.0.len() as u64);
+            if count(&mut queue_index.results, result, present) > 0 {
+                add(&mut queue_index.repeated_result_bytes, bytes, present);
+                add(&mut self.repeated_result_bytes, bytes, present);
+            }
+        }
+    }
+
+    /// Counts a package that becomes unfinished or finishes, if a schedule created it. Its label and the start of its id show that
+    /// after a redrive or a restore too.
+    #[inline(always)]
+    pub fn count_schedule_run(&mut self, package: &Package, present: bool) {
+        if let Some(name) = label(&package.body, SCHEDULE)
+            && package.body.id().text().strip_prefix(name).is_some_and(|rest| rest.starts_with('@'))
+        {
+            count(&mut self.by_queue[package.queue as usize].schedule_runs, name.into(), present);
+        }
     }
 
     pub fn list_schedule(&mut self, name: &QueueName, schedule: &ScheduleView, present: bool) {
@@ -138,6 +121,7 @@ impl Index {
 
     pub fn list_batch(&mut self, batch: &BatchView, present: bool) {
         let revision = batch.revision.0;
+        self.references.set_batch(batch, present);
         toggle(&mut self.catalog.names, revision, batch.name.clone(), present);
         mark(&mut self.catalog.ended_batches, revision, present && !batch.is_active());
         add(&mut self.catalog.batch_bytes, batch.bytes(), present);

@@ -167,9 +167,10 @@ impl Index {
         };
         self.classes[class as usize].sessions += 1;
         for queue in &session.queues {
-            let queue_index = self.of_queue_mut(*queue);
+            let queue_index = reach(&mut self.by_queue, *queue as usize);
             if let Err(place) = queue_index.classes.binary_search(&class) {
                 queue_index.classes.insert(place, class);
+                self.resubscribed.insert(*queue);
             }
             queue_index.sessions += 1;
         }
@@ -200,6 +201,7 @@ impl Index {
             queue_index.sessions -= 1;
             if empty {
                 queue_index.classes.retain(|class| *class != class_no);
+                self.resubscribed.insert(*queue);
             }
         }
     }

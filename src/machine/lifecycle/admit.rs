@@ -1,227 +1,265 @@
-//! New packages, of a `Submit` or a `Publish`, or the children of a completion; repeats, and every reason to refuse one.
+//! Admission: the only way into a queue. The package's [`Origin`] decides which rules apply.
+//!
+//! [`Machine::admit`] checks a package and then commits it. A request that is all or nothing calls the two halves itself: it
+//! checks every package into a [`Plan`] before it commits any.
+
+use std::borrow::Cow;
 
 use wharf_base::types::mutant::Mutant;
-use wharf_base::types::{PackageId, QueueName, limits, mutant};
+use wharf_base::types::{PackageId, QueueName, State as Phase, limits, mutant};
 
-use crate::lifecycle::capacity::{NOTHING, Planned};
-use crate::lifecycle::origin::Origin;
+use crate::lifecycle::capacity::{EMPTY_PLAN, Plan, PlannedQueue, Size};
+use crate::lifecycle::origin::{Id, Inherits, Joins, Key, Origin, Validation};
 use crate::lifecycle::validate::{check_fields, check_rules, has_rules};
 use crate::machine::Machine;
-use crate::model::command::{Flow, PackageRef, Submitted};
+use crate::model::command::{Flow, NewPackage, PackageRef, Submitted};
 use crate::model::entry::WrittenPackage;
 use crate::model::reject::{Reject, Result};
+use crate::model::scheduling::DEPENDENCY_FAILED;
 use crate::model::settings::Settings;
-use crate::model::{QueueNo, version};
+use crate::model::{QueueNo, Slot, truncate, version};
 
-/// The answer of a check.
+/// What will happen to a package that passed the checks.
 pub(crate) enum Decision {
-    /// Into this queue.
-    Take(Target),
+    Accept(Target, Size),
+    /// The queue already has its id.
     Duplicate,
     /// This package has its unique key.
-    Held(PackageId),
+    KeyHeld(PackageId),
 }
 
-/// Where a package goes.
 pub(crate) enum Target {
     Queue(QueueNo),
-    /// One that has to be made.
+    /// A queue to create automatically.
     New(QueueName),
 }
 
 impl Machine {
-    /// Would the package be taken beside those planned so far? Then it is one of them.
-    pub(crate) fn check_planned<'a>(
-        &self,
-        origin: Origin,
-        new: &'a WrittenPackage<'a>,
-        planned: &mut Planned<'a>,
-    ) -> Result<Decision> {
-        let decision = self.check_new(origin, self.index.queue(new.queue), new, planned)?;
-        if let Decision::Take(target) = &decision {
-            self.plan(self.name_of(target), new, planned);
-        }
-        Ok(decision)
-    }
-
-    /// The same for one that is alone in its queue, which has this number if it is there.
-    pub(crate) fn check_alone(
-        &self,
-        origin: Origin,
-        number: Option<QueueNo>,
-        new: &WrittenPackage<'_>,
-        planned: &mut Planned<'_>,
-    ) -> Result<Decision> {
-        let decision = self.check_new(origin, number, new, planned)?;
-        if let Decision::Take(target) = &decision {
-            planned.new_queues += u64::from(matches!(target, Target::New(_)));
-            planned.bytes += self.memory_cost_of(new);
-        }
-        Ok(decision)
-    }
-
-    /// `queue`: the number of its queue, if that is known already.
+    /// `queue` is the number of the package's queue, if that exists.
     #[inline(always)]
-    pub(crate) fn submit_one(
+    pub(crate) fn admit(
         &mut self,
-        origin: Origin,
+        origin: Origin<'_>,
         queue: Option<QueueNo>,
         new: &WrittenPackage<'_>,
     ) -> Result<Submitted> {
-        let number = queue.or_else(|| self.index.queue(new.queue));
-        let decision = self.check_new(origin, number, new, &NOTHING)?;
-        if matches!(decision, Decision::Take(..)) && !self.reserve_memory(self.memory_cost_of(new)) {
+        let decision = self.check_admission(origin, queue, new, &EMPTY_PLAN)?;
+        if let Decision::Accept(_, size) = &decision
+            && size.memory > 0
+            && !self.reserve_memory(size.memory)
+        {
             return Err(self.over_budget());
         }
-        Ok(self.commit(new, decision))
+        Ok(self.commit(origin, new, decision))
     }
 
-    fn name_of<'a>(&'a self, target: &'a Target) -> &'a QueueName {
-        match target {
-            Target::Queue(number) => &self.state.queues.at(*number).name,
-            Target::New(name) => name,
-        }
+    /// Admits a package that the server has built. If it has to be renamed, its id gets `suffix`.
+    #[inline(never)]
+    pub(crate) fn admit_derived(
+        &mut self,
+        origin: Origin<'_>,
+        queue: QueueNo,
+        new: &NewPackage,
+        suffix: u64,
+    ) -> Result<PackageId> {
+        let id =
+            if origin.rules().id == Id::Rename { self.free_id(queue, &new.id, suffix) } else { new.id.as_str().into() };
+        self.admit(origin, Some(queue), &WrittenPackage::of(new, (&id).into())).map(|_| id)
     }
 
-    /// What was checked cannot fail any more.
-    #[inline(always)]
-    pub(crate) fn commit(&mut self, new: &WrittenPackage<'_>, decision: Decision) -> Submitted {
-        let target = match decision {
-            Decision::Take(target) => target,
-            Decision::Duplicate => return Submitted { duplicate: true, holder: None },
-            Decision::Held(holder) => return Submitted { duplicate: true, holder: Some(holder) },
-        };
-        let queue = match target {
-            Target::Queue(queue) => queue,
-            // One before it in the same command may have made it.
-            Target::New(name) => match self.index.queue_by_name.get(&name) {
-                Some(queue) => *queue,
-                None => self.auto_create_queue(name),
-            },
-        };
-        let profile = self.profile_of(queue, new);
-        if let Some(flow) = &new.more.flow {
-            return self.insert_related(queue, new, flow, profile);
-        }
-        let body = self.body_of(new, profile);
-        self.insert_as(new.named.hash, queue, body, new.content_hash, None);
-        Submitted::default()
-    }
-
-    /// Would the package be taken? `number` is that of its queue, if that is there. Changes nothing.
-    #[inline(always)]
-    fn check_new(
+    /// Checks a package, and adds it to the plan.
+    pub(crate) fn plan_admission<'a>(
         &self,
-        origin: Origin,
+        origin: Origin<'_>,
+        new: &'a WrittenPackage<'a>,
+        plan: &mut Plan<'a>,
+    ) -> Result<Decision> {
+        let decision = self.check_admission(origin, self.index.queue(new.queue), new, plan)?;
+        self.add_to_plan(new, &decision, plan);
+        Ok(decision)
+    }
+
+    /// The first half of admission. `plan` has the earlier packages of the request.
+    #[inline(always)]
+    pub(crate) fn check_admission(
+        &self,
+        origin: Origin<'_>,
         number: Option<QueueNo>,
         new: &WrittenPackage<'_>,
-        planned: &Planned<'_>,
+        plan: &Plan<'_>,
     ) -> Result<Decision> {
         let not_found = || Reject::QueueNotFound { queue: new.queue.to_owned() };
-        let parsed;
-        let name = match number {
-            Some(number) => &self.state.queues.at(number).name,
-            None => {
-                parsed = QueueName::parse(new.queue).map_err(|_| not_found())?;
-                &parsed
-            }
+        let queue = number.map(|number| self.state.queues.at(number));
+        let name = match queue {
+            Some(queue) => Cow::Borrowed(&queue.name),
+            None => Cow::Owned(QueueName::parse(new.queue).map_err(|_| not_found())?),
         };
-        check_fields(origin, new)?;
-        if let Some(number) = number {
-            if self.state.queues.at(number).deleting {
-                return Err(not_found());
-            }
-            // A repeat is answered as the first time, whatever the queue's state is now.
-            if mutant::is(Mutant::ForgetDuplicates) {
-                return Ok(Decision::Take(Target::Queue(number)));
-            }
-            if let Some(content_hash) = self.content_hash_of(number, &new.named)
-                && !matches!(origin, Origin::Restore(_))
-            {
-                return repeated(new, content_hash);
-            }
+        let validation = match origin.rules().validation {
+            Validation::Relaxed if !self.state.has(version::LIFE_CYCLE) => Validation::Full,
+            validation => validation,
+        };
+        check_fields(origin, validation, new)?;
+        if queue.is_some_and(|queue| queue.deleting) {
+            return Err(not_found());
         }
-        if let Some(content_hash) = planned.queues.get(name).and_then(|queue| queue.ids.get(&new.named)) {
-            return repeated(new, *content_hash);
+        // A retried submit gets its first answer, even if the queue has since been sealed or filled.
+        if self.is_duplicate(origin, number, new, plan.queues.get(&*name))? {
+            return Ok(Decision::Duplicate);
         }
         if let Some(flow) = &new.more.flow
-            && let Some(holder) = self.check_flow(origin, number, flow, planned)?
+            && let Some(holder) = self.check_flow(origin, number, flow, plan)?
         {
-            return Ok(Decision::Held(holder));
+            return Ok(Decision::KeyHeld(holder));
         }
-        if !new.more.reply_to.is_empty() {
-            self.check_reply(origin, &new.more.reply_to)?;
+        if validation == Validation::Full {
+            self.check_destinations(origin, new)?;
         }
-        if !new.more.forward_to.is_empty() {
-            self.check_forward(origin, new)?;
-        }
-        match number.map(|number| self.state.queues.at(number)) {
-            Some(queue) if queue.sealed && !origin.is_within(number) && !mutant::is(Mutant::AcceptIntoSealed) => {
+        let defaults;
+        let settings = match number.zip(queue) {
+            Some((number, queue))
+                if queue.sealed && origin.is_stopped_by_seal(number) && !mutant::is(Mutant::AcceptIntoSealed) =>
+            {
                 return Err(Reject::QueueSealed { queue: name.to_string() });
             }
-            Some(queue) => {
-                if has_rules(&queue.settings) {
-                    check_rules(&queue.settings, origin, new)?;
-                }
-                self.check_limits(number, &queue.settings, origin, new, name, planned)?;
-            }
+            Some((_, queue)) => &queue.settings,
             None if !self.state.cluster.auto_create_queues => return Err(not_found()),
             None => {
-                if !planned.queues.contains_key(name) {
-                    self.check_queue_count(planned.new_queues)?;
+                if !plan.queues.contains_key(&*name) {
+                    self.check_queue_count(plan.new_queues)?;
                 }
-                self.check_limits(None, &Settings::default(), origin, new, name, planned)?;
+                defaults = Settings::default();
+                &defaults
             }
+        };
+        if validation != Validation::Exempt && has_rules(settings) {
+            check_rules(settings, origin, new)?;
         }
-        Ok(Decision::Take(number.map_or_else(|| Target::New(name.clone()), Target::Queue)))
+        let size = self.check_limits(origin, number, &name, settings, new, plan)?;
+        Ok(Decision::Accept(number.map_or_else(|| Target::New(name.into_owned()), Target::Queue), size))
     }
 
-    /// Checks a new package's flow. Returns the package that makes it a duplicate, if there is one.
-    #[inline(never)]
-    pub(crate) fn check_flow(
+    #[inline(always)]
+    fn is_duplicate(
         &self,
-        origin: Origin,
+        origin: Origin<'_>,
+        queue: Option<QueueNo>,
+        new: &WrittenPackage<'_>,
+        planned: Option<&PlannedQueue<'_>>,
+    ) -> Result<bool> {
+        let conflict = || Err(Reject::IdConflict { queue: new.queue.to_owned(), id: new.named.id.to_string() });
+        match origin.rules().id {
+            Id::Deduplicate if mutant::is(Mutant::ForgetDuplicates) => Ok(false),
+            Id::Deduplicate => {
+                let stored = queue.and_then(|queue| self.content_hash_of(queue, &new.named));
+                match stored.or_else(|| planned?.ids.get(&new.named).copied()) {
+                    Some(hash) if hash != new.content_hash => conflict(),
+                    hash => Ok(hash.is_some()),
+                }
+            }
+            Id::Reuse => match queue.and_then(|queue| self.find(queue, &new.named)) {
+                Some(slot) if !self.gives_up_id(slot, origin) => conflict(),
+                _ => Ok(false),
+            },
+            Id::Rename | Id::Same => Ok(false),
+        }
+    }
+
+    /// Whether a stored package is only the record that the returning one left behind.
+    pub(crate) fn gives_up_id(&self, slot: Slot, origin: Origin<'_>) -> bool {
+        let stored = self.state.packages.at(slot);
+        let failure = stored.carried().and_then(|carried| carried.failure.as_deref());
+        self.state.has(version::LIFE_CYCLE)
+            && match origin {
+                Origin::Redrive(_) => stored.moved(),
+                _ => {
+                    stored.phase == Phase::Cancelled
+                        && failure.is_some_and(|failure| *failure.code == *DEPENDENCY_FAILED)
+                }
+            }
+    }
+
+    /// Checks the keys, batch and dependencies. Returns the package that makes this one a duplicate, if there is one.
+    #[inline(never)]
+    fn check_flow(
+        &self,
+        origin: Origin<'_>,
         queue: Option<QueueNo>,
         flow: &Flow,
-        planned: &Planned<'_>,
+        plan: &Plan<'_>,
     ) -> Result<Option<PackageId>> {
-        if self.state.version < version::SCHEDULING {
-            return Err(Reject::VersionTooLow { needs: version::SCHEDULING, in_force: self.state.version });
+        let rules = origin.rules();
+        if rules.validation != Validation::Exempt {
+            self.check_flow_fields(origin, flow)?;
         }
-        for (field, len, max) in [
-            ("group_key", flow.group.len(), limits::MAX_KEY_BYTES),
-            ("unique_key", flow.unique.len(), limits::MAX_KEY_BYTES),
-            ("after", flow.after.len(), limits::MAX_DEPENDENCIES),
-        ] {
-            if len > max {
-                let problem = format!("has a length of {len}; the limit is {max}");
-                return Err(Reject::BadField { field: format!("{origin}.{field}"), problem });
+        // If an earlier package of the request replaces the holder, the commit finds the new one.
+        let is_planned = |queue| {
+            plan.queues
+                .get(&self.state.queues.at(queue).name)
+                .is_some_and(|planned| planned.keys.contains_key(&*flow.unique))
+        };
+        if let Some(holder) = queue.filter(|queue| !is_planned(*queue)).and_then(|queue| self.duplicate_of(queue, flow))
+        {
+            match (rules.unique_key, origin) {
+                (Key::Refuse, Origin::Retry(slot)) if self.may_take_key_back(slot) => {}
+                (Key::Refuse, _) => return Err(Reject::UniqueKeyHeld { holder: holder.to_string() }),
+                (Key::Deduplicate | Key::None, _) => return Ok(Some(holder)),
             }
         }
-        if let Some(holder) = queue.and_then(|queue| self.duplicate_of(queue, flow)) {
-            return Ok(Some(holder));
+        let rejoins =
+            rules.batch == Joins::Former && !matches!(origin, Origin::Restore(_, details) if details.batch == 0);
+        if !rejoins {
+            self.check_joining(&flow.batch)?;
         }
-        self.check_joining(&flow.batch)?;
-        flow.after
-            .iter()
-            .filter(|after| after.completed.is_none())
-            .try_for_each(|after| self.check_dependency(after, planned))?;
-        Ok(None)
+        let mut awaited = flow.after.iter().filter(|after| after.completed.is_none());
+        awaited.try_for_each(|after| self.check_dependency(after, plan)).map(|()| None)
     }
 
-    pub(crate) fn check_dependency(&self, after: &PackageRef, planned: &Planned<'_>) -> Result<()> {
-        let named = after.id.as_str().into();
-        if planned.has(&after.queue, &named) || self.content_hash_of(self.queue_no(&after.queue)?, &named).is_some() {
+    fn check_dependency(&self, after: &PackageRef, plan: &Plan<'_>) -> Result<()> {
+        let id = self.resolve_dependency(after);
+        if plan.has(&after.queue, &id) || self.content_hash_of(self.queue_no(&after.queue)?, &id).is_some() {
             return Ok(());
         }
         Err(Reject::PackageNotFound { queue: after.queue.clone(), id: after.id.clone() })
     }
-}
 
-fn repeated(new: &WrittenPackage<'_>, content_hash: u64) -> Result<Decision> {
-    if content_hash == new.content_hash {
-        Ok(Decision::Duplicate)
-    } else {
-        Err(Reject::IdConflict { queue: new.queue.to_owned(), id: new.named.id.to_string() })
+    /// The second half of admission. It cannot fail.
+    #[inline(always)]
+    pub(crate) fn commit(&mut self, origin: Origin<'_>, new: &WrittenPackage<'_>, decision: Decision) -> Submitted {
+        let queue = match decision {
+            Decision::Duplicate => return Submitted { duplicate: true, holder: None },
+            Decision::KeyHeld(holder) => return self.note_duplicate(new, holder),
+            Decision::Accept(Target::Queue(queue), _) => queue,
+            // An earlier package of the command may have created it.
+            Decision::Accept(Target::New(name), _) => match self.index.queue_by_name.get(&name) {
+                Some(queue) => *queue,
+                None => self.auto_create_queue(name),
+            },
+        };
+        if let Origin::Retry(slot) = origin {
+            self.revive(slot);
+        } else if new.more.flow.is_some() || origin.rules().inherits == Inherits::All {
+            return self.insert_related(origin, queue, new);
+        } else {
+            let body = self.body_of(new, self.profile_of(queue, new));
+            self.insert(new.named.hash, queue, body, new.content_hash, None);
+        }
+        Submitted::default()
+    }
+
+    /// The id that is wanted, by which the letter is looked for; or the next that nobody has.
+    fn free_id(&self, queue: QueueNo, wanted: &str, number: u64) -> PackageId {
+        let taken = |id: &str| {
+            let named = id.into();
+            self.find(queue, &named).is_some() || self.find_tombstone(queue, &named).is_some()
+        };
+        if !taken(wanted) {
+            return wanted.into();
+        }
+        // Nobody else writes such ids, unless to be a nuisance; what comes next nobody can take ahead for long.
+        let revision = self.state.revision.0;
+        let stem = truncate(wanted, limits::MAX_ID_BYTES - "#18446744073709551615.18446744073709551615".len());
+        let later = (revision..).map(|revision| format!("{stem}#{number}.{revision}"));
+        let mut numbered = std::iter::once(format!("{stem}#{number}")).chain(later);
+        numbered.find(|id| !taken(id)).expect("numbers do not run out").as_str().into()
     }
 }

@@ -1,133 +1,197 @@
-//! Checks queue limits and cluster budgets.
+//! Checks queue limits and cluster budgets against the net effect of a request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{QueueName, limits, mutant};
 
-use crate::lifecycle::origin::Origin;
+use crate::lifecycle::admit::{Decision, Target};
+use crate::lifecycle::origin::{Limits, Origin};
 use crate::machine::Machine;
+use crate::model::command::Flow;
 use crate::model::entry::WrittenPackage;
 use crate::model::options::cost;
 use crate::model::reject::{Reject, Result};
 use crate::model::settings::Settings;
-use crate::model::{QueueNo, overhead};
+use crate::model::{QueueNo, overhead, version};
 use crate::tables::ids::HashedId;
 
-/// What an atomic submit would take so far.
-#[derive(Default)]
-pub(crate) struct Planned<'a> {
-    pub queues: BTreeMap<QueueName, PlannedQueue<'a>>,
-    /// Queues that would be made on the way.
-    pub new_queues: u64,
-    /// What counts against the memory budget.
+/// What a package adds.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Size {
+    pub packages: u64,
+    /// Against its queue's `max_bytes`.
     pub bytes: u64,
+    /// Against the memory budget.
+    pub memory: u64,
+}
+
+/// The packages of an all-or-nothing request that have passed their checks.
+#[derive(Default)]
+pub(crate) struct Plan<'a> {
+    pub queues: BTreeMap<QueueName, PlannedQueue<'a>>,
+    /// The queues and ids of those whose unique key is held.
+    pub duplicates: BTreeSet<(&'a str, &'a HashedId)>,
+    pub new_queues: u64,
+    pub memory: u64,
     /// By how much they may exceed the memory budget.
     pub allowance: u64,
 }
 
-/// Most packages are taken each for itself.
-pub(crate) static NOTHING: Planned<'static> =
-    Planned { queues: BTreeMap::new(), new_queues: 0, bytes: 0, allowance: 0 };
+pub(crate) static EMPTY_PLAN: Plan<'static> =
+    Plan { queues: BTreeMap::new(), duplicates: BTreeSet::new(), new_queues: 0, memory: 0, allowance: 0 };
 
 #[derive(Default)]
 pub(crate) struct PlannedQueue<'a> {
-    /// With their content.
+    /// With their content hashes.
     pub ids: BTreeMap<&'a HashedId, u64>,
-    /// Those that the queue does not know yet.
-    pub new_kinds: BTreeSet<&'a str>,
-    pub bytes: u64,
+    /// Unique keys, with the sizes of their holders.
+    pub keys: BTreeMap<&'a str, Size>,
+    new_kinds: BTreeSet<&'a str>,
+    packages: u64,
+    bytes: u64,
+}
+
+impl Plan<'_> {
+    pub fn has(&self, queue: &str, id: &HashedId) -> bool {
+        self.queues.get(queue).is_some_and(|queue| queue.ids.contains_key(id)) || self.duplicates.contains(&(queue, id))
+    }
+
+    /// Adds a package that is the only one for its queue.
+    pub fn add_alone(&mut self, decision: &Decision) {
+        if let Decision::Accept(target, size) = decision {
+            self.new_queues += u64::from(matches!(target, Target::New(_)));
+            self.memory += size.memory;
+        }
+    }
 }
 
 impl Machine {
     #[inline(always)]
-    pub(crate) fn memory_cost_of(&self, new: &WrittenPackage<'_>) -> u64 {
-        self.memory_cost(cost(new), new.payload.len()) + self.counted(overhead::of_new(new))
+    pub(crate) fn size_of(&self, new: &WrittenPackage<'_>) -> Size {
+        let bytes = cost(new);
+        Size {
+            packages: 1,
+            bytes,
+            memory: self.memory_cost(bytes, new.payload.len()) + self.counted(overhead::of_new(new)),
+        }
     }
 
-    pub(crate) fn plan<'a>(&self, name: &QueueName, new: &'a WrittenPackage<'a>, planned: &mut Planned<'a>) {
-        let number = self.index.queue_by_name.get(name);
-        if number.is_none() && !planned.queues.contains_key(name) {
-            planned.new_queues += 1;
+    /// `size` without the package that this one replaces, or nothing if it will turn out to be a duplicate.
+    #[inline(never)]
+    fn net_size(&self, size: Size, queue: Option<QueueNo>, flow: &Flow, planned: Option<&PlannedQueue<'_>>) -> Size {
+        let freed = match planned.and_then(|planned| planned.keys.get(&*flow.unique)) {
+            Some(_) if flow.debounce_ms == 0 => size,
+            Some(holder) => *holder,
+            None => {
+                let Some(slot) = queue.and_then(|queue| self.replaced_by(queue, flow)) else { return size };
+                let replaced = self.state.packages.at(slot);
+                Size { packages: 1, bytes: self.unshared_bytes(replaced), memory: self.memory_of(replaced) }
+            }
+        };
+        Size {
+            packages: 0,
+            bytes: size.bytes.saturating_sub(freed.bytes),
+            memory: size.memory.saturating_sub(freed.memory),
         }
-        let known = number.is_some_and(|number| self.index.of_queue(*number).kinds.contains_key(new.kind));
-        let queue = planned.queues.entry(name.clone()).or_default();
+    }
+
+    pub(super) fn add_to_plan<'a>(&self, new: &'a WrittenPackage<'a>, decision: &Decision, plan: &mut Plan<'a>) {
+        let flow =
+            new.more.flow.as_deref().filter(|flow| !flow.unique.is_empty() && self.state.has(version::LIFE_CYCLE));
+        let (name, is_known_kind, size) = match decision {
+            Decision::Duplicate => return,
+            Decision::KeyHeld(_) => return plan.duplicates.extend(flow.map(|_| (new.queue, &new.named))),
+            Decision::Accept(Target::Queue(queue), size) => {
+                (&self.state.queues.at(*queue).name, self.index.of_queue(*queue).kinds.contains_key(new.kind), size)
+            }
+            Decision::Accept(Target::New(name), size) => {
+                plan.new_queues += u64::from(!plan.queues.contains_key(name));
+                (name, false, size)
+            }
+        };
+        let queue = plan.queues.entry(name.clone()).or_default();
         queue.ids.insert(&new.named, new.content_hash);
-        queue.bytes += cost(new);
-        if !known {
-            queue.new_kinds.insert(new.kind);
+        queue.new_kinds.extend((!is_known_kind).then_some(new.kind));
+        if let Some(flow) = flow.filter(|flow| flow.debounce_ms > 0 || size.packages > 0) {
+            queue.keys.insert(&flow.unique, self.size_of(new));
         }
-        planned.bytes += self.memory_cost_of(new);
+        queue.packages += size.packages;
+        queue.bytes += size.bytes;
+        plan.memory += size.memory;
     }
 
+    /// Returns what the package is charged.
     #[inline(always)]
-    pub(crate) fn check_limits(
+    pub(super) fn check_limits(
         &self,
+        origin: Origin<'_>,
         number: Option<QueueNo>,
-        settings: &Settings,
-        origin: Origin,
-        new: &WrittenPackage<'_>,
         name: &QueueName,
-        planned: &Planned<'_>,
-    ) -> Result<()> {
-        if mutant::is(Mutant::IgnoreLimits) {
-            return Ok(());
+        settings: &Settings,
+        new: &WrittenPackage<'_>,
+        plan: &Plan<'_>,
+    ) -> Result<Size> {
+        let rule = origin.rules().limits;
+        if matches!(rule, Limits::Reserved | Limits::Exempt) || mutant::is(Mutant::IgnoreLimits) {
+            return Ok(Size::default());
         }
-        let size = new.payload.len() as u64;
-        if size > settings.max_payload {
+        if new.payload.len() as u64 > settings.max_payload {
             return Err(Reject::BadField {
                 field: format!("{origin}.payload"),
-                problem: format!("is {size} bytes; the queue's max_payload is {}", settings.max_payload),
+                problem: format!("is {} bytes; the queue's max_payload is {}", new.payload.len(), settings.max_payload),
             });
         }
-        let (mut count, mut bytes, mut kinds, mut known) = (0, 0, 0, false);
-        if let Some(number) = number {
-            let queue_index = self.index.of_queue(number);
-            count = queue_index.counted();
-            bytes = queue_index.bytes;
-            kinds = queue_index.kinds.len();
-            known = queue_index.kinds.contains_key(new.kind);
+        let (mut size, planned) = (self.size_of(new), plan.queues.get(name));
+        if let Some(flow) = &new.more.flow
+            && self.state.has(version::LIFE_CYCLE)
+        {
+            size = self.net_size(size, number, flow, planned);
         }
-        if let Some(planned) = planned.queues.get(name) {
-            count += planned.ids.len() as u64;
-            bytes += planned.bytes;
-            kinds += planned.new_kinds.len();
-            known |= planned.new_kinds.contains(new.kind);
+        if rule == Limits::All
+            && let Some(number) = number
+        {
+            self.check_queue_limits(number, size, planned)?;
         }
-        let full = |limit, unit| Reject::QueueFull { queue: name.to_string(), limit, unit };
-        let cost = cost(new);
-        // Work that is under way must be able to end: its children take its place.
-        let capped = !matches!(origin, Origin::Child { .. });
-        if capped && count >= settings.max_packages {
-            return Err(full(settings.max_packages, "packages"));
-        }
-        if capped && bytes.saturating_add(cost) > settings.max_bytes {
-            return Err(full(settings.max_bytes, "bytes"));
-        }
-        if !known && kinds >= limits::MAX_KINDS_A_QUEUE {
+        let (kinds, new_kinds) =
+            (number.map(|number| &self.index.of_queue(number).kinds), planned.map(|planned| &planned.new_kinds));
+        if kinds.map_or(0, BTreeMap::len) + new_kinds.map_or(0, BTreeSet::len) >= limits::MAX_KINDS_A_QUEUE
+            && !kinds.is_some_and(|kinds| kinds.contains_key(new.kind))
+            && !new_kinds.is_some_and(|kinds| kinds.contains(new.kind))
+        {
             return Err(Reject::TooManyKinds { queue: name.to_string(), limit: limits::MAX_KINDS_A_QUEUE as u64 });
         }
         if self.index.tombstones >= self.dedup_budget() {
             return Err(Reject::DedupBudget { limit: self.dedup_budget() });
         }
-        let budget = self.memory_budget();
-        let cost = self.memory_cost(cost, new.payload.len()) + self.counted(overhead::of_new(new));
-        if self.memory_needed().saturating_add(planned.bytes).saturating_add(cost)
-            > budget.saturating_add(planned.allowance)
+        if size.memory > 0
+            && self.memory_needed() + plan.memory + size.memory > self.memory_budget().saturating_add(plan.allowance)
         {
-            return Err(Reject::MemoryBudget { limit_bytes: budget });
+            return Err(self.over_budget());
         }
-        Ok(())
-    }
-}
-
-impl Planned<'_> {
-    /// Whether an earlier package of the same request has this id.
-    pub(crate) fn has(&self, queue: &str, named: &HashedId) -> bool {
-        self.queues.get(queue).is_some_and(|queue| queue.ids.contains_key(named))
+        Ok(size)
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
+    /// `max_packages` and `max_bytes`. What adds nothing fits even in a queue that is over its limit.
+    #[inline(always)]
+    pub(super) fn check_queue_limits(
+        &self,
+        number: QueueNo,
+        size: Size,
+        planned: Option<&PlannedQueue<'_>>,
+    ) -> Result<()> {
+        let queue = self.state.queues.at(number);
+        let (packages, bytes) = planned.map_or((0, 0), |planned| (planned.packages, planned.bytes));
+        let check = |used: u64, added: u64, limit, unit| match added > 0 && used + added > limit {
+            true => Err(Reject::QueueFull { queue: queue.name.to_string(), limit, unit }),
+            false => Ok(()),
+        };
+        check(
+            self.index.of_queue(number).counted() + packages,
+            size.packages,
+            queue.settings.max_packages,
+            "packages",
+        )?;
+        check(self.queue_bytes(number) + bytes, size.bytes, queue.settings.max_bytes, "bytes")
     }
 }

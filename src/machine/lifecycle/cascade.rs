@@ -6,7 +6,7 @@ use wharf_base::types::{Cause, State as Phase, limits};
 
 use crate::index::Alarm;
 use crate::machine::Machine;
-use crate::model::scheduling::Cascade;
+use crate::model::scheduling::{Cascade, DEPENDENCY_FAILED};
 use crate::model::view::FailureView;
 use crate::model::{Slot, truncate};
 
@@ -14,6 +14,7 @@ impl Machine {
     /// What follows from a command once its own packages are in place.
     #[inline]
     pub(crate) fn follow_up(&mut self) {
+        self.pending.duplicates.clear();
         for package in std::mem::take(&mut self.pending.replies) {
             self.send_reply(&package);
         }
@@ -58,16 +59,20 @@ impl Machine {
         let needs_it =
             package.each_input().any(|input| input.awaits == outcome.create_revision && !input.is_predecessor);
         if let Some(failure) = outcome.failure.as_ref().filter(|_| needs_it) {
-            self.note_cancellation(slot, "DEPENDENCY_FAILED", failure);
+            self.note_cancellation(slot, DEPENDENCY_FAILED, failure);
             return self.finish(slot, Phase::Cancelled);
         }
         let (before, mut space) =
             (package.bytes(), self.input_space(package.each_input().map(|input| input.result.len()).sum()));
+        self.index.count_results(package, false);
+        let queue = package.queue;
+        let mut inputs = self.state.packages.at_mut(slot).carried_mut().inputs.take();
+        for input in inputs.iter_mut().flat_map(Arc::make_mut).filter(|input| input.awaits == outcome.create_revision) {
+            self.receive(queue, input, outcome, &mut space);
+        }
         let package = self.state.packages.at_mut(slot);
-        let inputs = package.carried_mut().inputs.iter_mut().flat_map(Arc::make_mut);
-        inputs
-            .filter(|input| input.awaits == outcome.create_revision)
-            .for_each(|input| input.receive(outcome, &mut space));
+        package.carried_mut().inputs = inputs;
+        self.index.count_results(package, true);
         let (is_waiting, not_before) = (package.awaited().next().is_some(), package.body.not_before());
         self.note_resize(slot, before);
         match not_before {

@@ -3,33 +3,28 @@
 use std::sync::Arc;
 
 use wharf_base::types::mutant::Mutant;
-use wharf_base::types::{PackageId, QueueName, State as Phase, Wall, limits, mutant};
+use wharf_base::types::{QueueName, State as Phase, limits, mutant};
 
-use crate::lifecycle::admit::{Decision, Target};
+use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
-use crate::model::body::{BodyOptions, PackageBody, Profile};
 use crate::model::command::NewPackage;
-use crate::model::labels::{
-    ATTEMPTS, FORWARD_TO, GROUP_KEY, Label, MAX_ATTEMPTS, REPLY_TO, STATE, UNIQUE_KEY, derived_labels, key_of, label,
-    scheduling_labels, user_labels,
-};
+use crate::model::labels::{dead_letter_labels, metadata_of, outcome_of};
 use crate::model::package::Package;
-use crate::model::scheduling::{BatchStatus, BatchView, Relations};
-use crate::model::{QueueNo, Slot, truncate};
+use crate::model::scheduling::{BatchStatus, BatchView};
+use crate::model::{QueueNo, Slot, truncate, version};
 use crate::scheduling::batches::OUTCOMES;
-use crate::tables::pattern;
 
 impl Machine {
-    /// Tells who asked for word that a package has ended.
+    /// Sends the final state of a package, and its result if it was completed, to its `reply_to` queue.
     pub(crate) fn send_reply(&mut self, package: &Package) {
-        let asked = package.body.reply_to().cloned();
-        let Some(target) = asked.filter(|_| !mutant::is(Mutant::ForgetReply)) else { return };
-        let Some(queue) = self.destination_queue(&target) else { return };
-        // No end has another's number.
-        let id = self.free_id(queue, &package.body.id().text(), package.finish_seq);
-        let body = outcome(package, target, id, self.state.wall);
-        let content_hash = package.content_hash;
-        self.insert(queue, body, content_hash);
+        let target = package.body.reply_to().filter(|_| !mutant::is(Mutant::ForgetReply));
+        let Some(queue) = target.and_then(|target| self.destination_queue(target)) else { return };
+        let mut reply = outcome_of(package, package.phase);
+        if let Some(carried) = package.carried().filter(|_| package.phase == Phase::Completed) {
+            reply.payload = carried.result.to_bytes();
+            reply.content_type = carried.result_content_type.as_deref().unwrap_or_default().to_owned();
+        }
+        self.admit_derived(Origin::Reply, queue, &reply, package.finish_seq).expect("no rule refuses a reply");
     }
 
     /// The queue, if it is there or may be made.
@@ -43,37 +38,18 @@ impl Machine {
         }
     }
 
-    /// The id that is wanted, by which the letter is looked for; or the next that nobody has.
-    pub(crate) fn free_id(&self, queue: QueueNo, wanted: &str, number: u64) -> PackageId {
-        let taken = |id: &str| {
-            let named = id.into();
-            self.find(queue, &named).is_some() || self.find_tombstone(queue, &named).is_some()
-        };
-        if !taken(wanted) {
-            return wanted.into();
-        }
-        // Nobody else writes such ids, unless to be a nuisance; what comes next nobody can take ahead for long.
-        let revision = self.state.revision.0;
-        let stem = truncate(wanted, limits::MAX_ID_BYTES - "#18446744073709551615.18446744073709551615".len());
-        let later = (revision..).map(|revision| format!("{stem}#{number}.{revision}"));
-        let mut numbered = std::iter::once(format!("{stem}#{number}")).chain(later);
-        numbered.find(|id| !taken(id)).expect("numbers do not run out").as_str().into()
-    }
-
-    /// A copy of a package that is out of attempts, in the queue for such.
-    pub(crate) fn bury(&mut self, slot: Slot, target: QueueNo) -> Arc<str> {
-        let name = self.state.queues.at(target).name.clone();
+    /// Copies a package that is out of attempts to the dead-letter queue. Returns `QUEUE/ID` of the copy.
+    pub(super) fn send_dead_letter(&mut self, slot: Slot, target: QueueNo) -> Option<Arc<str>> {
         let package = self.state.packages.at(slot);
-        let fence = package.fence.0;
-        let (whole, tail) = (package.body.id().text(), format!("#{fence}"));
-        // It must be an id that its worker can name.
-        let stem = truncate(&whole, limits::MAX_ID_BYTES - tail.len());
-        let id = self.free_id(target, &format!("{stem}{tail}"), fence);
-        let body = dead_letter(package, name.clone(), id, self.state.wall, self.state.version);
-        let moved_to: Arc<str> = format!("{name}/{}", body.id()).into();
-        let content_hash = package.content_hash;
-        self.insert_with(target, body, content_hash, package.inputs());
-        moved_to
+        let (fence, suffix) = (package.fence.0, format!("#{}", package.fence.0));
+        let dead_letter = NewPackage {
+            id: format!("{}{suffix}", truncate(&package.body.id().text(), limits::MAX_ID_BYTES - suffix.len())),
+            content_type: package.body.content_type().to_owned(),
+            labels: dead_letter_labels(package, self.state.version),
+            ..metadata_of(package)
+        };
+        let id = self.admit_derived(Origin::DeadLetter(slot), target, &dead_letter, fence).ok()?;
+        Some(format!("{}/{id}", self.state.queues.at(target).name).into())
     }
 
     /// Creates the callback, if the batch is sealed and has no unfinished package.
@@ -85,75 +61,20 @@ impl Machine {
             OUTCOMES.iter().map(|(_, label)| *label).zip(batch.outcomes).chain([("wharf.batch-total", batch.total())]);
         callback.labels.extend(counts.map(|(label, count)| (label.to_owned(), count.to_string())));
         callback.labels.insert("wharf.batch".to_owned(), name.to_owned());
-        let wanted = std::mem::take(&mut callback.id);
-        if let Some(queue) = QueueName::parse(&callback.queue).ok().and_then(|queue| self.destination_queue(&queue)) {
-            let wanted = if wanted.is_empty() { name } else { &wanted };
-            callback.id = self.free_id(queue, wanted, batch.revision.0).to_string();
-            self.commit(&(&callback).into(), Decision::Take(Target::Queue(queue)));
+        if callback.id.is_empty() {
+            name.clone_into(&mut callback.id);
         }
-        self.end_batch(name, BatchStatus::Finished, callback.id);
+        if mutant::is(Mutant::ForgetCallback) {
+            return self.end_batch(name, BatchStatus::Finished, callback.id);
+        }
+        let queue = QueueName::parse(&callback.queue).ok().and_then(|queue| self.destination_queue(&queue));
+        let id = queue.and_then(|queue| self.admit_derived(Origin::Callback, queue, &callback, batch.revision.0).ok());
+        // Only an earlier machine version can have deleted the queue.
+        let status = if id.is_none() && self.state.has(version::LIFE_CYCLE) {
+            BatchStatus::Expired
+        } else {
+            BatchStatus::Finished
+        };
+        self.end_batch(name, status, id.map(|id| id.to_string()).unwrap_or_default());
     }
-}
-
-/// What a package that goes back to work keeps: what its submitter set, but for times, which are over.
-pub(crate) fn as_submitted(body: &PackageBody, version: u32) -> BodyOptions {
-    let group = key_of(body, body.group(), GROUP_KEY, version);
-    let unique = key_of(body, body.unique_key(), UNIQUE_KEY, version);
-    let mut labels: Vec<Label> = user_labels(body).chain(scheduling_labels(body, version)).collect();
-    labels.sort();
-    let relations =
-        Some(Relations { group, unique, ..Relations::default() }).filter(|some| *some != Relations::default());
-    let reply_to = || QueueName::parse(label(body, REPLY_TO)?).ok();
-    let forward_to = || pattern::destination(label(body, FORWARD_TO)?).ok().map(Into::into);
-    let max_attempts = || label(body, MAX_ATTEMPTS)?.parse::<u32>().ok();
-    let options = body.options();
-    BodyOptions {
-        labels: labels.into(),
-        reply_to: options.reply_to.clone().or_else(reply_to),
-        forward_to: options.forward_to.clone().or_else(forward_to),
-        max_attempts: options.max_attempts.or_else(max_attempts),
-        not_before: None,
-        expire: None,
-        relations: relations.map(Box::new),
-        ..options.clone()
-    }
-}
-
-fn dead_letter(package: &Package, queue: QueueName, id: PackageId, now: Wall, version: u32) -> PackageBody {
-    let body = &package.body;
-    let mut labels = derived_labels(package, true);
-    labels.extend(scheduling_labels(body, version));
-    labels.push((ATTEMPTS.into(), package.attempts.to_string().into()));
-    // Of a letter that dies again, what its package had.
-    let max_attempts = body.max_attempts().map(|max| max.to_string());
-    for (key, value) in [
-        (REPLY_TO, body.reply_to().map(QueueName::as_str)),
-        (FORWARD_TO, body.forward_to()),
-        (MAX_ATTEMPTS, max_attempts.as_deref()),
-    ] {
-        let value = value.or_else(|| label(body, key));
-        labels.extend(value.map(|value| (key.into(), value.into())));
-    }
-    for (name, own) in [(GROUP_KEY, body.group()), (UNIQUE_KEY, body.unique_key())] {
-        labels.extend(key_of(body, own, name, version).map(|key| (name.into(), (*key).into())));
-    }
-    body.copy(letter_profile(package, queue, labels, body.content_type().into()), id, now)
-}
-
-/// The result, or word that there is none.
-fn outcome(package: &Package, queue: QueueName, id: PackageId, now: Wall) -> PackageBody {
-    let done = package.phase == Phase::Completed;
-    let mut labels = derived_labels(package, !done);
-    labels.push((STATE.into(), package.phase.as_str().into()));
-    let carried = package.carried().filter(|_| done);
-    let content_type = carried.and_then(|carried| carried.result_content_type.as_deref()).unwrap_or_default().into();
-    let result = carried.map_or(&[][..], |carried| &carried.result);
-    PackageBody::new(letter_profile(package, queue, labels, content_type), id, package.body.priority(), now, result)
-}
-
-/// Of the package's kind.
-fn letter_profile(package: &Package, queue: QueueName, mut labels: Vec<Label>, content_type: Box<str>) -> Arc<Profile> {
-    labels.sort();
-    let options = BodyOptions { content_type, labels: labels.into(), ..BodyOptions::default() };
-    Arc::new(Profile { queue, kind: package.body.kind().clone(), options })
 }

@@ -56,6 +56,7 @@ impl Machine {
         };
         if phase != Phase::Dead || moved_to.is_some() || package.moved() {
             self.index.payloads.remove(&package.body);
+            self.index.count_results(package, false);
         }
         self.transition(slot, end, |package| {
             package.phase = phase;
@@ -126,12 +127,8 @@ impl Machine {
             .ok()
             .and_then(|name| self.index.queue_by_name.get(&name).copied())
             .filter(|target| !self.state.queues.at(*target).deleting);
-        if let Some(target) = target {
-            let moved_to = self.bury(slot, target);
-            self.finish_as(slot, Phase::Dead, Some(moved_to), end);
-        } else {
-            self.finish_as(slot, Phase::Dead, None, end);
-        }
+        let moved_to = target.and_then(|target| self.send_dead_letter(slot, target));
+        self.finish_as(slot, Phase::Dead, moved_to, end);
     }
 
     /// A queue that is sealed and has nothing more to do has ended: tell who works it and who waits.

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use wharf_base::types::{QueueName, limits};
 
+use crate::lifecycle::capacity::Size;
+use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::alert::{ALERT, Alert, EVENT, Event, EventDetail, KIND, Notification, targets};
-use crate::model::body::{BodyOptions, PackageBody, Profile};
+use crate::model::command::NewPackage;
 use crate::model::package::OVERHEAD_BYTES;
-use crate::model::reject::{Reject, Result};
+use crate::model::reject::Result;
 use crate::model::{QueueNo, truncate};
 use crate::tables::ids::hash_of;
 
@@ -26,19 +28,17 @@ impl Machine {
             (_, Some(when)) => Event::of(when).0.as_str(),
         };
         for target in targets {
-            let queue = self.state.queues.at(target).name.clone();
             let stem = truncate(name.as_str(), limits::MAX_ID_BYTES - "#18446744073709551615".len());
-            let id = self.free_id(target, &format!("{stem}#{number}"), number);
-            let labels: Vec<(Box<str>, Box<str>)> =
-                vec![(ALERT.into(), name.as_str().into()), (EVENT.into(), event.into())];
-            let options = BodyOptions {
+            let package = NewPackage {
+                id: format!("{stem}#{number}"),
+                kind: KIND.into(),
                 content_type: "application/json".into(),
-                labels: labels.into(),
-                ..BodyOptions::default()
+                labels: [(ALERT.into(), name.to_string()), (EVENT.into(), event.into())].into(),
+                content_hash: hash_of(&payload),
+                payload: payload.clone().into(),
+                ..NewPackage::default()
             };
-            let profile = Arc::new(Profile { queue, kind: KIND.into(), options });
-            let body = PackageBody::new(profile, id, None, self.state.wall, payload.as_bytes());
-            self.insert(target, body, hash_of(&payload));
+            self.admit_derived(Origin::Alert, target, &package, number)?;
         }
         let wall = self.state.wall;
         if let Some(alert) = self.state.alerts.get_mut(name) {
@@ -59,15 +59,7 @@ impl Machine {
     fn check_alert_capacity(&mut self, targets: &[QueueNo], payload: usize) -> Result<()> {
         let bytes = (payload + limits::MAX_ID_BYTES + OVERHEAD_BYTES) as u64;
         for target in targets {
-            let queue = self.state.queues.at(*target);
-            let queue_index = self.index.of_queue(*target);
-            let full = |limit, unit| Reject::QueueFull { queue: queue.name.to_string(), limit, unit };
-            if queue_index.counted() >= queue.settings.max_packages {
-                return Err(full(queue.settings.max_packages, "packages"));
-            }
-            if queue_index.bytes.saturating_add(bytes) > queue.settings.max_bytes {
-                return Err(full(queue.settings.max_bytes, "bytes"));
-            }
+            self.check_queue_limits(*target, Size { packages: 1, bytes, memory: 0 }, None)?;
         }
         if !self.reserve_memory(self.memory_cost(bytes, payload) * targets.len() as u64) {
             return Err(self.over_budget());

@@ -6,16 +6,15 @@
 
 use wharf_base::types::{QueueName, State as Phase, limits};
 
-use crate::lifecycle::admit::{Decision, Target};
+use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::Slot;
 use crate::model::command::{NewPackage, Publish};
-use crate::model::entry::{WrittenCompletion, WrittenPackage};
-use crate::model::labels::{Label, STATE, derived_labels, result_of, under};
+use crate::model::entry::WrittenCompletion;
+use crate::model::labels::{outcome_of, result_of, under};
 use crate::model::options::cost;
 use crate::model::payload::FanOut;
 use crate::model::reject::{Reject, Result};
-use crate::tables::ids::HashedId;
 use crate::tables::pattern;
 
 /// What a completion sends on, checked: nothing can refuse it any more.
@@ -95,7 +94,7 @@ impl Machine {
             return Err(Reject::TooManyCopies);
         }
         let bytes: u64 = more.iter().map(|copy| cost(&copy.into())).sum();
-        let memory = more.iter().map(|copy| self.memory_cost_of(&copy.into())).sum();
+        let memory = more.iter().map(|copy| self.size_of(&copy.into()).memory).sum();
         if !self.reserve_memory_within(memory, self.completion_allowance(self.state.packages.at(slot))) {
             return Err(self.over_budget());
         }
@@ -107,17 +106,10 @@ impl Machine {
     fn forwarding(&self, slot: Slot, op: &WrittenCompletion<'_>) -> Result<Forwarding> {
         let package = self.state.packages.at(slot);
         let Some(to) = package.body.forward_to() else { return Ok(Forwarding::default()) };
-        let mut labels = derived_labels(package, false);
-        labels.push((STATE.into(), Phase::Completed.as_str().into()));
         let mut result = NewPackage {
-            id: package.body.id().to_string(),
-            kind: package.body.kind().to_string(),
             payload: op.around.slice_ref(op.result),
             content_type: op.result_content_type.to_owned(),
-            labels: labels.into_iter().map(|(key, value): Label| (key.into(), value.into())).collect(),
-            priority: package.body.priority().map(u32::from),
-            content_hash: package.content_hash,
-            ..NewPackage::default()
+            ..outcome_of(package, Phase::Completed)
         };
         if self.resolves_to_queue(to, || under(to, result.clone())) {
             result.queue = to.to_owned();
@@ -143,8 +135,7 @@ impl Machine {
         for copy in forwarding.copies {
             let Ok(name) = QueueName::parse(&copy.queue) else { continue };
             let Some(queue) = self.destination_queue(&name) else { continue };
-            let named = HashedId::from(&self.free_id(queue, &copy.id, end));
-            self.commit(&WrittenPackage::of(&copy, named), Decision::Take(Target::Queue(queue)));
+            self.admit_derived(Origin::Forward, queue, &copy, end).expect("its capacity was reserved");
         }
         self.pending.fan_out = None;
         if let Some(publish) = forwarding.published.filter(|_| self.listens) {

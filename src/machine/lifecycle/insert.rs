@@ -2,15 +2,19 @@
 
 use std::sync::Arc;
 
-use wharf_base::types::{PackageId, State as Phase, limits};
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{Blob, Fence, PackageId, State as Phase, Ticks, limits, mutant};
 
+use crate::lifecycle::origin::{Id, Order, Origin};
+use crate::lifecycle::transition::level;
 use crate::machine::Machine;
-use crate::model::QueueNo;
 use crate::model::body::{PackageBody, Profile};
 use crate::model::command::{Flow, Submitted};
 use crate::model::entry::WrittenPackage;
 use crate::model::options::{has_options, is_profile_of, options_of};
+use crate::model::package::{Carried, Extra, Package, Settlement};
 use crate::model::scheduling::{Input, key};
+use crate::model::{NONE, QueueNo, Slot, version};
 
 impl Machine {
     #[inline(always)]
@@ -47,29 +51,42 @@ impl Machine {
         }
     }
 
-    /// Adds a package that was checked. Earlier packages of the same command may have taken its unique key since.
+    /// Inserts a package that has keys, a batch or dependencies, or that continues another one.
     #[inline(never)]
-    pub(crate) fn insert_related(
-        &mut self,
-        queue: QueueNo,
-        new: &WrittenPackage<'_>,
-        flow: &Flow,
-        mut profile: Arc<Profile>,
-    ) -> Submitted {
+    pub(super) fn insert_related(&mut self, origin: Origin<'_>, queue: QueueNo, new: &WrittenPackage<'_>) -> Submitted {
+        let no_flow = Flow::default();
+        let flow = new.more.flow.as_deref().unwrap_or(&no_flow);
+        // An earlier package of the command may have taken the key since the check.
         if let Some(holder) = self.duplicate_of(queue, flow) {
-            return Submitted { duplicate: true, holder: Some(holder) };
+            return self.note_duplicate(new, holder);
         }
+        if origin.rules().id == Id::Reuse
+            && let Some(record) = self.find(queue, &new.named)
+        {
+            self.remove(record, false);
+            self.trim(queue);
+        }
+        let mut profile = self.profile_of(queue, new);
         let debounced = (flow.debounce_ms > 0).then(|| self.debounce(queue, &new.named.id, flow, &mut profile));
-        let (position, predecessor) = debounced.unwrap_or_default();
-        let (mut inputs, failure) = self.inputs_for(&flow.after);
-        // A replacement takes the position of the package that it replaces, unless it waits for a dependency: that could be
-        // behind this position in the group, and neither would ever start.
-        let position = position.filter(|_| inputs.iter().all(|input| input.awaits == 0));
-        inputs.extend(predecessor);
-        let body = self.body_of(new, profile);
+        let (replaced, predecessors) = debounced.unwrap_or_default();
+        let (mut inputs, failure) = self.inputs_for(queue, &flow.after);
+        // A package never goes ahead of one that it waits for: in one group, neither would ever start.
+        let position = match (origin.rules().order, origin) {
+            (Order::Original, Origin::Restore(_, details)) if flow.debounce_ms == 0 => details.seq.filter(|seq| {
+                inputs.iter().filter_map(|input| self.awaited_package(input)).all(|awaited| awaited.seq < *seq)
+            }),
+            _ => replaced.filter(|_| inputs.iter().all(|input| input.awaits == 0)),
+        };
+        inputs.extend(predecessors);
+        let (body, extra) = self.inherit(origin, new, profile, inputs);
         let next_seq = position.map(|seq| std::mem::replace(&mut self.state.next_seq, seq));
-        let inputs = (!inputs.is_empty()).then(|| Arc::new(inputs));
-        let slot = self.insert_as(new.named.hash, queue, body, new.content_hash, inputs);
+        let slot = self.insert(
+            new.named.hash,
+            queue,
+            body,
+            new.content_hash,
+            (extra != Extra::default()).then(|| extra.into()),
+        );
         self.state.next_seq = next_seq.unwrap_or(self.state.next_seq);
         if position.is_some() && self.state.packages.at(slot).body.cached_bytes() > 0 {
             self.index.replacements.insert(slot);
@@ -79,20 +96,54 @@ impl Machine {
         Submitted::default()
     }
 
+    /// Adds what a `NewPackage` cannot express: a payload that may be on disk, received inputs, and a checkpoint.
+    fn inherit(
+        &self,
+        origin: Origin<'_>,
+        new: &WrittenPackage<'_>,
+        profile: Arc<Profile>,
+        inputs: Vec<Input>,
+    ) -> (PackageBody, Extra) {
+        let mut carried = Carried { inputs: (!inputs.is_empty()).then(|| Arc::new(inputs)), ..Carried::default() };
+        let mut former_batch = 0;
+        let body = match origin {
+            Origin::DeadLetter(source) | Origin::Redrive(source) => {
+                let (source, is_dead_letter) =
+                    (self.state.packages.at(source), matches!(origin, Origin::DeadLetter(_)));
+                carried.inputs = source.inputs();
+                if self.state.has(version::LIFE_CYCLE) && !mutant::is(Mutant::DropCheckpoint) {
+                    carried.checkpoint = source.checkpoint();
+                }
+                former_batch =
+                    self.batch_to_rejoin(source).filter(|_| is_dead_letter).map_or(0, |batch| batch.revision.0);
+                source.body.copy(
+                    profile,
+                    new.named.id.clone(),
+                    if is_dead_letter { self.state.wall } else { source.body.create() },
+                )
+            }
+            Origin::Restore(_, details) => {
+                carried.checkpoint = Blob::copied(&details.checkpoint);
+                self.body_of(new, profile)
+            }
+            _ => self.body_of(new, profile),
+        };
+        let carried = (carried != Carried::default()).then(|| Arc::new(carried));
+        (body, Extra { carried, former_batch, ..Extra::default() })
+    }
+
     /// Removes the package that a debounced one replaces, and sets the times in its profile. Returns the position of the
-    /// replaced package, and the package to wait for.
-    pub(crate) fn debounce(
+    /// replaced package, and the packages to wait for.
+    fn debounce(
         &mut self,
         queue: QueueNo,
         id: &PackageId,
         flow: &Flow,
         profile: &mut Arc<Profile>,
-    ) -> (Option<u64>, Option<Input>) {
+    ) -> (Option<u64>, Vec<Input>) {
         let (key, now) = (key(&flow.unique), self.state.wall);
         let (mut position, mut deadline) = (None, now.plus(flow.debounce_max_ms));
-        let waiting =
-            self.holder_of(queue, key.as_ref()).filter(|slot| self.state.packages.at(*slot).phase != Phase::Leased);
-        if let Some(slot) = waiting {
+        if let Some(slot) = self.replaced_by(queue, flow) {
             let replaced = self.state.packages.at(slot);
             position = Some(replaced.seq);
             // A package that has been leased has ended its burst.
@@ -108,7 +159,62 @@ impl Machine {
         let options = &mut Arc::make_mut(profile).options;
         options.not_before = Some(now.plus(flow.debounce_ms).min(deadline));
         options.relations.get_or_insert_default().deadline = Some(deadline);
-        let predecessor = self.holder_of(queue, key.as_ref()).map(|slot| Input::awaiting(self.state.packages.at(slot)));
-        (position, predecessor.map(|input| Input { is_predecessor: true, ..input }))
+        let holders = self.holders_of(queue, key.as_ref());
+        (position, holders.map(|slot| Input::predecessor(self.state.packages.at(slot))).collect())
+    }
+
+    /// Stores a package as SCHEDULED or READY. If its expiry time has passed, it expires at the end of the command, so that its
+    /// consequences cannot come between packages that were checked together.
+    #[inline(always)]
+    pub(super) fn insert(
+        &mut self,
+        id_hash: u128,
+        queue: QueueNo,
+        body: PackageBody,
+        content_hash: u64,
+        extra: Option<triomphe::Arc<Extra>>,
+    ) -> Slot {
+        let (revision, now) = (self.state.next_revision(), self.state.clocks());
+        let target = self.state.queues.at_mut(queue);
+        let seq = if mutant::is(Mutant::NewestFirst) { u64::MAX - self.state.next_seq } else { self.state.next_seq };
+        self.state.next_seq += 1;
+        let phase = if body.not_before().is_some_and(|due| due > self.state.wall && !mutant::is(Mutant::DeliverEarly)) {
+            Phase::Scheduled
+        } else {
+            Phase::Ready
+        };
+        let overdue = body.expire().is_some_and(|expire| expire <= self.state.wall);
+        let mut package = Package {
+            level: level(&target.settings, &body),
+            body,
+            queue,
+            session: NONE,
+            attempts: 0,
+            phase,
+            suspect: false,
+            settlement: Settlement::None,
+            seq,
+            content_hash,
+            fence: Fence(0),
+            settled: Fence(0),
+            ticks: Ticks(0),
+            create_revision: revision,
+            revision,
+            finish_seq: 0,
+            extra,
+        };
+        if package.extra.is_some() && package.awaited().next().is_some() {
+            package.phase = Phase::Scheduled;
+        }
+        let slot = self.state.packages.vacant();
+        self.index.add(slot, &package, id_hash);
+        self.pending.changes.record((&package, &target.settings, now), None, None, None);
+        self.state.packages.insert(package);
+        target.submitted += 1;
+        self.pending.work += 1;
+        if overdue {
+            self.pending.overdue.push(slot);
+        }
+        slot
     }
 }

@@ -10,7 +10,7 @@ use crate::machine::Machine;
 use crate::model::effect::{Delivery, Effect, LeaseRef};
 use crate::model::package::{Package, Settlement};
 use crate::model::reject::{Reject, Result};
-use crate::model::{SessionNo, Slot, version};
+use crate::model::{QueueNo, SessionNo, Slot, version};
 use crate::tables::ids::HashedId;
 
 /// What a settlement found.
@@ -65,7 +65,7 @@ impl Machine {
             attempt: package.attempts + 1,
             max_attempts: package.body.max_attempts().unwrap_or(settings.max_attempts),
             priority: u32::from(package.level),
-            checkpoint: package.carried().map(|carried| carried.checkpoint.clone()).unwrap_or_default(),
+            checkpoint: package.checkpoint(),
             inputs: package.inputs(),
         }
     }
@@ -233,13 +233,28 @@ impl Machine {
     /// Takes back prefetch, youngest first: free, each to its old place.
     pub(crate) fn reclaim_prefetch(&mut self, number: SessionNo, count: usize, reason: &'static str) -> usize {
         let slots: Vec<_> = self.prefetch(number).into_iter().take(count).collect();
+        self.reclaim(number, &slots, reason);
+        slots.len()
+    }
+
+    /// Takes back all prefetched packages of a queue, which would otherwise start regardless of a new limit.
+    pub(crate) fn reclaim_queue(&mut self, queue: QueueNo) {
+        let sessions: Vec<SessionNo> = self.state.sessions.iter().map(|(number, _)| number).collect();
+        for number in sessions {
+            let mut slots = self.prefetch(number);
+            slots.retain(|slot| self.state.packages.at(*slot).queue == queue);
+            self.reclaim(number, &slots, "reclaimed: the queue has a new limit");
+            self.refresh(number);
+        }
+    }
+
+    fn reclaim(&mut self, number: SessionNo, slots: &[Slot], reason: &'static str) {
         let leases = slots.iter().map(|slot| self.lease_ref(*slot)).collect();
         self.revoke(number, leases, reason);
-        for slot in &slots {
+        for slot in slots {
             self.detach_lease(*slot);
             self.requeue(*slot, Cause::Reclaimed);
         }
-        slots.len()
     }
 
     /// The lease in hand ran out: that package is charged, the prefetch goes back free, and the

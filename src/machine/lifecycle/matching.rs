@@ -8,7 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use wharf_base::types::limits;
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{limits, mutant};
 
 use crate::index::queue::Lane;
 use crate::machine::Machine;
@@ -32,6 +33,7 @@ impl Machine {
         let mut deliveries: BTreeMap<SessionNo, Vec<Delivery>> = BTreeMap::new();
         let mut budget = limits::MAX_GRANTS_A_BATCH;
         self.update_groups();
+        self.apply_subscription_changes();
         while budget > 0 {
             let cursor = self.state.cursor;
             let turn = self
@@ -49,7 +51,7 @@ impl Machine {
                     }
                     self.preload_next(&mut lookahead);
                     self.lease(slot, session);
-                    if self.index.of_queue(queue).limited {
+                    if self.index.of_queue(queue).limited && !mutant::is(Mutant::IgnoreRateLimit) {
                         self.take_tokens(slot);
                     }
                     self.update_groups();

@@ -11,6 +11,7 @@ pub mod forward;
 pub mod insert;
 pub mod lease;
 pub mod matching;
+pub mod ordering;
 pub mod origin;
 pub mod queues;
 pub mod redrive;

@@ -23,7 +23,7 @@ impl Machine {
 
     pub(crate) fn create_queue(&mut self, name: QueueName, settings: Settings) -> QueueNo {
         let revision = self.state.next_revision();
-        let target = settings.dead_letter_queue.clone();
+        self.index.references.set_dead_letters(&name, &settings, true);
         self.index.schemas += u64::from(settings.has_schema());
         let number = self.state.queues.insert(Queue {
             name: name.clone(),
@@ -43,13 +43,14 @@ impl Machine {
             old_tombstones: 0,
             old_until: Ticks(0),
             buckets: Default::default(),
+            saved_turns: Default::default(),
         });
         self.index.queue_by_name.insert(name.clone(), number);
         *self.index.of_queue_mut(number) = Default::default();
         self.index.of_queue_mut(number).index_rate_limits(self.state.queues.at(number));
         self.index.arm_queue(&self.state, number);
         self.rewatch(&name);
-        self.refer(&target, true);
+
         number
     }
 
@@ -63,15 +64,6 @@ impl Machine {
     pub(crate) fn touch(&mut self, number: QueueNo) {
         self.state.queues.at_mut(number).idle_since = self.state.ticks;
         self.index.arm_queue(&self.state, number);
-    }
-
-    /// Counts who refers to a queue, and keeps it from being deleted.
-    pub(crate) fn refer(&mut self, target: &str, more: bool) {
-        let target = QueueName::parse(target).ok().and_then(|name| self.index.queue_by_name.get(&name).copied());
-        if let Some(target) = target {
-            let referred = &mut self.index.of_queue_mut(target).referred;
-            *referred = if more { *referred + 1 } else { *referred - 1 };
-        }
     }
 
     /// The queue is empty: forget it, and who subscribed to it.
@@ -97,7 +89,7 @@ impl Machine {
         }
         self.pending.effects.push(Effect::QueueEnded { queue: name.clone() });
         let queue = self.state.queues.remove(number);
-        self.refer(&queue.settings.dead_letter_queue, false);
+        self.index.references.set_dead_letters(&name, &queue.settings, false);
         self.index.schemas -= u64::from(queue.settings.has_schema());
         self.index.queue_by_name.remove(&name);
         self.index.tombstones -= queue.tombstones.len();

@@ -4,7 +4,7 @@ use wharf_base::types::{State as Phase, limits};
 
 use crate::machine::Machine;
 use crate::machine::preload::Lookahead;
-use crate::model::{QueueNo, Slot};
+use crate::model::{QueueNo, Slot, version};
 use crate::tables::ids::{HashedId, IdTarget};
 use crate::tables::tombstones::Tombstone;
 
@@ -67,7 +67,9 @@ impl Machine {
     /// Makes room in the memory budget: results first, then finished packages, queue by queue.
     #[inline]
     pub(crate) fn reserve_memory(&mut self, bytes: u64) -> bool {
-        self.memory_used().saturating_add(bytes) <= self.memory_budget() || self.evict(bytes)
+        self.memory_used().saturating_add(bytes) <= self.memory_budget()
+            || self.evict(bytes)
+            || (bytes == 0 && self.state.has(version::LIFE_CYCLE))
     }
 
     #[cold]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use wharf_base::proto::internal::new_package::Expiry;
 use wharf_base::types::{QueueName, limits};
 
-use crate::lifecycle::origin::Origin;
+use crate::lifecycle::origin::{Origin, Validation};
 use crate::lifecycle::validate::check_fields;
 use crate::machine::Machine;
 use crate::model::change::Publication;
@@ -62,7 +62,9 @@ impl Machine {
         let labels: usize = package.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
         let (many, bytes) = (places.all.len(), package.payload.len() + labels);
         match many {
-            0 if op.unrouted_ok => check_fields(Origin::Publisher, &package.into()).map(|()| Vec::new()),
+            0 if op.unrouted_ok => {
+                check_fields(Origin::Publish, Validation::Full, &package.into()).map(|()| Vec::new())
+            }
             0 => Err(Reject::Unroutable { subject: op.subject.clone() }),
             _ if many > limits::MAX_PACKAGES_A_SUBMIT => Err(Reject::BadField {
                 field: "subject".to_owned(),

@@ -4,17 +4,15 @@
 use std::sync::Arc;
 
 use wharf_base::types::mutant::Mutant;
-use wharf_base::types::{Cause, Fence, State as Phase, Ticks, limits, mutant};
+use wharf_base::types::{Cause, State as Phase, Ticks, limits, mutant};
 
 use crate::machine::Machine;
-use crate::model::body::{PackageBody, Profile};
+use crate::model::body::PackageBody;
 use crate::model::change::LeaseEnd;
-use crate::model::package::{Package, Settlement};
-use crate::model::scheduling::Inputs;
+use crate::model::package::Package;
 use crate::model::settings::Settings;
 use crate::model::view::FailureView;
-use crate::model::{NONE, QueueNo, Slot};
-use crate::tables::ids::HashedId;
+use crate::model::{NONE, Slot};
 
 impl Machine {
     /// Changes a package: out of its orders, changed, into those of its new state. `end`: how its lease
@@ -30,6 +28,9 @@ impl Machine {
         change(package);
         package.revision = revision;
         self.index.link(slot, package);
+        if was_live == package.phase.is_finished() {
+            self.index.count_schedule_run(package, !was_live);
+        }
         // `place` counted the finished bytes anew; the other sums only know the difference.
         let after = package.bytes();
         let queue_index = &mut self.index.by_queue[queue as usize];
@@ -41,74 +42,6 @@ impl Machine {
         self.pending.work += 1;
         let settings = &self.state.queues.at(queue).settings;
         self.pending.changes.record((package, settings, now), Some(from), self.index.holder(holder), end);
-    }
-
-    /// A new package, checked before: scheduled or ready. One whose time is over already expires with the end of the
-    /// command, so that nothing which follows from it comes between those that were checked together.
-    pub(crate) fn insert(&mut self, queue: QueueNo, body: PackageBody, content_hash: u64) {
-        self.insert_with(queue, body, content_hash, None);
-    }
-
-    /// The same with inputs. The caller registers those that it waits for.
-    pub(crate) fn insert_with(&mut self, queue: QueueNo, body: PackageBody, content_hash: u64, inputs: Inputs) -> Slot {
-        self.insert_as(HashedId::hash_of(body.id()), queue, body, content_hash, inputs)
-    }
-
-    /// The same for who has the hash of its id.
-    #[inline(always)]
-    pub(crate) fn insert_as(
-        &mut self,
-        id_hash: u128,
-        queue: QueueNo,
-        body: PackageBody,
-        content_hash: u64,
-        inputs: Inputs,
-    ) -> Slot {
-        let (revision, now) = (self.state.next_revision(), self.state.clocks());
-        let target = self.state.queues.at_mut(queue);
-        let seq = if mutant::is(Mutant::NewestFirst) { u64::MAX - self.state.next_seq } else { self.state.next_seq };
-        self.state.next_seq += 1;
-        let phase = if body.not_before().is_some_and(|due| due > self.state.wall && !mutant::is(Mutant::DeliverEarly)) {
-            Phase::Scheduled
-        } else {
-            Phase::Ready
-        };
-        let overdue = body.expire().is_some_and(|expire| expire <= self.state.wall);
-        let mut package = Package {
-            level: level(&target.settings, &body),
-            body,
-            queue,
-            session: NONE,
-            attempts: 0,
-            phase,
-            suspect: false,
-            settlement: Settlement::None,
-            seq,
-            content_hash,
-            fence: Fence(0),
-            settled: Fence(0),
-            ticks: Ticks(0),
-            create_revision: revision,
-            revision,
-            finish_seq: 0,
-            extra: None,
-        };
-        if inputs.is_some() {
-            package.carried_mut().inputs = inputs;
-            if package.awaited().next().is_some() {
-                package.phase = Phase::Scheduled;
-            }
-        }
-        let slot = self.state.packages.vacant();
-        self.index.add(slot, &package, id_hash);
-        self.pending.changes.record((&package, &target.settings, now), None, None, None);
-        self.state.packages.insert(package);
-        target.submitted += 1;
-        self.pending.work += 1;
-        if overdue {
-            self.pending.overdue.push(slot);
-        }
-        slot
     }
 
     /// See [`Machine::insert`].
@@ -178,30 +111,9 @@ impl Machine {
         self.state.packages.at_mut(slot).attempts += u32::from(mutant::is(Mutant::BlameTheInnocent));
         self.make_ready(slot, LeaseEnd::free(cause));
     }
-
-    /// A DEAD package goes back to work, as if new. Who tries again means it: an `expire_time` that
-    /// has passed is dropped, or it would take the payload with it at once.
-    pub(crate) fn revive(&mut self, slot: Slot) {
-        let wall = self.state.wall;
-        self.recount_in_batch(slot);
-        self.transition(slot, None, |package| {
-            package.phase = Phase::Ready;
-            package.attempts = 0;
-            package.clear_suspicion();
-            package.ticks = Ticks(0);
-            if package.extra.is_some() {
-                package.extra().worker = None;
-            }
-            if package.body.expire().is_some_and(|expire| expire <= wall) {
-                let mut profile = Profile::clone(package.body.profile());
-                profile.options.expire = None;
-                package.body = package.body.with_profile(profile);
-            }
-        });
-    }
 }
 
 /// Its priority, if it becomes ready now.
-fn level(settings: &Settings, body: &PackageBody) -> u8 {
+pub(super) fn level(settings: &Settings, body: &PackageBody) -> u8 {
     body.priority().map_or(settings.default_priority, u32::from).min(limits::MAX_PRIORITY) as u8
 }

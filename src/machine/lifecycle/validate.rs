@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{QueueName, limits, mutant};
 
-use crate::lifecycle::origin::Origin;
+use crate::lifecycle::origin::{Origin, Validation};
 use crate::machine::Machine;
-use crate::model::command::NewPackage;
+use crate::model::command::{Flow, NewPackage};
 use crate::model::entry::WrittenPackage;
 use crate::model::labels::SUBJECT;
 use crate::model::reject::{Reject, Result, Rule, Violation};
 use crate::model::settings::Settings;
+use crate::model::version;
 use crate::tables::pattern;
 
 impl Machine {
@@ -25,7 +26,9 @@ impl Machine {
             let problem = format!("is {} bytes; the limit is {max}", package.payload.len());
             return Err(Reject::BadField { field: format!("{field}.payload"), problem });
         }
-        match check_fields(Origin::Client(0), &new).and_then(|()| check_rules(settings, Origin::Client(0), &new)) {
+        match check_fields(Origin::Submit(0), Validation::Full, &new)
+            .and_then(|()| check_rules(settings, Origin::Submit(0), &new))
+        {
             Err(Reject::BadField { field, problem }) => Err(Reject::BadField { field: rename(field), problem }),
             Err(Reject::Invalid { queue, violations }) => {
                 let violations =
@@ -37,7 +40,7 @@ impl Machine {
     }
 
     /// Where word of its end is to go must be there.
-    pub(crate) fn check_reply(&self, origin: Origin, name: &str) -> Result<()> {
+    fn check_reply(&self, origin: Origin<'_>, name: &str) -> Result<()> {
         let parsed = QueueName::parse(name)
             .map_err(|error| Reject::BadField { field: format!("{origin}.reply_to"), problem: error.to_string() })?;
         let number = self.index.queue_by_name.get(&parsed);
@@ -49,7 +52,7 @@ impl Machine {
     }
 
     /// Somebody must want its result.
-    pub(crate) fn check_forward(&self, origin: Origin, new: &WrittenPackage<'_>) -> Result<()> {
+    fn check_forward(&self, origin: Origin<'_>, new: &WrittenPackage<'_>) -> Result<()> {
         let to = pattern::destination(&new.more.forward_to)
             .map_err(|problem| Reject::BadField { field: format!("{origin}.forward_to"), problem })?;
         if new.more.forward_heard || self.leads(&to, &new.bare()) {
@@ -57,6 +60,32 @@ impl Machine {
         } else {
             Err(Reject::ForwardToNobody { to })
         }
+    }
+
+    /// The reply and the result must have somewhere to go.
+    #[inline(always)]
+    pub(super) fn check_destinations(&self, origin: Origin<'_>, new: &WrittenPackage<'_>) -> Result<()> {
+        if !new.more.reply_to.is_empty() {
+            self.check_reply(origin, &new.more.reply_to)?;
+        }
+        if new.more.forward_to.is_empty() { Ok(()) } else { self.check_forward(origin, new) }
+    }
+
+    pub(super) fn check_flow_fields(&self, origin: Origin<'_>, flow: &Flow) -> Result<()> {
+        if !self.state.has(version::SCHEDULING) {
+            return Err(Reject::VersionTooLow { needs: version::SCHEDULING, in_force: self.state.version });
+        }
+        for (field, len, max) in [
+            ("group_key", flow.group.len(), limits::MAX_KEY_BYTES),
+            ("unique_key", flow.unique.len(), limits::MAX_KEY_BYTES),
+            ("after", flow.after.len(), limits::MAX_DEPENDENCIES),
+        ] {
+            if len > max {
+                let problem = format!("has a length of {len}; the limit is {max}");
+                return Err(Reject::BadField { field: format!("{origin}.{field}"), problem });
+            }
+        }
+        Ok(())
     }
 }
 
@@ -67,7 +96,7 @@ pub(crate) fn has_rules(settings: &Settings) -> bool {
 }
 
 /// What the queue asks of packages, but for its schema, which is not the machine's.
-pub(crate) fn check_rules(settings: &Settings, origin: Origin, new: &WrittenPackage<'_>) -> Result<()> {
+pub(crate) fn check_rules(settings: &Settings, origin: Origin<'_>, new: &WrittenPackage<'_>) -> Result<()> {
     let mut violations = Vec::new();
     let mut broken = |rule, field: &str, problem| {
         violations.push(Violation { rule, field: format!("{origin}.{field}"), problem });
@@ -84,7 +113,7 @@ pub(crate) fn check_rules(settings: &Settings, origin: Origin, new: &WrittenPack
         broken(Rule::ContentType, "content_type", problem);
     }
     // What is published gets its subject as a label once it is taken.
-    let published = |label: &str| matches!(origin, Origin::Publisher) && label == SUBJECT;
+    let published = |label: &str| matches!(origin, Origin::Publish) && label == SUBJECT;
     for label in &settings.required_labels.names {
         if !new.more.labels.contains_key(label) && !published(label) {
             broken(Rule::Label, "labels", format!("must have `{label}`"));
@@ -114,7 +143,10 @@ fn listed(names: &[String]) -> String {
 
 /// What the machine itself depends on; the API checks the same and more.
 #[inline(always)]
-pub(crate) fn check_fields(origin: Origin, new: &WrittenPackage<'_>) -> Result<()> {
+pub(crate) fn check_fields(origin: Origin<'_>, validation: Validation, new: &WrittenPackage<'_>) -> Result<()> {
+    if validation == Validation::Exempt {
+        return Ok(());
+    }
     let bad = |field: &str, problem: String| Err(Reject::BadField { field: format!("{origin}.{field}"), problem });
     let (id, more) = (&new.named.id, &new.more);
     if id.is_empty() || id.len() > limits::MAX_ID_BYTES {
@@ -133,7 +165,7 @@ pub(crate) fn check_fields(origin: Origin, new: &WrittenPackage<'_>) -> Result<(
     if more.max_attempts == Some(0) {
         return bad("max_attempts", "must be at least 1".to_owned());
     }
-    if more.labels.is_empty() {
+    if more.labels.is_empty() || validation == Validation::Relaxed {
         return Ok(());
     }
     check_labels(&more.labels).or_else(|problem| bad("labels", problem))

@@ -1,12 +1,14 @@
 //! The memory and deduplication budgets in force: the configured ones, capped by what the smallest node can hold.
 
-use wharf_base::types::limits;
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{limits, mutant};
 
+use crate::index::queue::QueueIndex;
 use crate::machine::Machine;
 use crate::model::package::Package;
 use crate::model::payload::PayloadBytes;
 use crate::model::reject::Reject;
-use crate::model::{overhead, version};
+use crate::model::{QueueNo, overhead, version};
 
 /// Packages get this share of a node's memory. A node holds two states while it installs a snapshot, and the allocator
 /// rounds sizes up.
@@ -33,7 +35,7 @@ impl Machine {
     /// The bytes that count against the memory budget.
     #[inline]
     pub(crate) fn memory_used(&self) -> u64 {
-        self.index.bytes - self.payload_bytes() + self.counted(self.index.overhead)
+        self.index.bytes - self.payload_bytes() - self.repeated_result_bytes() + self.counted(self.index.overhead)
     }
 
     /// How much of this [`overhead`] counts against the memory budget.
@@ -106,9 +108,7 @@ impl Machine {
         }
         let budget = self.memory_budget();
         let excess = self.memory_needed().saturating_sub(budget);
-        excess.max(budget / limits::COMPLETION_HEADROOM_DIVISOR)
-            + self.memory_cost(freed.bytes(), freed.body.payload_len())
-            + self.counted(overhead::of(freed))
+        excess.max(budget / limits::COMPLETION_HEADROOM_DIVISOR) + self.memory_of(freed)
     }
 
     /// Whether payloads may move to disk.
@@ -122,5 +122,32 @@ impl Machine {
     pub(crate) fn payload_bytes(&self) -> u64 {
         let PayloadBytes { cached, shared: _, stored } = self.index.payloads;
         if self.has_payload_files() { cached + stored } else { 0 }
+    }
+
+    /// The bytes that count against a queue's `max_bytes`.
+    #[inline(always)]
+    pub(crate) fn queue_bytes(&self, queue: QueueNo) -> u64 {
+        let QueueIndex { bytes, finished_bytes, repeated_result_bytes, .. } = self.index.of_queue(queue);
+        match self.state.has(version::LIFE_CYCLE) && !mutant::is(Mutant::CountFinishedBytes) {
+            true => bytes - finished_bytes - repeated_result_bytes,
+            false => *bytes,
+        }
+    }
+
+    /// The part of the packages' bytes that is further references to a shared result.
+    #[inline(always)]
+    pub(crate) fn repeated_result_bytes(&self) -> u64 {
+        if self.state.has(version::LIFE_CYCLE) { self.index.repeated_result_bytes } else { 0 }
+    }
+
+    /// The bytes that removing a package is certain to free.
+    pub(crate) fn unshared_bytes(&self, package: &Package) -> u64 {
+        let shared = package.shared_results().filter(|_| self.state.has(version::LIFE_CYCLE));
+        package.bytes() - shared.map(|result| result.0.len() as u64).sum::<u64>()
+    }
+
+    /// The same for the memory budget.
+    pub(crate) fn memory_of(&self, package: &Package) -> u64 {
+        self.memory_cost(self.unshared_bytes(package), package.body.payload_len()) + self.counted(overhead::of(package))
     }
 }

@@ -4,9 +4,9 @@ pub mod budget;
 pub mod lookup;
 pub mod preload;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_base::types::QueueName;
+use wharf_base::types::{PackageId, QueueName};
 
 use crate::index::Index;
 use crate::model::alert::Tallies;
@@ -71,6 +71,8 @@ pub(crate) struct Pending {
     pub parent: Option<Slot>,
     /// While a debounced package is replaced, its reply is put off until the end of the command.
     pub is_replacing: bool,
+    /// Packages of this command whose unique key was held, with the holder.
+    pub duplicates: BTreeMap<(QueueNo, PackageId), PackageId>,
     pub replies: Vec<Package>,
     pub fan_out: Option<FanOut>,
     /// Batches that may have finished.

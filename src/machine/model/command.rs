@@ -13,7 +13,7 @@ pub use wharf_base::proto::internal::{
     Release, Report, ResolveDead, Restore, RestoredResult, Retry, RewindClock, Route, Schedule, SealQueue,
     SetAttribute, SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, SubmitRows, Tick, UpdateQueue,
 };
-use wharf_base::types::{PackageId, Revision};
+use wharf_base::types::{PackageId, Revision, State as Phase};
 
 use crate::model::reject::Reject;
 use crate::model::scheduling::{BatchView, ScheduleView};
@@ -64,6 +64,8 @@ pub enum Reply {
     Schedule(Arc<ScheduleView>),
     /// `ChangeBatch`, unless it deletes.
     Batch(Arc<BatchView>),
+    /// `Restore`, one for each package. `Ok(None)`: it was restored.
+    Restored(Vec<Result<Option<Skipped>, Reject>>),
 }
 
 /// What a queue got of a package that was published.
@@ -82,4 +84,22 @@ pub struct Submitted {
     pub duplicate: bool,
     /// The package that holds its unique key.
     pub holder: Option<PackageId>,
+}
+
+/// Why a package of a backup was not restored.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Skipped {
+    #[error("still in the queue")]
+    Unfinished,
+    #[error("now {}", .0.as_str())]
+    Finished(Phase),
+    #[error("another package has the unique key")]
+    KeyHeld,
+    #[error("the expiry time has passed")]
+    Expired,
+    #[error("a dependency has failed, or was not restored")]
+    DependencyFailed,
+    #[error("a dependent in another queue, with nothing left to wait for")]
+    NotWaiting,
 }

@@ -1,100 +1,44 @@
-//! The `wharf.*` labels that the server sets on derived packages.
+//! What derived packages take from their original, and the `wharf.*` labels that the server gives them.
+//!
+//! A dead letter must not reply, forward or hold keys in the dead-letter queue. It keeps those options as labels, from which a
+//! redrive restores them.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use wharf_base::types::{QueueName, State as Phase, limits};
 
 use crate::model::body::PackageBody;
-use crate::model::command::NewPackage;
+use crate::model::command::{Flow, NewPackage};
 use crate::model::package::Package;
-use crate::model::truncate;
-use crate::model::version::SCHEDULING;
+use crate::model::{truncate, version};
 
-/// Says under which subject a package was published.
-pub(crate) const SUBJECT: &str = "wharf.subject";
-/// What a letter's other labels begin with.
+type Labels = BTreeMap<String, String>;
+
 const RESERVED_PREFIX: &str = "wharf.";
+pub(crate) const SUBJECT: &str = "wharf.subject";
+pub(crate) const SCHEDULE: &str = "wharf.schedule";
+/// Of a reply or a forwarded result: the final state of the original.
+const STATE: &str = "wharf.state";
 const ORIGIN_QUEUE: &str = "wharf.origin-queue";
-
 const ORIGIN_ID: &str = "wharf.origin-id";
 pub(crate) const CAUSE: &str = "wharf.cause";
-
 pub(crate) const ERROR: &str = "wharf.error";
-/// Only dead letters have it.
-pub(crate) const ATTEMPTS: &str = "wharf.attempts";
-/// Of a dead letter: what it had before, for when it is redriven.
-pub(crate) const REPLY_TO: &str = "wharf.reply-to";
-pub(crate) const FORWARD_TO: &str = "wharf.forward-to";
-
-pub(crate) const MAX_ATTEMPTS: &str = "wharf.max-attempts";
-pub(crate) const GROUP_KEY: &str = "wharf.group-key";
-
-pub(crate) const UNIQUE_KEY: &str = "wharf.unique-key";
-/// How what is told of here ended. Only replies and what is forwarded have it.
-pub(crate) const STATE: &str = "wharf.state";
-
-/// Where a dead letter came from; none: it is no dead letter.
-pub(crate) fn dead_letter_origin(body: &PackageBody) -> Option<QueueName> {
-    label(body, ATTEMPTS)?;
-    QueueName::parse(label(body, ORIGIN_QUEUE)?).ok()
-}
-
-/// A package's own group or unique key, or else the one that it had before it became a dead letter.
-pub(crate) fn key_of(body: &PackageBody, own: Option<&Arc<str>>, name: &str, version: u32) -> Option<Arc<str>> {
-    let labelled = label(body, name).filter(|key| (1..=limits::MAX_KEY_BYTES).contains(&key.len()));
-    own.cloned().or(labelled.filter(|_| version >= SCHEDULING).map(Into::into))
-}
-
-/// The labels that a schedule or a batch gave a package. Its handler needs them after a redrive too.
-pub(crate) fn scheduling_labels(body: &PackageBody, version: u32) -> impl Iterator<Item = Label> + '_ {
-    let is_kept = move |key: &str| {
-        version >= SCHEDULING && ["wharf.schedule", "wharf.batch"].iter().any(|stem| key.starts_with(stem))
-    };
-    body.labels().iter().filter(move |(key, _)| is_kept(key)).cloned()
-}
-
-pub(crate) fn label<'a>(body: &'a PackageBody, key: &str) -> Option<&'a str> {
-    body.labels().iter().find(|(k, _)| &**k == key).map(|(_, value)| &**value)
-}
-
-pub(crate) type Label = (Box<str>, Box<str>);
-
-/// What its submitter wrote, and under which subject it was published.
-pub(crate) fn user_labels(body: &PackageBody) -> impl Iterator<Item = Label> + '_ {
-    body.labels().iter().filter(|(key, _)| is_own(key)).cloned()
-}
-
-fn is_own(key: &str) -> bool {
-    !key.starts_with(RESERVED_PREFIX) || key == SUBJECT
-}
-
-/// A package as everybody gets it to whom it is published under this subject.
-pub fn under(subject: &str, mut package: NewPackage) -> NewPackage {
-    package.labels.insert(SUBJECT.to_owned(), subject.to_owned());
-    package
-}
-
-/// The result that a new package will have, as far as routes and listeners choose by it: its kind and its labels.
-pub fn result_of(new: &NewPackage) -> NewPackage {
-    let own = new.labels.iter().filter(|(key, _)| is_own(key)).map(|(key, value)| (key.clone(), value.clone()));
-    let ours = [(ORIGIN_QUEUE, new.queue.as_str()), (ORIGIN_ID, new.id.as_str()), (STATE, Phase::Completed.as_str())];
-    let labels = own.chain(ours.map(|(key, value)| (key.to_owned(), value.to_owned()))).collect();
-    NewPackage { kind: new.kind.clone(), labels, ..NewPackage::default() }
-}
-
-/// Its own labels, and where the letter comes from.
-pub(crate) fn derived_labels(package: &Package, failed: bool) -> Vec<Label> {
-    let body = &package.body;
-    let mut labels: Vec<Label> = user_labels(body).collect();
-    labels.push((ORIGIN_QUEUE.into(), body.queue().as_str().into()));
-    labels.push((ORIGIN_ID.into(), (*body.id().text()).into()));
-    let failure = package.carried().and_then(|carried| carried.failure.as_ref()).filter(|_| failed);
-    if let Some(failure) = failure {
-        labels.push((CAUSE.into(), failure.cause.as_str().into()));
-        labels.push((ERROR.into(), truncate(&failure.message, limits::MAX_LABEL_VALUE_BYTES).into()));
-    }
-    labels
-}
+/// Marks a dead letter.
+const ATTEMPTS: &str = "wharf.attempts";
+const REPLY_TO: &str = "wharf.reply-to";
+const FORWARD_TO: &str = "wharf.forward-to";
+const MAX_ATTEMPTS: &str = "wharf.max-attempts";
+const GROUP_KEY: &str = "wharf.group-key";
+const UNIQUE_KEY: &str = "wharf.unique-key";
+const DEAD_LETTER_ONLY: [&str; 6] = [ATTEMPTS, REPLY_TO, FORWARD_TO, MAX_ATTEMPTS, GROUP_KEY, UNIQUE_KEY];
+/// The labels of a reply or a forwarded result that would be wrong on its dead letter, and where that saves them.
+const SAVED: [(&str, &str); 5] = [
+    (STATE, "wharf.saved-state"),
+    (ORIGIN_QUEUE, "wharf.saved-origin-queue"),
+    (ORIGIN_ID, "wharf.saved-origin-id"),
+    (CAUSE, "wharf.saved-cause"),
+    (ERROR, "wharf.saved-error"),
+];
 
 impl Package {
     /// Whether a redrive applies to it.
@@ -104,5 +48,138 @@ impl Package {
             Phase::Ready | Phase::Scheduled => dead_letter_origin(&self.body).is_some(),
             _ => false,
         }
+    }
+}
+
+pub(crate) fn label<'a>(body: &'a PackageBody, key: &str) -> Option<&'a str> {
+    body.labels().iter().find(|(known, _)| **known == *key).map(|(_, value)| &**value)
+}
+
+/// The queue in which a dead letter died. None for any other package.
+pub(crate) fn dead_letter_origin(body: &PackageBody) -> Option<QueueName> {
+    label(body, ATTEMPTS)?;
+    QueueName::parse(label(body, ORIGIN_QUEUE)?).ok()
+}
+
+fn is_user_label(key: &str) -> bool {
+    !key.starts_with(RESERVED_PREFIX) || key == SUBJECT
+}
+
+pub(crate) fn labels_where(body: &PackageBody, is_kept: impl Fn(&str) -> bool) -> Labels {
+    body.labels()
+        .iter()
+        .filter(|(key, _)| is_kept(key))
+        .map(|(key, value)| (key.to_string(), value.to_string()))
+        .collect()
+}
+
+/// Labels a package as published under this subject.
+pub fn under(subject: &str, mut package: NewPackage) -> NewPackage {
+    package.labels.insert(SUBJECT.to_owned(), subject.to_owned());
+    package
+}
+
+/// The kind and labels that the forwarded result of a new package will have. Routes and subscribers select by these.
+pub fn result_of(new: &NewPackage) -> NewPackage {
+    let mut labels = new.labels.clone();
+    labels.retain(|key, _| is_user_label(key));
+    let added = [(ORIGIN_QUEUE, new.queue.as_str()), (ORIGIN_ID, new.id.as_str()), (STATE, Phase::Completed.as_str())];
+    labels.extend(added.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    NewPackage { kind: new.kind.clone(), labels, ..NewPackage::default() }
+}
+
+/// What every package inherits that is derived from this one, apart from labels.
+pub(crate) fn metadata_of(package: &Package) -> NewPackage {
+    NewPackage {
+        id: package.body.id().to_string(),
+        kind: package.body.kind().to_string(),
+        priority: package.body.priority().map(u32::from),
+        content_hash: package.content_hash,
+        ..NewPackage::default()
+    }
+}
+
+/// A reply or a forwarded result, without its payload.
+pub(crate) fn outcome_of(package: &Package, state: Phase) -> NewPackage {
+    let mut labels = labels_where(&package.body, is_user_label);
+    add_origin(&mut labels, package, state != Phase::Completed);
+    labels.insert(STATE.into(), state.as_str().into());
+    NewPackage { labels, ..metadata_of(package) }
+}
+
+fn add_origin(labels: &mut Labels, package: &Package, has_failed: bool) {
+    labels.insert(ORIGIN_QUEUE.into(), package.body.queue().to_string());
+    labels.insert(ORIGIN_ID.into(), package.body.id().to_string());
+    if let Some(failure) = package.carried().and_then(|carried| carried.failure.as_ref()).filter(|_| has_failed) {
+        labels.insert(CAUSE.into(), failure.cause.as_str().into());
+        labels.insert(ERROR.into(), truncate(&failure.message, limits::MAX_LABEL_VALUE_BYTES).into());
+    }
+}
+
+/// The labels that a package had before it became a dead letter.
+fn original_labels(body: &PackageBody, in_force: u32) -> Labels {
+    if in_force < version::LIFE_CYCLE {
+        let is_scheduling = |key: &str| key.starts_with(SCHEDULE) || key.starts_with("wharf.batch");
+        return labels_where(body, |key| is_user_label(key) || (in_force >= version::SCHEDULING && is_scheduling(key)));
+    }
+    let mut labels = labels_where(body, |key| !DEAD_LETTER_ONLY.contains(&key));
+    if dead_letter_origin(body).is_some() {
+        for (key, saved) in SAVED {
+            move_label(&mut labels, saved, key);
+        }
+    }
+    labels
+}
+
+fn move_label(labels: &mut Labels, from: &str, to: &str) {
+    match labels.remove(from) {
+        Some(value) => labels.insert(to.to_owned(), value),
+        None => labels.remove(to),
+    };
+}
+
+/// The group key and the unique key that a package had before it became a dead letter.
+fn original_keys(body: &PackageBody, in_force: u32) -> [Option<&str>; 2] {
+    let is_valid = |key: &&str| in_force >= version::SCHEDULING && (1..=limits::MAX_KEY_BYTES).contains(&key.len());
+    [(body.group(), GROUP_KEY), (body.unique_key(), UNIQUE_KEY)]
+        .map(|(own, name)| own.map(|key| &**key).or_else(|| label(body, name).filter(is_valid)))
+}
+
+pub(crate) fn dead_letter_labels(package: &Package, in_force: u32) -> Labels {
+    let body = &package.body;
+    let mut labels = original_labels(body, in_force);
+    for (key, saved) in SAVED {
+        move_label(&mut labels, key, saved);
+    }
+    add_origin(&mut labels, package, true);
+    labels.insert(ATTEMPTS.into(), package.attempts.to_string());
+    let (max_attempts, [group, unique]) =
+        (body.max_attempts().map(|max| max.to_string()), original_keys(body, in_force));
+    let options = [
+        (REPLY_TO, body.reply_to().map(QueueName::as_str)),
+        (FORWARD_TO, body.forward_to()),
+        (MAX_ATTEMPTS, max_attempts.as_deref()),
+    ];
+    // A dead letter that dies again has them as labels already.
+    let options = options.map(|(key, value)| (key, value.or_else(|| label(body, key))));
+    for (key, value) in options.into_iter().chain([(GROUP_KEY, group), (UNIQUE_KEY, unique)]) {
+        labels.extend(value.map(|value| (key.into(), value.into())));
+    }
+    labels
+}
+
+/// A DEAD package or a dead letter as it was submitted, without its payload and times.
+pub(crate) fn as_submitted(package: &Package, in_force: u32) -> NewPackage {
+    let body = &package.body;
+    let text = |text: Option<&str>| text.unwrap_or_default().to_owned();
+    let [group, unique] = original_keys(body, in_force).map(text);
+    NewPackage {
+        content_type: body.content_type().to_owned(),
+        labels: original_labels(body, in_force),
+        reply_to: text(body.reply_to().map(QueueName::as_str).or_else(|| label(body, REPLY_TO))),
+        forward_to: text(body.forward_to().or_else(|| label(body, FORWARD_TO))),
+        max_attempts: body.max_attempts().or_else(|| label(body, MAX_ATTEMPTS)?.parse().ok()),
+        flow: Some(Flow { group, unique, ..Flow::default() }).filter(|flow| *flow != Flow::default()).map(Box::new),
+        ..metadata_of(package)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use wharf_base::types::{Blob, Fence, Revision, State as Phase, Ticks, Wall};
 
 use crate::model::body::PackageBody;
-use crate::model::scheduling::{Input, Inputs};
+use crate::model::scheduling::{Input, Inputs, SharedResult};
 use crate::model::settings::Settings;
 use crate::model::view::FailureView;
 use crate::model::{QueueNo, SessionNo};
@@ -54,6 +54,8 @@ pub struct Extra {
     pub losses: u8,
     /// While it is READY and next in its group: its position in the queue's ready order. Otherwise 0.
     pub turn: u64,
+    /// Of a dead letter: the revision of the batch that a redrive returns it to. 0: none.
+    pub former_batch: u64,
     /// Since when the current lease counts against `max_run`; none: it does not yet.
     pub leased: Option<Ticks>,
     pub finish: Wall,
@@ -173,6 +175,15 @@ impl Package {
     /// Finished and on its way out; DEAD ones stay until somebody decides.
     pub fn is_removable(&self) -> bool {
         self.phase.is_finished() && (self.phase != Phase::Dead || self.moved())
+    }
+
+    #[inline(always)]
+    pub fn checkpoint(&self) -> Blob {
+        self.carried().map(|carried| carried.checkpoint.clone()).unwrap_or_default()
+    }
+
+    pub fn shared_results(&self) -> impl Iterator<Item = SharedResult> {
+        self.each_input().filter_map(|input| SharedResult::of(&input.result))
     }
 
     #[inline(always)]

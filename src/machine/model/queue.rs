@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use wharf_base::proto::internal;
+use wharf_base::proto::internal::SweepProgress;
 use wharf_base::types::{Cause, QueueName, Revision, State as Phase, Ticks};
 
 use crate::model::reject::{Reject, Result};
@@ -37,6 +38,8 @@ pub struct Queue {
     pub old_until: Ticks,
     /// The rate limits that have been used recently, by group. That of the whole queue has the empty key.
     pub buckets: BTreeMap<Arc<str>, Bucket>,
+    /// The turns of groups that lost their offered package without starting it, and have no other to offer yet.
+    pub saved_turns: BTreeMap<Arc<str>, u64>,
 }
 
 impl Queue {
@@ -71,7 +74,8 @@ pub struct Sweep {
     pub queue: QueueNo,
     /// Younger packages are left alone.
     pub begin: Revision,
-    /// The next slot to look at, below `end`.
+    /// None if it began before machine version 6. It then visits the slots of all queues, from `cursor` to `end`.
+    pub progress: Option<SweepProgress>,
     pub cursor: Slot,
     pub end: Slot,
     pub changed: u64,

@@ -41,6 +41,11 @@ pub enum Reject {
         queue: String,
         schedule: String,
     },
+    /// The callback of an open or sealed batch goes to the queue.
+    QueueHasBatch {
+        queue: String,
+        batch: String,
+    },
     BatchNotFound {
         batch: String,
     },

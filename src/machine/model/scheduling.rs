@@ -1,8 +1,10 @@
 //! The stored values of groups, dependencies, batches and schedules.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use wharf_base::proto::internal::TimeSpan;
 use wharf_base::types::{Blob, QueueName, Revision, Ticks, Wall, limits};
 
 use crate::model::command::{Flow, NewPackage, Schedule};
@@ -93,7 +95,7 @@ pub struct ScheduleView {
     pub handled: Wall,
     /// When the leader must look at it next.
     pub due: Wall,
-    /// The ids of its latest packages that were unfinished when it last looked.
+    /// Before machine version 6: the ids of its latest unfinished packages.
     pub running: Vec<String>,
     pub last_id: String,
     /// 0: never.
@@ -103,6 +105,8 @@ pub struct ScheduleView {
     pub missed: u64,
     pub failed: u64,
     pub last_error: String,
+    /// The periods whose occurrences must not fire again if the clock is set back, in order.
+    pub handled_spans: Vec<TimeSpan>,
 }
 
 impl ScheduleView {
@@ -182,4 +186,33 @@ pub struct Cascade {
     pub failure: Option<Arc<str>>,
     pub result: Blob,
     pub content_type: Option<Arc<str>>,
+}
+
+/// The failure code of a package that was cancelled because a dependency did not complete.
+pub const DEPENDENCY_FAILED: &str = "DEPENDENCY_FAILED";
+
+/// A result that is stored and counted once for all dependents in a queue. It is identified by its content.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SharedResult(pub Blob);
+
+impl SharedResult {
+    /// A smaller result is not worth an index entry. Fixed.
+    const MIN_BYTES: usize = 1024;
+
+    pub fn of(result: &Blob) -> Option<Self> {
+        (result.len() >= Self::MIN_BYTES).then(|| Self(result.clone()))
+    }
+}
+
+impl Ord for SharedResult {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let (one, other) = (&*self.0, &*other.0);
+        if std::ptr::eq(one, other) { Ordering::Equal } else { (one.len(), one).cmp(&(other.len(), other)) }
+    }
+}
+
+impl PartialOrd for SharedResult {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }

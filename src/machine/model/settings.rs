@@ -144,6 +144,12 @@ impl Settings {
         !self.payload_schema.is_empty()
     }
 
+    /// Whether packages that were prefetched under `before` could break a rate or group limit.
+    pub fn restricts_starts_beyond(&self, before: &Self) -> bool {
+        let group_cap = |settings: &Self| settings.group_concurrency.checked_sub(1).unwrap_or(u32::MAX);
+        (self.is_rate_limited() && !before.is_rate_limited()) || group_cap(self) < group_cap(before)
+    }
+
     pub fn is_rate_limited(&self) -> bool {
         self.rate_limit.count > 0 || self.group_rate_limit.count > 0
     }

@@ -114,6 +114,12 @@ impl State {
         }
     }
 
+    /// Whether the rules of a machine version are in force.
+    #[inline(always)]
+    pub fn has(&self, version: u32) -> bool {
+        self.version >= version
+    }
+
     pub fn clocks(&self) -> Clocks {
         Clocks { ticks: self.ticks, wall: self.wall }
     }

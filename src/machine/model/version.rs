@@ -34,6 +34,11 @@ pub const FULL_ACCOUNTING: u32 = 6;
 /// From this version on, a backup contains a shared payload once. Nodes that know it accept incremental snapshot transfers.
 pub const SHARED_PAYLOADS: u32 = 6;
 
+/// From this version on, sweeps take turns and follow their queue's order, limits count a command's net effect, dependents share
+/// results, returning packages keep their checkpoints and batches, groups keep their turns and skip kinds without workers, a batch
+/// keeps its callback's queue, and a schedule remembers which occurrences have fired.
+pub const LIFE_CYCLE: u32 = 6;
+
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
 /// command must not be proposed. New packages are checked one by one, for their `flow`.
 pub fn uses_scheduling(op: &Op) -> bool {

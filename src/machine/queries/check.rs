@@ -121,6 +121,8 @@ impl Machine {
         same("patterns of routes", live.patterns.same(&fresh.patterns));
         same("queues with a schema", live.schemas == fresh.schemas);
         same("watches of alerts", live.watches == fresh.watches);
+        same("references to queues", live.references == fresh.references);
+        same("shared results", live.repeated_result_bytes == fresh.repeated_result_bytes);
         same("dependents", live.dependents == fresh.dependents);
         same("schedules, batches and expiring attributes", live.catalog == fresh.catalog);
         same("unsettled groups", live.dirty.is_empty());
@@ -179,13 +181,15 @@ fn queue_indexes_equal(live: &QueueIndex, fresh: &QueueIndex) -> bool {
             queue_index.bytes,
             queue_index.finished_bytes,
             queue_index.sessions,
-            queue_index.referred,
+            queue_index.repeated_result_bytes,
         )
     };
     counts(live) == counts(fresh)
         && live.ids.len() == fresh.ids.len()
         && live.by_seq == fresh.by_seq
         && live.kept == fresh.kept
+        && (&live.results, &live.schedule_runs, &live.served_kinds)
+            == (&fresh.results, &fresh.schedule_runs, &fresh.served_kinds)
         && live.all == fresh.all
         && kinds(live).eq(kinds(fresh))
         && live.finished == fresh.finished

@@ -46,13 +46,20 @@ impl Machine {
         for (number, queue) in state.queues.iter() {
             let queue_index = self.index.of_queue(number);
             for (key, group) in &queue_index.groups {
-                let next = group.next(&queue.settings).ok().filter(|_| !queue.is_throttled(key));
+                let next =
+                    group.next(&queue.settings, &queue_index.served_kinds).ok().filter(|_| !queue.is_throttled(key));
                 expect(group.offered == next, &|| format!("group {key} of {}: offers the wrong package", queue.name));
             }
-            for (((key, _), _), ((same, _), slot)) in queue_index.unique.iter().zip(queue_index.unique.iter().skip(1)) {
+            for key in queue.saved_turns.keys() {
+                expect(queue_index.groups.get(key).is_some_and(|group| group.offered.is_none()), &|| {
+                    format!("group {key} of {}: has a stale turn", queue.name)
+                });
+            }
+            let mut active = BTreeSet::new();
+            for ((key, _), slot) in &queue_index.unique {
                 let waits =
                     state.packages.at(*slot).each_input().any(|input| input.is_predecessor && input.awaits != 0);
-                expect(key != same || waits, &|| format!("unique key {key} of {}: has two holders", queue.name));
+                expect(waits || active.insert(key), &|| format!("unique key {key} of {}: has two holders", queue.name));
             }
         }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use wharf_base::types::{PackageId, QueueName, State as Phase, Wall};
 
-use crate::index::related::Blocked;
+use crate::index::group::Blocked;
 use crate::machine::Machine;
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
@@ -153,8 +153,8 @@ impl Machine {
         let (queue, mut reasons) = (self.state.queues.at(package.queue), Vec::new());
         let key = package.body.group();
         if let Some((key, group)) = key.and_then(|key| self.index.of_queue(package.queue).groups.get_key_value(key)) {
-            match group.next(&queue.settings) {
-                Ok(next) if next == slot => {}
+            match group.next(&queue.settings, &self.index.of_queue(package.queue).served_kinds) {
+                Ok(next) if self.state.packages.at(next).seq >= package.seq => {}
                 Ok(by) | Err(Blocked::Behind(by)) => {
                     let by = self.state.packages.at(by);
                     reasons.push(Why::GroupBlocked { group: key.clone(), by: by.body.id().clone(), state: by.phase });

@@ -172,7 +172,7 @@ impl Machine {
             cancelled: queue.cancelled,
             expired: queue.expired,
             submitted: queue.submitted,
-            bytes: queue_index.bytes,
+            bytes: self.queue_bytes(number),
             oldest_ready_age_ms: oldest.map_or(0, |since| self.state.wall.since(since)),
             workers: queue_index.sessions,
             lease_ends: queue.lease_ends,
@@ -350,11 +350,7 @@ impl Machine {
             tombstones: self.index.tombstones,
             sessions: u64::from(self.state.sessions.len()),
             leases: self.index.leases,
-            needs_advance: !self.state.sweeps.is_empty()
-                || !self.index.candidates.is_empty()
-                || !self.index.over_retention.is_empty()
-                || !self.state.cascades.is_empty()
-                || self.state.stale_cursor.is_some(),
+            needs_advance: !self.state.sweeps.is_empty() || self.has_urgent_work(),
             overdue_ms: self.index.timers.first().map_or(0, |(due, _)| self.state.ticks.since(*due)),
             next_timer_ms: self.index.timers.first().map(|(due, _)| due.since(self.state.ticks)),
             next_alarm: self.index.alarms.first().map(|(due, _)| *due),
@@ -374,5 +370,18 @@ impl Machine {
     /// When the last backup was confirmed.
     pub fn last_backup(&self) -> Option<Wall> {
         Some(self.state.last_backup).filter(|wall| wall.0 > 0)
+    }
+
+    /// Whether the leader should pause before the next `Advance`, which would only continue a sweep beside other work.
+    pub fn sweeps_are_yielding(&self) -> bool {
+        let mut progress = self.state.sweeps.values().filter_map(|sweep| sweep.progress);
+        progress.any(|progress| self.state.ticks.0 < progress.yield_until) && !self.has_urgent_work()
+    }
+
+    fn has_urgent_work(&self) -> bool {
+        !self.index.candidates.is_empty()
+            || !self.index.over_retention.is_empty()
+            || !self.state.cascades.is_empty()
+            || self.state.stale_cursor.is_some()
     }
 }

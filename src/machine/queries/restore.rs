@@ -1,18 +1,51 @@
 //! Selects the packages of a backup that restoring a queue submits again.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use wharf_base::proto::internal::RestoreDetails;
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::types::State as Phase;
 use wharf_base::types::stored::StoredPayload;
 
 use crate::machine::Machine;
+use crate::model::Slot;
 use crate::model::command::{Flow, NewPackage, PackageRef, RestoredResult};
+use crate::model::labels::{labels_where, metadata_of};
 use crate::model::package::Package;
 use crate::model::reject::Result;
 
+/// A package of a backup, as it is submitted again.
+#[non_exhaustive]
+pub struct Restorable<'a> {
+    pub package: NewPackage,
+    /// The location of the payload, if it is in a file instead.
+    pub stored: Option<&'a StoredPayload>,
+    pub details: RestoreDetails,
+    /// It must be left out, because an unfinished or newer package of the backup has its unique key.
+    pub is_superseded: bool,
+}
+
 impl Package {
+    fn to_new(&self) -> NewPackage {
+        let body = &self.body;
+        NewPackage {
+            queue: body.queue().to_string(),
+            payload: if body.stored().is_some() { Bytes::new() } else { body.share_payload() },
+            content_type: body.content_type().to_owned(),
+            labels: labels_where(body, |_| true),
+            schedule: body.not_before().map(|wall| Schedule::NotBeforeWall(wall.0)),
+            // As in a redrive, a DEAD package loses its expiry.
+            expiry: body.expire().filter(|_| self.phase != Phase::Dead).map(|wall| Expiry::ExpireWall(wall.0)),
+            max_attempts: body.max_attempts(),
+            reply_to: body.reply_to().map(ToString::to_string).unwrap_or_default(),
+            forward_to: body.forward_to().unwrap_or_default().to_owned(),
+            flow: self.flow().map(Box::new),
+            ..metadata_of(self)
+        }
+    }
+
     /// What to submit it with again: its keys and dependencies, but not its batch.
     pub fn flow(&self) -> Option<Flow> {
         let text = |key: Option<&Arc<str>>| key.map(ToString::to_string).unwrap_or_default();
@@ -34,43 +67,48 @@ impl Package {
 }
 
 impl Machine {
-    /// The unfinished packages of a queue in their order, and with `dead` its dead ones, as they would be submitted. One
-    /// whose payload is in a file comes with its location instead.
+    /// The packages of [`Machine::plan_restore`] that are in the queue itself, without their details.
     pub fn to_restore(
         &self,
         queue: &str,
         dead: bool,
     ) -> Result<impl Iterator<Item = (NewPackage, Option<&StoredPayload>)>> {
-        let queue_index = self.index.of_queue(self.queue_no(queue)?);
-        let packages = queue_index.by_seq.from(0).map(|(_, slot)| (slot, self.state.packages.at(slot)));
-        let wanted = packages.filter(move |(slot, package)| match package.phase {
-            Phase::Dead => dead && !package.moved(),
-            // Of two packages with one unique key, the debounced one supersedes the one that was running.
-            phase => {
-                !phase.is_finished()
-                    && self.holder_of(package.queue, package.body.unique_key()).is_none_or(|latest| latest == *slot)
-            }
-        });
-        Ok(wanted.map(|(_, package)| {
-            let body = &package.body;
-            let new = NewPackage {
-                queue: body.queue().to_string(),
-                id: body.id().to_string(),
-                kind: body.kind().to_string(),
-                payload: if body.stored().is_some() { Bytes::new() } else { body.share_payload() },
-                content_type: body.content_type().to_owned(),
-                labels: body.labels().iter().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
-                priority: body.priority().map(u32::from),
-                schedule: body.not_before().map(|wall| Schedule::NotBeforeWall(wall.0)),
-                expiry: body.expire().map(|wall| Expiry::ExpireWall(wall.0)),
-                max_attempts: body.max_attempts(),
-                content_hash: package.content_hash,
-                reply_to: body.reply_to().map(ToString::to_string).unwrap_or_default(),
-                forward_to: body.forward_to().unwrap_or_default().to_owned(),
-                forward_heard: false,
-                flow: package.flow().map(Box::new),
+        let own =
+            self.plan_restore(queue, dead)?.filter(|found| !found.is_superseded && !found.details.only_if_waiting);
+        Ok(own.map(|found| (found.package, found.stored)))
+    }
+
+    /// The unfinished packages of a queue, with `dead` its DEAD ones, and their dependents in other queues, in submission order.
+    pub fn plan_restore(&self, queue: &str, dead: bool) -> Result<impl Iterator<Item = Restorable<'_>> + use<'_>> {
+        let queue = self.queue_no(queue)?;
+        let (packages, queue_index) = (&self.state.packages, self.index.of_queue(queue));
+        let is_wanted = |package: &Package| !package.is_removable() && (dead || package.phase != Phase::Dead);
+        let mut slots: Vec<Slot> = queue_index.by_seq.slots().filter(|slot| is_wanted(packages.at(*slot))).collect();
+        let (mut elsewhere, mut visited) = (BTreeSet::new(), 0);
+        while let Some(revision) = slots.get(visited).map(|slot| packages.at(*slot).create_revision.0) {
+            let dependents = self.index.dependents.range((revision, 0)..=(revision, u64::MAX)).map(|(_, slot)| *slot);
+            slots.extend(dependents.filter(|slot| packages.at(*slot).queue != queue && elsewhere.insert(*slot)));
+            visited += 1;
+        }
+        slots.sort_by_key(|slot| packages.at(*slot).seq);
+        let latest_dead: BTreeMap<_, _> =
+            queue_index.dead.slots().filter_map(|slot| Some((packages.at(slot).body.unique_key()?, slot))).collect();
+        Ok(slots.into_iter().map(move |slot| {
+            let package = packages.at(slot);
+            let key = package.body.unique_key();
+            let owner = self.holder_of(package.queue, key).or_else(|| latest_dead.get(key?).copied());
+            let details = RestoreDetails {
+                checkpoint: package.checkpoint().to_bytes(),
+                seq: Some(package.seq),
+                batch: self.batch_of(package).map_or(0, |batch| batch.revision.0),
+                only_if_waiting: package.queue != queue,
             };
-            (new, body.stored())
+            Restorable {
+                package: package.to_new(),
+                stored: package.body.stored(),
+                details,
+                is_superseded: owner.is_some_and(|owner| owner != slot),
+            }
         }))
     }
 }

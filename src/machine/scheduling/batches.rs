@@ -6,11 +6,11 @@ use std::sync::Arc;
 use wharf_base::types::State as Phase;
 
 use crate::machine::Machine;
-use crate::model::Slot;
 use crate::model::command::NewPackage;
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::scheduling::{BatchStatus, BatchView};
+use crate::model::{Slot, version};
 
 /// In the order of [`BatchView::outcomes`].
 pub(crate) const OUTCOMES: [(Phase, &str); 4] = [
@@ -103,7 +103,8 @@ impl Machine {
     pub(crate) fn recount_in_batch(&mut self, slot: Slot) {
         if let Some((batch, outcome)) = self.counters_of(slot) {
             batch.pending += 1;
-            batch.outcomes[outcome] -= 1;
+            // A restore may have retracted this outcome in place of a forgotten one.
+            batch.outcomes[outcome] = batch.outcomes[outcome].saturating_sub(1);
         }
     }
 
@@ -125,5 +126,28 @@ impl Machine {
             true => self.end_batch(&name, BatchStatus::Expired, String::new()),
             false => self.forget_batch(&name),
         }
+    }
+
+    /// The open or sealed batch that was opened at this revision.
+    pub(crate) fn active_batch(&self, revision: u64) -> Option<&Arc<BatchView>> {
+        let batch = self.state.batches.get(self.index.catalog.names.get(&revision)?)?;
+        (batch.is_active() && batch.revision.0 == revision).then_some(batch)
+    }
+
+    /// The batch that a redriven copy of a DEAD package or a dead letter joins.
+    pub(crate) fn batch_to_rejoin(&self, package: &Package) -> Option<&Arc<BatchView>> {
+        let own = self.batch_of(package).filter(|_| matches!(package.phase, Phase::Leased | Phase::Dead));
+        own.or_else(|| self.active_batch(package.extra.as_ref()?.former_batch))
+            .filter(|_| self.state.has(version::LIFE_CYCLE))
+    }
+
+    /// A member has come back as a new package, so its earlier outcome no longer counts. None: that outcome is forgotten.
+    pub(crate) fn retract_outcome(&mut self, name: &str, earlier: Option<Phase>) {
+        self.change_batch(name, |batch| {
+            let likely = earlier.into_iter().chain([Phase::Cancelled, Phase::Completed, Phase::Expired, Phase::Dead]);
+            if let Some(outcome) = likely.map(outcome).find(|outcome| batch.outcomes[*outcome] > 0) {
+                batch.outcomes[outcome] -= 1;
+            }
+        });
     }
 }

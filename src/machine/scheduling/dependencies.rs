@@ -5,16 +5,24 @@
 
 use std::sync::Arc;
 
-use wharf_base::types::{Blob, QueueName, State as Phase, limits};
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{Blob, QueueName, State as Phase, limits, mutant};
 
 use crate::machine::Machine;
 use crate::model::command::{PackageRef, RestoredResult};
 use crate::model::package::Package;
-use crate::model::scheduling::{Cascade, Input, key};
-use crate::model::{Slot, truncate};
+use crate::model::scheduling::{Cascade, Input, SharedResult, key};
+use crate::model::{QueueNo, Slot, truncate, version};
+use crate::tables::ids::HashedId;
 
 /// Of a dependency's own failure, in the message of its dependents. Fixed.
 const CAUSE_BYTES: usize = 1024;
+
+/// The bytes that are left for results, in one package and in the memory budget.
+pub(crate) struct InputSpace {
+    package: usize,
+    memory: usize,
+}
 
 impl Cascade {
     fn of(package: &Package) -> Self {
@@ -56,36 +64,63 @@ impl Input {
         }
     }
 
-    /// Takes the result, if it fits the `space` that is left.
-    pub(crate) fn receive(&mut self, outcome: &Cascade, space: &mut usize) {
-        self.awaits = 0;
-        if self.is_predecessor {
-            return;
-        }
-        self.content_type.clone_from(&outcome.content_type);
-        match space.checked_sub(outcome.result.len()) {
-            Some(left) => (self.result, *space) = (outcome.result.clone(), left),
-            None => self.omitted = true,
-        }
+    /// Waits for the previous holder of a unique key, however that finishes.
+    pub(crate) fn predecessor(package: &Package) -> Self {
+        Self { is_predecessor: true, ..Self::awaiting(package) }
     }
 }
 
 impl Machine {
     /// How many more bytes of results a package can take that has `taken` so far.
-    pub(crate) fn input_space(&self, taken: usize) -> usize {
-        let free = self.memory_budget().saturating_sub(self.memory_needed());
-        limits::MAX_INPUT_BYTES.saturating_sub(taken).min(usize::try_from(free).unwrap_or(usize::MAX))
+    pub(crate) fn input_space(&self, taken: usize) -> InputSpace {
+        let memory = usize::try_from(self.memory_budget().saturating_sub(self.memory_needed())).unwrap_or(usize::MAX);
+        InputSpace { package: limits::MAX_INPUT_BYTES.saturating_sub(taken), memory }
+    }
+
+    /// Gives an input of a package in `queue` its result, if that fits. One that the queue already has needs no memory.
+    pub(crate) fn receive(&self, queue: QueueNo, input: &mut Input, outcome: &Cascade, space: &mut InputSpace) {
+        input.awaits = 0;
+        if input.is_predecessor {
+            return;
+        }
+        input.content_type.clone_from(&outcome.content_type);
+        let known = SharedResult::of(&outcome.result)
+            .and_then(|result| self.index.of_queue(queue).results.get_key_value(&result));
+        let needed = if known.is_some() && self.state.has(version::LIFE_CYCLE) { 0 } else { outcome.result.len() };
+        match space.package.checked_sub(outcome.result.len()).zip(space.memory.checked_sub(needed)) {
+            Some((package, memory)) => {
+                input.result = known.map_or(&outcome.result, |(shared, _)| &shared.0).clone();
+                *space = InputSpace { package, memory };
+            }
+            None => input.omitted = true,
+        }
+    }
+
+    /// The id that a dependency stands for. See [`Machine::note_duplicate`].
+    pub(crate) fn resolve_dependency(&self, after: &PackageRef) -> HashedId {
+        let id = HashedId::from(after.id.as_str());
+        let queue = self
+            .index
+            .queue(&after.queue)
+            .filter(|queue| !self.pending.duplicates.is_empty() && self.find(*queue, &id).is_none());
+        queue.and_then(|queue| self.pending.duplicates.get(&(queue, id.id.clone()))).map_or(id, HashedId::from)
+    }
+
+    pub(crate) fn awaited_package(&self, input: &Input) -> Option<&Package> {
+        let slot = self.find(self.index.queue(input.queue.as_str())?, &(&*input.id).into())?;
+        Some(self.state.packages.at(slot)).filter(|package| package.create_revision.0 == input.awaits)
     }
 
     /// The inputs of the package that is inserted next, and why it must be cancelled if a dependency has failed already.
-    pub(crate) fn inputs_for(&self, after: &[PackageRef]) -> (Vec<Input>, Option<Arc<str>>) {
+    pub(crate) fn inputs_for(&self, target: QueueNo, after: &[PackageRef]) -> (Vec<Input>, Option<Arc<str>>) {
         let (mut space, mut failure) = (self.input_space(0), None);
-        let inputs = after.iter().filter_map(|PackageRef { queue, id, completed }| {
-            let (name, named) = (QueueName::parse(queue).ok()?, id.as_str().into());
+        let inputs = after.iter().filter(|_| !mutant::is(Mutant::IgnoreDependencies)).filter_map(|after| {
+            let PackageRef { queue, id, completed } = after;
+            let (name, named) = (QueueName::parse(queue).ok()?, self.resolve_dependency(after));
             if let Some(RestoredResult { result, content_type, omitted }) = completed {
                 let mut input = Input { omitted: *omitted, ..Input::new(name, id, 0) };
                 let (result, content_type) = (Blob::copied(result), key(content_type));
-                input.receive(&Cascade { result, content_type, ..Cascade::default() }, &mut space);
+                self.receive(target, &mut input, &Cascade { result, content_type, ..Cascade::default() }, &mut space);
                 return Some(input);
             }
             let number = self.index.queue(queue);
@@ -93,9 +128,9 @@ impl Machine {
             if let Some(package) = package.filter(|package| !package.phase.is_finished()) {
                 return Some(Input::awaiting(package));
             }
+            let id = &named.id.text();
             let outcome = package.map(Cascade::of).unwrap_or_else(|| {
-                // Since the check, it may have been replaced, or evicted with a dedup window of zero. An id without a
-                // tombstone was a duplicate of a unique key.
+                // Since the check, it may have been replaced, or evicted with a dedup window of zero.
                 let phase = number
                     .and_then(|number| self.find_tombstone_until(number, &named, self.state.ticks))
                     .map_or(Phase::Cancelled, |tombstone| tombstone.phase);
@@ -105,7 +140,7 @@ impl Machine {
             let mut input = Input::new(name, id, self.state.revision.0 + 1);
             match outcome.failure {
                 Some(why) => failure = failure.take().or(Some(why)),
-                None => input.receive(&outcome, &mut space),
+                None => self.receive(target, &mut input, &outcome, &mut space),
             }
             input.omitted |= package.is_none() && input.awaits == 0;
             Some(input)

@@ -1,13 +1,16 @@
 //! Groups. At most one package of a group is in the queue's ready order, so matching never sees a blocked package.
 //!
 //! That package gets its position when the group becomes able to start it. It therefore queues behind the other groups'
-//! packages, however old it is, and groups take turns.
+//! packages, however old it is, and groups take turns. Only a start uses up the turn: if the package is replaced, cancelled or
+//! expires, the group's next package inherits it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::index::group::Group;
 use crate::machine::Machine;
-use crate::model::QueueNo;
 use crate::model::settings::Settings;
+use crate::model::{QueueNo, version};
 
 impl Machine {
     /// Offers the next package of every group that has changed.
@@ -22,10 +25,12 @@ impl Machine {
     fn update_group(&mut self, number: QueueNo, key: &Arc<str>) {
         let queue_index = &mut self.index.by_queue[number as usize];
         // The queue may have been deleted.
-        let (Some(group), Some(queue)) = (queue_index.groups.get_mut(key), self.state.queues.get(number)) else {
-            return;
-        };
+        let Some(group) = queue_index.groups.get_mut(key) else { return };
         group.dirty = false;
+        let keeps_turns = self.state.has(version::LIFE_CYCLE);
+        let queue = self.state.queues.at_mut(number);
+        let unused = Some(std::mem::take(&mut group.unused_turn)).filter(|turn| *turn != 0 && keeps_turns);
+        let saved = queue.saved_turns.remove(key).or(unused);
         if group.is_empty() {
             queue_index.groups.remove(key);
             if queue_index.groups.len() < queue_index.groups.capacity() / 8 {
@@ -33,9 +38,9 @@ impl Machine {
             }
             return;
         }
-        let next = group.next(&queue.settings).ok().filter(|_| !queue.is_throttled(key));
+        let next = group.next(&queue.settings, &queue_index.served_kinds).ok().filter(|_| !queue.is_throttled(key));
         let offered = std::mem::replace(&mut group.offered, next);
-        if offered == next {
+        if offered == next && next.is_some() {
             return;
         }
         let turn = offered.map(|slot| {
@@ -43,7 +48,10 @@ impl Machine {
             queue_index.leave_ready(package);
             std::mem::take(&mut package.extra().turn)
         });
-        let Some(slot) = next else { return };
+        let turn = turn.or(saved);
+        let Some(slot) = next else {
+            return queue.saved_turns.extend(turn.filter(|_| keeps_turns).map(|turn| (key.clone(), turn)));
+        };
         let package = self.state.packages.at_mut(slot);
         package.extra().turn = turn.unwrap_or(self.state.next_seq);
         self.state.next_seq += u64::from(turn.is_none());
@@ -77,5 +85,29 @@ impl Machine {
             keys.sort_unstable();
             keys.iter().for_each(|key| self.index.mark_group_dirty(number, key));
         }
+    }
+
+    /// Lets unordered groups offer another kind after workers have come or gone. Each keeps its turn, so their order does not matter.
+    pub(crate) fn apply_subscription_changes(&mut self) {
+        while let Some(number) = self.index.resubscribed.pop_first() {
+            if self.index.update_served_kinds(&self.state, number)
+                && self.state.queues.get(number).is_some_and(|queue| queue.settings.group_concurrency != 1)
+            {
+                let mixed =
+                    self.index.of_queue(number).groups.iter().filter(|(_, group)| group.may_have_several_kinds());
+                for key in mixed.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+                    self.update_group(number, &key);
+                }
+            }
+        }
+    }
+
+    /// The positions in a queue's ready order that its groups have or may return to.
+    pub(crate) fn turns(&self, queue: QueueNo) -> BTreeSet<u64> {
+        let turn = |group: &Group| {
+            group.offered.and_then(|slot| self.state.packages.at(slot).position()).unwrap_or(group.unused_turn)
+        };
+        let current = self.index.of_queue(queue).groups.values().map(turn).filter(|turn| *turn != 0);
+        current.chain(self.state.queues.at(queue).saved_turns.values().copied()).collect()
     }
 }

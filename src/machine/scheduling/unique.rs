@@ -1,24 +1,74 @@
-//! Unique keys and debouncing. A key has at most two unfinished packages, and then the second waits for the first.
+//! Unique keys and debouncing. If a key has several unfinished packages, all but one of them wait for a predecessor.
 
 use std::sync::Arc;
 
-use wharf_base::types::PackageId;
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{PackageId, State as Phase, mutant};
 
 use crate::machine::Machine;
-use crate::model::command::Flow;
+use crate::model::command::{Flow, Submitted};
+use crate::model::entry::WrittenPackage;
+use crate::model::package::Package;
 use crate::model::scheduling::key;
-use crate::model::{QueueNo, Slot};
+use crate::model::{QueueNo, Slot, version};
 
 impl Machine {
-    /// The latest unfinished package with this key. A package that is being completed has released it to its children.
+    /// The unfinished packages with this key, latest first. A package that is being completed has released it to its children.
+    pub(crate) fn holders_of(&self, queue: QueueNo, key: Option<&Arc<str>>) -> impl Iterator<Item = Slot> + use<'_> {
+        let holders =
+            key.map(|key| self.index.of_queue(queue).unique.range((key.clone(), 0)..=(key.clone(), u64::MAX)));
+        holders.into_iter().flatten().rev().map(|(_, slot)| *slot).filter(|slot| Some(*slot) != self.pending.parent)
+    }
+
     pub(crate) fn holder_of(&self, queue: QueueNo, key: Option<&Arc<str>>) -> Option<Slot> {
-        let holders = self.index.of_queue(queue).unique.range((key?.clone(), 0)..=(key?.clone(), u64::MAX));
-        holders.rev().map(|(_, slot)| *slot).find(|slot| Some(*slot) != self.pending.parent)
+        self.holders_of(queue, key).next()
+    }
+
+    /// The waiting package that a debounced one replaces.
+    pub(crate) fn replaced_by(&self, queue: QueueNo, flow: &Flow) -> Option<Slot> {
+        let holder = self.holder_of(queue, key(&flow.unique).as_ref().filter(|_| flow.debounce_ms > 0));
+        holder.filter(|slot| self.state.packages.at(*slot).phase != Phase::Leased)
+    }
+
+    /// Whether a DEAD package may be retried although its key is held. If it blocks its group, the holders may be stuck behind it,
+    /// so they wait for it instead. That cannot deadlock if it is first in its group, or if they are behind it there anyway.
+    pub(crate) fn may_take_key_back(&self, slot: Slot) -> bool {
+        let dead = self.state.packages.at(slot);
+        let Some(group) = dead.body.group().and_then(|key| self.index.of_queue(dead.queue).groups.get(key)) else {
+            return false;
+        };
+        let settings = &self.state.queues.at(dead.queue).settings;
+        let is_first =
+            [&group.ready, &group.scheduled, &group.dead].iter().all(|seqs| seqs.range(..dead.seq).next().is_none());
+        let can_wait = |holder: &Package| {
+            holder.phase != Phase::Leased
+                && (is_first || (holder.body.group() == dead.body.group() && holder.seq > dead.seq))
+        };
+        // They would take the unfinished cascade of its death for the end of the retry.
+        let is_cascading = self.state.cascades.iter().any(|cascade| cascade.create_revision == dead.create_revision.0);
+        self.state.has(version::LIFE_CYCLE)
+            && settings.dead_blocks_group
+            && settings.group_concurrency == 1
+            && !is_cascading
+            && self
+                .holders_of(dead.queue, dead.body.unique_key())
+                .all(|holder| can_wait(self.state.packages.at(holder)))
+    }
+
+    /// Records that a package was not created because `holder` has its key. Its dependents in this command wait for the holder.
+    pub(crate) fn note_duplicate(&mut self, new: &WrittenPackage<'_>, holder: PackageId) -> Submitted {
+        if let Some(queue) = self.index.queue(new.queue).filter(|_| self.state.has(version::LIFE_CYCLE)) {
+            self.pending.duplicates.insert((queue, new.named.id.clone()), holder.clone());
+        }
+        Submitted { duplicate: true, holder: Some(holder) }
     }
 
     /// The package that a submit returns instead of creating one.
     pub(crate) fn duplicate_of(&self, queue: QueueNo, flow: &Flow) -> Option<PackageId> {
-        let holder = self.holder_of(queue, key(&flow.unique).as_ref().filter(|_| flow.debounce_ms == 0))?;
+        let holder = self.holder_of(
+            queue,
+            key(&flow.unique).as_ref().filter(|_| flow.debounce_ms == 0 && !mutant::is(Mutant::IgnoreUniqueKey)),
+        )?;
         Some(self.state.packages.at(holder).body.id().clone())
     }
 }

@@ -114,6 +114,7 @@ pub fn read_state(
     let mut queues: Vec<Slot<Queue>> = Vec::new();
     let mut sessions: Vec<Slot<Session>> = Vec::new();
     let mut profiles = Profiles::new();
+    let mut results = scheduling::Results::default();
     let mut state = State::new();
     let mut shared = BTreeMap::new();
     let mut locate = |package: &SnapshotPackage| match package.stored {
@@ -132,7 +133,13 @@ pub fn read_state(
         // Packages, by the million, are read into one place.
         if let Some(value) = bytes.strip_prefix(&[(PACKAGE as u8) << 3 | WireType::LengthDelimited as u8]) {
             let payload = (decode_package(value, &mut package)?, locate(&package)?);
-            state.packages.append(Slot::Used(load_package(&mut package, payload, &queues, &mut profiles)?));
+            state.packages.append(Slot::Used(load_package(
+                &mut package,
+                payload,
+                &queues,
+                &mut profiles,
+                &mut results,
+            )?));
             continue;
         }
         match decode(bytes)? {
@@ -147,7 +154,13 @@ pub fn read_state(
             Record::Package(mut package) => {
                 let inline = take(&mut package.payload);
                 let payload = (&inline[..], locate(&package)?);
-                state.packages.append(Slot::Used(load_package(&mut package, payload, &queues, &mut profiles)?));
+                state.packages.append(Slot::Used(load_package(
+                    &mut package,
+                    payload,
+                    &queues,
+                    &mut profiles,
+                    &mut results,
+                )?));
             }
             Record::Tombstones(tombstones) => {
                 let Some(Slot::Used(queue)) = queues.get_mut(tombstones.queue as usize) else {
@@ -239,6 +252,7 @@ fn load_queue(stored: SnapshotQueue) -> Result<Queue, Broken> {
         old_tombstones: stored.old_tombstones,
         old_until: Ticks(stored.old_until),
         buckets: stored.buckets.into_iter().map(scheduling::load_bucket).collect(),
+        saved_turns: stored.saved_turns.into_iter().map(|(group, turn)| (group.into(), turn)).collect(),
     })
 }
 
@@ -272,6 +286,7 @@ fn load_package(
     (inline, on_disk): (&[u8], Option<StoredRef>),
     queues: &[Slot<Queue>],
     profiles: &mut Profiles,
+    results: &mut scheduling::Results,
 ) -> Result<Package, Broken> {
     let Some(Slot::Used(queue)) = queues.get(stored.queue as usize) else {
         return Err(broken("a package of a queue that is not there"));
@@ -308,7 +323,7 @@ fn load_package(
         create_revision: Revision(stored.create_revision),
         revision: Revision(stored.revision),
         finish_seq: stored.rare.as_ref().map_or(0, |extra| extra.finish_seq),
-        extra: stored.rare.take().map(load_extra).transpose()?.map(Into::into),
+        extra: stored.rare.take().map(|extra| load_extra(extra, results)).transpose()?.map(Into::into),
     })
 }
 
@@ -344,7 +359,7 @@ fn load_name(text: &str) -> Result<Option<QueueName>, Broken> {
     (!text.is_empty()).then(|| QueueName::parse(text)).transpose().map_err(broken)
 }
 
-fn load_extra(stored: SnapshotRare) -> Result<Extra, Broken> {
+fn load_extra(stored: SnapshotRare, results: &mut scheduling::Results) -> Result<Extra, Broken> {
     let failure = stored.failure.map(|failure| {
         let cause = Cause::from_number(failure.cause).ok_or_else(|| broken("an unknown cause"))?;
         Ok(Arc::new(FailureView {
@@ -361,7 +376,7 @@ fn load_extra(stored: SnapshotRare) -> Result<Extra, Broken> {
         result_content_type: stored.result_content_type.map(Into::into),
         moved_to: stored.moved_to.map(Into::into),
         failure: failure.transpose()?,
-        inputs: scheduling::load_inputs(stored.inputs)?,
+        inputs: scheduling::load_inputs(stored.inputs, results)?,
     };
     Ok(Extra {
         carried: (carried != Carried::default()).then(|| Arc::new(carried)),
@@ -369,6 +384,7 @@ fn load_extra(stored: SnapshotRare) -> Result<Extra, Broken> {
         renewals: stored.renewals.try_into().map_err(broken)?,
         losses: stored.losses.try_into().map_err(broken)?,
         turn: stored.turn,
+        former_batch: stored.former_batch,
         leased: stored.leased.map(Ticks),
         finish: Wall(stored.finish),
         worker: stored.worker.map(Into::into),
@@ -445,6 +461,7 @@ fn load_sweep(stored: SnapshotSweep) -> Result<(u64, Sweep), Broken> {
         cursor: stored.cursor,
         end: stored.end,
         changed: stored.changed,
+        progress: stored.progress,
     };
     Ok((stored.number, sweep))
 }

@@ -87,7 +87,7 @@ impl Machine {
         let packages = u64::from(self.state.packages.len());
         let carried = self.index.bytes - packages * OVERHEAD_BYTES as u64 + self.index.attribute_bytes as u64;
         let shared = if self.has_payload_files() { self.index.payloads.shared } else { 0 };
-        let carried = carried - self.stored_payload_bytes() - shared;
+        let carried = carried - self.stored_payload_bytes() - shared - self.repeated_result_bytes();
         let carried = carried + self.index.catalog.schedule_bytes + self.index.catalog.batch_bytes;
         let tombstones = match self.index.tombstones {
             few if few < stretch_len => few,
@@ -178,9 +178,16 @@ impl Frozen {
         for slot in self.state.sessions.iter_slots() {
             out.put(record_of(slot, Table::Sessions, |session| Record::Session(store_session(session))))?;
         }
+        let mut results = scheduling::Results::default();
         for slot in self.state.packages.iter_slots() {
             match slot {
-                Slot::Used(package) => out.put_package(&store(package))?,
+                Slot::Used(package) => {
+                    let mut record = store(package);
+                    if self.state.has(version::LIFE_CYCLE) {
+                        results.deduplicate(package, &mut record);
+                    }
+                    out.put_package(&record)?;
+                }
                 Slot::Free(next) => out.put(free(Table::Packages, *next))?,
             }
         }

@@ -1,16 +1,21 @@
 //! The snapshot records of schedules, batches, rate limits and dependencies.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use wharf_base::proto::internal::snapshot_record::Record;
 use wharf_base::proto::internal::{
-    SnapshotBatch, SnapshotBucket, SnapshotCascade, SnapshotFlow, SnapshotInput, SnapshotSchedule,
+    SnapshotBatch, SnapshotBucket, SnapshotCascade, SnapshotFlow, SnapshotInput, SnapshotPackage, SnapshotSchedule,
 };
 use wharf_base::types::{Blob, QueueName, Revision, Ticks, Wall};
 
+use crate::model::package::Package;
 use crate::model::queue::{Bucket, NANOS_PER_MS};
 use crate::model::reject::Broken;
-use crate::model::scheduling::{BatchStatus, BatchView, Cascade, Input, Inputs, Relations, ScheduleView, key};
+use crate::model::scheduling::{
+    BatchStatus, BatchView, Cascade, Input, Inputs, Relations, ScheduleView, SharedResult, key,
+};
 use crate::model::state::State;
 use crate::snapshot::load::broken;
 
@@ -35,6 +40,7 @@ fn store_schedule(view: &ScheduleView) -> SnapshotSchedule {
         missed,
         failed,
         last_error,
+        handled_spans,
     } = view.clone();
     let (schedule, revision, handled, due, last) = (Some((*stored).clone()), revision.0, handled.0, due.0, last.0);
     SnapshotSchedule {
@@ -51,6 +57,7 @@ fn store_schedule(view: &ScheduleView) -> SnapshotSchedule {
         missed,
         failed,
         last_error,
+        handled_spans,
     }
 }
 
@@ -69,6 +76,7 @@ pub fn load_schedule(record: SnapshotSchedule, state: &mut State) -> Result<(), 
         missed,
         failed,
         last_error,
+        handled_spans,
     } = record;
     let stored = Arc::new(schedule.ok_or_else(|| broken("a schedule without content"))?);
     let name = QueueName::parse(&stored.name).map_err(broken)?;
@@ -87,6 +95,7 @@ pub fn load_schedule(record: SnapshotSchedule, state: &mut State) -> Result<(), 
         missed,
         failed,
         last_error,
+        handled_spans,
     };
     state.schedules.insert(name, Arc::new(view));
     Ok(())
@@ -195,23 +204,61 @@ pub fn store_input(
         result: result.to_bytes(),
         content_type: text(content_type),
         omitted: *omitted,
+        shared_result: 0,
     }
 }
 
-pub fn load_inputs(records: Vec<SnapshotInput>) -> Result<Inputs, Broken> {
-    let inputs =
-        records.into_iter().map(|SnapshotInput { queue, id, awaits, predecessor, result, content_type, omitted }| {
-            let (queue, result) = (QueueName::parse(&queue).map_err(broken)?, Blob::copied(&result));
-            Ok(Input {
-                queue,
-                id: id.into(),
-                awaits,
-                is_predecessor: predecessor,
-                result,
-                content_type: key(&content_type),
-                omitted,
-            })
-        });
+pub fn load_inputs(records: Vec<SnapshotInput>, results: &mut Results) -> Result<Inputs, Broken> {
+    let inputs = records.into_iter().map(|record| {
+        let SnapshotInput { queue, id, awaits, predecessor, result, content_type, omitted, shared_result } = record;
+        let (queue, result) = (QueueName::parse(&queue).map_err(broken)?, results.load(&result, shared_result)?);
+        Ok(Input {
+            queue,
+            id: id.into(),
+            awaits,
+            is_predecessor: predecessor,
+            result,
+            content_type: key(&content_type),
+            omitted,
+        })
+    });
     let inputs: Vec<Input> = inputs.collect::<Result<_, Broken>>()?;
     Ok((!inputs.is_empty()).then(|| Arc::new(inputs)))
+}
+
+/// The shared results of a snapshot so far, numbered from 1. The first input that has one contains it, and the others its number.
+#[derive(Default)]
+pub struct Results {
+    numbers: BTreeMap<SharedResult, u64>,
+    loaded: Vec<Blob>,
+}
+
+impl Results {
+    fn number(&mut self, result: SharedResult) -> (u64, bool) {
+        let next = self.numbers.len() as u64 + 1;
+        let number = *self.numbers.entry(result).or_insert(next);
+        (number, number == next)
+    }
+
+    /// Replaces the results in a package's record that were written before.
+    pub fn deduplicate(&mut self, package: &Package, record: &mut SnapshotPackage) {
+        for (input, record) in package.each_input().zip(record.rare.iter_mut().flat_map(|rare| &mut rare.inputs)) {
+            if let Some((number, false)) = SharedResult::of(&input.result).map(|result| self.number(result)) {
+                (record.result, record.shared_result) = (Bytes::new(), number);
+            }
+        }
+    }
+
+    /// Equal results of an older snapshot are shared too.
+    fn load(&mut self, bytes: &[u8], mut number: u64) -> Result<Blob, Broken> {
+        if number == 0 {
+            let result = Blob::copied(bytes);
+            let Some((known, is_new)) = SharedResult::of(&result).map(|result| self.number(result)) else {
+                return Ok(result);
+            };
+            self.loaded.extend(is_new.then_some(result));
+            number = known;
+        }
+        self.loaded.get(number as usize - 1).cloned().ok_or_else(|| broken("a reference to an unknown result"))
+    }
 }

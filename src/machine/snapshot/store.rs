@@ -68,6 +68,7 @@ pub(crate) fn store_queue(queue: &Queue) -> SnapshotQueue {
         old_tombstones: queue.old_tombstones,
         old_until: queue.old_until.0,
         buckets: queue.buckets.iter().map(scheduling::store_bucket).collect(),
+        saved_turns: queue.saved_turns.iter().map(|(group, turn)| (group.to_string(), *turn)).collect(),
     }
 }
 
@@ -182,6 +183,7 @@ fn store_extra(extra: &Extra, finish_seq: u64) -> SnapshotRare {
         renewals: extra.renewals.into(),
         losses: extra.losses.into(),
         turn: extra.turn,
+        former_batch: extra.former_batch,
         inputs: carried.inputs.iter().flat_map(|inputs| inputs.iter()).map(scheduling::store_input).collect(),
         worker: extra.worker.as_ref().map(|text| text.to_string()),
     }
@@ -203,6 +205,7 @@ pub(crate) fn store_sweep(number: u64, sweep: &Sweep) -> SnapshotSweep {
         cursor: sweep.cursor,
         end: sweep.end,
         changed: sweep.changed,
+        progress: sweep.progress,
         work: Some(work),
     }
 }

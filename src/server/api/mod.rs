@@ -33,7 +33,7 @@ pub use released::{Action, Identity};
 use request::context::Call;
 pub use request::context::Mode;
 use request::forward::unary_service;
-pub use services::backup::to_restore;
+pub use services::backup::{restored_package, to_restore};
 use services::health;
 use services::inspect::{self, activity::Activity};
 use services::package::SUBMIT_STREAM;
@@ -194,7 +194,7 @@ impl Api {
             () = self.core.sample_rates() => {}
             () = subscribe::run(&self.core) => {}
             () = self.core.write_reports() => {}
-            () = services::schedule::run(&self.core) => {}
+            () = crate::cron::run(&self.core.raft) => {}
         }
         self.core.leaving.cancel();
         health::not_serving(&self.core.health).await;

@@ -112,7 +112,7 @@ impl Extract {
         Self { writer: Some(files.writer()), ..Self::default() }
     }
 
-    /// Discards those of other queues.
+    /// Discards those of other queues, except of packages that wait for a dependency.
     pub fn only(self, queue: &str) -> Self {
         Self { only_queue: Some(queue.to_owned()), ..self }
     }
@@ -136,8 +136,10 @@ impl Change for Extract {
             return Ok(package.stored.is_some());
         }
         let payload = std::mem::take(&mut package.payload);
+        let is_dependent = package.rare.iter().flat_map(|rare| &rare.inputs).any(|input| input.awaits != 0);
         // A later copy of a shared payload may be in the wanted queue.
-        let is_wanted = package.shared_payload != 0 || self.only_queue.as_ref().is_none_or(|only| only == queue);
+        let is_wanted =
+            is_dependent || package.shared_payload != 0 || self.only_queue.as_ref().is_none_or(|only| only == queue);
         package.stored = Some(match self.writer.as_mut().filter(|_| is_wanted) {
             Some(writer) => {
                 let stored = writer.put(&payload);

@@ -325,6 +325,11 @@ impl Handle {
         self.inner.peers.waiting()
     }
 
+    /// The time that a quorum of the voters' clocks has reached.
+    pub(crate) fn wall(&self) -> wharf_base::types::Wall {
+        self.inner.stamper.wall()
+    }
+
     /// Keeps this much of the recent past from counting towards leases and grace periods.
     pub(crate) fn discount_time(&self, time: Duration) {
         self.inner.stamper.discount(time);

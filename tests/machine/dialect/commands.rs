@@ -224,10 +224,24 @@ impl Runner {
             "check_state" => Op::CheckState(CheckState {}),
             "access" => Op::ChangeAccess(access(args)?),
             "restore" => match self.submit(args, &mut ids)? {
-                Op::Submit(submit) => Op::Restore(Restore { packages: submit.packages }),
+                Op::Submit(submit) => Op::Restore(Restore { packages: submit.packages, details: Vec::new() }),
                 other => other,
             },
-            "note_backup" => Op::NoteBackup(NoteBackup {}),
+            "restore_queue" => {
+                let backup = wharf_machine::Machine::restore(&mut &self.backup[..])?;
+                let found = backup
+                    .plan_restore(&args.word("queue")?, args.flag("dead")?)
+                    .map_err(|reject| format!("{reject:?}"))?;
+                let (packages, details): (Vec<_>, _) =
+                    found.filter(|found| !found.is_superseded).map(|found| (found.package, found.details)).unzip();
+                ids.extend(packages.iter().map(|package| package.id.clone()));
+                Op::Restore(Restore { packages, details })
+            }
+            "note_backup" => {
+                self.backup.clear();
+                self.stage.machine.freeze().write(&mut self.backup)?;
+                Op::NoteBackup(NoteBackup {})
+            }
             "schedule" => self.change_schedule(args)?,
             "fire" => self.fire_schedules(args)?,
             "batch" => self.change_batch(args)?,

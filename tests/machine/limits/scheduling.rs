@@ -180,3 +180,60 @@ fn a_finished_batch_is_kept_for_a_while() {
     assert_ok(bare.at(KEEP_BATCH_MS, Op::Tick(Tick {})));
     assert!(bare.0.batch("b").is_err());
 }
+
+fn with_flow(id: &str, flow: Flow) -> NewPackage {
+    NewPackage { flow: Some(Box::new(flow)), ..package(id) }
+}
+
+fn dependent(id: &str, of: &str) -> NewPackage {
+    with_flow(
+        id,
+        Flow { after: vec![PackageRef { queue: "mail".into(), id: of.into(), completed: None }], ..Flow::default() },
+    )
+}
+
+#[test]
+fn a_dependent_of_a_duplicate_waits_for_the_holder_of_the_key() {
+    let keyed = |id| with_flow(id, Flow { unique: "key".into(), ..Flow::default() });
+    for atomic in [false, true] {
+        let mut bare = Bare::new();
+        assert_ok(bare.one(Op::RaiseVersion(RaiseVersion { version: version::CURRENT })));
+        for packages in
+            [vec![keyed("holder"), keyed("twin"), dependent("a", "twin")], vec![keyed("late"), dependent("b", "late")]]
+        {
+            assert_ok(bare.one(Op::Submit(Submit { packages, atomic })));
+        }
+        for id in ["a", "b"] {
+            let view = bare.0.package("mail", id).unwrap();
+            assert_eq!((view.state.as_str(), &*view.inputs.unwrap()[0].id), ("SCHEDULED", "holder"));
+        }
+    }
+}
+
+#[test]
+fn nothing_overtakes_a_related_package_that_did_not_fit() {
+    let mut bare = Bare::new();
+    assert_ok(bare.one(Op::RaiseVersion(RaiseVersion { version: version::CURRENT })));
+    let settings = Some(QueueSettings { max_bytes: Some(5_000), ..QueueSettings::default() });
+    assert_ok(bare.one(Op::UpdateQueue(wharf_machine::command::UpdateQueue {
+        name: "mail".into(),
+        settings,
+        if_revision: None,
+    })));
+    let keyed = |id, group: &str, unique: &str| {
+        with_flow(id, Flow { group: group.into(), unique: unique.into(), ..Flow::default() })
+    };
+    let large = NewPackage { payload: vec![0; 4_400].into(), ..keyed("large", "g", "k") };
+    let packages = vec![
+        keyed("first", "g", ""),
+        large,
+        keyed("group", "g", ""),
+        keyed("key", "", "k"),
+        dependent("after", "large"),
+        keyed("first", "g", ""),
+        keyed("other", "h", ""),
+    ];
+    let Ok(Reply::Submitted(results)) = bare.one(Op::Submit(Submit { packages, atomic: false })) else { panic!() };
+    assert!(results[1..5].iter().all(|result| matches!(result, Err(Reject::QueueFull { .. }))), "{results:?}");
+    assert!(results[5].as_ref().unwrap().duplicate && results[6].is_ok());
+}

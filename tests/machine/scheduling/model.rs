@@ -7,7 +7,7 @@ use wharf_base::proto::internal::new_package::Schedule as Delay;
 use wharf_base::proto::internal::{change_batch, change_schedule};
 use wharf_base::types::State;
 use wharf_machine::command::{Flow, NewPackage, Op, OpenSession, QueueSettings, RateLimit, Reply};
-use wharf_machine::view::{BatchStatus, PackageView};
+use wharf_machine::view::{BatchStatus, PackageView, SessionView};
 use wharf_machine::{Applied, Change, Effect, Machine};
 
 pub type Key = (String, String);
@@ -60,7 +60,7 @@ struct Schedule {
     revision: u64,
     paused: bool,
     handled: u64,
-    running: Vec<usize>,
+
     /// Fired, skipped and missed.
     counts: [u64; 3],
 }
@@ -89,12 +89,14 @@ pub struct Model {
     /// Ticks and the wall clock advance together, so the model uses only the wall clock.
     now: u64,
     last_tick: u64,
+    /// All sessions at the end of the entry, detached ones too.
+    workers: Vec<SessionView>,
 }
 
 impl Model {
     /// Panics if the machine has done something that it must not, or has left something undone.
     pub fn follow(&mut self, now: u64, ops: &[Op], applied: &Applied, machine: &Machine) {
-        self.now = now;
+        (self.now, self.workers) = (now, machine.sessions(None));
         let mut changes = applied.changes.iter().peekable();
         for (op, outcome) in ops.iter().zip(&applied.outcomes) {
             let Ok(reply) = &outcome.result else { continue };
@@ -152,7 +154,8 @@ impl Model {
                 }
                 schedule.handled = firing.until;
                 schedule.counts[2] += firing.missed;
-                let overlaps = schedule.running.iter().any(|at| !self.packages[*at].state.is_finished());
+                let is_run = |(queue, id): &Key| *queue == schedule.template.queue && id.starts_with(&firing.name);
+                let overlaps = self.packages.iter().any(|package| is_run(&package.key) && !package.state.is_finished());
                 if (overlaps && !schedule.allow_overlap)
                     || !self.expect_occurrence(&firing.name, format!("{}@{}", firing.name, firing.time))
                 {
@@ -278,7 +281,16 @@ impl Model {
                 assert!(package.awaits.is_empty() && !package.doomed && package.due <= self.now, "{key:?} is early");
             }
             (State::Dead, State::Ready) => {
-                assert_eq!(self.holders(&key.0, &package.flow.unique), [0; 0], "{key:?} is retried into a held key");
+                let settings = &self.queues[&key.0].settings;
+                let blocks =
+                    settings.dead_blocks_group() && settings.group_concurrency() == 1 && !package.flow.group.is_empty();
+                for holder in self.holders(&key.0, &package.flow.unique) {
+                    assert!(
+                        blocks && self.packages[holder].state == State::Scheduled,
+                        "{key:?} is retried into a held key"
+                    );
+                    self.packages[holder].awaits.push((at, false));
+                }
                 self.seen.insert("retry");
             }
             (_, State::Cancelled) if code == "DEPENDENCY_FAILED" => {
@@ -314,7 +326,7 @@ impl Model {
         }
     }
 
-    /// What the package was submitted with, and its parent. A redriven dead letter has only its keys.
+    /// What the package was submitted with, and its parent. A redriven dead letter has only its keys and its batch.
     fn request_of(&self, op: &Op, (queue, id): &Key) -> (NewPackage, Option<usize>) {
         if queue == LETTERS {
             return (NewPackage::default(), None);
@@ -345,7 +357,12 @@ impl Model {
             doomed: false,
             lost_worker: false,
         };
-        for after in &package.flow.after {
+        for (after, input) in package.flow.after.iter_mut().zip(view.inputs.iter().flat_map(|inputs| inputs.iter())) {
+            if after.id != *input.id {
+                let holder = &self.packages[self.by_key[&(after.queue.clone(), input.id.to_string())]];
+                assert_eq!(holder.flow.unique, self.requests[&after.id].0.flow.as_ref().unwrap().unique);
+                after.id = input.id.to_string();
+            }
             match self.by_key.get(&(after.queue.clone(), after.id.clone())).map(|at| (*at, self.packages[*at].state)) {
                 Some((_, State::Completed)) => {}
                 Some((at, state)) if !state.is_finished() => package.awaits.push((at, true)),
@@ -354,6 +371,12 @@ impl Model {
         }
         self.take_key(&mut package, parent);
         self.join_batch(&mut package.flow, parent);
+        if matches!(op, Op::Redrive(_)) && key.0 != LETTERS {
+            let original =
+                key.1.rmatch_indices('#').find_map(|(end, _)| self.by_key.get(&(key.0.clone(), key.1[..end].into())));
+            package.flow.batch = std::mem::take(&mut self.packages[*original.unwrap()].flow.batch);
+            self.batches.entry(package.flow.batch.clone()).and_modify(|batch| batch.joined = self.now);
+        }
         let waits = package.doomed || !package.awaits.is_empty() || package.due > self.now;
         assert_eq!(view.state, if waits { State::Scheduled } else { State::Ready }, "{key:?}");
         if key.0 != LETTERS {
@@ -362,8 +385,7 @@ impl Model {
         }
         if let Some((name, id)) = self.occurrence.take_if(|(_, id)| *id == key.1) {
             let schedule = self.schedules.get_mut(&name).unwrap();
-            schedule.running.retain(|at| !self.packages[*at].state.is_finished());
-            schedule.running.push(at);
+
             schedule.counts[0] += 1;
             self.seen.insert(if id.contains('#') { "trigger" } else { "occurrence" });
         }
@@ -457,10 +479,18 @@ impl Model {
             let now = now.max(starts.last().copied().unwrap_or(0));
             starts.iter().rev().zip(1..).any(|(start, count)| start + count * interval > now + tolerance)
         };
+        let workers =
+            self.workers.iter().filter(|worker| worker.queues.iter().any(|queue| queue.as_str() == package.key.0));
+        let is_served =
+            |kind: &str| workers.clone().any(|worker| worker.kinds.is_empty() || worker.kinds.contains(&kind.into()));
+        let rank = |package: &Package| (cap != 1 && !is_served(&package.kind), package.order);
         let obstacles = [
             (queue.paused, "paused"),
             ((1..=running).contains(&(settings.max_in_flight() as usize)), "queue cap"),
-            (earlier(State::Ready), "behind a ready package"),
+            (
+                peers.clone().any(|other| other.state == State::Ready && rank(other) < rank(package)),
+                "behind a ready package",
+            ),
             (cap == 1 && earlier(State::Scheduled), "behind a scheduled package"),
             (cap == 1 && settings.dead_blocks_group() && earlier(State::Dead), "behind a dead package"),
             (cap > 0 && leased >= cap as usize, "group cap"),

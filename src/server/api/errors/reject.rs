@@ -237,6 +237,16 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         )
         .quota("schedules")
         .meta("limit", limit),
+        Reject::QueueHasBatch { queue, batch } => Parts::new(
+            FailedPrecondition,
+            "QUEUE_HAS_BATCH",
+            format!(
+                "the callback of batch `{batch}` goes to queue `{queue}`. Wait for the batch, or discard it with `wharf batch delete {}`",
+                shell_quote(batch)
+            ),
+        )
+        .meta("queue", queue)
+        .meta("batch", batch),
         Reject::QueueScheduled { queue, schedule } => Parts::new(
             FailedPrecondition,
             "QUEUE_SCHEDULED",
@@ -355,8 +365,8 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             ResourceExhausted,
             "QUEUE_FULL",
             format!(
-                "queue `{queue}` is at its limit of {limit} {unit}. Retry when workers have caught up, or raise the \
-                 limit"
+                "queue `{queue}` is at its limit of {limit} {unit}. Retry when workers have caught up, or raise \
+                 `max_{unit}`"
             ),
         )
         .quota(format!("queue:{queue}"))
@@ -369,7 +379,7 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             "MEMORY_BUDGET",
             format!(
                 "the cluster's memory budget of {limit_bytes} bytes is exhausted. Retry when workers have caught \
-                 up, or raise it with `wharf cluster set --memory-budget-bytes`"
+                 up, or raise it with `wharf cluster set --memory-budget-bytes`. It cannot exceed a third of the smallest node's memory"
             ),
         )
         .quota("cluster:memory")

@@ -9,13 +9,13 @@ use futures::StreamExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
+use wharf_base::proto::internal::RestoreDetails;
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::backup_service_server::BackupService;
 use wharf_base::types::limits;
-use wharf_base::types::stored::StoredPayload;
 use wharf_machine::command::{NewPackage, NoteBackup, Op, Restore};
-use wharf_machine::{Machine, Reply, version};
-use wharf_storage::payloads::PayloadFiles;
+use wharf_machine::{Machine, Reply, Restorable, version};
+use wharf_storage::payloads::{PayloadFiles, Reader};
 
 use super::package::submit::placed;
 use crate::api::admission::validate::{At, Problems};
@@ -152,32 +152,53 @@ impl Rpc for v1::RestorePackagesRequest {
         let mut problems = Problems::default();
         problems.items("packages", self.packages.len(), limits::MAX_PACKAGES_A_SUBMIT, true);
         let each = self.packages.iter().cloned().enumerate().map(|(index, restored)| {
-            let (at, package) = (At::Below("packages", index, "package"), restored.package.unwrap_or_default());
+            let (at, mut package) = (At::Below("packages", index, "package"), restored.package.unwrap_or_default());
             problems.id(at, &package.id);
-            let mut package = convert::new_package(package, at, true, &mut problems, String::new);
+            // The labels that the server added do not count against the user's limit.
+            let (added, own) =
+                std::mem::take(&mut package.labels).into_iter().partition(|(key, _)| key.starts_with("wharf."));
+            problems.labels(at, &added);
+            let mut package =
+                convert::new_package(v1::NewPackage { labels: own, ..package }, at, true, &mut problems, String::new);
+            package.labels.extend(added);
+            let v1::RestoredPackage { checkpoint, sequence: seq, batch_revision: batch, only_if_waiting, .. } =
+                restored;
+            if checkpoint.len() > limits::MAX_CHECKPOINT_BYTES {
+                problems.bad(
+                    At::Item("packages", index),
+                    "checkpoint",
+                    format_args!("must be at most {} bytes", limits::MAX_CHECKPOINT_BYTES),
+                );
+            }
             convert::restore_inputs(&mut package, restored.inputs, at, &mut problems);
-            NewPackage { content_hash: restored.content_hash, ..package }
+            (
+                NewPackage { content_hash: restored.content_hash, ..package },
+                RestoreDetails { checkpoint, seq, batch, only_if_waiting },
+            )
         });
-        let mut packages: Vec<_> = each.collect();
+        let (mut packages, details): (Vec<_>, Vec<_>) = each.unzip();
         problems.check()?;
-        core.require_version(version::BACKUP)?;
+        let is_conditional = details.iter().any(|details| details.only_if_waiting);
+        core.require_version(if is_conditional { version::LIFE_CYCLE } else { version::BACKUP })?;
         core.vouch(&mut packages).await;
         let names: Vec<_> = packages.iter().map(|new| (new.queue.clone(), new.id.clone())).collect();
         tokio::time::timeout_at(call.ends(), core.raft.ready(Lane::Submit))
             .await
             .map_err(|_| ProposeError::Overloaded)?;
-        let (Reply::Submitted(each), revision) =
-            core.propose(Lane::Submit, Op::Restore(Restore { packages }), call).await?
+        let (Reply::Restored(each), revision) =
+            core.propose(Lane::Submit, Op::Restore(Restore { packages, details }), call).await?
         else {
             return Err(Refusal::Internal("unexpected state machine reply to a restore"));
         };
+        let skipped = each.iter().map(|result| result.as_ref().ok()?.as_ref().map(ToString::to_string));
+        let skip_reasons = skipped.map(Option::unwrap_or_default).collect();
         let results = names.into_iter().zip(each).enumerate().map(|(index, ((queue, id), result))| v1::SubmitResult {
             queue,
             id,
-            duplicate: result.as_ref().is_ok_and(|submitted| submitted.duplicate),
+            duplicate: result.as_ref().is_ok_and(Option::is_some),
             error: result.err().map(|reject| errors::message(placed(reject, index).into())),
         });
-        Ok(v1::RestorePackagesResponse { results: bounded(results.collect()), revision: revision.0 })
+        Ok(v1::RestorePackagesResponse { results: bounded(results.collect()), skip_reasons, revision: revision.0 })
     }
 }
 
@@ -189,13 +210,26 @@ pub fn to_restore<'a>(
     dead: bool,
 ) -> Option<(v1::QueueSettings, impl Iterator<Item = io::Result<v1::RestoredPackage>> + use<'a>)> {
     let mut reader = payloads.reader();
-    let restored = move |(mut new, stored): (NewPackage, Option<&StoredPayload>)| {
-        if let Some(stored) = stored {
-            new.payload = Bytes::copy_from_slice(reader.read(stored)?);
-        }
-        let (content_hash, inputs) = (new.content_hash, convert::restored_inputs(&new));
-        Ok(v1::RestoredPackage { content_hash, inputs, package: Some(convert::public_package(new)) })
-    };
-    let packages = state.to_restore(queue, dead).ok()?.map(restored);
+    let own =
+        state.plan_restore(queue, dead).ok()?.filter(|found| !found.is_superseded && !found.details.only_if_waiting);
+    let packages = own.map(move |found| restored_package(found, &mut reader));
     Some((convert::settings(&state.queue(queue).ok()?.settings), packages))
+}
+
+/// A package of a backup as `RestorePackages` takes it, with its payload loaded.
+pub fn restored_package(found: Restorable<'_>, payloads: &mut Reader) -> io::Result<v1::RestoredPackage> {
+    let Restorable { mut package, stored, details, .. } = found;
+    if let Some(stored) = stored {
+        package.payload = Bytes::copy_from_slice(payloads.read(stored)?);
+    }
+    let RestoreDetails { checkpoint, seq: sequence, batch: batch_revision, only_if_waiting } = details;
+    Ok(v1::RestoredPackage {
+        content_hash: package.content_hash,
+        inputs: convert::restored_inputs(&package),
+        package: Some(convert::public_package(package)),
+        checkpoint,
+        sequence,
+        batch_revision,
+        only_if_waiting,
+    })
 }

@@ -23,6 +23,8 @@ const TICK_EVERY: Duration = Duration::from_millis(limits::TICK_EVERY_MS);
 
 /// Under load the state is looked at this often, not after every batch.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// Between the steps of a sweep, while the cluster has other work.
+const SWEEP_PAUSE: Duration = Duration::from_millis(1);
 
 /// The task: until the node stops.
 pub async fn run(
@@ -55,7 +57,12 @@ pub async fn run(
         let next = next(due.is_some_and(|due| due.is_zero()), summary.needs_advance, last);
         last = next;
         match next {
-            Some(Step::Advance) => propose(&proposer, Op::Advance(Advance {})).await,
+            Some(Step::Advance) => {
+                propose(&proposer, Op::Advance(Advance {})).await;
+                if state.machine.read().sweeps_are_yielding() {
+                    sleep(SWEEP_PAUSE).await;
+                }
+            }
             Some(Step::Tick) => {
                 for _ in 0..further_ticks(&summary) {
                     proposer.send(Lane::Settle, &Command { op: Some(Op::Tick(Tick {})) }, Responder::None);

@@ -1,8 +1,5 @@
 //! ScheduleService.
 
-mod calendar;
-mod runner;
-
 use std::sync::Arc;
 
 use prost::Message;
@@ -15,14 +12,13 @@ use wharf_machine::command::{ChangeSchedule, Op, Schedule};
 use wharf_machine::view::ScheduleView;
 use wharf_machine::{Machine, Reply};
 
-use self::calendar::Calendar;
-pub use self::runner::run;
 use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 use crate::api::request::context::Call;
 use crate::api::request::forward::Rpc;
 use crate::api::{Core, convert, unary_service};
+use crate::cron::calendar::{self, Calendar};
 use crate::raft::handle::Lane;
 
 /// The state machine adds this many labels to a scheduled package.
@@ -73,7 +69,7 @@ pub fn stored(core: &Core, schedule: v1::Schedule, (at, package_at): (At, At), p
                 Ok(name) => stored.time_zone = name,
                 Err(problem) => problems.bad(at, "time_zone", problem),
             }
-            match Calendar::cron(&stored.cron, &stored.time_zone).map(|calendar| calendar.next(core.env.clock.wall())) {
+            match Calendar::cron(&stored.cron, &stored.time_zone).map(|calendar| calendar.next(core.raft.wall())) {
                 Ok(Some(_)) => {}
                 Ok(None) => problems.bad(at, "cron", "never matches a date"),
                 Err(problem) => problems.bad(at, "cron", problem),
@@ -131,8 +127,7 @@ impl Resource for Arc<ScheduleView> {
             last_error,
         } = ScheduleView::clone(self);
         let calendar = Calendar::of(&stored).ok().filter(|_| !paused);
-        let times =
-            std::iter::successors(Some(handled.max(core.env.clock.wall())), |after| calendar.as_ref()?.next(*after));
+        let times = std::iter::successors(Some(handled.max(core.raft.wall())), |after| calendar.as_ref()?.next(*after));
         v1::Schedule {
             paused,
             next_times: times.skip(1).take(NEXT_TIMES).map(convert::timestamp).collect(),
@@ -212,7 +207,7 @@ impl Rpc for v1::ResumeScheduleRequest {
 
 impl Rpc for v1::TriggerScheduleRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        let trigger = Change::Trigger(calendar::format(core.env.clock.wall()));
+        let trigger = Change::Trigger(calendar::format(core.raft.wall()));
         let (schedule, revision) = change(core, call, &self.name, None, trigger).await?;
         let v1::Schedule { package, last_id, .. } = schedule.unwrap_or_default();
         Ok(v1::TriggerScheduleResponse { queue: package.unwrap_or_default().queue, id: last_id, revision })

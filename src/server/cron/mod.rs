@@ -1,4 +1,8 @@
-//! The leader's task that finds the occurrences which are due, and proposes them.
+//! The leader's task that finds the occurrences of schedules which are due, and proposes them.
+//!
+//! Invariants: it reads the quorum's clock, which also stamps the log entry, and never this node's own.
+
+pub mod calendar;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +14,8 @@ use wharf_machine::command::{Command, FireSchedules, Op};
 use wharf_machine::view::ScheduleView;
 use wharf_machine::{Machine, Outcome, Reply};
 
-use super::calendar::{self, Calendar};
-use crate::api::Core;
+use self::calendar::Calendar;
+use crate::raft::Handle;
 use crate::raft::handle::Lane;
 
 /// How soon a new schedule or a new leader is noticed.
@@ -23,11 +27,11 @@ const COMMAND_BYTES: u64 = 4 << 20;
 const RETRY_MS: u64 = 60_000;
 
 /// Never returns.
-pub async fn run(core: &Core) {
+pub async fn run(raft: &Handle) {
     loop {
-        let now = core.env.clock.wall();
-        let leads = core.raft.standing().borrow().leading.is_some();
-        let (due, next) = if leads { core.raft.view(|machine| due(machine, now)) } else { Default::default() };
+        let now = raft.wall();
+        let leads = raft.standing().borrow().leading.is_some();
+        let (due, next) = if leads { raft.view(|machine| due(machine, now)) } else { Default::default() };
         if due.is_empty() {
             sleep(next.map_or(LOOK_EVERY, |next| LOOK_EVERY.min(Duration::from_millis(next.since(now))))).await;
             continue;
@@ -38,7 +42,7 @@ pub async fn run(core: &Core) {
             tokio::task::coop::consume_budget().await;
         }
         let command = Command { op: Some(Op::FireSchedules(FireSchedules { firings })) };
-        let outcome = core.raft.propose(Lane::Submit, command, PROPOSE_WITHIN).await;
+        let outcome = raft.propose(Lane::Submit, command, PROPOSE_WITHIN).await;
         if !matches!(outcome, Ok(Outcome { result: Ok(Reply::Count(1..)), .. })) {
             sleep(LOOK_EVERY).await;
         }

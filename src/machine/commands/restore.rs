@@ -1,0 +1,80 @@
+//! `Restore`: submits packages from a backup again, and undoes what their removal did to dependents, groups and batches.
+
+use std::collections::BTreeMap;
+
+use wharf_base::proto::internal::RestoreDetails;
+use wharf_base::proto::internal::new_package::Expiry;
+use wharf_base::types::{State as Phase, limits};
+
+use crate::lifecycle::ordering::Refused;
+use crate::lifecycle::origin::Origin;
+use crate::machine::Machine;
+use crate::model::command::{NewPackage, PackageRef, Reply, Restore, Skipped, Submitted};
+use crate::model::entry::{WrittenPackage, written};
+use crate::model::reject::Result;
+use crate::model::version;
+
+impl Machine {
+    pub(crate) fn on_restore(&mut self, op: &Restore) -> Result<Reply> {
+        let mut packages: Vec<_> = op.packages.iter().take(limits::MAX_PACKAGES_A_SUBMIT).cloned().collect();
+        let mut details = if self.state.has(version::LIFE_CYCLE) { op.details.clone() } else { Vec::new() };
+        details.resize_with(packages.len(), RestoreDetails::default);
+        self.check_details(&mut packages, &mut details);
+        let (packages, mut refused) = (written::<_, WrittenPackage<'_>>(&packages), Refused::default());
+        let results = packages.iter().zip(&details).enumerate().map(|(index, (new, details))| {
+            let (queue, origin) = (self.queue_no(new.queue)?, Origin::Restore(index, details));
+            let stored = self.find(queue, &new.named);
+            let remembered = self.find_tombstone(queue, &new.named).map(|tombstone| tombstone.phase);
+            let earlier = stored.map(|slot| self.state.packages.at(slot).phase).or(remembered);
+            if remembered == Some(Phase::Completed) || stored.is_some_and(|slot| !self.gives_up_id(slot, origin)) {
+                return Ok(Some(
+                    earlier.filter(|phase| phase.is_finished()).map_or(Skipped::Unfinished, Skipped::Finished),
+                ));
+            }
+            if let Some(reason) = self.why_futile(new, details).filter(|_| self.state.has(version::LIFE_CYCLE)) {
+                return Ok(Some(reason));
+            }
+            let Submitted { duplicate, .. } = self.admit_in_order(origin, Some(queue), new, &mut refused)?;
+            if !duplicate && let Some(batch) = self.active_batch(details.batch).map(|batch| batch.name.clone()) {
+                self.retract_outcome(&batch, earlier);
+            }
+            Ok(duplicate.then_some(Skipped::KeyHeld))
+        });
+        Ok(Reply::Restored(results.collect()))
+    }
+
+    /// Drops positions that are not free, and batches that have ended.
+    fn check_details(&self, packages: &mut [NewPackage], details: &mut [RestoreDetails]) {
+        let mut taken = BTreeMap::new();
+        for (package, details) in packages.iter_mut().zip(details) {
+            let Some(queue) = self.index.queue(&package.queue) else { continue };
+            details.seq = details.seq.filter(|seq| {
+                let occupant = self.index.of_queue(queue).by_seq.get(*seq);
+                let is_free = occupant.is_none_or(|slot| *self.state.packages.at(slot).body.id().text() == *package.id);
+                *seq < self.state.next_seq
+                    && is_free
+                    && taken.entry(queue).or_insert_with(|| self.turns(queue)).insert(*seq)
+            });
+            match self.active_batch(details.batch) {
+                Some(batch) => package.flow.get_or_insert_default().batch = batch.name.to_string(),
+                None => details.batch = 0,
+            }
+        }
+    }
+
+    /// Why the package would end again at once, or should not run.
+    fn why_futile(&self, new: &WrittenPackage<'_>, details: &RestoreDetails) -> Option<Skipped> {
+        if matches!(new.more.expiry, Some(Expiry::ExpireWall(time)) if time <= self.state.wall.0) {
+            return Some(Skipped::Expired);
+        }
+        let awaited = new.more.flow.iter().flat_map(|flow| &flow.after).filter(|after| after.completed.is_none());
+        let state_of = |after: &PackageRef| {
+            Some(self.package(&after.queue, &self.resolve_dependency(after).id.text()).ok()?.state)
+        };
+        let states: Vec<Phase> = awaited.filter_map(state_of).collect();
+        if states.iter().any(|state| state.is_finished() && *state != Phase::Completed) {
+            return Some(Skipped::DependencyFailed);
+        }
+        (details.only_if_waiting && states.iter().all(|state| state.is_finished())).then_some(Skipped::NotWaiting)
+    }
+}

@@ -1,0 +1,210 @@
+//! Scheduling with few keys, so that features collide, together with restores, redrives between queues, tight limits and an
+//! upgrade from the previous machine version. The stage checks the invariants after each entry and replays the log from snapshots.
+//! At the end, following the advice of `explain` must finish every package.
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+use wharf_base::proto::internal::change_batch::{Change, Open};
+use wharf_base::proto::internal::new_package::Expiry;
+use wharf_base::types::State;
+use wharf_machine::command::*;
+use wharf_machine::explain::Why;
+use wharf_machine::view::PackageView;
+use wharf_machine::{Machine, Wanted, version};
+
+use crate::random::number;
+use crate::stage::Stage;
+
+const QUEUES: [&str; 2] = ["a", "b"];
+const STEPS: usize = 120;
+
+struct Run {
+    rng: StdRng,
+    stage: Stage,
+    backup: Machine,
+    ids: u32,
+}
+
+impl Run {
+    fn pick<T: Copy>(&mut self, all: &[T]) -> T {
+        *all.choose(&mut self.rng).unwrap()
+    }
+
+    fn apply(&mut self, mut ops: Vec<Op>) {
+        (self.stage.ticks, self.stage.wall) = (self.stage.ticks + 100, self.stage.wall + 100);
+        ops.push(Op::Tick(Tick {}));
+        self.stage.apply(ops.clone()).unwrap_or_else(|why| panic!("{why} after {ops:?}"));
+    }
+
+    fn packages(&self, wanted: fn(State) -> bool) -> Vec<PackageView> {
+        let list = |queue| {
+            self.stage.machine.list(queue, &Wanted::default(), 0, u64::MAX, usize::MAX, usize::MAX).unwrap().packages
+        };
+        QUEUES.into_iter().flat_map(list).filter(|view| wanted(view.state)).collect()
+    }
+
+    fn any(&mut self, wanted: fn(State) -> bool) -> Option<(String, String, u64)> {
+        self.packages(wanted)
+            .choose(&mut self.rng)
+            .map(|view| (view.queue.to_string(), view.id.to_string(), view.fence.0))
+    }
+
+    fn package(&mut self) -> NewPackage {
+        self.ids += 1;
+        let after = self.any(|state| !state.is_finished()).filter(|_| self.rng.random_bool(0.3));
+        let (unique, debounce_ms) = self.pick(&[("", 0), ("", 0), ("j", 0), ("k", 0), ("k", 150)]);
+        let flow = Flow {
+            group: self.pick(&["", "g", "g", "h"]).into(),
+            unique: unique.into(),
+            debounce_ms,
+            debounce_max_ms: 2 * debounce_ms,
+            batch: self.pick(&["", "batch"]).into(),
+            after: after.map(|(queue, id, _)| PackageRef { queue, id, completed: None }).into_iter().collect(),
+            ..Flow::default()
+        };
+        NewPackage {
+            queue: self.pick(&QUEUES).into(),
+            id: format!("p{}", self.ids),
+            kind: self.pick(&["x", "y"]).into(),
+            expiry: self.rng.random_bool(0.1).then_some(Expiry::TtlMs(500)),
+            flow: Some(Box::new(flow)),
+            ..NewPackage::default()
+        }
+    }
+
+    fn op(&mut self) -> Option<Op> {
+        let (queue, other) = self.pick(&[("a", "b"), ("b", "a")]);
+        Some(match self.rng.random_range(0..24) {
+            0..6 => Op::Submit(Submit { packages: vec![self.package(), self.package()], atomic: self.rng.random() }),
+            6..10 => {
+                let (queue, id, fence) = self.any(|state| state == State::Leased)?;
+                let (result, children) = (
+                    vec![self.pick(&[1, 2]); 1_100].into(),
+                    (0..self.pick(&[0, 0, 1])).map(|_| self.package()).collect(),
+                );
+                complete(Completion { queue, id, fence, result, children, ..Completion::default() })
+            }
+            10..14 => {
+                let (queue, id, fence) = self.any(|state| state == State::Leased)?;
+                let failed = Failed {
+                    queue,
+                    id,
+                    fence,
+                    permanent: self.rng.random_bool(0.7),
+                    retry_delay_ms: Some(200),
+                    ..Failed::default()
+                };
+                Op::Fail(Fail { speaker: None, failed: vec![failed] })
+            }
+            14 | 15 => self
+                .any(|state| state == State::Dead)
+                .map(|(queue, id, _)| Op::Retry(Retry { queue, id, if_revision: None }))?,
+            16 => Op::Redrive(Redrive { from: queue.into(), to: self.pick(&["", other]).into(), max: 0 }),
+            17 => Op::Purge(Purge {
+                queue: queue.into(),
+                states: vec![self.pick(&[State::Ready, State::Scheduled, State::Dead]) as u32],
+            }),
+            18 => {
+                let mut bytes = Vec::new();
+                self.stage.machine.freeze().write(&mut bytes).unwrap();
+                self.backup = Machine::restore(&mut &bytes[..]).unwrap();
+                return None;
+            }
+            19 | 20 => {
+                let found =
+                    self.backup.plan_restore(queue, self.rng.random()).ok()?.filter(|found| !found.is_superseded);
+                let (packages, details) = found.map(|found| (found.package, found.details)).unzip();
+                Op::Restore(Restore { packages, details })
+            }
+            21 | 22 => {
+                let settings = QueueSettings {
+                    group_concurrency: Some(self.pick(&[1, 1, 1, 2])),
+                    dead_blocks_group: Some(self.rng.random_bool(0.8)),
+                    max_packages: Some(self.pick(&[6, 20])),
+                    max_bytes: Some(self.pick(&[6_000, 60_000])),
+                    keep_finished_count: Some(self.pick(&[0, 4])),
+                    dedup_window_ms: Some(self.pick(&[0, 5_000])),
+                    dead_letter_queue: Some(self.pick(&["", "", other]).into()),
+                    ..QueueSettings::default()
+                };
+                Op::UpdateQueue(UpdateQueue { name: queue.into(), settings: Some(settings), if_revision: None })
+            }
+            _ => hello(self.pick(&[None, Some("x"), Some("y")])),
+        })
+    }
+
+    /// Completes what runs, and retries the DEAD packages that `explain` names.
+    fn advice(&self, view: &PackageView) -> Option<Op> {
+        let (queue, id) = (view.queue.to_string(), view.id.to_string());
+        self.stage.machine.explain(&queue, &id).unwrap().reasons.into_iter().find_map(|why| match why {
+            Why::InHand { .. } => Some(complete(Completion {
+                queue: queue.clone(),
+                id: id.clone(),
+                fence: view.fence.0,
+                ..Completion::default()
+            })),
+            Why::GroupBlocked { by, state: State::Dead, .. } => {
+                Some(Op::Retry(Retry { queue: queue.clone(), id: by.to_string(), if_revision: None }))
+            }
+            Why::KindNotTaken { .. } => Some(hello(None)),
+            _ => None,
+        })
+    }
+}
+
+fn complete(completion: Completion) -> Op {
+    Op::Complete(Complete { speaker: None, completions: vec![completion] })
+}
+
+fn hello(kind: Option<&str>) -> Op {
+    Op::OpenSession(OpenSession {
+        session: "w".into(),
+        queues: QUEUES.map(Into::into).into(),
+        kinds: kind.map(Into::into).into_iter().collect(),
+        max_in_flight: 3,
+        concurrency: 2,
+        ..OpenSession::default()
+    })
+}
+
+fn run(seed: u64) {
+    println!("WHARF_SEED={seed} cargo test -p wharf-machine combined::");
+    let mut run = Run { rng: StdRng::seed_from_u64(seed), stage: Stage::new(), backup: Machine::new(), ids: 0 };
+    let raise = |version| Op::RaiseVersion(RaiseVersion { version });
+    let batch = |change| Op::ChangeBatch(ChangeBatch { name: "batch".into(), change: Some(change) });
+    let [a, b] = QUEUES.map(|name| Op::CreateQueue(CreateQueue { name: name.into(), settings: None }));
+    let callback = Some(NewPackage { queue: "a".into(), ..NewPackage::default() });
+    run.apply(vec![
+        raise(version::CURRENT - 1),
+        a,
+        b,
+        batch(Change::Open(Open { callback, idle_ms: 60_000 })),
+        hello(None),
+    ]);
+    for step in 0..STEPS {
+        let ops = (0..2).filter_map(|_| run.op()).chain((step == STEPS / 5).then(|| raise(version::CURRENT))).collect();
+        run.apply(ops);
+    }
+    run.apply(vec![batch(Change::Seal(true))]);
+    for step in 0.. {
+        let unfinished = run.packages(|state| !state.is_finished());
+        if unfinished.is_empty() {
+            break;
+        }
+        let why =
+            unfinished.iter().map(|view| (&view.id, run.stage.machine.explain(view.queue.as_str(), &view.id.text())));
+        assert!(step < STEPS, "stuck: {:?}", why.collect::<Vec<_>>());
+        run.apply(unfinished.iter().filter_map(|view| run.advice(view)).collect());
+    }
+    assert_eq!(run.stage.machine.batch("batch").unwrap().callback_id, "batch");
+    run.stage.prove_replay_every(STEPS / 2).unwrap_or_else(|why| panic!("{why}"));
+}
+
+#[test]
+fn following_the_advice_of_explain_finishes_every_package() {
+    match number("WHARF_SEED") {
+        Some(seed) => run(seed),
+        None => (0..number("WHARF_SEEDS").unwrap_or(20)).for_each(run),
+    }
+}
