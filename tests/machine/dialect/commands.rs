@@ -48,7 +48,7 @@ impl Runner {
     }
 
     fn lease(&self, session: &str, word: &str) -> Result<Lease> {
-        let (name, fence) = match word.split_once('@') {
+        let (name, fence) = match word.split_once('@').filter(|(_, time)| !time.starts_with('T')) {
             Some((name, fence)) => (name, Some(fence.parse::<u64>()?)),
             None => (word, None),
         };

@@ -158,7 +158,11 @@ impl Model {
         self.revived_now.clear();
         self.published_now.clear();
         self.forget_tombstones();
-        self.letters = applied.changes.iter().filter_map(letters::Letter::of).collect();
+        // A redriven reply has its labels again, but reports no new outcome.
+        let moved: Vec<_> = applied.changes.iter().filter_map(|change| change.carried?.moved_to.clone()).collect();
+        let is_new =
+            |change: &wharf_machine::Change<'_>| !moved.contains(&format!("{}/{}", change.queue(), change.id).into());
+        self.letters = applied.changes.iter().filter(is_new).filter_map(letters::Letter::of).collect();
         self.taken.clear();
         let news = applied.changes.iter().filter(|change| change.from.is_none());
         self.came =

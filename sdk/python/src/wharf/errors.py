@@ -229,6 +229,12 @@ class QueueScheduled(FailedPrecondition):
     reason = "QUEUE_SCHEDULED"
 
 
+class QueueHasBatch(FailedPrecondition):
+    """The queue cannot be deleted while the callback of an open or sealed batch goes to it."""
+
+    reason = "QUEUE_HAS_BATCH"
+
+
 class BatchSealed(FailedPrecondition):
     """The batch no longer accepts packages."""
 
