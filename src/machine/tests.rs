@@ -1,4 +1,4 @@
-//! A first walk through; the stories stand in `tests/machine`.
+//! Smoke tests and tests of internals. The scenario tests are in `tests/machine`.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ impl Run {
         let applied = self.machine.apply(Meta { index: self.index, term: 1 }, &batch).expect("known commands");
         assert_eq!(self.machine.check(), Vec::<String>::new());
         let mut bytes = Vec::new();
-        self.machine.freeze().write(&mut bytes).expect("a vector takes everything");
+        self.machine.freeze().write(&mut bytes).expect("writing to a Vec cannot fail");
         let restored = Machine::restore(&mut bytes.as_slice()).expect("what was written can be read");
         assert_eq!(restored.freeze().hash(), self.machine.freeze().hash());
         applied
@@ -45,7 +45,7 @@ impl Run {
         (applied.outcomes.into_iter().next().expect("one outcome").result, applied.effects)
     }
 
-    /// Time passes, by no more than a batch may bring.
+    /// Advances time in steps that one log entry allows.
     fn pass(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.ticks += 1_000;
@@ -78,7 +78,7 @@ fn fences(effects: &[Effect]) -> Vec<(String, u64)> {
 }
 
 #[test]
-fn a_package_goes_in_out_and_home() {
+fn a_package_is_submitted_leased_and_completed() {
     let mut run = Run::new();
     run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings: None })).0.expect("created");
     let (_, effects) = run.one(hello("s", 2));
@@ -110,7 +110,7 @@ fn a_package_goes_in_out_and_home() {
     assert!(effects.is_empty());
     assert_eq!(run.machine.package("jobs", "a").expect("kept").state, wharf_base::types::State::Completed);
 
-    // The worker dies: what it had in hand becomes suspect and nobody pays.
+    // The worker dies. Its running package becomes suspect, but is not charged an attempt.
     let speaker = Speaker { session: "s".into(), epoch: 1, received_fence: 1_000 };
     run.one(Op::DetachSession(DetachSession { speaker: Some(speaker) })).0.expect("detached");
     for _ in 0..6 {
@@ -118,15 +118,15 @@ fn a_package_goes_in_out_and_home() {
         run.one(Op::Tick(Tick {})).0.expect("ticked");
     }
     assert!(run.machine.session("s").is_err());
-    let queue = run.machine.queue("jobs").expect("there");
+    let queue = run.machine.queue("jobs").expect("exists");
     assert_eq!((queue.ready, queue.leased, queue.completed), (2, 0, 1));
-    assert_eq!(run.machine.package("jobs", "b").expect("there").attempts, 0);
+    assert_eq!(run.machine.package("jobs", "b").expect("exists").attempts, 0);
 }
 
-/// Who was away before the leader changed is closed in its turn and without blame, also on a node that began from a
-/// snapshot meanwhile.
+/// A session that detached before a leader change is closed in order and without penalty, also on a node that restored
+/// a snapshot meanwhile.
 #[test]
-fn sessions_that_stay_away_are_closed_alike_on_every_node() {
+fn stale_sessions_are_closed_identically_on_every_node() {
     const SESSIONS: u32 = 40;
     const EACH: u32 = 64;
     let mut run = Run::new();
@@ -134,7 +134,7 @@ fn sessions_that_stay_away_are_closed_alike_on_every_node() {
     run.apply((0..SESSIONS).map(|n| hello(&format!("s{n}"), EACH)).collect());
     let packages: Vec<_> = (0..SESSIONS * EACH).map(|n| package(&n.to_string())).collect();
     for packages in packages.chunks(1_000) {
-        run.one(Op::Submit(Submit { packages: packages.to_vec(), atomic: true })).0.expect("taken");
+        run.one(Op::Submit(Submit { packages: packages.to_vec(), atomic: true })).0.expect("accepted");
     }
     let speaker = Speaker { session: format!("s{}", SESSIONS - 1), epoch: 1, received_fence: 1_000_000 };
     run.one(Op::DetachSession(DetachSession { speaker: Some(speaker) })).0.expect("detached");
@@ -146,7 +146,7 @@ fn sessions_that_stay_away_are_closed_alike_on_every_node() {
     assert!(run.machine.session("s39").is_ok(), "its turn is to come");
 
     let mut bytes = Vec::new();
-    run.machine.freeze().write(&mut bytes).expect("a vector takes everything");
+    run.machine.freeze().write(&mut bytes).expect("writing to a Vec cannot fail");
     let mut restored = Machine::restore(&mut bytes.as_slice()).expect("what was written can be read");
     let commands = vec![Command { op: Some(Op::Tick(Tick {})) }];
     let batch = Batch { min_version: 1, ticks: run.ticks, wall: 1_000_000 + run.ticks, commands };
@@ -182,7 +182,7 @@ fn of_two_packages_with_one_id_the_last_is_remembered() {
     run.one(Op::Fail(Fail { speaker: None, failed: vec![failed] })).0.expect("failed");
     let redrive = Redrive { from: "dead".into(), to: "jobs".into(), max: 0 };
     let second = fences(&run.one(Op::Redrive(redrive)).1)[0].1;
-    assert_eq!(run.machine.package("jobs", "a").expect("there").state, wharf_base::types::State::Leased);
+    assert_eq!(run.machine.package("jobs", "a").expect("exists").state, wharf_base::types::State::Leased);
     run.one(complete(second)).0.expect("completed");
     assert_eq!(run.machine.package("jobs", "a").expect("remembered").fence.0, second);
 }
@@ -200,19 +200,19 @@ fn the_size_of_a_snapshot_is_roughly_known_before_it_is_written() {
         run.apply(ids[..cancelled].iter().map(cancel).collect());
 
         let mut written = Vec::new();
-        run.machine.freeze().write(&mut written).expect("a vector takes everything");
+        run.machine.freeze().write(&mut written).expect("writing to a Vec cannot fail");
         let percent = 100 * run.machine.snapshot_bytes(u64::MAX) / written.len() as u64;
         assert!((70..140).contains(&percent), "{percent} % with {payload_bytes} bytes and {cancelled} gone");
     }
 }
 
 #[test]
-fn what_went_wrong_takes_room() {
+fn failure_messages_count_towards_queue_bytes() {
     let mut run = Run::new();
     run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings: None })).0.expect("created");
     run.one(hello("s", 1)).0.expect("welcome");
     let (_, effects) = run.one(Op::Submit(Submit { packages: vec![package("a")], atomic: true }));
-    let before = run.machine.queue("jobs").expect("there").bytes;
+    let before = run.machine.queue("jobs").expect("exists").bytes;
     let failed = Failed {
         queue: "jobs".into(),
         id: "a".into(),
@@ -222,7 +222,7 @@ fn what_went_wrong_takes_room() {
         ..Default::default()
     };
     run.one(Op::Fail(Fail { speaker: None, failed: vec![failed] })).0.expect("failed");
-    assert_eq!(run.machine.queue("jobs").expect("there").bytes, before + 4_000);
+    assert_eq!(run.machine.queue("jobs").expect("exists").bytes, before + 4_000);
 }
 
 #[test]
@@ -231,14 +231,14 @@ fn no_lease_is_longer_than_max_run() {
     let settings = QueueSettings { lease_ms: Some(60_000), max_run_ms: Some(5_000), ..Default::default() };
     run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings: Some(settings) })).0.expect("created");
     run.one(hello("s", 1)).0.expect("welcome");
-    run.one(Op::Submit(Submit { packages: vec![package("a")], atomic: true })).0.expect("taken");
+    run.one(Op::Submit(Submit { packages: vec![package("a")], atomic: true })).0.expect("accepted");
     assert_eq!(run.machine.held("s")[0].lease_ms, 5_000);
-    assert_eq!(run.machine.package("jobs", "a").expect("there").lease_expire, Some(Wall(1_005_000)));
+    assert_eq!(run.machine.package("jobs", "a").expect("exists").lease_expire, Some(Wall(1_005_000)));
 }
 
-/// Each Hello brings half a lease, but no longer life; a cap that came meanwhile counts from the first one after it.
+/// Each Hello renews half a lease, up to `max_run`. A cap that is set during the lease counts from the next Hello.
 #[test]
-fn who_comes_back_again_and_again_keeps_to_max_run() {
+fn reconnecting_cannot_exceed_max_run() {
     for (late, ends) in [(false, 1_025_000), (true, 1_029_000)] {
         let mut run = Run::new();
         let settings = |max_run_ms| QueueSettings { lease_ms: Some(10_000), max_run_ms, ..Default::default() };
@@ -247,23 +247,23 @@ fn who_comes_back_again_and_again_keeps_to_max_run() {
             .0
             .expect("created");
         run.one(hello("s", 1)).0.expect("welcome");
-        run.one(Op::Submit(Submit { packages: vec![package("a")], atomic: true })).0.expect("taken");
+        run.one(Op::Submit(Submit { packages: vec![package("a")], atomic: true })).0.expect("accepted");
         let update = UpdateQueue { name: "jobs".into(), settings: Some(settings(then)), if_revision: None };
         run.one(Op::UpdateQueue(update)).0.expect("updated");
         for _ in 0..6 {
             run.pass(4);
             run.one(hello("s", 1)).0.expect("welcome");
-            let held = run.machine.package("jobs", "a").expect("there");
+            let held = run.machine.package("jobs", "a").expect("exists");
             assert!(held.lease_expire.is_none_or(|end| end <= Wall(ends)), "{held:?}");
         }
         run.pass(6);
-        assert_eq!(run.machine.package("jobs", "a").expect("there").attempts, 1, "its time is over");
+        assert_eq!(run.machine.package("jobs", "a").expect("exists").attempts, 1, "its time is over");
     }
 }
 
-/// Who listens may be told of it long after the entry has left the log's cache.
+/// A subscriber may receive a publication long after its entry has left the log cache.
 #[test]
-fn what_is_published_keeps_nothing_of_its_entry() {
+fn a_publication_does_not_retain_its_log_entry() {
     let mut run = Run::new();
     run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings: None })).0.expect("created");
     let publish = Publish {
@@ -282,18 +282,18 @@ fn what_is_published_keeps_nothing_of_its_entry() {
 }
 
 #[test]
-fn a_package_that_was_to_wait_has_waited_since_it_was_due() {
+fn a_delayed_package_ages_from_its_due_time() {
     let mut run = Run::new();
     run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings: None })).0.expect("created");
     let waits = NewPackage { schedule: Some(Schedule::DelayMs(20_000)), ..package("a") };
-    run.one(Op::Submit(Submit { packages: vec![waits], atomic: true })).0.expect("taken");
+    run.one(Op::Submit(Submit { packages: vec![waits], atomic: true })).0.expect("accepted");
     run.pass(21);
-    let queue = run.machine.queue("jobs").expect("there");
+    let queue = run.machine.queue("jobs").expect("exists");
     assert_eq!((queue.ready, queue.oldest_ready_age_ms), (1, 1_000));
 }
 
 #[test]
-fn a_queue_goes_at_once_whatever_others_hold() {
+fn deleting_a_queue_is_not_delayed_by_other_queues() {
     let mut run = Run::new();
     let create = |name: &str| Op::CreateQueue(CreateQueue { name: name.into(), settings: None });
     let submit = |packages| Op::Submit(Submit { packages, atomic: true });
@@ -305,8 +305,8 @@ fn a_queue_goes_at_once_whatever_others_hold() {
     assert!(effects.iter().any(|effect| matches!(effect, Effect::SweepFinished { changed: 1, .. })), "{effects:?}");
 }
 
-/// Packages that differ in one thing each, the last two in a time.
-fn unlike() -> Vec<NewPackage> {
+/// Packages that each differ in one field. For the last two, it is a time.
+fn variants() -> Vec<NewPackage> {
     let labelled = |labels: &[(&str, &str)]| {
         let labels = labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
         NewPackage { labels, ..package("a") }
@@ -328,9 +328,9 @@ fn unlike() -> Vec<NewPackage> {
 }
 
 #[test]
-fn a_profile_is_that_of_packages_which_set_the_same_and_no_time() {
+fn profiles_match_equal_options_without_times() {
     let queue = QueueName::parse("jobs").expect("a name");
-    let all = unlike();
+    let all = variants();
     for (place, one) in all.iter().enumerate() {
         let (kind, options) = (one.kind.as_str().into(), options_of(&one.into(), Wall(1)));
         let profile = Profile { queue: queue.clone(), kind, options };
@@ -342,21 +342,21 @@ fn a_profile_is_that_of_packages_which_set_the_same_and_no_time() {
 }
 
 #[test]
-fn packages_in_a_row_share_what_their_submitters_set_alike() {
+fn consecutive_packages_share_equal_profiles() {
     let mut run = Run::new();
     run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings: None })).0.expect("created");
     let labelled = |id: &str, value: &str| NewPackage { labels: [("a".into(), value.into())].into(), ..package(id) };
     let packages = vec![labelled("a", "x"), labelled("b", "x"), labelled("c", "y"), package("d"), labelled("e", "y")];
-    let notified = run.apply(vec![Op::Submit(Submit { packages, atomic: false })]).changes;
-    let shared = notified.iter().zip(notified.iter().skip(1)).map(|(one, next)| Arc::ptr_eq(one.profile, next.profile));
+    let changes = run.apply(vec![Op::Submit(Submit { packages, atomic: false })]).changes;
+    let shared = changes.iter().zip(changes.iter().skip(1)).map(|(one, next)| Arc::ptr_eq(one.profile, next.profile));
     assert_eq!(shared.collect::<Vec<_>>(), [true, false, false, false]);
-    let labels = notified.iter().map(|change| change.profile.options.labels.first().map(|(_, value)| &**value));
+    let labels = changes.iter().map(|change| change.profile.options.labels.first().map(|(_, value)| &**value));
     assert_eq!(labels.collect::<Vec<_>>(), [Some("x"), Some("x"), Some("y"), None, Some("y")]);
 }
 
-/// Growing moves them, and so does whoever keeps them, if their room is a quarter too large.
+/// Growing the list copies it, and so does trimming it if it has over 25% spare capacity.
 #[test]
-fn the_changes_of_a_publish_find_room_for_as_many_as_the_last_one_made() {
+fn a_publish_reserves_changes_for_the_previous_fan_out() {
     let mut run = Run::new();
     let queues: Vec<String> = (0..10).map(|n| format!("copy-{n}")).collect();
     run.apply(queues.iter().map(|name| Op::CreateQueue(CreateQueue { name: name.clone(), settings: None })).collect());
@@ -365,9 +365,9 @@ fn the_changes_of_a_publish_find_room_for_as_many_as_the_last_one_made() {
         Op::Publish(Publish { subject: "orders".into(), package, queues: queues.clone(), unrouted_ok: false })
     };
     run.one(publish("a")).0.expect("published");
-    let notified = run.apply(vec![publish("b"), publish("c")]).changes;
-    assert_eq!(notified.len(), 20);
-    assert!(notified.capacity() <= 25, "{}", notified.capacity());
+    let changes = run.apply(vec![publish("b"), publish("c")]).changes;
+    assert_eq!(changes.len(), 20);
+    assert!(changes.capacity() <= 25, "{}", changes.capacity());
 }
 
 #[test]
@@ -375,7 +375,7 @@ fn a_publish_goes_to_each_queue_once_in_the_order_of_routes() {
     let mut run = Run::new();
     let queues: Vec<String> = (0..10).map(|n| format!("q{n}")).collect();
     run.apply(queues.iter().map(|name| Op::CreateQueue(CreateQueue { name: name.clone(), settings: None })).collect());
-    // Queues come in any order and again, and between the routes that match stand some that do not.
+    // The queues are unordered and repeated, and matching routes are interleaved with others.
     let routes = (0..40).map(|n| (format!("r{n:02}"), &queues[n * 7 % 10], if n % 3 == 0 { "y" } else { "x" }));
     let create = |(name, queue, subject): (String, &String, &str)| {
         let pattern = Some(Pattern::Exact(subject.into()));
@@ -391,7 +391,7 @@ fn a_publish_goes_to_each_queue_once_in_the_order_of_routes() {
     }
     let package = Some(NewPackage { queue: String::new(), ..package("a") });
     let publish = Publish { subject: "x".into(), package, ..Default::default() };
-    assert_eq!(run.machine.destinations(&publish).expect("somebody wants it"), expected);
+    assert_eq!(run.machine.destinations(&publish).expect("routable"), expected);
     assert!(expected.len() == 10 && !expected.is_sorted(), "{expected:?}");
 
     let (reply, _) = run.one(Op::Publish(publish));
@@ -432,7 +432,7 @@ fn a_lease_is_completed_under_any_form_of_its_queues_name_and_no_other() {
 }
 
 #[test]
-fn a_batch_that_leases_all_there_is_leaves_no_debt() {
+fn leasing_every_package_needs_no_advance() {
     let mut run = Run::new();
     run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings: None })).0.expect("created");
     let packages: Vec<_> = (0..limits::MAX_GRANTS_A_BATCH).map(|n| package(&n.to_string())).collect();
@@ -443,9 +443,9 @@ fn a_batch_that_leases_all_there_is_leaves_no_debt() {
     assert_eq!((summary.leases, summary.needs_advance), (limits::MAX_GRANTS_A_BATCH as u64, false));
 }
 
-/// Its lanes are compared with a recount after each step.
+/// `Run::apply` compares the lanes with a rebuilt index after each step.
 #[test]
-fn a_kind_that_was_alone_keeps_its_order_when_another_comes_and_goes() {
+fn order_is_kept_when_a_second_kind_is_added_and_removed() {
     let mut run = Run::new();
     let settings = QueueSettings { keep_finished_count: Some(0), ..Default::default() };
     run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings: Some(settings) })).0.expect("created");
@@ -461,10 +461,10 @@ fn a_kind_that_was_alone_keeps_its_order_when_another_comes_and_goes() {
         let completion = Completion { queue: "jobs".into(), id, fence, ..Default::default() };
         Op::Complete(Complete { speaker: None, completions: vec![completion] })
     };
-    run.one(submit(&["a1", "a2"])).0.expect("taken");
-    run.one(submit(&["b1", "a3"])).0.expect("taken");
+    run.one(submit(&["a1", "a2"])).0.expect("accepted");
+    run.one(submit(&["b1", "a3"])).0.expect("accepted");
     let mut got = Vec::new();
-    // Each worker gets the next of its kind for what it completes.
+    // Each completion gets the worker the next package of its kind.
     for kind in ["b", "a"] {
         let mut next = fences(&run.one(hello(kind)).1);
         while let Some(lease) = next.pop() {
@@ -478,7 +478,7 @@ fn a_kind_that_was_alone_keeps_its_order_when_another_comes_and_goes() {
 }
 
 #[test]
-fn packages_that_end_together_share_what_is_rare_and_nothing_else() {
+fn packages_that_finish_together_share_only_equal_extras() {
     let mut run = Run::new();
     run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings: None })).0.expect("created");
     run.one(hello("s", 5)).0.expect("opened");

@@ -89,7 +89,8 @@ impl Group {
         }
     }
 
-    /// The package that may start next, apart from rate limits. Without strict order, it is the oldest of a `served` kind, if any.
+    /// The package that may start next, apart from rate limits. Without strict order, it is the oldest of a `served`
+    /// kind, if any.
     pub fn next(&self, settings: &Settings, served: &BTreeSet<Arc<str>>) -> Result<Slot, Blocked> {
         let oldest = if mutant::is(Mutant::IgnoreGroupOrder) {
             self.ready.last_key_value()

@@ -1,5 +1,5 @@
-//! What is computed from the state: orders, look-ups, timers, counts. Rebuilt on restore, and
-//! equal then to what it was (`check` compares them).
+//! Orders, lookups, timers and counts computed from the state. A restore rebuilds an equal index, which `check`
+//! verifies.
 
 pub mod group;
 pub mod queue;
@@ -27,7 +27,7 @@ use crate::tables::Cells;
 use crate::tables::ids::{HashedId, IdTarget};
 use crate::tables::pattern::Patterns;
 
-/// A rebuild asks for the memory of what it enters so many steps later.
+/// The prefetch distance of a rebuild.
 const AHEAD: u32 = 8;
 
 #[derive(Clone, Debug, Default)]
@@ -36,7 +36,7 @@ pub struct Index {
     pub session_by_id: BTreeMap<Arc<str>, SessionNo>,
     /// By queue number.
     pub by_queue: Vec<QueueIndex>,
-    /// By slot: the package's card among the ids of its queue.
+    /// By slot: the package's handle in its queue's id table.
     pub id_entries: Cells,
     /// By session number.
     pub by_session: Vec<SessionIndex>,
@@ -44,16 +44,16 @@ pub struct Index {
     pub class_by_key: BTreeMap<ClassKey, ClassNo>,
     pub timers: BTreeSet<(Ticks, Timer)>,
     pub alarms: BTreeSet<(Wall, Alarm)>,
-    /// Queues where something may be granted: the match debt.
+    /// Queues that matching still has to visit, because a grant may be possible.
     pub candidates: BTreeSet<QueueNo>,
     /// Queues that keep more finished packages than they should.
     pub over_retention: BTreeSet<QueueNo>,
     /// Queues that keep finished packages.
     pub with_finished: BTreeSet<QueueNo>,
     pub bytes: u64,
-    /// Of them, those of finished packages that would go for new ones.
+    /// The part of `bytes` in finished packages, which can be evicted for new ones.
     pub finished_bytes: u64,
-    /// See [`overhead`]: of all packages, and of those in `finished_bytes`.
+    /// The [`overhead`] of all packages, and of those in `finished_bytes`.
     pub overhead: u64,
     pub finished_overhead: u64,
     pub payloads: PayloadBytes,
@@ -62,14 +62,13 @@ pub struct Index {
     pub tombstones: u64,
     pub leases: u64,
     pub patterns: Patterns,
-    /// Of attributes.
     pub attribute_bytes: usize,
     /// Queues with a schema for their payloads.
     pub schemas: u64,
     pub watches: Watches,
-    /// Watched queues whose counts changed in the batch under way.
+    /// Watched queues whose counts changed in the current log entry.
     pub touched: Vec<QueueNo>,
-    /// Groups whose next package may have changed. Empty between batches.
+    /// Groups whose next package may have changed. Empty between log entries.
     pub dirty: VecDeque<(QueueNo, Arc<str>)>,
     /// Waiting packages, by the creation revisions of the package that they wait for and of themselves.
     pub dependents: BTreeMap<(u64, u64), Slot>,
@@ -81,25 +80,24 @@ pub struct Index {
     pub resubscribed: BTreeSet<QueueNo>,
 }
 
-/// Timers of cluster time.
+/// Timers in cluster time (ticks).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
-    /// The first of a session's leases in hand may end: one that ended before, or was extended, leaves its timer
-    /// as it was.
+    /// A session's earliest running lease may have expired. Settling or extending a lease does not move the timer.
     Lease(SessionNo),
     /// A backoff ends.
     Backoff(Slot),
     /// A session without a stream is closed.
     Grace(SessionNo),
-    /// Sessions that did not come back after a change of leader are closed.
+    /// Sessions that did not reconnect after a leader change are closed.
     Failover,
-    /// A queue's oldest finished package goes.
+    /// A queue's oldest finished package is removed.
     Finished(QueueNo),
-    /// A queue's oldest tombstone goes.
+    /// A queue's oldest tombstone expires.
     Tombstone(QueueNo),
-    /// A queue that nobody works goes.
+    /// A queue without workers is deleted.
     Idle(QueueNo),
-    /// An alert, by its number, may tell what it has not told yet.
+    /// The alert with this revision may send a pending notification.
     Alert(u64),
     /// The first of a queue's rate limit buckets has a token again, or is full.
     Bucket(QueueNo),
@@ -109,14 +107,14 @@ pub enum Timer {
     Attribute(u64),
 }
 
-/// Timers of the calendar.
+/// Wall-clock timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Alarm {
-    /// `not_before` comes.
+    /// `not_before` is reached.
     Due(Slot),
-    /// `expire_time` comes.
+    /// `expire_time` is reached.
     Expire(Slot),
-    /// The oldest ready package is older than an alert, by its number, allows.
+    /// The oldest ready package exceeds the age threshold of the alert with this revision.
     Age(u64),
 }
 
@@ -187,13 +185,13 @@ impl Index {
         index
     }
 
-    /// The queue that is known by this name, canonical or not.
+    /// Looks up a queue. The name need not be canonical.
     pub fn queue(&self, name: &str) -> Option<QueueNo> {
         let known = |name: &str| self.queue_by_name.get(name).copied();
         known(name).or_else(|| QueueName::parse(name).ok().and_then(|name| known(name.as_str())))
     }
 
-    /// The same for each of these names. Mostly they are in order: each is then the next after the one before it.
+    /// Looks up several queues. Optimized for the usual case of consecutive names in sorted order.
     pub fn queues<'a>(&'a self, names: impl Iterator<Item = &'a str>) -> impl Iterator<Item = Option<QueueNo>> {
         let mut rest = self.queue_by_name.range::<str, _>(..);
         names.map(move |name| {
@@ -204,7 +202,7 @@ impl Index {
             }
             match next {
                 Some((next, number)) if next.as_str() == name => Some(*number),
-                // Not there by this name, but perhaps by its canonical form.
+                // The name may not be canonical.
                 _ => self.queue(name),
             }
         })
@@ -219,7 +217,7 @@ impl Index {
         reach(&mut self.by_queue, queue as usize)
     }
 
-    /// Enters a package: its id, by its hash, its kind, counts, and its place for the state it is in.
+    /// Indexes a package's id, kind and size, and links it for its current state.
     #[inline(always)]
     pub fn add(&mut self, slot: Slot, package: &Package, id_hash: u128) {
         let queue_index = &mut self.by_queue[package.queue as usize];
@@ -240,7 +238,7 @@ impl Index {
         self.link(slot, package);
     }
 
-    /// Forgets a package that was displaced before; but for its id.
+    /// Removes a package that was already unlinked. Its id stays in the id table.
     #[inline(always)]
     pub fn forget(&mut self, package: &Package) {
         let bytes = package.bytes();
@@ -258,8 +256,7 @@ impl Index {
         self.count_results(package, false);
     }
 
-    /// Enters a package into the orders and timers of its state. A lease's session is told apart
-    /// (`session_index`).
+    /// Adds a package to the orders and timers of its state. [`Self::add_lease`] updates the session separately.
     #[inline(always)]
     pub fn link(&mut self, slot: Slot, package: &Package) {
         let (queue_index, phase) = (&mut self.by_queue[package.queue as usize], package.phase);
@@ -306,7 +303,7 @@ impl Index {
         }
     }
 
-    /// Takes a package out of what `place` put it in. To be called before its state changes.
+    /// Undoes [`Self::link`]. Call it before the package's state changes.
     #[inline(always)]
     pub fn unlink(&mut self, slot: Slot, package: &Package) {
         let (queue_index, phase) = (&mut self.by_queue[package.queue as usize], package.phase);
@@ -351,7 +348,7 @@ impl Index {
         }
     }
 
-    /// Keeps the byte counts of a package whose bytes changed from `before`.
+    /// Updates the byte counts after a package's size changed from `before`.
     pub fn resized(&mut self, package: &Package, before: u64) {
         let after = package.bytes();
         let queue_index = self.of_queue_mut(package.queue);
@@ -367,7 +364,7 @@ impl Index {
         }
     }
 
-    /// Arms the timers of a queue: of its oldest finished package and tombstone, and of its own end.
+    /// Arms a queue's rate limit, retention, tombstone and idle timers.
     pub fn arm_queue(&mut self, state: &State, number: QueueNo) {
         let queue = state.queues.at(number);
         let queue_index = &mut self.by_queue[number as usize];
@@ -416,7 +413,7 @@ impl Index {
     }
 }
 
-/// What stands at this place of a list that grows as far as it must.
+/// Returns an element, growing the list if needed.
 #[inline]
 fn reach<T: Default>(list: &mut Vec<T>, place: usize) -> &mut T {
     #[cold]
@@ -438,7 +435,7 @@ pub fn rearm<At: Ord, T: Copy + Ord>(timers: &mut BTreeSet<(At, T)>, timer: T, b
     timers.extend(after.map(|after| (after, timer)));
 }
 
-/// The running counts: what a recount must give.
+/// The incrementally maintained counts, which a recount must match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counts {
     bytes: u64,

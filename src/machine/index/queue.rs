@@ -1,4 +1,4 @@
-//! What is computed of one queue: its orders, its kinds and its counts.
+//! The index of one queue: its orders, kinds and counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::tables::ids::Ids;
 use crate::tables::ordered::Ordered;
 use crate::tables::ready::{Head, Ready};
 
-/// Two ready orders: packages, and packages under suspicion.
+/// The ready orders of ordinary packages, and of those suspected of crashing workers.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Lane {
     pub plain: Ready,
@@ -33,40 +33,40 @@ impl Lane {
     }
 }
 
-/// A kind that is known in a queue.
+/// A package kind that is present in a queue.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Kind {
     /// Packages of this kind in the queue, in any state.
     pub packages: u64,
-    /// Kept while kinds stand apart; see [`QueueIndex::lane`].
+    /// Maintained only while `has_kind_lanes` is set. See [`QueueIndex::lane`].
     pub(crate) lane: Lane,
-    /// What those without options share.
+    /// Shared by the packages without options.
     pub profile: Arc<Profile>,
 }
 
 /// A queue's orders and counts.
 #[derive(Clone, Debug, Default)]
 pub struct QueueIndex {
-    /// Of packages and tombstones.
+    /// The ids of packages and tombstones.
     pub ids: Ids,
-    /// Every package, in the order of submit.
+    /// Every package, in submit order.
     pub by_seq: Ordered,
     pub all: Lane,
     pub kinds: BTreeMap<Arc<str>, Kind>,
-    /// Each kind has a lane of its own: so from when there are packages of two kinds until there is none at all.
+    /// Whether each kind has its own lane. This holds from when a second kind appears until the queue is empty.
     pub(crate) has_kind_lanes: bool,
-    /// What leaves by age, count and bytes, first to go first.
+    /// Packages subject to retention by age, count and bytes, in removal order.
     pub finished: Ordered,
     pub finished_bytes: u64,
     /// DEAD and not moved.
     pub dead: Ordered,
-    /// Finished packages that are still there, by the number of their state.
+    /// The number of retained finished packages, indexed by state.
     pub kept: [u64; 8],
     pub scheduled: u64,
     pub ready: u64,
     pub leased: u64,
     pub bytes: u64,
-    /// In order. Each grant goes through them.
+    /// The subscriptions to this queue, sorted. Each grant scans them.
     pub classes: Vec<ClassNo>,
     pub sessions: u64,
     /// Large results among the inputs of its packages, with the number of inputs that have each.
@@ -81,13 +81,13 @@ pub struct QueueIndex {
     pub finished_timer: Option<Ticks>,
     pub tombstone_timer: Option<Ticks>,
     pub idle_timer: Option<Ticks>,
-    /// Some alert minds its depth or age.
+    /// An alert monitors its depth or age.
     pub watched: bool,
-    /// It stands among those that changed.
+    /// It is in `Index::touched`.
     pub touched: bool,
     /// Groups with unfinished or DEAD packages. Nothing may depend on their order.
     pub groups: hashbrown::HashMap<Arc<str>, Group, foldhash::fast::RandomState>,
-    /// The READY packages of all groups, in the order of submit.
+    /// The READY packages of all groups, in submit order.
     pub grouped: Ordered,
     /// Unfinished packages, by unique key and sequence.
     pub unique: BTreeMap<(Arc<str>, u64), Slot>,
@@ -137,7 +137,7 @@ impl QueueIndex {
         if self.limited { 0 } else { self.ready - self.grouped.len() as u64 }
     }
 
-    /// What keeps a sealed queue from its end.
+    /// The number of unfinished packages, which keep a sealed queue from ending.
     pub fn live(&self) -> u64 {
         self.scheduled + self.ready + self.leased
     }
@@ -147,7 +147,7 @@ impl QueueIndex {
         self.live() + self.dead.len() as u64
     }
 
-    /// Its counts change, which some alert may want to know: then its `number` is among the `touched`.
+    /// Adds the queue to `touched` if an alert monitors it. Called when its counts change.
     #[inline]
     pub(crate) fn touch(&mut self, number: QueueNo, touched: &mut Vec<QueueNo>) {
         if self.watched && !self.touched {
@@ -165,15 +165,15 @@ impl QueueIndex {
         }
     }
 
-    /// What is ready of one of its kinds. Most queues know only one: what is ready of that is all that is.
+    /// The ready packages of one kind. Most queues have a single kind, and use `all` for it.
     pub fn lane<'a>(&'a self, kind: &'a Kind) -> &'a Lane {
         if self.has_kind_lanes { &kind.lane } else { &self.all }
     }
 
-    /// Enters the first package of a kind.
+    /// Registers a kind, for its first package.
     pub(crate) fn add_kind(&mut self, profile: Arc<Profile>) {
         if !self.has_kind_lanes {
-            // At most one, which was alone until now: to copy all at once costs less than a second lane would have by now.
+            // There is at most one kind so far. Copying its lane once is cheaper than having maintained two.
             self.kinds.values_mut().for_each(|kind| kind.lane = self.all.clone());
         }
         self.has_kind_lanes = !self.kinds.is_empty();

@@ -1,4 +1,4 @@
-//! What is computed for groups, unique keys, schedules, batches and attribute TTLs.
+//! The indexes of groups, unique keys, shared results, schedules, batches and attribute TTLs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,25 +39,29 @@ fn count<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K, present: bool) -> u64 {
 }
 
 impl Index {
-    /// Enters a package, in its current state, into its group and under its unique key, or takes it out.
+    /// Adds a package in its current state to the group and unique key indexes, or removes it.
     #[inline(never)]
-    pub(crate) fn relate(&mut self, slot: Slot, package: &Package, enters: bool) {
+    pub(crate) fn relate(&mut self, slot: Slot, package: &Package, present: bool) {
         let queue_index = &mut self.by_queue[package.queue as usize];
         if let Some(key) = package.body.unique_key().filter(|_| !package.phase.is_finished()) {
-            toggle(&mut queue_index.unique, (key.clone(), package.seq), slot, enters);
+            toggle(&mut queue_index.unique, (key.clone(), package.seq), slot, present);
         }
         let Some(key) = package.body.group().filter(|_| !package.is_removable()) else { return };
         let group = queue_index.groups.entry(key.clone()).or_default();
-        group.set(slot, package, enters);
+        group.set(slot, package, present);
         if package.phase == Phase::Ready {
-            if enters { queue_index.grouped.insert(package.seq, slot) } else { queue_index.grouped.remove(package.seq) }
+            if present {
+                queue_index.grouped.insert(package.seq, slot)
+            } else {
+                queue_index.grouped.remove(package.seq)
+            }
         }
         if !std::mem::replace(&mut group.dirty, true) {
             self.dirty.push_back((package.queue, key.clone()));
         }
     }
 
-    /// Has the group's next package determined again, if the group has packages.
+    /// Marks the group's next package for recomputation, if the group has packages.
     pub fn mark_group_dirty(&mut self, queue: QueueNo, key: &Arc<str>) {
         if let Some(group) = self.by_queue[queue as usize].groups.get_mut(key)
             && !std::mem::replace(&mut group.dirty, true)
@@ -66,7 +70,7 @@ impl Index {
         }
     }
 
-    /// Completes a rebuild. Stored groups are settled.
+    /// Completes a rebuild. Groups in a snapshot are never dirty.
     pub(crate) fn add_scheduling(&mut self, state: &State) {
         for (queue, key) in std::mem::take(&mut self.dirty) {
             self.by_queue[queue as usize].groups.entry(key).and_modify(|group| group.dirty = false);
@@ -103,8 +107,8 @@ impl Index {
         }
     }
 
-    /// Counts a package that becomes unfinished or finishes, if a schedule created it. Its label and the start of its id show that
-    /// after a redrive or a restore too.
+    /// Counts a package that becomes unfinished or finishes, if a schedule created it. Its label and the start of its
+    /// id show that after a redrive or a restore too.
     #[inline(always)]
     pub fn count_schedule_run(&mut self, package: &Package, present: bool) {
         if let Some(name) = label(&package.body, SCHEDULE)

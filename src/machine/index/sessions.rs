@@ -1,4 +1,4 @@
-//! What is computed of sessions: the leases that each holds, and whose turn it is among those with one subscription.
+//! The index of sessions: the leases of each, and which session of a subscription is served next.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,19 +18,19 @@ pub type ClassNo = u32;
 /// What a session holds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SessionIndex {
-    /// By fence. The oldest are in hand, prefetch lies beyond.
+    /// By fence. The oldest are running, and the rest are prefetched.
     pub leases: Ordered,
     pub bytes: u64,
     pub suspects: u32,
     pub running: usize,
-    /// When its timer rings: not after the first lease in hand ends.
+    /// When its timer fires: no later than the end of its earliest running lease.
     pub alarm: Option<Ticks>,
-    /// What changes tell of the session.
+    /// The session's identity in change events.
     names: Option<Arc<Holder>>,
     pub class: ClassNo,
-    /// Its place among those with credit, while it has some.
+    /// Its rank among the sessions with credit, if it has any.
     pub place: Option<Place>,
-    /// It stands there among those that hold no suspect.
+    /// Whether `place` is in [`Class::without_suspect`].
     pub without_suspect: bool,
     /// It subscribes to a rate-limited queue. It gets no prefetch, which could later start all at once.
     pub limited: bool,
@@ -53,14 +53,14 @@ pub struct Place {
 /// Queues by number and kinds by name; no kinds: all.
 pub type ClassKey = (Vec<QueueNo>, Vec<Arc<str>>);
 
-/// Sessions with one subscription.
+/// Sessions with the same subscription.
 #[derive(Clone, Debug, Default)]
 pub struct Class {
     pub key: ClassKey,
     pub sessions: u32,
-    /// With credit, and no suspect among what they hold: they may take one.
+    /// Sessions with credit that hold no suspect package, and so may take one.
     pub without_suspect: BTreeSet<Place>,
-    /// With credit, and a suspect.
+    /// Sessions with credit that hold a suspect package.
     pub with_suspect: BTreeSet<Place>,
 }
 
@@ -73,7 +73,7 @@ impl Class {
         if without_suspect { &mut self.without_suspect } else { &mut self.with_suspect }
     }
 
-    /// Who is next to get something; a suspect, if it is one.
+    /// The session that gets the next package, given whether that package is a `suspect`.
     #[inline(always)]
     pub fn next(&self, suspect: bool) -> Option<&Place> {
         match (self.without_suspect.first(), self.with_suspect.first().filter(|_| !suspect)) {
@@ -84,7 +84,7 @@ impl Class {
 }
 
 impl Index {
-    /// The subscriptions that take from the queue.
+    /// The subscriptions that include the queue.
     pub fn classes_of(&self, queue: QueueNo) -> impl Iterator<Item = &Class> {
         self.of_queue(queue).classes.iter().map(move |class| &self.classes[*class as usize])
     }
@@ -98,12 +98,12 @@ impl Index {
         reach(&mut self.by_session, session as usize)
     }
 
-    /// What changes tell of a session, if there is one.
+    /// The session's identity in change events.
     pub fn holder(&self, session: SessionNo) -> Option<&Arc<Holder>> {
         self.by_session.get(session as usize)?.names.as_ref()
     }
 
-    /// Enters a lease into its session's hold.
+    /// Adds a lease to its session.
     #[inline(always)]
     pub fn add_lease(&mut self, slot: Slot, package: &Package) {
         let session_index = self.of_session_mut(package.session);
@@ -118,7 +118,7 @@ impl Index {
         }
     }
 
-    /// A lease in the session's hand ends then.
+    /// Makes the session's lease timer fire no later than `due`.
     pub fn arm_lease_timer(&mut self, number: SessionNo, due: Ticks) {
         let alarm = &mut self.of_session_mut(number).alarm;
         if alarm.is_none_or(|alarm| due < alarm) {
@@ -127,13 +127,13 @@ impl Index {
         }
     }
 
-    /// The session is gone, and all that it held.
+    /// Clears the index and timer of a closed session.
     pub fn forget_session(&mut self, number: SessionNo) {
         let SessionIndex { alarm, .. } = std::mem::take(self.of_session_mut(number));
         rearm(&mut self.timers, Timer::Lease(number), alarm, None);
     }
 
-    /// Takes a lease out of its session's hold; answers what is left.
+    /// Removes a lease from its session, and returns the session's index.
     #[inline(always)]
     pub fn remove_lease(&mut self, package: &Package) -> &SessionIndex {
         let session_index = &mut self.by_session[package.session as usize];
@@ -154,7 +154,7 @@ impl Index {
         let class = match self.class_by_key.get(&key) {
             Some(class) => *class,
             None => {
-                // The number orders nothing, so any free one will do.
+                // Class numbers affect no ordering, so any free one will do.
                 let free = self.classes.iter().position(|class| class.sessions == 0);
                 let class = free.unwrap_or(self.classes.len());
                 if free.is_none() {
@@ -206,7 +206,7 @@ impl Index {
         }
     }
 
-    /// Takes the session from among those with credit.
+    /// Removes the session from those with credit.
     fn withdraw(&mut self, number: SessionNo) {
         let session_index = self.of_session_mut(number);
         let (place, without_suspect, class) =
@@ -216,11 +216,11 @@ impl Index {
         }
     }
 
-    /// Puts the session where its credit says, after anything about it changed. `leader_index`: that of the state.
+    /// Re-ranks a session by its credit. Call it after any change to the session, with the state's `leader_index`.
     #[inline(always)]
     pub fn refresh(&mut self, leader_index: u64, number: SessionNo, session: &Session) {
         let session_index = &mut self.by_session[number as usize];
-        // Withheld credit counts as used, or what was just taken back would return to the same hands.
+        // Withheld credit counts as used, or reclaimed packages would return to the same session.
         let used = (session_index.leases.len() as u32).saturating_add(session.withheld);
         let has_credit = session.is_attached(leader_index)
             && !session.draining
@@ -256,7 +256,7 @@ impl Index {
         }
     }
 
-    /// A new leader: whoever was attached is not any more.
+    /// Detaches every session after a leader change.
     pub fn detach_all(&mut self) {
         for class in &mut self.classes {
             let (without_suspect, with_suspect) =

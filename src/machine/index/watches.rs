@@ -11,19 +11,19 @@ use crate::model::alert::{Alert, Event, watched};
 use crate::model::state::State;
 
 const EVENTS: usize = 6;
-/// Packages of each priority among which the oldest of a queue is looked for. Fixed.
-const LOOKS: usize = 1_000;
+/// How many packages per priority are scanned for a queue's oldest. Part of the machine version.
+const MAX_SCANNED: usize = 1_000;
 
-/// Who wants to hear of what, and the timers of those who wait. Part of the index.
+/// Alerts by event, with their timers.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Watches {
     /// Alerts by number, which is the revision of their creation.
     names: BTreeMap<u64, QueueName>,
-    /// Alerts by event, then by the queue that they mean; empty: any.
+    /// Alerts by event, then by monitored queue. An empty name means any queue.
     rules: [BTreeMap<String, BTreeSet<QueueName>>; EVENTS],
-    /// When they may fire again, of those that have something to tell.
+    /// When each alert with a pending notification may fire again.
     pub(crate) pauses: BTreeMap<u64, Ticks>,
-    /// When their queue's oldest package will have waited for too long.
+    /// When each age alert will cross its threshold.
     pub(crate) ages: BTreeMap<u64, Wall>,
 }
 
@@ -57,7 +57,7 @@ impl Watches {
         self.rules[event as usize].get(queue).into_iter().flatten()
     }
 
-    /// The queue's depth or age matters to some alert.
+    /// Whether an alert monitors the queue's depth or age.
     pub fn watches(&self, queue: &str) -> bool {
         [Event::QueueDepth, Event::QueueAge].iter().any(|event| self.rules[*event as usize].contains_key(queue))
     }
@@ -68,7 +68,7 @@ impl Watches {
 }
 
 impl Index {
-    /// Enters all alerts; queues and packages are there.
+    /// Indexes all alerts. Queues and packages must be indexed first.
     pub(crate) fn watch_all(&mut self, state: &State) {
         for (name, alert) in &state.alerts {
             self.watches.insert(name, alert);
@@ -92,7 +92,7 @@ impl Index {
         rearm(&mut self.timers, Timer::Alert(number), before, due);
     }
 
-    /// While it is not raised, time alone may raise it.
+    /// Arms the timer that raises an age alert, unless it is already raised.
     pub(crate) fn arm_age(&mut self, state: &State, alert: &Alert) {
         let Some(When::QueueAge(when)) = &alert.stored.when else { return };
         let oldest = self.ready_since(state, &when.queue).filter(|_| !alert.raised);
@@ -111,18 +111,18 @@ impl Index {
         rearm(&mut self.alarms, Alarm::Age(number), age, None);
     }
 
-    /// Since when the queue's oldest ready package could have been worked on. That need not be the first in line: one
-    /// that was to wait may have become ready after others that were submitted later.
+    /// When the queue's oldest ready package became available. It need not be first in the queue: a delayed package can
+    /// become ready after others that were submitted later.
     pub(crate) fn ready_since(&self, state: &State, queue: &str) -> Option<Wall> {
         let queue_index = self.of_queue(*self.queue_by_name.get(queue)?);
         let mut oldest: Option<Wall> = None;
         for level in
             queue_index.all.plain.levels().iter().chain(queue_index.all.suspects.levels()).chain([&queue_index.grouped])
         {
-            for slot in level.slots().take(LOOKS) {
+            for slot in level.slots().take(MAX_SCANNED) {
                 let body = &state.packages.at(slot).body;
                 if oldest.is_some_and(|oldest| body.create() >= oldest) {
-                    // So is what came after it, but for what was redriven.
+                    // All later packages are newer too, except redriven ones.
                     break;
                 }
                 let since = body.create().max(body.not_before().unwrap_or_default());

@@ -44,13 +44,13 @@ impl Machine {
         if self.state.version >= version::FULL_ACCOUNTING { overhead } else { 0 }
     }
 
-    /// The same without finished packages, which are removed to make room.
+    /// Like [`Self::memory_used`], without finished packages, which can be evicted.
     #[inline]
     pub(crate) fn memory_needed(&self) -> u64 {
         self.memory_used() - self.index.finished_bytes - self.counted(self.index.finished_overhead)
     }
 
-    /// How much counts against the memory budget of a package of `bytes` with a payload of this length.
+    /// The part of a package's `bytes` that counts against the memory budget, given its payload length.
     #[inline(always)]
     pub(crate) fn memory_cost(&self, bytes: u64, payload_len: usize) -> u64 {
         let can_move = self.has_payload_files() && payload_len > limits::INLINE_PAYLOAD_BYTES;
@@ -89,7 +89,8 @@ impl Machine {
         if self.exceeds_headroom(self.memory_needed()) { SHORT_FAILURE_BYTES } else { limits::MAX_MESSAGE_BYTES }
     }
 
-    /// Refusing a checkpoint delays work that would free memory, so the limit is half of a node's memory and not the budget.
+    /// Refusing a checkpoint delays work that would free memory, so the limit is half of a node's memory and not the
+    /// budget.
     pub(crate) fn checkpoint_fits(&self, package: &Package, len: usize) -> bool {
         self.state.version < version::FULL_ACCOUNTING
             || len <= package.carried().map_or(0, |carried| carried.checkpoint.len()).max(SMALL_CHECKPOINT_BYTES)
@@ -146,7 +147,7 @@ impl Machine {
         package.bytes() - shared.map(|result| result.0.len() as u64).sum::<u64>()
     }
 
-    /// The same for the memory budget.
+    /// The memory budget that removing a package is certain to free.
     pub(crate) fn memory_of(&self, package: &Package) -> u64 {
         self.memory_cost(self.unshared_bytes(package), package.body.payload_len()) + self.counted(overhead::of(package))
     }

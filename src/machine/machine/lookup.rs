@@ -11,7 +11,7 @@ use crate::tables::ids::{HashedId, IdTarget};
 use crate::tables::tombstones::Tombstone;
 
 impl Machine {
-    /// What the package with this id holds, or the last one that had it.
+    /// The content hash of the package with this id, or of its latest tombstone.
     #[inline(always)]
     pub(crate) fn content_hash_of(&self, queue: QueueNo, named: &HashedId) -> Option<u64> {
         if self.index.of_queue(queue).ids.may_have(named.hash) { self.find_content_hash(queue, named) } else { None }
@@ -25,25 +25,25 @@ impl Machine {
     /// The package with this id.
     pub(crate) fn find(&self, queue: QueueNo, named: &HashedId) -> Option<Slot> {
         let packages = &self.state.packages;
-        let is_it = |known| matches!(known, IdTarget::Package(slot) if *packages.at(slot).body.id() == named.id);
-        match self.index.of_queue(queue).ids.find(named.hash, is_it)? {
+        let is_match = |target| matches!(target, IdTarget::Package(slot) if *packages.at(slot).body.id() == named.id);
+        match self.index.of_queue(queue).ids.find(named.hash, is_match)? {
             IdTarget::Package(slot) => Some(slot),
             IdTarget::Tombstone(_) => None,
         }
     }
 
-    /// What is left of a package with this id; of the last one, if a redrive brought another.
+    /// The latest unexpired tombstone for this id. A redrive can lead to several.
     pub(crate) fn find_tombstone(&self, queue: QueueNo, named: &HashedId) -> Option<Tombstone> {
         self.find_tombstone_until(queue, named, self.state.ticks.plus(1))
     }
 
-    /// The same among the tombstones whose dedup window ends at `until` or later.
+    /// The latest tombstone for this id whose dedup window ends at `until` or later.
     pub(crate) fn find_tombstone_until(&self, queue: QueueNo, named: &HashedId, until: Ticks) -> Option<Tombstone> {
         let tombstones = &self.state.queues.at(queue).tombstones;
         let lasts = |tombstone: Tombstone| tombstone.id_hash == named.hash && tombstone.until >= until;
         let mut last: Option<u64> = None;
-        self.index.of_queue(queue).ids.find(named.hash, |known| {
-            if let IdTarget::Tombstone(low) = known {
+        self.index.of_queue(queue).ids.find(named.hash, |target| {
+            if let IdTarget::Tombstone(low) = target {
                 let position = tombstones.position(low);
                 last = last.max(tombstones.get(position).is_some_and(lasts).then_some(position));
             }
@@ -64,7 +64,7 @@ impl Machine {
         found.ok_or_else(|| Reject::SessionNotFound { session: id.to_owned() })
     }
 
-    /// Who speaks on the session's stream, for effects.
+    /// The session id and epoch that effects are addressed to.
     pub(crate) fn address(&self, number: SessionNo) -> (Arc<str>, Epoch) {
         let session = self.state.sessions.at(number);
         (session.id.clone(), session.epoch)

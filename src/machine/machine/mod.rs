@@ -17,10 +17,9 @@ use crate::model::payload::FanOut;
 use crate::model::state::State;
 use crate::model::{QueueNo, SessionNo, Slot, version};
 
-/// Where in the log a batch stands.
+/// The position of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Meta {
-    /// The log index.
     pub index: u64,
     /// The term of the leader that wrote it.
     pub term: u64,
@@ -31,41 +30,41 @@ pub struct Machine {
     pub(crate) state: State,
     pub(crate) index: Index,
     pub(crate) pending: Pending,
-    /// The highest machine version that this program applies. No part of the state.
+    /// The highest machine version that this binary applies. Not replicated.
     pub(crate) knows: u32,
-    /// Somebody will deliver what is granted. No part of the state.
+    /// Whether to emit `Deliver` effects. Not replicated.
     pub(crate) delivers: bool,
-    /// Somebody hears what is published. No part of the state.
+    /// Whether to emit publications. Not replicated.
     pub(crate) listens: bool,
-    /// How many queues got what was published last: the next mostly goes to as many. No part of the state.
+    /// How many queues the last publish reached, as a capacity hint for the next. Not replicated.
     pub(crate) last_fan_out: usize,
 }
 
-/// What the batch under way gathers. Empty between batches.
+/// Output and deferred work of the current log entry. Empty between entries.
 #[derive(Default)]
 pub(crate) struct Pending {
     pub effects: Vec<Effect>,
     pub changes: ChangeList,
     pub attributes: Vec<AttributeChange>,
     pub publications: Vec<Publication>,
-    /// New packages whose time is over, of the command under way.
+    /// Packages added by the current command that have already expired.
     pub overdue: Vec<Slot>,
-    /// Queues whose last live package went: perhaps ended.
+    /// Queues that lost their last unfinished package, and so may have ended.
     pub emptied: Vec<QueueNo>,
-    /// Queues of which completions of the command under way ended packages, and sessions that held those.
+    /// The queues and sessions whose packages the current command completed.
     pub ended_in: BTreeSet<QueueNo>,
     pub ended_by: BTreeSet<SessionNo>,
-    /// Those queues, of the whole batch.
+    /// Like `ended_in`, for the whole log entry.
     pub worked: BTreeSet<QueueNo>,
-    /// What the last package got that ended with nothing rare of its own.
+    /// The `Extra` of the last package that finished without one of its own, kept for sharing.
     pub ending: Option<triomphe::Arc<Extra>>,
-    /// Packages changed by the command under way.
+    /// The number of packages that the current command changed.
     pub work: usize,
-    /// What happened that alerts want to hear of.
+    /// Events that alerts monitor.
     pub events: Tallies,
-    /// Queues, by name, that alerts watch and that came, went, or are old now.
+    /// The names of watched queues that were created or deleted, or reached an age threshold.
     pub looks: BTreeSet<String>,
-    /// Alerts that may have something to tell.
+    /// Alerts that may have a pending notification.
     pub alarmed: BTreeSet<QueueName>,
     /// The package whose children are being added.
     pub parent: Option<Slot>,
@@ -86,7 +85,7 @@ impl Default for Machine {
 }
 
 impl Machine {
-    /// The empty state, as every cluster begins.
+    /// The empty state of a new cluster.
     pub fn new() -> Self {
         Self::of(State::new())
     }
@@ -103,22 +102,22 @@ impl Machine {
         }
     }
 
-    /// The same for a program that applies versions up to `knows`.
+    /// Sets the highest machine version that this machine applies.
     pub fn knowing(self, knows: u32) -> Self {
         Self { knows, ..self }
     }
 
-    /// The version of the rules in force.
+    /// The active machine version.
     pub fn version(&self) -> u32 {
         self.state.version
     }
 
-    /// Without `Deliver` effects, for a node that would throw them away; or with them again.
+    /// Enables or disables `Deliver` effects. A node that would discard them turns them off.
     pub fn deliver(&mut self, delivers: bool) {
         self.delivers = delivers;
     }
 
-    /// Without [`Applied::publications`], where nobody hears them; or with them again.
+    /// Enables or disables [`Applied::publications`](crate::Applied::publications), which only subscribers need.
     pub fn listen(&mut self, listens: bool) {
         self.listens = listens;
     }

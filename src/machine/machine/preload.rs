@@ -1,8 +1,7 @@
-//! Reading ahead: what a command with many packages will touch is asked for before its turn.
+//! CPU prefetching for commands that touch many packages.
 //!
-//! With many packages, each step of each is a wait for memory. A long row of one queue asks a few packages ahead, so that the
-//! memory comes while those before are worked on. Short rows of many queues ask for all at once: their waits at least overlap.
-//! Nothing here changes or decides anything.
+//! In a large state, every access is a cache miss. A long run in one queue prefetches a few packages ahead. Short runs
+//! in many queues prefetch everything at once, so that the misses overlap. Nothing here affects behaviour.
 
 use wharf_base::types::fetch::fetch_line;
 
@@ -12,55 +11,56 @@ use crate::model::package::Package;
 use crate::model::{QueueNo, SessionNo, Slot};
 use crate::tables::ordered::Ordered;
 
-/// So many packages are worked on while one wait for memory passes.
+/// The number of packages that are processed in the time of one cache miss.
 const LEAD: usize = 4;
-/// Ids that are asked for together, and as many ahead.
+/// The number of ids that are prefetched together, and the prefetch distance.
 const IDS_AT_ONCE: usize = 8;
-/// Packages that are asked for together: so few that nothing of them has left the caches when the last one has its turn.
+/// The number of packages that are prefetched together: few enough to stay cached until they are used.
 const AT_ONCE: usize = 64;
-/// A row is long from so many on.
-const MANY: usize = 16;
-/// Of a long row so many are listed at a time.
+/// The minimum length of a long run.
+const LONG_RUN: usize = 16;
+/// How many slots of a long run are listed at a time.
 const LISTED: usize = 512;
 
-/// The packages that will probably be worked on next, in their order.
+/// The packages that will probably be processed next, in order.
 #[derive(Default)]
 pub(crate) struct Lookahead {
-    /// Those that are asked for one after the other.
+    /// The slots to prefetch, one per turn.
     slots: Vec<Slot>,
-    /// They are to be removed.
-    leave: bool,
+    /// Whether the packages will be removed.
+    will_remove: bool,
     turn: usize,
-    /// For so many turns this holds.
+    /// The number of turns that this lookahead covers.
     turns: usize,
 }
 
 impl Lookahead {
-    /// Nothing is to be asked for during so many turns.
+    /// Prefetches nothing for this many turns.
     fn nothing(turns: usize) -> Self {
         Self { turns, ..Self::default() }
     }
 
-    /// It is time to look what comes next.
+    /// Whether a new lookahead is needed.
     pub fn is_over(&self) -> bool {
         self.turn >= self.turns
     }
 }
 
 impl Machine {
-    /// Asks for the first of a row, which are not behind anybody.
-    fn preload_row(&self, slots: Vec<Slot>, leave: bool) -> Lookahead {
+    /// Starts a run by prefetching its first slots.
+    fn preload_run(&self, slots: Vec<Slot>, will_remove: bool) -> Lookahead {
         slots.iter().take(2 * LEAD).for_each(|slot| self.state.packages.fetch(*slot));
-        Lookahead { turns: slots.len(), slots, leave, turn: 0 }
+        Lookahead { turns: slots.len(), slots, will_remove, turn: 0 }
     }
 
-    /// Before each of them. A slot tells where its body is, which is asked for when the slot has come.
+    /// Call before each package. Slots are prefetched further ahead than bodies, because a slot holds its body's
+    /// address.
     #[inline(always)]
     pub(crate) fn preload_next(&self, lookahead: &mut Lookahead) {
         let packages = &self.state.packages;
         if let Some(&slot) = lookahead.slots.get(lookahead.turn + LEAD) {
             packages.get(slot).into_iter().for_each(fetch_parts);
-            if lookahead.leave {
+            if lookahead.will_remove {
                 self.index.id_entries.fetch(slot);
             }
             lookahead.slots.get(lookahead.turn + 2 * LEAD).inspect(|slot| packages.fetch(**slot));
@@ -68,50 +68,50 @@ impl Machine {
         lookahead.turn += 1;
     }
 
-    /// What these completions will touch; and what has to go for them, if they are of many queues.
+    /// Prefetches the packages of these completions and, unless they form a long run, those that they will evict.
     pub(crate) fn preload_completions(&self, holder: Option<SessionNo>, all: &[WrittenCompletion<'_>]) -> Lookahead {
         let (Some(holder), [first, .., last]) = (holder, all) else { return Lookahead::default() };
         let leases = &self.index.of_session(holder).leases;
-        // Rows name a queue once, for as long as it is the same.
-        let is_row = all.len() >= MANY && std::ptr::eq(first.queue, last.queue);
+        // Consecutive rows of one queue share the same string.
+        let is_long_run = all.len() >= LONG_RUN && std::ptr::eq(first.queue, last.queue);
         let mut slots = Vec::new();
-        // Mostly they end in the order in which they were granted.
+        // Leases usually complete in grant order.
         if leases.nth(all.len() - 1) == leases.get(last.fence) {
             leases.list(all.len(), &mut slots);
         } else {
             slots.extend(all.iter().filter_map(|one| leases.get(one.fence)));
         }
-        if is_row {
-            return self.preload_row(slots, false);
+        if is_long_run {
+            return self.preload_run(slots, false);
         }
         self.preload_all(&slots);
         let mut queues: Vec<QueueNo> = slots.iter().map(|slot| self.state.packages.at(*slot).queue).collect();
         queues.sort_unstable();
-        for same in queues.chunk_by(|one, other| one == other).filter(|same| same.len() < MANY) {
+        for same in queues.chunk_by(|one, other| one == other).filter(|same| same.len() < LONG_RUN) {
             self.preload_finished(same[0], same.len());
         }
         Lookahead::default()
     }
 
-    /// Before each of these packages is submitted into this queue. Among millions of ids even to ask waits, for the page tables:
-    /// several at once wait together.
+    /// Call before submitting each package. With millions of ids, even a prefetch stalls on a TLB miss, so several are
+    /// issued together.
     #[inline(always)]
     pub(crate) fn preload_submit(&self, queue: QueueNo, packages: &[WrittenPackage<'_>], turn: usize) {
         if turn.is_multiple_of(IDS_AT_ONCE) {
-            let (ids, asked) = (&self.index.of_queue(queue).ids, if turn == 0 { 0 } else { turn + IDS_AT_ONCE });
-            packages.iter().take(turn + 2 * IDS_AT_ONCE).skip(asked).for_each(|new| ids.fetch(new.named.hash));
+            let (ids, prefetched) = (&self.index.of_queue(queue).ids, if turn == 0 { 0 } else { turn + IDS_AT_ONCE });
+            packages.iter().take(turn + 2 * IDS_AT_ONCE).skip(prefetched).for_each(|new| ids.fetch(new.named.hash));
         }
     }
 
-    /// What removing a tombstone will touch that stands a little behind this one.
+    /// Prefetches the id entry of a tombstone shortly after `position`, ahead of its removal.
     pub(crate) fn preload_tombstone(&self, queue: QueueNo, position: u64) {
-        if let Some(later) = self.state.queues.at(queue).tombstones.id_hash(position + MANY as u64) {
+        if let Some(later) = self.state.queues.at(queue).tombstones.id_hash(position + LONG_RUN as u64) {
             self.index.of_queue(queue).ids.fetch(later);
         }
     }
 
-    /// What leasing the next of about `count` packages will touch: the same number of each queue that has some. `count` is left
-    /// with the rest.
+    /// Prefetches for the next of about `count` grants, evenly across the candidate queues, and subtracts them from
+    /// `count`.
     pub(crate) fn preload_ready(&self, count: &mut usize) -> Lookahead {
         let queues = self.index.candidates.len().max(1);
         let each = (*count).min(if queues == 1 { LISTED } else { AT_ONCE.max(2 * queues) }) / queues;
@@ -126,22 +126,22 @@ impl Machine {
             .for_each(|queue| self.index.of_queue(queue).all.plain.list(each, &mut slots));
         *count = count.saturating_sub(slots.len().max(1));
         if queues == 1 {
-            return self.preload_row(slots, false);
+            return self.preload_run(slots, false);
         }
         self.preload_all(&slots);
         Lookahead::nothing(slots.len())
     }
 
-    /// What removing the next finished packages will touch, where many have to go: looked at with the completions, most of it
-    /// would have left the caches again.
+    /// Prefetches for the removal of many finished packages. If that were done with the completions, most would have
+    /// left the cache again.
     pub(crate) fn preload_trim(&self, queue: QueueNo) -> Lookahead {
         let finished = &self.index.of_queue(queue).finished;
         let keeps = self.state.queues.at(queue).settings.keep_finished_count;
-        let going = (finished.len() as u64).saturating_sub(keeps).min(LISTED as u64) as usize;
-        if going < MANY { Lookahead::nothing(going) } else { self.preload_row(first(finished, going), true) }
+        let excess = (finished.len() as u64).saturating_sub(keeps).min(LISTED as u64) as usize;
+        if excess < LONG_RUN { Lookahead::nothing(excess) } else { self.preload_run(first(finished, excess), true) }
     }
 
-    /// The oldest finished packages of a queue that keeps as many as it may.
+    /// Prefetches the oldest finished packages of a queue at its retention limit.
     fn preload_finished(&self, queue: QueueNo, count: usize) {
         let queue_index = self.index.of_queue(queue);
         let full =
@@ -160,7 +160,7 @@ impl Machine {
     }
 }
 
-/// What it has beside its slot.
+/// Prefetches a package's heap allocations.
 #[inline(always)]
 fn fetch_parts(package: &Package) {
     package.body.fetch();
@@ -169,7 +169,6 @@ fn fetch_parts(package: &Package) {
     }
 }
 
-/// The first so many.
 fn first(all: &Ordered, count: usize) -> Vec<Slot> {
     let mut slots = Vec::new();
     all.list(count, &mut slots);

@@ -1,4 +1,4 @@
-//! Stored alerts, and the notifications that they owe.
+//! Stored alerts and their pending notifications.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,40 +10,39 @@ use crate::model::settings::Settings;
 use crate::model::state::State;
 use crate::model::truncate;
 
-/// A rule that turns what happens into packages.
+/// A rule that turns events into packages.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Alert {
-    /// As it was created, names in canonical form.
+    /// The definition, with names in canonical form.
     pub stored: internal::Alert,
-    /// Of its creation; no other alert ever has it.
+    /// The creation revision, which uniquely identifies the alert.
     pub revision: Revision,
     /// How often it fired.
     pub fired: u64,
     pub last: Option<Wall>,
-    /// It does not fire before.
+    /// The earliest time at which it may fire again.
     pub next: Ticks,
     /// Its queue is past the threshold.
     pub raised: bool,
-    /// What was told to be past its threshold, or to stand, and not yet to be over.
+    /// The queues or node alarms that were reported as raised, and not yet as cleared.
     pub notified: BTreeSet<String>,
-    /// Events that are not told yet, and the latest of them.
+    /// The number of unreported events. `latest` is the last of them.
     pub waiting: u64,
     pub latest: EventDetail,
 }
 
-/// One event.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EventDetail {
     pub queue: String,
-    /// Of the package or session; empty: none.
+    /// The package or session id, or empty.
     pub id: String,
     pub detail: String,
 }
 
-/// Where the packages wait whose webhooks are to be called; made with the first such alert.
+/// The queue of pending webhook calls. It is created with the first webhook alert.
 pub const WEBHOOKS: &str = "wharf/alerts";
 
-/// What an alert waits for.
+/// What triggers an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Event {
     PackageDied,
@@ -66,7 +65,7 @@ impl Event {
         }
     }
 
-    /// With the queue that is meant; empty: any.
+    /// A condition's event and queue. An empty name means any queue.
     pub fn of(when: &When) -> (Self, &str) {
         match when {
             When::PackageDied(when) => (Self::PackageDied, &when.queue),
@@ -79,26 +78,26 @@ impl Event {
     }
 }
 
-/// What an alert has to say.
+/// What an alert reports.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Notification {
-    /// So many events; the latest of them.
+    /// The number of events, and the latest one.
     Events(u64, EventDetail),
-    /// This crossed the threshold, or stands.
+    /// This queue crossed the threshold, or this node alarm became active.
     Raised(String),
-    /// And came back, or is over.
+    /// This queue or node alarm is back to normal.
     Cleared(String),
     Test,
 }
 
 impl State {
-    /// What the alert has not told yet.
+    /// The alert's next unsent notification.
     pub(crate) fn next_notification(&self, alert: &Alert) -> Option<Notification> {
-        let compared = |standing: &mut dyn Iterator<Item = &String>| {
-            let standing: BTreeSet<&String> = standing.collect();
-            let raised = standing.iter().find(|subject| !alert.notified.contains(**subject));
+        let compared = |active: &mut dyn Iterator<Item = &String>| {
+            let active: BTreeSet<&String> = active.collect();
+            let raised = active.iter().find(|subject| !alert.notified.contains(**subject));
             let raised = raised.map(|subject| Notification::Raised((*subject).clone()));
-            let cleared = || alert.notified.iter().find(|subject| !standing.contains(subject)).cloned();
+            let cleared = || alert.notified.iter().find(|subject| !active.contains(subject)).cloned();
             raised.or_else(|| cleared().map(Notification::Cleared))
         };
         match alert.stored.when.as_ref()? {
@@ -114,12 +113,12 @@ impl State {
     }
 }
 
-/// Is it in the list, or does the list mean everything?
+/// An empty list matches every name.
 pub(crate) fn list_matches(list: &[String], name: &str) -> bool {
     list.is_empty() || list.iter().any(|selected| selected == name)
 }
 
-/// The queue whose threshold it is about.
+/// The queue that a threshold alert monitors.
 pub(crate) fn watched(alert: &internal::Alert) -> Option<&str> {
     match alert.when.as_ref()? {
         When::QueueDepth(when) => Some(&when.queue),
@@ -128,7 +127,7 @@ pub(crate) fn watched(alert: &internal::Alert) -> Option<&str> {
     }
 }
 
-/// The queues where an alert's firings go.
+/// The queues that receive an alert's notifications.
 pub(crate) fn targets(alert: &internal::Alert) -> impl Iterator<Item = &str> {
     let webhooks = (!alert.webhook.is_empty()).then_some(WEBHOOKS);
     Some(alert.queue.as_str()).filter(|queue| !queue.is_empty()).into_iter().chain(webhooks)
@@ -140,10 +139,10 @@ pub const KIND: &str = "wharf.alert";
 pub const ALERT: &str = "wharf.alert";
 pub(crate) const EVENT: &str = "wharf.event";
 
-/// The session that calls webhooks, whoever leads: the next leader takes it up.
+/// The session that calls webhooks. Each new leader resumes it.
 pub const NOTIFIER: &str = "wharf-notifier";
 
-/// Settings of the queue of webhooks: a package is tried for about a day. Fixed.
+/// The webhook queue retries a call for about a day. Part of the machine version.
 pub(crate) fn webhook_settings() -> Settings {
     Settings {
         lease_ms: limits::WEBHOOK_LEASE_MS,
@@ -154,10 +153,10 @@ pub(crate) fn webhook_settings() -> Settings {
     }
 }
 
-/// Events of a batch that are alike: so many, and the latest.
+/// The count and the latest of each group of similar events in a log entry.
 pub(crate) type Tallies = BTreeMap<(Event, String, String), (u64, EventDetail)>;
 
-/// Cut, so that what nobody chose has a bound.
+/// Truncates an event's detail, which would otherwise be unbounded.
 pub fn detail(text: &str) -> String {
     truncate(text, limits::MAX_ALERT_DETAIL_BYTES).to_owned()
 }

@@ -13,8 +13,8 @@ use wharf_base::types::{PackageId, QueueName, Wall, limits};
 use crate::model::payload::{SharedPayload, StoredRef};
 use crate::model::scheduling::Relations;
 
-/// What a package's submitter set; shared by reference between state, views and deliveries. There are
-/// millions of them, so each is one allocation, and what many have in common stands apart.
+/// What a package's submitter set, shared by the state, views and deliveries. There are millions, so each is one
+/// allocation, and common fields are in a shared [`Profile`].
 #[derive(Clone)]
 pub struct PackageBody(ThinArc<BodyHead, u8>);
 
@@ -26,14 +26,13 @@ struct BodyHead {
     id: PackageId,
     create: Wall,
     priority: Option<u8>,
-    /// Of its payload, id and options: many ask for them.
+    /// The cached size of the payload, id and options.
     bytes: u32,
-    /// Set if the payload is not behind this head.
+    /// Set if the payload is not inline after this header.
     external: Option<External>,
 }
 
-/// What packages have in common: those of one queue and kind without options share theirs, and so do those that follow each
-/// other with the same.
+/// Fields shared by packages of one queue and kind: by all without options, and by consecutive ones with equal options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Profile {
     pub queue: QueueName,
@@ -41,7 +40,7 @@ pub struct Profile {
     pub options: BodyOptions,
 }
 
-/// What few submitters set.
+/// Rarely set options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BodyOptions {
     pub content_type: Box<str>,
@@ -49,7 +48,7 @@ pub struct BodyOptions {
     pub not_before: Option<Wall>,
     pub expire: Option<Wall>,
     pub max_attempts: Option<u32>,
-    /// Where to tell of its end, whatever that is.
+    /// The queue that receives the package's final state.
     pub reply_to: Option<QueueName>,
     /// Where its result goes: the name of a queue, or a subject.
     pub forward_to: Option<Box<str>>,
@@ -57,7 +56,7 @@ pub struct BodyOptions {
     pub relations: Option<Box<Relations>>,
 }
 
-/// What a label takes in memory besides its texts. Fixed.
+/// The memory cost of a label beyond its key and value. Part of the machine version.
 pub const LABEL_BYTES: usize = 32;
 
 impl PackageBody {
@@ -100,14 +99,14 @@ impl PackageBody {
         &self.0.header.header
     }
 
-    /// Asks for the memory of all but its payload, which is wanted soon.
+    /// Prefetches everything but the payload.
     #[inline]
     pub fn fetch(&self) {
-        // With the count of references before it, and the payload's length behind.
+        // Include the reference count before the header, and the payload length after it.
         fetch_bytes(self.0.heap_ptr().cast(), size_of::<(usize, BodyHead, usize)>());
     }
 
-    /// The same of its payload's beginning: what follows, the processor asks for by itself.
+    /// Prefetches the start of the payload. The hardware prefetcher does the rest.
     #[inline]
     pub fn fetch_payload(&self) {
         fetch_bytes(self.0.slice.as_ptr(), self.0.slice.len().min(512));
@@ -190,7 +189,7 @@ impl PackageBody {
         self.head().create
     }
 
-    /// What its submitter chose; none: the queue's default.
+    /// `None` means the queue's default.
     pub fn priority(&self) -> Option<u8> {
         self.head().priority
     }
@@ -245,7 +244,7 @@ impl PackageBody {
         &self.profile().options
     }
 
-    /// The payload for whoever sends it: not copied, the body lives as long.
+    /// Returns the payload without copying it. The result keeps the body alive.
     pub fn share_payload(&self) -> Bytes {
         struct Shared(PackageBody);
         impl AsRef<[u8]> for Shared {
@@ -256,7 +255,6 @@ impl PackageBody {
         if self.payload().is_empty() { Bytes::new() } else { Bytes::from_owner(Shared(self.clone())) }
     }
 
-    /// The same with another profile.
     pub fn with_profile(&self, profile: Profile) -> Self {
         self.copy(Arc::new(profile), self.id().clone(), self.create())
     }
@@ -269,7 +267,7 @@ impl PackageBody {
         }
     }
 
-    /// The same with this payload in memory.
+    /// A copy with this payload in memory.
     pub fn with_payload(&self, payload: &[u8]) -> Self {
         let BodyHead { profile, id, create, priority, bytes, .. } = self.head();
         let bytes = (*bytes as usize - self.payload_len() + payload.len()) as u32;
@@ -277,14 +275,13 @@ impl PackageBody {
         Self(ThinArc::from_header_and_slice(BodyHead { profile, id, create, priority, bytes, external: None }, payload))
     }
 
-    /// The same without its payload.
     pub fn without_payload(&self) -> Self {
         self.with_payload(&[])
     }
 }
 
 impl BodyOptions {
-    /// None is given.
+    /// Whether no option is set.
     pub fn is_empty(&self) -> bool {
         let Self { content_type, labels, not_before, expire, max_attempts, reply_to, forward_to, relations } = self;
         content_type.is_empty()
@@ -293,7 +290,7 @@ impl BodyOptions {
             && matches!((not_before, expire, max_attempts, reply_to, forward_to), (None, None, None, None, None))
     }
 
-    /// Of all that may be long.
+    /// The size of the variable-length fields.
     pub fn bytes(&self) -> usize {
         let labels: usize = self.labels.iter().map(|(key, value)| key.len() + value.len() + LABEL_BYTES).sum();
         let reply_to = self.reply_to.as_ref().map_or(0, |queue| queue.as_str().len());
@@ -303,7 +300,6 @@ impl BodyOptions {
 }
 
 impl Profile {
-    /// The same with these options.
     pub fn with(self: &Arc<Self>, options: BodyOptions) -> Arc<Self> {
         if self.options == options {
             return self.clone();
@@ -311,7 +307,7 @@ impl Profile {
         Arc::new(Self { queue: self.queue.clone(), kind: self.kind.clone(), options })
     }
 
-    /// The same without options.
+    /// This profile without options.
     pub fn plain(self: &Arc<Self>) -> Arc<Self> {
         self.with(BodyOptions::default())
     }
@@ -329,7 +325,7 @@ impl Eq for PackageBody {}
 
 impl fmt::Debug for PackageBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The same wherever the payload is.
+        // The output must not depend on where the payload is stored.
         let crc = self.stored().map_or_else(|| crc32c::crc32c(self.in_memory()), |stored| stored.location().crc);
         let payload = match self.payload_len() {
             len if len > limits::INLINE_PAYLOAD_BYTES => format!("{len} bytes, crc32c {crc:08x}"),

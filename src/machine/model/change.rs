@@ -1,9 +1,8 @@
-//! What happened to packages: every change of a package's state, for whoever follows them; and to attributes.
+//! Change events for watchers: package state transitions, attribute changes and publishes.
 //!
-//! Invariants: the changes of a batch stand in the order of their revisions, and are the same on
-//! every node. Each carries the package as it stood just then, by reference: nothing is copied, and a
-//! payload is never kept by one. A package that is removed once it is finished makes none: its end
-//! was told.
+//! Invariants: the changes of a log entry are in revision order, and are the same on every node. Each refers to the
+//! package as it was at that moment, without copying it or retaining its payload. Removing a finished package emits no
+//! change, because its final state was already reported.
 
 mod list;
 
@@ -23,14 +22,14 @@ use crate::model::view::{AttributeView, FailureView, PackageView};
 /// One change of one package, as it goes into a [`ChangeList`] and is read from there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change<'a> {
-    /// The package's own revision after it.
+    /// The package's revision after the change.
     pub revision: Revision,
     /// None: the package is new.
     pub from: Option<Phase>,
     pub to: Phase,
     /// How a lease ended, if one did without a completion or a cancel.
     pub lease_end: Option<LeaseEnd>,
-    /// What the queue wants to have kept of the past: as in its settings.
+    /// The queue's `history` setting.
     pub history: u32,
     pub profile: &'a Arc<Profile>,
     pub id: &'a PackageId,
@@ -40,22 +39,22 @@ pub struct Change<'a> {
     pub attempts: u32,
     /// The lease that was granted, or the latest one.
     pub fence: Fence,
-    /// Who got the lease, or had it; else who had the last one, once the package is finished.
+    /// The holder of the lease that started or ended. Otherwise, for a finished package, its last holder.
     pub holder: Option<&'a Arc<Holder>>,
-    /// The calendar when it happened.
+    /// The wall-clock time of the change.
     pub time: Wall,
-    /// SCHEDULED: when it is due. LEASED: when the lease ends, if its time runs.
+    /// SCHEDULED: when it is due. LEASED: when the lease ends, if the package is running.
     pub until: Option<Wall>,
     pub create_revision: Revision,
-    /// What few packages carry.
+    /// Rarely present fields.
     pub carried: Option<&'a Arc<Carried>>,
 }
 
-/// Who has a package or had it, by name. All changes that tell of one session share it: they are many, and kept for a while.
+/// The current or last holder of a package. A session's changes share one, because they are numerous and long-lived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
     pub worker: Arc<str>,
-    /// None: the lease was over before.
+    /// `None` if the lease had already ended.
     pub session: Option<Arc<str>>,
 }
 
@@ -63,12 +62,12 @@ pub struct Holder {
 #[derive(Clone, Debug, PartialEq)]
 pub struct AttributeChange {
     pub revision: Revision,
-    /// As it was set; or as it was last.
+    /// The new value, or the last one if it was deleted.
     pub attribute: Arc<AttributeView>,
     pub deleted: bool,
 }
 
-/// A package that was published, for who listens.
+/// A published package, for subscribers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Publication {
     pub revision: Revision,
@@ -86,12 +85,12 @@ pub struct LeaseEnd {
 }
 
 impl LeaseEnd {
-    /// Without anybody's fault.
+    /// Does not count as an attempt.
     pub const fn free(cause: Cause) -> Option<Self> {
         Some(Self { cause, charged: false })
     }
 
-    /// To be counted.
+    /// Counts as an attempt.
     pub const fn charged(cause: Cause) -> Option<Self> {
         Some(Self { cause, charged: true })
     }
@@ -116,7 +115,7 @@ impl<'a> Change<'a> {
         self.holder?.session.as_ref()
     }
 
-    /// The package as it stood after the change, without its payload.
+    /// The package after the change, without its payload.
     pub fn package(&self) -> PackageView {
         let leased = self.to == Phase::Leased;
         let priority = u8::try_from(self.priority).ok();
@@ -149,12 +148,12 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// About what it keeps in memory for as long as it is kept, were it the only one to do so.
+    /// The approximate memory that this change retains, assuming nothing is shared.
     pub fn bytes(&self) -> usize {
         self.own_bytes() + self.profile.options.bytes()
     }
 
-    /// The same without what its profile has.
+    /// Like [`Self::bytes`], without the profile.
     #[inline]
     pub(crate) fn own_bytes(&self) -> usize {
         let carried = self.carried.map_or(0, |carried| {
@@ -167,8 +166,7 @@ impl<'a> Change<'a> {
 }
 
 impl ChangeList {
-    /// Tells of a package of a queue with these `settings`, which has just moved on `from` another state, into or out of
-    /// `holder`'s hands if it was or is leased.
+    /// Records a package's transition out of `from`. `holder` is set if the package was or is leased.
     #[inline(always)]
     pub(crate) fn record(
         &mut self,

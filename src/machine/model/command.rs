@@ -1,5 +1,5 @@
-//! What goes in and what comes back. Commands are the stored messages themselves
-//! (`proto::internal`), so that a batch is encoded once and decoded once.
+//! Commands and their replies. Commands are the stored messages themselves (`proto::internal`), so a log entry is
+//! encoded and decoded only once.
 
 use std::sync::Arc;
 
@@ -19,17 +19,16 @@ use crate::model::reject::Reject;
 use crate::model::scheduling::{BatchView, ScheduleView};
 use crate::model::view::{AlertView, AttributeView, Difference, PackageView, QueueView, RouteView, SessionView};
 
-/// A command's answer and the state's revision after it.
+/// A command's result, and the state's revision after it.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     pub revision: Revision,
     pub result: Result<Reply, Reject>,
 }
 
-/// What a command answers when it was taken.
+/// The reply to an accepted command.
 #[derive(Clone, Debug)]
 pub enum Reply {
-    /// Nothing to tell.
     Done,
     /// `Submit`, one for each package. With `atomic`, one reject refuses the command as a whole.
     Submitted(Vec<Result<Submitted, Reject>>),
@@ -68,7 +67,7 @@ pub enum Reply {
     Restored(Vec<Result<Option<Skipped>, Reject>>),
 }
 
-/// What a queue got of a package that was published.
+/// The result of a publish for one queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Published {
     pub queue: String,
@@ -77,10 +76,10 @@ pub struct Published {
     pub holder: Option<PackageId>,
 }
 
-/// A package that was taken.
+/// An accepted package.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Submitted {
-    /// It was there before, with the same content, or its unique key is held.
+    /// It already existed with the same content, or its unique key is held.
     pub duplicate: bool,
     /// The package that holds its unique key.
     pub holder: Option<PackageId>,

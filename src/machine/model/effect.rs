@@ -1,5 +1,5 @@
-//! What the leader does outside the state after an apply. State is truth, effects are hints:
-//! whoever misses some rebuilds from the state.
+//! Actions that the leader performs after an apply. Effects are only hints: a consumer that misses some recovers from
+//! the state.
 
 use std::sync::Arc;
 
@@ -9,34 +9,32 @@ use crate::model::body::PackageBody;
 use crate::model::reject::Reject;
 use crate::model::scheduling::{Input, Inputs, Relations};
 
-/// A session's own id, as its client minted it.
+/// Chosen by the client.
 pub type SessionId = Arc<str>;
 
-/// One thing to do.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// A Hello was taken: bind the stream `attach` to the session and welcome it. Whatever the
-    /// worker holds without having received it follows as `Deliver`, same fences.
+    /// A Hello was accepted: bind the stream `attach` to the session and welcome it. Leases that the worker has not
+    /// received follow as `Deliver`, with the same fences.
     SessionOpened { session: SessionId, epoch: Epoch, attach: u64, verdicts: Vec<Verdict>, session_grace_ms: u64 },
     /// Packages granted to the session in this batch, oldest first.
     Deliver { session: SessionId, epoch: Epoch, deliveries: Vec<Delivery> },
-    /// Leases that the session no longer has, without its own doing.
+    /// Leases that were taken from the session.
     Revoke { session: SessionId, epoch: Epoch, leases: Vec<LeaseRef>, reason: &'static str },
-    /// A draining session holds nothing any more, or it was closed: end its stream.
+    /// The session has drained or was closed: end its stream.
     SessionClosed { session: SessionId, epoch: Epoch, reason: &'static str },
     /// An operator asked the session to drain.
     SessionDraining { session: SessionId, epoch: Epoch },
     /// A queue that the session subscribes to has ended.
     EndOfWork { session: SessionId, epoch: Epoch, queue: QueueName },
-    /// The queue has ended: answer who waits for it.
+    /// The queue has ended: notify its waiters.
     QueueEnded { queue: QueueName },
-    /// A sweep ended after so many packages.
+    /// A sweep ended after changing this many packages.
     SweepFinished { sweep: u64, changed: u64 },
     /// Compute the state hash at this batch's index, off the apply path.
     Fingerprint,
 }
 
-/// Which lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseRef {
     pub queue: QueueName,
@@ -52,7 +50,7 @@ pub struct Delivery {
     pub lease_ms: u64,
     /// 1 for the first.
     pub attempt: u32,
-    /// After so many it is dead.
+    /// The package is dead after this many attempts.
     pub max_attempts: u32,
     pub priority: u32,
     pub checkpoint: Blob,
@@ -60,7 +58,7 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// About what it takes in a message.
+    /// The approximate encoded size.
     #[inline]
     pub fn weight(&self) -> usize {
         const FIELDS: usize = 128;
@@ -76,7 +74,7 @@ impl Delivery {
     }
 }
 
-/// What became of a lease that a returning worker says it holds.
+/// The status of a lease that a reconnecting worker claims to hold.
 #[derive(Clone, Debug)]
 pub struct Verdict {
     pub queue: String,
@@ -90,6 +88,6 @@ pub struct Verdict {
 pub enum VerdictKind {
     Keep,
     Gone,
-    /// Settled before, with this answer.
+    /// Already settled, with this result.
     Settled(Result<(), Reject>),
 }

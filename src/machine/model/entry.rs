@@ -1,5 +1,5 @@
-//! A log entry as it is applied. Packages that are submitted and completed, thousands an entry, are looked at where they are
-//! written, so that no text of theirs wants memory of its own.
+//! Borrowed views of a log entry's commands. An entry can hold thousands of submits and completions, so they are read
+//! in place without allocating strings.
 
 use std::borrow::Cow;
 use std::ops::Deref;
@@ -15,7 +15,7 @@ use crate::tables::ids::HashedId;
 /// One command of an entry.
 #[derive(Debug)]
 pub enum Step<'a> {
-    /// In either of its forms, as is the next.
+    /// From either the plain or the row encoding, like `Complete`.
     Submit {
         packages: Vec<WrittenPackage<'a>>,
         atomic: bool,
@@ -24,7 +24,7 @@ pub enum Step<'a> {
     Other(&'a Op),
 }
 
-/// A new package where it is written: in the bytes of its entry, or as somebody made it.
+/// A new package, borrowed from a log entry or a `NewPackage`.
 #[derive(Debug)]
 pub struct WrittenPackage<'a> {
     pub named: HashedId,
@@ -34,25 +34,25 @@ pub struct WrittenPackage<'a> {
     pub common: Rc<PackageCommon<'a>>,
 }
 
-/// What a package mostly shares with its neighbours. Apart, since all of an entry are read before the first is applied: the less
-/// memory they take, the more of the state stays in the caches.
+/// Fields that a package usually shares with its neighbours. A whole entry is decoded before it is applied, so sharing
+/// leaves more of the state in the CPU caches.
 #[derive(Clone, Debug, Default)]
 pub struct PackageCommon<'a> {
     pub queue: &'a str,
     pub kind: &'a str,
     pub content_type: &'a str,
-    /// Its other fields, which few have.
+    /// Rarely set fields.
     pub more: More<'a>,
 }
 
-/// Of this, only those fields count that [`WrittenPackage`] does not have itself.
+/// Only the fields that [`WrittenPackage`] lacks are meaningful.
 #[derive(Clone, Debug)]
 pub enum More<'a> {
     Read(Rc<NewPackage>),
     Lent(&'a NewPackage),
 }
 
-/// A completion where it is written.
+/// A completion, borrowed from a log entry or a `Completion`.
 #[derive(Debug)]
 pub struct WrittenCompletion<'a> {
     pub id: PackageId,
@@ -62,11 +62,11 @@ pub struct WrittenCompletion<'a> {
     pub common: Rc<CompletionCommon<'a>>,
 }
 
-/// See [`PackageCommon`]. One that has children is shared with nobody.
+/// See [`PackageCommon`]. Never shared if it has children.
 #[derive(Clone, Debug)]
 pub struct CompletionCommon<'a> {
     pub queue: &'a str,
-    /// What the result stands in, for who shares it.
+    /// The buffer that contains the result, for zero-copy slicing.
     pub around: &'a Bytes,
     pub result_content_type: &'a str,
     pub children: Cow<'a, [NewPackage]>,
@@ -88,16 +88,16 @@ impl<'a> Deref for WrittenCompletion<'a> {
     }
 }
 
-/// What somebody made, as if it were read.
-pub fn written<'a, M, W: From<&'a M>>(made: &'a [M]) -> Vec<W> {
-    made.iter().map(W::from).collect()
+/// Converts messages to borrowed views.
+pub fn written<'a, M, W: From<&'a M>>(message: &'a [M]) -> Vec<W> {
+    message.iter().map(W::from).collect()
 }
 
 impl<'a> WrittenPackage<'a> {
-    /// One that somebody made, under this id.
-    pub fn of(made: &'a NewPackage, named: HashedId) -> Self {
-        let NewPackage { queue, kind, content_type, payload, content_hash, .. } = made;
-        let common = Rc::new(PackageCommon { queue, kind, content_type, more: More::Lent(made) });
+    /// Borrows a package under this id.
+    pub fn of(message: &'a NewPackage, named: HashedId) -> Self {
+        let NewPackage { queue, kind, content_type, payload, content_hash, .. } = message;
+        let common = Rc::new(PackageCommon { queue, kind, content_type, more: More::Lent(message) });
         Self { named, payload, content_hash: *content_hash, common }
     }
 
@@ -116,12 +116,11 @@ impl<'a> WrittenPackage<'a> {
 }
 
 impl<'a> From<&'a NewPackage> for WrittenPackage<'a> {
-    fn from(made: &'a NewPackage) -> Self {
-        Self::of(made, made.id.as_str().into())
+    fn from(message: &'a NewPackage) -> Self {
+        Self::of(message, message.id.as_str().into())
     }
 }
 
-/// Nothing more.
 impl Default for More<'_> {
     fn default() -> Self {
         static EMPTY: LazyLock<NewPackage> = LazyLock::new(NewPackage::default);

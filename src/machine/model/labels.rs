@@ -1,7 +1,7 @@
 //! What derived packages take from their original, and the `wharf.*` labels that the server gives them.
 //!
-//! A dead letter must not reply, forward or hold keys in the dead-letter queue. It keeps those options as labels, from which a
-//! redrive restores them.
+//! A dead letter must not reply, forward or hold keys in the dead-letter queue. It keeps those options as labels, from
+//! which a redrive restores them.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ type Labels = BTreeMap<String, String>;
 const RESERVED_PREFIX: &str = "wharf.";
 pub(crate) const SUBJECT: &str = "wharf.subject";
 pub(crate) const SCHEDULE: &str = "wharf.schedule";
-/// Of a reply or a forwarded result: the final state of the original.
+/// On a reply or a forwarded result: the final state of the original.
 const STATE: &str = "wharf.state";
 const ORIGIN_QUEUE: &str = "wharf.origin-queue";
 const ORIGIN_ID: &str = "wharf.origin-id";
@@ -88,7 +88,7 @@ pub fn result_of(new: &NewPackage) -> NewPackage {
     NewPackage { kind: new.kind.clone(), labels, ..NewPackage::default() }
 }
 
-/// What every package inherits that is derived from this one, apart from labels.
+/// The fields that derived packages inherit, apart from labels.
 pub(crate) fn metadata_of(package: &Package) -> NewPackage {
     NewPackage {
         id: package.body.id().to_string(),

@@ -31,7 +31,7 @@ pub type SessionNo = u32;
 /// No slot, no session.
 pub const NONE: u32 = slab::NONE;
 
-/// At most `max` bytes, whole characters.
+/// Truncates to at most `max` bytes, at a character boundary.
 pub(crate) fn truncate(text: &str, max: usize) -> &str {
     let mut end = text.len().min(max);
     while !text.is_char_boundary(end) {

@@ -8,7 +8,7 @@ use crate::model::package::OVERHEAD_BYTES;
 use crate::model::scheduling::{Relations, flow_bytes};
 use crate::tables::pattern;
 
-/// Its submitter set something beside the usual; most set nothing.
+/// Whether any of the [`BodyOptions`] is set. Usually none is.
 #[inline(always)]
 pub(crate) fn has_options(new: &WrittenPackage<'_>) -> bool {
     let more = &new.more;
@@ -17,7 +17,6 @@ pub(crate) fn has_options(new: &WrittenPackage<'_>) -> bool {
     texts || more.schedule.is_some() || more.expiry.is_some() || more.max_attempts.is_some() || more.flow.is_some()
 }
 
-/// What a new package's submitter set.
 pub(crate) fn options_of(new: &WrittenPackage<'_>, now: Wall) -> BodyOptions {
     use wharf_base::proto::internal::new_package::{Expiry, Schedule};
     let more = &new.more;
@@ -34,15 +33,15 @@ pub(crate) fn options_of(new: &WrittenPackage<'_>, now: Wall) -> BodyOptions {
             Expiry::TtlMs(ttl) => now.plus(ttl),
         }),
         max_attempts: more.max_attempts,
-        // Checked before, and none if empty.
+        // Already validated. An empty name gives `None`.
         reply_to: QueueName::parse(&more.reply_to).ok(),
         forward_to: forward_to.and_then(|to| pattern::destination(to).ok()).map(Into::into),
         relations: more.flow.as_deref().map(|flow| Box::new(Relations::of(flow))),
     }
 }
 
-/// Whether the new package, of the same queue, has just this in common with others; found without making its options. Never
-/// where times are set: those are mostly each package's own.
+/// Whether a new package of the same queue can share `profile`, without building its options. Always false if times are
+/// set, since those usually differ per package.
 pub(crate) fn is_profile_of(profile: &Profile, new: &WrittenPackage<'_>) -> bool {
     let more = &new.more;
     let BodyOptions { content_type, labels, not_before, expire, max_attempts, reply_to, forward_to, relations } =
@@ -61,7 +60,7 @@ pub(crate) fn is_profile_of(profile: &Profile, new: &WrittenPackage<'_>) -> bool
         && labels.iter().zip(&more.labels).all(|(one, other)| is_same(&one.0, other.0) && is_same(&one.1, other.1))
 }
 
-/// Most are empty, and then not read: see `tables/words.rs`.
+/// Most strings here are empty, and comparing those through their dangling pointers is slow on some CPUs.
 fn is_same(one: &str, other: &str) -> bool {
     one.len() == other.len() && (one.is_empty() || one == other)
 }

@@ -1,4 +1,5 @@
-//! What a package allocates beyond [`Package::bytes`]. It counts against the memory budget, but not against a queue's `max_bytes`.
+//! What a package allocates beyond [`Package::bytes`]. It counts against the memory budget, but not against a queue's
+//! `max_bytes`.
 //!
 //! The figures are fixed by the machine version. `tests/machine/memory.rs` checks that they are upper bounds.
 
@@ -23,7 +24,7 @@ const FAILURE_BYTES: u64 = 384;
 /// The finish time, the worker and the result's header.
 const FINISH_BYTES: u64 = 192;
 
-/// It must not change between `Index::place` and `Index::unlink`.
+/// The result must not change between `Index::link` and `Index::unlink`.
 #[inline(always)]
 pub fn of(package: &Package) -> u64 {
     let history = match package.phase {
@@ -40,7 +41,7 @@ pub fn of(package: &Package) -> u64 {
     with_options(options.labels.len(), timers, package.body.group().is_some()) + history
 }
 
-/// The same for a package that is about to be added.
+/// Like [`of`], for a package that is about to be added.
 #[inline(always)]
 pub fn of_new(new: &WrittenPackage<'_>) -> u64 {
     if !has_options(new) {

@@ -10,18 +10,17 @@ use crate::model::settings::Settings;
 use crate::model::view::FailureView;
 use crate::model::{QueueNo, SessionNo};
 
-/// A package. Only what its submitter set, where it stands, and what happened to it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Package {
     pub body: PackageBody,
     pub queue: QueueNo,
-    /// Who holds it, while LEASED.
+    /// The holder, while LEASED.
     pub session: SessionNo,
     pub attempts: u32,
     pub phase: Phase,
-    /// Its priority, settled when it last became ready.
+    /// Its priority, determined when it last became ready.
     pub level: u8,
-    /// It was in hand when a worker died.
+    /// It was running when a worker died.
     pub suspect: bool,
     /// How the lease `settled` ended.
     pub settlement: Settlement,
@@ -31,21 +30,21 @@ pub struct Package {
     pub fence: Fence,
     /// The last lease that its holder settled.
     pub settled: Fence,
-    /// LEASED: when the lease ends, 0 if not in hand. SCHEDULED: when the backoff ends, 0 if it waits for
-    /// `not_before`. Finished: when it finished.
+    /// LEASED: when the lease ends, or 0 if it is only prefetched. SCHEDULED: when the backoff ends, or 0 if it waits
+    /// for `not_before`. Finished: when it finished.
     pub ticks: Ticks,
     pub create_revision: Revision,
     pub revision: Revision,
-    /// Given as it finishes: see [`State::next_finish`].
+    /// Assigned from [`State::next_finish`](super::state::State::next_finish) when it finishes.
     pub finish_seq: u64,
-    /// Shared by those that end together, and have nothing else.
+    /// Shared by packages that finish together and have no other extra fields.
     pub extra: Option<triomphe::Arc<Extra>>,
 }
 
-/// What few packages have while they wait.
+/// Fields that few waiting packages need.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Extra {
-    /// Shared with the changes that tell of it. None: nothing.
+    /// Shared with the package's change events.
     pub carried: Option<Arc<Carried>>,
     pub result_evicted: bool,
     /// How often reconnecting has renewed the current lease since it was last extended.
@@ -54,9 +53,9 @@ pub struct Extra {
     pub losses: u8,
     /// While it is READY and next in its group: its position in the queue's ready order. Otherwise 0.
     pub turn: u64,
-    /// Of a dead letter: the revision of the batch that a redrive returns it to. 0: none.
+    /// For a dead letter: the revision of the batch that a redrive returns it to. 0: none.
     pub former_batch: u64,
-    /// Since when the current lease counts against `max_run`; none: it does not yet.
+    /// When the current lease started to count against `max_run`, if it has.
     pub leased: Option<Ticks>,
     pub finish: Wall,
     /// The last holder's name, kept once it is finished.
@@ -74,7 +73,7 @@ pub enum Settlement {
     Released = 3,
 }
 
-/// What a package got on its way.
+/// Data that a package acquires after it is submitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Carried {
     pub checkpoint: Blob,
@@ -86,17 +85,16 @@ pub struct Carried {
 }
 
 impl Package {
-    /// To be changed: its own from now on.
+    /// Creates or unshares the extra fields for writing.
     pub fn extra(&mut self) -> &mut Extra {
         triomphe::Arc::make_mut(self.extra.get_or_insert_default())
     }
 
-    /// What it got on its way, if anything.
     pub fn carried(&self) -> Option<&Arc<Carried>> {
         self.extra.as_ref()?.carried.as_ref()
     }
 
-    /// To be given something.
+    /// Creates or unshares the carried data for writing.
     pub fn carried_mut(&mut self) -> &mut Carried {
         Arc::make_mut(self.extra().carried.get_or_insert_default())
     }
@@ -116,7 +114,7 @@ impl Package {
         self.extra.as_ref().map_or(0, |extra| extra.renewals)
     }
 
-    /// Forgets every sign that it kills workers.
+    /// Clears the evidence that it crashes workers.
     #[inline(always)]
     pub fn clear_suspicion(&mut self) {
         self.suspect = false;
@@ -134,7 +132,7 @@ impl Package {
         }
     }
 
-    /// It has left the ready order.
+    /// Called when the package leaves the ready order.
     #[inline(always)]
     pub fn end_turn(&mut self) {
         if self.extra.as_ref().is_some_and(|extra| extra.turn != 0) {
@@ -147,7 +145,7 @@ impl Package {
         self.phase == Phase::Leased && self.ticks.0 != 0
     }
 
-    /// Starts its lease's time: a whole one, or half for who returns (`parts` = 2), within the queue's `max_run`.
+    /// Starts the lease timer, capped by the queue's `max_run`. A reconnecting worker gets half a lease (`parts` = 2).
     #[inline(always)]
     pub fn start_running(&mut self, settings: &Settings, now: Ticks, parts: u64) {
         if self.ticks.0 == 0 && self.extra.is_some() {
@@ -158,7 +156,7 @@ impl Package {
         self.ticks = self.ticks.max(self.capped(settings.max_run_ms, now, end));
     }
 
-    /// The end of its lease as `max_run` allows it (0: any). A cap that is younger than the lease counts from `now`.
+    /// Caps a lease's `end` by `max_run_ms` (0: no cap). A cap that was set during the lease counts from `now`.
     pub fn capped(&mut self, max_run_ms: u64, now: Ticks, end: Ticks) -> Ticks {
         if max_run_ms == 0 {
             return end;
@@ -172,7 +170,7 @@ impl Package {
         self.carried().is_some_and(|carried| carried.moved_to.is_some())
     }
 
-    /// Finished and on its way out; DEAD ones stay until somebody decides.
+    /// Finished and subject to retention. DEAD packages stay until they are moved or resolved.
     pub fn is_removable(&self) -> bool {
         self.phase.is_finished() && (self.phase != Phase::Dead || self.moved())
     }
@@ -195,17 +193,17 @@ impl Package {
         self.carried().and_then(|carried| carried.inputs.as_deref()).into_iter().flatten()
     }
 
-    /// The creation revisions of the packages that it has not heard from.
+    /// The creation revisions of the dependencies that it still waits for.
     pub fn awaited(&self) -> impl Iterator<Item = u64> {
         self.each_input().map(|input| input.awaits).filter(|awaits| *awaits != 0)
     }
 }
 
-/// What a package costs besides what it carries. Fixed.
+/// The cost of a package beyond its variable-length fields. Part of the machine version.
 pub const OVERHEAD_BYTES: usize = 256;
 
 impl Carried {
-    /// Of all that may be long.
+    /// The size of the variable-length fields.
     pub(crate) fn bytes(&self) -> usize {
         let failure = self.failure.as_ref().map_or(0, |failure| failure.message.len() + failure.code.len());
         self.checkpoint.len() + self.result.len() + failure + Input::bytes_of(&self.inputs)

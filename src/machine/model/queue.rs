@@ -18,7 +18,7 @@ pub struct Queue {
     pub settings: Settings,
     pub paused: bool,
     pub sealed: bool,
-    /// Being deleted: nothing new.
+    /// The queue is being deleted, and accepts nothing new.
     pub deleting: bool,
     pub revision: Revision,
     /// Lifetime counts.
@@ -26,14 +26,14 @@ pub struct Queue {
     pub completed: u64,
     pub cancelled: u64,
     pub expired: u64,
-    /// Lifetime counts by cause (its number).
+    /// Lifetime counts, indexed by cause.
     pub lease_ends: [u64; 7],
-    /// Grants from this queue; every so many take the oldest.
+    /// The number of grants. Every nth takes the oldest package regardless of priority.
     pub grants: u64,
-    /// Without a session: since then.
+    /// When the queue last had a session.
     pub idle_since: Ticks,
     pub tombstones: Tombstones,
-    /// So many of them, the oldest, are from before the dedup window became shorter: they go by `old_until`.
+    /// How many of the oldest tombstones predate a shortening of the dedup window. They expire by `old_until`.
     pub old_tombstones: u64,
     pub old_until: Ticks,
     /// The rate limits that have been used recently, by group. That of the whole queue has the empty key.
@@ -43,7 +43,6 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// When the oldest tombstone goes.
     pub fn next_tombstone_expiry(&self) -> Option<Ticks> {
         let until = self.tombstones.front()?.until;
         Some(if self.old_tombstones > 0 { until.min(self.old_until) } else { until })
@@ -59,10 +58,10 @@ impl Queue {
     }
 }
 
-/// Where packages go that are published under matching subjects.
+/// Sends packages that are published under matching subjects to a queue.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Route {
-    /// As it was created, names in canonical form.
+    /// The definition, with names in canonical form.
     pub stored: internal::Route,
     pub revision: Revision,
 }
@@ -72,7 +71,7 @@ pub struct Route {
 pub struct Sweep {
     pub work: SweepKind,
     pub queue: QueueNo,
-    /// Younger packages are left alone.
+    /// Packages created after this revision are skipped.
     pub begin: Revision,
     /// None if it began before machine version 6. It then visits the slots of all queues, from `cursor` to `end`.
     pub progress: Option<SweepProgress>,
@@ -85,9 +84,9 @@ pub struct Sweep {
 pub enum SweepKind {
     /// Bit n: packages in the state with number n.
     Purge { phases: u32 },
-    /// Everything goes, then the queue.
+    /// Removes all packages, then the queue.
     Delete,
-    /// DEAD packages, and dead-letter copies, go back to work. `to` empty: where they came from.
+    /// Requeues DEAD packages and dead letters in `to`, or by default in their original queue.
     Redrive { to: Option<QueueName>, left: u64 },
 }
 

@@ -1,9 +1,9 @@
-//! Every refusal of the machine, named for what is wrong. Data, not failures: a refusal counts
-//! as applied. `api::errors` is the one place that maps them to gRPC codes, reasons and details.
+//! The reasons for rejecting a command. A rejection is a result, and the command counts as applied. Only `api::errors`
+//! maps rejections to gRPC codes, reasons and details.
 
 use wharf_base::types::{Fence, Revision, State};
 
-/// The machine cannot go on: a broken invariant, or bytes of a later version. Halts the node.
+/// A fatal error that halts the node: a broken invariant, or data from a later version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Broken {
     #[error("the batch needs machine version {needs}, but this binary supports up to {knows}: upgrade the node")]
@@ -18,7 +18,7 @@ pub enum Broken {
 
 pub(crate) type Result<T> = std::result::Result<T, Reject>;
 
-/// Why a command, or one part of it, was not taken. Nothing was changed by it.
+/// Why a command, or a part of it, was rejected. The rejected part changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reject {
     /// A dead package cannot be retried while this unfinished one has its unique key.
@@ -28,7 +28,7 @@ pub enum Reject {
     ScheduleNotFound {
         schedule: String,
     },
-    /// With another definition.
+    /// The name is taken by a different definition.
     ScheduleExists {
         schedule: String,
     },
@@ -49,7 +49,7 @@ pub enum Reject {
     BatchNotFound {
         batch: String,
     },
-    /// With another definition.
+    /// The name is taken by a different definition.
     BatchExists {
         batch: String,
     },
@@ -63,12 +63,12 @@ pub enum Reject {
         limit: u64,
         unit: &'static str,
     },
-    /// A field's value cannot be; `field` is its path in the public API.
+    /// A value is invalid. `field` is its path in the public API.
     BadField {
         field: String,
         problem: String,
     },
-    /// Rules of its queue at the door do not let the package in. Those of a schema the API finds broken.
+    /// The package violates its queue's admission rules. Schema violations are detected by the API layer.
     Invalid {
         queue: String,
         violations: Vec<Violation>,
@@ -105,7 +105,7 @@ pub enum Reject {
         queue: String,
         id: String,
     },
-    /// The fence is not that of a lease in force. `current` is the latest; 0: there was none.
+    /// The fence is not that of an active lease. `current` is the latest fence, or 0 if there was none.
     LeaseLost {
         current: Fence,
     },
@@ -129,7 +129,7 @@ pub enum Reject {
         queue: String,
         packages: u64,
     },
-    /// Workers are on it.
+    /// Workers subscribe to the queue.
     QueueInUse {
         queue: String,
         workers: u64,
@@ -147,14 +147,14 @@ pub enum Reject {
     RouteNotFound {
         route: String,
     },
-    /// The route's name is taken by one with other content.
+    /// The name is taken by a different definition.
     RouteExists {
         route: String,
     },
     TooManyRoutes {
         limit: u64,
     },
-    /// An alert tells its firings in it.
+    /// An alert sends its notifications to the queue.
     QueueAlerted {
         queue: String,
         alert: String,
@@ -162,37 +162,37 @@ pub enum Reject {
     AlertNotFound {
         alert: String,
     },
-    /// The alert's name is taken by one with other content.
+    /// The name is taken by a different definition.
     AlertExists {
         alert: String,
     },
     TooManyAlerts {
         limit: u64,
     },
-    /// No route takes what is published so, and no queue was named.
+    /// No route matches the subject, and no queue was named.
     Unroutable {
         subject: String,
     },
-    /// `forward_to` names no queue, and nobody wants what is published so.
+    /// `forward_to` is neither a queue nor a subject with a route or subscriber.
     ForwardToNobody {
         to: String,
     },
-    /// Results that came before in the same command were copied to so many queues that this one has to wait.
+    /// Earlier results in the same command used up the fan-out limit, so this one must be retried.
     TooManyCopies,
     AttributeNotFound {
         attribute: String,
     },
-    /// There is no room for one more, or for a larger one.
+    /// The limit on the number or total size of attributes was reached.
     AttributesFull {
         limit: u64,
         unit: &'static str,
     },
-    /// One of the queues cannot take what is published, so none did.
+    /// One queue rejected the publish, so no queue received it.
     NotPublished {
         queue: String,
         cause: Box<Reject>,
     },
-    /// The dead-letter queues would form a ring.
+    /// The dead-letter queues would form a cycle.
     DeadLetterCycle {
         queue: String,
     },
@@ -224,26 +224,26 @@ pub enum Reject {
         queue: String,
         limit: u64,
     },
-    /// A sweep of this queue is under way; try again when it ended.
+    /// A sweep of this queue is in progress. Retry when it ends.
     SweepUnderWay {
         queue: String,
     },
-    /// Another package of the same atomic submit was refused for this.
+    /// An atomic submit failed because the package at `index` was rejected.
     AtomicRefused {
         index: u32,
         cause: Box<Reject>,
     },
-    /// A completion's child cannot be taken, so the completion was not either.
+    /// A completion failed because one of its children was rejected.
     ChildRejected {
         index: u32,
         cause: Box<Reject>,
     },
-    /// What it asks for comes with a later machine version: perhaps not every member knows that yet.
+    /// The command needs a later machine version, which some members may not support yet.
     VersionTooLow {
         needs: u32,
         in_force: u32,
     },
-    /// The command is of an older epoch of the session: a newer stream took over.
+    /// The command is from an older epoch of the session. A newer stream has taken over.
     EpochOver {
         current: u64,
     },
@@ -258,7 +258,7 @@ pub struct Violation {
     pub problem: String,
 }
 
-/// What a queue may ask of packages at the door.
+/// A type of admission rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
     Schema,

@@ -1,16 +1,17 @@
-//! Submits and completions as rows: most of a log is these, and neighbours have nearly all in common.
+//! A compact row encoding for submits and completions, which make up most of the log and mostly repeat their
+//! neighbours' fields.
 //!
 //! ```text
 //! package:    flags | queue? | id | kind? | content type? | options?  | content hash | length of the payload
 //! completion: flags | queue? | id |         content type? | children? | fence        | length of the result
 //! ```
 //!
-//! The flags, one byte, tell which of the parts with a `?` are there. One that is not is as in the row before, and empty in the
-//! first; only children are always a row's own. An id is a text, or the 16 bytes of a canonical UUID. Options are a `NewPackage`
-//! and children a `Completion` with nothing else set. Texts and messages stand behind their length;
-//! numbers are varints, but for the hash: 8 bytes, little endian.
+//! The flags byte says which `?` fields are present. An absent field repeats the previous row, or is empty in the
+//! first. Children are never repeated. An id is a string, or the 16 bytes of a canonical UUID. Options are a
+//! `NewPackage` and children a `Completion` with nothing else set. Strings and messages are length-prefixed. Numbers
+//! are varints, except for the hash: 8 bytes, little endian.
 //!
-//! Invariants: this form is stored, and never changes. A command in rows does just what it does in its plain form.
+//! Invariants: the encoding is persisted and never changes. A command behaves the same in rows as in its plain form.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -36,19 +37,19 @@ const CONTENT_TYPE: u8 = 8;
 
 /// Options, or children.
 const MORE: u8 = 16;
-/// More are written into each row: it is by its bytes that the work of an entry is bounded.
+/// Larger labels are repeated in each row, because an entry's size is what bounds its work.
 const SHARED_LABELS_BYTES: usize = 256;
-/// The numbers of `Batch.commands`, of the two commands, and of their payloads or results.
+/// The field numbers of `Batch.commands`, the two commands, and their payloads or results.
 const COMMANDS: u32 = 4;
 const SUBMIT_ROWS: u32 = 41;
 
 const COMPLETE_ROWS: u32 = 42;
 const BODIES: u32 = 4;
 
-/// What the other fields of `Batch` take at most: three numbers.
+/// The maximum size of the other fields of `Batch`: three varints.
 pub const STAMPS_BYTES: usize = 3 * 11;
 
-/// A command as a field of `Batch`, with room for the stamps behind it.
+/// A command encoded as a field of `Batch`, with [`STAMPS_BYTES`] of spare capacity.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Framed {
     pub bytes: Vec<u8>,
@@ -56,7 +57,7 @@ pub struct Framed {
     pub packages: usize,
 }
 
-/// For a state of this version.
+/// Encodes a command for this machine version.
 pub fn frame(command: &Command, version: u32) -> Framed {
     let packages = match &command.op {
         Some(Op::Submit(Submit { packages, atomic })) if version >= version::ROWS => {
@@ -94,19 +95,19 @@ fn complete_rows<'a>(rows: Bytes, speaker: Option<Speaker>, results: impl Bodies
     )
 }
 
-/// One for each row.
+/// The payload or result of each row.
 trait Bodies<'a>: ExactSizeIterator<Item = &'a [u8]> + Clone {}
 
 impl<'a, I: ExactSizeIterator<Item = &'a [u8]> + Clone> Bodies<'a> for I {}
 
-/// What stands before a command of this length, with room for the rest.
+/// Allocates the buffer for a command of this length, and writes its header.
 fn begin(len: usize) -> Vec<u8> {
     let mut framed = Vec::with_capacity(write::message_len(len) + STAMPS_BYTES);
     write::head(COMMANDS, len, &mut framed);
     framed
 }
 
-/// Frames `op` as if it held these, which are copied only once that way.
+/// Encodes `op` as if it contained `bodies`, so that they are copied only once.
 fn with_bodies<'a>(tag: u32, op: &impl Message, bodies: impl Bodies<'a>) -> Framed {
     let (packages, bodies_len) = (bodies.len(), bodies.clone().map(<[u8]>::len).sum());
     let len = op.encoded_len() + write::message_len(bodies_len);
@@ -120,7 +121,7 @@ fn with_bodies<'a>(tag: u32, op: &impl Message, bodies: impl Bodies<'a>) -> Fram
 
 struct Writer {
     rows: Vec<u8>,
-    /// Of the row under way.
+    /// The current row's flags.
     flags: u8,
 }
 
@@ -143,12 +144,12 @@ impl Writer {
     fn package(&mut self, package: &NewPackage, before: &NewPackage) {
         let labels_bytes: usize = package.labels.iter().map(|(key, value)| key.len() + value.len() + LABEL_BYTES).sum();
         let depends = package.flow.as_ref().is_some_and(|flow| !flow.after.is_empty());
-        let tells = labels_bytes > SHARED_LABELS_BYTES || depends || options(package) != options(before);
+        let writes_options = labels_bytes > SHARED_LABELS_BYTES || depends || options(package) != options(before);
         self.changed(QUEUE, &package.queue, &before.queue);
         self.id(&package.id);
         self.changed(KIND, &package.kind, &before.kind);
         self.changed(CONTENT_TYPE, &package.content_type, &before.content_type);
-        if tells {
+        if writes_options {
             let (queue, id, kind, content_type, payload, content_hash) = Default::default();
             self.more(&NewPackage { queue, id, kind, content_type, payload, content_hash, ..package.clone() });
         }
@@ -170,7 +171,7 @@ impl Writer {
 
     #[inline]
     fn changed(&mut self, flag: u8, text: &str, before: &str) {
-        if word(text) != word(before) {
+        if non_empty(text) != non_empty(before) {
             self.flags |= flag;
             self.text(text);
         }
@@ -198,7 +199,7 @@ impl Writer {
     }
 }
 
-/// What has no place of its own in a row. Each field is named, so that none which comes later is forgotten.
+/// The fields without a column of their own. Destructures exhaustively, so that a new field cannot be missed.
 fn options(package: &NewPackage) -> impl PartialEq {
     let NewPackage {
         queue: _,
@@ -217,11 +218,11 @@ fn options(package: &NewPackage) -> impl PartialEq {
         forward_heard,
         flow,
     } = package;
-    (labels, priority, schedule, expiry, max_attempts, word(reply_to), word(forward_to), forward_heard, flow)
+    (labels, priority, schedule, expiry, max_attempts, non_empty(reply_to), non_empty(forward_to), forward_heard, flow)
 }
 
-/// Most are empty, and comparing two empty strings through their dangling pointers is slow on some CPUs.
-fn word(text: &str) -> Option<&str> {
+/// Most strings here are empty, and comparing those through their dangling pointers is slow on some CPUs.
+fn non_empty(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
 }
 
@@ -238,7 +239,7 @@ impl<'a> Step<'a> {
     }
 }
 
-/// The packages, where they stand. None: the rows are malformed.
+/// Decodes packages in place. Returns `None` if the rows are malformed.
 pub fn packages(op: &SubmitRows) -> Option<Vec<WrittenPackage<'_>>> {
     let mut common = Rc::<PackageCommon<'_>>::default();
     Reader::all(op.count, &op.rows, &op.payloads, |row| {
@@ -265,7 +266,7 @@ pub fn packages(op: &SubmitRows) -> Option<Vec<WrittenPackage<'_>>> {
     })
 }
 
-/// The same of completions.
+/// Like [`packages`], for completions.
 pub fn completions(op: &CompleteRows) -> Option<Vec<WrittenCompletion<'_>>> {
     let (around, children) = (&op.results, Cow::Borrowed(&[][..]));
     let mut childless = Rc::new(CompletionCommon { queue: "", around, result_content_type: "", children });
@@ -286,33 +287,34 @@ pub fn completions(op: &CompleteRows) -> Option<Vec<WrittenCompletion<'_>>> {
     })
 }
 
-/// What is left to read. What cannot be read is given as empty, and spoils all: so each row is made where it is to stand, not
-/// beside it.
+/// The unread input. A failed read returns a default and invalidates the whole result, which lets rows be constructed
+/// directly in the output vector.
 struct Reader<'a> {
     rows: &'a [u8],
     bodies: &'a [u8],
-    /// Of the row under way, as far as nobody has asked for them.
+    /// The current row's unconsumed flags.
     flags: u8,
-    is_spoilt: bool,
+    is_malformed: bool,
 }
 
 impl<'a> Reader<'a> {
     /// No byte and no flag may be left over.
     fn all<T>(count: u32, rows: &'a [u8], bodies: &'a [u8], mut row: impl FnMut(&mut Self) -> T) -> Option<Vec<T>> {
-        let mut reader = Self { rows, bodies, flags: 0, is_spoilt: false };
+        let mut reader = Self { rows, bodies, flags: 0, is_malformed: false };
         let count = Some(count as usize).filter(|count| *count <= rows.len())?;
         let items = (0..count).map(|_| {
-            reader.is_spoilt |= reader.flags != 0;
+            reader.is_malformed |= reader.flags != 0;
             [reader.flags] = reader.fixed();
             row(&mut reader)
         });
         let items = items.collect();
-        (!reader.is_spoilt && reader.flags == 0 && reader.rows.is_empty() && reader.bodies.is_empty()).then_some(items)
+        (!reader.is_malformed && reader.flags == 0 && reader.rows.is_empty() && reader.bodies.is_empty())
+            .then_some(items)
     }
 
     #[inline(always)]
-    fn sound<T: Default>(&mut self, read: Option<T>) -> T {
-        self.is_spoilt |= read.is_none();
+    fn or_malformed<T: Default>(&mut self, read: Option<T>) -> T {
+        self.is_malformed |= read.is_none();
         read.unwrap_or_default()
     }
 
@@ -329,23 +331,23 @@ impl<'a> Reader<'a> {
 
     fn message<M: Default>(&mut self, decode: impl FnOnce(&'a [u8]) -> Result<M, DecodeError>) -> M {
         let message = decode(self.bytes()).ok();
-        self.sound(message)
+        self.or_malformed(message)
     }
 
     fn text(&mut self) -> &'a str {
         let text = str::from_utf8(self.bytes()).ok();
-        self.sound(text)
+        self.or_malformed(text)
     }
 
     fn bytes(&mut self) -> &'a [u8] {
         let bytes = usize::try_from(self.number()).ok().and_then(|len| self.rows.split_off(..len));
-        self.sound(bytes)
+        self.or_malformed(bytes)
     }
 
     #[inline]
     fn body(&mut self) -> &'a [u8] {
         let body = usize::try_from(self.number()).ok().and_then(|len| self.bodies.split_off(..len));
-        self.sound(body)
+        self.or_malformed(body)
     }
 
     #[inline]
@@ -354,13 +356,13 @@ impl<'a> Reader<'a> {
         [u8; N]: Default,
     {
         let bytes = self.rows.split_off(..N).and_then(|bytes| bytes.try_into().ok());
-        self.sound(bytes)
+        self.or_malformed(bytes)
     }
 
     #[inline]
     fn number(&mut self) -> u64 {
         let number = read::varint(&mut self.rows);
-        self.sound(number)
+        self.or_malformed(number)
     }
 }
 
@@ -372,13 +374,13 @@ mod tests {
     use crate::command::Batch;
 
     const ID: &str = "01890a5d-ac96-774b-bcce-b302099a8057";
-    const SORTS: usize = 16;
+    const VARIANTS: usize = 16;
 
-    /// Each sort differs from the first in one thing.
-    fn package(sort: usize) -> NewPackage {
-        let (payload, content_hash) = (vec![sort as u8; sort * 13].into(), u64::MAX - sort as u64);
+    /// Each variant differs from the first in one field.
+    fn package(variant: usize) -> NewPackage {
+        let (payload, content_hash) = (vec![variant as u8; variant * 13].into(), u64::MAX - variant as u64);
         let plain = NewPackage { queue: "jobs".into(), id: ID.into(), payload, content_hash, ..NewPackage::default() };
-        match sort {
+        match variant {
             1 => NewPackage { kind: "mail".into(), ..plain },
             2 => NewPackage { content_type: "text/plain".into(), ..plain },
             3 => NewPackage { labels: [("a".into(), "b".into())].into(), ..plain },
@@ -398,10 +400,10 @@ mod tests {
         }
     }
 
-    fn completion(sort: usize) -> Completion {
-        let NewPackage { queue, id, payload: result, content_type: result_content_type, .. } = package(sort);
-        let children = (0..sort % 3).map(package).collect();
-        Completion { queue, id, fence: u64::MAX >> (4 * sort), result, result_content_type, children }
+    fn completion(variant: usize) -> Completion {
+        let NewPackage { queue, id, payload: result, content_type: result_content_type, .. } = package(variant);
+        let children = (0..variant % 3).map(package).collect();
+        Completion { queue, id, fence: u64::MAX >> (4 * variant), result, result_content_type, children }
     }
 
     fn stored(op: &Op, version: u32) -> Op {
@@ -433,17 +435,17 @@ mod tests {
         })
     }
 
-    fn both(sorts: &[usize]) -> [Op; 2] {
-        let speaker = sorts.first().map(|_| Speaker { session: "s".into(), epoch: 3, received_fence: 4 });
+    fn both(variants: &[usize]) -> [Op; 2] {
+        let speaker = variants.first().map(|_| Speaker { session: "s".into(), epoch: 3, received_fence: 4 });
         [
-            Op::Submit(Submit { packages: sorts.iter().copied().map(package).collect(), atomic: speaker.is_some() }),
-            Op::Complete(Complete { speaker, completions: sorts.iter().copied().map(completion).collect() }),
+            Op::Submit(Submit { packages: variants.iter().copied().map(package).collect(), atomic: speaker.is_some() }),
+            Op::Complete(Complete { speaker, completions: variants.iter().copied().map(completion).collect() }),
         ]
     }
 
     #[test]
-    fn each_sort_reads_back_behind_each_other() {
-        let pairs = (0..SORTS).flat_map(|one| (0..SORTS).flat_map(move |other| both(&[one, other, other, one])));
+    fn every_pair_of_variants_round_trips() {
+        let pairs = (0..VARIANTS).flat_map(|one| (0..VARIANTS).flat_map(move |other| both(&[one, other, other, one])));
         for op in pairs.chain(both(&[])) {
             assert_eq!(stored(&op, version::ROWS - 1), op, "older members know no rows");
             assert_eq!(plain(&stored(&op, version::ROWS)), Some(op));
@@ -451,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn what_neighbours_share_is_written_once_unless_it_is_much() {
+    fn shared_fields_are_written_once_unless_large() {
         let second_row = |package: NewPackage| {
             let [one, two] = [1, 2].map(|count| Writer::all(&vec![package.clone(); count], Writer::package).len());
             two - one
@@ -462,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_are_cut_or_have_more_than_they_say_are_refused() {
+    fn malformed_rows_are_rejected() {
         let Op::SubmitRows(whole) = stored(&both(&[1, 3, 13])[0], version::ROWS) else { panic!("not in rows") };
         let with = |rows| SubmitRows { rows, ..whole.clone() };
         let mut wrong: Vec<_> = (0..whole.rows.len()).map(|len| with(whole.rows.slice(..len))).collect();

@@ -10,7 +10,7 @@ use wharf_base::types::{Blob, QueueName, Revision, Ticks, Wall, limits};
 use crate::model::command::{Flow, NewPackage, Schedule};
 use crate::model::options::cost;
 
-/// None for the empty text.
+/// `None` for the empty string.
 pub fn key(text: &str) -> Option<Arc<str>> {
     (!text.is_empty()).then(|| text.into())
 }
@@ -31,13 +31,13 @@ pub(crate) fn owned(package: &NewPackage) -> NewPackage {
 pub struct Relations {
     pub group: Option<Arc<str>>,
     pub unique: Option<Arc<str>>,
-    /// Of a debounced package: replacements cannot postpone it beyond this.
+    /// Replacements cannot postpone a debounced package beyond this time.
     pub deadline: Option<Wall>,
     pub batch: Option<Arc<str>>,
 }
 
 impl Relations {
-    /// Fixed.
+    /// Part of the machine version.
     pub(crate) const OVERHEAD_BYTES: usize = 256;
 
     pub(crate) fn of(flow: &Flow) -> Self {
@@ -76,7 +76,7 @@ pub struct Input {
 }
 
 impl Input {
-    /// Fixed.
+    /// Part of the machine version.
     pub(crate) const OVERHEAD_BYTES: usize = 128;
 
     pub fn bytes_of(inputs: &Inputs) -> usize {
@@ -88,7 +88,7 @@ impl Input {
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScheduleView {
     pub stored: Arc<Schedule>,
-    /// Of the last change to `stored` or `paused`.
+    /// The revision of the last change to `stored` or `paused`.
     pub revision: Revision,
     pub paused: bool,
     /// Occurrences up to this time have been dealt with.
@@ -139,7 +139,7 @@ pub struct BatchView {
     /// Once the batch has ended, only its queue, id and content hash.
     pub callback: Arc<NewPackage>,
     pub idle_ms: u64,
-    /// Of its creation. Its packages are younger, unlike those of an earlier batch with its name.
+    /// The creation revision. Its packages are newer, unlike those of an earlier batch with the same name.
     pub revision: Revision,
     pub status: BatchStatus,
     pub pending: u64,
@@ -196,7 +196,7 @@ pub const DEPENDENCY_FAILED: &str = "DEPENDENCY_FAILED";
 pub struct SharedResult(pub Blob);
 
 impl SharedResult {
-    /// A smaller result is not worth an index entry. Fixed.
+    /// A smaller result is not worth an index entry. Part of the machine version.
     const MIN_BYTES: usize = 1024;
 
     pub fn of(result: &Blob) -> Option<Self> {

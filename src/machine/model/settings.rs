@@ -1,4 +1,4 @@
-//! Settings of queues and of the cluster: what is in force, how a change is checked and merged.
+//! Queue and cluster settings: defaults, validation and merging.
 
 use bytes::Bytes;
 use wharf_base::proto::internal;
@@ -8,10 +8,10 @@ use wharf_base::types::limits;
 use crate::model::reject::Reject;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
-/// No duration in a setting is longer. Fixed.
-const LONGEST_MS: u64 = 3650 * DAY_MS;
+/// The maximum of any duration setting. Part of the machine version.
+const MAX_DURATION_MS: u64 = 3650 * DAY_MS;
 
-/// A queue's settings in force.
+/// A queue's effective settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     pub lease_ms: u64,
@@ -37,7 +37,7 @@ pub struct Settings {
     pub default_priority: u32,
     /// 0: never.
     pub expire_after_idle_ms: u64,
-    /// Empty: none. The API alone reads it.
+    /// Empty: none. Only the API layer reads it.
     pub payload_schema: Bytes,
     /// Empty: all.
     pub allowed_kinds: Names,
@@ -85,7 +85,7 @@ impl Default for Settings {
     }
 }
 
-/// Names every field once for merging and for showing.
+/// The list of fields that `merged` and `show` share.
 macro_rules! fields {
     ($apply:ident) => {
         $apply!(
@@ -117,7 +117,7 @@ macro_rules! fields {
 }
 
 impl Settings {
-    /// These, with what `change` sets.
+    /// Returns these settings with `change` applied and validated.
     pub fn merged(&self, change: &internal::QueueSettings) -> Result<Self, Reject> {
         let mut merged = self.clone();
         macro_rules! take {
@@ -135,7 +135,7 @@ impl Settings {
         Ok(merged)
     }
 
-    /// How long a lease lasts that nobody extends.
+    /// The duration of a lease that is not extended.
     pub fn first_lease_ms(&self) -> u64 {
         if self.max_run_ms == 0 { self.lease_ms } else { self.lease_ms.min(self.max_run_ms) }
     }
@@ -154,7 +154,8 @@ impl Settings {
         self.rate_limit.count > 0 || self.group_rate_limit.count > 0
     }
 
-    /// Every field set. The last four are set only if they differ from their defaults, so that older members agree on the hash.
+    /// Every field set. The last four are set only if they differ from their defaults, so that older members agree on
+    /// the hash.
     pub fn show(&self) -> internal::QueueSettings {
         macro_rules! give {
             ($($field:ident),*) => {
@@ -181,17 +182,17 @@ impl Settings {
             })
         };
         within("lease", self.lease_ms, 1, DAY_MS)?;
-        within("max_run", self.max_run_ms, 0, LONGEST_MS)?;
+        within("max_run", self.max_run_ms, 0, MAX_DURATION_MS)?;
         within("max_attempts", u64::from(self.max_attempts), 1, 1_000_000)?;
-        within("backoff.initial", self.backoff_initial_ms, 0, LONGEST_MS)?;
-        within("backoff.max", self.backoff_max_ms, self.backoff_initial_ms, LONGEST_MS)?;
+        within("backoff.initial", self.backoff_initial_ms, 0, MAX_DURATION_MS)?;
+        within("backoff.max", self.backoff_max_ms, self.backoff_initial_ms, MAX_DURATION_MS)?;
         within("backoff.multiplier", u64::from(self.backoff_multiplier_milli), 1_000, 16_000)?;
         within("max_payload", self.max_payload, 0, limits::MAX_PAYLOAD_CEILING_BYTES)?;
         within("max_result", self.max_result, 0, limits::MAX_PAYLOAD_CEILING_BYTES)?;
-        within("keep_finished", self.keep_finished_ms, 0, LONGEST_MS)?;
+        within("keep_finished", self.keep_finished_ms, 0, MAX_DURATION_MS)?;
         within("dedup_window", self.dedup_window_ms, 0, 30 * DAY_MS)?;
         within("history", u64::from(self.history), 1, 3)?;
-        within("expire_after_idle", self.expire_after_idle_ms, 0, LONGEST_MS)?;
+        within("expire_after_idle", self.expire_after_idle_ms, 0, MAX_DURATION_MS)?;
         within("default_priority", u64::from(self.default_priority), 0, u64::from(limits::MAX_PRIORITY))?;
         for (field, limit) in [("rate_limit", &self.rate_limit), ("group_rate_limit", &self.group_rate_limit)] {
             if *limit != RateLimit::default() {
@@ -208,7 +209,7 @@ impl Settings {
         self.validate_rules()
     }
 
-    /// The rules at the door.
+    /// Validates the admission rules.
     fn validate_rules(&self) -> Result<(), Reject> {
         let bad = |field: &str, problem: String| Err(Reject::BadField { field: format!("settings.{field}"), problem });
         let schema = self.payload_schema.len();
@@ -230,22 +231,22 @@ impl Settings {
         Ok(())
     }
 
-    /// How long a package rests after its `attempts`-th attempt: exponential, within ten percent
-    /// either way by `noise`, so that what failed together does not return together.
+    /// The retry delay after `attempts` attempts. It is exponential, with ±10% jitter from `noise` so that packages
+    /// that failed together do not retry together.
     pub fn backoff_ms(&self, attempts: u32, noise: u64) -> u64 {
-        let mut rest = self.backoff_initial_ms;
+        let mut delay = self.backoff_initial_ms;
         for _ in 1..attempts {
-            if rest >= self.backoff_max_ms {
+            if delay >= self.backoff_max_ms {
                 break;
             }
-            rest = rest.saturating_mul(u64::from(self.backoff_multiplier_milli)) / 1_000;
+            delay = delay.saturating_mul(u64::from(self.backoff_multiplier_milli)) / 1_000;
         }
-        let rest = rest.min(self.backoff_max_ms);
-        rest.saturating_mul(9_000 + noise % 2_001) / 10_000
+        let delay = delay.min(self.backoff_max_ms);
+        delay.saturating_mul(9_000 + noise % 2_001) / 10_000
     }
 }
 
-/// The cluster's settings in force: the numbers that `apply` reads.
+/// The effective cluster settings that `apply` reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     pub session_grace_ms: u64,
@@ -317,8 +318,8 @@ mod tests {
         let settings = Settings::default();
         for (attempts, middle) in [(1, 1_000), (2, 2_000), (3, 4_000), (10, 300_000), (1_000_000, 300_000)] {
             for noise in [0, 1_000, 2_000, u64::MAX] {
-                let rest = settings.backoff_ms(attempts, noise);
-                assert!(rest >= middle * 9 / 10 && rest <= middle * 11 / 10, "{attempts} {noise}: {rest}");
+                let delay = settings.backoff_ms(attempts, noise);
+                assert!(delay >= middle * 9 / 10 && delay <= middle * 11 / 10, "{attempts} {noise}: {delay}");
             }
         }
     }

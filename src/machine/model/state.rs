@@ -1,7 +1,7 @@
-//! What is stored: the whole of it goes into a snapshot, and nothing else does.
+//! The stored state: exactly what a snapshot contains.
 //!
-//! Cloning is cheap (pages are shared), which is how a snapshot is taken. Everything that can be
-//! computed from it lives in [`super::index`].
+//! Taking a snapshot is a cheap clone, because pages are shared. Everything that can be computed from the state is in
+//! [`crate::index`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::size_of;
@@ -20,7 +20,7 @@ use crate::model::view::AttributeView;
 use crate::model::{QueueNo, SessionNo};
 use crate::tables::{Slab, slab};
 
-/// A page fills a block of 4 KiB, with the count of its references: who writes to a slot looks at both, in one page of memory.
+/// A page and its reference count fit in 4 KiB, so a write, which reads both, touches one memory page.
 pub type Packages = Slab<Package, { ((4 << 10) - size_of::<usize>()) / size_of::<slab::Slot<Package>>() }>;
 pub type Queues = Slab<Queue, 16>;
 
@@ -36,20 +36,20 @@ pub struct State {
     pub ticks: Ticks,
     pub wall: Wall,
     pub revision: Revision,
-    /// Given to each package at submit; its place in line for ever.
+    /// Assigned to each package at submit, as its permanent position in the queue.
     pub next_seq: u64,
-    /// Given to each package as it finishes; the order in which they go.
+    /// Assigned to each package when it finishes. Packages are removed in this order.
     pub next_finish: u64,
-    /// Counts grants over all queues: who was served last.
+    /// Counts grants across all queues, to order sessions by when they were last served.
     pub grants: u64,
     /// The queue whose turn it is.
     pub cursor: QueueNo,
-    /// Where the last `LeaderStarted` stands: sessions attached before are detached.
+    /// The log index of the last `LeaderStarted`. Sessions that attached before it are detached.
     pub leader_index: u64,
     pub leader_ticks: Ticks,
-    /// The grace after that still runs.
+    /// The failover grace period is still running.
     pub failover_armed: bool,
-    /// Closing what did not come back after a change of leader: the next session to look at.
+    /// The next session to visit while closing those that did not reconnect after a leader change.
     pub stale_cursor: Option<SessionNo>,
     pub next_sweep: u64,
     /// When a topology was applied last; 0: never.
@@ -68,8 +68,7 @@ pub struct State {
     /// By name.
     pub attributes: BTreeMap<Arc<str>, Arc<AttributeView>>,
     pub alerts: BTreeMap<QueueName, Arc<Alert>>,
-    /// The nodes' alarms that stand, with what they say, as the leader reported them; empty while no alert
-    /// wants to know.
+    /// Active node alarms and their details, as reported by the leader. Empty unless an alert watches them.
     pub node_alarms: BTreeMap<String, String>,
     pub schedules: BTreeMap<QueueName, Arc<ScheduleView>>,
     pub batches: BTreeMap<Arc<str>, Arc<BatchView>>,
@@ -124,14 +123,14 @@ impl State {
         Clocks { ticks: self.ticks, wall: self.wall }
     }
 
-    /// The next revision.
+    /// Increments the revision and returns it.
     pub fn next_revision(&mut self) -> Revision {
         self.revision.0 += 1;
         self.revision
     }
 }
 
-/// Both clocks of the state, for who changes a part of it meanwhile.
+/// A copy of the state's clocks, for use while the state is mutably borrowed.
 #[derive(Clone, Copy, Debug)]
 pub struct Clocks {
     pub ticks: Ticks,
@@ -139,7 +138,7 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// What the calendar will show then, if it goes as ticks do.
+    /// Converts ticks to wall-clock time, assuming both advance at the same rate.
     pub fn wall_of(self, later: Ticks) -> Wall {
         self.wall.plus(later.since(self.ticks))
     }

@@ -4,18 +4,18 @@
 use crate::model::command::{Batch, Op, QueueSettings};
 use crate::model::reject::Broken;
 
-/// The highest version that this program can apply.
+/// The highest version that this binary can apply.
 pub const CURRENT: u32 = 6;
-/// From this version on an alert may call a webhook by https://. Members before it refuse that, and could not do it.
+/// From this version on, webhooks may use HTTPS. Older members reject such URLs and cannot call them.
 pub const SECURE_WEBHOOKS: u32 = 2;
-/// From this version on a Hello speaks for its own time only: what had not arrived when it was said is sent again.
-/// Before, one that was held up on its way gave back what its worker had got since.
+/// From this version on, leases that had not arrived when a Hello was sent are redelivered. Before, a delayed Hello
+/// released the leases that its worker had received since.
 pub const HELLO_OF_ITS_TIME: u32 = 3;
-/// From this version on submits and completions are logged as [rows](rows).
+/// From this version on, submits and completions are logged as [rows](super::rows).
 pub const ROWS: u32 = 4;
-/// From this version on, lease renewals by reconnecting and uncounted losses are bounded, completions may exceed the memory
-/// budget, and regular expressions are compiled before they are proposed instead of in `apply`. It also adds the commands
-/// `SetNodeMemory`, `RewindClock` and `CheckState`.
+/// From this version on, lease renewals by reconnecting and uncounted losses are bounded, completions may exceed the
+/// memory budget, and regular expressions are compiled before they are proposed instead of in `apply`. It also adds the
+/// commands `SetNodeMemory`, `RewindClock` and `CheckState`.
 pub const BOUNDED: u32 = 5;
 /// From this version on there are principals, sessions have owners, and webhooks have headers and signatures.
 pub const ACCESS: u32 = 5;
@@ -23,20 +23,22 @@ pub const ACCESS: u32 = 5;
 pub const BACKUP: u32 = 5;
 /// From this version on there is the command `ResolveDead`.
 pub const RESOLVE_DEAD: u32 = 5;
-/// From this version on there are schedules, groups, rate limits, unique keys, batches, dependencies and attribute TTLs.
+/// From this version on there are schedules, groups, rate limits, unique keys, batches, dependencies and attribute
+/// TTLs.
 pub const SCHEDULING: u32 = 5;
-/// From this version on, payloads above `INLINE_PAYLOAD_BYTES` can move to disk. They no longer count against the memory
-/// budget, and the state hash covers their length and checksum instead of their bytes.
+/// From this version on, payloads above `INLINE_PAYLOAD_BYTES` can move to disk. They no longer count against the
+/// memory budget, and the state hash covers their length and checksum instead of their bytes.
 pub const PAYLOAD_FILES: u32 = 5;
 /// From this version on, the memory budget also counts what options, timers, groups and failures allocate, and
 /// results, failure messages and checkpoints cannot exhaust memory.
 pub const FULL_ACCOUNTING: u32 = 6;
-/// From this version on, a backup contains a shared payload once. Nodes that know it accept incremental snapshot transfers.
+/// From this version on, a backup contains a shared payload once. Nodes that know it accept incremental snapshot
+/// transfers.
 pub const SHARED_PAYLOADS: u32 = 6;
 
-/// From this version on, sweeps take turns and follow their queue's order, limits count a command's net effect, dependents share
-/// results, returning packages keep their checkpoints and batches, groups keep their turns and skip kinds without workers, a batch
-/// keeps its callback's queue, and a schedule remembers which occurrences have fired.
+/// From this version on, sweeps take turns and follow their queue's order, limits count a command's net effect,
+/// dependents share results, returning packages keep their checkpoints and batches, groups keep their turns and skip
+/// kinds without workers, a batch keeps its callback's queue, and a schedule remembers which occurrences have fired.
 pub const LIFE_CYCLE: u32 = 6;
 
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
@@ -60,7 +62,7 @@ pub fn uses_scheduling(op: &Op) -> bool {
     }
 }
 
-/// Refuses what a version above `knows` wrote, before anything is applied.
+/// Rejects a log entry that needs a version above `knows`, before any of it is applied.
 pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
     let needed = batch.commands.iter().filter_map(|command| match &command.op {
         Some(Op::RaiseVersion(op)) => Some(op.version),

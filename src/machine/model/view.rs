@@ -1,4 +1,4 @@
-//! What may be read of the state, as owned values that outlive the look.
+//! Owned views of the state, returned by queries and commands.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use wharf_base::types::{Blob, Cause, Epoch, Fence, PackageId, QueueName, Revisio
 use crate::model::body::PackageBody;
 use crate::model::scheduling::Inputs;
 
-/// One package, whole. A tombstone gives only `queue`, `id`, `state` and `fence`.
+/// A package. For a tombstone, only `queue`, `id`, `state` and `fence` are set.
 #[derive(Clone, Debug)]
 pub struct PackageView {
     /// None: only a tombstone is left.
@@ -22,7 +22,7 @@ pub struct PackageView {
     pub fence: Fence,
     pub worker: Option<Arc<str>>,
     pub session: Option<Arc<str>>,
-    /// In hand: when its lease ends, converted from ticks at the state's last stamps.
+    /// While running: when its lease ends, converted from ticks using the state's latest clocks.
     pub lease_expire: Option<Wall>,
     /// SCHEDULED: when it is due.
     pub due: Option<Wall>,
@@ -34,7 +34,7 @@ pub struct PackageView {
     pub moved_to: Option<Arc<str>>,
     pub last_failure: Option<FailureView>,
     pub inputs: Inputs,
-    /// Its place in the order of submit, for ever; 0 of a tombstone and in a change.
+    /// Its permanent position in submit order. 0 for a tombstone and in a change.
     pub seq: u64,
     pub create_revision: Revision,
     pub revision: Revision,
@@ -52,7 +52,7 @@ pub struct FailureView {
 #[derive(Clone, Debug)]
 pub struct QueueView {
     pub name: QueueName,
-    /// Every field set: what is in force.
+    /// The effective settings.
     pub settings: QueueSettings,
     pub paused: bool,
     pub sealed: bool,
@@ -61,20 +61,20 @@ pub struct QueueView {
     pub scheduled: u64,
     pub ready: u64,
     pub leased: u64,
-    /// Lifetime.
+    /// Lifetime count.
     pub completed: u64,
     pub dead: u64,
-    /// Lifetime.
+    /// Lifetime count.
     pub cancelled: u64,
-    /// Lifetime.
+    /// Lifetime count.
     pub expired: u64,
-    /// Lifetime; for rates.
+    /// Lifetime count, for computing rates.
     pub submitted: u64,
     pub bytes: u64,
-    /// For how long a package that is ready could have been worked on.
+    /// How long the oldest ready package has been available to workers.
     pub oldest_ready_age_ms: u64,
     pub workers: u64,
-    /// Lifetime, by cause (index = number of the cause).
+    /// Lifetime counts, indexed by cause.
     pub lease_ends: [u64; 7],
     /// Groups with unfinished or DEAD packages.
     pub groups: u64,
@@ -88,7 +88,7 @@ pub struct RouteView {
     pub revision: Revision,
 }
 
-/// What a declared topology changes. Absent before: it is new; absent after: it goes.
+/// A change made by applying a topology. `before` is `None` for a creation, and `after` for a deletion.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Difference {
     Queue { name: QueueName, before: Option<QueueSettings>, after: Option<QueueSettings> },
@@ -112,11 +112,11 @@ pub struct AttributeView {
 pub struct AlertView {
     pub alert: Alert,
     pub revision: Revision,
-    /// Its threshold is crossed, or an alarm stands that it means.
+    /// Its threshold is crossed, or a matching node alarm is active.
     pub raised: bool,
     pub fired: u64,
     pub last: Option<Wall>,
-    /// Events that the next firing will tell.
+    /// Events that the next notification will report.
     pub waiting: u64,
 }
 
@@ -134,7 +134,7 @@ pub struct SessionView {
     pub concurrency: u32,
     pub leased: u32,
     pub leased_bytes: u64,
-    /// Held beyond those in hand.
+    /// Leased but not yet running.
     pub prefetched: u32,
     pub open: Wall,
 }
@@ -144,7 +144,7 @@ pub enum SessionStatus {
     Attached,
     Detached,
     Draining,
-    /// A lease timed out in its hands: nothing new until it is heard from.
+    /// One of its leases timed out. It gets no more until the worker sends a message.
     Silent,
 }
 
@@ -165,18 +165,18 @@ pub struct Summary {
     pub tombstones: u64,
     pub sessions: u64,
     pub leases: u64,
-    /// Sweeps or match debt: the leader should propose `Advance`.
+    /// Sweeps or matching are unfinished, so the leader should propose `Advance`.
     pub needs_advance: bool,
-    /// When the next timer is due, if any is armed: in ticks from the last stamp (0: overdue).
+    /// The time from the last applied entry to the next timer, if any. 0: overdue.
     pub next_timer_ms: Option<u64>,
     /// For how long the first timer has been due.
     pub overdue_ms: u64,
-    /// The earliest time of the calendar that something waits for.
+    /// The earliest wall-clock timer.
     pub next_alarm: Option<Wall>,
 }
 
 impl AttributeView {
-    /// What counts against the limit of all.
+    /// The size that counts against the total limit for attributes.
     pub fn bytes(&self) -> usize {
         attribute_bytes(&self.attribute)
     }

@@ -34,11 +34,11 @@ use crate::snapshot::{FORMAT, PACKAGE, TOMBSTONE_BYTES, scheduling};
 use crate::tables::slab::{NONE, Slab, Slot};
 use crate::tables::tombstones::{Tombstone, Tombstones};
 
-/// No record is larger: a package at its ceilings and then some.
+/// Fits the largest possible package, with a margin.
 const MAX_RECORD_BYTES: usize = 64 << 20;
-/// So much is read at once.
+/// The size of the read buffer.
 const READ_BYTES: usize = 32 << 10;
-/// The number of `SnapshotPackage.payload`.
+/// The field number of `SnapshotPackage.payload`.
 const PAYLOAD: u32 = 4;
 const STORED_LENGTHS: Range<usize> = limits::INLINE_PAYLOAD_BYTES + 1..MAX_RECORD_BYTES;
 
@@ -75,7 +75,7 @@ fn decode(bytes: &[u8]) -> Result<Record, Broken> {
     record.record.ok_or_else(|| broken("a record of an unknown type: written by a later version"))
 }
 
-/// Reads the value of `SnapshotRecord.package` into `package`, all but the payload: that stays where it is.
+/// Decodes `SnapshotRecord.package` into `package`, except for the payload, which is returned as a slice.
 fn decode_package<'b>(mut bytes: &'b [u8], package: &mut SnapshotPackage) -> Result<&'b [u8], Broken> {
     let (mut fields, mut payload) = (take_delimited(&mut bytes)?, &[][..]);
     package.clear();
@@ -130,7 +130,7 @@ pub fn read_state(
     };
     for records in 1u64.. {
         let bytes = read_record(from, &mut buffer)?;
-        // Packages, by the million, are read into one place.
+        // There are millions of packages, so they reuse one message.
         if let Some(value) = bytes.strip_prefix(&[(PACKAGE as u8) << 3 | WireType::LengthDelimited as u8]) {
             let payload = (decode_package(value, &mut package)?, locate(&package)?);
             state.packages.append(Slot::Used(load_package(
@@ -224,7 +224,7 @@ pub fn read_state(
     Ok(state)
 }
 
-/// What packages of one queue and kind share: those without options, and the last one with its likes.
+/// The profiles to share, by queue and kind: the one without options, and the most recent one.
 type Profiles = BTreeMap<QueueNo, BTreeMap<Box<str>, [Arc<Profile>; 2]>>;
 
 fn load_queue(stored: SnapshotQueue) -> Result<Queue, Broken> {
@@ -280,7 +280,7 @@ fn load_session(stored: SnapshotSession) -> Session {
     }
 }
 
-/// Takes what it needs out of `stored`.
+/// Moves fields out of `stored`.
 fn load_package(
     stored: &mut SnapshotPackage,
     (inline, on_disk): (&[u8], Option<StoredRef>),
@@ -354,7 +354,7 @@ fn load_profile(stored: &mut SnapshotPackage, queue: &Queue, profiles: &mut Prof
     Ok(last.clone())
 }
 
-/// A queue's name, or none.
+/// Parses a queue name. An empty one gives `None`.
 fn load_name(text: &str) -> Result<Option<QueueName>, Broken> {
     (!text.is_empty()).then(|| QueueName::parse(text)).transpose().map_err(broken)
 }
@@ -417,7 +417,7 @@ fn load_route(stored: SnapshotRoute) -> Result<(QueueName, Route), Broken> {
 
 fn load_attribute(stored: SnapshotAttribute) -> Result<AttributeView, Broken> {
     let attribute = stored.attribute.ok_or_else(|| broken("an attribute without content"))?;
-    // Copied, so that no value keeps the buffer.
+    // Copy the value, so that it does not keep the buffer alive.
     let value = Bytes::copy_from_slice(&attribute.value);
     Ok(AttributeView {
         attribute: Attribute { value, ..attribute },

@@ -1,8 +1,9 @@
-//! The state as bytes: written from a frozen copy while apply goes on, and read back.
+//! Snapshots: serializes a frozen copy of the state while `apply` continues, and restores it.
 //!
-//! The form is canonical: equal states give equal bytes, except that a payload in a file is written as its location. The state
-//! hash therefore covers only the length and checksum of payloads that can be in files. A node's own files have their
-//! tombstones in other records: cut at the borders of [`Stretch`]es, which it writes only once.
+//! The encoding is canonical: equal states give equal bytes, except that a payload in a file is written as its
+//! location. The state hash therefore covers only the length and checksum of payloads that can be in files. A node's
+//! local snapshots split tombstone records differently, at [`Stretch`] boundaries, so that each stretch is written only
+//! once.
 
 pub mod load;
 pub mod payloads;
@@ -43,46 +44,46 @@ use crate::tables::slab::Slot;
 use crate::tables::tombstones::{Tombstone, Tombstones};
 
 const FORMAT: u32 = 1;
-/// Fields of `SnapshotRecord`.
+/// Field numbers of `SnapshotRecord`.
 const PACKAGE: u32 = 4;
 const TOMBSTONES: u32 = 5;
 
-/// About what its record takes besides what a package carries.
+/// The approximate size of a package record without its variable-length fields.
 const PACKAGE_BYTES: u64 = 40;
 const TOMBSTONE_BYTES: usize = 41;
 
 const TOMBSTONES_PER_RECORD: usize = 1024;
 
-/// A frozen state: an owner's view that apply no longer changes.
+/// A copy of the state that `apply` no longer changes.
 pub struct Frozen {
     state: State,
     /// The live counts at that moment, if they are to be compared with a recount.
     counts: Option<Counts>,
 }
 
-/// Many tombstones of a queue, in a row. They never change: in all that is frozen of one machine, equal stretches are equal bytes. Not so of
-/// another, for a machine that is restored counts its positions anew.
+/// An immutable range of a queue's tombstones. Equal stretches have equal bytes in all snapshots of one machine, but
+/// not across machines, because a restore renumbers the positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stretch {
     queue: QueueNo,
-    /// Tells the queue from those that had its number before.
+    /// Distinguishes the queue from earlier ones with the same number.
     revision: Revision,
     first: u64,
     end: u64,
 }
 
 impl Machine {
-    /// The whole state, frozen in microseconds; writing it out takes as long as it takes.
+    /// Takes a copy-on-write copy of the state, in microseconds.
     pub fn freeze(&self) -> Frozen {
         Frozen { state: self.state.clone(), counts: None }
     }
 
-    /// The same, with the live counts of every queue, for [`Frozen::check`].
+    /// Like [`Self::freeze`], with the live counts of every queue for [`Frozen::check`].
     pub fn freeze_with_counts(&self) -> Frozen {
         Frozen { state: self.state.clone(), counts: Some(self.index.counts()) }
     }
 
-    /// About how much [`Frozen::write_around`] would write: what each snapshot writes again.
+    /// Estimates the output size of [`Frozen::write_around`], which every snapshot rewrites.
     pub fn snapshot_bytes(&self, stretch_len: u64) -> u64 {
         let packages = u64::from(self.state.packages.len());
         let carried = self.index.bytes - packages * OVERHEAD_BYTES as u64 + self.index.attribute_bytes as u64;
@@ -101,12 +102,12 @@ impl Machine {
         Self::restore_knowing(from, version::CURRENT)
     }
 
-    /// The same for a program that applies versions up to `knows`; see [`Machine::knowing`].
+    /// Like [`Self::restore`], for versions up to `knows`. See [`Machine::knowing`].
     pub fn restore_knowing(from: &mut dyn Read, knows: u32) -> Result<Self, Broken> {
         Self::restore_with(from, knows, &mut |at| StoredPayload::new(PayloadFile::new(at.file, 0), at))
     }
 
-    /// The same on a node, which `resolve`s the locations of payloads to its files.
+    /// Like [`Self::restore_knowing`], with `resolve` mapping payload locations to the node's files.
     pub fn restore_with(
         from: &mut dyn Read,
         knows: u32,
@@ -149,12 +150,12 @@ impl Frozen {
         self.state.next_seq
     }
 
-    /// Those of so many tombstones, in the order of their gaps.
+    /// The stretches of `len` tombstones, in the order of the gaps that [`Self::write_around`] leaves.
     pub fn stretches(&self, len: u64) -> impl Iterator<Item = Stretch> {
         stretches(&self.state, len)
     }
 
-    /// Writes what belongs into the gap of one of its own stretches.
+    /// Writes the records for a stretch's gap. The stretch must belong to this snapshot.
     pub fn write_stretch(&self, Stretch { queue, first, end, .. }: Stretch, to: &mut dyn Write) -> io::Result<()> {
         Records::new(to).put_tombstones(queue, &self.state.queues.at(queue).tombstones, first..end)
     }
@@ -227,16 +228,16 @@ impl Frozen {
         out.put(Record::End(SnapshotEnd { records }))
     }
 
-    /// Hex of the hash over the canonical form.
+    /// The hash of the canonical encoding, in hex.
     pub fn hash(&self) -> String {
         let mut hasher = blake3::Hasher::new();
         let store = if self.state.version >= version::PAYLOAD_FILES { digest_package } else { store_package };
-        self.write_all(&mut hasher, None, store).expect("a hasher takes everything");
+        self.write_all(&mut hasher, None, store).expect("hashing cannot fail");
         hasher.finalize().to_hex().to_string()
     }
 
-    /// Recounts the invariants of what is stored, and compares the live counts with the recount;
-    /// empty if all hold. The orders that a living node keeps are checked by [`Machine::check`].
+    /// Checks the stored state's invariants, compares the live counts with a recount, and returns the violations.
+    /// [`Machine::check`] checks the orders in a running node's index.
     pub fn check(&self) -> Vec<String> {
         let fresh = Machine::of(self.state.clone());
         let mut wrong = fresh.check();
@@ -286,14 +287,15 @@ impl<'a, W: Write + ?Sized> Records<'a, W> {
         self.to.write_all(&self.buffer)
     }
 
-    /// The same bytes as of `Record::Package`, which would measure it three times: there are millions.
+    /// Writes the same bytes as `Record::Package`, which would compute the length of each of millions of packages three
+    /// times.
     fn put_package(&mut self, package: &SnapshotPackage) -> io::Result<()> {
         self.begin(PACKAGE, package.encoded_len());
         package.encode_raw(&mut self.buffer);
         self.to.write_all(&self.buffer)
     }
 
-    /// The same bytes as of a `Record::Tombstones` for every so many, each of which is written where it is to stand.
+    /// Writes one `Record::Tombstones` per `TOMBSTONES_PER_RECORD`, packing directly into the buffer.
     fn put_tombstones(&mut self, queue: QueueNo, all: &Tombstones, positions: Range<u64>) -> io::Result<()> {
         let mut tombstones = all.iter_from(positions.start).map(|(_, tombstone)| tombstone);
         for first in positions.clone().step_by(TOMBSTONES_PER_RECORD) {
@@ -308,7 +310,7 @@ impl<'a, W: Write + ?Sized> Records<'a, W> {
         Ok(())
     }
 
-    /// A record with this field, of this length.
+    /// Starts a record with one field of `len` bytes.
     fn begin(&mut self, field: u32, len: usize) {
         self.buffer.clear();
         encode_varint(write::message_len(len) as u64, &mut self.buffer);

@@ -1,6 +1,7 @@
 //! Lets a node move payloads between memory and its own files, outside `apply`.
 //!
-//! Invariants: where a payload is changes no reply, effect, budget or hash. `apply` copies references and never reads a file.
+//! Invariants: where a payload is changes no reply, effect, budget or hash. `apply` copies references and never reads a
+//! file.
 
 use std::ops::Range;
 
@@ -29,7 +30,8 @@ impl Scan {
         Self(Cursor::Range { queue: 0, seq: range.start, range })
     }
 
-    /// Debounced packages that arrived with a payload in memory, but have the sequence number of one that they replaced.
+    /// Debounced packages that arrived with a payload in memory, but have the sequence number of one that they
+    /// replaced.
     pub fn replacements() -> Self {
         Self(Cursor::Replacements { slot: 0 })
     }

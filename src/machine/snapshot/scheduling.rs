@@ -226,7 +226,8 @@ pub fn load_inputs(records: Vec<SnapshotInput>, results: &mut Results) -> Result
     Ok((!inputs.is_empty()).then(|| Arc::new(inputs)))
 }
 
-/// The shared results of a snapshot so far, numbered from 1. The first input that has one contains it, and the others its number.
+/// The shared results of a snapshot so far, numbered from 1. The first input that has one contains it, and the others
+/// its number.
 #[derive(Default)]
 pub struct Results {
     numbers: BTreeMap<SharedResult, u64>,

@@ -112,7 +112,7 @@ pub(crate) fn numbering_shared() -> impl FnMut(&Package) -> SnapshotPackage {
     }
 }
 
-/// The same record wherever the payload is.
+/// The record to hash, which does not depend on where the payload is stored.
 pub(crate) fn digest_package(package: &Package) -> SnapshotPackage {
     let mut record = store_package(package);
     if record.payload.len() > limits::INLINE_PAYLOAD_BYTES {

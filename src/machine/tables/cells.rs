@@ -1,4 +1,4 @@
-//! Numbers by number, from 0 on. There are millions, so they stand in pages: growing moves none but those of the last.
+//! A growable array of millions of `u32`s. It is paged, so that growing moves only the last page.
 
 use wharf_base::types::fetch::fetch_line;
 
@@ -7,18 +7,18 @@ const PAGE: usize = 1 << 12;
 
 #[derive(Clone, Debug, Default)]
 pub struct Cells {
-    /// All but the last are whole.
+    /// All but the last are full.
     pages: Vec<Vec<u32>>,
 }
 
 impl Cells {
-    /// It must have been set.
+    /// The cell must have been set.
     #[inline]
     pub fn at(&self, number: u32) -> u32 {
         self.pages[number as usize / PAGE][number as usize % PAGE]
     }
 
-    /// Asks for the memory of one that is wanted soon.
+    /// Prefetches a cell.
     #[inline]
     pub fn fetch(&self, number: u32) {
         if let Some(page) = self.pages.get(number as usize / PAGE) {
@@ -28,22 +28,22 @@ impl Cells {
 
     #[inline]
     pub fn set(&mut self, number: u32, value: u32) {
-        let (page, place) = (number as usize / PAGE, number as usize % PAGE);
-        match self.pages.get_mut(page).and_then(|page| page.get_mut(place)) {
+        let (page, offset) = (number as usize / PAGE, number as usize % PAGE);
+        match self.pages.get_mut(page).and_then(|page| page.get_mut(offset)) {
             Some(cell) => *cell = value,
-            None => self.reach(page, place)[place] = value,
+            None => self.grow_to(page, offset)[offset] = value,
         }
     }
 
-    /// Makes all cells up to this one, and some behind it. Most queues have few.
+    /// Allocates the cells up to this one and some spare. The first page starts small, because most queues are small.
     #[cold]
-    fn reach(&mut self, page: usize, place: usize) -> &mut [u32] {
+    fn grow_to(&mut self, page: usize, offset: usize) -> &mut [u32] {
         if self.pages.len() <= page {
             self.pages.last_mut().into_iter().for_each(|last| last.resize(PAGE, 0));
             self.pages.resize_with(page, || vec![0; PAGE]);
             self.pages.push(Vec::new());
         }
-        self.pages[page].resize(if page == 0 { (place + 1).next_power_of_two() } else { PAGE }, 0);
+        self.pages[page].resize(if page == 0 { (offset + 1).next_power_of_two() } else { PAGE }, 0);
         &mut self.pages[page]
     }
 }
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_holds_what_it_was_set_to_last_in_whatever_order() {
+    fn cells_can_be_set_in_any_order() {
         let page = PAGE as u32;
         let numbers = [2, 0, 5, 3 * page + 1, page - 1, page, 3 * page, 4 * page, 2 * page + 7];
         let mut cells = Cells::default();
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn few_take_little_room() {
+    fn small_arrays_allocate_little() {
         let mut cells = Cells::default();
         (0..5).for_each(|number| cells.set(number, number));
         assert_eq!(cells.pages.iter().map(Vec::capacity).sum::<usize>(), 8);

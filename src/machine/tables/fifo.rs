@@ -1,16 +1,16 @@
-//! A line in copy-on-write pages: pushed at the back, popped at the front, read by position.
+//! A FIFO queue in copy-on-write pages, with access by position.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
-// Without weak references: whether a page is shared is one look, not an exchange.
+// This `Arc` has no weak references, so checking uniqueness is a load instead of a compare-and-swap.
 use triomphe::Arc;
 use wharf_base::types::fetch::fetch_line;
 
 const PAGE: usize = 1024;
 const LOW: u32 = u32::MAX >> 1;
 
-/// Positions grow for ever and name an element for as long as it is there.
+/// Positions only increase, and an element keeps its position until it is popped.
 #[derive(Clone, Debug)]
 pub struct Fifo<T> {
     pages: VecDeque<Arc<Vec<T>>>,
@@ -51,7 +51,6 @@ impl<T: Clone> Fifo<T> {
         self.get(self.tail.checked_sub(1)?)
     }
 
-    /// Of all elements.
     pub fn positions(&self) -> Range<u64> {
         self.head..self.tail
     }
@@ -68,7 +67,7 @@ impl<T: Clone> Fifo<T> {
         Some((position, value))
     }
 
-    /// The position whose lowest 31 bits are these: there are never as many elements.
+    /// Recovers a position from its low 31 bits. There are always fewer than 2^31 elements.
     pub fn position(&self, low: u32) -> u64 {
         self.head + u64::from(low.wrapping_sub(self.head as u32) & LOW)
     }
@@ -81,7 +80,7 @@ impl<T: Clone> Fifo<T> {
         self.pages.get(offset / PAGE)?.get(offset % PAGE)
     }
 
-    /// In order, with positions: from one of its positions on, or from its end.
+    /// Iterates from `position`, which must be that of an element or the end.
     pub fn iter_from(&self, position: u64) -> impl Iterator<Item = (u64, &T)> {
         let offset = (position - self.base) as usize;
         (position..).zip(self.pages.range(offset / PAGE..).flat_map(|page| page.iter()).skip(offset % PAGE))
@@ -93,22 +92,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_name_elements_over_pages() {
-        let mut line = Fifo::new();
+    fn positions_are_stable_across_pages() {
+        let mut fifo = Fifo::new();
         for n in 0..5000u64 {
-            assert_eq!(line.push(n), n);
+            assert_eq!(fifo.push(n), n);
             if n % 3 == 0 {
-                line.pop();
+                fifo.pop();
             }
         }
-        let head = line.front().copied().expect("not empty");
-        assert_eq!(line.get(head), Some(&head));
-        assert_eq!(line.get(head - 1), None);
-        assert!([head, 4999].iter().all(|position| line.position(*position as u32 & LOW) == *position));
+        let head = fifo.front().copied().expect("not empty");
+        assert_eq!(fifo.get(head), Some(&head));
+        assert_eq!(fifo.get(head - 1), None);
+        assert!([head, 4999].iter().all(|position| fifo.position(*position as u32 & LOW) == *position));
         for from in [head, 2_047, 2_048, 5_000] {
-            assert!(line.iter_from(from).map(|(position, n)| (position, *n)).eq((from..5_000).map(|n| (n, n))));
+            assert!(fifo.iter_from(from).map(|(position, n)| (position, *n)).eq((from..5_000).map(|n| (n, n))));
         }
-        while line.pop().is_some() {}
-        assert_eq!(line.len(), 0);
+        while fifo.pop().is_some() {}
+        assert_eq!(fifo.len(), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Point look-ups by a hash that is the same on every node. Cannot be iterated.
+//! A hash table from package ids to packages and tombstones. Its order differs between nodes, so it cannot be iterated.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::OnceLock;
@@ -11,13 +11,13 @@ use super::Cells;
 
 static SALT: OnceLock<[u64; 2]> = OnceLock::new();
 
-/// Two random numbers for the tables of this process, to be given once, before it makes any. Then nobody can choose ids
-/// that all stand at one place, where each look-up would pass by them all. It shows in nothing else.
+/// Sets the process's random salt, which keeps clients from choosing colliding ids. Call it once, before creating any
+/// table. It affects only the table layout.
 pub fn salt(salt: [u64; 2]) {
     let _ = SALT.set(salt);
 }
 
-/// What stands under an id.
+/// What an id refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IdTarget {
     /// A package, by its slot.
@@ -26,62 +26,62 @@ pub enum IdTarget {
     Tombstone(u32),
 }
 
-/// Where it is noted what is known under an id. Who keeps the number changes that without a search.
+/// A handle to a card: the cell that stores an id's [`IdTarget`]. It allows updates without a lookup.
 pub type CardNo = u32;
 
-/// The kept part of a hash above, and below it the number of its card.
+/// The short hash in the high half, and the card number in the low half.
 type Entry = u64;
 
-/// No entry: the kept part is never 0.
+/// An empty bucket. A short hash is never 0.
 const FREE: Entry = 0;
-/// Places of the smallest table. Each larger one has twice as many as the one before.
-const LEAST: usize = 4;
-/// Places of a table that fills a huge page. Then there come more tables, not larger ones: a table is there twice while it grows.
-const WHOLE: usize = HUGE_PAGE_BYTES / size_of::<Entry>();
-/// To move all entries of a table at once would hold up the node for 10 ms. So those of so many places go at a time, and so many
-/// new ones come in between: a table takes a sixteenth more at the most, until it is left.
-const PLACES_A_STEP: u64 = 512;
-const INSERTS_A_STEP: usize = 32;
+/// Buckets in the smallest table. Tables grow by doubling.
+const MIN_BUCKETS: usize = 4;
+/// Buckets in a table that fills a huge page. Such tables split instead of growing, because a resize keeps both copies
+/// in memory.
+const SHARD_BUCKETS: usize = HUGE_PAGE_BYTES / size_of::<Entry>();
+/// Rehashing a table at once would stall the node for 10 ms, so this many buckets migrate every `INSERTS_PER_STEP`
+/// inserts. The old table fills by at most another sixteenth meanwhile.
+const BUCKETS_PER_STEP: u64 = 512;
+const INSERTS_PER_STEP: usize = 32;
 
-/// From an id's hash to what is known under it; equality is decided by whoever holds the ids. A few bits of the hash
-/// are kept in a table: there are millions of entries, and each look at one is a wait for memory. A false match only costs a look at
-/// its card, and at the id.
+/// Maps id hashes to targets. The caller compares the ids. Tables store only 32 bits of a hash, because there are
+/// millions of entries and each access is a cache miss. A false match only costs reading its card and id.
 #[derive(Clone, Debug)]
 pub struct Ids {
-    /// By the lowest bits of what is kept of the hash. They are split one after the other, round after round, and one bit more
-    /// counts for those that had their turn (*linear hashing*, Litwin 1980).
+    /// Indexed by the low bits of the short hash. Shards split round-robin, and those already split use one more bit
+    /// (*linear hashing*, Litwin 1980).
     shards: Vec<Table>,
-    leaving: Option<Box<Leaving>>,
+    migration: Option<Box<Migration>>,
     cards: Cards,
     salt: [u64; 2],
 }
 
-/// A table that became too full. Its entries move into the shards that took its place, by the order of their hashes.
+/// An overfull table whose entries are moving, in hash order, to the shards that replaced it.
 #[derive(Clone, Debug)]
-struct Leaving {
+struct Migration {
     table: Table,
-    /// One larger, or two among which it is split.
-    heirs: [usize; 2],
-    /// What stands here under a lower hash has moved, and counts no more.
+    /// One larger shard, or the two halves of a split.
+    successors: [usize; 2],
+    /// Entries with a lower hash have migrated, and are stale in `table`.
     moved: u64,
     inserts: usize,
 }
 
-impl Leaving {
+impl Migration {
     fn holds(&self, short: u32, shard: usize) -> bool {
-        self.heirs.contains(&shard) && u64::from(short) >= self.moved
+        self.successors.contains(&shard) && u64::from(short) >= self.moved
     }
 }
 
 impl Default for Ids {
     fn default() -> Self {
         let salt = SALT.get().copied().unwrap_or_default();
-        Self { shards: vec![Table::default()], leaving: None, cards: Cards::default(), salt }
+        Self { shards: vec![Table::default()], migration: None, cards: Cards::default(), salt }
     }
 }
 
 impl Ids {
-    /// What is kept of a hash. All of it counts, and the salt.
+    /// Mixes the whole hash and the salt into 32 bits.
     fn short(&self, hash: u128) -> u32 {
         let [low, high] = [hash as u64 ^ self.salt[0], (hash >> 64) as u64 ^ self.salt[1]];
         let product = u128::from(low) * u128::from(high);
@@ -90,16 +90,16 @@ impl Ids {
 
     fn table(&self, short: u32) -> &Table {
         let shard = self.shard_of(short);
-        match &self.leaving {
-            Some(leaving) if leaving.holds(short, shard) => &leaving.table,
+        match &self.migration {
+            Some(migration) if migration.holds(short, shard) => &migration.table,
             _ => &self.shards[shard],
         }
     }
 
     fn table_mut(&mut self, short: u32) -> &mut Table {
         let shard = self.shard_of(short);
-        match &mut self.leaving {
-            Some(leaving) if leaving.holds(short, shard) => &mut leaving.table,
+        match &mut self.migration {
+            Some(migration) if migration.holds(short, shard) => &mut migration.table,
             _ => &mut self.shards[shard],
         }
     }
@@ -115,128 +115,134 @@ impl Ids {
         1 << self.shards.len().ilog2()
     }
 
-    /// Which of several comes first is not the same on every node.
-    pub fn find(&self, hash: u128, mut is_it: impl FnMut(IdTarget) -> bool) -> Option<IdTarget> {
-        self.alike(self.short(hash)).map(|(_, card)| self.cards.read(card)).find(|known| is_it(*known))
+    /// The order in which candidates are visited differs between nodes.
+    pub fn find(&self, hash: u128, mut is_match: impl FnMut(IdTarget) -> bool) -> Option<IdTarget> {
+        self.candidates(self.short(hash)).map(|(_, card)| self.cards.read(card)).find(|target| is_match(*target))
     }
 
-    /// The entries that have kept this of their hash: where they stand, and their cards.
+    /// The bucket and card of each entry with this short hash.
     #[inline(always)]
-    fn alike(&self, short: u32) -> impl Iterator<Item = (usize, CardNo)> {
-        let alike = self.table(short).row(short).filter(move |(_, entry)| short_of(*entry) == short);
-        alike.map(|(place, entry)| (place, entry as CardNo))
+    fn candidates(&self, short: u32) -> impl Iterator<Item = (usize, CardNo)> {
+        let candidates = self.table(short).probe(short).filter(move |(_, entry)| short_of(*entry) == short);
+        candidates.map(|(bucket, entry)| (bucket, entry as CardNo))
     }
 
-    /// False: nothing is known under this hash.
+    /// Can return false positives, but no false negatives.
     #[inline(always)]
     pub fn may_have(&self, hash: u128) -> bool {
-        self.alike(self.short(hash)).next().is_some()
+        self.candidates(self.short(hash)).next().is_some()
     }
 
-    /// Asks for the memory where a search for this hash will begin, and mostly end.
+    /// Prefetches the first buckets that a lookup of this hash probes.
     pub fn fetch(&self, hash: u128) {
         let short = self.short(hash);
         let table = self.table(short);
-        fetch_bytes(table.places.as_ptr().wrapping_add(table.home(short)).cast(), size_of::<[Entry; 6]>());
+        fetch_bytes(table.buckets.as_ptr().wrapping_add(table.home(short)).cast(), size_of::<[Entry; 6]>());
     }
 
-    pub fn insert(&mut self, hash: u128, known: IdTarget) -> CardNo {
-        if self.leaving.is_none() {
-            self.leaving = self.too_full();
+    pub fn insert(&mut self, hash: u128, target: IdTarget) -> CardNo {
+        if self.migration.is_none() {
+            self.migration = self.start_migration();
         }
-        if let Some(leaving) = self.leaving.take() {
-            self.leaving = self.move_on(leaving);
+        if let Some(migration) = self.migration.take() {
+            self.migration = self.migrate(migration);
         }
-        let (short, card) = (self.short(hash), self.cards.take(known));
+        let (short, card) = (self.short(hash), self.cards.take(target));
         self.table_mut(short).put(pack(short, card));
         card
     }
 
-    /// Takes out the table whose turn it is, if that is too full, and puts empty ones in its place. Much stays free, so that rows are short.
-    /// Whole ones of one round fill alike: each has its own limit below three quarters, or all would be split at once.
-    fn too_full(&mut self) -> Option<Box<Leaving>> {
+    /// Replaces the next table with empty ones if it is too full. A low load factor keeps probes short. Full-size
+    /// tables fill at the same rate, so each has its own limit below 3/4, or all would split at once.
+    fn start_migration(&mut self) -> Option<Box<Migration>> {
         let (round, next) = (self.round(), self.shards.len() - self.round());
-        let (len, places) = (self.shards[next].len, self.shards[next].places.len());
-        let mut heirs = [next; 2];
-        if places < WHOLE {
-            if (len + 1) * 16 <= places * 10 {
+        let (len, buckets) = (self.shards[next].len, self.shards[next].buckets.len());
+        let mut successors = [next; 2];
+        if buckets < SHARD_BUCKETS {
+            if (len + 1) * 16 <= buckets * 10 {
                 return None;
             }
-        } else if len * round <= WHOLE / 16 * (9 * round + 3 * next) {
+        } else if len * round <= SHARD_BUCKETS / 16 * (9 * round + 3 * next) {
             return None;
         } else {
-            heirs[1] = self.shards.len();
-            self.shards.push(Table::with_places(WHOLE));
+            successors[1] = self.shards.len();
+            self.shards.push(Table::with_buckets(SHARD_BUCKETS));
         }
-        let table = std::mem::replace(&mut self.shards[next], Table::with_places((2 * places).clamp(LEAST, WHOLE)));
-        Some(Box::new(Leaving { table, heirs, moved: 0, inserts: 0 }))
+        let table = std::mem::replace(
+            &mut self.shards[next],
+            Table::with_buckets((2 * buckets).clamp(MIN_BUCKETS, SHARD_BUCKETS)),
+        );
+        Some(Box::new(Migration { table, successors, moved: 0, inserts: 0 }))
     }
 
-    /// Once for each insert. None: all has moved.
-    fn move_on(&mut self, mut leaving: Box<Leaving>) -> Option<Box<Leaving>> {
+    /// Called once per insert. Returns `None` when the migration is complete.
+    fn migrate(&mut self, mut migration: Box<Migration>) -> Option<Box<Migration>> {
         const ALL: u64 = 1 << 32;
-        if leaving.inserts.is_multiple_of(INSERTS_A_STEP) {
-            let upto = ALL.min(leaving.moved + ALL * PLACES_A_STEP / leaving.table.places.len().max(1) as u64);
-            for entry in leaving.table.between(leaving.moved as u32, (upto - 1) as u32) {
+        if migration.inserts.is_multiple_of(INSERTS_PER_STEP) {
+            let upto = ALL.min(migration.moved + ALL * BUCKETS_PER_STEP / migration.table.buckets.len().max(1) as u64);
+            for entry in migration.table.between(migration.moved as u32, (upto - 1) as u32) {
                 let shard = self.shard_of(short_of(entry));
                 self.shards[shard].put(entry);
             }
-            leaving.moved = upto;
+            migration.moved = upto;
         }
-        leaving.inserts += 1;
-        (leaving.moved < ALL).then_some(leaving)
+        migration.inserts += 1;
+        (migration.moved < ALL).then_some(migration)
     }
 
-    pub fn remove(&mut self, hash: u128, known: IdTarget) {
+    pub fn remove(&mut self, hash: u128, target: IdTarget) {
         let short = self.short(hash);
-        let Some((place, card)) = self.alike(short).find(|(_, card)| self.cards.read(*card) == known) else { return };
-        self.table_mut(short).vacate(place);
-        self.cards.give_back(card);
+        let Some((bucket, card)) = self.candidates(short).find(|(_, card)| self.cards.read(*card) == target) else {
+            return;
+        };
+        self.table_mut(short).vacate(bucket);
+        self.cards.release(card);
     }
 
-    /// What is noted on a card that is in use.
+    /// The card must be in use.
     pub fn read(&self, card: CardNo) -> IdTarget {
         self.cards.read(card)
     }
 
-    /// What is there changes into something else under the same id.
+    /// Points an id at a new target.
     #[inline]
     pub fn replace(&mut self, card: CardNo, by: IdTarget) {
         self.cards.write(card, by);
     }
 
     pub fn len(&self) -> usize {
-        (self.cards.made - self.cards.free) as usize
+        (self.cards.allocated - self.cards.free) as usize
     }
 }
 
-/// What is known, apart from the table: ids come and go in about the same order, and so their cards lie side by side.
+/// The targets. Ids are added and removed in roughly the same order, so storing these outside the table keeps accesses
+/// sequential.
 #[derive(Clone, Debug, Default)]
 struct Cards {
-    /// Of a card in use: a number, and in the lowest bit what it is of. Of a free one: the one that was given back before it.
+    /// A used card holds a slot or position, tagged in the lowest bit. A free card links to the next free one.
     cells: Cells,
-    made: u32,
-    /// How many are free, and the last of them.
+    allocated: u32,
+    /// The length of the free list, which starts at `last_free`.
     free: u32,
     last_free: CardNo,
 }
 
 impl Cards {
     #[inline]
-    fn take(&mut self, known: IdTarget) -> CardNo {
+    fn take(&mut self, target: IdTarget) -> CardNo {
         let card = if self.free == 0 {
-            self.made += 1;
-            self.made - 1
+            self.allocated += 1;
+            self.allocated - 1
         } else {
             self.free -= 1;
             let before = self.cells.at(self.last_free);
             std::mem::replace(&mut self.last_free, before)
         };
-        self.write(card, known);
+        self.write(card, target);
         card
     }
 
-    fn give_back(&mut self, card: CardNo) {
+    fn release(&mut self, card: CardNo) {
         self.cells.set(card, std::mem::replace(&mut self.last_free, card));
         self.free += 1;
     }
@@ -247,8 +253,8 @@ impl Cards {
     }
 
     #[inline]
-    fn write(&mut self, card: CardNo, known: IdTarget) {
-        let cell = match known {
+    fn write(&mut self, card: CardNo, target: IdTarget) {
+        let cell = match target {
             IdTarget::Package(slot) => slot << 1,
             IdTarget::Tombstone(position) => position << 1 | 1,
         };
@@ -256,122 +262,122 @@ impl Cards {
     }
 }
 
-/// An entry stands where its hash says, or in the next place that was free: mostly one wait finds it, and its neighbours.
+/// An open-addressing table with linear probing. A lookup usually costs one cache miss.
 #[derive(Clone, Debug, Default)]
 struct Table {
-    places: Places,
+    buckets: Buckets,
     len: usize,
 }
 
 #[derive(Clone, Debug)]
-enum Places {
-    Few(Vec<Place>),
+enum Buckets {
+    Few(Vec<Bucket>),
     Many(Pages),
 }
 
 /// The bytes of an [`Entry`].
-type Place = [u8; size_of::<Entry>()];
+type Bucket = [u8; size_of::<Entry>()];
 
-impl Default for Places {
+impl Default for Buckets {
     fn default() -> Self {
         Self::Few(Vec::new())
     }
 }
 
-impl Deref for Places {
-    type Target = [Place];
+impl Deref for Buckets {
+    type Target = [Bucket];
 
-    fn deref(&self) -> &[Place] {
+    fn deref(&self) -> &[Bucket] {
         match self {
-            Self::Few(places) => places,
+            Self::Few(buckets) => buckets,
             Self::Many(pages) => pages.as_chunks().0,
         }
     }
 }
 
-impl DerefMut for Places {
-    fn deref_mut(&mut self) -> &mut [Place] {
+impl DerefMut for Buckets {
+    fn deref_mut(&mut self) -> &mut [Bucket] {
         match self {
-            Self::Few(places) => places,
+            Self::Few(buckets) => buckets,
             Self::Many(pages) => pages.as_chunks_mut().0,
         }
     }
 }
 
 impl Table {
-    /// All are free.
-    fn with_places(count: usize) -> Self {
-        let places = match count {
-            ..WHOLE => Places::Few(vec![Place::default(); count]),
-            WHOLE.. => Places::Many(Pages::zeros(count * size_of::<Place>())),
+    /// Creates an empty table.
+    fn with_buckets(count: usize) -> Self {
+        let buckets = match count {
+            ..SHARD_BUCKETS => Buckets::Few(vec![Bucket::default(); count]),
+            SHARD_BUCKETS.. => Buckets::Many(Pages::zeros(count * size_of::<Bucket>())),
         };
-        Self { places, len: 0 }
+        Self { buckets, len: 0 }
     }
 
-    fn at(&self, place: usize) -> Entry {
-        Entry::from_ne_bytes(self.places[place])
+    fn at(&self, bucket: usize) -> Entry {
+        Entry::from_ne_bytes(self.buckets[bucket])
     }
 
-    fn set(&mut self, place: usize, entry: Entry) {
-        self.places[place] = entry.to_ne_bytes();
+    fn set(&mut self, bucket: usize, entry: Entry) {
+        self.buckets[bucket] = entry.to_ne_bytes();
     }
 
-    /// The place that a hash says; a higher hash says none before it, so that growing goes through both tables in order.
+    /// The first bucket to probe. It is monotonic in the hash, so a resize walks both tables sequentially.
     fn home(&self, short: u32) -> usize {
-        ((u64::from(short) * self.places.len() as u64) >> 32) as usize
+        ((u64::from(short) * self.buckets.len() as u64) >> 32) as usize
     }
 
-    /// All entries from its home to the next free place, and where they stand.
-    fn row(&self, short: u32) -> impl Iterator<Item = (usize, Entry)> {
-        let (places, mut next) = (&*self.places, self.home(short));
+    /// The buckets and entries from the hash's home up to the next empty bucket.
+    fn probe(&self, short: u32) -> impl Iterator<Item = (usize, Entry)> {
+        let (buckets, mut next) = (&*self.buckets, self.home(short));
         std::iter::from_fn(move || {
-            let (place, entry) = (next, Entry::from_ne_bytes(*places.get(next)?));
-            next = (place + 1) & (places.len() - 1);
-            (entry != FREE).then_some((place, entry))
+            let (bucket, entry) = (next, Entry::from_ne_bytes(*buckets.get(next)?));
+            next = (bucket + 1) & (buckets.len() - 1);
+            (entry != FREE).then_some((bucket, entry))
         })
     }
 
-    /// The entries whose hashes lie between these two, with both.
+    /// The entries with a hash in `lowest..=highest`.
     fn between(&self, lowest: u32, highest: u32) -> impl Iterator<Item = Entry> {
-        let (places, first) = (self.places.len(), self.home(lowest));
-        let end = (self.home(highest) + self.row(highest).count()).min(first + places);
-        let rows = self.places[first..end.min(places)].iter().chain(&self.places[..end.saturating_sub(places)]);
+        let (buckets, first) = (self.buckets.len(), self.home(lowest));
+        let end = (self.home(highest) + self.probe(highest).count()).min(first + buckets);
+        let probed = self.buckets[first..end.min(buckets)].iter().chain(&self.buckets[..end.saturating_sub(buckets)]);
         let wanted = lowest.max(1)..=highest;
-        rows.map(|place| Entry::from_ne_bytes(*place)).filter(move |entry| wanted.contains(&short_of(*entry)))
+        probed.map(|bucket| Entry::from_ne_bytes(*bucket)).filter(move |entry| wanted.contains(&short_of(*entry)))
     }
 
-    /// At the end of its row.
+    /// Inserts at the end of the probe sequence.
     #[inline(always)]
     fn put(&mut self, entry: Entry) {
-        // It was left long before, unless hashes are not what they should be.
-        if (self.len + 1) * 8 > self.places.len() * 7 {
+        // Only badly distributed hashes get here. Normally the table migrates much earlier.
+        if (self.len + 1) * 8 > self.buckets.len() * 7 {
             self.grow();
         }
-        let (short, last) = (short_of(entry), self.places.len() - 1);
-        let mut place = self.home(short);
-        let places = &mut *self.places;
-        while Entry::from_ne_bytes(places[place]) != FREE {
-            place = (place + 1) & last;
+        let (short, last) = (short_of(entry), self.buckets.len() - 1);
+        let mut bucket = self.home(short);
+        let buckets = &mut *self.buckets;
+        while Entry::from_ne_bytes(buckets[bucket]) != FREE {
+            bucket = (bucket + 1) & last;
         }
-        places[place] = entry.to_ne_bytes();
+        buckets[bucket] = entry.to_ne_bytes();
         self.len += 1;
     }
 
     #[cold]
     fn grow(&mut self) {
-        let wider = Self::with_places(2 * self.places.len());
+        let wider = Self::with_buckets(2 * self.buckets.len());
         std::mem::replace(self, wider).between(0, u32::MAX).for_each(|entry| self.put(entry));
     }
 
     fn vacate(&mut self, mut free: usize) {
         self.len -= 1;
-        // A search ends at a free place. So each entry that follows moves into it, unless that lies before its home.
-        let last = self.places.len() - 1;
+        // A lookup stops at an empty bucket, so shift later entries back into the gap, unless it is before their home.
+        let last = self.buckets.len() - 1;
         let mut next = (free + 1) & last;
         while self.at(next) != FREE {
             let home = self.home(short_of(self.at(next)));
-            let way_from = |place: usize| next.wrapping_sub(place) & last;
-            if way_from(home) >= way_from(free) {
+            let distance_from = |bucket: usize| next.wrapping_sub(bucket) & last;
+            if distance_from(home) >= distance_from(free) {
                 self.set(free, self.at(next));
                 free = next;
             }
@@ -394,10 +400,11 @@ pub fn hash_of(bytes: impl AsRef<[u8]>) -> u64 {
     xxhash_rust::xxh3::xxh3_64(bytes.as_ref())
 }
 
-/// An id and the hash by which queues know it: made once for all look-ups.
+/// An id with its hash, computed once for all lookups.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HashedId {
-    /// It stands in tombstones, and leads into [`Ids`]. Part of the machine version. First, for it is quickly compared.
+    /// Stored in tombstones, and the key of [`Ids`]. Part of the machine version. Declared first because it is cheap to
+    /// compare.
     pub hash: u128,
     pub id: PackageId,
 }
@@ -431,13 +438,13 @@ mod tests {
     const SOME_SALT: [u64; 2] = [0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7344];
 
     #[test]
-    fn what_came_is_found_until_it_goes() {
-        let mut dice = 1u64;
+    fn ids_are_found_until_removed() {
+        let mut seed = 1u64;
         let mut roll = |sides: u64| {
-            dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (dice >> 33) % sides
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (seed >> 33) % sides
         };
-        // Without a salt all of these have one home.
+        // Without a salt, all these hashes collide.
         for salt in [SOME_SALT, [0; 2]] {
             let (mut ids, mut model) = (Ids { salt, ..Ids::default() }, BTreeMap::<(u128, u32), CardNo>::new());
             let mut most = 0;
@@ -448,7 +455,7 @@ mod tests {
                     (Some((slot, _)), 0 | 1) => {
                         ids.remove(hash, IdTarget::Package(slot));
                         model.remove(&(hash, slot));
-                        assert_eq!(ids.find(hash, |known| known == IdTarget::Package(slot)), None);
+                        assert_eq!(ids.find(hash, |target| target == IdTarget::Package(slot)), None);
                     }
                     (Some((slot, card)), 2) => {
                         ids.replace(card, IdTarget::Package(step));
@@ -458,11 +465,11 @@ mod tests {
                     _ => drop(model.insert((hash, step), ids.insert(hash, IdTarget::Package(step)))),
                 }
                 most = most.max(model.len());
-                assert_eq!((ids.len(), ids.cards.made as usize), (model.len(), most), "cards are used again");
+                assert_eq!((ids.len(), ids.cards.allocated as usize), (model.len(), most), "cards are used again");
                 if step % 50 == 0 {
                     for (hash, slot) in model.keys() {
                         let wanted = IdTarget::Package(*slot);
-                        assert_eq!(ids.find(*hash, |known| known == wanted), Some(wanted), "{hash} at step {step}");
+                        assert_eq!(ids.find(*hash, |target| target == wanted), Some(wanted), "{hash} at step {step}");
                     }
                 }
             }
@@ -470,43 +477,45 @@ mod tests {
     }
 
     #[test]
-    fn many_ids_grow_their_room_bit_by_bit() {
+    fn capacity_grows_incrementally() {
         let hash = |slot: u32| HashedId::from(slot.to_string().as_str()).hash;
-        let room = |ids: &Ids| ids.shards.iter().map(|table| table.places.len()).sum::<usize>();
+        let capacity = |ids: &Ids| ids.shards.iter().map(|table| table.buckets.len()).sum::<usize>();
         let mut ids = Ids { salt: SOME_SALT, ..Ids::default() };
         const MANY: u32 = 1_400_000;
         for thousand in 0..MANY / 1_000 {
-            let before = room(&ids);
+            let before = capacity(&ids);
             for slot in (thousand * 1_000..).take(1_000) {
                 ids.insert(hash(slot), IdTarget::Package(slot));
             }
-            assert!(room(&ids) - before <= WHOLE, "from {before} to {} places", room(&ids));
-            assert!(room(&ids) < 4 * ids.len(), "{} places for {}", room(&ids), ids.len());
+            assert!(capacity(&ids) - before <= SHARD_BUCKETS, "from {before} to {} places", capacity(&ids));
+            assert!(capacity(&ids) < 4 * ids.len(), "{} places for {}", capacity(&ids), ids.len());
         }
         // In the middle of a round.
-        assert!(!ids.shards.len().is_power_of_two() && ids.shards.iter().all(|table| table.places.len() == WHOLE));
+        assert!(
+            !ids.shards.len().is_power_of_two() && ids.shards.iter().all(|table| table.buckets.len() == SHARD_BUCKETS)
+        );
         (0..MANY).step_by(2).for_each(|slot| ids.remove(hash(slot), IdTarget::Package(slot)));
         let copy = ids.clone();
         for slot in 0..MANY {
-            assert_eq!(copy.find(hash(slot), |known| known == IdTarget::Package(slot)).is_some(), slot % 2 == 1);
+            assert_eq!(copy.find(hash(slot), |target| target == IdTarget::Package(slot)).is_some(), slot % 2 == 1);
         }
     }
 
-    /// What happened: the insert at which a table was split took 8 to 12 ms.
+    /// Splitting a whole table in one insert would take about 10 ms.
     #[test]
-    fn no_insert_moves_many_and_all_is_found_meanwhile() {
+    fn migration_is_incremental_and_keeps_ids_visible() {
         let hash = |slot: u32| HashedId::from(slot.to_string().as_str()).hash;
         let settled = |ids: &Ids| ids.shards.iter().map(|table| table.len).sum::<usize>();
-        let has = |ids: &Ids, slot, known| ids.find(hash(slot), |found| found == known).is_some();
+        let has = |ids: &Ids, slot, target| ids.find(hash(slot), |found| found == target).is_some();
         let mut ids = Ids { salt: SOME_SALT, ..Ids::default() };
         let (mut meanwhile, mut cards) = (0, Vec::new());
         for slot in 0..400_000 {
-            let (before, was_leaving) = (settled(&ids), ids.leaving.is_some());
+            let (before, was_migrating) = (settled(&ids), ids.migration.is_some());
             cards.push(ids.insert(hash(slot), IdTarget::Package(slot)));
-            let Some(leaving) = &ids.leaving else { continue };
-            let taken_out = if was_leaving { 0 } else { leaving.table.len };
-            assert!(settled(&ids) + taken_out <= before + PLACES_A_STEP as usize, "at {slot}");
-            // An older one becomes a tombstone, goes, and is there again.
+            let Some(migration) = &ids.migration else { continue };
+            let taken_out = if was_migrating { 0 } else { migration.table.len };
+            assert!(settled(&ids) + taken_out <= before + BUCKETS_PER_STEP as usize, "at {slot}");
+            // Turn an older id into a tombstone, remove it and insert it again.
             let (old, package, tombstone) = (slot / 2, IdTarget::Package(slot / 2), IdTarget::Tombstone(slot / 2));
             ids.replace(cards[old as usize], tombstone);
             assert!(has(&ids, old, tombstone) && !has(&ids, old, package), "{old} at {slot}");
@@ -515,37 +524,37 @@ mod tests {
             cards[old as usize] = ids.insert(hash(old), package);
             meanwhile += 1;
         }
-        assert!(meanwhile > 20_000 && ids.shards.len() == 4 && ids.leaving.is_none(), "{meanwhile} came meanwhile");
+        assert!(meanwhile > 20_000 && ids.shards.len() == 4 && ids.migration.is_none(), "{meanwhile} came meanwhile");
         assert!((0..400_000).all(|slot| has(&ids, slot, IdTarget::Package(slot))));
         assert_eq!((settled(&ids), ids.len()), (400_000, 400_000), "each is there once");
     }
 
     #[test]
     fn a_table_that_fills_out_of_turn_grows() {
-        let mut table = Table::with_places(LEAST);
+        let mut table = Table::with_buckets(MIN_BUCKETS);
         (1..=1_000).for_each(|card| table.put(pack(card << 20, card)));
-        assert!((1..=1_000).all(|card| table.row(card << 20).any(|(_, entry)| entry == pack(card << 20, card))));
-        assert_eq!((table.len, table.places.len()), (1_000, 2_048));
+        assert!((1..=1_000).all(|card| table.probe(card << 20).any(|(_, entry)| entry == pack(card << 20, card))));
+        assert_eq!((table.len, table.buckets.len()), (1_000, 2_048));
     }
 
     #[test]
-    fn ids_that_were_chosen_to_stand_at_one_place_do_not() {
-        // Alike in all but some bits of one half.
+    fn salt_spreads_colliding_ids() {
+        // The hashes differ only in a few bits of one half.
         for shift in [0, 40, 64, 104] {
             let mut ids = Ids { salt: SOME_SALT, ..Ids::default() };
             let hash = |slot: u32| u128::from(slot) << shift;
             for slot in 0..10_000 {
                 ids.insert(hash(slot), IdTarget::Package(slot));
             }
-            let mut looks = 0;
-            let found = ids.find(hash(7), |known| {
-                looks += 1;
-                known == IdTarget::Package(7)
+            let mut probes = 0;
+            let found = ids.find(hash(7), |target| {
+                probes += 1;
+                target == IdTarget::Package(7)
             });
             assert_eq!(found, Some(IdTarget::Package(7)));
-            assert!(looks < 10, "{looks} looks");
+            assert!(probes < 10, "{probes} probes");
             let longest =
-                (0..10_000).map(|slot| ids.short(hash(slot))).map(|short| ids.table(short).row(short).count()).max();
+                (0..10_000).map(|slot| ids.short(hash(slot))).map(|short| ids.table(short).probe(short).count()).max();
             assert!(longest < Some(100), "a row of {longest:?}");
         }
     }

@@ -1,14 +1,14 @@
-//! Slots in the order of their sequence, a few bytes each.
+//! A sorted map from sequence number to slot, with a few bytes per entry.
 //!
-//! Sequences mostly come in order at the end and go at the front: both take a few steps, whatever waits in between. But a
-//! package that returns takes its old place. So they lie in chunks, each sorted and small enough to be shifted in no time.
+//! Most entries are added at the back and removed at the front, in constant time. A requeued package returns to its old
+//! position, so entries are kept in sorted chunks that are cheap to shift.
 //!
-//! Invariants: a chunk's key is at most its first sequence and above all of the chunk before; none holds more than
-//! [`CHUNK`]; only one that is alone may be empty: its room is used again.
+//! Invariants: a chunk's key is at most its first sequence number, and above all in the previous chunk. No chunk
+//! exceeds [`CHUNK`] entries. Only a sole chunk may be empty, so that its allocation is reused.
 
 use std::collections::VecDeque;
 
-/// Entries of a chunk at the most.
+/// Maximum entries per chunk.
 const CHUNK: usize = 64;
 
 /// Distance from the chunk's key, and slot.
@@ -23,7 +23,7 @@ pub struct Ordered {
 #[derive(Clone, Debug)]
 struct Chunk {
     key: u64,
-    /// Entries before this one are gone.
+    /// Entries before this index have been removed.
     begin: usize,
     entries: Vec<Entry>,
 }
@@ -33,8 +33,8 @@ impl Chunk {
         Self { key: seq, begin: 0, entries: vec![(0, slot)] }
     }
 
-    /// The same with room for all that it may hold.
-    fn with_room(seq: u64, slot: u32) -> Self {
+    /// Like `new`, but allocates the full capacity.
+    fn preallocated(seq: u64, slot: u32) -> Self {
         let mut entries = Vec::with_capacity(CHUNK);
         entries.push((0, slot));
         Self { key: seq, begin: 0, entries }
@@ -48,10 +48,10 @@ impl Chunk {
         self.live().iter().map(|(distance, slot)| (self.key + u64::from(*distance), *slot))
     }
 
-    /// How many of its sequences are lower.
+    /// The number of entries below `seq`.
     fn before(&self, seq: u64) -> usize {
         let is_lower = |(distance, _): &Entry| self.key + u64::from(*distance) < seq;
-        // Most look-ups are for the first.
+        // Most lookups are for the first entry.
         if self.live().first().is_some_and(is_lower) { self.live().partition_point(is_lower) } else { 0 }
     }
 
@@ -63,30 +63,30 @@ impl Chunk {
         self.entries.len() - self.begin >= CHUNK
     }
 
-    /// At the end, where there must be room.
+    /// The chunk must not be full.
     fn push(&mut self, distance: u32, slot: u32) {
-        // All the room at once: most chunks of a long line are filled.
+        // Reserve the full capacity, because most chunks of a long queue fill up.
         if self.entries.len() == self.entries.capacity() && self.entries.len() >= CHUNK / 8 {
             self.entries.reserve_exact(CHUNK - self.entries.len());
         }
         self.entries.push((distance, slot));
     }
 
-    /// Lets go of the room at its front.
+    /// Drops the removed entries at the front.
     fn compact(&mut self) {
         self.entries.drain(..std::mem::take(&mut self.begin));
     }
 
     /// Moves its key up to its first sequence.
-    fn begin_late(&mut self) {
+    fn raise_key(&mut self) {
         self.compact();
         let first = self.entries.first().map_or(0, |(distance, _)| *distance);
         self.entries.iter_mut().for_each(|(distance, _)| *distance -= first);
         self.key += u64::from(first);
     }
 
-    /// Moves its key down to this sequence. False: its entries would be too far from it.
-    fn begin_at(&mut self, seq: u64) -> bool {
+    /// Lowers the key to `seq`. Returns false if an entry's distance would overflow.
+    fn lower_key(&mut self, seq: u64) -> bool {
         self.compact();
         let further = self.key - seq;
         let widest = self.live().last().map_or(0, |(distance, _)| u64::from(*distance)) + further;
@@ -114,7 +114,7 @@ impl Ordered {
         self.len
     }
 
-    /// How many sequences are lower.
+    /// The number of entries below `seq`.
     pub fn count_before(&self, seq: u64) -> usize {
         let at = self.chunk_of(seq);
         let whole: usize = self.chunks.range(..at).map(|chunk| chunk.live().len()).sum();
@@ -131,18 +131,18 @@ impl Ordered {
         self.chunks.back()?.iter().next_back()
     }
 
-    /// The slot that has so many before it.
-    pub fn nth(&self, mut place: usize) -> Option<u32> {
-        // Who takes in hand all that comes asks for the last one, and then for another.
-        match self.len.checked_sub(place) {
+    /// The slot at this zero-based rank.
+    pub fn nth(&self, mut index: usize) -> Option<u32> {
+        // Fast path: a session that runs everything it receives asks for the last entry, then for the one after it.
+        match self.len.checked_sub(index) {
             None | Some(0) => return None,
             Some(1) => return self.last().map(|(_, slot)| slot),
             Some(_) => {}
         }
         for chunk in &self.chunks {
-            match chunk.live().get(place) {
+            match chunk.live().get(index) {
                 Some((_, slot)) => return Some(*slot),
-                None => place -= chunk.live().len(),
+                None => index -= chunk.live().len(),
             }
         }
         None
@@ -167,7 +167,7 @@ impl Ordered {
         self.iter().map(|(_, slot)| slot)
     }
 
-    /// Adds the first so many slots to a list.
+    /// Appends the first `count` slots to `list`.
     pub fn list(&self, count: usize, list: &mut Vec<u32>) {
         let end = list.len() + count.min(self.len);
         list.reserve(end - list.len());
@@ -179,16 +179,15 @@ impl Ordered {
         }
     }
 
-    /// From this sequence on, whether it is there or not.
+    /// Iterates over the entries at or above `seq`.
     pub fn from(&self, seq: u64) -> impl Iterator<Item = (u64, u32)> {
         let at = self.chunk_of(seq).min(self.chunks.len());
         self.chunks.range(at..).flat_map(Chunk::iter).skip_while(move |(known, _)| *known < seq)
     }
 
-    /// The chunk in which the sequence is, or would be. What goes is mostly among the oldest: so it is sought from the front, in
-    /// steps that grow.
+    /// The chunk that does or would contain `seq`. Searches exponentially from the front, where most removals happen.
     fn chunk_of(&self, seq: u64) -> usize {
-        let reaches = |place: usize| self.chunks.get(place).is_some_and(|chunk| chunk.key <= seq);
+        let reaches = |index: usize| self.chunks.get(index).is_some_and(|chunk| chunk.key <= seq);
         let mut beyond = 1;
         while reaches(beyond) {
             beyond *= 2;
@@ -206,11 +205,11 @@ impl Ordered {
         at
     }
 
-    /// The sequence must not be there.
+    /// `seq` must not be present.
     #[inline]
     pub fn insert(&mut self, seq: u64, slot: u32) {
         self.len += 1;
-        // Mostly it is the highest, and its room is there.
+        // Fast path: append to the last chunk without allocating.
         if let Some(chunk) = self.chunks.back_mut()
             && chunk.entries.len() < chunk.entries.capacity().min(CHUNK)
             && chunk.last().is_some_and(|highest| highest < seq)
@@ -234,14 +233,14 @@ impl Ordered {
             }
             Some(highest) if highest < seq => match u32::try_from(seq - last.key) {
                 Ok(distance) if last.entries.len() < CHUNK => last.push(distance, slot),
-                // The line is long: this one will be filled, too.
-                _ => self.chunks.push_back(Chunk::with_room(seq, slot)),
+                // The queue is long, so this chunk will fill up too.
+                _ => self.chunks.push_back(Chunk::preallocated(seq, slot)),
             },
             Some(_) => self.insert_within(seq, slot),
         }
     }
 
-    /// Below the highest.
+    /// Inserts below the highest sequence number.
     fn insert_within(&mut self, seq: u64, slot: u32) {
         let at = self.chunk_of(seq);
         let chunk = &mut self.chunks[at];
@@ -250,31 +249,31 @@ impl Ordered {
             self.split(at);
             return self.insert_within(seq, slot);
         }
-        // What returns comes youngest first: its chunk fills from the end, and then there is another before it.
-        if chunk.is_full() || (seq < chunk.key && !chunk.begin_at(seq)) {
-            chunk.begin_late();
+        // Requeued packages arrive newest first, so a chunk fills from its end and the next one is inserted before it.
+        if chunk.is_full() || (seq < chunk.key && !chunk.lower_key(seq)) {
+            chunk.raise_key();
             return self.chunks.insert(at, Chunk::new(seq, slot));
         }
         let Ok(distance) = u32::try_from(seq - chunk.key) else {
             return self.chunks.insert(at + 1, Chunk::new(seq, slot));
         };
         chunk.compact();
-        let place = chunk.before(seq);
-        chunk.entries.insert(place, (distance, slot));
+        let index = chunk.before(seq);
+        chunk.entries.insert(index, (distance, slot));
     }
 
-    /// Into two halves.
+    /// Splits a chunk in half.
     fn split(&mut self, at: usize) {
         let chunk = &mut self.chunks[at];
         chunk.compact();
         let mut half = Chunk { key: chunk.key, begin: 0, entries: chunk.entries.split_off(CHUNK / 2) };
-        half.begin_late();
+        half.raise_key();
         self.chunks.insert(at + 1, half);
     }
 
     #[inline]
     pub fn remove(&mut self, seq: u64) {
-        // Mostly it is the first, and others follow it in its chunk.
+        // Fast path: the first entry, unless that empties its chunk.
         if let Some(chunk) = self.chunks.front_mut()
             && let [(distance, _), _, ..] = chunk.live()
             && chunk.key + u64::from(*distance) == seq
@@ -290,25 +289,25 @@ impl Ordered {
     fn remove_anywhere(&mut self, seq: u64) {
         let at = self.chunk_of(seq);
         let Some(chunk) = self.chunks.get_mut(at) else { return };
-        let place = chunk.before(seq);
-        if chunk.live().get(place).is_none_or(|(distance, _)| chunk.key + u64::from(*distance) != seq) {
+        let index = chunk.before(seq);
+        if chunk.live().get(index).is_none_or(|(distance, _)| chunk.key + u64::from(*distance) != seq) {
             return;
         }
         self.len -= 1;
-        if place == 0 {
+        if index == 0 {
             chunk.begin += 1;
         } else {
-            chunk.entries.remove(chunk.begin + place);
+            chunk.entries.remove(chunk.begin + index);
         }
         match chunk.live().len() {
             0 if self.chunks.len() > 1 => drop(self.chunks.remove(at)),
-            // The first is on its way out by itself.
+            // The first chunk drains anyway.
             few if few <= CHUNK / 8 && at > 0 => self.join(at),
             _ => {}
         }
     }
 
-    /// Takes the next chunk in, if both are small.
+    /// Merges the next chunk into this one, if both are small.
     fn join(&mut self, at: usize) {
         let (Some(chunk), Some(next)) = (self.chunks.get(at), self.chunks.get(at + 1)) else { return };
         let widest = next.last().unwrap_or(next.key) - chunk.key;
@@ -329,10 +328,10 @@ mod tests {
 
     use super::*;
 
-    /// A small generator: the same numbers on every run.
-    struct Dice(u64);
+    /// A deterministic random number generator.
+    struct Rng(u64);
 
-    impl Dice {
+    impl Rng {
         fn roll(&mut self, sides: u64) -> u64 {
             self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (self.0 >> 33) % sides
@@ -349,9 +348,9 @@ mod tests {
         }
         assert_eq!(ordered.last(), model.last_key_value().map(|(seq, slot)| (*seq, *slot)));
         assert_eq!(ordered.len(), model.len());
-        for (place, (seq, slot)) in model.iter().enumerate().step_by(37) {
-            assert_eq!((ordered.get(*seq), ordered.nth(place)), (Some(*slot), Some(*slot)));
-            assert_eq!(ordered.count_before(*seq), place);
+        for (index, (seq, slot)) in model.iter().enumerate().step_by(37) {
+            assert_eq!((ordered.get(*seq), ordered.nth(index)), (Some(*slot), Some(*slot)));
+            assert_eq!(ordered.count_before(*seq), index);
             assert_eq!(ordered.get(seq + 1), model.get(&(seq + 1)).copied());
         }
         assert_eq!(ordered.nth(model.len()), None);
@@ -371,21 +370,21 @@ mod tests {
     }
 
     #[test]
-    fn it_is_a_sorted_map_whatever_comes_and_goes() {
+    fn behaves_like_a_sorted_map() {
         for (seed, range) in [(1, 300), (2, 5_000), (3, 1 << 40)] {
-            let (mut ordered, mut model, mut dice) = (Ordered::default(), BTreeMap::new(), Dice(seed));
+            let (mut ordered, mut model, mut rng) = (Ordered::default(), BTreeMap::new(), Rng(seed));
             for step in 0..20_000u64 {
-                // Grows, then shrinks, and again.
+                // Alternate between growing and shrinking.
                 let grows = (step / 2_000).is_multiple_of(2);
-                if dice.roll(10) < if grows { 7 } else { 3 } {
-                    let seq = dice.roll(range);
+                if rng.roll(10) < if grows { 7 } else { 3 } {
+                    let seq = rng.roll(range);
                     if model.insert(seq, step as u32).is_none() {
                         ordered.insert(seq, step as u32);
                     } else {
                         ordered.remove(seq);
                         ordered.insert(seq, step as u32);
                     }
-                } else if let Some(seq) = model.keys().nth(dice.roll(model.len() as u64 + 1) as usize).copied() {
+                } else if let Some(seq) = model.keys().nth(rng.roll(model.len() as u64 + 1) as usize).copied() {
                     model.remove(&seq);
                     ordered.remove(seq);
                 }
@@ -398,25 +397,25 @@ mod tests {
     }
 
     #[test]
-    fn in_order_it_is_dense_and_returns_find_their_place() {
+    fn chunks_stay_dense_after_requeues() {
         let mut ordered = Ordered::default();
         (0..6_400).for_each(|seq| ordered.insert(seq, seq as u32));
         assert_eq!(ordered.chunks.len(), 100);
         assert!((0..6_400).all(|seq| ordered.get(seq) == Some(seq as u32)));
         (0..640).for_each(|seq| ordered.remove(seq));
-        // The youngest first, as a reclaim gives them back.
+        // Newest first, as a reclaim returns them.
         (0..640).rev().for_each(|seq| ordered.insert(seq, seq as u32));
         assert!(ordered.iter().map(|(seq, _)| seq).eq(0..6_400));
         assert!(ordered.chunks.len() <= 101);
     }
 
     #[test]
-    fn a_full_chunk_whose_first_ones_are_gone_gets_neighbours_before_it() {
+    fn inserts_before_a_full_chunk_with_a_removed_prefix() {
         let (mut ordered, mut model) = (Ordered::default(), BTreeMap::new());
         let gone = (0..20).map(|step| (false, step * 10));
         let filled = (0..20).map(|step| (true, 301 + step * 2)).chain((0..30).rev().map(|step| (true, 101 + step * 2)));
-        for (comes, seq) in (0..100).map(|step| (true, step * 10)).chain(gone).chain(filled) {
-            if comes {
+        for (is_insert, seq) in (0..100).map(|step| (true, step * 10)).chain(gone).chain(filled) {
+            if is_insert {
                 model.insert(seq, seq as u32);
                 ordered.insert(seq, seq as u32);
             } else {

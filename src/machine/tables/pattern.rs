@@ -1,8 +1,8 @@
-//! Subjects and the patterns that they match: part of the machine, for a subject must go the same way on every
-//! node and in every version.
+//! Matches subjects against route patterns. This is part of the state machine, because routing must be the same on
+//! every node and in every version.
 //!
-//! A subject is words with dots between. A pattern is a subject, a glob (`*`: one word; `>` at the end: one or
-//! more), or a regular expression over bytes, which knows no Unicode, so that no later table of it changes a match.
+//! A subject is a list of dot-separated words. A pattern is a subject, a glob (`*`: one word; a final `>`: one or
+//! more), or a regular expression over bytes. Unicode is disabled, so that newer Unicode tables cannot change a match.
 
 mod expressions;
 
@@ -15,15 +15,15 @@ use wharf_base::types::{QueueName, limits};
 
 use crate::tables::pattern::expressions::{Expression, Finder};
 
-/// Why a text is no subject or pattern; for people.
+/// A human-readable reason why a subject or pattern is invalid.
 pub type Problem = String;
 
-/// A subject, as packages are published under it.
+/// Validates the subject of a publish.
 pub fn check_subject(subject: &str) -> Result<(), Problem> {
     check_words(subject, |word| !word.contains(['*', '>']))
 }
 
-/// Where a result may go, in one form: the name of a queue, or else a subject.
+/// Validates and canonicalizes a result's destination: a queue name, or else a subject.
 pub fn destination(text: &str) -> Result<String, Problem> {
     if let Ok(name) = QueueName::parse(text) {
         return Ok(name.to_string());
@@ -32,15 +32,15 @@ pub fn destination(text: &str) -> Result<String, Problem> {
     check_subject(text).map(|()| text.to_owned()).map_err(problem)
 }
 
-/// Words, each of which `may` stand there.
-fn check_words(text: &str, may: impl Fn(&str) -> bool) -> Result<(), Problem> {
+/// Validates a list of dot-separated words.
+fn check_words(text: &str, is_allowed: impl Fn(&str) -> bool) -> Result<(), Problem> {
     if text.is_empty() || text.len() > limits::MAX_SUBJECT_BYTES {
         return Err(format!("must be 1 to {} bytes, got {}", limits::MAX_SUBJECT_BYTES, text.len()));
     }
     if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err("must be printable ASCII without spaces".to_owned());
     }
-    match text.split('.').find(|word| word.is_empty() || !may(word)) {
+    match text.split('.').find(|word| word.is_empty() || !is_allowed(word)) {
         None => Ok(()),
         Some("") => Err("must not have an empty word between dots".to_owned()),
         Some(word) => Err(format!(
@@ -68,10 +68,10 @@ fn check_regex(regex: &str) -> Result<(), Problem> {
     if regex.is_empty() || regex.len() > limits::MAX_REGEX_BYTES {
         return Err(format!("must be 1 to {} bytes, got {}", limits::MAX_REGEX_BYTES, regex.len()));
     }
-    if !regex.is_ascii() || asks_for_unicode(regex) {
+    if !regex.is_ascii() || uses_unicode(regex) {
         return Err("must be ASCII, without Unicode classes or the `u` flag".to_owned());
     }
-    // What the library says last says why; before that it draws the place.
+    // The error's last line is the reason. Earlier lines only mark the position.
     let why = |error: regex::Error| {
         let text = error.to_string();
         let last = text.lines().last().unwrap_or("is not a valid regular expression");
@@ -81,19 +81,19 @@ fn check_regex(regex: &str) -> Result<(), Problem> {
 }
 
 /// `\p{..}`, or a group of flags that sets `u`.
-fn asks_for_unicode(regex: &str) -> bool {
+fn uses_unicode(regex: &str) -> bool {
     let flags = regex.split("(?").skip(1).map(|rest| rest.split([':', ')', '-', '<', 'P']).next().unwrap_or_default());
     let classes = regex.replace("\\\\", "");
     classes.contains("\\p") || classes.contains("\\P") || flags.into_iter().any(|set| set.contains('u'))
 }
 
-/// The routes' patterns, found by subject.
+/// An index of route patterns, searched by subject.
 #[derive(Clone, Debug, Default)]
 pub struct Patterns {
     /// Subjects and globs.
     words: Words,
     regexes: BTreeMap<QueueName, Arc<Expression>>,
-    /// What finds the expressions; made when it is first needed.
+    /// Built lazily from `regexes`.
     finder: OnceLock<Finder>,
 }
 
@@ -118,35 +118,34 @@ impl Patterns {
         }
     }
 
-    /// They stand for the same routes.
+    /// Whether both contain the same routes.
     pub fn same(&self, other: &Self) -> bool {
         (&self.words, &self.regexes) == (&other.words, &other.regexes)
     }
 
-    /// How many regular expressions there are.
     pub fn regexes(&self) -> usize {
         self.regexes.len()
     }
 
-    /// The names of those that match, in their order.
+    /// The names of the matching routes, sorted.
     pub fn matching(&self, subject: &str) -> Vec<&QueueName> {
         let mut found = Vec::new();
         self.words.find(subject.split('.'), &mut found);
         if !self.regexes.is_empty() {
             self.finder.get_or_init(|| Finder::new(&self.regexes)).find(subject.as_bytes(), &mut found);
         }
-        // None is there twice: a name has one pattern. Those of one pattern are in order already.
+        // A route has one pattern, so there are no duplicates. The routes of one pattern are already sorted.
         found.sort_unstable();
         found
     }
 }
 
-/// Patterns that begin with the same words.
+/// A trie node: the patterns that start with the same words.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Words {
-    /// Those that end here.
+    /// Routes whose pattern ends here.
     ends: BTreeSet<QueueName>,
-    /// The others by their next word, which may be `*` or `>`: no subject has these.
+    /// Children by next word. The word may be `*` or `>`, which no subject contains.
     next: BTreeMap<Box<str>, Words>,
 }
 
@@ -221,7 +220,7 @@ mod tests {
         assert_eq!(matched(&patterns, "a"), ["r4"]);
         assert_eq!(matched(&patterns, "a.x.c"), ["r2", "r4", "r5", "r6"]);
         assert_eq!(matched(&patterns, "ab.b"), ["r3", "r4", "r6"]);
-        // `a.*` has not the head of `ab.x`.
+        // `a.*` must not match a prefix of the word `ab`.
         assert_eq!(matched(&[glob("a.*"), glob("ab.*")], "ab.x"), ["r1"]);
     }
 
@@ -246,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_is_found_no_more() {
+    fn removed_patterns_no_longer_match() {
         let patterns = [exact("a"), glob("*"), regex("a")];
         let mut all = of(&patterns);
         assert_eq!(all.matching("a").len(), 3);
@@ -257,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pattern_is_refused() {
+    fn invalid_patterns_are_rejected() {
         for bad in ["", ".", "a..b", "a.", "a b", "a.*", ">", "ä"] {
             assert!(check_subject(bad).is_err(), "{bad}");
         }
@@ -267,7 +266,7 @@ mod tests {
         for bad in ["", "(", "a{1000}{1000}", "\\pL", "(?u)a", "(?iu:a)", "ä", "(?=a)", "(a)\\1"] {
             assert!(check(Some(&regex(bad))).is_err(), "{bad}");
         }
-        // Plain words, which as a single expression are searched without a program, and so without a size.
+        // A single `Regex` would search these literals without compiling a program, and so escape the size limit.
         let letters = ('a'..='z').map(|letter| format!("(?:{letter}{{10}}){{10}}"));
         let words = format!("zz|{}", letters.collect::<Vec<_>>().join("|"));
         assert!(words.len() <= limits::MAX_REGEX_BYTES && check(Some(&regex(&words))).is_err(), "{words}");

@@ -1,4 +1,4 @@
-//! What waits, by priority and, within it, by the sequence given at submit.
+//! The order of ready packages: by priority, then by sequence number.
 
 use wharf_base::types::limits::MAX_PRIORITY;
 
@@ -37,9 +37,9 @@ impl Ready {
 
     #[inline(always)]
     pub fn remove(&mut self, level: u8, seq: u64) {
-        let line = &mut self.levels[level as usize];
-        line.remove(seq);
-        if line.is_empty() {
+        let order = &mut self.levels[level as usize];
+        order.remove(seq);
+        if order.is_empty() {
             self.mask &= !(1 << level);
         }
     }
@@ -53,12 +53,12 @@ impl Ready {
         self.mask == 0
     }
 
-    /// The levels that are not empty, from the lowest on: mostly one, and the others need not be read.
+    /// The non-empty levels, lowest first. There is usually one, and the others are not read.
     fn filled(&self) -> impl DoubleEndedIterator<Item = u8> {
         (0..LEVELS as u8).filter(move |level| self.mask & (1 << *level) != 0)
     }
 
-    /// The highest level's earliest.
+    /// The earliest package of the highest level.
     #[inline(always)]
     pub fn first(&self) -> Option<Head> {
         if self.is_empty() {
@@ -67,20 +67,20 @@ impl Ready {
         self.head_of((15 - self.mask.leading_zeros()) as u8)
     }
 
-    /// That, or the `oldest`.
+    /// Chooses between [`Self::oldest`] and [`Self::first`].
     #[inline(always)]
     pub fn next(&self, oldest: bool) -> Option<Head> {
         if oldest { self.oldest() } else { self.first() }
     }
 
-    /// How many go before it: of higher levels, and of its own.
+    /// The number of packages ahead of `head`: in higher levels, and in its own.
     pub fn before(&self, head: &Head) -> (u64, u64) {
         let (level, above) = (head.level as usize, head.level as usize + 1);
         let higher: usize = self.levels[above..].iter().map(Ordered::len).sum();
         (higher as u64, self.levels[level].count_before(head.seq) as u64)
     }
 
-    /// Adds the slots of the next so many to a list, the next one first.
+    /// Appends the next `count` slots to `list`, in order.
     pub fn list(&self, count: usize, list: &mut Vec<u32>) {
         let end = list.len() + count;
         for level in self.filled().rev() {
@@ -88,7 +88,7 @@ impl Ready {
         }
     }
 
-    /// What waits at each level, in the order of submit.
+    /// The packages of each level, in submit order.
     pub fn levels(&self) -> &[Ordered] {
         &self.levels
     }

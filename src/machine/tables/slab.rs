@@ -4,7 +4,7 @@
 //! copied when it is first written after a clone. Free slots form a list inside the pages, so a
 //! slab that was stored and restored hands out the same slots as the original.
 
-// Without weak references: whether a page is shared is one look, not an exchange.
+// This `Arc` has no weak references, so checking uniqueness is a load instead of a compare-and-swap.
 use triomphe::Arc;
 use wharf_base::types::fetch::{fetch, fetch_line};
 
@@ -20,9 +20,9 @@ pub enum Slot<T> {
 
 #[derive(Clone, Debug)]
 pub struct Slab<T, const PAGE: usize> {
-    /// Beyond the last slot they hold free ones that are on no list.
+    /// The last page is padded with free slots that are not on the free list.
     pages: Vec<Arc<[Slot<T>; PAGE]>>,
-    /// Slots ever made: the next new one's number.
+    /// The number of slots ever allocated, which is also the next new slot's number.
     slots: u32,
     used: u32,
     free: u32,
@@ -33,7 +33,7 @@ impl<T: Clone, const PAGE: usize> Slab<T, PAGE> {
         Self { pages: Vec::new(), slots: 0, used: 0, free: NONE }
     }
 
-    /// From all slots in order and the head of the free list, as stored.
+    /// Rebuilds a slab from its stored slots and the head of its free list.
     pub fn restore(slots: impl IntoIterator<Item = Slot<T>>, free: u32) -> Self {
         let mut slab = Self::new();
         slots.into_iter().for_each(|slot| slab.append(slot));
@@ -41,7 +41,7 @@ impl<T: Clone, const PAGE: usize> Slab<T, PAGE> {
         slab
     }
 
-    /// Restores the next slot; [`Self::set_free_head`] ends it.
+    /// Restores the next slot. Call [`Self::set_free_head`] after the last one.
     pub fn append(&mut self, slot: Slot<T>) {
         self.used += u32::from(matches!(slot, Slot::Used(_)));
         self.push(slot);
@@ -54,16 +54,16 @@ impl<T: Clone, const PAGE: usize> Slab<T, PAGE> {
 
     fn push(&mut self, slot: Slot<T>) -> u32 {
         let number = self.slots;
-        let (page, place) = (number as usize / PAGE, number as usize % PAGE);
-        if place == 0 {
+        let (page, offset) = (number as usize / PAGE, number as usize % PAGE);
+        if offset == 0 {
             self.pages.push(free_page());
         }
-        own(&mut self.pages[page])[place] = slot;
+        unshare(&mut self.pages[page])[offset] = slot;
         self.slots += 1;
         number
     }
 
-    /// The slot that the next to be inserted gets.
+    /// The slot that the next insert will use.
     pub fn vacant(&self) -> u32 {
         if self.free == NONE { self.slots } else { self.free }
     }
@@ -97,7 +97,7 @@ impl<T: Clone, const PAGE: usize> Slab<T, PAGE> {
 
     fn slot_mut(&mut self, number: u32) -> Option<&mut Slot<T>> {
         let page = self.pages.get_mut(number as usize / PAGE)?;
-        Some(&mut own(page)[number as usize % PAGE])
+        Some(&mut unshare(page)[number as usize % PAGE])
     }
 
     pub fn get(&self, number: u32) -> Option<&T> {
@@ -107,11 +107,11 @@ impl<T: Clone, const PAGE: usize> Slab<T, PAGE> {
         }
     }
 
-    /// Asks for the memory of a slot that is wanted soon.
+    /// Prefetches a slot.
     #[inline(always)]
     pub fn fetch(&self, number: u32) {
         if let Some(page) = self.pages.get(number as usize / PAGE) {
-            // Who writes to it looks at the count of its page's references first.
+            // A write reads the page's reference count first.
             fetch_line(page.heap_ptr());
             fetch(&page[number as usize % PAGE]);
         }
@@ -157,7 +157,7 @@ impl<T: Clone, const PAGE: usize> Slab<T, PAGE> {
         self.pages.iter().flat_map(|page| page.iter()).take(self.slots as usize)
     }
 
-    /// Every free slot is on the list, once.
+    /// Checks that every free slot is on the free list exactly once.
     pub fn check(&self) -> Result<(), String> {
         let mut seen = 0u32;
         let mut next = self.free;
@@ -176,17 +176,17 @@ impl<T: Clone, const PAGE: usize> Slab<T, PAGE> {
     }
 }
 
-/// The page, to be written: a copy of it, if a clone has it too.
+/// Returns the page for writing, after copying it if it is shared.
 #[inline]
-fn own<T: Clone, const PAGE: usize>(page: &mut Arc<[Slot<T>; PAGE]>) -> &mut [Slot<T>; PAGE] {
+fn unshare<T: Clone, const PAGE: usize>(page: &mut Arc<[Slot<T>; PAGE]>) -> &mut [Slot<T>; PAGE] {
     if !page.is_unique() {
         copy(page);
     }
-    Arc::get_mut(page).expect("nobody else has it now")
+    Arc::get_mut(page).expect("the page is unshared")
 }
 
-/// Apart, as is [`free_page`]: a page is made on the stack first, and a function that holds room for one there touches all of
-/// it each time that it is called.
+/// Kept out of line, like [`free_page`]: the page is built on the stack, and a function with such a large frame probes
+/// all of it on every call.
 #[cold]
 #[inline(never)]
 fn copy<T: Clone, const PAGE: usize>(page: &mut Arc<[Slot<T>; PAGE]>) {
@@ -218,8 +218,8 @@ mod tests {
         for n in 100..105 {
             assert_eq!([slab.vacant(); 2], [slab.insert(n), restored.insert(n)]);
         }
-        slab.check().expect("sound");
-        restored.check().expect("sound");
+        slab.check().expect("valid");
+        restored.check().expect("valid");
         assert_eq!(frozen.len(), 7);
         assert_eq!(frozen.get(3), None);
     }

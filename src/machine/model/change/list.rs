@@ -1,5 +1,6 @@
-//! The changes of one batch, as they are kept. There are three for each package, written to memory that is in no cache and
-//! freed long after: so each is one row of a cache line, and counts no reference. What neighbours have in common stands beside them, once.
+//! Compact storage for the changes of one log entry. Each package causes three, which are written to cold memory and
+//! freed much later. A change is therefore one cache line without reference counts, and fields that neighbours share
+//! are stored once, separately.
 
 use std::fmt;
 use std::mem::size_of;
@@ -12,17 +13,17 @@ use crate::model::body::Profile;
 use crate::model::change::{Change, Holder, LeaseEnd};
 use crate::model::package::Carried;
 
-/// What a change takes that has nothing in common with the one before it.
+/// The size of a change that shares nothing with the previous one.
 pub(crate) const ALONE_BYTES: usize = size_of::<Row>() + size_of::<Common>();
-/// A holder is sought among so many of the latest: sessions take turns.
-const HOLDERS_SOUGHT: usize = 8;
-/// The place of no holder, and of nothing that is carried.
-const NOWHERE: u32 = u32::MAX;
+/// How many recent holders are searched for reuse, since sessions take turns.
+const HOLDER_LOOKBACK: usize = 8;
+/// The index of an absent holder or `Carried`.
+const ABSENT: u32 = u32::MAX;
 
-/// See the module. In the order of revisions.
+/// Changes in revision order.
 #[derive(Default)]
 pub struct ChangeList {
-    /// The revision of the first.
+    /// The revision of the first change.
     first: u64,
     rows: Vec<Row>,
     commons: Vec<Common>,
@@ -30,11 +31,11 @@ pub struct ChangeList {
     carried: Vec<Arc<Carried>>,
     /// The sum of [`Change::bytes`].
     bytes: usize,
-    /// Some id has memory of its own.
+    /// Whether any id is heap-allocated.
     has_long_ids: bool,
 }
 
-/// To look at each row for something to free would be to wait for all of their memory once more.
+/// Skips dropping the rows if none owns memory, which saves a cache miss per row.
 impl Drop for ChangeList {
     fn drop(&mut self) {
         if !self.has_long_ids {
@@ -47,10 +48,10 @@ struct Row {
     id: PackageId,
     fence: Fence,
     create_revision: Revision,
-    /// Its revision, counted from the first: the work of a batch is bounded.
+    /// The revision as an offset from `first`. It fits because the work per log entry is bounded.
     step: u32,
     attempts: u32,
-    /// Places in the lists of those names.
+    /// Indexes into `commons`, `holders` and `carried`.
     common: u32,
     holder: u32,
     carried: u32,
@@ -61,7 +62,7 @@ struct Row {
 
 struct Common {
     profile: Arc<Profile>,
-    /// Of the profile's options.
+    /// The size of the profile's options.
     options_bytes: u32,
     history: u32,
     priority: u32,
@@ -88,17 +89,15 @@ impl Common {
 }
 
 impl ChangeList {
-    /// Makes room for so many more.
     pub fn reserve(&mut self, changes: usize) {
         self.rows.reserve(changes);
     }
 
-    /// How many it has room for.
     pub fn capacity(&self) -> usize {
         self.rows.capacity()
     }
 
-    /// Gives back room of which much is unused: it may be kept for long.
+    /// Releases excess capacity, because the list may be long-lived.
     pub fn trim(&mut self) {
         trim(&mut self.rows);
         trim(&mut self.commons);
@@ -106,7 +105,7 @@ impl ChangeList {
         trim(&mut self.carried);
     }
 
-    /// Adds one that is later than all before.
+    /// The change must have a higher revision than all earlier ones.
     #[inline(always)]
     pub fn push(&mut self, change: Change<'_>) {
         if self.rows.is_empty() {
@@ -126,8 +125,8 @@ impl ChangeList {
             step: u32::try_from(change.revision.0 - self.first).expect("a batch changes a bounded number of packages"),
             attempts: change.attempts,
             common: common as u32,
-            holder: place(&mut self.holders, change.holder, HOLDERS_SOUGHT),
-            carried: place(&mut self.carried, change.carried, 0),
+            holder: intern(&mut self.holders, change.holder, HOLDER_LOOKBACK),
+            carried: intern(&mut self.carried, change.carried, 0),
             from: change.from,
             to: change.to,
             lease_end: change.lease_end,
@@ -142,12 +141,12 @@ impl ChangeList {
         self.rows.is_empty()
     }
 
-    /// About what it keeps in memory at most: the sum of [`Change::bytes`].
+    /// An approximate upper bound on the retained memory: the sum of [`Change::bytes`].
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The revision of the last.
+    /// The revision of the last change.
     pub fn latest(&self) -> Option<Revision> {
         self.rows.last().map(|row| self.revision(row))
     }
@@ -156,7 +155,7 @@ impl ChangeList {
         self.from(Revision(0))
     }
 
-    /// Those of this revision and later.
+    /// The changes at or after `revision`.
     pub fn from(&self, revision: Revision) -> impl Iterator<Item = Change<'_>> + Clone {
         let is_whole = revision.0 <= self.first;
         let begin = if is_whole { 0 } else { self.rows.partition_point(|row| self.revision(row) < revision) };
@@ -192,11 +191,11 @@ impl ChangeList {
     }
 }
 
-/// Where it stands in the list: among so many of the last, or from now on behind them.
+/// Returns the item's index, appending it unless it is among the last `lookback` items.
 #[inline]
-fn place<T>(list: &mut Vec<Arc<T>>, item: Option<&Arc<T>>, sought: usize) -> u32 {
-    let Some(item) = item else { return NOWHERE };
-    if let Some(back) = list.iter().rev().take(sought).position(|known| Arc::ptr_eq(known, item)) {
+fn intern<T>(list: &mut Vec<Arc<T>>, item: Option<&Arc<T>>, lookback: usize) -> u32 {
+    let Some(item) = item else { return ABSENT };
+    if let Some(back) = list.iter().rev().take(lookback).position(|known| Arc::ptr_eq(known, item)) {
         return (list.len() - 1 - back) as u32;
     }
     list.push(item.clone());
@@ -217,7 +216,7 @@ impl<'a> FromIterator<Change<'a>> for ChangeList {
     }
 }
 
-/// The changes alone: what they share differs from node to node.
+/// Prints only the changes, because what they share differs between nodes.
 impl fmt::Debug for ChangeList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.iter()).finish()
@@ -233,17 +232,17 @@ mod tests {
     use crate::view::BodyOptions;
 
     #[test]
-    fn it_gives_what_it_was_given_whatever_neighbours_share() {
+    fn changes_round_trip() {
         let plain = Profile { queue: QueueName::parse("q").unwrap(), kind: "".into(), options: Default::default() };
         let plain = Arc::new(plain);
         let profiles = [plain.with(BodyOptions { content_type: "a/b".into(), ..Default::default() }), plain];
         let holder = |number: usize| Arc::new(Holder { worker: number.to_string().into(), session: None });
-        let holders: Vec<_> = (0..2 * HOLDERS_SOUGHT).map(holder).collect();
+        let holders: Vec<_> = (0..2 * HOLDER_LOOKBACK).map(holder).collect();
         let carried =
             [1, 2].map(|size| Arc::new(Carried { result: Blob::copied(&vec![7; size]), ..Default::default() }));
         let ids = ["a", "01a20e32-c931-7b7d-adb0-6221947be5b6", &"x".repeat(100)].map(PackageId::from);
         let change = |step: u64| {
-            // Each field is another than usual in one of eight.
+            // Each field differs from its usual value one time in eight.
             let noise = hash_of(step.to_le_bytes());
             let odd = |field: u32| (noise >> (3 * field)) & 7 == 0;
             Change {
