@@ -18,7 +18,7 @@ const LABEL_BYTES: u64 = 32;
 /// For `not_before`, and for the expiry time.
 const TIMER_BYTES: u64 = 48;
 /// A group of its own.
-const GROUP_BYTES: u64 = 256;
+const GROUP_BYTES: u64 = 320;
 /// The last failure, and the backoff timer.
 const FAILURE_BYTES: u64 = 384;
 /// The finish time, the worker and the result's header.

@@ -118,6 +118,7 @@ impl Resource for Arc<ScheduleView> {
             handled,
             due: _,
             running: _,
+            handled_spans: _,
             last_id,
             last,
             fired,
