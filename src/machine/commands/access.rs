@@ -1,7 +1,7 @@
 //! Principals, and whether authentication is enabled.
 //!
-//! The state machine stores them. The API decides what they may do, except for one rule that needs the order of the log:
-//! a session belongs to the principal that opened it, and settles only its own leases.
+//! The state machine stores them. The API decides what they may do, except for one rule that needs the order of the
+//! log: a session belongs to the principal that opened it, and settles only its own leases.
 
 use std::sync::Arc;
 
@@ -106,8 +106,8 @@ impl Machine {
         Err(Reject::Denied { principal, needs: "to own the worker session".to_owned() })
     }
 
-    /// The only session whose leases this speaker may complete or fail. None: any. Unary calls have no speaker, and the API
-    /// checks them.
+    /// The only session whose leases this speaker may complete or fail. None: any. Unary calls have no speaker, and the
+    /// API checks them.
     pub(crate) fn required_holder(&self, speaker: Option<&Speaker>) -> Option<SessionNo> {
         let speaker = speaker.filter(|_| self.state.access.is_enabled())?;
         Some(self.index.session_by_id.get(speaker.session.as_str()).copied().unwrap_or(NONE))

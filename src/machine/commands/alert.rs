@@ -1,4 +1,4 @@
-//! Alerts: create, change, delete; and what nodes report for them.
+//! `CreateAlert`, `DeleteAlert`, and `Report`, with which nodes log events for alerts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ impl Machine {
                 false => Err(Reject::AlertExists { alert: name.to_string() }),
             };
         }
-        let about = selected(&mut stored.when).map(|queue| queue.clone());
-        for queue in [Some(stored.queue.clone()), about].into_iter().flatten().filter(|queue| !queue.is_empty()) {
+        let watched = watched_queue_mut(&mut stored.when).map(|queue| queue.clone());
+        for queue in [Some(stored.queue.clone()), watched].into_iter().flatten().filter(|queue| !queue.is_empty()) {
             self.queue_no(&queue)?;
         }
         if self.state.alerts.len() >= limits::MAX_ALERTS {
@@ -41,14 +41,14 @@ impl Machine {
         Ok(Reply::Alert(Arc::new(self.insert_alert(name, stored))))
     }
 
-    /// Every member takes what is taken here.
+    /// Rejects an HTTPS webhook until the machine version guarantees that every node supports it.
     pub(crate) fn check_version(&self, alert: &Stored) -> Result<()> {
         let (needs, in_force) = (version::SECURE_WEBHOOKS, self.state.version);
         let is_secure = Webhook::parse(&alert.webhook).is_ok_and(|hook| hook.is_secure());
         if is_secure && in_force < needs { Err(Reject::VersionTooLow { needs, in_force }) } else { Ok(()) }
     }
 
-    /// The queue of webhooks, if the alert calls one and it is still to be made.
+    /// The webhook queue to create, if the alert needs it and it does not exist.
     pub(crate) fn missing_webhook_queue(&self, alert: &Stored) -> Result<Option<(QueueName, Settings)>> {
         if alert.webhook.is_empty() {
             return Ok(None);
@@ -59,14 +59,14 @@ impl Machine {
             }
             Some(_) => Ok(None),
             None => {
-                let name = QueueName::parse(WEBHOOKS).expect("a name that is written here");
+                let name = QueueName::parse(WEBHOOKS).expect("the constant is a valid queue name");
                 Ok(Some((name, webhook_settings())))
             }
         }
     }
 
-    /// A new alert, or one that takes another's place, checked. The other's count goes on, for it numbers what is told; if both
-    /// watch the same, so does how it stands.
+    /// Creates or replaces a validated alert. A replacement keeps the firing count, which numbers the notifications. If
+    /// it watches the same event and queue, it also keeps the rest of the state.
     pub(crate) fn insert_alert(&mut self, name: QueueName, stored: Stored) -> AlertView {
         let before = self.forget_alert(&name);
         self.index.references.set_alert(&stored, true);
@@ -103,14 +103,13 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    /// Takes it away, if it is there.
     pub(crate) fn forget_alert(&mut self, name: &QueueName) -> Option<Arc<Alert>> {
         let alert = self.unwatch(name)?;
         self.index.references.set_alert(&alert.stored, false);
         Some(alert)
     }
 
-    /// Nobody who wants to know: nothing happens.
+    /// Events that no alert watches are ignored.
     pub(crate) fn on_report(&mut self, op: &Report) -> Result<Reply> {
         match &op.event {
             Some(Reported::SubmitsRefused(report)) => {
@@ -138,13 +137,13 @@ fn bad(field: &str, problem: String) -> Reject {
     Reject::BadField { field: format!("alert.{field}"), problem }
 }
 
-/// What it waits for, and in which queue; empty: any.
+/// The event and queue that an alert watches. An empty queue means any.
 pub(crate) fn subject(alert: &Stored) -> Option<(Event, &str)> {
     alert.when.as_ref().map(Event::of)
 }
 
-/// The queue that it is about, perhaps an empty one.
-fn selected(when: &mut Option<When>) -> Option<&mut String> {
+/// The condition's queue field, which may be empty.
+fn watched_queue_mut(when: &mut Option<When>) -> Option<&mut String> {
     match when.as_mut()? {
         When::PackageDied(when) => Some(&mut when.queue),
         When::QueueDepth(when) => Some(&mut when.queue),
@@ -155,7 +154,7 @@ fn selected(when: &mut Option<When>) -> Option<&mut String> {
     }
 }
 
-/// What the machine depends on. Brings names into canonical form; gives the alert's own.
+/// Validates an alert, canonicalizes the names in it, and returns its own name.
 pub(crate) fn check_alert(alert: &mut Stored) -> Result<QueueName> {
     let canonical = |field: &str, text: &str| {
         let name = QueueName::parse(text).map_err(|error| bad(field, error.to_string()))?;
@@ -166,9 +165,9 @@ pub(crate) fn check_alert(alert: &mut Stored) -> Result<QueueName> {
         alert.queue = canonical("queue", &alert.queue)?;
     }
     let when = alert.when.as_ref().ok_or_else(|| bad("when", "an event is required".to_owned()))?;
-    let (event, about) = Event::of(when);
+    let (event, watched) = Event::of(when);
     let field = event.as_str();
-    let about = if about.is_empty() { String::new() } else { canonical(&format!("{field}.queue"), about)? };
+    let watched = if watched.is_empty() { String::new() } else { canonical(&format!("{field}.queue"), watched)? };
     let (list, list_field) = match when {
         When::PackageDied(when) => (&when.kinds[..], "kinds"),
         When::NodeAlarm(when) => (&when.names[..], "names"),
@@ -179,26 +178,26 @@ pub(crate) fn check_alert(alert: &mut Stored) -> Result<QueueName> {
         let problem = format!("has {} items; the limit is {}", list.len(), limits::MAX_NAMES_AN_ALERT);
         return Err(bad(&list_field, problem));
     }
-    if let Some(word) = list.iter().find(|word| word.len() > limits::MAX_WORD_BYTES) {
-        let problem = format!("has an item of {} bytes; the limit is {}", word.len(), limits::MAX_WORD_BYTES);
+    if let Some(item) = list.iter().find(|item| item.len() > limits::MAX_WORD_BYTES) {
+        let problem = format!("has an item of {} bytes; the limit is {}", item.len(), limits::MAX_WORD_BYTES);
         return Err(bad(&list_field, problem));
     }
     if matches!(when, When::QueueAge(when) if when.above_ms == 0) {
         return Err(bad("queue_age.above", "must be longer than zero".to_owned()));
     }
     let is_threshold = matches!(event, Event::QueueDepth | Event::QueueAge);
-    if is_threshold && about.is_empty() {
+    if is_threshold && watched.is_empty() {
         return Err(bad(&format!("{field}.queue"), "is required for a threshold alert".to_owned()));
     }
     check_webhook(&alert.webhook)?;
     if targets(alert).next().is_none() {
         return Err(bad("queue", "a destination queue or a webhook is required".to_owned()));
     }
-    if is_threshold && targets(alert).any(|target| target == about) {
+    if is_threshold && targets(alert).any(|target| target == watched) {
         return Err(bad("queue", "a threshold alert cannot send to the queue it monitors".to_owned()));
     }
-    if let Some(queue) = selected(&mut alert.when) {
-        *queue = about;
+    if let Some(queue) = watched_queue_mut(&mut alert.when) {
+        *queue = watched;
     }
     QueueName::parse(&alert.name).map_err(|error| bad("name", error.to_string()))
 }

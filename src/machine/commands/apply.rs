@@ -10,24 +10,24 @@ use crate::model::entry::Step;
 use crate::model::reject::{Broken, Result};
 use crate::model::version;
 
-/// What one batch gave.
+/// The result of applying one log entry.
 #[derive(Debug, Default)]
 pub struct Applied {
     /// One for each command, in order.
     pub outcomes: Vec<Outcome>,
-    /// In the order in which they must leave. Only the leader acts on them.
+    /// In the order in which they must be sent. Only the leader acts on them.
     pub effects: Vec<Effect>,
     /// What happened to packages, in the order of revisions. The same on every node.
     pub changes: ChangeList,
     /// What happened to attributes, in the order of revisions. The same on every node.
     pub attributes: Vec<AttributeChange>,
-    /// What was published, if somebody listens.
+    /// Published packages, if there are listeners.
     pub publications: Vec<Publication>,
-    /// Packages that are left ready in the queues of which the batch completed some. None: it completed none.
+    /// The number of ready packages left in the queues where this entry completed any. `None` if it completed none.
     pub backlog: Option<u64>,
 }
 
-/// About how many changes a command makes, with those of what is leased for it; `last_fan_out`: see [`Machine`].
+/// Estimates a command's changes, including the resulting leases. For `last_fan_out`, see [`Machine`].
 pub(crate) fn expected(step: &Step<'_>, last_fan_out: usize) -> usize {
     match step {
         Step::Submit { packages, .. } => packages.len(),
@@ -47,18 +47,18 @@ pub(crate) fn packages(outcome: &Outcome) -> usize {
 }
 
 impl Machine {
-    /// Applies one log entry. Total: refusals are outcomes; an error halts the node.
+    /// Applies one log entry. Rejected commands are ordinary outcomes, whereas an error halts the node.
     pub fn apply(&mut self, meta: Meta, batch: &Batch) -> std::result::Result<Applied, Broken> {
         version::check(batch, self.knows)?;
-        // All are read before any is applied.
+        // Decode every command before applying any.
         let steps = batch.commands.iter().map(Step::read).collect::<std::result::Result<Vec<_>, _>>()?;
-        self.stamp(meta, batch);
+        self.advance_clocks(meta, batch);
 
-        // Room at once: growing would copy what is there again and again. A guess asks for no more than is ever kept.
+        // Reserve once to avoid reallocations, but no more than is ever retained.
         let changes: usize = steps.iter().map(|step| expected(step, self.last_fan_out)).sum();
         self.pending.changes.reserve(changes.min(limits::CHANGES_KEPT));
 
-        // Whatever a worker or client said by now beats the passing of time.
+        // Ticks run last, so that a request wins over a timeout in the same entry.
         let mut outcomes: Vec<Option<Outcome>> = Vec::new();
         outcomes.resize_with(steps.len(), || None);
         for ticks in [false, true] {
@@ -73,7 +73,7 @@ impl Machine {
             self.match_packages(0);
         }
         self.arm_alerts();
-        // Last, for one command may end a queue and the next bring it work again.
+        // This comes last, because one command may empty a queue and the next refill it.
         self.announce_ends();
         let outcomes = outcomes.into_iter().flatten().collect();
         let pending = &mut self.pending;
@@ -95,7 +95,7 @@ impl Machine {
     }
 
     /// Ticks advance by at most one step per batch. The wall clock goes back only with `RewindClock`.
-    fn stamp(&mut self, meta: Meta, batch: &Batch) {
+    fn advance_clocks(&mut self, meta: Meta, batch: &Batch) {
         let latest = self.state.ticks.plus(limits::MAX_TICK_STEP_MS);
         self.state.ticks = Ticks(batch.ticks).clamp(self.state.ticks, latest);
         let rewinds = batch.commands.iter().any(|command| matches!(command.op, Some(Op::RewindClock(_))));
@@ -167,7 +167,7 @@ impl Machine {
             Op::ChangeSchedule(op) => self.on_change_schedule(op),
             Op::FireSchedules(op) => self.on_fire_schedules(op),
             Op::ChangeBatch(op) => self.on_change_batch(op),
-            // The batch's stamp has set the clock already.
+            // `advance_clocks` has already set the clock.
             Op::RewindClock(_) => self.rewind_schedules(),
             // It acts on the batch as a whole.
             Op::CheckState(_) => Ok(Reply::Done),

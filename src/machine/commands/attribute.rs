@@ -1,4 +1,4 @@
-//! Attributes: small values beside the queues.
+//! `SetAttribute` and `DeleteAttribute`. Attributes are small named values, independent of queues.
 
 use std::sync::Arc;
 
@@ -18,13 +18,13 @@ impl Machine {
         let wanted = op.attribute.clone().unwrap_or_default();
         check(&wanted)?;
         let before = self.state.attributes.get(wanted.name.as_str()).cloned();
-        // Revision 0: it is not there.
+        // A missing attribute has revision 0.
         expect(before.as_ref().map_or(Revision(0), |before| before.revision), op.if_revision)?;
         if before.is_none() && self.state.attributes.len() >= limits::MAX_ATTRIBUTES {
             return Err(Reject::AttributesFull { limit: limits::MAX_ATTRIBUTES as u64, unit: "attributes" });
         }
-        let room = self.index.attribute_bytes - before.as_ref().map_or(0, |before| before.bytes());
-        if room + attribute_bytes(&wanted) > limits::MAX_ATTRIBUTES_BYTES {
+        let other_bytes = self.index.attribute_bytes - before.as_ref().map_or(0, |before| before.bytes());
+        if other_bytes + attribute_bytes(&wanted) > limits::MAX_ATTRIBUTES_BYTES {
             return Err(Reject::AttributesFull { limit: limits::MAX_ATTRIBUTES_BYTES as u64, unit: "bytes" });
         }
         let revision = self.state.next_revision();
@@ -38,7 +38,7 @@ impl Machine {
             revision,
             update: self.state.wall,
         });
-        self.index.attribute_bytes = room + view.bytes();
+        self.index.attribute_bytes = other_bytes + view.bytes();
         self.index.list_attribute(&view, true);
         self.state.attributes.insert(view.attribute.name.as_str().into(), view.clone());
         self.pending.attributes.push(AttributeChange { revision, attribute: view.clone(), deleted: false });

@@ -14,15 +14,6 @@ use crate::model::settings::Settings;
 use crate::model::version;
 
 impl Machine {
-    /// The settings of a callback's queue, which need not exist yet if submits create queues.
-    fn settings_for(&self, queue: &str) -> Result<Cow<'_, Settings>> {
-        match self.queue_no(queue) {
-            Ok(number) => Ok(Cow::Borrowed(&self.state.queues.at(number).settings)),
-            Err(_) if self.state.cluster.auto_create_queues => Ok(Cow::Owned(Settings::default())),
-            Err(missing) => Err(missing),
-        }
-    }
-
     pub(crate) fn on_change_batch(&mut self, op: &ChangeBatch) -> Result<Reply> {
         match &op.change {
             Some(Change::Open(open)) => self.open_batch(&op.name, open)?,
@@ -100,5 +91,14 @@ impl Machine {
         self.index.list_batch(&batch, true);
         self.state.batches.insert(batch.name.clone(), Arc::new(batch));
         Ok(())
+    }
+
+    /// The settings of a callback's queue, which need not exist yet if submits create queues.
+    fn settings_for(&self, queue: &str) -> Result<Cow<'_, Settings>> {
+        match self.queue_no(queue) {
+            Ok(number) => Ok(Cow::Borrowed(&self.state.queues.at(number).settings)),
+            Err(_) if self.state.cluster.auto_create_queues => Ok(Cow::Owned(Settings::default())),
+            Err(missing) => Err(missing),
+        }
     }
 }

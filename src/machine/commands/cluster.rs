@@ -1,4 +1,4 @@
-//! What concerns the whole: settings, versions, leaders.
+//! `SetCluster`, `RaiseVersion` and `LeaderStarted`.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ impl Machine {
         Ok(Reply::Cluster(Arc::new(show)))
     }
 
-    /// `version::check` has refused what this program does not know.
+    /// `version::check` has already rejected versions that this binary does not support.
     pub(crate) fn on_raise_version(&mut self, op: &RaiseVersion) -> Result<Reply> {
         self.state.version = self.state.version.max(op.version);
         self.index.resubscribed.extend(self.index.queue_by_name.values());
@@ -36,8 +36,8 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    /// Every stream is gone with the old leader: sessions attached before this entry are detached,
-    /// which is compared lazily, and have `failover_grace` to come back.
+    /// All streams ended with the old leader. Sessions that attached before this entry now count as detached, by lazy
+    /// comparison with `leader_index`, and have `failover_grace` to reconnect.
     pub(crate) fn on_leader_started(&mut self, meta: Meta, _op: &LeaderStarted) -> Result<Reply> {
         let grace = self.state.cluster.failover_grace_ms;
         if self.state.failover_armed {

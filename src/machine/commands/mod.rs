@@ -1,4 +1,4 @@
-//! One room for each family of commands. Each handler checks everything first, then changes.
+//! Command handlers, with a module for each family of commands. A handler checks everything before it mutates.
 
 pub mod access;
 pub mod alert;
@@ -22,7 +22,7 @@ use wharf_base::types::Revision;
 
 use crate::model::reject::{Reject, Result};
 
-/// Refuses who believes that something stands at another revision.
+/// Checks an `if_revision` precondition.
 pub(crate) fn expect(actual: Revision, expected: Option<u64>) -> Result<()> {
     match expected.map(Revision) {
         Some(expected) if expected != actual => Err(Reject::RevisionMismatch { expected, actual }),

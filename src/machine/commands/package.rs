@@ -1,4 +1,4 @@
-//! `Cancel` and `Retry`: what clients do to single packages.
+//! `Cancel`, `Retry` and `ResolveDead`, which act on individual packages.
 
 use std::sync::Arc;
 
@@ -12,28 +12,6 @@ use crate::model::view::{FailureView, PackageView};
 use crate::model::{Slot, truncate, version};
 
 impl Machine {
-    pub(crate) fn on_resolve_dead(&mut self, op: &ResolveDead) -> Result<Reply> {
-        let queue = self.queue_no(&op.queue)?;
-        let mut count = 0;
-        let mut seqs: Vec<_> = op.seqs.iter().take(limits::MAX_CHANGES_A_COMMAND).collect();
-        if self.state.has(version::LIFE_CYCLE) {
-            seqs.sort_unstable();
-        }
-        for seq in seqs {
-            let Some(slot) = self.index.of_queue(queue).by_seq.get(*seq) else { continue };
-            let package = self.state.packages.at(slot);
-            if !package.is_dead() || package.revision.0 > op.max_revision {
-                continue;
-            }
-            if op.purge {
-                self.end_and_remove(slot, true);
-            }
-            count += u64::from(op.purge || self.redrive_one(slot, None));
-        }
-        self.index.arm_queue(&self.state, queue);
-        Ok(Reply::Count(count))
-    }
-
     pub(crate) fn on_cancel(&mut self, op: &Cancel) -> Result<Reply> {
         let slot = self.package_slot(&op.queue, &op.id)?;
         self.check_revision(slot, op.if_revision)?;
@@ -58,6 +36,41 @@ impl Machine {
         Ok(self.reply_package(slot, before))
     }
 
+    pub(crate) fn on_retry(&mut self, op: &Retry) -> Result<Reply> {
+        let slot = self.package_slot(&op.queue, &op.id)?;
+        self.check_revision(slot, op.if_revision)?;
+        let package = self.state.packages.at(slot);
+        if package.phase != Phase::Dead || package.moved() {
+            return Err(Reject::NotDead { state: package.phase });
+        }
+
+        let before = self.package_view(slot);
+        self.retry(slot)?;
+        Ok(self.reply_package(slot, before))
+    }
+
+    pub(crate) fn on_resolve_dead(&mut self, op: &ResolveDead) -> Result<Reply> {
+        let queue = self.queue_no(&op.queue)?;
+        let mut count = 0;
+        let mut seqs: Vec<_> = op.seqs.iter().take(limits::MAX_CHANGES_A_COMMAND).collect();
+        if self.state.has(version::LIFE_CYCLE) {
+            seqs.sort_unstable();
+        }
+        for seq in seqs {
+            let Some(slot) = self.index.of_queue(queue).by_seq.get(*seq) else { continue };
+            let package = self.state.packages.at(slot);
+            if !package.is_dead() || package.revision.0 > op.max_revision {
+                continue;
+            }
+            if op.purge {
+                self.end_and_remove(slot, true);
+            }
+            count += u64::from(op.purge || self.redrive_one(slot, None));
+        }
+        self.index.arm_queue(&self.state, queue);
+        Ok(Reply::Count(count))
+    }
+
     fn note_reason(&mut self, slot: Slot, reason: &str) {
         if reason.is_empty() {
             return;
@@ -72,20 +85,7 @@ impl Machine {
         self.note_failure(slot, failure);
     }
 
-    pub(crate) fn on_retry(&mut self, op: &Retry) -> Result<Reply> {
-        let slot = self.package_slot(&op.queue, &op.id)?;
-        self.check_revision(slot, op.if_revision)?;
-        let package = self.state.packages.at(slot);
-        if package.phase != Phase::Dead || package.moved() {
-            return Err(Reject::NotDead { state: package.phase });
-        }
-
-        let before = self.package_view(slot);
-        self.retry(slot)?;
-        Ok(self.reply_package(slot, before))
-    }
-
-    /// The package as it stands now; `before` tells of it if its queue keeps nothing that is finished.
+    /// Replies with the package's current view. Falls back on `before` if retention has already removed it.
     fn reply_package(&self, slot: Slot, before: PackageView) -> Reply {
         let still_there =
             self.state.packages.get(slot).is_some_and(|package| package.create_revision == before.create_revision);

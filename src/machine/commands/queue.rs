@@ -34,7 +34,7 @@ impl Machine {
         Ok(self.reply_queue(number))
     }
 
-    /// The dead-letter queue must be there, and following them must come to an end.
+    /// The chain of dead-letter queues must exist and have no cycle.
     fn check_dead_letter(&self, name: &QueueName, settings: &Settings) -> Result<()> {
         let mut next = settings.dead_letter_queue.clone();
         let mut steps = 0;
@@ -60,7 +60,7 @@ impl Machine {
         Ok(self.reply_queue(number))
     }
 
-    /// From now on these, which were checked, hold.
+    /// Applies validated settings.
     pub(crate) fn set_settings(&mut self, number: QueueNo, settings: Settings) {
         let has_schema = settings.has_schema();
         let revision = self.state.next_revision();
@@ -71,7 +71,7 @@ impl Machine {
         self.index.references.set_dead_letters(&queue.name, &queue.settings, true);
         let window = queue.settings.dedup_window_ms;
         if window < before.dedup_window_ms {
-            // Or one that lasts long would keep all that come after it.
+            // Tombstones expire in order, so cap the existing ones or they would delay all later ones.
             queue.old_tombstones = queue.tombstones.len();
             queue.old_until = self.state.ticks.plus(window);
         }
@@ -114,7 +114,7 @@ impl Machine {
         Ok(self.reply_queue(number))
     }
 
-    /// Something may be granted here now.
+    /// Makes the queue a candidate for matching if it has ready packages.
     fn offer(&mut self, number: QueueNo) {
         if self.index.of_queue(number).ready > 0 {
             self.index.candidates.insert(number);

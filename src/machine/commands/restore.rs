@@ -1,4 +1,5 @@
-//! `Restore`: submits packages from a backup again, and undoes what their removal did to dependents, groups and batches.
+//! `Restore`: submits packages from a backup again, and undoes what their removal did to dependents, groups and
+//! batches.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Routes, and packages that are published: to every queue that wants them, or to none.
+//! `CreateRoute`, `DeleteRoute`, and validation of routes.
 
 use std::sync::Arc;
 
@@ -34,14 +34,14 @@ impl Machine {
         if self.state.routes.len() >= limits::MAX_ROUTES {
             return Err(Reject::TooManyRoutes { limit: limits::MAX_ROUTES as u64 });
         }
-        let many = self.index.patterns.regexes() >= limits::MAX_REGEX_ROUTES;
-        if many && matches!(stored.pattern, Some(Pattern::Regex(_))) {
+        let at_regex_limit = self.index.patterns.regexes() >= limits::MAX_REGEX_ROUTES;
+        if at_regex_limit && matches!(stored.pattern, Some(Pattern::Regex(_))) {
             return Err(Reject::TooManyRoutes { limit: limits::MAX_REGEX_ROUTES as u64 });
         }
         Ok(Reply::Route(Arc::new(route_view(&self.insert_route(name, stored)))))
     }
 
-    /// A new route, checked.
+    /// Stores a validated route.
     pub(crate) fn insert_route(&mut self, name: QueueName, stored: Stored) -> Arc<Route> {
         if let Some(pattern) = &stored.pattern {
             self.index.patterns.insert(&name, pattern);
@@ -61,7 +61,7 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    /// Nothing happens if it is not there.
+    /// Removes a route if it exists.
     pub(crate) fn forget_route(&mut self, name: &QueueName) {
         let Some(route) = self.state.routes.remove(name) else { return };
         if let Some(pattern) = &route.stored.pattern {
@@ -72,7 +72,7 @@ impl Machine {
     }
 }
 
-/// What the machine depends on; its name in canonical form.
+/// Validates a route and returns its canonical name.
 pub(crate) fn check_route(route: &Stored, version: u32) -> Result<QueueName> {
     let bad = |field: &str, problem: String| Reject::BadField { field: format!("route.{field}"), problem };
     let name = QueueName::parse(&route.name).map_err(|error| bad("name", error.to_string()))?;
@@ -113,7 +113,7 @@ pub fn check_expressions(op: &Op) -> Result<()> {
 
 pub(crate) fn check_declared_expressions(routes: &[Stored]) -> Result<()> {
     let mut routes = routes.iter().enumerate();
-    routes.try_for_each(|(place, route)| check_expression(route, format_args!("topology.routes[{place}]")))
+    routes.try_for_each(|(index, route)| check_expression(route, format_args!("topology.routes[{index}]")))
 }
 
 fn check_expression(route: &Stored, at: std::fmt::Arguments<'_>) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Schedules. The leader evaluates cron expressions and time zones, and logs the occurrences that it finds.
 //!
-//! A firing names the time up to which the schedule had been handled when it was computed. It applies only if that is still
-//! so, which makes each occurrence run once whoever proposes it, and however often.
+//! A firing names the time up to which the schedule had been handled when it was computed. It applies only if that is
+//! still so, which makes each occurrence run once whoever proposes it, and however often.
 
 use std::sync::Arc;
 
@@ -21,9 +21,9 @@ use crate::model::scheduling::{ScheduleView, owned, schedule_bytes};
 use crate::model::settings::Settings;
 use crate::model::version;
 
-/// So many unfinished packages of a schedule are remembered for `overlap`. Fixed.
+/// How many unfinished packages a schedule tracks for `overlap`. Part of the machine version.
 const MAX_RUNNING: usize = 16;
-/// The length of `handled_spans`. Fixed.
+/// The maximum length of `handled_spans`. Part of the machine version.
 const MAX_SPANS: usize = 8;
 
 impl Machine {
@@ -86,7 +86,7 @@ impl Machine {
         self.check_template("schedule.package", &package, settings)
     }
 
-    /// Whether there is room for these schedules, once those that they replace and the `gone` ones are deleted.
+    /// Checks that the `new` schedules fit, once those that they replace and the `gone` ones are deleted.
     pub(crate) fn check_schedule_limits<'a>(
         &self,
         new: impl Iterator<Item = (&'a QueueName, &'a Schedule)> + Clone,
@@ -260,8 +260,8 @@ impl Machine {
     }
 }
 
-/// Records the occurrence at `time`, which directly follows the one at `previous`. Beyond the limit, the shortest gap is closed: the
-/// long ones are where the clock has jumped, and may return to.
+/// Records the occurrence at `time`, which directly follows the one at `previous`. Beyond the limit, the shortest gap
+/// is closed: the long ones are where the clock has jumped, and may return to.
 fn add_span(spans: &mut Vec<TimeSpan>, previous: Option<u64>, time: u64) {
     let at = spans.partition_point(|span| span.last < time);
     match spans[..at].last_mut().filter(|span| Some(span.last) == previous) {

@@ -1,4 +1,4 @@
-//! The commands of a session's life: Hello, break, drain, goodbye, credit.
+//! Session commands: open or resume, detach, drain, close, set credit and reclaim.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ impl Machine {
         self.check_owner(&op.session, &op.owner)?;
         let key = self.check_hello(op)?;
         let known = self.index.session_by_id.get(op.session.as_str()).copied();
-        let ran_on = known.is_some_and(|number| self.state.sessions.at(number).unary);
+        let was_unary = known.is_some_and(|number| self.state.sessions.at(number).unary);
         let number = match known {
             Some(number) => self.resume(number, key, meta, op),
             None => self.open(key, meta, op),
@@ -41,10 +41,10 @@ impl Machine {
             session_grace_ms: self.state.cluster.session_grace_ms,
         });
         if op.unary {
-            if !ran_on {
+            if !was_unary {
                 self.reassign_running(number);
             }
-            self.readmit(number, op);
+            self.resume_unary(number, op);
         } else {
             self.reconcile(number, op);
         }
@@ -56,7 +56,7 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    /// Checks everything that could refuse the Hello; gives its subscription.
+    /// Validates a Hello and returns its subscription.
     fn check_hello(&self, op: &OpenSession) -> Result<ClassKey> {
         let bad = |field: &str, problem: String| Reject::BadField { field: format!("hello.{field}"), problem };
         if op.session.is_empty() || op.session.len() > limits::MAX_WORD_BYTES {
@@ -149,11 +149,11 @@ impl Machine {
     /// One verdict for each lease that the worker says it holds.
     fn lease_verdicts(&self, number: SessionNo, op: &OpenSession) -> Vec<Verdict> {
         let verdict_for = |lease: &Lease| {
-            let standing = |how| self.lease_status(None, &lease.queue, &lease.id.as_str().into(), lease.fence, how);
+            let status = |how| self.lease_status(None, &lease.queue, &lease.id.as_str().into(), lease.fence, how);
             let settled = [Settlement::Done, Settlement::Failed, Settlement::Released]
                 .into_iter()
-                .any(|how| matches!(standing(how), Ok(LeaseStatus::AlreadySettled)));
-            let kind = match standing(Settlement::Done) {
+                .any(|how| matches!(status(how), Ok(LeaseStatus::AlreadySettled)));
+            let kind = match status(Settlement::Done) {
                 Ok(LeaseStatus::Current(slot)) if self.state.packages.at(slot).session == number => VerdictKind::Keep,
                 _ if settled => VerdictKind::Settled(Ok(())),
                 _ => VerdictKind::Gone,
@@ -163,19 +163,21 @@ impl Machine {
         op.held.iter().map(verdict_for).collect()
     }
 
-    /// Brings the session's leases in line with what the worker says: what had not arrived when it said so is sent
-    /// again if it still takes such, what it forgot goes back free, what it keeps gets at least half a lease.
+    /// Reconciles the session's leases with those that its Hello lists. Listed leases are renewed. Those that the
+    /// worker had not received by then are resent, if it still subscribes to them. The rest go to
+    /// [`Machine::forget_lease`].
     fn reconcile(&mut self, number: SessionNo, op: &OpenSession) {
         let session = self.state.sessions.at(number);
-        let of_its_time = self.state.version >= version::HELLO_OF_ITS_TIME && !mutant::is(Mutant::BelieveLateHello);
-        let received = if of_its_time { op.received_fence } else { session.received.0 };
+        let uses_hello_fence =
+            self.state.version >= version::HELLO_OF_ITS_TIME && !mutant::is(Mutant::BelieveLateHello);
+        let received = if uses_hello_fence { op.received_fence } else { session.received.0 };
         let held = op.held.iter().filter(|_| !mutant::is(Mutant::ForgetHeld));
         let mut held: Vec<u64> = held.map(|lease| lease.fence).collect();
         held.sort_unstable();
         let leases: Vec<(u64, Slot)> = self.index.of_session(number).leases.iter().collect();
         let unlisted = leases.into_iter().filter(|(fence, _)| held.binary_search(fence).is_err());
         let (unseen, forgotten): (Vec<_>, Vec<_>) = unlisted.partition(|(fence, slot)| {
-            *fence > received && (!of_its_time || session.takes(self.state.packages.at(*slot)))
+            *fence > received && (!uses_hello_fence || session.takes(self.state.packages.at(*slot)))
         });
         for (fence, slot) in forgotten {
             self.forget_lease(slot, fence <= received);
@@ -184,9 +186,9 @@ impl Machine {
         self.resend(number, unseen.into_iter().map(|(_, slot)| slot).collect());
     }
 
-    /// A call for work: what its caller never got is sent again with at least half a lease, and there is
-    /// credit for what else it wants. The rest of what it holds runs on.
-    fn readmit(&mut self, number: SessionNo, op: &OpenSession) {
+    /// Handles a unary call for work: renews and resends the leases that the caller never received, and grants credit
+    /// for the rest of its request. Its other leases are unaffected.
+    fn resume_unary(&mut self, number: SessionNo, op: &OpenSession) {
         let session_index = self.index.of_session(number);
         let unseen: Vec<Slot> =
             session_index.leases.from(op.received_fence.saturating_add(1)).map(|(_, slot)| slot).collect();
@@ -211,7 +213,7 @@ impl Machine {
         }
     }
 
-    /// What was granted to a call and not given to its caller goes back, free.
+    /// Requeues leases that never reached a unary caller, without counting an attempt.
     fn requeue_undelivered(&mut self, number: SessionNo) {
         let beyond = self.state.sessions.at(number).received.0.saturating_add(1);
         let slots: Vec<Slot> = self.index.of_session(number).leases.from(beyond).map(|(_, slot)| slot).collect();
@@ -221,7 +223,7 @@ impl Machine {
         }
     }
 
-    /// Queues whose work is over before the worker came.
+    /// Sends `EndOfWork` for queues that ended before the worker connected.
     fn notify_ended_queues(&mut self, number: SessionNo) {
         let (session, epoch) = self.address(number);
         for queue in self.state.sessions.at(number).queues.clone() {
@@ -264,7 +266,7 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    /// Epoch 0 is an operator's word: it means the session, whatever stream it has.
+    /// Finds a session and checks its epoch. Operators pass epoch 0, which matches any.
     fn session_of_epoch(&self, id: &str, epoch: u64) -> Result<SessionNo> {
         let number = self.session_no(id)?;
         let current = self.state.sessions.at(number).epoch.0;
@@ -302,7 +304,7 @@ impl Machine {
     }
 }
 
-/// What a Hello says of its session.
+/// Copies a Hello's settings into its session, and marks the session as attached.
 fn apply_hello(session: &mut Session, key: ClassKey, meta: Meta, op: &OpenSession) {
     let or = |value: u64, default: u64| if value == 0 { default } else { value };
     session.worker = op.worker.as_str().into();

@@ -1,6 +1,5 @@
-//! `Complete`, `Fail`, `Extend`, `Release`: how holders end and keep their leases. Complete and
-//! Fail stand on the fence alone; so do the others if they name no speaker, else they need the
-//! session's current epoch.
+//! `Complete`, `Fail`, `Extend` and `Release`. All need the lease's fence. `Extend` and `Release` also need the
+//! session's current epoch if they name a speaker.
 
 use std::sync::Arc;
 
@@ -30,13 +29,13 @@ impl Machine {
         self.evict_excess_results();
         let holder = self.note_settlement_activity(speaker);
         let mut lookahead = self.preload_completions(holder, completions);
-        let (mut room, only) = (CompletionLimits::default(), self.required_holder(speaker));
-        let settled = completions.iter().enumerate().map(|(place, one)| {
+        let (mut remaining, only) = (CompletionLimits::default(), self.required_holder(speaker));
+        let settled = completions.iter().enumerate().map(|(position, one)| {
             self.preload_next(&mut lookahead);
-            self.complete(holder, only, place, one, &mut room)
+            self.complete(holder, only, position, one, &mut remaining)
         });
         let settled = settled.collect();
-        // Once for all that a worker has done.
+        // Once per command, not per completion.
         while let Some(queue) = self.pending.ended_in.pop_first() {
             self.trim(queue);
             self.pending.worked.insert(queue);
@@ -47,15 +46,15 @@ impl Machine {
         Ok(Reply::Settled(settled))
     }
 
-    /// What follows once for the queue and the session is left to [`Machine::on_complete`].
+    /// Completes one package. [`Machine::on_complete`] then trims the queue and updates the session.
     #[inline(always)]
     fn complete(
         &mut self,
         holder: Option<SessionNo>,
         only: Option<SessionNo>,
-        place: usize,
+        position: usize,
         op: &WrittenCompletion<'_>,
-        room: &mut CompletionLimits,
+        remaining: &mut CompletionLimits,
     ) -> Result<()> {
         let slot = match self.lease_status(holder, op.queue, &op.id, op.fence, Settlement::Done)? {
             LeaseStatus::AlreadySettled => return Ok(()),
@@ -67,14 +66,14 @@ impl Machine {
         let max = self.state.queues.at(queue).settings.max_result;
         if op.result.len() as u64 > max {
             return Err(Reject::BadField {
-                field: format!("completions[{place}].result"),
+                field: format!("completions[{position}].result"),
                 problem: format!("is {} bytes; the queue's max_result is {max}", op.result.len()),
             });
         }
-        check_word(op.result_content_type, || format!("completions[{place}].result_content_type"))?;
-        let forwarding = if forwards { Some(self.plan_forwarding(slot, place, op, room)?) } else { None };
+        check_length(op.result_content_type, || format!("completions[{position}].result_content_type"))?;
+        let forwarding = if forwards { Some(self.plan_forwarding(slot, position, op, remaining)?) } else { None };
         if !op.children.is_empty() {
-            self.admit_children(slot, place, &op.children, room)?;
+            self.admit_children(slot, position, &op.children, remaining)?;
         }
         let session = self.detach_lease(slot);
         let package = self.settle(slot, Settlement::Done);
@@ -96,26 +95,26 @@ impl Machine {
         Ok(())
     }
 
-    /// All children of a completion, or none and no completion. Before the parent ends, so that their queue
-    /// does not seem to have ended in between.
+    /// Admits all children of a completion, or rejects the completion. This precedes finishing the parent, so that a
+    /// sealed queue does not appear to end in between.
     fn admit_children(
         &mut self,
         parent: Slot,
-        place: usize,
+        position: usize,
         children: &[NewPackage],
-        room: &mut CompletionLimits,
+        remaining: &mut CompletionLimits,
     ) -> Result<()> {
-        let left = room.children.checked_sub(children.len()).ok_or_else(|| Reject::BadField {
-            field: format!("completions[{place}].children"),
+        let left = remaining.children.checked_sub(children.len()).ok_or_else(|| Reject::BadField {
+            field: format!("completions[{position}].children"),
             problem: format!("exceeds the limit of {} per message", limits::MAX_PACKAGES_A_SUBMIT),
         })?;
         let children = self.in_batch_of(parent, children);
         let children: Vec<WrittenPackage<'_>> = written(&children);
         self.pending.parent = Some(parent);
         let parent_queue = self.state.packages.at(parent).queue;
-        let origin = |index| Origin::Child { completion: place, index, parent_queue };
+        let origin = |index| Origin::Child { completion: position, index, parent_queue };
         let result = self.check_children(parent, origin, &children).map(|decisions| {
-            room.children = left;
+            remaining.children = left;
             for (index, (child, decision)) in children.iter().zip(decisions).enumerate() {
                 if !mutant::is(Mutant::ForgetChildren) {
                     self.commit(origin(index), child, decision);
@@ -124,6 +123,31 @@ impl Machine {
         });
         self.pending.parent = None;
         result
+    }
+
+    /// Checks all children of a completion. On success, [`Machine::commit`] must follow before any other change.
+    pub(crate) fn check_children(
+        &mut self,
+        parent: Slot,
+        origin: impl Fn(usize) -> Origin<'static>,
+        children: &[WrittenPackage<'_>],
+    ) -> Result<Vec<Decision>> {
+        let parent = self.state.packages.at(parent);
+        let mut plan = Plan { allowance: self.completion_allowance(parent), ..Plan::default() };
+
+        let mut decisions = Vec::with_capacity(children.len());
+        for (position, new) in children.iter().enumerate() {
+            match self.plan_admission(origin(position), new, &mut plan) {
+                Ok(decision) => decisions.push(decision),
+                // The child is not at fault, and a later retry can succeed.
+                Err(cause @ (Reject::MemoryBudget { .. } | Reject::DedupBudget { .. })) => return Err(cause),
+                Err(cause) => return Err(Reject::ChildRejected { index: position as u32, cause: Box::new(cause) }),
+            }
+        }
+        if !self.reserve_memory_within(plan.memory, plan.allowance) {
+            return Err(self.over_budget());
+        }
+        Ok(decisions)
     }
 
     pub(crate) fn on_fail(&mut self, op: &Fail) -> Result<Reply> {
@@ -167,8 +191,7 @@ impl Machine {
         }
     }
 
-    /// A Done or Fail counts even when its speaker is not known any more; if it is, it is alive and
-    /// its withheld credit comes back.
+    /// Marks the sender as alive and restores its withheld credit. A Done or Fail is valid even if its session is gone.
     fn note_settlement_activity(&mut self, speaker: Option<&Speaker>) -> Option<SessionNo> {
         let number = self.note_activity(speaker).ok()?;
         self.restore_credit(number);
@@ -179,15 +202,15 @@ impl Machine {
         check_count("extensions", op.extensions.len())?;
         let speaker = op.speaker.as_ref().map(|speaker| self.note_activity(Some(speaker))).transpose()?;
         let each = op.extensions.iter().enumerate();
-        Ok(Reply::Settled(each.map(|(place, extension)| self.extend(speaker, place, extension)).collect()))
+        Ok(Reply::Settled(each.map(|(position, extension)| self.extend(speaker, position, extension)).collect()))
     }
 
-    fn extend(&mut self, speaker: Option<SessionNo>, place: usize, op: &Extension) -> Result<()> {
+    fn extend(&mut self, speaker: Option<SessionNo>, position: usize, op: &Extension) -> Result<()> {
         let slot = self.own_lease(speaker, &op.queue, &op.id, op.fence)?;
         let number = self.state.packages.at(slot).session;
         if op.checkpoint.len() > limits::MAX_CHECKPOINT_BYTES {
             return Err(Reject::BadField {
-                field: format!("extensions[{place}].checkpoint"),
+                field: format!("extensions[{position}].checkpoint"),
                 problem: format!("is {} bytes; the limit is {}", op.checkpoint.len(), limits::MAX_CHECKPOINT_BYTES),
             });
         }
@@ -237,7 +260,7 @@ impl Machine {
         Ok(())
     }
 
-    /// The speaker's own current lease, or whoever's it is.
+    /// Finds a current lease, which must belong to `speaker` if there is one.
     fn own_lease(&self, speaker: Option<SessionNo>, queue: &str, id: &str, fence: u64) -> Result<Slot> {
         let own = |slot| speaker.is_none_or(|number| self.state.packages.at(slot).session == number);
         let current = match self.lease_status(speaker, queue, &id.into(), fence, Settlement::None)? {
@@ -246,31 +269,6 @@ impl Machine {
             LeaseStatus::AlreadySettled => Fence(0),
         };
         Err(Reject::LeaseLost { current })
-    }
-
-    /// Would all children of a completion be taken? Then [`Machine::commit`] has to follow, before anything else.
-    pub(crate) fn check_children(
-        &mut self,
-        parent: Slot,
-        origin: impl Fn(usize) -> Origin<'static>,
-        children: &[WrittenPackage<'_>],
-    ) -> Result<Vec<Decision>> {
-        let parent = self.state.packages.at(parent);
-        let mut plan = Plan { allowance: self.completion_allowance(parent), ..Plan::default() };
-
-        let mut decisions = Vec::with_capacity(children.len());
-        for (place, new) in children.iter().enumerate() {
-            match self.plan_admission(origin(place), new, &mut plan) {
-                Ok(decision) => decisions.push(decision),
-                // The fault is not the child's: it will do later.
-                Err(cause @ (Reject::MemoryBudget { .. } | Reject::DedupBudget { .. })) => return Err(cause),
-                Err(cause) => return Err(Reject::ChildRejected { index: place as u32, cause: Box::new(cause) }),
-            }
-        }
-        if !self.reserve_memory_within(plan.memory, plan.allowance) {
-            return Err(self.over_budget());
-        }
-        Ok(decisions)
     }
 }
 
@@ -284,7 +282,7 @@ fn check_count(field: &str, count: usize) -> Result<()> {
     })
 }
 
-fn check_word(text: &str, field: impl FnOnce() -> String) -> Result<()> {
+fn check_length(text: &str, field: impl FnOnce() -> String) -> Result<()> {
     if text.len() <= limits::MAX_WORD_BYTES {
         return Ok(());
     }

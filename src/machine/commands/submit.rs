@@ -17,8 +17,53 @@ use crate::model::reject::{Reject, Result};
 use crate::tables::ids::HashedId;
 
 impl Machine {
+    pub(crate) fn on_submit(&mut self, packages: &[WrittenPackage<'_>], atomic: bool) -> Result<Reply> {
+        if packages.len() > limits::MAX_PACKAGES_A_SUBMIT {
+            let (max, count) = (limits::MAX_PACKAGES_A_SUBMIT, packages.len());
+            return Err(Reject::BadField {
+                field: "packages".to_owned(),
+                problem: format!("has {count} items; the limit is {max}"),
+            });
+        }
+        let queue = self.same_queue(packages);
+        let each = packages.iter().enumerate();
+        if !atomic {
+            let mut refused = Refused::default();
+            let results = each.map(|(index, new)| {
+                queue.inspect(|queue| self.preload_submit(*queue, packages, index));
+                self.admit_in_order(
+                    Origin::Submit(index),
+                    queue.or_else(|| self.index.queue(new.queue)),
+                    new,
+                    &mut refused,
+                )
+            });
+            return Ok(Reply::Submitted(results.collect()));
+        }
+        // Check all packages against the state and each other, so that no commit can fail.
+        let mut plan = Plan::default();
+        let mut decisions = Vec::with_capacity(packages.len());
+        for (index, new) in each {
+            queue.inspect(|queue| self.preload_submit(*queue, packages, index));
+            match self.plan_admission(Origin::Submit(index), new, &mut plan) {
+                Ok(decision) => decisions.push(decision),
+                Err(cause) => return Err(Reject::AtomicRefused { index: index as u32, cause: Box::new(cause) }),
+            }
+        }
+        if !self.reserve_memory(plan.memory) {
+            let cause = Box::new(self.over_budget());
+            return Err(Reject::AtomicRefused { index: 0, cause });
+        }
+        let results = packages
+            .iter()
+            .zip(decisions)
+            .enumerate()
+            .map(|(index, (new, decision))| Ok(self.commit(Origin::Submit(index), new, decision)));
+        Ok(Reply::Submitted(results.collect()))
+    }
+
     pub(crate) fn on_publish(&mut self, op: &Publish) -> Result<Reply> {
-        // One package, addressed to each queue in turn: there may be many.
+        // Reuse one package for all destinations, since there may be many.
         let mut package = op.package.clone().unwrap_or_default();
         let mut copies = self.addresses(&package, op)?;
         self.last_fan_out = copies.len();
@@ -46,7 +91,7 @@ impl Machine {
             return Err(self.over_budget());
         }
         if copies.is_empty() {
-            // Only for who listens: it has a revision nevertheless.
+            // A publication that only reaches listeners still needs a revision.
             self.state.next_revision();
         }
         let repeated = !copies.is_empty() && decisions.iter().all(|decision| matches!(decision, Decision::Duplicate));
@@ -66,52 +111,8 @@ impl Machine {
         Ok(Reply::Published(published))
     }
 
-    pub(crate) fn on_submit(&mut self, packages: &[WrittenPackage<'_>], atomic: bool) -> Result<Reply> {
-        if packages.len() > limits::MAX_PACKAGES_A_SUBMIT {
-            let (max, count) = (limits::MAX_PACKAGES_A_SUBMIT, packages.len());
-            return Err(Reject::BadField {
-                field: "packages".to_owned(),
-                problem: format!("has {count} items; the limit is {max}"),
-            });
-        }
-        let queue = self.same_queue(packages);
-        let each = packages.iter().enumerate();
-        if !atomic {
-            let mut refused = Refused::default();
-            let taken = each.map(|(place, new)| {
-                queue.inspect(|queue| self.preload_submit(*queue, packages, place));
-                self.admit_in_order(
-                    Origin::Submit(place),
-                    queue.or_else(|| self.index.queue(new.queue)),
-                    new,
-                    &mut refused,
-                )
-            });
-            return Ok(Reply::Submitted(taken.collect()));
-        }
-        // All are checked against the state and each other; then nothing can refuse one of them.
-        let mut plan = Plan::default();
-        let mut decisions = Vec::with_capacity(packages.len());
-        for (place, new) in each {
-            queue.inspect(|queue| self.preload_submit(*queue, packages, place));
-            match self.plan_admission(Origin::Submit(place), new, &mut plan) {
-                Ok(decision) => decisions.push(decision),
-                Err(cause) => return Err(Reject::AtomicRefused { index: place as u32, cause: Box::new(cause) }),
-            }
-        }
-        if !self.reserve_memory(plan.memory) {
-            let cause = Box::new(self.over_budget());
-            return Err(Reject::AtomicRefused { index: 0, cause });
-        }
-        let taken = packages
-            .iter()
-            .zip(decisions)
-            .enumerate()
-            .map(|(place, (new, decision))| Ok(self.commit(Origin::Submit(place), new, decision)));
-        Ok(Reply::Submitted(taken.collect()))
-    }
-
-    /// The queue of them all, if there are several of one queue and it is there: no submit removes it.
+    /// The existing queue of several packages that all name it. One lookup suffices, because a submit never removes a
+    /// queue.
     fn same_queue(&self, packages: &[WrittenPackage<'_>]) -> Option<QueueNo> {
         let [first, others @ ..] = packages else { return None };
         let same = !others.is_empty()

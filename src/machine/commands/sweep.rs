@@ -1,7 +1,8 @@
 //! Sweeps: purges, redrives and queue deletions, which can be too large for one command.
 //!
-//! A sweep walks its queue in submission order, and skips packages that are younger than itself. Its command takes the first step,
-//! and each `Advance` takes one of the sweep that has waited longest. Steps are small while the cluster has other work.
+//! A sweep walks its queue in submission order, and skips packages that are younger than itself. Its command takes the
+//! first step, and each `Advance` takes one of the sweep that has waited longest. Steps are small while the cluster has
+//! other work.
 
 use wharf_base::proto::internal::SweepProgress;
 use wharf_base::types::mutant::Mutant;
@@ -17,11 +18,11 @@ use crate::model::queue::{Sweep, SweepKind, phases};
 use crate::model::reject::{Reject, Result};
 use crate::model::{QueueNo, Slot, version};
 
-/// Slots that one step looks at. Fixed.
+/// How many slots one step examines. Part of the machine version.
 const VISITS_PER_STEP: u32 = 20_000;
-/// The changes of a step while the cluster has other work. Fixed.
+/// The changes per step while the cluster has other work. Part of the machine version.
 const YIELDING_STEP: usize = 128;
-/// For how long a sweep yields after any other change to the state. Fixed.
+/// How long a sweep yields after any other change to the state. Part of the machine version.
 const YIELD_MS: u64 = 250;
 
 impl Machine {
@@ -76,7 +77,7 @@ impl Machine {
         self.state.sweeps.values().any(|sweep| sweep.queue == queue)
     }
 
-    /// One at a time in a queue.
+    /// Starts a sweep. A queue can have only one at a time.
     pub(crate) fn begin_sweep(&mut self, queue: QueueNo, work: SweepKind) -> Result<Reply> {
         if self.is_swept(queue) {
             return Err(Reject::SweepUnderWay { queue: self.state.queues.at(queue).name.to_string() });
@@ -97,7 +98,7 @@ impl Machine {
     }
 
     pub(crate) fn on_advance(&mut self) -> Result<Reply> {
-        // Sessions that are gone hold packages that others could work: they go first.
+        // Close stale sessions first, because they hold packages that other workers could run.
         self.close_stale();
         let next = self.state.sweeps.iter().min_by_key(|(_, sweep)| sweep.progress.map(|progress| progress.last_step));
         if let Some((&sweep, _)) = next {
@@ -113,14 +114,14 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    /// One bounded step. The last one tells how much was changed.
+    /// Runs one bounded step. The last one reports how many packages the sweep changed.
     fn step(&mut self, number: u64) {
         let Some(mut sweep) = self.state.sweeps.remove(&number) else { return };
         let is_done = match sweep.progress {
             Some(progress) => self.walk(&mut sweep, progress),
             None => self.scan_slots(&mut sweep),
         };
-        // What went left tombstones, and was perhaps the next to go by age.
+        // Removals add tombstones, and may change the next retention deadline.
         self.index.arm_queue(&self.state, sweep.queue);
         let exhausted = matches!(sweep.work, SweepKind::Redrive { left: 0, .. });
         if !is_done && !exhausted {

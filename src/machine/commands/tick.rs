@@ -1,5 +1,5 @@
-//! What time does: leases, backoffs, graces and windows end; schedules and expiries come. Only a
-//! `Tick` lets it act, a bounded number at a time.
+//! `Tick`: fires a bounded number of due timers, such as lease deadlines, backoffs, grace periods and expiries. No
+//! other command fires timers.
 
 use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{Cause, State as Phase, Ticks, limits, mutant};
@@ -51,8 +51,8 @@ impl Machine {
         }
     }
 
-    /// A worker that cannot be heard cannot be late: its leases wait for it, or for its grace. One that
-    /// works by single calls has no stream to be heard on, so its leases run on.
+    /// Expires a session's due leases. A disconnected worker cannot extend its leases, so they last until it reconnects
+    /// or its grace period ends. A unary worker has no stream, so its leases expire regardless.
     fn leases_due(&mut self, due: Ticks, number: SessionNo) {
         self.index.of_session_mut(number).alarm = None;
         let session = self.state.sessions.at(number);
@@ -63,8 +63,8 @@ impl Machine {
         let running = session_index.leases.slots().take(session_index.running);
         let ends: Vec<(Ticks, Slot)> = running.map(|slot| (self.state.packages.at(slot).ticks, slot)).collect();
         let Some(first) = ends.iter().map(|(end, _)| *end).min() else { return };
-        // It rings again when the first of the others ends; or now, for what this command cannot do any more. A
-        // timer that was too early only says so: what ends at one time ends in one order, on whichever node.
+        // Rearm for the earliest deadline, which also covers leases beyond this command's budget. A timer that fired
+        // early only rearms, so that leases expire in the same order on every node.
         self.index.arm_lease_timer(number, first);
         for (_, slot) in ends.into_iter().filter(|(end, _)| *end == due) {
             if self.pending.work < limits::MAX_CHANGES_A_COMMAND {
@@ -118,16 +118,16 @@ impl Machine {
         self.index.arm_queue(&self.state, number);
     }
 
-    /// Nobody has worked the queue for as long as it may stay so.
+    /// Handles a queue's idle timeout.
     fn idle_due(&mut self, number: QueueNo) {
         self.index.of_queue_mut(number).idle_timer = None;
         if !self.expire_queue(number) {
-            // It is needed, or something is done to it: the time begins anew.
+            // The queue is referenced or being swept, so restart the timeout.
             self.touch(number);
         }
     }
 
-    /// Closes, free of charge, sessions that did not come back after the change of leader.
+    /// Closes sessions that did not reconnect after a leader change, without counting attempts.
     pub(crate) fn close_stale(&mut self) {
         while let Some(number) = self.state.stale_cursor
             && self.pending.work < limits::MAX_CHANGES_A_COMMAND

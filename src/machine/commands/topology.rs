@@ -1,4 +1,4 @@
-//! A topology as it is declared: queues, routes, alerts and schedules, all in one step or none.
+//! `ApplyTopology`: applies declared queues, routes, alerts and schedules atomically.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,21 +18,21 @@ use crate::model::reject::{Reject, Result};
 use crate::model::settings::Settings;
 use crate::model::view::Difference;
 
-/// What is to be done, checked: nothing can refuse it any more.
+/// The changes to make. Once checked, applying them cannot fail.
 #[derive(Default)]
 struct Plan {
-    /// With the numbers of those that are there.
+    /// Existing queues have a number.
     queues: BTreeMap<QueueName, (Option<QueueNo>, Settings)>,
     routes: BTreeMap<QueueName, Route>,
     alerts: BTreeMap<QueueName, Alert>,
-    gone_queues: Vec<QueueNo>,
-    gone_routes: BTreeSet<QueueName>,
-    gone_alerts: BTreeSet<QueueName>,
+    pruned_queues: Vec<QueueNo>,
+    pruned_routes: BTreeSet<QueueName>,
+    pruned_alerts: BTreeSet<QueueName>,
     schedules: BTreeMap<QueueName, Schedule>,
-    gone_schedules: BTreeSet<QueueName>,
+    pruned_schedules: BTreeSet<QueueName>,
 }
 
-/// The settings of every queue that will be there, by name.
+/// The settings of every queue that will exist after the plan is applied.
 type PlannedSettings = BTreeMap<QueueName, Settings>;
 
 impl Machine {
@@ -47,7 +47,7 @@ impl Machine {
         Ok(Reply::Topology(differences))
     }
 
-    /// What would change. Changes nothing.
+    /// A dry run: returns what applying the topology would change.
     pub fn compare_topology(&self, op: &ApplyTopology) -> Result<Vec<Difference>> {
         check_declared_expressions(&op.routes)?;
         Ok(self.differences(&self.plan_topology(op)?))
@@ -70,8 +70,8 @@ impl Machine {
                 plan.queues.entry(name).or_insert((None, settings));
             }
         }
-        for (place, schedule) in op.schedules.iter().enumerate() {
-            let at = At { list: "schedules", place };
+        for (index, schedule) in op.schedules.iter().enumerate() {
+            let at = Location { list: "schedules", index };
             let name = at.name(&schedule.name, &op.prefix)?;
             let queue = schedule.package.as_ref().map_or("", |package| &package.queue);
             let declared = plan.queues.get(queue).map(|(_, settings)| settings);
@@ -81,7 +81,7 @@ impl Machine {
         if op.prune {
             plan = self.prune(&op.prefix, plan);
             let names = self.state.schedules.keys().filter(|name| name.as_str().starts_with(&op.prefix));
-            plan.gone_schedules =
+            plan.pruned_schedules =
                 names.filter(|name| op.prune_schedules && !plan.schedules.contains_key(*name)).cloned().collect();
         }
         self.check_plan(&plan)?;
@@ -90,8 +90,8 @@ impl Machine {
 
     fn plan_queues(&self, op: &ApplyTopology) -> Result<BTreeMap<QueueName, (Option<QueueNo>, Settings)>> {
         let mut queues = BTreeMap::new();
-        for (place, queue) in op.queues.iter().enumerate() {
-            let at = At { list: "queues", place };
+        for (index, queue) in op.queues.iter().enumerate() {
+            let at = Location { list: "queues", index };
             let name = at.name(&queue.name, &op.prefix)?;
             let wanted = queue.settings.clone().unwrap_or_default();
             let settings = Settings::default().merged(&wanted).map_err(|reject| at.refusal("", reject))?;
@@ -104,34 +104,34 @@ impl Machine {
         Ok(queues)
     }
 
-    /// What is there and not declared goes. What goes by itself nobody declares: it stays, with the routes and alerts that
-    /// name it; and so does what the cluster made for itself.
+    /// Plans the deletion of what is not declared. Keeps internal queues, and temporary queues with their routes and
+    /// alerts.
     fn prune(&self, prefix: &str, plan: Plan) -> Plan {
         let is_temporary = |queue: &Queue| queue.settings.expire_after_idle_ms > 0;
-        let goes_with = |queue: &str| {
+        let is_exempt = |queue: &str| {
             let queue = self.index.queue(queue).map(|number| self.state.queues.at(number));
             queue.is_some_and(|queue| is_temporary(queue) && !plan.queues.contains_key(&queue.name))
         };
         let routes = self.state.routes.iter().filter(|(name, route)| {
-            name.as_str().starts_with(prefix) && !plan.routes.contains_key(*name) && !goes_with(&route.stored.queue)
+            name.as_str().starts_with(prefix) && !plan.routes.contains_key(*name) && !is_exempt(&route.stored.queue)
         });
-        let gone_routes = routes.map(|(name, _)| name.clone()).collect();
+        let pruned_routes = routes.map(|(name, _)| name.clone()).collect();
         let alerts = self.state.alerts.iter().filter(|(name, alert)| {
-            let about = subject(&alert.stored).map_or("", |(_, queue)| queue);
-            let stays = goes_with(about) || goes_with(&alert.stored.queue);
+            let watched = subject(&alert.stored).map_or("", |(_, queue)| queue);
+            let stays = is_exempt(watched) || is_exempt(&alert.stored.queue);
             name.as_str().starts_with(prefix) && !plan.alerts.contains_key(*name) && !stays
         });
-        let gone_alerts = alerts.map(|(name, _)| name.clone()).collect();
+        let pruned_alerts = alerts.map(|(name, _)| name.clone()).collect();
         let queues = self.index.queue_by_name.iter().filter(|(name, number)| {
             let queue = self.state.queues.at(**number);
             let stays = is_temporary(queue) || queue.deleting || name.is_own();
             name.as_str().starts_with(prefix) && !plan.queues.contains_key(*name) && !stays
         });
-        let gone_queues = queues.map(|(_, number)| *number).collect();
-        Plan { gone_queues, gone_routes, gone_alerts, ..plan }
+        let pruned_queues = queues.map(|(_, number)| *number).collect();
+        Plan { pruned_queues, pruned_routes, pruned_alerts, ..plan }
     }
 
-    /// What is left and what comes must fit together.
+    /// Checks the limits and references of the resulting topology.
     fn check_plan(&self, plan: &Plan) -> Result<()> {
         self.check_counts(plan)?;
         let future = self.future(plan);
@@ -143,20 +143,20 @@ impl Machine {
         if let Some(queue) = targets.find(|queue| !future.contains_key(queue.as_str())) {
             return Err(Reject::QueueNotFound { queue: queue.clone() });
         }
-        self.check_schedule_limits(plan.schedules.iter(), plan.gone_schedules.iter())?;
+        self.check_schedule_limits(plan.schedules.iter(), plan.pruned_schedules.iter())?;
         for (name, alert) in &plan.alerts {
-            // One that stands so may be about a queue that was deleted since.
-            let stands = self.state.alerts.get(name).is_some_and(|before| before.stored == *alert);
+            // An unchanged alert may watch a queue that has since been deleted.
+            let is_unchanged = self.state.alerts.get(name).is_some_and(|before| before.stored == *alert);
             let deleted =
                 |queue: &str| self.index.queue(queue).is_none_or(|number| self.state.queues.at(number).deleting);
-            let missing = |queue: &str| !(future.contains_key(queue) || (stands && deleted(queue)));
+            let missing = |queue: &str| !(future.contains_key(queue) || (is_unchanged && deleted(queue)));
             let named = [alert.queue.as_str(), subject(alert).map_or("", |(_, queue)| queue)];
             if let Some(queue) = named.into_iter().find(|queue| !queue.is_empty() && missing(queue)) {
                 return Err(Reject::QueueNotFound { queue: queue.to_owned() });
             }
         }
 
-        plan.gone_queues.iter().try_for_each(|number| self.check_prunable(*number, plan, &future))
+        plan.pruned_queues.iter().try_for_each(|number| self.check_prunable(*number, plan, &future))
     }
 
     fn check_counts(&self, plan: &Plan) -> Result<()> {
@@ -179,24 +179,24 @@ impl Machine {
         Ok(())
     }
 
-    /// Those that are there, and that the plan does not touch.
+    /// Existing routes that the plan neither declares nor deletes.
     fn other_routes(&self, plan: &Plan) -> impl Iterator<Item = (&QueueName, &Route)> {
         let others = self.state.routes.iter();
         let others =
-            others.filter(move |(name, _)| !plan.routes.contains_key(*name) && !plan.gone_routes.contains(*name));
+            others.filter(move |(name, _)| !plan.routes.contains_key(*name) && !plan.pruned_routes.contains(*name));
         others.map(|(name, route)| (name, &route.stored))
     }
 
-    /// Those that are there, and that the plan does not touch.
+    /// Existing alerts that the plan neither declares nor deletes.
     fn other_alerts(&self, plan: &Plan) -> impl Iterator<Item = (&QueueName, &Alert)> {
         let others = self.state.alerts.iter();
         let others =
-            others.filter(move |(name, _)| !plan.alerts.contains_key(*name) && !plan.gone_alerts.contains(*name));
+            others.filter(move |(name, _)| !plan.alerts.contains_key(*name) && !plan.pruned_alerts.contains(*name));
         others.map(|(name, alert)| (name, &alert.stored))
     }
 
     fn future(&self, plan: &Plan) -> PlannedSettings {
-        let gone: BTreeSet<&QueueNo> = plan.gone_queues.iter().collect();
+        let gone: BTreeSet<&QueueNo> = plan.pruned_queues.iter().collect();
         let stay = self.state.queues.iter().filter(|(number, queue)| !queue.deleting && !gone.contains(number));
         let mut future: PlannedSettings = stay.map(|(_, queue)| (queue.name.clone(), queue.settings.clone())).collect();
         future.extend(plan.queues.iter().map(|(name, (_, settings))| (name.clone(), settings.clone())));
@@ -206,15 +206,15 @@ impl Machine {
     /// Whether the plan deletes or redefines something. What it declares is checked against the queues that will exist.
     fn is_replaced(&self, plan: &Plan, future: &PlannedSettings, referrer: Referrer, name: &str) -> bool {
         match referrer {
-            Referrer::Route => plan.routes.contains_key(name) || plan.gone_routes.contains(name),
-            Referrer::Alert => plan.alerts.contains_key(name) || plan.gone_alerts.contains(name),
-            Referrer::Schedule => plan.schedules.contains_key(name) || plan.gone_schedules.contains(name),
+            Referrer::Route => plan.routes.contains_key(name) || plan.pruned_routes.contains(name),
+            Referrer::Alert => plan.alerts.contains_key(name) || plan.pruned_alerts.contains(name),
+            Referrer::Schedule => plan.schedules.contains_key(name) || plan.pruned_schedules.contains(name),
             Referrer::Queue => plan.queues.contains_key(name) || !future.contains_key(name),
             Referrer::Batch => false,
         }
     }
 
-    /// Nothing waits in it, nobody works it, nothing is done to it, nobody refers to it.
+    /// A pruned queue must be empty, and have no workers, sweep or remaining references.
     fn check_prunable(&self, number: QueueNo, plan: &Plan, future: &PlannedSettings) -> Result<()> {
         let (name, queue_index) = (&self.state.queues.at(number).name, self.index.of_queue(number));
         let queue = name.to_string();
@@ -241,28 +241,28 @@ impl Machine {
                 all.push(Difference::Queue { name: name.clone(), before, after: Some(settings.show()) });
             }
         }
-        for name in plan.routes.keys().chain(&plan.gone_routes) {
+        for name in plan.routes.keys().chain(&plan.pruned_routes) {
             let before = self.state.routes.get(name).map(|route| route.stored.clone());
             let after = plan.routes.get(name).cloned();
             if before != after {
                 all.push(Difference::Route { name: name.clone(), before, after });
             }
         }
-        for name in plan.alerts.keys().chain(&plan.gone_alerts) {
+        for name in plan.alerts.keys().chain(&plan.pruned_alerts) {
             let before = self.state.alerts.get(name).map(|alert| alert.stored.clone());
             let after = plan.alerts.get(name).cloned();
             if before != after {
                 all.push(Difference::Alert { name: name.clone(), before, after });
             }
         }
-        for name in plan.schedules.keys().chain(&plan.gone_schedules) {
+        for name in plan.schedules.keys().chain(&plan.pruned_schedules) {
             let before = self.state.schedules.get(name).map(|schedule| Schedule::clone(&schedule.stored));
             let after = plan.schedules.get(name).cloned();
             if before != after {
                 all.push(Difference::Schedule { name: name.clone(), before, after });
             }
         }
-        for number in &plan.gone_queues {
+        for number in &plan.pruned_queues {
             let queue = self.state.queues.at(*number);
             all.push(Difference::Queue { name: queue.name.clone(), before: Some(queue.settings.show()), after: None });
         }
@@ -270,7 +270,7 @@ impl Machine {
     }
 
     fn apply_plan(&mut self, plan: Plan) {
-        // Two steps, for a queue may name one as its dead-letter queue that is made after it.
+        // Two passes, because a queue may be created before its dead-letter queue.
         let mut made = Vec::with_capacity(plan.queues.len());
         for (name, (number, settings)) in plan.queues {
             let number = number.unwrap_or_else(|| {
@@ -285,7 +285,7 @@ impl Machine {
                 self.touch(number);
             }
         }
-        for name in plan.gone_routes {
+        for name in plan.pruned_routes {
             self.forget_route(&name);
         }
         for (name, stored) in plan.routes.into_iter().filter(|_| !mutant::is(Mutant::ApplyInPart)) {
@@ -294,7 +294,7 @@ impl Machine {
                 self.insert_route(name, stored);
             }
         }
-        for name in plan.gone_alerts {
+        for name in plan.pruned_alerts {
             self.forget_alert(&name);
         }
         for (name, stored) in plan.alerts {
@@ -302,14 +302,14 @@ impl Machine {
                 self.insert_alert(name, stored);
             }
         }
-        for name in plan.gone_schedules {
+        for name in plan.pruned_schedules {
             self.forget_schedule(&name);
         }
         for (name, stored) in plan.schedules {
             self.put_schedule(name, &stored);
         }
-        for number in plan.gone_queues {
-            // Whom it referred to may be gone before it.
+        for number in plan.pruned_queues {
+            // Its dead-letter queue may be deleted first.
             let queue = self.state.queues.at_mut(number);
             self.index.references.set_dead_letters(&queue.name, &queue.settings, false);
             queue.settings.dead_letter_queue.clear();
@@ -322,18 +322,18 @@ fn bad(field: impl Into<String>, problem: impl Into<String>) -> Reject {
     Reject::BadField { field: field.into(), problem: problem.into() }
 }
 
-/// Where something is declared.
-struct At {
+/// A declaration's position in the topology, for errors.
+struct Location {
     list: &'static str,
-    place: usize,
+    index: usize,
 }
 
-impl At {
+impl Location {
     fn field(&self, field: &str) -> String {
-        format!("topology.{}[{}].{field}", self.list, self.place)
+        format!("topology.{}[{}].{field}", self.list, self.index)
     }
 
-    /// A declared name in canonical form, which begins with the prefix.
+    /// Canonicalizes a declared name, and checks that it starts with `prefix`.
     fn name(&self, name: &str, prefix: &str) -> Result<QueueName> {
         let name = QueueName::parse(name).map_err(|error| bad(self.field("name"), error.to_string()))?;
         match name.as_str().starts_with(prefix) {
@@ -342,7 +342,7 @@ impl At {
         }
     }
 
-    /// Adds it, unless the name is taken.
+    /// Adds a declaration, rejecting a duplicate name.
     fn declare<T>(&self, all: &mut BTreeMap<QueueName, T>, name: QueueName, declared: T) -> Result<()> {
         match all.entry(name) {
             Entry::Vacant(free) => {
@@ -353,7 +353,7 @@ impl At {
         }
     }
 
-    /// The refusal of what stands here, whose fields were named as of a message of its own.
+    /// Replaces the prefix `message` of an error's field path with this position.
     fn refusal(&self, message: &str, reject: Reject) -> Reject {
         match reject {
             Reject::BadField { field, problem } => {
@@ -366,8 +366,8 @@ impl At {
 
 fn plan_routes(op: &ApplyTopology, version: u32) -> Result<BTreeMap<QueueName, Route>> {
     let mut routes = BTreeMap::new();
-    for (place, route) in op.routes.iter().enumerate() {
-        let at = At { list: "routes", place };
+    for (index, route) in op.routes.iter().enumerate() {
+        let at = Location { list: "routes", index };
         let name = at.name(&route.name, &op.prefix)?;
         check_route(route, version).map_err(|reject| at.refusal("route.", reject))?;
         let queue = QueueName::parse(&route.queue).map_err(|error| bad(at.field("queue"), error.to_string()))?;
@@ -379,8 +379,8 @@ fn plan_routes(op: &ApplyTopology, version: u32) -> Result<BTreeMap<QueueName, R
 
 fn plan_alerts(op: &ApplyTopology) -> Result<BTreeMap<QueueName, Alert>> {
     let mut alerts = BTreeMap::new();
-    for (place, alert) in op.alerts.iter().enumerate() {
-        let at = At { list: "alerts", place };
+    for (index, alert) in op.alerts.iter().enumerate() {
+        let at = Location { list: "alerts", index };
         let name = at.name(&alert.name, &op.prefix)?;
         let mut alert = alert.clone();
         check_alert(&mut alert).map_err(|reject| at.refusal("alert.", reject))?;
@@ -389,14 +389,14 @@ fn plan_alerts(op: &ApplyTopology) -> Result<BTreeMap<QueueName, Alert>> {
     Ok(alerts)
 }
 
-/// Dead-letter queues will be there, and following them comes to an end.
+/// Every chain of dead-letter queues must exist and have no cycle.
 fn check_dead_letters(plan: &Plan, future: &PlannedSettings) -> Result<()> {
-    // From these it does: chains have much of their way in common, which is gone once.
-    let mut ending: BTreeSet<&QueueName> = BTreeSet::new();
+    // Remember verified queues, so that the shared part of several chains is walked only once.
+    let mut acyclic: BTreeSet<&QueueName> = BTreeSet::new();
     for queue in plan.queues.keys() {
         let mut path: BTreeSet<&QueueName> = BTreeSet::new();
         let mut at = future.get_key_value(queue);
-        while let Some((name, settings)) = at.filter(|(name, _)| !ending.contains(name)) {
+        while let Some((name, settings)) = at.filter(|(name, _)| !acyclic.contains(name)) {
             path.insert(name);
             let next = &settings.dead_letter_queue;
             if next.is_empty() {
@@ -409,7 +409,7 @@ fn check_dead_letters(plan: &Plan, future: &PlannedSettings) -> Result<()> {
             }
             at = Some(future.get_key_value(&target).ok_or_else(not_found)?);
         }
-        ending.extend(path);
+        acyclic.extend(path);
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Admission: the only way into a queue. The package's [`Origin`] decides which rules apply.
 //!
-//! [`Machine::admit`] checks a package and then commits it. A request that is all or nothing calls the two halves itself: it
-//! checks every package into a [`Plan`] before it commits any.
+//! [`Machine::admit`] checks a package and then commits it. A request that is all or nothing calls the two halves
+//! itself: it checks every package into a [`Plan`] before it commits any.
 
 use std::borrow::Cow;
 
@@ -246,7 +246,7 @@ impl Machine {
         Submitted::default()
     }
 
-    /// The id that is wanted, by which the letter is looked for; or the next that nobody has.
+    /// Returns `wanted`, under which clients look for the package, or a suffixed id if that is taken.
     fn free_id(&self, queue: QueueNo, wanted: &str, number: u64) -> PackageId {
         let taken = |id: &str| {
             let named = id.into();
@@ -255,11 +255,11 @@ impl Machine {
         if !taken(wanted) {
             return wanted.into();
         }
-        // Nobody else writes such ids, unless to be a nuisance; what comes next nobody can take ahead for long.
+        // Only a deliberate collision takes such an id, and the changing revision makes that hard to sustain.
         let revision = self.state.revision.0;
         let stem = truncate(wanted, limits::MAX_ID_BYTES - "#18446744073709551615.18446744073709551615".len());
         let later = (revision..).map(|revision| format!("{stem}#{number}.{revision}"));
         let mut numbered = std::iter::once(format!("{stem}#{number}")).chain(later);
-        numbered.find(|id| !taken(id)).expect("numbers do not run out").as_str().into()
+        numbered.find(|id| !taken(id)).expect("some suffix is free").as_str().into()
     }
 }

@@ -1,9 +1,11 @@
-//! Alerts: what happens is noted while commands run, and told by packages once the batch is matched.
+//! Evaluates alerts. Commands record events, and alerts fire at the end of the log entry, after matching.
 //!
-//! Invariants: an alert fires at most once in [`limits::ALERT_PAUSE_MS`] of cluster time, and so does one whose queue has
-//! no room: what happens meanwhile is counted, or, where it is a state, compared with what was told last. What is not told
-//! yet is in the state, with a timer armed. A package that an alert made never makes one fire by its death. What an alert
-//! costs a batch depends on the number of rules and of kinds of packages, not of packages.
+//! An alert fires at most once per [`limits::ALERT_PAUSE_MS`] of cluster time, and retries at that rate if its queue is
+//! full. Meanwhile, events are counted, and conditions are compared with the last notification. Unsent notifications
+//! are part of the state and have a timer.
+//!
+//! The death of an alert's own package never fires an alert. The cost per entry depends on the number of alerts and
+//! package kinds, not on the number of packages.
 
 use std::sync::Arc;
 
@@ -15,13 +17,13 @@ use crate::machine::Machine;
 use crate::model::alert::{Alert, Event, EventDetail, KIND, NOTIFIER, detail, list_matches, watched};
 use crate::model::{SessionNo, Slot};
 
-/// Past the threshold; once it is, until a tenth below it.
+/// Compares with hysteresis: a raised alert clears only 10% below its threshold.
 fn is_past(value: u64, above: u64, raised: bool) -> bool {
     value > if raised { above - above / 10 } else { above }
 }
 
 impl Machine {
-    /// Notes that a package is dead.
+    /// Records a `PackageDied` event.
     pub(crate) fn note_death(&mut self, slot: Slot) {
         if !self.index.watches.wants(Event::PackageDied) {
             return;
@@ -40,7 +42,7 @@ impl Machine {
         self.tally(Event::PackageDied, &kind, 1, occurrence);
     }
 
-    /// Notes that a worker did not come back. One that works by single calls is not missed: it says no goodbye.
+    /// Records a `WorkerLost` event. Unary workers are ignored, because they never close their sessions.
     pub(crate) fn note_loss(&mut self, number: SessionNo) {
         let session = self.state.sessions.at(number);
         if !self.index.watches.wants(Event::WorkerLost) || session.unary || *session.id == *NOTIFIER {
@@ -49,7 +51,7 @@ impl Machine {
         let (id, worker) = (session.id.to_string(), detail(&session.worker));
         let queues = session.queues.iter().map(|queue| self.state.queues.at(*queue).name.to_string());
         let queues: Vec<String> = queues.collect();
-        // Who asks for any queue hears of the worker once.
+        // An alert on all queues counts the worker only once.
         let first = queues.first().cloned().unwrap_or_default();
         self.tally_for(
             "",
@@ -64,7 +66,7 @@ impl Machine {
         }
     }
 
-    /// Notes so many events of a queue; of none, if a submit named none.
+    /// Records `count` events. The queue is empty if a submit named none.
     pub(crate) fn tally(&mut self, event: Event, kind: &str, count: u64, occurrence: EventDetail) {
         self.tally_for("", event, kind, count, occurrence.clone());
         if !occurrence.queue.is_empty() {
@@ -83,7 +85,7 @@ impl Machine {
         *latest = occurrence;
     }
 
-    /// A queue of this name came or went, or somebody begins to watch it.
+    /// Updates a queue's `watched` flag after the queue, or an alert on it, was created or deleted.
     pub(crate) fn rewatch(&mut self, queue: &QueueName) {
         let watched = self.index.watches.watches(queue.as_str());
         if let Some(number) = self.index.queue_by_name.get(queue).copied() {
@@ -94,7 +96,7 @@ impl Machine {
         }
     }
 
-    /// Adds an alert to those who want to hear.
+    /// Stores and indexes an alert.
     pub(crate) fn watch_for(&mut self, name: &QueueName, alert: Alert) {
         self.index.watches.insert(name, &alert);
         let queue = watched(&alert.stored).and_then(|queue| QueueName::parse(queue).ok());
@@ -102,11 +104,11 @@ impl Machine {
         if let Some(queue) = queue {
             self.rewatch(&queue);
         }
-        // An alarm may stand already.
+        // A node alarm may already be raised.
         self.pending.alarmed.insert(name.clone());
     }
 
-    /// Takes an alert away.
+    /// Removes an alert and its timers.
     pub(crate) fn unwatch(&mut self, name: &QueueName) -> Option<Arc<Alert>> {
         let alert = self.state.alerts.remove(name)?;
         self.index.watches.remove(name, &alert);
@@ -117,20 +119,20 @@ impl Machine {
         Some(alert)
     }
 
-    /// An alert's pause is over.
+    /// Handles the timer that ends an alert's pause between firings.
     pub(crate) fn pause_over(&mut self, number: u64) {
         self.index.watches.pauses.remove(&number);
         self.pending.alarmed.extend(self.index.watches.named(number).cloned());
     }
 
-    /// A queue's oldest package has waited for too long.
+    /// Handles the timer at which a queue's oldest package exceeds an alert's age threshold.
     pub(crate) fn age_due(&mut self, number: u64) {
         self.index.watches.ages.remove(&number);
         let alert = self.index.watches.named(number).and_then(|name| self.state.alerts.get(name));
         self.pending.looks.extend(alert.and_then(|alert| watched(&alert.stored)).map(str::to_owned));
     }
 
-    /// A node's alarm was raised or is over. Nobody who wants to know: it is not kept.
+    /// Records that a node alarm was raised or cleared, if any alert watches node alarms.
     pub(crate) fn note_node_alarm(&mut self, name: &str, raised: bool, what: &str) {
         if !self.index.watches.wants(Event::NodeAlarm) || self.state.node_alarms.contains_key(name) == raised {
             return;
@@ -143,7 +145,7 @@ impl Machine {
         self.pending.alarmed.extend(self.index.watches.of(Event::NodeAlarm, "").cloned());
     }
 
-    /// Looks at what the batch changed, and fires what is to fire. True: packages came.
+    /// Evaluates the log entry's events and fires the alerts that are due. Returns whether any fired.
     pub(crate) fn alert(&mut self) -> bool {
         self.evaluate_thresholds();
         for ((event, queue, kind), (count, occurrence)) in std::mem::take(&mut self.pending.events) {
@@ -170,7 +172,7 @@ impl Machine {
         fired
     }
 
-    /// The same where nothing may fire any more in this batch.
+    /// Evaluates thresholds and arms timers without firing. Runs after the log entry's last matching pass.
     pub(crate) fn arm_alerts(&mut self) {
         if !self.index.watches.wants(Event::NodeAlarm) {
             self.state.node_alarms.clear();
@@ -188,12 +190,12 @@ impl Machine {
     }
 
     fn evaluate_thresholds(&mut self) {
-        let mut looks = std::mem::take(&mut self.pending.looks);
+        let mut queues = std::mem::take(&mut self.pending.looks);
         for number in std::mem::take(&mut self.index.touched) {
             self.index.of_queue_mut(number).touched = false;
-            looks.extend(self.state.queues.get(number).map(|queue| queue.name.to_string()));
+            queues.extend(self.state.queues.get(number).map(|queue| queue.name.to_string()));
         }
-        for queue in looks {
+        for queue in queues {
             let rules = [Event::QueueDepth, Event::QueueAge].into_iter();
             let names: Vec<QueueName> = rules.flat_map(|event| self.index.watches.of(event, &queue)).cloned().collect();
             for name in names {
@@ -202,7 +204,7 @@ impl Machine {
         }
     }
 
-    /// Whether the alert's queue is past its threshold now.
+    /// Raises or clears a threshold alert.
     fn evaluate_threshold(&mut self, name: &QueueName) {
         let Some(alert) = self.state.alerts.get(name) else { return };
         let raised = self.measure(&alert.stored).is_some_and(|(value, above, _)| is_past(value, above, alert.raised));
@@ -217,7 +219,7 @@ impl Machine {
         }
     }
 
-    /// Value and threshold of an alert that has some, and their unit.
+    /// A threshold alert's current value, threshold and unit.
     pub(crate) fn measure(&self, alert: &internal::Alert) -> Option<(u64, u64, &'static str)> {
         match alert.when.as_ref()? {
             When::QueueDepth(when) => {

@@ -11,7 +11,7 @@ use crate::model::view::FailureView;
 use crate::model::{Slot, truncate};
 
 impl Machine {
-    /// What follows from a command once its own packages are in place.
+    /// Processes a command's consequences, once its own packages are stored.
     #[inline]
     pub(crate) fn follow_up(&mut self) {
         self.pending.duplicates.clear();

@@ -27,17 +27,6 @@ impl Machine {
         self.admit_derived(Origin::Reply, queue, &reply, package.finish_seq).expect("no rule refuses a reply");
     }
 
-    /// The queue, if it is there or may be made.
-    pub(crate) fn destination_queue(&mut self, name: &QueueName) -> Option<QueueNo> {
-        match self.index.queue_by_name.get(name).copied() {
-            Some(queue) => (!self.state.queues.at(queue).deleting).then_some(queue),
-            None if self.state.cluster.auto_create_queues && self.check_queue_count(0).is_ok() => {
-                Some(self.auto_create_queue(name.clone()))
-            }
-            None => None,
-        }
-    }
-
     /// Copies a package that is out of attempts to the dead-letter queue. Returns `QUEUE/ID` of the copy.
     pub(super) fn send_dead_letter(&mut self, slot: Slot, target: QueueNo) -> Option<Arc<str>> {
         let package = self.state.packages.at(slot);
@@ -76,5 +65,16 @@ impl Machine {
             BatchStatus::Finished
         };
         self.end_batch(name, status, id.map(|id| id.to_string()).unwrap_or_default());
+    }
+
+    /// Finds a queue, or creates it automatically if that is allowed.
+    pub(crate) fn destination_queue(&mut self, name: &QueueName) -> Option<QueueNo> {
+        match self.index.queue_by_name.get(name).copied() {
+            Some(queue) => (!self.state.queues.at(queue).deleting).then_some(queue),
+            None if self.state.cluster.auto_create_queues && self.check_queue_count(0).is_ok() => {
+                Some(self.auto_create_queue(name.clone()))
+            }
+            None => None,
+        }
     }
 }

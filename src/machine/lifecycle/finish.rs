@@ -13,7 +13,7 @@ use crate::model::view::FailureView;
 use crate::model::{NONE, QueueNo, Slot, truncate};
 use crate::tables::ids::hash_of;
 
-/// What a failed lease tells.
+/// The details of a failed attempt.
 pub struct FailedAttempt<'a> {
     pub cause: Cause,
     pub message: &'a str,
@@ -24,19 +24,19 @@ pub struct FailedAttempt<'a> {
 }
 
 impl Machine {
-    /// Its end. The payload goes, but for a DEAD package that somebody may want to retry.
+    /// Gives a package its final state. Drops the payload, unless the package is DEAD and can be retried.
     pub(crate) fn finish(&mut self, slot: Slot, phase: Phase) {
         self.finish_as(slot, phase, None, None);
     }
 
-    /// Its end here, with a copy at `moved_to`; `end`: how its last lease ended with it.
+    /// Like [`Machine::finish`], and records where the package was copied to and how its last lease ended.
     pub(crate) fn finish_as(&mut self, slot: Slot, phase: Phase, moved_to: Option<Arc<str>>, end: Option<LeaseEnd>) {
         let queue = self.state.packages.at(slot).queue;
         self.end(slot, phase, moved_to, end);
         self.trim(queue);
     }
 
-    /// The same, and others stay that the queue would now keep no longer: for who removes it anyway.
+    /// Like [`Machine::finish_as`], but does not enforce retention. The caller trims the queue or removes the package.
     #[inline(always)]
     pub(crate) fn end(&mut self, slot: Slot, phase: Phase, moved_to: Option<Arc<str>>, end: Option<LeaseEnd>) {
         let (ticks, wall) = (self.state.ticks, self.state.wall);
@@ -48,7 +48,7 @@ impl Machine {
         let is_related = is_related && !package.phase.is_finished();
         let worker = self.state.sessions.get(package.session).map(|session| &session.worker);
         let extra = match &package.extra {
-            None => ending(&mut self.pending.ending, wall, worker),
+            None => shared_extra(&mut self.pending.ending, wall, worker),
             Some(own) => {
                 let worker = worker.or(own.worker.as_ref()).cloned();
                 Extra { finish: wall, worker, turn: 0, ..Extra::clone(own) }.into()
@@ -89,7 +89,7 @@ impl Machine {
         }
     }
 
-    /// An attempt: rest and come back, or dead.
+    /// Counts a failed attempt, and either retries the package after a backoff or marks it DEAD.
     pub(crate) fn fail_attempt(&mut self, slot: Slot, attempt: &FailedAttempt<'_>) {
         self.state.queues.at_mut(self.state.packages.at(slot).queue).count_lease_end(attempt.cause);
         let end = LeaseEnd::charged(attempt.cause);
@@ -109,16 +109,16 @@ impl Machine {
             self.die(slot, end);
             return;
         }
-        let noise = hash_of(package.body.id().text()).rotate_left(package.attempts % 64) ^ u64::from(package.attempts);
-        let rest = attempt.retry_delay_ms.unwrap_or_else(|| settings.backoff_ms(package.attempts, noise));
-        if rest == 0 {
+        let jitter = hash_of(package.body.id().text()).rotate_left(package.attempts % 64) ^ u64::from(package.attempts);
+        let delay_ms = attempt.retry_delay_ms.unwrap_or_else(|| settings.backoff_ms(package.attempts, jitter));
+        if delay_ms == 0 {
             self.make_ready(slot, end);
         } else {
-            self.make_scheduled(slot, self.state.ticks.plus(rest), end);
+            self.make_scheduled(slot, self.state.ticks.plus(delay_ms), end);
         }
     }
 
-    /// Out of attempts. With a dead-letter queue a copy goes there in the same step, unless that is being deleted.
+    /// Marks a package DEAD, and copies it to the dead-letter queue if there is one that is not being deleted.
     fn die(&mut self, slot: Slot, end: Option<LeaseEnd>) {
         self.note_death(slot);
         let package = self.state.packages.at(slot);
@@ -131,7 +131,7 @@ impl Machine {
         self.finish_as(slot, Phase::Dead, moved_to, end);
     }
 
-    /// A queue that is sealed and has nothing more to do has ended: tell who works it and who waits.
+    /// Notifies workers and waiting clients of sealed queues that have no unfinished packages left.
     pub(crate) fn announce_ends(&mut self) {
         let mut emptied = std::mem::take(&mut self.pending.emptied);
         emptied.sort_unstable();
@@ -161,9 +161,13 @@ impl Machine {
     }
 }
 
-/// What a package has that ends now and had nothing rare before: mostly the same as the `last` such.
+/// The `Extra` for a finishing package that had none. Shares `last` if the time and worker are the same.
 #[inline(always)]
-fn ending(last: &mut Option<triomphe::Arc<Extra>>, finish: Wall, worker: Option<&Arc<str>>) -> triomphe::Arc<Extra> {
+fn shared_extra(
+    last: &mut Option<triomphe::Arc<Extra>>,
+    finish: Wall,
+    worker: Option<&Arc<str>>,
+) -> triomphe::Arc<Extra> {
     last.take_if(|last| last.finish != finish || last.worker.as_ref().map(Arc::as_ptr) != worker.map(Arc::as_ptr));
     last.get_or_insert_with(|| Extra { finish, worker: worker.cloned(), ..Extra::default() }.into()).clone()
 }

@@ -1,4 +1,4 @@
-//! What an alert has to say, as packages with a JSON payload.
+//! Sends an alert's notifications as packages with a JSON payload.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::model::{QueueNo, truncate};
 use crate::tables::ids::hash_of;
 
 impl Machine {
-    /// Tells it by packages: one for each place where the alert tells. Refused if one of the places has no room.
+    /// Sends one package to each of the alert's destinations. Fails if any of them is full.
     pub(crate) fn fire(&mut self, name: &QueueName, notification: Notification) -> Result<()> {
         let Some(alert) = self.state.alerts.get(name).cloned() else { return Ok(()) };
         let number = alert.fired + 1;
@@ -55,7 +55,7 @@ impl Machine {
         Ok(())
     }
 
-    /// As a submit is asked, but for seals: alerts must not fill memory.
+    /// Checks queue limits and the memory budget, so that alerts cannot exhaust memory. Seals do not apply.
     fn check_alert_capacity(&mut self, targets: &[QueueNo], payload: usize) -> Result<()> {
         let bytes = (payload + limits::MAX_ID_BYTES + OVERHEAD_BYTES) as u64;
         for target in targets {
@@ -67,7 +67,7 @@ impl Machine {
         Ok(())
     }
 
-    /// What a firing says, as JSON.
+    /// Renders a notification as JSON.
     fn payload(&self, alert: &Alert, number: u64, notification: &Notification) -> String {
         let mut json = Json::begin();
         json.text("alert", &alert.stored.name);
@@ -103,7 +103,7 @@ impl Machine {
     }
 }
 
-/// An object, written field by field: its bytes are part of the state, so no library decides them.
+/// A JSON object writer. Its output is replicated state, so it must not depend on a library's version.
 struct Json(String);
 
 impl Json {

@@ -1,8 +1,8 @@
-//! Where results go (`forward_to`): to the queue of that name, or, if there is none, to everybody who wants what is published
-//! under that subject. In the step that completes the package.
+//! Forwards a result in the command that completes its package. `forward_to` names a queue or, if there is no such
+//! queue at completion, a subject to publish to.
 //!
-//! Invariants: which of the two a name means is decided when the package is completed. Its package has paid for one copy of a result, so
-//! nothing refuses that; further ones must find room in memory and in their command, or the completion is refused, to be sent again.
+//! The package's own admission covers one copy of the result, which is never rejected. Further copies must fit the
+//! memory budget and the command's limits. Otherwise the completion is rejected and must be sent again.
 
 use wharf_base::types::{QueueName, State as Phase, limits};
 
@@ -17,18 +17,18 @@ use crate::model::payload::FanOut;
 use crate::model::reject::{Reject, Result};
 use crate::tables::pattern;
 
-/// What a completion sends on, checked: nothing can refuse it any more.
+/// The copies of a result, which have passed their checks and can no longer be rejected.
 #[derive(Default)]
 pub(crate) struct Forwarding {
     copies: Vec<NewPackage>,
-    /// As who listens hears it.
+    /// The publication for listeners.
     published: Option<Box<Publish>>,
 }
 
-/// What the completions of one command may still make, so that it comes to an end.
+/// What the completions of one command may still create. This bounds the command's work.
 pub(crate) struct CompletionLimits {
     pub children: usize,
-    /// Of results that go to several queues, past the first of each. The last to find any room may go beyond.
+    /// Copies beyond the first of each result. The completion that uses up the limit may exceed it.
     pub copies: usize,
     pub copied_bytes: u64,
 }
@@ -41,14 +41,13 @@ impl Default for CompletionLimits {
 }
 
 impl Machine {
-    /// The result of this package, sent there, would come to somebody: to a queue, or to those of routes.
+    /// Whether forwarding this package's result to `to` would reach a queue, directly or through a route.
     pub fn leads(&self, to: &str, new: &NewPackage) -> bool {
         let result = || under(to, result_of(new));
         self.resolves_to_queue(to, result) || self.is_routed(to, result)
     }
 
-    /// There is a queue of that name; or it is to be made, where queues are made as they are named, unless a route
-    /// takes the result.
+    /// Whether `to` is an existing queue, or one to create automatically because no route matches the result.
     fn resolves_to_queue(&self, to: &str, result: impl FnOnce() -> NewPackage) -> bool {
         match self.index.queue(to) {
             Some(number) => !self.state.queues.at(number).deleting,
@@ -58,7 +57,7 @@ impl Machine {
         }
     }
 
-    /// A route takes the result, which is as it would be published. It is made only if a pattern matches.
+    /// Whether a route matches the published result. Calls `result` only if a pattern matches the subject.
     fn is_routed(&self, subject: &str, result: impl FnOnce() -> NewPackage) -> bool {
         if pattern::check_subject(subject).is_err() {
             return false;
@@ -71,17 +70,17 @@ impl Machine {
         names.into_iter().filter_map(|name| self.state.routes.get(name)).any(|route| route.takes(&result))
     }
 
-    /// What is to become of the result of this package, if there is room for it.
+    /// Resolves the destinations of a package's result, and reserves capacity for the copies.
     pub(crate) fn plan_forwarding(
         &mut self,
         slot: Slot,
-        place: usize,
+        index: usize,
         op: &WrittenCompletion<'_>,
-        room: &mut CompletionLimits,
+        remaining: &mut CompletionLimits,
     ) -> Result<Forwarding> {
         let forwarding = self.forwarding(slot, op).map_err(|reject| match reject {
             Reject::BadField { problem, .. } => Reject::BadField {
-                field: format!("completions[{place}].result"),
+                field: format!("completions[{index}].result"),
                 problem: format!("cannot be published: {problem}"),
             },
             other => other,
@@ -90,7 +89,7 @@ impl Machine {
         if more.is_empty() {
             return Ok(forwarding);
         }
-        if room.copies == 0 || room.copied_bytes == 0 {
+        if remaining.copies == 0 || remaining.copied_bytes == 0 {
             return Err(Reject::TooManyCopies);
         }
         let bytes: u64 = more.iter().map(|copy| cost(&copy.into())).sum();
@@ -98,8 +97,8 @@ impl Machine {
         if !self.reserve_memory_within(memory, self.completion_allowance(self.state.packages.at(slot))) {
             return Err(self.over_budget());
         }
-        room.copies = room.copies.saturating_sub(more.len());
-        room.copied_bytes = room.copied_bytes.saturating_sub(bytes);
+        remaining.copies = remaining.copies.saturating_sub(more.len());
+        remaining.copied_bytes = remaining.copied_bytes.saturating_sub(bytes);
         Ok(forwarding)
     }
 
@@ -116,26 +115,26 @@ impl Machine {
             return Ok(Forwarding { copies: vec![result], published: None });
         }
         if pattern::check_subject(to).is_err() {
-            // The name of a queue that is gone.
+            // Not a valid subject, so it named a queue that has been deleted.
             return Ok(Forwarding::default());
         }
         let publish = Publish { subject: to.to_owned(), package: Some(under(to, result)), ..Publish::default() };
         let copies = match self.copies(&publish) {
-            // By now only who listens wants it, or nobody.
+            // No route matches any more, but there may be listeners.
             Err(Reject::Unroutable { .. }) => Vec::new(),
             copies => copies?,
         };
         Ok(Forwarding { copies, published: Some(publish.into()) })
     }
 
-    /// `end`: the number of the end that it tells of, which no other has.
-    pub(crate) fn forward(&mut self, forwarding: Forwarding, end: u64) {
+    /// Admits the planned copies. The package's unique `finish_seq` is the suffix if an id is taken.
+    pub(crate) fn forward(&mut self, forwarding: Forwarding, finish_seq: u64) {
         self.pending.fan_out =
             forwarding.copies.first().and_then(|copy| FanOut::new(&copy.payload, forwarding.copies.len()));
         for copy in forwarding.copies {
             let Ok(name) = QueueName::parse(&copy.queue) else { continue };
             let Some(queue) = self.destination_queue(&name) else { continue };
-            self.admit_derived(Origin::Forward, queue, &copy, end).expect("its capacity was reserved");
+            self.admit_derived(Origin::Forward, queue, &copy, finish_seq).expect("its capacity was reserved");
         }
         self.pending.fan_out = None;
         if let Some(publish) = forwarding.published.filter(|_| self.listens) {

@@ -27,8 +27,8 @@ impl Machine {
         }
     }
 
-    /// What the package has in common with others of its queue, shared with them where that is easily seen: it takes
-    /// more room than what is left of a package that has ended.
+    /// Returns the package's profile, sharing an existing one if that is cheap to find. A profile is larger than the
+    /// rest of a finished package.
     #[inline(always)]
     pub(crate) fn profile_of(&self, queue: QueueNo, new: &WrittenPackage<'_>) -> Arc<Profile> {
         let queue_index = self.index.of_queue(queue);
@@ -36,7 +36,7 @@ impl Machine {
         if let Some(plain) = plain.filter(|_| !has_options(new)) {
             return plain.clone();
         }
-        // Who sets options mostly sets them as before.
+        // Consecutive packages usually have the same options.
         let last = queue_index.by_seq.last().map(|(_, slot)| self.state.packages.at(slot).body.profile());
         if let Some(last) = last.filter(|last| is_profile_of(last, new)) {
             return last.clone();
@@ -132,8 +132,8 @@ impl Machine {
         (body, Extra { carried, former_batch, ..Extra::default() })
     }
 
-    /// Removes the package that a debounced one replaces, and sets the times in its profile. Returns the position of the
-    /// replaced package, and the packages to wait for.
+    /// Removes the package that a debounced one replaces, and sets the times in its profile. Returns the position of
+    /// the replaced package, and the packages to wait for.
     fn debounce(
         &mut self,
         queue: QueueNo,
@@ -163,8 +163,8 @@ impl Machine {
         (position, holders.map(|slot| Input::predecessor(self.state.packages.at(slot))).collect())
     }
 
-    /// Stores a package as SCHEDULED or READY. If its expiry time has passed, it expires at the end of the command, so that its
-    /// consequences cannot come between packages that were checked together.
+    /// Stores a package as SCHEDULED or READY. If its expiry time has passed, it expires at the end of the command, so
+    /// that its consequences cannot come between packages that were checked together.
     #[inline(always)]
     pub(super) fn insert(
         &mut self,

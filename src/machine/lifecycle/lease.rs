@@ -1,4 +1,4 @@
-//! Leases and the sessions that hold them: granting, what is in hand, ending, and who is to blame.
+//! Grants, extends, validates and ends leases, and decides whether a lost lease counts as an attempt.
 
 use std::sync::Arc;
 
@@ -13,16 +13,16 @@ use crate::model::reject::{Reject, Result};
 use crate::model::{QueueNo, SessionNo, Slot, version};
 use crate::tables::ids::HashedId;
 
-/// What a settlement found.
+/// The status of the lease that a settlement names.
 pub enum LeaseStatus {
     /// The lease is current.
     Current(Slot),
-    /// It was settled just so before: the recorded answer is OK.
+    /// The lease was already settled in the same way, so the repeat succeeds.
     AlreadySettled,
 }
 
 impl Machine {
-    /// Leases a ready package to a session; what goes out is the caller's to tell.
+    /// Leases a ready package to a session. The caller emits the delivery.
     #[inline(always)]
     pub(crate) fn lease(&mut self, slot: Slot, number: SessionNo) {
         let (revision, now) = (self.state.next_revision(), self.state.clocks());
@@ -38,7 +38,7 @@ impl Machine {
         package.fence = Fence(revision.0);
         package.ticks = Ticks(0);
         package.revision = revision;
-        // While a hand is free, no prefetch waits for it.
+        // A session with spare concurrency has no prefetched leases, so this overtakes none.
         if self.index.of_session(number).running < session.max_running() {
             package.start_running(&queue.settings, now.ticks, 1);
         }
@@ -54,7 +54,7 @@ impl Machine {
         );
     }
 
-    /// A leased package as its holder gets it.
+    /// Builds the delivery of a leased package.
     pub(crate) fn delivery(&self, slot: Slot) -> Delivery {
         let package = self.state.packages.at(slot);
         let settings = &self.state.queues.at(package.queue).settings;
@@ -70,7 +70,7 @@ impl Machine {
         }
     }
 
-    /// Fills a session's free hands with its oldest prefetch, whose time begins now.
+    /// Starts a session's oldest prefetched leases, up to its concurrency.
     #[inline(never)]
     fn promote(&mut self, number: SessionNo) {
         while let session_index = self.index.of_session(number)
@@ -106,8 +106,8 @@ impl Machine {
         }
     }
 
-    /// Moves a lease's end, within the queue's `max_run`; never nearer, so that a worker's own
-    /// heartbeat does not undo what its handler asked for.
+    /// Extends a lease, up to the queue's `max_run`. It never shortens one, so that a heartbeat cannot undo a longer
+    /// extension by the handler.
     pub(crate) fn extend_lease(&mut self, slot: Slot, by_ms: Option<u64>) {
         if !self.state.packages.at(slot).is_running() {
             return;
@@ -123,7 +123,7 @@ impl Machine {
         package.revision = revision;
     }
 
-    /// Takes a lease out of its session's hold. The caller then moves the package on, and calls
+    /// Removes a lease from its session. The caller then changes the package's state and calls
     /// [`Machine::after_release`].
     #[inline(always)]
     pub(crate) fn detach_lease(&mut self, slot: Slot) -> SessionNo {
@@ -132,14 +132,14 @@ impl Machine {
         if self.index.remove_lease(package).has_prefetch() {
             self.promote(number);
         }
-        // The queue's own cap has room again.
+        // The queue may be below its `max_in_flight` again.
         if self.state.queues.at(queue).settings.max_in_flight > 0 {
             self.index.candidates.insert(queue);
         }
         number
     }
 
-    /// Which package a settlement means, by the fence alone. `holder`, who speaks, is only where to look first.
+    /// Finds the lease that a settlement names. The fence decides; `holder` is only a lookup hint.
     #[inline(always)]
     pub(crate) fn lease_status(
         &self,
@@ -152,7 +152,7 @@ impl Machine {
         let fence = Fence(fence);
         if let Some(slot) = self.lease_of(holder, fence) {
             let package = self.state.packages.at(slot);
-            // Its queue is at hand, and need not be sought among all.
+            // This avoids looking up the queue by name.
             let target = self.state.queues.at(package.queue);
             if target.name.as_str() == queue && !target.deleting && package.body.id() == id {
                 return Ok(LeaseStatus::Current(slot));
@@ -161,7 +161,7 @@ impl Machine {
         self.lease_status_by_id(queue, id, fence, how)
     }
 
-    /// The same where it is no lease of the speaker's.
+    /// The slow path of [`Machine::lease_status`], for a lease that the sender does not hold.
     fn lease_status_by_id(&self, queue: &str, id: &PackageId, fence: Fence, how: Settlement) -> Result<LeaseStatus> {
         let number = self.queue_no(queue)?;
         let named = HashedId::from(id);
@@ -193,12 +193,12 @@ impl Machine {
         }
     }
 
-    /// The lease that a session holds under this fence: few are held, and many packages wait.
+    /// Finds a fence among a session's leases, which are far fewer than a queue's packages.
     fn lease_of(&self, holder: Option<SessionNo>, fence: Fence) -> Option<Slot> {
         self.index.of_session(holder?).leases.get(fence.0)
     }
 
-    /// Records how the holder ended its lease. One that did the work, well or not, did not die of the package.
+    /// Records how the holder ended its lease. Completing or failing a package shows that it did not crash the worker.
     #[inline(always)]
     pub(crate) fn settle(&mut self, slot: Slot, how: Settlement) -> &mut Package {
         let package = self.state.packages.at_mut(slot);
@@ -215,7 +215,7 @@ impl Machine {
         LeaseRef { queue: package.body.queue().clone(), id: package.body.id().clone(), fence: package.fence }
     }
 
-    /// Tells a live session that leases are gone without its doing.
+    /// Notifies an attached session that the server has revoked leases.
     pub(crate) fn revoke(&mut self, number: SessionNo, leases: Vec<LeaseRef>, reason: &'static str) {
         let session = self.state.sessions.at(number);
         if !leases.is_empty() && session.is_attached(self.state.leader_index) {
@@ -224,13 +224,14 @@ impl Machine {
         }
     }
 
-    /// The session's prefetch, youngest first.
+    /// The session's prefetched leases, newest first.
     pub(crate) fn prefetch(&self, number: SessionNo) -> Vec<Slot> {
         let session_index = self.index.of_session(number);
         session_index.leases.slots().rev().take(session_index.leases.len() - session_index.running).collect()
     }
 
-    /// Takes back prefetch, youngest first: free, each to its old place.
+    /// Requeues up to `count` prefetched leases, newest first, at their original positions and without counting an
+    /// attempt.
     pub(crate) fn reclaim_prefetch(&mut self, number: SessionNo, count: usize, reason: &'static str) -> usize {
         let slots: Vec<_> = self.prefetch(number).into_iter().take(count).collect();
         self.reclaim(number, &slots, reason);
@@ -257,22 +258,24 @@ impl Machine {
         }
     }
 
-    /// The lease in hand ran out: that package is charged, the prefetch goes back free, and the
-    /// session gets nothing until it is heard from. A stream is to be read: what it never read is charged
-    /// too, while what was granted to a call and never given to its caller is charged to nobody.
+    /// Expires a running lease: counts a failed attempt, reclaims the session's prefetched leases, and suspends
+    /// deliveries until its next message.
+    ///
+    /// A streaming worker must read its stream, so even an unread delivery counts as an attempt. A delivery that never
+    /// reached a unary caller does not.
     pub(crate) fn time_out(&mut self, slot: Slot) {
         let package = self.state.packages.at(slot);
         let (number, fence) = (package.session, package.fence);
         let session = self.state.sessions.at_mut(number);
-        // Who calls for work is heard by that.
+        // A unary worker's next call shows that it is alive.
         session.silent = !session.unary;
-        let unknown = session.unary && fence > session.received;
+        let undelivered = session.unary && fence > session.received;
         let worker = session.worker.clone();
         self.reclaim_prefetch(number, usize::MAX, "a lease of this worker timed out");
         let lease = self.lease_ref(slot);
         self.revoke(number, vec![lease], "the lease timed out");
         self.detach_lease(slot);
-        if unknown {
+        if undelivered {
             self.requeue(slot, Cause::Released);
             self.after_release(number);
             return;

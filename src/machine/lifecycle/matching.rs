@@ -1,10 +1,10 @@
-//! Who gets what. Runs at the end of each batch, so that what one command made ready or freed is
-//! leased in the same log entry.
+//! Matches ready packages to sessions. It runs at the end of each log entry, so a package is leased in the same entry
+//! that made it ready or freed the credit.
 //!
-//! Queues take turns by a stored cursor. A queue gives its highest priority first, the oldest
-//! within it; every [`limits::OLDEST_EVERY`]th grant takes the oldest of all, so nothing starves.
-//! The session with the lowest share of its credit in use takes it, ties to the longest unserved.
-//! A suspect goes only to a session that holds none.
+//! Queues are served round-robin from a stored cursor. A queue offers the oldest package of its highest priority. To
+//! prevent starvation, every [`limits::OLDEST_EVERY`]th grant ignores priorities. The session that uses the lowest
+//! share of its credit gets the package, and ties go to the least recently served. A package that is suspected of
+//! crashing workers goes only to a session that holds no other suspect.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::model::effect::{Delivery, Effect};
 use crate::model::{QueueNo, SessionNo};
 use crate::tables::ready::Head;
 
-/// What waits at the front, and whether it is under suspicion.
+/// A candidate for the next grant.
 #[derive(Clone, Copy)]
 struct Choice {
     head: Head,
@@ -26,8 +26,8 @@ struct Choice {
 }
 
 impl Machine {
-    /// Grants until nothing more fits or the batch's budget is spent; what is left is match debt. `expected`: about how many
-    /// there will be; it decides nothing.
+    /// Grants leases until nothing matches or the entry's budget is spent. Queues with work left stay in `candidates`.
+    /// `expected` estimates the number of grants, and affects only CPU prefetching.
     pub(crate) fn match_packages(&mut self, mut expected: usize) {
         let mut lookahead = Lookahead::default();
         let mut deliveries: BTreeMap<SessionNo, Vec<Delivery>> = BTreeMap::new();
@@ -60,7 +60,7 @@ impl Machine {
                     }
                     self.state.cursor = queue + 1;
                     budget -= 1;
-                    // Nothing is left to come back for: with many queues this is so after most grants.
+                    // Avoid revisiting an empty queue. With many queues, most grants leave theirs empty.
                     if self.index.of_queue(queue).ready == 0 {
                         self.index.candidates.remove(&queue);
                     }
@@ -76,7 +76,7 @@ impl Machine {
         }
     }
 
-    /// The queue's next package and who takes it, if both are there.
+    /// The queue's next package and the session to lease it to.
     #[inline(always)]
     pub(crate) fn choose(&self, number: QueueNo) -> Option<(Head, SessionNo)> {
         let queue = self.state.queues.get(number)?;
@@ -96,13 +96,13 @@ impl Machine {
             && class.key.1.is_empty()
             && queue_index.all.suspects.is_empty()
         {
-            // As mostly: all sessions take anything, and anything may go to any.
+            // Fast path: one subscription class, no kind filter and no suspects.
             return Some((queue_index.all.plain.next(oldest)?, class.next(false)?.session));
         }
         self.choose_among(number, oldest)
     }
 
-    /// The same where sessions or packages differ. `oldest`: priorities do not count.
+    /// The general case of [`Machine::choose`]. With `oldest`, priorities are ignored.
     fn choose_among(&self, number: QueueNo, oldest: bool) -> Option<(Head, SessionNo)> {
         let queue_index = self.index.of_queue(number);
         let mut best: Option<Choice> = None;
@@ -132,14 +132,14 @@ impl Machine {
             }
         }
         let choice = best?;
-        let place = if let [only] = queue_index.classes[..] {
-            // It takes what was found for it: the package itself need not be read.
+        let rank = if let [only] = queue_index.classes[..] {
+            // The package was chosen for this class, so its kind need not be read.
             self.index.classes[only as usize].next(choice.suspect)?
         } else {
             let kind = self.state.packages.at(choice.head.slot).body.kind();
-            let workers_for = self.index.classes_of(number).filter(|class| class.takes(kind));
-            workers_for.filter_map(|class| class.next(choice.suspect)).min()?
+            let classes = self.index.classes_of(number).filter(|class| class.takes(kind));
+            classes.filter_map(|class| class.next(choice.suspect)).min()?
         };
-        Some((choice.head, place.session))
+        Some((choice.head, rank.session))
     }
 }

@@ -1,7 +1,8 @@
 //! Keeps the order of a request that is accepted only in part.
 //!
-//! A client retries a package that was refused for lack of capacity. A smaller one behind it must not overtake it meanwhile if
-//! they share a group or a unique key, and its dependents must not fail as if it did not exist. These get the same refusal.
+//! A client retries a package that was refused for lack of capacity. A smaller one behind it must not overtake it
+//! meanwhile if they share a group or a unique key, and its dependents must not fail as if it did not exist. These get
+//! the same refusal.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The ways in which a package can enter a queue, and the rules that apply to each. `docs/reference/admission.md` has the same table.
+//! The ways in which a package can enter a queue, and the rules that apply to each. `docs/reference/admission.md` has
+//! the same table.
 
 use std::fmt;
 

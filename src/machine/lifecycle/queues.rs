@@ -54,24 +54,24 @@ impl Machine {
         number
     }
 
-    /// A queue that is made as it is named. One whose name nobody chose goes by itself, as the one before it did.
+    /// Creates a queue on first use. A private queue expires when idle, like the one that it recreates.
     pub(crate) fn auto_create_queue(&mut self, name: QueueName) -> QueueNo {
         let expire_after_idle_ms = if name.is_private() { limits::PRIVATE_QUEUE_IDLE_MS } else { 0 };
         self.create_queue(name, Settings { expire_after_idle_ms, ..Settings::default() })
     }
 
-    /// The time that the queue may be without a worker begins anew.
+    /// Restarts the queue's idle timeout.
     pub(crate) fn touch(&mut self, number: QueueNo) {
         self.state.queues.at_mut(number).idle_since = self.state.ticks;
         self.index.arm_queue(&self.state, number);
     }
 
-    /// The queue is empty: forget it, and who subscribed to it.
+    /// Removes an empty queue and the subscriptions to it.
     pub(crate) fn forget_queue(&mut self, number: QueueNo) {
         let name = self.state.queues.at(number).name.clone();
         let sessions = self.state.sessions.iter();
         let subscribers = sessions.filter(|(_, session)| session.queues.binary_search(&number).is_ok());
-        // Mostly there is none, and many queues may expire at one time.
+        // Stop the scan early: there are usually no subscribers, and many queues may expire at once.
         let workers = self.index.of_queue(number).sessions as usize;
         let subscribers: Vec<_> = subscribers.take(workers).map(|(session, _)| session).collect();
         for session in subscribers {
@@ -111,7 +111,7 @@ impl Machine {
         self.index.with_finished.remove(&number);
         self.rewatch(&name);
         self.state.next_revision();
-        // Many may expire at one time.
+        // Bounds the number of queues that expire in one command.
         self.pending.work += 1;
     }
 }

@@ -1,4 +1,4 @@
-//! Returns DEAD packages and dead letters to work.
+//! Retries and redrives DEAD packages and dead letters.
 
 use std::sync::Arc;
 
@@ -14,11 +14,11 @@ use crate::model::reject::Result;
 use crate::model::scheduling::Input;
 
 impl Machine {
-    /// Back to work: a dead-letter copy to where it came from, a DEAD package in its own queue, or
-    /// either to another queue.
+    /// Redrives a package to `to`. By default, a dead letter returns to its source queue and a DEAD package is retried
+    /// in place. Returns whether it was redriven.
     pub(crate) fn redrive_one(&mut self, slot: Slot, to: Option<&QueueName>) -> bool {
         let package = self.state.packages.at(slot);
-        // A dead letter can wait for dependencies after a restore. Its copy would never hear from them.
+        // A dead letter can wait for dependencies after a restore. Its copy would never get their outcomes.
         if !package.is_dead() || package.awaited().next().is_some() {
             return false;
         }
@@ -49,7 +49,7 @@ impl Machine {
         true
     }
 
-    /// Returns a DEAD package to work in its own queue.
+    /// Retries a DEAD package in its own queue.
     pub(crate) fn retry(&mut self, slot: Slot) -> Result<()> {
         let package = self.state.packages.at(slot);
         let flow = package.body.unique_key().map(|key| Box::new(Flow { unique: key.to_string(), ..Flow::default() }));
@@ -57,8 +57,8 @@ impl Machine {
             .map(drop)
     }
 
-    /// A DEAD package goes back to work, as if new. Who tries again means it: an `expire_time` that
-    /// has passed is dropped, or it would take the payload with it at once.
+    /// Makes a DEAD package READY and resets its attempts. Clears a past `expire_time`, which would otherwise expire
+    /// the package and drop its payload at once.
     pub(super) fn revive(&mut self, slot: Slot) {
         let wall = self.state.wall;
         self.recount_in_batch(slot);

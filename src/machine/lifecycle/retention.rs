@@ -9,7 +9,7 @@ use crate::tables::ids::{HashedId, IdTarget};
 use crate::tables::tombstones::Tombstone;
 
 impl Machine {
-    /// Takes a package away for good, leaving a tombstone if `keep_tombstone`.
+    /// Removes a package permanently.
     #[inline(always)]
     pub(crate) fn remove(&mut self, slot: Slot, keep_tombstone: bool) {
         let package = self.state.packages.remove(slot);
@@ -43,8 +43,7 @@ impl Machine {
         }
     }
 
-    /// Finished packages beyond what the queue keeps go, first finished first, a bounded number a
-    /// command.
+    /// Removes finished packages beyond the queue's retention limits, earliest first. The work per command is bounded.
     pub(crate) fn trim(&mut self, queue: QueueNo) {
         let mut lookahead = Lookahead::default();
         while self.index.exceeds_retention(&self.state, queue) && self.pending.work < limits::MAX_CHANGES_A_COMMAND * 2
@@ -64,7 +63,7 @@ impl Machine {
         self.index.arm_queue(&self.state, queue);
     }
 
-    /// Makes room in the memory budget: results first, then finished packages, queue by queue.
+    /// Evicts finished packages, queue by queue, until `bytes` fit the memory budget. Returns whether they fit.
     #[inline]
     pub(crate) fn reserve_memory(&mut self, bytes: u64) -> bool {
         self.memory_used().saturating_add(bytes) <= self.memory_budget()
@@ -101,8 +100,8 @@ impl Machine {
         }
     }
 
-    /// What still waited ends as CANCELLED first, so that its outcome is told and kept. It pushes out no
-    /// other package: only what the sweep means goes.
+    /// Removes a package. An unfinished one is cancelled first, so that its outcome is reported and recorded. The queue
+    /// is not trimmed, so no other package is evicted.
     pub(crate) fn end_and_remove(&mut self, slot: Slot, keep_tombstone: bool) {
         if !self.state.packages.at(slot).phase.is_finished() {
             self.end(slot, Phase::Cancelled, None, None);

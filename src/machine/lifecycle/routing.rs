@@ -17,33 +17,24 @@ use crate::model::reject::{Reject, Result};
 use crate::tables::pattern;
 
 impl Machine {
-    pub(crate) fn notify_listeners(&mut self, op: &Publish) {
-        let mut package = under(&op.subject, op.package.clone().unwrap_or_default());
-        // Copied: it is kept for who listens, and a slice of the entry would keep the whole entry.
-        package.payload = Bytes::copy_from_slice(&package.payload);
-        let Machine { state, pending, .. } = self;
-        let subject = op.subject.clone();
-        pending.publications.push(Publication { revision: state.revision, subject, package, time: state.wall });
-    }
-
-    /// Which queues a package would go to, in the order of their routes' names, and then as they are named.
+    /// The queues that a publish would reach: routed ones in order of route name, then those that it names.
     pub fn destinations(&self, op: &Publish) -> Result<Vec<String>> {
         let package = op.package.clone().unwrap_or_default();
         Ok(self.addresses(&package, op)?.into_iter().map(|copy| copy.queue).collect())
     }
 
-    /// What is published, for each queue once: for the API, which checks them against schemas.
+    /// The copy for each destination queue, which the API validates against that queue's schema.
     pub fn copies(&self, op: &Publish) -> Result<Vec<NewPackage>> {
         let package = op.package.clone().unwrap_or_default();
-        let copy = |address: Destination| {
+        let copy = |destination: Destination| {
             let mut copy = package.clone();
-            address.onto(&mut copy);
+            destination.onto(&mut copy);
             copy
         };
         Ok(self.addresses(&package, op)?.into_iter().map(copy).collect())
     }
 
-    /// Where what is published goes, each queue once.
+    /// Resolves the destinations of a publish, with each queue at most once.
     pub(crate) fn addresses(&self, package: &NewPackage, op: &Publish) -> Result<Vec<Destination>> {
         pattern::check_subject(&op.subject)
             .map_err(|problem| Reject::BadField { field: "subject".to_owned(), problem })?;
@@ -51,37 +42,37 @@ impl Machine {
         let wanted = |alternate| {
             routes.iter().filter(move |route| route.stored.alternate == alternate).filter(|route| route.takes(package))
         };
-        // Who gets it is known before anything is copied.
-        let mut places = Destinations::default();
-        wanted(false).for_each(|route| places.add(&route.stored.queue, Some(*route)));
+        // Resolve all queues before copying anything.
+        let mut destinations = Destinations::default();
+        wanted(false).for_each(|route| destinations.add(&route.stored.queue, Some(*route)));
         let named: Vec<String> = op.queues.iter().map(|queue| canonical(queue)).collect();
-        named.iter().for_each(|queue| places.add(queue, None));
-        if places.all.is_empty() {
-            wanted(true).for_each(|route| places.add(&route.stored.queue, Some(*route)));
+        named.iter().for_each(|queue| destinations.add(queue, None));
+        if destinations.all.is_empty() {
+            wanted(true).for_each(|route| destinations.add(&route.stored.queue, Some(*route)));
         }
         let labels: usize = package.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
-        let (many, bytes) = (places.all.len(), package.payload.len() + labels);
-        match many {
+        let (count, bytes) = (destinations.all.len(), package.payload.len() + labels);
+        match count {
             0 if op.unrouted_ok => {
                 check_fields(Origin::Publish, Validation::Full, &package.into()).map(|()| Vec::new())
             }
             0 => Err(Reject::Unroutable { subject: op.subject.clone() }),
-            _ if many > limits::MAX_PACKAGES_A_SUBMIT => Err(Reject::BadField {
+            _ if count > limits::MAX_PACKAGES_A_SUBMIT => Err(Reject::BadField {
                 field: "subject".to_owned(),
-                problem: format!("matches {many} queues; the limit is {}", limits::MAX_PACKAGES_A_SUBMIT),
+                problem: format!("matches {count} queues; the limit is {}", limits::MAX_PACKAGES_A_SUBMIT),
             }),
-            _ if many * bytes > limits::MAX_PUBLISH_BYTES => Err(Reject::BadField {
+            _ if count * bytes > limits::MAX_PUBLISH_BYTES => Err(Reject::BadField {
                 field: "package.payload".to_owned(),
                 problem: format!(
-                    "is {bytes} bytes with its labels, copied to {many} queues; the total limit is {}",
+                    "is {bytes} bytes with its labels, copied to {count} queues; the total limit is {}",
                     limits::MAX_PUBLISH_BYTES
                 ),
             }),
-            _ => Ok(places.all.iter().map(|(queue, route)| Destination::of(package, queue, *route)).collect()),
+            _ => Ok(destinations.all.iter().map(|(queue, route)| Destination::of(package, queue, *route)).collect()),
         }
     }
 
-    /// The routes with these names, which are in order: each is mostly the next after the one before it.
+    /// Looks up routes by sorted names. They are usually adjacent, so it tries the next entry before seeking.
     fn routes_of(&self, names: &[&QueueName]) -> Vec<&Route> {
         let from = |name: &QueueName| self.state.routes.range::<QueueName, _>(name..);
         let mut routes: Vec<&Route> = Vec::with_capacity(names.len());
@@ -97,16 +88,25 @@ impl Machine {
         }
         routes
     }
+
+    pub(crate) fn notify_listeners(&mut self, op: &Publish) {
+        let mut package = under(&op.subject, op.package.clone().unwrap_or_default());
+        // Listeners retain the payload, and a slice would keep the whole log entry in memory.
+        package.payload = Bytes::copy_from_slice(&package.payload);
+        let Machine { state, pending, .. } = self;
+        let subject = op.subject.clone();
+        pending.publications.push(Publication { revision: state.revision, subject, package, time: state.wall });
+    }
 }
 
-/// One a queue: the first that is added.
+/// Destinations, deduplicated by queue. The first one added wins.
 #[derive(Default)]
 struct Destinations<'a> {
     all: Vec<(&'a str, Option<&'a Route>)>,
-    /// Queues that came after all that come before them by name, as most do.
+    /// Queues that were added in ascending order, which is the common case.
     ascending: Vec<&'a str>,
-    /// The other ones.
-    between: BTreeSet<&'a str>,
+    /// Queues that were added out of order.
+    out_of_order: BTreeSet<&'a str>,
 }
 
 impl<'a> Destinations<'a> {
@@ -115,7 +115,7 @@ impl<'a> Destinations<'a> {
         if is_last {
             self.ascending.push(queue);
         }
-        if is_last || (self.ascending.binary_search(&queue).is_err() && self.between.insert(queue)) {
+        if is_last || (self.ascending.binary_search(&queue).is_err() && self.out_of_order.insert(queue)) {
             self.all.push((queue, route));
         }
     }
@@ -125,7 +125,7 @@ fn canonical(queue: &str) -> String {
     QueueName::parse(queue).map_or_else(|_| queue.to_owned(), |name| name.to_string())
 }
 
-/// What the copies of a package do not have in common. Its content, and so what a repeat is, is its publisher's.
+/// The fields that differ between a published package's copies. They do not affect its content hash or deduplication.
 pub(crate) struct Destination {
     pub queue: String,
     pub priority: Option<u32>,

@@ -12,13 +12,13 @@ use crate::model::session::Session;
 use crate::model::{SessionNo, Slot};
 
 impl Machine {
-    /// A session that holds less: more credit, or, when it drains, its end.
+    /// Updates a session's credit after a lease has ended, or removes the session if it has drained.
     pub(crate) fn after_release(&mut self, number: SessionNo) {
         let session = self.state.sessions.at(number);
         let empty = self.index.of_session(number).leases.is_empty();
-        // One without a stream hears of it by its next call.
-        let hears = !session.unary || session.is_attached(self.state.leader_index);
-        if session.draining && empty && hears {
+        // A unary session must stay until its next call, to learn that it has drained.
+        let can_notify = !session.unary || session.is_attached(self.state.leader_index);
+        if session.draining && empty && can_notify {
             self.remove_session(number, "drained");
             return;
         }
@@ -28,7 +28,7 @@ impl Machine {
         self.refresh(number);
     }
 
-    /// The session has no stream any more, or its call is over: its grace begins.
+    /// Starts a session's grace period, because its stream or unary call has ended.
     pub(crate) fn detach(&mut self, number: SessionNo) {
         let before = self.state.sessions.at(number).clone();
         self.disarm_grace(number, &before);
@@ -49,7 +49,7 @@ impl Machine {
         self.index.refresh(self.state.leader_index, number, self.state.sessions.at(number));
     }
 
-    /// The session that speaks, if its epoch is the current one. It is alive, and tells what arrived.
+    /// Checks the sender's epoch, marks its session as alive, and records the highest fence that it has received.
     pub(crate) fn note_activity(&mut self, speaker: Option<&Speaker>) -> Result<SessionNo> {
         let speaker = speaker.ok_or_else(|| Reject::SessionNotFound { session: String::new() })?;
         let number = self.session_no(&speaker.session)?;
@@ -65,7 +65,7 @@ impl Machine {
         Ok(number)
     }
 
-    /// A Done, Fail or SetCredit: withheld credit comes back.
+    /// Restores withheld credit after a Done or Fail.
     pub(crate) fn restore_credit(&mut self, number: SessionNo) {
         let session = self.state.sessions.at_mut(number);
         if session.withheld > 0 {
@@ -74,7 +74,7 @@ impl Machine {
         }
     }
 
-    /// A session ends with all it holds. `died`: its worker is to blame for what it had in hand.
+    /// Closes a session and ends its leases. With `died`, its running packages are suspected of crashing the worker.
     pub(crate) fn close(&mut self, number: SessionNo, died: bool, cause: Cause, reason: &'static str) {
         if cause == Cause::WorkerLost {
             self.note_loss(number);
@@ -87,16 +87,16 @@ impl Machine {
         let begun = |package: &Package| {
             package.is_running() && (package.fence <= received || package.losses() >= limits::MAX_UNCOUNTED_LOSSES)
         };
-        let guilty =
+        let culprit =
             slots.iter().zip(held).find(|(_, package)| begun(package) && package.suspect).map(|(slot, _)| *slot);
         let marks: Vec<bool> =
-            slots.iter().map(|slot| died && guilty.is_none() && begun(self.state.packages.at(*slot))).collect();
+            slots.iter().map(|slot| died && culprit.is_none() && begun(self.state.packages.at(*slot))).collect();
         for (slot, mark) in slots.into_iter().zip(marks) {
-            // Nothing is promoted meanwhile: its time must not begin.
+            // Not `detach_lease`, which would start prefetched leases.
             let package = self.state.packages.at(slot);
             self.index.candidates.insert(package.queue);
             self.index.remove_lease(package);
-            if died && guilty == Some(slot) {
+            if died && culprit == Some(slot) {
                 self.fail_lost_attempt(slot, worker.clone());
                 continue;
             }
@@ -111,7 +111,7 @@ impl Machine {
         self.remove_session(number, reason);
     }
 
-    /// Forgets a session that holds nothing.
+    /// Removes a session that has no leases.
     pub(crate) fn remove_session(&mut self, number: SessionNo, reason: &'static str) {
         let session = self.state.sessions.at(number).clone();
         if session.is_attached(self.state.leader_index) {
@@ -133,14 +133,14 @@ impl Machine {
         }
     }
 
-    /// Sorts a session's leases anew into those in hand and prefetch, each deadline at least half a
-    /// lease from now: after a Hello, which may bring another `concurrency`.
+    /// Splits a session's leases into running and prefetched after a Hello, which may change `concurrency`. Leases that
+    /// keep running are renewed: see [`Machine::renew`].
     pub(crate) fn reassign_running(&mut self, number: SessionNo) {
         let max_running = self.state.sessions.at(number).max_running();
         let slots: Vec<Slot> = self.index.of_session(number).leases.slots().collect();
         self.index.of_session_mut(number).running = slots.len().min(max_running);
-        for (place, slot) in slots.into_iter().enumerate() {
-            if place < max_running {
+        for (index, slot) in slots.into_iter().enumerate() {
+            if index < max_running {
                 match self.state.packages.at(slot).is_running() {
                     true => self.renew(slot),
                     false => self.start_running(slot, 1),
@@ -151,7 +151,7 @@ impl Machine {
         }
     }
 
-    /// Its queues have one worker more.
+    /// Subscribes a session to its queues.
     pub(crate) fn join(&mut self, number: SessionNo) {
         let session = self.state.sessions.at(number);
         self.index.join_class(number, session);
@@ -160,7 +160,7 @@ impl Machine {
         }
     }
 
-    /// Its queues have one worker less.
+    /// Unsubscribes a session from its queues.
     pub(crate) fn leave(&mut self, number: SessionNo, session: &Session) {
         self.index.leave_class(number, session);
         for queue in &session.queues {
@@ -170,13 +170,14 @@ impl Machine {
         }
     }
 
-    /// After a change of leader everybody has `failover_grace` instead, and then [`Machine::close_stale`] comes by.
+    /// Whether `failover_grace` replaces the session's own grace period. If so, [`Machine::close_stale`] will handle
+    /// it.
     pub(crate) fn is_in_failover_grace(&self, number: SessionNo) -> bool {
-        let comes = self.state.failover_armed || self.state.stale_cursor.is_some_and(|next| next <= number);
-        comes && self.state.sessions.at(number).attached < self.state.leader_index
+        let is_pending = self.state.failover_armed || self.state.stale_cursor.is_some_and(|next| next <= number);
+        is_pending && self.state.sessions.at(number).attached < self.state.leader_index
     }
 
-    /// It holds leases that run on without a stream; its grace counts again once they have ended.
+    /// Whether a unary session holds leases. Its grace period applies only once they have ended.
     pub(crate) fn has_unary_leases(&self, number: SessionNo) -> bool {
         self.state.sessions.at(number).unary && !self.index.of_session(number).leases.is_empty()
     }

@@ -1,5 +1,4 @@
-//! How a package moves between states: the only place that changes a package's state, so that
-//! orders, counts, timers and revisions always move with it.
+//! State transitions, which keep orders, counts, timers and revisions consistent with a package's state.
 
 use std::sync::Arc;
 
@@ -15,8 +14,7 @@ use crate::model::view::FailureView;
 use crate::model::{NONE, Slot};
 
 impl Machine {
-    /// Changes a package: out of its orders, changed, into those of its new state. `end`: how its lease
-    /// ended, if it had one.
+    /// Applies `change` to a package and reindexes it. `end` is how its lease ended, if it had one.
     #[inline(always)]
     pub(crate) fn transition(&mut self, slot: Slot, end: Option<LeaseEnd>, change: impl FnOnce(&mut Package)) {
         let (revision, now) = (self.state.next_revision(), self.state.clocks());
@@ -31,7 +29,7 @@ impl Machine {
         if was_live == package.phase.is_finished() {
             self.index.count_schedule_run(package, !was_live);
         }
-        // `place` counted the finished bytes anew; the other sums only know the difference.
+        // `link` has updated the finished bytes. The other totals need the difference.
         let after = package.bytes();
         let queue_index = &mut self.index.by_queue[queue as usize];
         queue_index.bytes = queue_index.bytes - before + after;
@@ -44,14 +42,14 @@ impl Machine {
         self.pending.changes.record((package, settings, now), Some(from), self.index.holder(holder), end);
     }
 
-    /// See [`Machine::insert`].
+    /// Expires packages that were already overdue when they were stored. See [`Machine::insert`].
     pub(crate) fn expire_overdue(&mut self) {
         for slot in std::mem::take(&mut self.pending.overdue) {
             self.expire_if_due(slot);
         }
     }
 
-    /// Back in line, at its old place; or expired, if its time came while it was away.
+    /// Makes a package READY at its original position, or expires it if it is overdue.
     pub(crate) fn make_ready(&mut self, slot: Slot, end: Option<LeaseEnd>) {
         let package = self.state.packages.at(slot);
         let level = level(&self.state.queues.at(package.queue).settings, &package.body);
@@ -64,7 +62,7 @@ impl Machine {
         self.expire_if_due(slot);
     }
 
-    /// To rest until `due`.
+    /// Makes a package SCHEDULED until `due`, or expires it if it is overdue.
     pub(crate) fn make_scheduled(&mut self, slot: Slot, due: Ticks, end: Option<LeaseEnd>) {
         self.transition(slot, end, |package| {
             package.phase = Phase::Scheduled;
@@ -87,7 +85,7 @@ impl Machine {
         }
     }
 
-    /// Says what went wrong with a package that is in no session's hold and is not yet finished.
+    /// Records the failure of an unfinished package that no session holds.
     pub(crate) fn note_failure(&mut self, slot: Slot, failure: FailureView) {
         let package = self.state.packages.at_mut(slot);
         let before = package.bytes();
@@ -95,7 +93,7 @@ impl Machine {
         self.note_resize(slot, before);
     }
 
-    /// The size of a package that left its session's hold and is not yet finished has changed.
+    /// Updates byte totals after resizing an unfinished package that no session holds.
     pub(crate) fn note_resize(&mut self, slot: Slot, before: u64) {
         let package = self.state.packages.at(slot);
         let after = package.bytes();
@@ -105,7 +103,7 @@ impl Machine {
         self.index.bytes = self.index.bytes - before + after;
     }
 
-    /// A lease that ended without anybody's fault.
+    /// Makes a leased package READY again without counting an attempt.
     pub(crate) fn requeue(&mut self, slot: Slot, cause: Cause) {
         self.state.queues.at_mut(self.state.packages.at(slot).queue).count_lease_end(cause);
         self.state.packages.at_mut(slot).attempts += u32::from(mutant::is(Mutant::BlameTheInnocent));
@@ -113,7 +111,7 @@ impl Machine {
     }
 }
 
-/// Its priority, if it becomes ready now.
+/// A package's effective priority under these settings.
 pub(super) fn level(settings: &Settings, body: &PackageBody) -> u8 {
     body.priority().map_or(settings.default_priority, u32::from).min(limits::MAX_PRIORITY) as u8
 }

@@ -39,19 +39,28 @@ impl Machine {
         }
     }
 
-    /// Where word of its end is to go must be there.
+    /// The reply and the result must have somewhere to go.
+    #[inline(always)]
+    pub(super) fn check_destinations(&self, origin: Origin<'_>, new: &WrittenPackage<'_>) -> Result<()> {
+        if !new.more.reply_to.is_empty() {
+            self.check_reply(origin, &new.more.reply_to)?;
+        }
+        if new.more.forward_to.is_empty() { Ok(()) } else { self.check_forward(origin, new) }
+    }
+
+    /// The `reply_to` queue must exist, unless queues are created automatically.
     fn check_reply(&self, origin: Origin<'_>, name: &str) -> Result<()> {
         let parsed = QueueName::parse(name)
             .map_err(|error| Reject::BadField { field: format!("{origin}.reply_to"), problem: error.to_string() })?;
         let number = self.index.queue_by_name.get(&parsed);
-        let there = match number {
+        let exists = match number {
             Some(number) => !self.state.queues.at(*number).deleting,
             None => self.state.cluster.auto_create_queues,
         };
-        if there { Ok(()) } else { Err(Reject::QueueNotFound { queue: parsed.to_string() }) }
+        if exists { Ok(()) } else { Err(Reject::QueueNotFound { queue: parsed.to_string() }) }
     }
 
-    /// Somebody must want its result.
+    /// `forward_to` must reach a queue, a route or a listener.
     fn check_forward(&self, origin: Origin<'_>, new: &WrittenPackage<'_>) -> Result<()> {
         let to = pattern::destination(&new.more.forward_to)
             .map_err(|problem| Reject::BadField { field: format!("{origin}.forward_to"), problem })?;
@@ -60,15 +69,6 @@ impl Machine {
         } else {
             Err(Reject::ForwardToNobody { to })
         }
-    }
-
-    /// The reply and the result must have somewhere to go.
-    #[inline(always)]
-    pub(super) fn check_destinations(&self, origin: Origin<'_>, new: &WrittenPackage<'_>) -> Result<()> {
-        if !new.more.reply_to.is_empty() {
-            self.check_reply(origin, &new.more.reply_to)?;
-        }
-        if new.more.forward_to.is_empty() { Ok(()) } else { self.check_forward(origin, new) }
     }
 
     pub(super) fn check_flow_fields(&self, origin: Origin<'_>, flow: &Flow) -> Result<()> {
@@ -95,7 +95,7 @@ pub(crate) fn has_rules(settings: &Settings) -> bool {
         .any(|rule| !rule.names.is_empty())
 }
 
-/// What the queue asks of packages, but for its schema, which is not the machine's.
+/// Checks the queue's validation rules. The API checks the payload schema.
 pub(crate) fn check_rules(settings: &Settings, origin: Origin<'_>, new: &WrittenPackage<'_>) -> Result<()> {
     let mut violations = Vec::new();
     let mut broken = |rule, field: &str, problem| {
@@ -112,7 +112,7 @@ pub(crate) fn check_rules(settings: &Settings, origin: Origin<'_>, new: &Written
         let problem = format!("must be one of {}, got `{}`", listed(types), new.content_type);
         broken(Rule::ContentType, "content_type", problem);
     }
-    // What is published gets its subject as a label once it is taken.
+    // A published package gets its subject label after these checks.
     let published = |label: &str| matches!(origin, Origin::Publish) && label == SUBJECT;
     for label in &settings.required_labels.names {
         if !new.more.labels.contains_key(label) && !published(label) {
@@ -131,7 +131,7 @@ fn bare_type(content_type: &str) -> &str {
     content_type.split(';').next().unwrap_or_default().trim_ascii()
 }
 
-/// The first of them, for people.
+/// Formats the first few names for an error message.
 fn listed(names: &[String]) -> String {
     const SHOWN: usize = 5;
     let mut text: Vec<_> = names.iter().take(SHOWN).map(|name| format!("`{name}`")).collect();
@@ -141,7 +141,7 @@ fn listed(names: &[String]) -> String {
     text.join(", ")
 }
 
-/// What the machine itself depends on; the API checks the same and more.
+/// Checks the field limits that the state machine relies on. The API checks these and more.
 #[inline(always)]
 pub(crate) fn check_fields(origin: Origin<'_>, validation: Validation, new: &WrittenPackage<'_>) -> Result<()> {
     if validation == Validation::Exempt {
@@ -171,7 +171,7 @@ pub(crate) fn check_fields(origin: Origin<'_>, validation: Validation, new: &Wri
     check_labels(&more.labels).or_else(|problem| bad("labels", problem))
 }
 
-/// Labels of a package or a worker; the error is the problem.
+/// Checks the number and sizes of labels.
 pub(crate) fn check_labels(labels: &BTreeMap<String, String>) -> std::result::Result<(), String> {
     if labels.len() > limits::MAX_LABELS {
         return Err(format!("has {} entries; the limit is {}", labels.len(), limits::MAX_LABELS));

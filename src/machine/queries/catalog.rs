@@ -21,7 +21,7 @@ impl Machine {
         found.ok_or_else(|| Reject::AttributeNotFound { attribute: name.to_owned() })
     }
 
-    /// In the order of their names; at most so many, from after a name on, which need not be there any more.
+    /// Up to `max` attributes whose names start with `prefix` and sort after `after`.
     pub fn attributes_after(&self, prefix: &str, after: Option<&str>, max: usize) -> Vec<Arc<AttributeView>> {
         let from = after.filter(|after| *after >= prefix).map_or(Bound::Included(prefix), Bound::Excluded);
         let names = self.state.attributes.range::<str, _>((from, Bound::Unbounded));
@@ -34,7 +34,7 @@ impl Machine {
         route.map(|route| route_view(route)).ok_or_else(|| Reject::RouteNotFound { route: name.to_owned() })
     }
 
-    /// In the order of their names; at most so many, from after a name on, which need not be that of a route any more.
+    /// Up to `max` routes whose names start with `prefix` and sort after `after`.
     pub fn routes_after(&self, prefix: &str, after: Option<&str>, max: usize) -> Vec<RouteView> {
         use std::ops::Bound::{Excluded, Included, Unbounded};
         let from = after.filter(|after| *after >= prefix).map_or(Included(prefix), Excluded);
@@ -63,7 +63,7 @@ impl Machine {
         schedules.map(|(_, schedule)| schedule.clone()).collect()
     }
 
-    /// The schedules that are not paused, the one that is due first.
+    /// The schedules that are not paused, in order of due time.
     pub fn schedules_by_time(&self) -> impl Iterator<Item = &Arc<ScheduleView>> {
         self.index.catalog.due.iter().map(|(_, name)| &self.state.schedules[name])
     }
@@ -77,7 +77,7 @@ impl Machine {
         alert.map(|alert| self.alert_view(alert)).ok_or_else(|| Reject::AlertNotFound { alert: name.to_owned() })
     }
 
-    /// In the order of their names; at most so many, from after a name on, which need not be that of an alert any more.
+    /// Up to `max` alerts whose names start with `prefix` and sort after `after`.
     pub fn alerts_after(&self, prefix: &str, after: Option<&str>, max: usize) -> Vec<AlertView> {
         use std::ops::Bound::{Excluded, Included, Unbounded};
         let from = after.filter(|after| *after >= prefix).map_or(Included(prefix), Excluded);
@@ -87,33 +87,33 @@ impl Machine {
     }
 
     pub(crate) fn alert_view(&self, alert: &Alert) -> AlertView {
-        let stands = match &alert.stored.when {
+        let raised = match &alert.stored.when {
             Some(When::NodeAlarm(when)) => self.state.node_alarms.keys().any(|name| list_matches(&when.names, name)),
             _ => alert.raised,
         };
         AlertView {
             alert: alert.stored.clone(),
             revision: alert.revision,
-            raised: stands,
+            raised,
             fired: alert.fired,
             last: alert.last,
             waiting: alert.waiting,
         }
     }
 
-    /// Some alert wants to hear of submits into this queue that are refused.
+    /// Whether any alert watches for refused submits to this queue.
     pub fn minds_refusals(&self, queue: &str) -> bool {
         let watches = &self.index.watches;
         ["", queue].iter().any(|selected| watches.of(Event::SubmitRefused, selected).next().is_some())
     }
 
-    /// The nodes' alarms as they were last reported; none: nobody wants to hear of them.
+    /// The node alarms as last reported, or `None` if no alert watches them.
     pub fn node_alarms(&self) -> Option<Vec<String>> {
         let wanted = self.index.watches.wants(Event::NodeAlarm);
         wanted.then(|| self.state.node_alarms.keys().cloned().collect())
     }
 
-    /// Webhooks are to be called, or may be soon.
+    /// Whether webhook calls are pending, or any alert has a webhook.
     pub fn calls_webhooks(&self) -> bool {
         let waits = |number: &QueueNo| self.index.of_queue(*number).live() > 0;
         self.index.queue_by_name.get(WEBHOOKS).is_some_and(waits)

@@ -1,5 +1,4 @@
-//! What always holds, recounted from scratch. Tests and simulations run it after every step, and
-//! `wharf check` on every node.
+//! Verifies the invariants from scratch. Tests and simulations do so after every step, and `wharf check` on every node.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +14,12 @@ use crate::model::{NONE, QueueNo};
 use crate::tables::ids::IdTarget;
 
 impl Machine {
-    /// Recounts every invariant; empty if all hold.
+    /// Returns a message for each violated invariant.
     pub fn check(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
+        let mut violations = Vec::new();
         let mut expect = |holds: bool, what: &dyn Fn() -> String| {
             if !holds {
-                wrong.push(what());
+                violations.push(what());
             }
         };
         let state = &self.state;
@@ -32,29 +31,29 @@ impl Machine {
             expect(sound.is_ok(), &|| format!("{table}: {}", sound.clone().err().unwrap_or_default()));
         }
 
-        let mut places: BTreeMap<(QueueNo, &PackageId), u32> = BTreeMap::new();
+        let mut ids: BTreeMap<(QueueNo, &PackageId), u32> = BTreeMap::new();
         let mut fences: BTreeMap<Fence, u32> = BTreeMap::new();
         for (slot, package) in state.packages.iter() {
             let name = || format!("{}/{} (slot {slot})", package.body.queue(), package.body.id());
             let queue = state.queues.get(package.queue);
             expect(queue.is_some_and(|q| q.name == *package.body.queue()), &|| {
-                format!("{}: its queue is not there", name())
+                format!("{}: its queue does not exist", name())
             });
-            expect(places.insert((package.queue, package.body.id()), slot).is_none(), &|| format!("{}: twice", name()));
-            expect(package.fence.0 <= state.revision.0, &|| format!("{}: fence {} lies ahead", name(), package.fence));
+            expect(ids.insert((package.queue, package.body.id()), slot).is_none(), &|| format!("{}: twice", name()));
+            expect(package.fence.0 <= state.revision.0, &|| format!("{}: fence {} is too new", name(), package.fence));
             expect(package.settled <= package.fence, &|| format!("{}: settled a lease it never had", name()));
             expect(self.find(package.queue, &package.body.id().into()) == Some(slot), &|| {
                 format!("{}: not found by id", name())
             });
             let noted = self.index.of_queue(package.queue).ids.read(self.index.id_entries.at(slot));
-            expect(noted == IdTarget::Package(slot), &|| format!("{}: its card tells of {noted:?}", name()));
+            expect(noted == IdTarget::Package(slot), &|| format!("{}: its id entry points to {noted:?}", name()));
             let leased = package.phase == Phase::Leased;
             expect(leased == (package.session != NONE), &|| {
                 format!("{}: {:?} with session {}", name(), package.phase, package.session)
             });
             if leased {
                 expect(state.sessions.get(package.session).is_some(), &|| {
-                    format!("{}: its session is not there", name())
+                    format!("{}: its session does not exist", name())
                 });
                 expect(fences.insert(package.fence, slot).is_none(), &|| {
                     format!("{}: fence {} twice", name(), package.fence)
@@ -65,11 +64,11 @@ impl Machine {
                 let alarm = self.index.of_session(package.session).alarm.filter(|alarm| *alarm <= package.ticks);
                 let armed = alarm.is_some_and(|due| self.index.timers.contains(&(due, Timer::Lease(package.session))));
                 let runs = attached || unary;
-                expect(!package.is_running() || armed || !runs, &|| format!("{}: in hand without a timer", name()));
+                expect(!package.is_running() || armed || !runs, &|| format!("{}: running without a timer", name()));
                 expect(!unary || package.is_running(), &|| format!("{}: prefetched without a stream", name()));
             }
             let finished = package.phase.is_finished();
-            expect(!finished || !package.suspect, &|| format!("{}: finished under suspicion", name()));
+            expect(!finished || !package.suspect, &|| format!("{}: finished but still suspect", name()));
             expect(!package.is_removable() || package.body.payload_len() == 0, &|| {
                 format!("{}: keeps its payload", name())
             });
@@ -78,31 +77,31 @@ impl Machine {
             let session_index = self.index.of_session(number);
             let held = session_index.leases.len();
             expect(session_index.running == held.min(session.max_running()), &|| {
-                format!("session {}: {} in hand of {held}", session.id, session_index.running)
+                format!("session {}: {} running of {held}", session.id, session_index.running)
             });
             let oldest = session_index
                 .leases
                 .slots()
                 .take(session_index.running)
                 .all(|slot| state.packages.at(slot).is_running());
-            expect(oldest, &|| format!("session {}: its oldest leases are not those in hand", session.id));
+            expect(oldest, &|| format!("session {}: its oldest leases are not the running ones", session.id));
             let waits = session.unary && !session.is_attached(state.leader_index);
             expect(!session.draining || held > 0 || waits, &|| {
-                format!("session {}: drained and still there", session.id)
+                format!("session {}: drained but not removed", session.id)
             });
         }
         for (name, alert) in &state.alerts {
             for target in targets(&alert.stored) {
-                expect(self.index.queue(target).is_some(), &|| format!("alert {name}: {target} is not there"));
+                expect(self.index.queue(target).is_some(), &|| format!("alert {name}: {target} does not exist"));
             }
         }
         self.check_scheduling(&mut expect);
         self.compare(&Index::rebuild(state), &mut expect);
         expect(self.undelivered().is_none(), &|| self.undelivered().unwrap_or_default());
-        wrong
+        violations
     }
 
-    /// The live index against one made from scratch.
+    /// Compares the live index with a rebuilt one.
     fn compare(&self, fresh: &Index, expect: &mut dyn FnMut(bool, &dyn Fn() -> String)) {
         let live = &self.index;
         let mut same = |what: &str, holds: bool| expect(holds, &|| format!("{what} differ from a recount"));
@@ -113,10 +112,10 @@ impl Machine {
         same("payload bytes", live.payloads == fresh.payloads);
         same("tombstones", live.tombstones == fresh.tombstones);
         same("leases", live.leases == fresh.leases);
-        same("keepers", live.with_finished == fresh.with_finished);
-        same("overfull queues", live.over_retention == fresh.over_retention);
+        same("queues with finished packages", live.with_finished == fresh.with_finished);
+        same("queues over retention", live.over_retention == fresh.over_retention);
         same("classes", live.class_by_key.keys().eq(fresh.class_by_key.keys()));
-        same("calendar timers", live.alarms == fresh.alarms);
+        same("wall clock timers", live.alarms == fresh.alarms);
         same("bytes of attributes", live.attribute_bytes == fresh.attribute_bytes);
         same("patterns of routes", live.patterns.same(&fresh.patterns));
         same("queues with a schema", live.schemas == fresh.schemas);
@@ -126,33 +125,34 @@ impl Machine {
         same("dependents", live.dependents == fresh.dependents);
         same("schedules, batches and expiring attributes", live.catalog == fresh.catalog);
         same("unsettled groups", live.dirty.is_empty());
-        same("queues to be looked at", live.touched.is_empty());
-        // A timer may have rung to no effect while its session was away.
-        let away = |timer: &Timer| match timer {
+        same("touched queues", live.touched.is_empty());
+        // A timer may have fired without effect while its session was detached.
+        let may_differ = |timer: &Timer| match timer {
             Timer::Grace(number) => self.state.sessions.get(*number).is_none_or(|session| {
                 self.is_in_failover_grace(*number)
                     || (session.unary && !self.index.of_session(*number).leases.is_empty())
             }),
-            // It may be early: that it is there in time is seen above, at each lease.
+            // Lease timers may be early. `check` verifies for each lease that its timer is not late.
             Timer::Lease(_) => true,
             _ => false,
         };
-        let here = |index: &Index| index.timers.iter().filter(|(_, timer)| !away(timer)).copied().collect::<Vec<_>>();
-        same("timers", here(live) == here(fresh));
+        let comparable =
+            |index: &Index| index.timers.iter().filter(|(_, timer)| !may_differ(timer)).copied().collect::<Vec<_>>();
+        same("timers", comparable(live) == comparable(fresh));
         for (number, queue) in self.state.queues.iter() {
             let (live, fresh) = (live.of_queue(number), fresh.of_queue(number));
             same(&format!("orders and counts of {}", queue.name), queue_indexes_equal(live, fresh));
         }
         for (number, session) in self.state.sessions.iter() {
-            let (held, anew) = (live.of_session(number), fresh.of_session(number));
-            let equal = held.leases == anew.leases
-                && held.bytes == anew.bytes
-                && held.suspects == anew.suspects
-                && held.running == anew.running
-                && held.place == anew.place
-                && held.limited == anew.limited
-                && held.without_suspect == anew.without_suspect;
-            same(&format!("holdings of session {}", session.id), equal);
+            let (held, rebuilt) = (live.of_session(number), fresh.of_session(number));
+            let equal = held.leases == rebuilt.leases
+                && held.bytes == rebuilt.bytes
+                && held.suspects == rebuilt.suspects
+                && held.running == rebuilt.running
+                && held.place == rebuilt.place
+                && held.limited == rebuilt.limited
+                && held.without_suspect == rebuilt.without_suspect;
+            same(&format!("leases of session {}", session.id), equal);
             let credit = |index: &Index| {
                 let class: &Class = &index.classes[index.of_session(number).class as usize];
                 (class.key.clone(), class.without_suspect.clone(), class.with_suspect.clone(), class.sessions)
@@ -161,14 +161,14 @@ impl Machine {
         }
     }
 
-    /// No ready package lies beside matching credit, unless match debt says so.
+    /// Reports a package that could be leased although its queue is not a candidate for matching.
     fn undelivered(&self) -> Option<String> {
         let idle = self.state.queues.iter().filter(|(number, _)| !self.index.candidates.contains(number));
         let found = idle.filter_map(|(number, queue)| Some((queue, self.choose(number)?))).next();
         let (queue, (head, session)) = found?;
         let id = &self.state.packages.at(head.slot).body.id();
         let session = &self.state.sessions.at(session).id;
-        Some(format!("{}/{id} is ready, session {session} has credit, and no match debt is noted", queue.name))
+        Some(format!("{}/{id} is ready, session {session} has credit, and the queue is not a candidate", queue.name))
     }
 }
 
@@ -203,7 +203,7 @@ fn queue_indexes_equal(live: &QueueIndex, fresh: &QueueIndex) -> bool {
         && (live.watched, live.touched) == (fresh.watched, fresh.touched)
 }
 
-/// What is known of each kind. Whether one that is alone has a lane of its own depends on what was there before.
+/// The index of each kind in comparable form. Whether a queue's only kind has its own lane depends on history.
 fn kinds(queue_index: &QueueIndex) -> impl Iterator<Item = (&str, u64, &Profile, &Lane)> {
-    queue_index.kinds.iter().map(move |(word, kind)| (&**word, kind.packages, &*kind.profile, queue_index.lane(kind)))
+    queue_index.kinds.iter().map(move |(name, kind)| (&**name, kind.packages, &*kind.profile, queue_index.lane(kind)))
 }

@@ -1,4 +1,4 @@
-//! Lists dead packages and dead letters, and redrives or purges chosen ones.
+//! Lists DEAD packages and dead letters.
 
 use std::sync::Arc;
 
@@ -39,12 +39,18 @@ impl Package {
 }
 
 impl Machine {
-    /// Examines at most `looks` packages from the position `from` on. Returns the dead ones and the next position, if any.
-    /// Without `dead_letters`, it examines only DEAD packages.
-    pub fn dead(&self, queue: &str, dead_letters: bool, from: u64, looks: usize) -> Result<(Vec<Dead>, Option<u64>)> {
+    /// Examines at most `max_scanned` packages starting at `from`. Returns the dead ones and the next position, if
+    /// any. Without `dead_letters`, it examines only DEAD packages.
+    pub fn dead(
+        &self,
+        queue: &str,
+        dead_letters: bool,
+        from: u64,
+        max_scanned: usize,
+    ) -> Result<(Vec<Dead>, Option<u64>)> {
         let queue_index = self.index.of_queue(self.queue_no(queue)?);
         let mut rest = if dead_letters { &queue_index.by_seq } else { &queue_index.dead }.from(from);
-        let packages = rest.by_ref().take(looks).map(|(_, slot)| self.state.packages.at(slot));
+        let packages = rest.by_ref().take(max_scanned).map(|(_, slot)| self.state.packages.at(slot));
         let found = packages.filter(|package| package.is_dead()).map(Package::as_dead).collect();
         Ok((found, rest.next().map(|(seq, _)| seq)))
     }

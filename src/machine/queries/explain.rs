@@ -1,4 +1,4 @@
-//! Why a package is not being worked on: what the state says, for people.
+//! Explains why a package is not running.
 
 use std::sync::Arc;
 
@@ -24,81 +24,81 @@ impl Package {
     }
 }
 
-/// A package's state, and what stands in its way, the hardest first.
+/// A package's state and what blocks it, most significant reason first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
     pub state: Phase,
     pub reasons: Vec<Why>,
 }
 
-/// One thing that keeps a package from being worked on, or that says it is.
+/// A reason for a package's current state. Unless noted, `workers` counts those that subscribe to its queue and kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Why {
-    /// It has ended; of a tombstone no more is known.
+    /// It is finished, or only its tombstone remains.
     Finished,
-    /// It is DEAD, and stays until somebody decides.
+    /// It is DEAD until it is retried, redriven or purged.
     Failed,
-    /// It is DEAD, and lives on as this copy among the dead letters.
+    /// It is DEAD, and was copied to another queue.
     Moved {
         to: Arc<str>,
     },
-    /// It is being worked on, until its lease ends.
+    /// It is running, under a lease that expires at `until`.
     InHand {
         worker: Arc<str>,
         until: Wall,
     },
-    /// Its worker has it, and works on so many others before.
+    /// A worker has prefetched it, behind `before` other packages.
     Prefetched {
         worker: Arc<str>,
         before: usize,
     },
-    /// It rests after a failed attempt.
+    /// It is backing off after a failed attempt.
     Backoff {
         until: Wall,
         attempts: u32,
     },
-    /// Its submitter said so.
+    /// It was submitted with a start time in the future.
     NotBefore {
         until: Wall,
     },
     QueuePaused,
     QueueDeleting,
-    /// As many are leased as the queue's `max_in_flight` allows.
+    /// The queue has reached its `max_in_flight`.
     QueueCap {
         limit: u32,
     },
     /// No worker subscribes to the queue.
     NoWorkers,
-    /// So many workers subscribe to the queue, none to this kind.
+    /// The queue has `workers` subscribers, but none accepts this kind.
     KindNotTaken {
         kind: Arc<str>,
         workers: usize,
     },
-    /// Of the workers that would take it, so many have no stream at present.
+    /// Workers are disconnected.
     Detached {
         workers: usize,
     },
-    /// … work by calls, none of which is under way.
+    /// Unary workers have no call in progress.
     BetweenCalls {
         workers: usize,
     },
-    /// … finish what they hold and leave.
+    /// Workers are draining.
     Draining {
         workers: usize,
     },
-    /// … let a lease time out, and get nothing until they are heard from.
+    /// Workers let a lease expire, and get no deliveries until their next message.
     Silent {
         workers: usize,
     },
-    /// … hold as much as they asked for.
+    /// Workers have used all their credit.
     NoCredit {
         workers: usize,
     },
-    /// It was in hand when a worker died; … hold another such package, and one at a time is enough.
+    /// It was running when a worker died. A worker may hold only one such package, and these already do.
     Suspect {
         workers: usize,
     },
-    /// So many of its queue go before it, of higher priority or older in its own.
+    /// Packages are ahead of it: those with a higher priority, and older ones with the same priority.
     Behind {
         higher: u64,
         older: u64,
@@ -119,7 +119,7 @@ pub enum Why {
         group: Option<Arc<str>>,
         until: Wall,
     },
-    /// It waits for so many packages, of which this is the first.
+    /// It waits for `count` packages, of which this is the first.
     Dependency {
         queue: QueueName,
         id: Arc<str>,
@@ -129,14 +129,14 @@ pub enum Why {
     UniqueKeyBusy {
         id: Arc<str>,
     },
-    /// Nothing stands in its way.
+    /// Nothing blocks it.
     Next,
 }
 
-/// Workers that would take a package, by what keeps them.
+/// A queue's subscribers. Those that accept a package's kind are also counted by availability.
 #[derive(Default)]
 struct WorkerCounts {
-    subscribe: usize,
+    subscribed: usize,
     free: usize,
     detached: usize,
     between_calls: usize,
@@ -147,33 +147,7 @@ struct WorkerCounts {
 }
 
 impl Machine {
-    /// Why its group or a rate limit keeps a READY package from starting.
-    pub(crate) fn why_held_back(&self, slot: Slot) -> Vec<Why> {
-        let package = self.state.packages.at(slot);
-        let (queue, mut reasons) = (self.state.queues.at(package.queue), Vec::new());
-        let key = package.body.group();
-        if let Some((key, group)) = key.and_then(|key| self.index.of_queue(package.queue).groups.get_key_value(key)) {
-            match group.next(&queue.settings, &self.index.of_queue(package.queue).served_kinds) {
-                Ok(next) if self.state.packages.at(next).seq >= package.seq => {}
-                Ok(by) | Err(Blocked::Behind(by)) => {
-                    let by = self.state.packages.at(by);
-                    reasons.push(Why::GroupBlocked { group: key.clone(), by: by.body.id().clone(), state: by.phase });
-                }
-                Err(Blocked::Full | Blocked::NothingReady) => {
-                    reasons.push(Why::GroupCap { group: key.clone(), limit: queue.settings.group_concurrency });
-                }
-            }
-        }
-        for group in key.map(Some).into_iter().chain([None]) {
-            if let Some(bucket) = queue.buckets.get(group.map_or("", |key| &**key)).filter(|bucket| bucket.empty) {
-                reasons
-                    .push(Why::RateLimited { group: group.cloned(), until: self.state.clocks().wall_of(bucket.due) });
-            }
-        }
-        reasons
-    }
-
-    /// Why the package is not being worked on. Looks at every session of its queue.
+    /// Explains why a package is not running. Scans all sessions.
     pub fn explain(&self, queue: &str, id: &str) -> Result<Explanation> {
         let number = self.queue_no(queue)?;
         let named = id.into();
@@ -224,21 +198,21 @@ impl Machine {
             reasons.push(Why::QueueCap { limit });
         }
         reasons.extend(self.why_held_back(slot));
-        let workers_for = self.workers_for(number, package);
-        let away = workers_for.detached + workers_for.between_calls;
-        let kept = away + workers_for.draining + workers_for.silent + workers_for.full + workers_for.busy_with_suspect;
-        if workers_for.subscribe == 0 {
+        let counts = self.count_workers(number, package);
+        let away = counts.detached + counts.between_calls;
+        let unavailable = away + counts.draining + counts.silent + counts.full + counts.busy_with_suspect;
+        if counts.subscribed == 0 {
             reasons.push(Why::NoWorkers);
-        } else if kept + workers_for.free == 0 {
-            reasons.push(Why::KindNotTaken { kind: package.body.kind().clone(), workers: workers_for.subscribe });
-        } else if workers_for.free == 0 {
+        } else if unavailable + counts.free == 0 {
+            reasons.push(Why::KindNotTaken { kind: package.body.kind().clone(), workers: counts.subscribed });
+        } else if counts.free == 0 {
             let each = [
-                (workers_for.full, Why::NoCredit { workers: workers_for.full }),
-                (workers_for.busy_with_suspect, Why::Suspect { workers: workers_for.busy_with_suspect }),
-                (workers_for.between_calls, Why::BetweenCalls { workers: workers_for.between_calls }),
-                (workers_for.silent, Why::Silent { workers: workers_for.silent }),
-                (workers_for.draining, Why::Draining { workers: workers_for.draining }),
-                (workers_for.detached, Why::Detached { workers: workers_for.detached }),
+                (counts.full, Why::NoCredit { workers: counts.full }),
+                (counts.busy_with_suspect, Why::Suspect { workers: counts.busy_with_suspect }),
+                (counts.between_calls, Why::BetweenCalls { workers: counts.between_calls }),
+                (counts.silent, Why::Silent { workers: counts.silent }),
+                (counts.draining, Why::Draining { workers: counts.draining }),
+                (counts.detached, Why::Detached { workers: counts.detached }),
             ];
             reasons.extend(each.into_iter().filter(|(workers, _)| *workers > 0).map(|(_, why)| why));
         }
@@ -253,35 +227,61 @@ impl Machine {
         reasons
     }
 
-    fn workers_for(&self, queue: QueueNo, package: &Package) -> WorkerCounts {
-        let mut workers_for = WorkerCounts::default();
-        let sessions = self.state.sessions.iter();
-        for (number, session) in sessions.filter(|(_, session)| session.queues.binary_search(&queue).is_ok()) {
-            workers_for.subscribe += 1;
-            if session.takes(package) {
-                *self.counter_for(number, package.suspect, &mut workers_for) += 1;
+    /// Why its group or a rate limit keeps a READY package from starting.
+    pub(crate) fn why_held_back(&self, slot: Slot) -> Vec<Why> {
+        let package = self.state.packages.at(slot);
+        let (queue, mut reasons) = (self.state.queues.at(package.queue), Vec::new());
+        let key = package.body.group();
+        if let Some((key, group)) = key.and_then(|key| self.index.of_queue(package.queue).groups.get_key_value(key)) {
+            match group.next(&queue.settings, &self.index.of_queue(package.queue).served_kinds) {
+                Ok(next) if self.state.packages.at(next).seq >= package.seq => {}
+                Ok(by) | Err(Blocked::Behind(by)) => {
+                    let by = self.state.packages.at(by);
+                    reasons.push(Why::GroupBlocked { group: key.clone(), by: by.body.id().clone(), state: by.phase });
+                }
+                Err(Blocked::Full | Blocked::NothingReady) => {
+                    reasons.push(Why::GroupCap { group: key.clone(), limit: queue.settings.group_concurrency });
+                }
             }
         }
-        workers_for
+        for group in key.map(Some).into_iter().chain([None]) {
+            if let Some(bucket) = queue.buckets.get(group.map_or("", |key| &**key)).filter(|bucket| bucket.empty) {
+                reasons
+                    .push(Why::RateLimited { group: group.cloned(), until: self.state.clocks().wall_of(bucket.due) });
+            }
+        }
+        reasons
     }
 
-    fn counter_for<'a>(&self, number: SessionNo, suspect: bool, workers_for: &'a mut WorkerCounts) -> &'a mut usize {
+    fn count_workers(&self, queue: QueueNo, package: &Package) -> WorkerCounts {
+        let mut counts = WorkerCounts::default();
+        let sessions = self.state.sessions.iter();
+        for (number, session) in sessions.filter(|(_, session)| session.queues.binary_search(&queue).is_ok()) {
+            counts.subscribed += 1;
+            if session.takes(package) {
+                *self.counter_for(number, package.suspect, &mut counts) += 1;
+            }
+        }
+        counts
+    }
+
+    fn counter_for<'a>(&self, number: SessionNo, suspect: bool, counts: &'a mut WorkerCounts) -> &'a mut usize {
         let (session, session_index) = (self.state.sessions.at(number), self.index.of_session(number));
         let is_attached = session.is_attached(self.state.leader_index);
         if !is_attached && !session.unary {
-            &mut workers_for.detached
+            &mut counts.detached
         } else if session.draining {
-            &mut workers_for.draining
+            &mut counts.draining
         } else if !is_attached {
-            &mut workers_for.between_calls
+            &mut counts.between_calls
         } else if session.silent {
-            &mut workers_for.silent
+            &mut counts.silent
         } else if session_index.place.is_none() {
-            &mut workers_for.full
+            &mut counts.full
         } else if suspect && !session_index.without_suspect {
-            &mut workers_for.busy_with_suspect
+            &mut counts.busy_with_suspect
         } else {
-            &mut workers_for.free
+            &mut counts.free
         }
     }
 }

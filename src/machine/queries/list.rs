@@ -1,7 +1,7 @@
-//! Lists of a queue's packages, page by page, while they move.
+//! Paginates a queue's packages while they change.
 //!
-//! A list goes by the sequence that a package gets at submit and keeps: what was there all the time is
-//! seen once. It ends where the sequence stood when it began, so nothing comes twice under one id.
+//! A listing follows the sequence numbers assigned at submit, so a package that exists throughout appears exactly once.
+//! It ends at the sequence number that was next when it began, so a resubmitted id does not appear twice.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use crate::model::package::Package;
 use crate::model::reject::Result;
 use crate::model::view::PackageView;
 
-/// Which packages a list shows.
+/// A filter for listing packages.
 #[derive(Clone, Debug, Default)]
 pub struct Wanted {
-    /// Bit n: the state with number n. 0: every state.
+    /// A bit mask of state numbers. 0 matches every state.
     pub states: u32,
-    /// All of these, with these values.
+    /// Labels that must all match.
     pub labels: BTreeMap<String, String>,
     /// Empty: every kind.
     pub kind: String,
@@ -36,26 +36,34 @@ impl Wanted {
     }
 }
 
-/// A piece of a list.
+/// One page of a listing.
 #[derive(Debug, Default)]
 pub struct Listed {
     pub packages: Vec<PackageView>,
-    /// Where to go on; `None`: there is no more.
+    /// The start of the next page, if there is one.
     pub next: Option<u64>,
 }
 
 impl Machine {
-    /// Where a list that begins now ends.
+    /// The `end` for a listing that begins now.
     pub fn list_end(&self) -> u64 {
         self.state.next_seq
     }
 
-    /// Looks at no more than `looks` packages from `from` on, and takes at most `max`.
-    pub fn list(&self, queue: &str, wanted: &Wanted, from: u64, end: u64, looks: usize, max: usize) -> Result<Listed> {
+    /// Examines at most `max_scanned` packages in `from..end`, and returns at most `max` matches.
+    pub fn list(
+        &self,
+        queue: &str,
+        wanted: &Wanted,
+        from: u64,
+        end: u64,
+        max_scanned: usize,
+        max: usize,
+    ) -> Result<Listed> {
         let queue_index = self.index.of_queue(self.queue_no(queue)?);
         let mut listed = Listed::default();
-        let mut by_queue = queue_index.by_seq.from(from).take_while(|(seq, _)| *seq < end);
-        for (seq, slot) in by_queue.by_ref().take(looks) {
+        let mut entries = queue_index.by_seq.from(from).take_while(|(seq, _)| *seq < end);
+        for (seq, slot) in entries.by_ref().take(max_scanned) {
             if listed.packages.len() >= max {
                 listed.next = Some(seq);
                 return Ok(listed);
@@ -64,9 +72,9 @@ impl Machine {
                 listed.packages.push(self.package_view(slot));
             }
         }
-        // A node that lags may not have seen all that was there when the list began.
+        // A lagging node may not yet have every package that existed when the listing began.
         let behind = (self.state.next_seq < end).then(|| self.state.next_seq.max(from));
-        listed.next = by_queue.next().map(|(seq, _)| seq).or(behind);
+        listed.next = entries.next().map(|(seq, _)| seq).or(behind);
         Ok(listed)
     }
 }

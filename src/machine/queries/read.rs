@@ -1,4 +1,4 @@
-//! Looks at the state: owned views for the API, dispatch and metrics.
+//! Owned views of packages, queues, sessions and the cluster, for the API, dispatch and metrics.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::model::{QueueNo, SessionNo, Slot};
 use crate::tables::pattern;
 use crate::tables::tombstones::Tombstone;
 
-/// So many idle sessions of a class are counted when prefetch is shared out anew.
+/// Limits the idle sessions of a class that are counted when rebalancing prefetched leases.
 const MAX_IDLE: usize = 64;
 
 impl Machine {
-    /// A package, or what its tombstone tells.
+    /// Returns a package, or a partial view from its tombstone.
     pub fn package(&self, queue: &str, id: &str) -> Result<PackageView> {
         let number = self.queue_no(queue)?;
         let named = id.into();
@@ -43,13 +43,13 @@ impl Machine {
         self.state.routes.len()
     }
 
-    /// Queues with a schema for their payloads.
+    /// The number of queues with a payload schema.
     pub fn schemas(&self) -> u64 {
         self.index.schemas
     }
 
-    /// The schema that the payload of a new package must satisfy. None: its queue has none, or took the very same
-    /// package already, which is answered as the first time.
+    /// The schema that a new package's payload must satisfy. `None` if the queue has none, or if the package is a
+    /// duplicate, which must get its original answer.
     pub fn schema_for(&self, new: &NewPackage) -> Option<Bytes> {
         let number = self.queue_no(&new.queue).ok()?;
         let schema = &self.state.queues.at(number).settings.payload_schema;
@@ -137,12 +137,12 @@ impl Machine {
         self.queue_no(name).map(|number| self.queue_view(number))
     }
 
-    /// In the order of their names; `prefix` may be empty.
+    /// The queues whose names start with `prefix`, sorted by name.
     pub fn queues(&self, prefix: &str) -> Vec<QueueView> {
         self.queues_after(prefix, None, usize::MAX)
     }
 
-    /// The same, at most so many, from after a name on, which need not be that of a queue any more.
+    /// Up to `max` queues whose names start with `prefix` and sort after `after`.
     pub fn queues_after(&self, prefix: &str, after: Option<&str>, max: usize) -> Vec<QueueView> {
         let from = match after.filter(|after| *after >= prefix) {
             Some(after) => Bound::Excluded(after),
@@ -185,12 +185,12 @@ impl Machine {
         self.session_no(session).map(|number| self.session_view(number))
     }
 
-    /// Sessions that subscribe to the queue, or all; in the order of their ids.
+    /// The sessions that subscribe to `queue`, or all sessions, sorted by id.
     pub fn sessions(&self, queue: Option<&str>) -> Vec<SessionView> {
         self.sessions_after(queue, None, usize::MAX)
     }
 
-    /// The same, at most so many, from after an id on, which need not be that of a session any more.
+    /// Like [`Machine::sessions`], but returns up to `max` whose ids sort after `after`.
     pub fn sessions_after(&self, queue: Option<&str>, after: Option<&str>, max: usize) -> Vec<SessionView> {
         let queue = match queue.map(|name| self.queue_no(name)) {
             Some(Err(_)) => return Vec::new(),
@@ -235,12 +235,12 @@ impl Machine {
         }
     }
 
-    /// The highest fence that the session is known to have got; 0: none, or there is no such session.
+    /// The highest fence that the session has acknowledged. 0 if there is none, or no such session.
     pub fn received(&self, session: &str) -> Fence {
         self.session_no(session).map_or(Fence(0), |number| self.state.sessions.at(number).received)
     }
 
-    /// Everything that the session holds, oldest first: what dispatch sends again after a rebuild.
+    /// The session's leases, oldest first, for dispatch to resend after a rebuild.
     pub fn held(&self, session: &str) -> Vec<Delivery> {
         let Ok(number) = self.session_no(session) else { return Vec::new() };
         self.index.of_session(number).leases.slots().map(|slot| self.delivery(slot)).collect()
@@ -290,8 +290,8 @@ impl Machine {
         Ok(selected.map(count).sum())
     }
 
-    /// Sessions that hold prefetch while another session idles with credit for the same work:
-    /// (session, epoch, how many to recall). Used by dispatch's liveness; best effort.
+    /// Sessions with prefetched leases that an idle session could run, and how many to reclaim from each. Dispatch uses
+    /// this for best-effort rebalancing.
     pub fn recallable(&self) -> Vec<(SessionId, Epoch, u32)> {
         let mut found = Vec::new();
         for (number, session) in self.state.sessions.iter() {
@@ -302,13 +302,13 @@ impl Machine {
             }
             let Some((_, slot)) = session_index.leases.last() else { continue };
             let package = self.state.packages.at(slot);
-            let workers_for = self.index.classes_of(package.queue).filter(|class| class.takes(package.body.kind()));
-            let idle: usize = workers_for
+            let classes = self.index.classes_of(package.queue).filter(|class| class.takes(package.body.kind()));
+            let idle: usize = classes
                 .flat_map(|class| [&class.without_suspect, &class.with_suspect])
-                .map(|places| places.iter().take_while(|place| place.share == 0).take(MAX_IDLE).count())
+                .map(|ranks| ranks.iter().take_while(|rank| rank.share == 0).take(MAX_IDLE).count())
                 .sum();
             if idle > 0 {
-                // An equal part for each of them and for who has it now.
+                // Share equally between the idle sessions and the current holder.
                 let count = (prefetched * idle).div_ceil(idle + 1);
                 found.push((session.id.clone(), session.epoch, count as u32));
             }
@@ -326,12 +326,11 @@ impl Machine {
         self.state.cluster.show()
     }
 
-    /// The state's revision.
     pub fn revision(&self) -> Revision {
         self.state.revision
     }
 
-    /// The state's wall clock.
+    /// The replicated wall clock.
     pub fn wall(&self) -> wharf_base::types::Wall {
         self.state.wall
     }
@@ -357,7 +356,7 @@ impl Machine {
         }
     }
 
-    /// The name that people use for this queue, if it exists.
+    /// The queue's canonical name, if it exists.
     pub fn queue_name(&self, name: &str) -> Option<QueueName> {
         self.queue_no(name).ok().map(|number| self.state.queues.at(number).name.clone())
     }

@@ -78,7 +78,8 @@ impl Machine {
         Ok(own.map(|found| (found.package, found.stored)))
     }
 
-    /// The unfinished packages of a queue, with `dead` its DEAD ones, and their dependents in other queues, in submission order.
+    /// The unfinished packages of a queue, with `dead` its DEAD ones, and their dependents in other queues, in
+    /// submission order.
     pub fn plan_restore(&self, queue: &str, dead: bool) -> Result<impl Iterator<Item = Restorable<'_>> + use<'_>> {
         let queue = self.queue_no(queue)?;
         let (packages, queue_index) = (&self.state.packages, self.index.of_queue(queue));

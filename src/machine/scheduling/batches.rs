@@ -49,7 +49,7 @@ impl Machine {
         (batch.is_active() && batch.revision < package.create_revision).then_some(batch)
     }
 
-    /// The children of a package, in its batch unless they say otherwise.
+    /// Puts children in their parent's batch, unless they name another or are detached.
     pub(crate) fn in_batch_of<'a>(&self, parent: Slot, children: &'a [NewPackage]) -> Cow<'a, [NewPackage]> {
         let Some(batch) = self.batch_of(self.state.packages.at(parent)) else { return Cow::Borrowed(children) };
         let mut children = children.to_vec();
@@ -88,7 +88,7 @@ impl Machine {
         Some((Arc::make_mut(self.state.batches.get_mut(&name)?), outcome(phase)))
     }
 
-    /// A package has just finished.
+    /// Counts the outcome of a package that has just finished.
     pub(crate) fn count_in_batch(&mut self, slot: Slot) {
         let Some((batch, outcome)) = self.counters_of(slot) else { return };
         batch.pending -= 1;
@@ -99,7 +99,7 @@ impl Machine {
         }
     }
 
-    /// A DEAD package is about to be retried.
+    /// Counts a DEAD package as pending again, before it is retried.
     pub(crate) fn recount_in_batch(&mut self, slot: Slot) {
         if let Some((batch, outcome)) = self.counters_of(slot) {
             batch.pending += 1;
@@ -118,7 +118,7 @@ impl Machine {
         });
     }
 
-    /// An open batch was abandoned, or an ended one has been kept long enough.
+    /// Handles a batch's timer: expires an abandoned batch, or deletes an ended one.
     pub(crate) fn batch_due(&mut self, revision: u64) {
         let Some(name) = self.index.catalog.names.get(&revision).cloned() else { return };
         self.pending.work += 1;
@@ -141,7 +141,8 @@ impl Machine {
             .filter(|_| self.state.has(version::LIFE_CYCLE))
     }
 
-    /// A member has come back as a new package, so its earlier outcome no longer counts. None: that outcome is forgotten.
+    /// A member has come back as a new package, so its earlier outcome no longer counts. None: that outcome is
+    /// forgotten.
     pub(crate) fn retract_outcome(&mut self, name: &str, earlier: Option<Phase>) {
         self.change_batch(name, |batch| {
             let likely = earlier.into_iter().chain([Phase::Cancelled, Phase::Completed, Phase::Expired, Phase::Dead]);

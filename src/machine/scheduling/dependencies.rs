@@ -1,7 +1,7 @@
 //! Packages that wait for others. A package can only wait for older ones, so there are no cycles.
 //!
-//! When a package with dependents finishes, its outcome is stored as a [`Cascade`]. Each command then updates a bounded number
-//! of dependents, so the outcome outlives the package for as long as it is needed.
+//! When a package with dependents finishes, its outcome is stored as a [`Cascade`]. Each command then updates a bounded
+//! number of dependents, so the outcome outlives the package for as long as it is needed.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::model::scheduling::{Cascade, Input, SharedResult, key};
 use crate::model::{QueueNo, Slot, truncate, version};
 use crate::tables::ids::HashedId;
 
-/// Of a dependency's own failure, in the message of its dependents. Fixed.
+/// How much of a dependency's failure message its dependents quote. Part of the machine version.
 const CAUSE_BYTES: usize = 1024;
 
 /// The bytes that are left for results, in one package and in the memory budget.
@@ -111,7 +111,8 @@ impl Machine {
         Some(self.state.packages.at(slot)).filter(|package| package.create_revision.0 == input.awaits)
     }
 
-    /// The inputs of the package that is inserted next, and why it must be cancelled if a dependency has failed already.
+    /// The inputs of the package that is inserted next, and why it must be cancelled if a dependency has failed
+    /// already.
     pub(crate) fn inputs_for(&self, target: QueueNo, after: &[PackageRef]) -> (Vec<Input>, Option<Arc<str>>) {
         let (mut space, mut failure) = (self.input_space(0), None);
         let inputs = after.iter().filter(|_| !mutant::is(Mutant::IgnoreDependencies)).filter_map(|after| {

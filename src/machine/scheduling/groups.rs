@@ -1,8 +1,8 @@
 //! Groups. At most one package of a group is in the queue's ready order, so matching never sees a blocked package.
 //!
 //! That package gets its position when the group becomes able to start it. It therefore queues behind the other groups'
-//! packages, however old it is, and groups take turns. Only a start uses up the turn: if the package is replaced, cancelled or
-//! expires, the group's next package inherits it.
+//! packages, however old it is, and groups take turns. Only a start uses up the turn: if the package is replaced,
+//! cancelled or expires, the group's next package inherits it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -87,7 +87,8 @@ impl Machine {
         }
     }
 
-    /// Lets unordered groups offer another kind after workers have come or gone. Each keeps its turn, so their order does not matter.
+    /// Lets unordered groups offer another kind after workers have come or gone. Each keeps its turn, so their order
+    /// does not matter.
     pub(crate) fn apply_subscription_changes(&mut self) {
         while let Some(number) = self.index.resubscribed.pop_first() {
             if self.index.update_served_kinds(&self.state, number)

@@ -1,4 +1,5 @@
-//! Rules that decide when a package may start. They keep their own state, and leave changes of a package's state to `lifecycle`.
+//! Rules that decide when a package may start. They keep their own state, and leave changes of a package's state to
+//! `lifecycle`.
 
 pub mod batches;
 pub mod dependencies;

@@ -11,7 +11,7 @@ use crate::model::command::RateLimit;
 use crate::model::queue::{Bucket, NANOS_PER_MS};
 use crate::model::{QueueNo, Slot};
 
-/// Without a burst, a start may be this early. It makes up for timers that ring late. Fixed.
+/// Without a burst, a start may be this early, to compensate for late timers. Part of the machine version.
 const DEFAULT_TOLERANCE_MS: u128 = 25;
 
 fn ticks_at(nanos: u128) -> Ticks {

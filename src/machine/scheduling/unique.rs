@@ -13,7 +13,8 @@ use crate::model::scheduling::key;
 use crate::model::{QueueNo, Slot, version};
 
 impl Machine {
-    /// The unfinished packages with this key, latest first. A package that is being completed has released it to its children.
+    /// The unfinished packages with this key, latest first. A package that is being completed has released it to its
+    /// children.
     pub(crate) fn holders_of(&self, queue: QueueNo, key: Option<&Arc<str>>) -> impl Iterator<Item = Slot> + use<'_> {
         let holders =
             key.map(|key| self.index.of_queue(queue).unique.range((key.clone(), 0)..=(key.clone(), u64::MAX)));
@@ -30,8 +31,9 @@ impl Machine {
         holder.filter(|slot| self.state.packages.at(*slot).phase != Phase::Leased)
     }
 
-    /// Whether a DEAD package may be retried although its key is held. If it blocks its group, the holders may be stuck behind it,
-    /// so they wait for it instead. That cannot deadlock if it is first in its group, or if they are behind it there anyway.
+    /// Whether a DEAD package may be retried although its key is held. If it blocks its group, the holders may be stuck
+    /// behind it, so they wait for it instead. That cannot deadlock if it is first in its group, or if they are behind
+    /// it there anyway.
     pub(crate) fn may_take_key_back(&self, slot: Slot) -> bool {
         let dead = self.state.packages.at(slot);
         let Some(group) = dead.body.group().and_then(|key| self.index.of_queue(dead.queue).groups.get(key)) else {
@@ -44,7 +46,7 @@ impl Machine {
             holder.phase != Phase::Leased
                 && (is_first || (holder.body.group() == dead.body.group() && holder.seq > dead.seq))
         };
-        // They would take the unfinished cascade of its death for the end of the retry.
+        // The holders would mistake a pending cascade from its earlier death for the outcome of the retry.
         let is_cascading = self.state.cascades.iter().any(|cascade| cascade.create_revision == dead.create_revision.0);
         self.state.has(version::LIFE_CYCLE)
             && settings.dead_blocks_group
@@ -55,7 +57,8 @@ impl Machine {
                 .all(|holder| can_wait(self.state.packages.at(holder)))
     }
 
-    /// Records that a package was not created because `holder` has its key. Its dependents in this command wait for the holder.
+    /// Records that a package was not created because `holder` has its key. Its dependents in this command wait for the
+    /// holder.
     pub(crate) fn note_duplicate(&mut self, new: &WrittenPackage<'_>, holder: PackageId) -> Submitted {
         if let Some(queue) = self.index.queue(new.queue).filter(|_| self.state.has(version::LIFE_CYCLE)) {
             self.pending.duplicates.insert((queue, new.named.id.clone()), holder.clone());
