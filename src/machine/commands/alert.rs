@@ -89,7 +89,7 @@ impl Machine {
             Some(before) => Alert { fired: before.fired, last: before.last, next: before.next, ..fresh },
         };
         let view = self.alert_view(&alert);
-        self.watch_for(&name, alert);
+        self.add_alert(&name, alert);
         view
     }
 
@@ -104,7 +104,7 @@ impl Machine {
     }
 
     pub(crate) fn forget_alert(&mut self, name: &QueueName) -> Option<Arc<Alert>> {
-        let alert = self.unwatch(name)?;
+        let alert = self.remove_alert(name)?;
         self.index.references.set_alert(&alert.stored, false);
         Some(alert)
     }
@@ -116,7 +116,12 @@ impl Machine {
                 let queue =
                     QueueName::parse(&report.queue).map_or_else(|_| report.queue.clone(), |name| name.to_string());
                 let (queue, detail) = (detail(&queue), detail(&report.detail));
-                self.tally(Event::SubmitRefused, "", report.count, EventDetail { queue, id: String::new(), detail });
+                self.record_event(
+                    Event::SubmitRefused,
+                    "",
+                    report.count,
+                    EventDetail { queue, id: String::new(), detail },
+                );
             }
             Some(Reported::NodeAlarm(report)) if report.name.len() <= limits::MAX_WORD_BYTES => {
                 self.note_node_alarm(&report.name, report.raised, &report.detail);

@@ -64,12 +64,12 @@ impl Machine {
         for ticks in [false, true] {
             for (step, outcome) in steps.iter().zip(&mut outcomes) {
                 if matches!(step, Step::Other(Op::Tick(_))) == ticks {
-                    *outcome = Some(self.take(meta, step));
+                    *outcome = Some(self.apply_step(meta, step));
                 }
             }
         }
         self.match_packages(outcomes.iter().flatten().map(packages).sum());
-        if self.alert() {
+        if self.fire_due_alerts() {
             self.match_packages(0);
         }
         self.arm_alerts();
@@ -103,7 +103,7 @@ impl Machine {
         self.skip(meta);
     }
 
-    pub(crate) fn take(&mut self, meta: Meta, step: &Step<'_>) -> Outcome {
+    pub(crate) fn apply_step(&mut self, meta: Meta, step: &Step<'_>) -> Outcome {
         self.pending.work = 0;
         let result = match step {
             Step::Submit { packages, atomic } => self.on_submit(packages, *atomic),

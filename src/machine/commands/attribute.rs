@@ -30,7 +30,7 @@ impl Machine {
         let revision = self.state.next_revision();
         // Copied: a slice of the entry would keep the whole entry in memory.
         let value = Bytes::copy_from_slice(&wanted.value);
-        before.as_ref().inspect(|before| self.index.list_attribute(before, false));
+        before.as_ref().inspect(|before| self.index.index_attribute(before, false));
         let view = Arc::new(AttributeView {
             expire: (wanted.ttl_ms > 0).then(|| self.state.ticks.plus(wanted.ttl_ms)),
             attribute: Attribute { value, ..wanted },
@@ -39,7 +39,7 @@ impl Machine {
             update: self.state.wall,
         });
         self.index.attribute_bytes = other_bytes + view.bytes();
-        self.index.list_attribute(&view, true);
+        self.index.index_attribute(&view, true);
         self.state.attributes.insert(view.attribute.name.as_str().into(), view.clone());
         self.pending.attributes.push(AttributeChange { revision, attribute: view.clone(), deleted: false });
         Ok(Reply::Attribute(view))
@@ -61,7 +61,7 @@ impl Machine {
 
     fn delete_attribute(&mut self, name: &str) {
         if let Some(attribute) = self.state.attributes.remove(name) {
-            self.index.list_attribute(&attribute, false);
+            self.index.index_attribute(&attribute, false);
             self.index.attribute_bytes -= attribute.bytes();
             let revision = self.state.next_revision();
             self.pending.attributes.push(AttributeChange { revision, attribute, deleted: true });

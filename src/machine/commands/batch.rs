@@ -28,7 +28,7 @@ impl Machine {
             },
             Some(Change::Delete(_)) => {
                 self.batch(&op.name)?;
-                self.forget_batch(&op.name);
+                self.remove_batch(&op.name);
                 return Ok(Reply::Done);
             }
             None => {}
@@ -80,7 +80,7 @@ impl Machine {
         if self.state.batches.len() >= limits::MAX_BATCHES {
             let oldest =
                 self.index.catalog.ended_batches.first().map(|revision| self.index.catalog.names[revision].clone());
-            self.forget_batch(
+            self.remove_batch(
                 &oldest.ok_or(Reject::TooManyBatches { limit: limits::MAX_BATCHES as u64, unit: "batches" })?,
             );
         }
@@ -88,7 +88,7 @@ impl Machine {
             self.auto_create_queue(queue);
         }
         batch.revision = self.state.next_revision();
-        self.index.list_batch(&batch, true);
+        self.index.index_batch(&batch, true);
         self.state.batches.insert(batch.name.clone(), Arc::new(batch));
         Ok(())
     }

@@ -23,9 +23,9 @@ impl Machine {
             self.index.timers.remove(&(since.plus(before.failover_grace_ms), Timer::Failover));
             self.index.timers.insert((since.plus(after.failover_grace_ms), Timer::Failover));
         }
-        let show = self.state.cluster.show();
+        let settings = self.state.cluster.to_proto();
         self.state.next_revision();
-        Ok(Reply::Cluster(Arc::new(show)))
+        Ok(Reply::Cluster(Arc::new(settings)))
     }
 
     /// `version::check` has already rejected versions that this binary does not support.

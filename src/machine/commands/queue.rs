@@ -25,7 +25,7 @@ impl Machine {
             if queue.settings != settings {
                 return Err(Reject::QueueExists { queue: name.to_string() });
             }
-            self.touch(number);
+            self.reset_idle_timer(number);
             return Ok(self.reply_queue(number));
         }
         self.check_queue_count(0)?;
@@ -82,7 +82,7 @@ impl Machine {
         {
             self.reclaim_queue(number);
         }
-        self.touch(number);
+        self.reset_idle_timer(number);
 
         self.trim(number);
         self.offer(number);

@@ -57,12 +57,12 @@ impl Machine {
         let name = QueueName::parse(&op.name).map_err(|_| not_found())?;
         let route = self.state.routes.get(&name).ok_or_else(not_found)?;
         expect(route.revision, op.if_revision)?;
-        self.forget_route(&name);
+        self.remove_route(&name);
         Ok(Reply::Done)
     }
 
     /// Removes a route if it exists.
-    pub(crate) fn forget_route(&mut self, name: &QueueName) {
+    pub(crate) fn remove_route(&mut self, name: &QueueName) {
         let Some(route) = self.state.routes.remove(name) else { return };
         if let Some(pattern) = &route.stored.pattern {
             self.index.patterns.remove(name, pattern);

@@ -47,7 +47,7 @@ impl Machine {
                 }
             }
             Some(Change::Delete(_)) => {
-                self.forget_schedule(&name);
+                self.remove_schedule(&name);
                 return Ok(Reply::Done);
             }
             Some(Change::Pause(paused)) if self.state.schedules[&name].paused != *paused => {
@@ -114,7 +114,7 @@ impl Machine {
         if self.state.schedules.get(&name).is_some_and(|before| *before.stored == *stored) {
             return;
         }
-        let (before, now) = (self.forget_schedule(&name), self.state.wall);
+        let (before, now) = (self.remove_schedule(&name), self.state.wall);
         let revision = self.state.next_revision();
         let stored = Arc::new(Schedule { package: stored.package.as_ref().map(owned), ..stored.clone() });
         let schedule = match before.map(Arc::unwrap_or_clone) {
@@ -146,13 +146,13 @@ impl Machine {
             },
         };
         self.index.references.set_schedule(&name, &schedule, true);
-        self.index.list_schedule(&name, &schedule, true);
+        self.index.index_schedule(&name, &schedule, true);
         self.state.schedules.insert(name, Arc::new(schedule));
     }
 
-    pub(crate) fn forget_schedule(&mut self, name: &QueueName) -> Option<Arc<ScheduleView>> {
+    pub(crate) fn remove_schedule(&mut self, name: &QueueName) -> Option<Arc<ScheduleView>> {
         let schedule = self.state.schedules.remove(name)?;
-        self.index.list_schedule(name, &schedule, false);
+        self.index.index_schedule(name, &schedule, false);
         self.index.references.set_schedule(name, &schedule, false);
         self.state.next_revision();
         Some(schedule)
@@ -160,9 +160,9 @@ impl Machine {
 
     fn change_schedule(&mut self, name: &QueueName, change: impl FnOnce(&mut ScheduleView)) {
         let Some(schedule) = self.state.schedules.get_mut(name) else { return };
-        self.index.list_schedule(name, schedule, false);
+        self.index.index_schedule(name, schedule, false);
         change(Arc::make_mut(schedule));
-        self.index.list_schedule(name, schedule, true);
+        self.index.index_schedule(name, schedule, true);
     }
 
     /// Returns how many of the firings applied.

@@ -36,11 +36,11 @@ impl Machine {
         });
         let settled = settled.collect();
         // Once per command, not per completion.
-        while let Some(queue) = self.pending.ended_in.pop_first() {
+        while let Some(queue) = self.pending.completed_queues.pop_first() {
             self.trim(queue);
             self.pending.worked.insert(queue);
         }
-        while let Some(session) = self.pending.ended_by.pop_first() {
+        while let Some(session) = self.pending.completed_sessions.pop_first() {
             self.after_release(session);
         }
         Ok(Reply::Settled(settled))
@@ -86,12 +86,12 @@ impl Machine {
             self.note_resize(slot, before);
         }
         let number = self.state.next_finish;
-        self.end(slot, Phase::Completed, None, None);
+        self.finish_untrimmed(slot, Phase::Completed, None, None);
         if let Some(forwarding) = forwarding {
             self.forward(forwarding, number);
         }
-        self.pending.ended_in.insert(queue);
-        self.pending.ended_by.insert(session);
+        self.pending.completed_queues.insert(queue);
+        self.pending.completed_sessions.insert(session);
         Ok(())
     }
 

@@ -65,12 +65,12 @@ impl Machine {
     pub(crate) fn on_publish(&mut self, op: &Publish) -> Result<Reply> {
         // Reuse one package for all destinations, since there may be many.
         let mut package = op.package.clone().unwrap_or_default();
-        let mut copies = self.addresses(&package, op)?;
+        let mut copies = self.resolve_destinations(&package, op)?;
         self.last_fan_out = copies.len();
         let named = HashedId::from(package.id.as_str());
         if mutant::is(Mutant::PublishInPart) {
             copies.retain(|copy| {
-                copy.onto(&mut package);
+                copy.apply_to(&mut package);
                 let queue = self.index.queue(&copy.queue);
                 let new = WrittenPackage::of(&package, named.clone());
                 self.check_admission(Origin::Publish, queue, &new, &EMPTY_PLAN).is_ok()
@@ -80,7 +80,7 @@ impl Machine {
         let mut decisions = Vec::with_capacity(copies.len());
         let queues = self.index.queues(copies.iter().map(|copy| copy.queue.as_str()));
         for (copy, queue) in copies.iter().zip(queues) {
-            copy.onto(&mut package);
+            copy.apply_to(&mut package);
             let refused = |cause| Reject::NotPublished { queue: copy.queue.clone(), cause: Box::new(cause) };
             let new = WrittenPackage::of(&package, named.clone());
             let decision = self.check_admission(Origin::Publish, queue, &new, &plan).map_err(refused)?;
@@ -99,7 +99,7 @@ impl Machine {
         package = under(&op.subject, package);
         self.pending.fan_out = FanOut::new(&package.payload, copies.len());
         for (copy, decision) in copies.into_iter().zip(decisions) {
-            copy.onto(&mut package);
+            copy.apply_to(&mut package);
             let Submitted { duplicate, holder } =
                 self.commit(Origin::Publish, &WrittenPackage::of(&package, named.clone()), decision);
             published.push(Published { queue: copy.queue, duplicate, holder });

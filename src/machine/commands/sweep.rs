@@ -69,7 +69,7 @@ impl Machine {
             .map(|(referrer, name)| QueueName::parse(name).ok().filter(|_| referrer == Referrer::Route))
             .collect();
         let Some(routes) = routes.filter(|_| !self.is_swept(number)) else { return false };
-        routes.iter().for_each(|route| self.forget_route(route));
+        routes.iter().for_each(|route| self.remove_route(route));
         self.begin_sweep(number, SweepKind::Delete).is_ok()
     }
 
@@ -129,7 +129,7 @@ impl Machine {
             return;
         }
         if sweep.work == SweepKind::Delete {
-            self.forget_queue(sweep.queue);
+            self.remove_queue(sweep.queue);
         }
         self.pending.effects.push(Effect::SweepFinished { sweep: number, changed: sweep.changed });
     }

@@ -123,7 +123,7 @@ impl Machine {
         self.index.of_queue_mut(number).idle_timer = None;
         if !self.expire_queue(number) {
             // The queue is referenced or being swept, so restart the timeout.
-            self.touch(number);
+            self.reset_idle_timer(number);
         }
     }
 

@@ -237,8 +237,8 @@ impl Machine {
         for (name, (number, settings)) in &plan.queues {
             let before = number.map(|number| &self.state.queues.at(number).settings);
             if before != Some(settings) {
-                let before = before.map(Settings::show);
-                all.push(Difference::Queue { name: name.clone(), before, after: Some(settings.show()) });
+                let before = before.map(Settings::to_proto);
+                all.push(Difference::Queue { name: name.clone(), before, after: Some(settings.to_proto()) });
             }
         }
         for name in plan.routes.keys().chain(&plan.pruned_routes) {
@@ -264,7 +264,11 @@ impl Machine {
         }
         for number in &plan.pruned_queues {
             let queue = self.state.queues.at(*number);
-            all.push(Difference::Queue { name: queue.name.clone(), before: Some(queue.settings.show()), after: None });
+            all.push(Difference::Queue {
+                name: queue.name.clone(),
+                before: Some(queue.settings.to_proto()),
+                after: None,
+            });
         }
         all
     }
@@ -282,15 +286,15 @@ impl Machine {
             if self.state.queues.at(number).settings != settings {
                 self.set_settings(number, settings);
             } else {
-                self.touch(number);
+                self.reset_idle_timer(number);
             }
         }
         for name in plan.pruned_routes {
-            self.forget_route(&name);
+            self.remove_route(&name);
         }
         for (name, stored) in plan.routes.into_iter().filter(|_| !mutant::is(Mutant::ApplyInPart)) {
             if self.state.routes.get(&name).is_none_or(|route| route.stored != stored) {
-                self.forget_route(&name);
+                self.remove_route(&name);
                 self.insert_route(name, stored);
             }
         }
@@ -303,7 +307,7 @@ impl Machine {
             }
         }
         for name in plan.pruned_schedules {
-            self.forget_schedule(&name);
+            self.remove_schedule(&name);
         }
         for (name, stored) in plan.schedules {
             self.put_schedule(name, &stored);

@@ -214,7 +214,7 @@ impl Index {
 
     #[inline]
     pub fn of_queue_mut(&mut self, queue: QueueNo) -> &mut QueueIndex {
-        reach(&mut self.by_queue, queue as usize)
+        get_or_grow(&mut self.by_queue, queue as usize)
     }
 
     /// Indexes a package's id, kind and size, and links it for its current state.
@@ -415,7 +415,7 @@ impl Index {
 
 /// Returns an element, growing the list if needed.
 #[inline]
-fn reach<T: Default>(list: &mut Vec<T>, place: usize) -> &mut T {
+fn get_or_grow<T: Default>(list: &mut Vec<T>, place: usize) -> &mut T {
     #[cold]
     #[inline(never)]
     fn grow<T: Default>(list: &mut Vec<T>, len: usize) {

@@ -79,11 +79,11 @@ impl Index {
             self.update_served_kinds(state, queue);
         }
         for (name, schedule) in &state.schedules {
-            self.list_schedule(name, schedule, true);
+            self.index_schedule(name, schedule, true);
             self.references.set_schedule(name, schedule, true);
         }
-        state.batches.values().for_each(|batch| self.list_batch(batch, true));
-        state.attributes.values().for_each(|attribute| self.list_attribute(attribute, true));
+        state.batches.values().for_each(|batch| self.index_batch(batch, true));
+        state.attributes.values().for_each(|attribute| self.index_attribute(attribute, true));
     }
 
     /// Returns whether they have changed.
@@ -118,12 +118,12 @@ impl Index {
         }
     }
 
-    pub fn list_schedule(&mut self, name: &QueueName, schedule: &ScheduleView, present: bool) {
+    pub fn index_schedule(&mut self, name: &QueueName, schedule: &ScheduleView, present: bool) {
         mark(&mut self.catalog.due, (schedule.due, name.clone()), present && !schedule.paused);
         add(&mut self.catalog.schedule_bytes, schedule.bytes(), present);
     }
 
-    pub fn list_batch(&mut self, batch: &BatchView, present: bool) {
+    pub fn index_batch(&mut self, batch: &BatchView, present: bool) {
         let revision = batch.revision.0;
         self.references.set_batch(batch, present);
         toggle(&mut self.catalog.names, revision, batch.name.clone(), present);
@@ -134,7 +134,7 @@ impl Index {
         }
     }
 
-    pub fn list_attribute(&mut self, view: &AttributeView, present: bool) {
+    pub fn index_attribute(&mut self, view: &AttributeView, present: bool) {
         let Some(due) = view.expire else { return };
         toggle(&mut self.catalog.names, view.revision.0, view.attribute.name.as_str().into(), present);
         mark(&mut self.timers, (due, Timer::Attribute(view.revision.0)), present);

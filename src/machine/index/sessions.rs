@@ -6,7 +6,7 @@ use std::sync::Arc;
 use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{Ticks, mutant};
 
-use crate::index::{Index, Timer, reach, rearm};
+use crate::index::{Index, Timer, get_or_grow, rearm};
 use crate::model::change::Holder;
 use crate::model::package::Package;
 use crate::model::session::Session;
@@ -29,7 +29,7 @@ pub struct SessionIndex {
     names: Option<Arc<Holder>>,
     pub class: ClassNo,
     /// Its rank among the sessions with credit, if it has any.
-    pub place: Option<Place>,
+    pub rank: Option<Rank>,
     /// Whether `place` is in [`Class::without_suspect`].
     pub without_suspect: bool,
     /// It subscribes to a rate-limited queue. It gets no prefetch, which could later start all at once.
@@ -44,7 +44,7 @@ impl SessionIndex {
 
 /// Lowest share in use first (in 65536ths of its credit), then the longest unserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct Rank {
     pub share: u32,
     pub served: u64,
     pub session: SessionNo,
@@ -59,9 +59,9 @@ pub struct Class {
     pub key: ClassKey,
     pub sessions: u32,
     /// Sessions with credit that hold no suspect package, and so may take one.
-    pub without_suspect: BTreeSet<Place>,
+    pub without_suspect: BTreeSet<Rank>,
     /// Sessions with credit that hold a suspect package.
-    pub with_suspect: BTreeSet<Place>,
+    pub with_suspect: BTreeSet<Rank>,
 }
 
 impl Class {
@@ -69,13 +69,13 @@ impl Class {
         self.key.1.is_empty() || self.key.1.binary_search_by(|known| (**known).cmp(kind)).is_ok()
     }
 
-    fn places(&mut self, without_suspect: bool) -> &mut BTreeSet<Place> {
+    fn places(&mut self, without_suspect: bool) -> &mut BTreeSet<Rank> {
         if without_suspect { &mut self.without_suspect } else { &mut self.with_suspect }
     }
 
     /// The session that gets the next package, given whether that package is a `suspect`.
     #[inline(always)]
-    pub fn next(&self, suspect: bool) -> Option<&Place> {
+    pub fn next(&self, suspect: bool) -> Option<&Rank> {
         match (self.without_suspect.first(), self.with_suspect.first().filter(|_| !suspect)) {
             (Some(without_suspect), Some(with_suspect)) => Some(without_suspect.min(with_suspect)),
             (without_suspect, with_suspect) => without_suspect.or(with_suspect),
@@ -95,7 +95,7 @@ impl Index {
 
     #[inline]
     pub fn of_session_mut(&mut self, session: SessionNo) -> &mut SessionIndex {
-        reach(&mut self.by_session, session as usize)
+        get_or_grow(&mut self.by_session, session as usize)
     }
 
     /// The session's identity in change events.
@@ -167,14 +167,14 @@ impl Index {
         };
         self.classes[class as usize].sessions += 1;
         for queue in &session.queues {
-            let queue_index = reach(&mut self.by_queue, *queue as usize);
+            let queue_index = get_or_grow(&mut self.by_queue, *queue as usize);
             if let Err(place) = queue_index.classes.binary_search(&class) {
                 queue_index.classes.insert(place, class);
                 self.resubscribed.insert(*queue);
             }
             queue_index.sessions += 1;
         }
-        self.note_limits(number, session);
+        self.update_limited(number, session);
         let session_index = self.of_session_mut(number);
         session_index.class = class;
         session_index.names =
@@ -182,7 +182,7 @@ impl Index {
     }
 
     /// See [`SessionIndex::limited`].
-    pub fn note_limits(&mut self, number: SessionNo, session: &Session) {
+    pub fn update_limited(&mut self, number: SessionNo, session: &Session) {
         self.of_session_mut(number).limited = session.queues.iter().any(|queue| self.of_queue(*queue).limited);
     }
 
@@ -210,7 +210,7 @@ impl Index {
     fn withdraw(&mut self, number: SessionNo) {
         let session_index = self.of_session_mut(number);
         let (place, without_suspect, class) =
-            (session_index.place.take(), std::mem::take(&mut session_index.without_suspect), session_index.class);
+            (session_index.rank.take(), std::mem::take(&mut session_index.without_suspect), session_index.class);
         if let Some(place) = place {
             self.classes[class as usize].places(without_suspect).remove(&place);
         }
@@ -228,19 +228,19 @@ impl Index {
             && (used < session.max_in_flight || mutant::is(Mutant::CreditWithoutEnd))
             && !(session_index.limited && session_index.leases.len() >= session.max_running())
             && session_index.bytes < session.max_in_flight_bytes;
-        let place = has_credit.then(|| Place {
+        let place = has_credit.then(|| Rank {
             share: ((u64::from(used) << 16) / u64::from(session.max_in_flight)) as u32,
             served: session.served,
             session: number,
         });
         let without_suspect = has_credit && session_index.suspects == 0;
-        if session_index.place == place && session_index.without_suspect == without_suspect {
+        if session_index.rank == place && session_index.without_suspect == without_suspect {
             return;
         }
         let gained =
-            (has_credit && session_index.place.is_none()) || (without_suspect && !session_index.without_suspect);
+            (has_credit && session_index.rank.is_none()) || (without_suspect && !session_index.without_suspect);
         let class = &mut self.classes[session_index.class as usize];
-        if let Some(before) = std::mem::replace(&mut session_index.place, place) {
+        if let Some(before) = std::mem::replace(&mut session_index.rank, place) {
             class.places(session_index.without_suspect).remove(&before);
         }
         session_index.without_suspect = without_suspect;
@@ -263,7 +263,7 @@ impl Index {
                 (std::mem::take(&mut class.without_suspect), std::mem::take(&mut class.with_suspect));
             for place in without_suspect.iter().chain(with_suspect.iter()) {
                 let session_index = &mut self.by_session[place.session as usize];
-                session_index.place = None;
+                session_index.rank = None;
                 session_index.without_suspect = false;
             }
         }

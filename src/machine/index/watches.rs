@@ -22,7 +22,7 @@ pub struct Watches {
     /// Alerts by event, then by monitored queue. An empty name means any queue.
     rules: [BTreeMap<String, BTreeSet<QueueName>>; EVENTS],
     /// When each alert with a pending notification may fire again.
-    pub(crate) pauses: BTreeMap<u64, Ticks>,
+    pub(crate) cooldowns: BTreeMap<u64, Ticks>,
     /// When each age alert will cross its threshold.
     pub(crate) ages: BTreeMap<u64, Wall>,
 }
@@ -86,8 +86,8 @@ impl Index {
         let due = state.next_notification(alert).map(|_| alert.next).filter(|_| !mutant::is(Mutant::ForgetFiring));
         let number = alert.revision.0;
         let before = match due {
-            Some(due) => self.watches.pauses.insert(number, due),
-            None => self.watches.pauses.remove(&number),
+            Some(due) => self.watches.cooldowns.insert(number, due),
+            None => self.watches.cooldowns.remove(&number),
         };
         rearm(&mut self.timers, Timer::Alert(number), before, due);
     }
@@ -106,7 +106,7 @@ impl Index {
     }
 
     pub(crate) fn disarm(&mut self, number: u64) {
-        let (pause, age) = (self.watches.pauses.remove(&number), self.watches.ages.remove(&number));
+        let (pause, age) = (self.watches.cooldowns.remove(&number), self.watches.ages.remove(&number));
         rearm(&mut self.timers, Timer::Alert(number), pause, None);
         rearm(&mut self.alarms, Alarm::Age(number), age, None);
     }

@@ -39,7 +39,7 @@ impl Machine {
             id: package.body.id().to_string(),
             detail: failure.map_or_else(String::new, |failure| detail(&failure.message)),
         };
-        self.tally(Event::PackageDied, &kind, 1, occurrence);
+        self.record_event(Event::PackageDied, &kind, 1, occurrence);
     }
 
     /// Records a `WorkerLost` event. Unary workers are ignored, because they never close their sessions.
@@ -67,7 +67,7 @@ impl Machine {
     }
 
     /// Records `count` events. The queue is empty if a submit named none.
-    pub(crate) fn tally(&mut self, event: Event, kind: &str, count: u64, occurrence: EventDetail) {
+    pub(crate) fn record_event(&mut self, event: Event, kind: &str, count: u64, occurrence: EventDetail) {
         self.tally_for("", event, kind, count, occurrence.clone());
         if !occurrence.queue.is_empty() {
             let queue = occurrence.queue.clone();
@@ -92,12 +92,12 @@ impl Machine {
             self.index.of_queue_mut(number).watched = watched;
         }
         if watched {
-            self.pending.looks.insert(queue.to_string());
+            self.pending.queues_to_evaluate.insert(queue.to_string());
         }
     }
 
     /// Stores and indexes an alert.
-    pub(crate) fn watch_for(&mut self, name: &QueueName, alert: Alert) {
+    pub(crate) fn add_alert(&mut self, name: &QueueName, alert: Alert) {
         self.index.watches.insert(name, &alert);
         let queue = watched(&alert.stored).and_then(|queue| QueueName::parse(queue).ok());
         self.state.alerts.insert(name.clone(), Arc::new(alert));
@@ -105,11 +105,11 @@ impl Machine {
             self.rewatch(&queue);
         }
         // A node alarm may already be raised.
-        self.pending.alarmed.insert(name.clone());
+        self.pending.alerts_to_evaluate.insert(name.clone());
     }
 
     /// Removes an alert and its timers.
-    pub(crate) fn unwatch(&mut self, name: &QueueName) -> Option<Arc<Alert>> {
+    pub(crate) fn remove_alert(&mut self, name: &QueueName) -> Option<Arc<Alert>> {
         let alert = self.state.alerts.remove(name)?;
         self.index.watches.remove(name, &alert);
         self.index.disarm(alert.revision.0);
@@ -121,15 +121,15 @@ impl Machine {
 
     /// Handles the timer that ends an alert's pause between firings.
     pub(crate) fn pause_over(&mut self, number: u64) {
-        self.index.watches.pauses.remove(&number);
-        self.pending.alarmed.extend(self.index.watches.named(number).cloned());
+        self.index.watches.cooldowns.remove(&number);
+        self.pending.alerts_to_evaluate.extend(self.index.watches.named(number).cloned());
     }
 
     /// Handles the timer at which a queue's oldest package exceeds an alert's age threshold.
     pub(crate) fn age_due(&mut self, number: u64) {
         self.index.watches.ages.remove(&number);
         let alert = self.index.watches.named(number).and_then(|name| self.state.alerts.get(name));
-        self.pending.looks.extend(alert.and_then(|alert| watched(&alert.stored)).map(str::to_owned));
+        self.pending.queues_to_evaluate.extend(alert.and_then(|alert| watched(&alert.stored)).map(str::to_owned));
     }
 
     /// Records that a node alarm was raised or cleared, if any alert watches node alarms.
@@ -142,11 +142,11 @@ impl Machine {
         } else if self.state.node_alarms.len() < limits::MAX_NODE_ALARMS {
             self.state.node_alarms.insert(name.to_owned(), detail(what));
         }
-        self.pending.alarmed.extend(self.index.watches.of(Event::NodeAlarm, "").cloned());
+        self.pending.alerts_to_evaluate.extend(self.index.watches.of(Event::NodeAlarm, "").cloned());
     }
 
     /// Evaluates the log entry's events and fires the alerts that are due. Returns whether any fired.
-    pub(crate) fn alert(&mut self) -> bool {
+    pub(crate) fn fire_due_alerts(&mut self) -> bool {
         self.evaluate_thresholds();
         for ((event, queue, kind), (count, occurrence)) in std::mem::take(&mut self.pending.events) {
             let names: Vec<QueueName> = self.index.watches.of(event, &queue).cloned().collect();
@@ -160,12 +160,12 @@ impl Machine {
                     let alert = Arc::make_mut(alert);
                     alert.waiting = alert.waiting.saturating_add(count);
                     alert.latest = occurrence.clone();
-                    self.pending.alarmed.insert(name);
+                    self.pending.alerts_to_evaluate.insert(name);
                 }
             }
         }
         let mut fired = false;
-        for name in std::mem::take(&mut self.pending.alarmed) {
+        for name in std::mem::take(&mut self.pending.alerts_to_evaluate) {
             fired |= self.fire_if_due(&name);
             self.arm_alert(&name);
         }
@@ -178,7 +178,7 @@ impl Machine {
             self.state.node_alarms.clear();
         }
         self.evaluate_thresholds();
-        for name in std::mem::take(&mut self.pending.alarmed) {
+        for name in std::mem::take(&mut self.pending.alerts_to_evaluate) {
             self.arm_alert(&name);
         }
     }
@@ -190,7 +190,7 @@ impl Machine {
     }
 
     fn evaluate_thresholds(&mut self) {
-        let mut queues = std::mem::take(&mut self.pending.looks);
+        let mut queues = std::mem::take(&mut self.pending.queues_to_evaluate);
         for number in std::mem::take(&mut self.index.touched) {
             self.index.of_queue_mut(number).touched = false;
             queues.extend(self.state.queues.get(number).map(|queue| queue.name.to_string()));
@@ -212,7 +212,7 @@ impl Machine {
             if let Some(alert) = self.state.alerts.get_mut(name) {
                 Arc::make_mut(alert).raised = raised;
             }
-            self.pending.alarmed.insert(name.clone());
+            self.pending.alerts_to_evaluate.insert(name.clone());
         }
         if let Some(alert) = self.state.alerts.get(name) {
             self.index.arm_age(&self.state, alert);

@@ -32,13 +32,19 @@ impl Machine {
     /// Like [`Machine::finish`], and records where the package was copied to and how its last lease ended.
     pub(crate) fn finish_as(&mut self, slot: Slot, phase: Phase, moved_to: Option<Arc<str>>, end: Option<LeaseEnd>) {
         let queue = self.state.packages.at(slot).queue;
-        self.end(slot, phase, moved_to, end);
+        self.finish_untrimmed(slot, phase, moved_to, end);
         self.trim(queue);
     }
 
     /// Like [`Machine::finish_as`], but does not enforce retention. The caller trims the queue or removes the package.
     #[inline(always)]
-    pub(crate) fn end(&mut self, slot: Slot, phase: Phase, moved_to: Option<Arc<str>>, end: Option<LeaseEnd>) {
+    pub(crate) fn finish_untrimmed(
+        &mut self,
+        slot: Slot,
+        phase: Phase,
+        moved_to: Option<Arc<str>>,
+        end: Option<LeaseEnd>,
+    ) {
         let (ticks, wall) = (self.state.ticks, self.state.wall);
         let finish_seq = self.state.next_finish;
         self.state.next_finish += 1;
@@ -48,7 +54,7 @@ impl Machine {
         let is_related = is_related && !package.phase.is_finished();
         let worker = self.state.sessions.get(package.session).map(|session| &session.worker);
         let extra = match &package.extra {
-            None => shared_extra(&mut self.pending.ending, wall, worker),
+            None => shared_extra(&mut self.pending.shared_extra, wall, worker),
             Some(own) => {
                 let worker = worker.or(own.worker.as_ref()).cloned();
                 Extra { finish: wall, worker, turn: 0, ..Extra::clone(own) }.into()

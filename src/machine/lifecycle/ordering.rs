@@ -48,12 +48,8 @@ impl Machine {
             Some(reject) => Err(reject),
             None => self.admit(origin, queue, new),
         };
-        if let Err(
-            reject @ (Reject::QueueFull { .. }
-            | Reject::MemoryBudget { .. }
-            | Reject::DedupBudget { .. }
-            | Reject::TooManyKinds { .. }),
-        ) = &result
+        if let Err(reject @ (Reject::QueueFull { .. } | Reject::MemoryBudget { .. } | Reject::DedupBudget { .. })) =
+            &result
             && self.state.has(version::LIFE_CYCLE)
         {
             let links = keys(new).chain([(new.queue, Link::Id(new.named.id.clone()))]);

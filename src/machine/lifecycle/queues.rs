@@ -61,13 +61,13 @@ impl Machine {
     }
 
     /// Restarts the queue's idle timeout.
-    pub(crate) fn touch(&mut self, number: QueueNo) {
+    pub(crate) fn reset_idle_timer(&mut self, number: QueueNo) {
         self.state.queues.at_mut(number).idle_since = self.state.ticks;
         self.index.arm_queue(&self.state, number);
     }
 
     /// Removes an empty queue and the subscriptions to it.
-    pub(crate) fn forget_queue(&mut self, number: QueueNo) {
+    pub(crate) fn remove_queue(&mut self, number: QueueNo) {
         let name = self.state.queues.at(number).name.clone();
         let sessions = self.state.sessions.iter();
         let subscribers = sessions.filter(|(_, session)| session.queues.binary_search(&number).is_ok());

@@ -104,7 +104,7 @@ impl Machine {
     /// is not trimmed, so no other package is evicted.
     pub(crate) fn end_and_remove(&mut self, slot: Slot, keep_tombstone: bool) {
         if !self.state.packages.at(slot).phase.is_finished() {
-            self.end(slot, Phase::Cancelled, None, None);
+            self.finish_untrimmed(slot, Phase::Cancelled, None, None);
         }
         self.remove(slot, keep_tombstone);
     }

@@ -20,7 +20,7 @@ impl Machine {
     /// The queues that a publish would reach: routed ones in order of route name, then those that it names.
     pub fn destinations(&self, op: &Publish) -> Result<Vec<String>> {
         let package = op.package.clone().unwrap_or_default();
-        Ok(self.addresses(&package, op)?.into_iter().map(|copy| copy.queue).collect())
+        Ok(self.resolve_destinations(&package, op)?.into_iter().map(|copy| copy.queue).collect())
     }
 
     /// The copy for each destination queue, which the API validates against that queue's schema.
@@ -28,14 +28,14 @@ impl Machine {
         let package = op.package.clone().unwrap_or_default();
         let copy = |destination: Destination| {
             let mut copy = package.clone();
-            destination.onto(&mut copy);
+            destination.apply_to(&mut copy);
             copy
         };
-        Ok(self.addresses(&package, op)?.into_iter().map(copy).collect())
+        Ok(self.resolve_destinations(&package, op)?.into_iter().map(copy).collect())
     }
 
     /// Resolves the destinations of a publish, with each queue at most once.
-    pub(crate) fn addresses(&self, package: &NewPackage, op: &Publish) -> Result<Vec<Destination>> {
+    pub(crate) fn resolve_destinations(&self, package: &NewPackage, op: &Publish) -> Result<Vec<Destination>> {
         pattern::check_subject(&op.subject)
             .map_err(|problem| Reject::BadField { field: "subject".to_owned(), problem })?;
         let routes = self.routes_of(&self.index.patterns.matching(&op.subject));
@@ -139,7 +139,7 @@ impl Destination {
         Self { queue: queue.to_owned(), priority: sets.0.or(package.priority), expiry }
     }
 
-    pub(crate) fn onto(&self, package: &mut NewPackage) {
+    pub(crate) fn apply_to(&self, package: &mut NewPackage) {
         package.queue.clone_from(&self.queue);
         (package.priority, package.expiry) = (self.priority, self.expiry);
     }

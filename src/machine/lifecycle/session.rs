@@ -165,7 +165,7 @@ impl Machine {
         self.index.leave_class(number, session);
         for queue in &session.queues {
             if self.index.of_queue(*queue).sessions == 0 {
-                self.touch(*queue);
+                self.reset_idle_timer(*queue);
             }
         }
     }

@@ -14,7 +14,7 @@ impl Machine {
     /// The content hash of the package with this id, or of its latest tombstone.
     #[inline(always)]
     pub(crate) fn content_hash_of(&self, queue: QueueNo, named: &HashedId) -> Option<u64> {
-        if self.index.of_queue(queue).ids.may_have(named.hash) { self.find_content_hash(queue, named) } else { None }
+        if self.index.of_queue(queue).ids.may_contain(named.hash) { self.find_content_hash(queue, named) } else { None }
     }
 
     fn find_content_hash(&self, queue: QueueNo, named: &HashedId) -> Option<u64> {

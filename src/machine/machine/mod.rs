@@ -52,20 +52,20 @@ pub(crate) struct Pending {
     /// Queues that lost their last unfinished package, and so may have ended.
     pub emptied: Vec<QueueNo>,
     /// The queues and sessions whose packages the current command completed.
-    pub ended_in: BTreeSet<QueueNo>,
-    pub ended_by: BTreeSet<SessionNo>,
-    /// Like `ended_in`, for the whole log entry.
+    pub completed_queues: BTreeSet<QueueNo>,
+    pub completed_sessions: BTreeSet<SessionNo>,
+    /// Like `completed_queues`, for the whole log entry.
     pub worked: BTreeSet<QueueNo>,
     /// The `Extra` of the last package that finished without one of its own, kept for sharing.
-    pub ending: Option<triomphe::Arc<Extra>>,
+    pub shared_extra: Option<triomphe::Arc<Extra>>,
     /// The number of packages that the current command changed.
     pub work: usize,
     /// Events that alerts monitor.
     pub events: Tallies,
     /// The names of watched queues that were created or deleted, or reached an age threshold.
-    pub looks: BTreeSet<String>,
+    pub queues_to_evaluate: BTreeSet<String>,
     /// Alerts that may have a pending notification.
-    pub alarmed: BTreeSet<QueueName>,
+    pub alerts_to_evaluate: BTreeSet<QueueName>,
     /// The package whose children are being added.
     pub parent: Option<Slot>,
     /// While a debounced package is replaced, its reply is put off until the end of the command.

@@ -85,7 +85,7 @@ impl Default for Settings {
     }
 }
 
-/// The list of fields that `merged` and `show` share.
+/// The list of fields that `merged` and `to_proto` share.
 macro_rules! fields {
     ($apply:ident) => {
         $apply!(
@@ -156,7 +156,7 @@ impl Settings {
 
     /// Every field set. The last four are set only if they differ from their defaults, so that older members agree on
     /// the hash.
-    pub fn show(&self) -> internal::QueueSettings {
+    pub fn to_proto(&self) -> internal::QueueSettings {
         macro_rules! give {
             ($($field:ident),*) => {
                 internal::QueueSettings {
@@ -296,7 +296,7 @@ impl Cluster {
     }
 
     /// Every field set.
-    pub fn show(&self) -> internal::ClusterSettings {
+    pub fn to_proto(&self) -> internal::ClusterSettings {
         internal::ClusterSettings {
             session_grace_ms: Some(self.session_grace_ms),
             failover_grace_ms: Some(self.failover_grace_ms),

@@ -149,7 +149,7 @@ impl Machine {
                 && held.bytes == rebuilt.bytes
                 && held.suspects == rebuilt.suspects
                 && held.running == rebuilt.running
-                && held.place == rebuilt.place
+                && held.rank == rebuilt.rank
                 && held.limited == rebuilt.limited
                 && held.without_suspect == rebuilt.without_suspect;
             same(&format!("leases of session {}", session.id), equal);

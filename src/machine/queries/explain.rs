@@ -276,7 +276,7 @@ impl Machine {
             &mut counts.between_calls
         } else if session.silent {
             &mut counts.silent
-        } else if session_index.place.is_none() {
+        } else if session_index.rank.is_none() {
             &mut counts.full
         } else if suspect && !session_index.without_suspect {
             &mut counts.busy_with_suspect

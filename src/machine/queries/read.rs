@@ -159,7 +159,7 @@ impl Machine {
         let oldest = self.index.ready_since(&self.state, queue.name.as_str());
         QueueView {
             name: queue.name.clone(),
-            settings: queue.settings.show(),
+            settings: queue.settings.to_proto(),
             paused: queue.paused,
             sealed: queue.sealed,
             ended: queue.sealed && queue_index.live() == 0,
@@ -323,7 +323,7 @@ impl Machine {
     }
 
     pub fn cluster_settings(&self) -> ClusterSettings {
-        self.state.cluster.show()
+        self.state.cluster.to_proto()
     }
 
     pub fn revision(&self) -> Revision {

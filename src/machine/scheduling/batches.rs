@@ -29,18 +29,18 @@ impl Machine {
         self.state.batches.get(name).cloned().ok_or_else(|| Reject::BatchNotFound { batch: name.to_owned() })
     }
 
-    pub(crate) fn forget_batch(&mut self, name: &str) {
+    pub(crate) fn remove_batch(&mut self, name: &str) {
         if let Some(batch) = self.state.batches.remove(name) {
-            self.index.list_batch(&batch, false);
+            self.index.index_batch(&batch, false);
             self.state.next_revision();
         }
     }
 
     pub(crate) fn change_batch(&mut self, name: &str, change: impl FnOnce(&mut BatchView)) {
         let Some(batch) = self.state.batches.get_mut(name) else { return };
-        self.index.list_batch(batch, false);
+        self.index.index_batch(batch, false);
         change(Arc::make_mut(batch));
-        self.index.list_batch(batch, true);
+        self.index.index_batch(batch, true);
     }
 
     /// The open or sealed batch that counts this package.
@@ -124,7 +124,7 @@ impl Machine {
         self.pending.work += 1;
         match self.state.batches[&name].is_active() {
             true => self.end_batch(&name, BatchStatus::Expired, String::new()),
-            false => self.forget_batch(&name),
+            false => self.remove_batch(&name),
         }
     }
 

@@ -76,7 +76,7 @@ impl Machine {
         if before.is_rate_limited() != queue.settings.is_rate_limited() {
             for (session, stored) in self.state.sessions.iter().filter(|(_, session)| session.queues.contains(&number))
             {
-                self.index.note_limits(session, stored);
+                self.index.update_limited(session, stored);
                 self.index.refresh(self.state.leader_index, session, stored);
             }
         }
@@ -96,7 +96,7 @@ impl Machine {
             {
                 let mixed =
                     self.index.of_queue(number).groups.iter().filter(|(_, group)| group.may_have_several_kinds());
-                for key in mixed.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+                for key in mixed.map(|(key, _)| key.clone()).collect::<BTreeSet<_>>() {
                     self.update_group(number, &key);
                 }
             }

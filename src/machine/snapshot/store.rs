@@ -27,7 +27,7 @@ pub(crate) fn globals(state: &State) -> SnapshotGlobals {
         version: state.version,
         index: state.index,
         term: state.term,
-        cluster: Some(state.cluster.show()),
+        cluster: Some(state.cluster.to_proto()),
         ticks: state.ticks.0,
         wall: state.wall.0,
         revision: state.revision.0,
@@ -53,7 +53,7 @@ pub(crate) fn globals(state: &State) -> SnapshotGlobals {
 pub(crate) fn store_queue(queue: &Queue) -> SnapshotQueue {
     SnapshotQueue {
         name: queue.name.to_string(),
-        settings: Some(queue.settings.show()),
+        settings: Some(queue.settings.to_proto()),
         paused: queue.paused,
         sealed: queue.sealed,
         deleting: queue.deleting,

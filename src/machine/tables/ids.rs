@@ -27,7 +27,7 @@ pub enum IdTarget {
 }
 
 /// A handle to a card: the cell that stores an id's [`IdTarget`]. It allows updates without a lookup.
-pub type CardNo = u32;
+pub type IdHandle = u32;
 
 /// The short hash in the high half, and the card number in the low half.
 type Entry = u64;
@@ -122,14 +122,14 @@ impl Ids {
 
     /// The bucket and card of each entry with this short hash.
     #[inline(always)]
-    fn candidates(&self, short: u32) -> impl Iterator<Item = (usize, CardNo)> {
+    fn candidates(&self, short: u32) -> impl Iterator<Item = (usize, IdHandle)> {
         let candidates = self.table(short).probe(short).filter(move |(_, entry)| short_of(*entry) == short);
-        candidates.map(|(bucket, entry)| (bucket, entry as CardNo))
+        candidates.map(|(bucket, entry)| (bucket, entry as IdHandle))
     }
 
     /// Can return false positives, but no false negatives.
     #[inline(always)]
-    pub fn may_have(&self, hash: u128) -> bool {
+    pub fn may_contain(&self, hash: u128) -> bool {
         self.candidates(self.short(hash)).next().is_some()
     }
 
@@ -140,7 +140,7 @@ impl Ids {
         fetch_bytes(table.buckets.as_ptr().wrapping_add(table.home(short)).cast(), size_of::<[Entry; 6]>());
     }
 
-    pub fn insert(&mut self, hash: u128, target: IdTarget) -> CardNo {
+    pub fn insert(&mut self, hash: u128, target: IdTarget) -> IdHandle {
         if self.migration.is_none() {
             self.migration = self.start_migration();
         }
@@ -200,13 +200,13 @@ impl Ids {
     }
 
     /// The card must be in use.
-    pub fn read(&self, card: CardNo) -> IdTarget {
+    pub fn read(&self, card: IdHandle) -> IdTarget {
         self.cards.read(card)
     }
 
     /// Points an id at a new target.
     #[inline]
-    pub fn replace(&mut self, card: CardNo, by: IdTarget) {
+    pub fn replace(&mut self, card: IdHandle, by: IdTarget) {
         self.cards.write(card, by);
     }
 
@@ -224,12 +224,12 @@ struct Cards {
     allocated: u32,
     /// The length of the free list, which starts at `last_free`.
     free: u32,
-    last_free: CardNo,
+    last_free: IdHandle,
 }
 
 impl Cards {
     #[inline]
-    fn take(&mut self, target: IdTarget) -> CardNo {
+    fn take(&mut self, target: IdTarget) -> IdHandle {
         let card = if self.free == 0 {
             self.allocated += 1;
             self.allocated - 1
@@ -242,18 +242,18 @@ impl Cards {
         card
     }
 
-    fn release(&mut self, card: CardNo) {
+    fn release(&mut self, card: IdHandle) {
         self.cells.set(card, std::mem::replace(&mut self.last_free, card));
         self.free += 1;
     }
 
-    fn read(&self, card: CardNo) -> IdTarget {
+    fn read(&self, card: IdHandle) -> IdTarget {
         let cell = self.cells.at(card);
         if cell & 1 == 0 { IdTarget::Package(cell >> 1) } else { IdTarget::Tombstone(cell >> 1) }
     }
 
     #[inline]
-    fn write(&mut self, card: CardNo, target: IdTarget) {
+    fn write(&mut self, card: IdHandle, target: IdTarget) {
         let cell = match target {
             IdTarget::Package(slot) => slot << 1,
             IdTarget::Tombstone(position) => position << 1 | 1,
@@ -387,7 +387,7 @@ impl Table {
     }
 }
 
-fn pack(short: u32, card: CardNo) -> Entry {
+fn pack(short: u32, card: IdHandle) -> Entry {
     Entry::from(short) << 32 | Entry::from(card)
 }
 
@@ -446,7 +446,7 @@ mod tests {
         };
         // Without a salt, all these hashes collide.
         for salt in [SOME_SALT, [0; 2]] {
-            let (mut ids, mut model) = (Ids { salt, ..Ids::default() }, BTreeMap::<(u128, u32), CardNo>::new());
+            let (mut ids, mut model) = (Ids { salt, ..Ids::default() }, BTreeMap::<(u128, u32), IdHandle>::new());
             let mut most = 0;
             for step in 0..5_000u32 {
                 let hash = u128::from(roll(300));
