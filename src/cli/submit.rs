@@ -118,12 +118,12 @@ impl Submit {
         packages::answer(package, self.output)
     }
 
-    /// One package a line. What was refused does not stop the rest.
+    /// Submits one package per line. A retryable failure also fails the later lines of its group or unique key.
     async fn lines(&self, client: &Client) -> anyhow::Result<Exit> {
         let mut lines = read_lines(self.payload.file.as_deref(), self.raw)?;
         let mut waiting = VecDeque::new();
         let bar = output::bar(None, "submitted");
-        let submitter = client.submitter().build();
+        let submitter = client.submitter().stop_failed_groups().build();
         let mut more = true;
         let mut open = FuturesOrdered::new();
         let mut tally = Tally { format: self.output.output, ..Tally::default() };

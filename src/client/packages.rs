@@ -16,7 +16,11 @@ use super::backoff::Backoff;
 use super::call::Repeat;
 use super::error::{malformed, reason};
 use super::security::Channel;
+use super::submitter::order::{self, Keys, Stopped};
 use super::{Client, Error, Explanation, HistoryPage, HistoryQuery, NewPackage, Package, State, ids};
+
+/// See [`retry_margin`].
+const RETRY_MARGIN: Duration = Duration::from_millis(500);
 
 /// Confirms that a quorum has stored a package on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,6 +105,9 @@ impl Client {
     /// Submits packages independently and returns one result for each, in order. Large batches are split into several
     /// requests. For sustained throughput, use a [`Submitter`](super::Submitter).
     ///
+    /// If a package fails for a retryable reason, such as a full queue, later ones fail too if they share its queue and
+    /// its group or unique key, or name it in `after`. Repeating the call with the same ids therefore keeps their order.
+    ///
     /// # Examples
     ///
     /// ```no_run
@@ -116,9 +123,18 @@ impl Client {
         self.mint_missing(&mut packages);
         let mut results = Vec::with_capacity(packages.len());
         let mut rest = packages.as_slice();
+        let mut stopped = Stopped::default();
         while !rest.is_empty() {
             let (call, later) = rest.split_at(fits_one_call(rest));
-            results.extend(self.submit_call(call).await);
+            for (package, result) in call.iter().zip(self.submit_call(call, &mut stopped).await) {
+                if let Err(error) = &result
+                    && !later.is_empty()
+                    && order::is_retryable(error)
+                {
+                    stopped.stop(&Keys::of(package), error);
+                }
+                results.push(result);
+            }
             rest = later;
         }
         results
@@ -141,7 +157,8 @@ impl Client {
         let mut backoff = Backoff::new(self.nodes.env().random.clone());
         let mut unknown = false;
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
+            let started = Instant::now();
+            let left = deadline.saturating_duration_since(started);
             let request = SubmitRequest { packages: packages.clone(), atomic: true };
             let response = self.with_timeout(left).call_submit(request).await;
             let error = match response.and_then(|response| all(response, packages.len())) {
@@ -150,7 +167,9 @@ impl Client {
             };
             unknown = error.is_unknown();
             let pause = backoff.pause(error.retry_after());
-            if !error.is_transient() || Instant::now() + pause >= deadline {
+            if !error.is_transient()
+                || Instant::now() + pause + retry_margin(self.timeout, started.elapsed()) >= deadline
+            {
                 return Err(error);
             }
             sleep(pause).await;
@@ -363,14 +382,19 @@ impl Client {
         self.call(Repeat::Safe, request).await
     }
 
-    /// One call; packages that were refused for the moment are sent again until the deadline.
-    async fn submit_call(&self, packages: &[NewPackage]) -> Vec<Result<Submitted, Error>> {
+    /// Submits the packages that are not stopped in one request, and retries transient errors until the deadline.
+    async fn submit_call(&self, packages: &[NewPackage], stopped: &mut Stopped) -> Vec<Result<Submitted, Error>> {
         let deadline = Instant::now() + self.timeout;
         let mut backoff = Backoff::new(self.nodes.env().random.clone());
         let mut results: Vec<Option<Result<Submitted, Error>>> = vec![None; packages.len()];
         let mut open: Vec<usize> = (0..packages.len()).collect();
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now());
+        if !stopped.is_empty() {
+            results = packages.iter().map(|package| stopped.check(&Keys::of(package)).err().map(Err)).collect();
+            open.retain(|&at| results[at].is_none());
+        }
+        while !open.is_empty() {
+            let started = Instant::now();
+            let left = deadline.saturating_duration_since(started);
             let request =
                 SubmitRequest { packages: open.iter().map(|&at| packages[at].clone()).collect(), atomic: false };
             match self.with_timeout(left).call_submit(request).await {
@@ -388,13 +412,18 @@ impl Client {
             }
             open.retain(|&at| matches!(&results[at], Some(Err(error)) if error.is_transient()));
             let pause = backoff.pause(None);
-            if open.is_empty() || Instant::now() + pause >= deadline {
+            if open.is_empty() || Instant::now() + pause + retry_margin(self.timeout, started.elapsed()) >= deadline {
                 break;
             }
             sleep(pause).await;
         }
         results.into_iter().map(|result| result.unwrap_or_else(|| Err(malformed("the result is missing")))).collect()
     }
+}
+
+/// The least time that a retry needs. A later one could time out, and so turn a refusal into an unknown outcome.
+pub(super) fn retry_margin(timeout: Duration, round_trip: Duration) -> Duration {
+    RETRY_MARGIN.min(timeout / 4).max(2 * round_trip).min(timeout / 2)
 }
 
 /// The results of an atomic submit.

@@ -1,16 +1,16 @@
-//! Many submits in a pipeline over one stream.
+//! Pipelined submits over one stream.
 //!
-//! A task owns the stream and what is not confirmed. It puts whatever waits into one request,
-//! without lingering. After a break it connects again and sends the unconfirmed once more with
-//! the same ids, so that a package is made once. Order is kept while nothing breaks; what is sent
-//! again may fall behind.
+//! A task owns the stream and the unconfirmed packages. It batches whatever is waiting into one request, without
+//! lingering. When the stream breaks, it reconnects and resends the unconfirmed packages with the same ids, so each is
+//! created once. [`backlog`] keeps related packages in order across these retries.
 
+mod backlog;
 mod inbox;
+pub(crate) mod order;
 mod silence;
 mod waiting;
 mod wire;
 
-use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -19,8 +19,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use backlog::Backlog;
 use futures::{FutureExt, StreamExt};
-use inbox::{Inbox, Outlet};
+use inbox::Inbox;
+use order::Keys;
 use silence::{Silence, Verdict};
 use tokio::sync::{SemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -32,7 +34,7 @@ use wharf_base::types::limits;
 use wire::Kept;
 
 use super::backoff::Backoff;
-use super::call::{FOREVER, fits_a_message};
+use super::call::FOREVER;
 use super::error::malformed;
 use super::nodes::Node;
 use super::{Client, Error, NewPackage, Submitted, Taken, stream};
@@ -48,6 +50,7 @@ pub struct SubmitterBuilder {
     window: usize,
     timeout: Duration,
     batch: usize,
+    stop_failed_groups: bool,
     on_retry: Option<Observer>,
     on_answers: Option<Box<dyn Fn() + Send>>,
 }
@@ -59,7 +62,7 @@ impl SubmitterBuilder {
     pub(super) fn new(client: Client) -> Self {
         let timeout = client.timeout;
         let (window, batch) = (limits::CLIENT_SUBMIT_WINDOW, limits::MAX_PACKAGES_A_SUBMIT);
-        Self { client, window, timeout, batch, on_retry: None, on_answers: None }
+        Self { client, window, timeout, batch, stop_failed_groups: false, on_retry: None, on_answers: None }
     }
 
     /// How many packages may be unconfirmed; past that, submits wait. 4096 by default.
@@ -68,7 +71,7 @@ impl SubmitterBuilder {
         self
     }
 
-    /// A package that is not confirmed by then is answered as unknown. The client's by default.
+    /// How long to retry each package. It then fails with its last refusal, if any. Default: the client's timeout.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout.min(FOREVER);
         self
@@ -77,6 +80,13 @@ impl SubmitterBuilder {
     /// At most so many packages in one message; 1000 by default. Fewer cost more messages.
     pub fn batch(mut self, packages: usize) -> Self {
         self.batch = packages.clamp(1, limits::MAX_PACKAGES_A_SUBMIT);
+        self
+    }
+
+    /// After a package fails for a retryable reason, also fails future submits that must follow it (see [`Submitter`]).
+    /// Use this for an import that is repeated as a whole. The submitter then remembers every such failure. Default: off.
+    pub fn stop_failed_groups(mut self) -> Self {
+        self.stop_failed_groups = true;
         self
     }
 
@@ -107,14 +117,8 @@ impl SubmitterBuilder {
         let pipeline = Pipeline {
             backoff: Backoff::new(self.client.nodes.env().random.clone()),
             client: self.client,
-            timeout: self.timeout,
-            inbox: outlet,
-            arrived: VecDeque::new(),
-            unsent: VecDeque::new(),
-            sent: BTreeMap::new(),
-            seq: 0,
+            backlog: Backlog::new(outlet, self.timeout, self.stop_failed_groups),
             hold_until: None,
-            expire_at: None,
             silence: Silence::new(Instant::now()),
             batch: self.batch,
             on_retry: self.on_retry,
@@ -125,6 +129,10 @@ impl SubmitterBuilder {
 }
 
 /// A pipeline of submits. Dropping it gives up what is not confirmed; see [`Submitter::close`].
+///
+/// A package never overtakes an earlier one that has the same queue and group or unique key, or that it names in
+/// `after`. If the earlier one fails for a retryable reason, such as a queue that stays full, the packages already
+/// submitted behind it fail too. An invalid package does not stop its group.
 pub struct Submitter {
     client: Client,
     window_size: usize,
@@ -194,7 +202,8 @@ impl Room<'_> {
     /// The package is lent: it is large.
     fn hand_in(self, package: &mut NewPackage, answer: Answer) {
         let Submitter { client, inbox, .. } = self.submitter;
-        inbox.put(Arrived { package: Kept::new(package, client.nodes.env()), answer });
+        let keys = Keys::of(package);
+        inbox.put(Arrived { package: Kept::new(package, client.nodes.env()), keys, answer });
         // The submitter's task gives the room back.
         self.room.forget();
     }
@@ -218,19 +227,9 @@ fn closed() -> Error {
 /// The task.
 struct Pipeline {
     client: Client,
-    timeout: Duration,
-    inbox: Outlet<Arrived>,
-    /// Empty, but for a moment.
-    arrived: VecDeque<Arrived>,
-    /// To be sent, in order. Bounded by the window, like `sent`.
-    unsent: VecDeque<Waiting>,
-    /// By the number of their request, with its time.
-    sent: BTreeMap<u64, (Instant, VecDeque<Waiting>)>,
-    seq: u64,
-    /// Refused for the moment: nothing is sent before this.
+    backlog: Backlog,
+    /// After a refusal, nothing is sent before this time.
     hold_until: Option<Instant>,
-    /// No deadline that somebody waits for is before this. None: nobody waits.
-    expire_at: Option<Instant>,
     backoff: Backoff,
     silence: Silence,
     /// Packages in one message, at most.
@@ -249,31 +248,18 @@ impl Pipeline {
     /// Until it is aborted.
     async fn run(mut self) {
         loop {
-            if self.unsent.is_empty() {
-                self.inbox.wait(&mut self.arrived).await;
-                self.take();
+            if self.backlog.unsent.is_empty() {
+                self.backlog.receive().await;
             }
             let error = match self.open().await {
                 Ok(open) => self.pump(open).await,
                 Err(error) => Some(error),
             };
-            self.requeue();
+            self.hold_until = None;
             if let Some(error) = error {
                 self.pause(error).await;
             }
         }
-    }
-
-    /// What arrived is to be sent. The clock is read once for all of it: whatever this task waits for, it takes what comes.
-    fn take(&mut self) {
-        let deadline = Instant::now() + self.timeout;
-        // Who waits already has none that is later.
-        self.expire_at = self.expire_at.or(Some(deadline));
-        let arrived = self.arrived.drain(..);
-        self.unsent.extend(arrived.map(|Arrived { package, answer }| {
-            let answer = Some(answer);
-            Waiting { package, answer, deadline, unknown: false }
-        }));
     }
 
     /// Waits for `work`, and takes what arrives meanwhile.
@@ -283,7 +269,7 @@ impl Pipeline {
             tokio::select! {
                 biased;
                 done = &mut work => return done,
-                () = self.inbox.wait(&mut self.arrived) => self.take(),
+                () = self.backlog.receive() => {}
             }
         }
     }
@@ -321,14 +307,15 @@ impl Pipeline {
         loop {
             // A follower serves, but each package makes a hop: what is under way ends here.
             let moving = self.client.nodes.better_than(&open.node);
-            if moving && self.sent.is_empty() {
+            if moving && self.backlog.sent.is_empty() {
                 return None;
             }
             if !moving {
                 self.fill(&open.requests);
             }
-            let wake = [self.hold_until, self.expire_at].into_iter().flatten().fold(self.silence.due(), Instant::min);
-            let may_send = !self.unsent.is_empty() && self.hold_until.is_none() && !moving;
+            let wake =
+                [self.hold_until, self.backlog.expire_at].into_iter().flatten().fold(self.silence.due(), Instant::min);
+            let may_send = !self.backlog.unsent.is_empty() && self.hold_until.is_none() && !moving;
             tokio::select! {
                 // In this order, so that a simulation repeats.
                 biased;
@@ -336,14 +323,14 @@ impl Pipeline {
                     if let Err(error) = self.hear(&open.node, message, &mut open.responses) {
                         return Some(error);
                     }
+                    self.backlog.release();
                 }
                 room = open.requests.reserve(), if may_send => match room {
                     Ok(room) => if let Some(request) = self.next_request(Instant::now()) { room.send(request) },
                     Err(_) => return Some(Error::unreachable("the stream broke")),
                 },
-                () = self.inbox.wait(&mut self.arrived) => {
-                    self.take();
-                    if self.sent.is_empty() {
+                () = self.backlog.receive() => {
+                    if self.backlog.sent.is_empty() {
                         self.silence.begin(Instant::now());
                     }
                 }
@@ -351,13 +338,13 @@ impl Pipeline {
                     let now = Instant::now();
                     if self.hold_until.is_some_and(|until| until <= now) {
                         self.hold_until = None;
-                    } else if self.sent.is_empty() {
+                    } else if self.backlog.sent.is_empty() {
                         self.silence = Silence::new(now);
                     } else if let Some(why) = self.gives_up(&open.node, now) {
                         self.client.nodes.lost(&open.node);
                         return Some(Error::unreachable(why));
                     }
-                    self.expire(now);
+                    self.backlog.expire(now);
                 }
             }
         }
@@ -382,7 +369,7 @@ impl Pipeline {
         responses: &mut Incoming<wire::Answer>,
     ) -> Result<(), Error> {
         let now = Instant::now();
-        let others = std::iter::from_fn(|| responses.next().now_or_never()).take(self.sent.len());
+        let others = std::iter::from_fn(|| responses.next().now_or_never()).take(self.backlog.sent.len());
         for message in [first].into_iter().chain(others) {
             match message {
                 Some(Ok(answer)) => self.answered(&answer, now),
@@ -404,7 +391,7 @@ impl Pipeline {
     /// Sends while there is room.
     fn fill(&mut self, requests: &mpsc::Sender<Written>) {
         let now = Instant::now();
-        while self.hold_until.is_none() && !self.unsent.is_empty() {
+        while self.hold_until.is_none() && !self.backlog.unsent.is_empty() {
             let Ok(room) = requests.try_reserve() else { return };
             if let Some(request) = self.next_request(now) {
                 room.send(request);
@@ -412,96 +399,59 @@ impl Pipeline {
         }
     }
 
-    /// As many unsent packages as fit; they count as sent. One that fits no message is refused: it would break stream
-    /// after stream, and hold up all behind it.
     fn next_request(&mut self, now: Instant) -> Option<Written> {
-        /// What stands around a package in a message.
-        const AROUND: usize = 32;
-        let (mut count, mut bytes) = (0, 0);
-        while let Some(next) = self.unsent.get(count) {
-            let size = next.package.size_bytes() + AROUND;
-            if let Err(error) = fits_a_message(size) {
-                if let Some(mut refused) = self.unsent.remove(count) {
-                    refused.answer(Err(error));
-                    self.inbox.make_room(1);
-                }
-                continue;
-            }
-            if count == self.batch || (count > 0 && bytes + size > limits::CLIENT_MESSAGE_BYTES) {
-                break;
-            }
-            bytes += size;
-            count += 1;
-        }
-        if count == 0 {
-            return None;
-        }
-        // Mostly that is all there is.
-        let group = if count == self.unsent.len() {
-            std::mem::take(&mut self.unsent)
-        } else {
-            self.unsent.drain(..count).collect()
-        };
-        self.seq += 1;
-        // What is larger is one package, which is not copied.
-        let room = bytes.min(limits::CLIENT_MESSAGE_BYTES);
-        let request = wire::request(self.seq, group.iter().map(|waiting| &waiting.package), room);
-        self.silence.sending(bytes, self.sent.is_empty());
-        self.sent.insert(self.seq, (now, group));
+        let alone = self.backlog.sent.is_empty();
+        let (request, bytes) = self.backlog.next_request(self.batch, now)?;
+        self.silence.sending(bytes, alone);
         Some(request)
     }
 
     fn answered(&mut self, answer: &wire::Answer, now: Instant) {
-        let Some((sent_at, mut group)) = self.sent.remove(&answer.seq) else { return };
+        let Some((sent_at, mut batch)) = self.backlog.sent.remove(&answer.seq) else { return };
         self.silence.begin(now);
         if let Some(observer) = &self.on_answers {
             observer();
         }
-        let results = answer.results();
-        if group.len() != results.len() {
-            let error = malformed("a submit with the wrong number of results");
-            group.iter_mut().for_each(|waiting| waiting.answer(Err(error.clone())));
-            return self.inbox.make_room(group.len());
-        }
-        group.iter().for_each(Waiting::fetch);
+        batch.iter().for_each(Waiting::fetch);
+        let (count, mut results) = (batch.len(), answer.results());
+        let complete = results.len() == count;
         let mut pause = None;
-        let mut refused: Option<(usize, Error)> = None;
-        for (waiting, result) in group.iter_mut().zip(results) {
-            match wire::became(result) {
-                // Full queues and missing leaders are backpressure here, not an end.
-                Err(error) if waiting.deadline > now && (error.is_transient() || error.retry_after().is_some()) => {
-                    pause = pause.max(Some(error.retry_after().unwrap_or_default()));
+        let mut retried: Option<(usize, Error)> = None;
+        batch.retain_mut(|waiting| {
+            let result = results.next().filter(|_| complete);
+            match result.map_or_else(|| Err(malformed("a submit with the wrong number of results")), wire::became) {
+                Err(error) if order::is_retryable(&error) => {
+                    // Full queues and missing leaders are backpressure. The backlog expires the other failures at once.
+                    if waiting.deadline > now && (error.is_transient() || error.retry_after().is_some()) {
+                        pause = pause.max(error.retry_after());
+                        retried.get_or_insert_with(|| (0, error.clone())).0 += 1;
+                    } else {
+                        (waiting.deadline, self.backlog.expire_at) = (now, Some(now));
+                    }
                     waiting.unknown |= error.is_unknown();
-                    refused.get_or_insert((0, error)).0 += 1;
+                    waiting.refusal = Some(error);
+                    true
                 }
-                result => waiting.answer(result),
+                result => {
+                    waiting.answer(result);
+                    false
+                }
             }
-        }
-        // Given back together, so that whoever waits for room is woken once.
-        self.inbox.make_room(group.len() - refused.as_ref().map_or(0, |(count, _)| *count));
-        if let Some((count, error)) = refused {
-            // The others have their answers.
-            self.unsent.extend(group.into_iter().filter(|waiting| waiting.answer.is_some()));
+        });
+        // The slots are freed together, so that a waiting caller wakes once.
+        self.backlog.inbox.make_room(count - batch.len());
+        self.backlog.held.append(&mut batch);
+        if let Some((count, error)) = retried {
+            self.backlog.refused(&error, now - sent_at, now);
+            self.hold_until = Some(now + self.backoff.pause(pause));
             self.retrying(count, &error);
         } else {
             self.silence.answered(now - sent_at, now);
-        }
-        match pause {
-            Some(asked) => self.hold_until = Some(now + self.backoff.pause(Some(asked))),
-            None => self.backoff.restart(now),
-        }
-    }
-
-    /// After a break: everything unconfirmed is to be sent again, oldest first.
-    fn requeue(&mut self) {
-        for (_, group) in std::mem::take(&mut self.sent).into_values().rev() {
-            for mut waiting in group.into_iter().rev() {
-                waiting.unknown = true;
-                self.unsent.push_front(waiting);
+            self.backoff.restart(now);
+            if self.hold_until.is_none() {
+                self.backlog.refusal = None;
             }
         }
-        self.hold_until = None;
-        self.expire(Instant::now());
     }
 
     fn retrying(&self, packages: usize, error: &Error) {
@@ -514,34 +464,11 @@ impl Pipeline {
 
     async fn pause(&mut self, error: Error) {
         let fatal = !error.is_transient() && !error.is_unknown();
-        if fatal {
-            // The node will not talk to us at all; trying again changes nothing.
-            self.unsent.iter_mut().for_each(|waiting| waiting.answer(Err(error.clone())));
-            self.inbox.make_room(self.unsent.len());
-            self.unsent.clear();
-        }
-        tracing::debug!(error = %error, unconfirmed = self.unsent.len(), "submit stream broke");
-        self.retrying(self.unsent.len(), &error);
+        self.backlog.requeue(&error, fatal, Instant::now());
+        tracing::debug!(error = %error, unconfirmed = self.backlog.unsent.len(), "submit stream broke");
+        self.retrying(self.backlog.unsent.len(), &error);
         let pause = self.backoff.pause(error.retry_after());
         self.meanwhile(sleep(pause)).await;
-    }
-
-    fn expire(&mut self, now: Instant) {
-        let is_over = |waiting: &Waiting| waiting.deadline <= now;
-        if self.unsent.iter().any(is_over) {
-            let before = self.unsent.len();
-            self.unsent.iter_mut().filter(|waiting| is_over(waiting)).for_each(Waiting::expire);
-            self.unsent.retain(|waiting| !is_over(waiting));
-            self.inbox.make_room(before - self.unsent.len());
-        }
-        // What a node has keeps its place until that answers, or the stream breaks.
-        let waits = |waiting: &Waiting| waiting.answer.is_some() && is_over(waiting);
-        for waiting in self.sent.values_mut().flat_map(|(_, group)| group).filter(|waiting| waits(waiting)) {
-            waiting.unknown = true;
-            waiting.expire();
-        }
-        let left = self.unsent.iter().chain(self.sent.values().flat_map(|(_, group)| group));
-        self.expire_at = left.filter(|waiting| waiting.answer.is_some()).map(|waiting| waiting.deadline).min();
     }
 }
 
@@ -586,18 +513,18 @@ mod tests {
         let (inbox, mut pipeline) = client.submitter().timeout(3 * SECOND).pipeline();
         let began = Instant::now();
         for _ in 0..2 {
-            let package = Kept::new(&mut NewPackage::new("jobs", "x"), client.nodes.env());
-            inbox.put(Arrived { package, answer: Answer::Ticket(oneshot::channel().0) });
-            pipeline.inbox.wait(&mut pipeline.arrived).await;
-            pipeline.take();
+            let mut package = NewPackage::new("jobs", "x");
+            let (keys, package) = (Keys::of(&package), Kept::new(&mut package, client.nodes.env()));
+            inbox.put(Arrived { package, keys, answer: Answer::Ticket(oneshot::channel().0) });
+            pipeline.backlog.receive().await;
             assert!(pipeline.next_request(Instant::now()).is_some(), "it is sent");
             tokio::time::advance(SECOND).await;
         }
         let next = [2, 3, 4].map(|seconds: u32| {
-            pipeline.expire(began + seconds * SECOND);
-            pipeline.expire_at
+            pipeline.backlog.expire(began + seconds * SECOND);
+            pipeline.backlog.expire_at
         });
         assert_eq!(next, [Some(began + 3 * SECOND), Some(began + 4 * SECOND), None]);
-        assert_eq!(pipeline.sent.len(), 2, "both keep their places");
+        assert_eq!(pipeline.backlog.sent.len(), 2, "both keep their places");
     }
 }

@@ -36,6 +36,7 @@ use super::*;
 mod doubt;
 mod many;
 mod memory;
+mod order;
 mod workers;
 
 const SOON: Duration = Duration::from_secs(20);
@@ -63,6 +64,9 @@ struct FakeNode {
     mute: watch::Sender<bool>,
     /// How often it was asked for its status.
     asked: Arc<AtomicUsize>,
+    capacity: Arc<Mutex<order::Capacity>>,
+    /// How long each submit takes.
+    latency: Arc<Mutex<Duration>>,
 }
 
 type WatchScript = Vec<Result<WatchResponse, Status>>;
@@ -294,6 +298,10 @@ impl PackageService for FakeNode {
 impl FakeNode {
     async fn speaks(&self) {
         self.mute.subscribe().wait_for(|mute| !mute).await.expect("the node holds the sender");
+        let latency = *self.latency.lock();
+        if !latency.is_zero() {
+            tokio::time::sleep(latency).await;
+        }
     }
 
     /// Takes packages unless the test queued a refusal. An unknown outcome takes them all the same.
@@ -307,12 +315,14 @@ impl FakeNode {
             return Err(refusal);
         }
         let mut ids = self.ids.lock();
+        let mut refused = Vec::new();
         let results = packages.into_iter().map(|package| {
             let duplicate = ids.contains(&package.id);
-            if !duplicate {
+            let error = if duplicate { None } else { self.capacity.lock().check(&package, &ids, &mut refused) };
+            if !duplicate && error.is_none() {
                 ids.push(package.id.clone());
             }
-            SubmitResult { queue: package.queue, id: package.id, duplicate, error: None }
+            SubmitResult { queue: package.queue, id: package.id, duplicate, error }
         });
         Ok(results.collect())
     }
@@ -346,6 +356,8 @@ impl Fake {
             starts: Default::default(),
             mute: Default::default(),
             asked: Default::default(),
+            capacity: Default::default(),
+            latency: Default::default(),
         };
         let router = Server::builder()
             .add_service(WorkerServiceServer::new(node.clone()))

@@ -184,7 +184,7 @@ export function encodePackage(pkg: NewPackage, trace: TraceLabels | undefined): 
   });
 }
 
-function toRef(ref: PackageRef): proto.PackageRefInit {
+export function toRef(ref: PackageRef): proto.PackageRefInit {
   if (typeof ref === "string") return { id: ref };
   if (typeof ref?.id === "string") return { queue: ref.queue, id: ref.id };
   throw new TypeError("each entry of after must be an id or an object with an id, such as an awaited submit");

@@ -43,7 +43,7 @@ impl<T> Inbox<T> {
 
 impl<T> Outlet<T> {
     /// Appends all that arrived. False: there is nothing.
-    fn take(&self, to: &mut VecDeque<T>) -> bool {
+    pub fn take(&self, to: &mut VecDeque<T>) -> bool {
         match &mut *self.0.arrived.lock() {
             Some(items) if !items.is_empty() => {
                 if to.is_empty() {

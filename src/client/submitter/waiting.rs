@@ -6,10 +6,11 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use wharf_base::types::fetch::fetch_line;
 
+use super::order::{Keys, Stopped};
 use super::wire::Kept;
 use crate::{Error, Submitted, Taken};
 
-/// Told of an answer where it arrives.
+/// Callback that receives the outcome in the submitter's task.
 pub(super) type Then = Box<dyn FnOnce(Result<Taken<'_>, Error>) + Send>;
 
 /// Where an answer goes.
@@ -21,16 +22,22 @@ pub(super) enum Answer {
 /// A package that was handed in.
 pub(super) struct Arrived {
     pub package: Kept,
+    pub keys: Keys,
     pub answer: Answer,
 }
 
-/// A package of which the cluster has not answered. Whoever drops one gives its room back (`Outlet::make_room`).
+/// An unconfirmed package. Code that drops one must free its window slot with `Outlet::make_room`.
 pub(super) struct Waiting {
     pub package: Kept,
-    /// None: its time was over, and whoever waited knows that.
+    pub keys: Keys,
+    /// Position in submission order.
+    pub position: u64,
+    /// None once the caller has received an outcome.
     pub answer: Option<Answer>,
     pub deadline: Instant,
-    /// An earlier try may have been carried out.
+    /// The retryable error of the last attempt.
+    pub refusal: Option<Error>,
+    /// An earlier attempt may have been applied.
     pub unknown: bool,
 }
 
@@ -41,21 +48,25 @@ impl Waiting {
             // Whoever dropped the ticket does not want to know.
             Some(Answer::Ticket(answer)) => drop(answer.send(result.map(Submitted::from))),
             Some(Answer::Then(then)) => catch_unwind(AssertUnwindSafe(|| then(result))).unwrap_or_else(|_| {
-                // What it said, and where, the panic hook has told.
+                // The panic hook has reported the message and location.
                 tracing::error!("a callback of `submit_then` panicked");
             }),
             None => {}
         }
     }
 
-    /// Asks for the memory of whoever is to be told: it was last touched a round of Raft ago.
+    /// Prefetches the callback, which was last accessed a Raft round trip ago.
     pub fn fetch(&self) {
         if let Some(Answer::Then(then)) = &self.answer {
             fetch_line(std::ptr::from_ref(&**then).cast::<u8>());
         }
     }
 
-    pub fn expire(&mut self) {
-        self.answer(Err(Error::unreachable("no node confirmed the package before its deadline")));
+    /// Fails the package with its last refusal, or else the one that `delayed` it, and stops its keys.
+    pub fn expire(&mut self, delayed: Option<&Error>, stopped: &mut Stopped) {
+        let refusal = self.refusal.take().or_else(|| delayed.cloned());
+        let error = refusal.unwrap_or_else(|| Error::unreachable("no node confirmed the package before its deadline"));
+        stopped.stop(&self.keys, &error);
+        self.answer(Err(error));
     }
 }

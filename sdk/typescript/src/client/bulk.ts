@@ -4,6 +4,7 @@ import { isTransient, WharfError } from "../errors";
 import type { SubmitResult } from "../generated/proto";
 import { encodePackage, newId, type NewPackage } from "../package";
 import type { TraceLabels } from "../tracing";
+import { Keys, Stopped } from "./order";
 import type { Submission, Submitter } from "./submitter";
 
 const WINDOW_PACKAGES = 8_000;
@@ -21,6 +22,7 @@ export async function submitAll(
 ): Promise<(SubmitResult | Error)[]> {
   const outcomes: (SubmitResult | Error)[] = [];
   const window = new Set<Submission>();
+  const stopped = new Stopped();
   let count = 0;
   let windowBytes = 0;
   let unusable = false;
@@ -38,6 +40,8 @@ export async function submitAll(
       id,
       timeout,
       bytes: encodePackage({ ...pkg, id }, trace),
+      keys: new Keys(pkg.queue, id, pkg),
+      stopped,
       done(outcome) {
         outcomes[index] = outcome;
         window.delete(submission);

@@ -20,6 +20,7 @@ import {
 import { Batch, type BatchCallback, type BatchOptions } from "./batch";
 import { submitAll, type Packages } from "./bulk";
 import { ReconnectingFeed, type Feed } from "./feed";
+import { Keys } from "./order";
 import { changedPaths, toSettings, type QueueChanges, type QueueSettings } from "./settings";
 import { BatchError, Submitted } from "./submitted";
 import { Submitter, type Submission } from "./submitter";
@@ -94,6 +95,7 @@ export class Client {
           id,
           timeout,
           bytes: encodePackage({ ...fields, queue, payload, id }, trace),
+          keys: new Keys(queue, id, fields),
           done: (outcome) => {
             signal?.removeEventListener("abort", abort);
             if (outcome instanceof Error) reject(outcome);
@@ -109,6 +111,9 @@ export class Client {
   /**
    * Submits any number of packages in pipelined batches, reading the input as it goes. The timeout applies to each
    * package. If some fail, the others are still submitted, and a `BatchError` reports every outcome.
+   *
+   * If a package fails for a retryable reason, such as a full queue, later ones fail too if they share its queue and its
+   * group or unique key, or name it in `after`. Repeating the call with the same ids therefore keeps their order.
    *
    * With `atomic`, up to 1,000 packages are either all accepted or all rejected, and the rejection itself is thrown.
    */

@@ -1,6 +1,9 @@
 /**
  * Batches concurrent submits and pipelines the batches over one `SubmitStream`, which is open only while it is in use.
  * After a failure, the unconfirmed packages are sent again in their original order, with the same ids.
+ *
+ * At most one batch is in flight for each ordering key. A package whose key is busy is held until the next response,
+ * and unrelated packages pass it.
  */
 
 import { clientError, deadlineError, isTransient, withId, withOutcome, type WharfError } from "../errors";
@@ -11,14 +14,22 @@ import type { Nodes } from "../transport/nodes";
 import { Retry } from "../transport/retry";
 import { encodeRequest } from "../transport/unary";
 import { itemError } from "../wire/status";
+import { isRetryable, Stopped, type Keys } from "./order";
 
 const BATCHES_IN_FLIGHT = 8;
+/** Bounds the search for packages that can be sent. It exceeds the window of a `submitMany`. */
+const MAX_HELD = 16_000;
+/** A retry with less time could time out, and so turn a refusal into an unknown outcome. */
+const RETRY_MARGIN_MS = 500;
 
 export interface Submission {
   readonly id: string;
   /** An encoded `NewPackage`. */
   readonly bytes: Buffer;
   readonly timeout: number;
+  readonly keys: Keys;
+  /** Shared by the packages of a bulk call, so that a failure also stops those that are added later. */
+  readonly stopped?: Stopped;
   /** Called once, unless the submission is withdrawn. */
   done(outcome: SubmitResult | WharfError): void;
 }
@@ -28,14 +39,26 @@ interface Progress {
   waitedMs: number;
   /** An earlier attempt may have been applied. */
   unknown: boolean;
+  inFlight: boolean;
 }
 
 export class Submitter {
   readonly #retry: Retry;
   /** Every unfinished submission, in order. */
   readonly #pending = new Map<Submission, Progress>();
-  #unsent = new Set<Submission>();
-  readonly #inFlight = new Map<number, Submission[]>();
+  /** In order. Finished submissions are skipped when they reach the front. */
+  #unsent: Submission[] = [];
+  /** Submissions that were passed over because a key was busy. They precede `#unsent`. */
+  #held: Submission[] = [];
+  readonly #inFlight = new Map<number, { batch: Submission[]; sentAt: number }>();
+  /** The keys owned by `#inFlight` and `#held`. Computed only when a package awaits a key. */
+  #busy: Set<string> | undefined;
+  /** Retryable failures that `#failFollowers` has not handled yet. */
+  #stopped: Stopped | undefined;
+  /** Set while the remaining responses are awaited before a retry. Closing the stream would leave them unknown. */
+  #overloaded: WharfError | undefined;
+  /** The round trip of the last batch, if the server refused it. */
+  #refusedInMs: number | undefined;
   #stream: { connection: Connection; call: Call; answered: boolean } | undefined;
   #seq = 0;
   #flushQueued = false;
@@ -48,16 +71,15 @@ export class Submitter {
   }
 
   add(submission: Submission): void {
-    this.#pending.set(submission, { waitedMs: 0, unknown: false });
-    this.#unsent.add(submission);
-    this.#timer ??= setInterval(() => this.#tick(), TICK_MS);
+    this.#pending.set(submission, { waitedMs: 0, unknown: false, inFlight: false });
+    this.#unsent.push(submission);
+    this.#timer ??= setInterval(() => this.#expire(TICK_MS), TICK_MS);
     this.#flushSoon();
   }
 
   /** Stops waiting for a submission. If it was already sent, it can still be accepted. */
   withdraw(submission: Submission): void {
     this.#pending.delete(submission);
-    this.#unsent.delete(submission);
     this.#flushSoon();
   }
 
@@ -67,7 +89,7 @@ export class Submitter {
     setImmediate(() => {
       this.#flushQueued = false;
       if (this.#pending.size === 0) this.#idle();
-      else if (!this.#pause) this.#flush();
+      else if (!this.#pause && !this.#overloaded) this.#flush();
     });
   }
 
@@ -75,17 +97,17 @@ export class Submitter {
     this.#closeStream();
     clearInterval(this.#timer);
     clearTimeout(this.#pause);
-    this.#timer = this.#pause = this.#lastError = undefined;
+    this.#timer = this.#pause = this.#lastError = this.#refusedInMs = undefined;
     this.#retry.reset();
   }
 
   #flush(): void {
     if (this.#inFlight.size === 0 && this.#stream && this.nodes.hasBetter(this.#stream.connection)) this.#closeStream();
-    while (this.#unsent.size > 0 && this.#inFlight.size < BATCHES_IN_FLIGHT) {
-      const call = this.#stream?.call ?? this.#openStream();
-      if (!call) return;
+    while (this.#unsent.length > 0 && this.#inFlight.size < BATCHES_IN_FLIGHT) {
       const batch = this.#takeBatch();
-      this.#inFlight.set(++this.#seq, batch);
+      const call = batch.length > 0 && (this.#stream?.call ?? this.#openStream());
+      if (!call) return;
+      this.#inFlight.set(++this.#seq, { batch, sentAt: performance.now() });
       call.write(
         encodeRequest("PackageService/SubmitStream", { seq: this.#seq, packages: batch.map((item) => item.bytes) }),
       );
@@ -96,13 +118,42 @@ export class Submitter {
   #takeBatch(): Submission[] {
     const batch = [];
     let bytes = 0;
-    for (const submission of this.#unsent) {
+    let taken = 0;
+    for (; taken < this.#unsent.length && batch.length < MAX_BATCH_ITEMS && this.#held.length < MAX_HELD; taken++) {
+      const submission = this.#unsent[taken]!;
+      const progress = this.#pending.get(submission);
+      if (!progress) continue;
+      const stopped = submission.stopped?.check(submission.keys);
+      if (stopped) {
+        this.#finish(submission, stopped);
+        continue;
+      }
+      if (submission.keys.awaited.some((key) => this.#isBusy(key))) {
+        this.#held.push(submission);
+        this.#markBusy([submission]);
+        continue;
+      }
       bytes += submission.bytes.length;
-      if (batch.length === MAX_BATCH_ITEMS || (batch.length > 0 && bytes > BATCH_BYTES)) break;
+      if (batch.length > 0 && bytes > BATCH_BYTES) break;
+      progress.inFlight = true;
       batch.push(submission);
-      this.#unsent.delete(submission);
     }
+    this.#unsent.splice(0, taken);
+    this.#stopped = undefined; // the failures above concern only their own bulk call
+    this.#markBusy(batch);
     return batch;
+  }
+
+  #isBusy(key: string): boolean {
+    if (!this.#busy) {
+      this.#busy = new Set();
+      for (const { batch } of this.#inFlight.values()) this.#markBusy(batch);
+    }
+    return this.#busy.has(key);
+  }
+
+  #markBusy(submissions: Submission[]): void {
+    if (this.#busy) for (const { keys } of submissions) for (const key of keys.owned) this.#busy.add(key);
   }
 
   #openStream(): Call | undefined {
@@ -123,32 +174,45 @@ export class Submitter {
 
   #closeStream(): void {
     this.#stream?.call.cancel();
-    this.#stream = undefined;
+    this.#stream = this.#busy = this.#overloaded = undefined;
     this.#inFlight.clear();
+    this.#held = [];
+    this.#unsent = [...this.#pending.keys()];
+    for (const progress of this.#pending.values()) progress.inFlight = false;
   }
 
   #receive({ seq, results }: SubmitStreamResponse): void {
-    const batch = this.#inFlight.get(seq);
+    const request = this.#inFlight.get(seq);
     const stream = this.#stream;
-    if (!batch || !stream) return;
+    if (!request || !stream) return;
     this.#inFlight.delete(seq);
+    this.#busy = undefined;
+    this.#unsent.unshift(...this.#held.splice(0));
     let transient: WharfError | undefined;
-    for (const [index, submission] of batch.entries()) {
+    for (const [index, submission] of request.batch.entries()) {
       const result = results[index] ?? results[0]; // a rejected request has a single result
       const error = result ? itemError(result.error) : clientError("the response has no results", "INTERNAL");
       const progress = this.#pending.get(submission);
+      if (progress) progress.inFlight = false;
       if (progress && error?.outcomeUnknown) progress.unknown = true;
       if (error && isTransient(error)) transient = error;
       else this.#finish(submission, error ?? result!);
       stream.call.unansweredBytes -= submission.bytes.length;
     }
     stream.answered = true;
+    this.#failFollowers();
     if (transient) {
+      this.#refusedInMs = performance.now() - request.sentAt;
       this.nodes.failed(stream.connection, transient);
-      return this.#broken(transient);
+      if (transient.reason !== "OVERLOADED") return this.#broken(transient);
+      this.#lastError = this.#overloaded = transient;
+    }
+    if (this.#overloaded) {
+      if (this.#inFlight.size === 0) this.#broken(this.#overloaded);
+      return;
     }
     this.#retry.reset();
-    this.#lastError = undefined;
+    this.#lastError = this.#refusedInMs = undefined;
     if (this.#inFlight.size === 0) stream.call.relax();
     this.#flushSoon();
   }
@@ -161,40 +225,62 @@ export class Submitter {
     this.#closeStream();
     this.#lastError = error;
     if (!this.#retry.allows(error, connection.addr)) return this.#failAll(error);
-    this.#unsent = new Set(this.#pending.keys());
     this.#pause = setTimeout(() => {
       this.#pause = undefined;
+      this.#expire(0);
       this.#flushSoon();
     }, this.#retry.after(error));
   }
 
   #markSent(): void {
-    for (const batch of this.#inFlight.values()) {
-      for (const submission of batch) {
-        const progress = this.#pending.get(submission);
-        if (progress) progress.unknown = true;
-      }
-    }
+    for (const progress of this.#pending.values()) progress.unknown ||= progress.inFlight;
   }
 
-  #tick(): void {
+  #expire(elapsedMs: number): void {
     for (const [submission, progress] of this.#pending) {
-      progress.waitedMs += TICK_MS;
-      if (progress.waitedMs <= submission.timeout) continue;
-      progress.unknown ||= !this.#unsent.has(submission) && this.#stream?.connection.ready === true;
+      progress.waitedMs += elapsedMs;
+      const margin = progress.inFlight || progress.unknown ? 0 : this.#retryMargin(submission.timeout);
+      // A follower in flight fails too. Otherwise a retry would send it without its predecessor.
+      const stopped = this.#stopped?.check(submission.keys);
+      if (!stopped && progress.waitedMs + margin <= submission.timeout) continue;
+      progress.unknown ||= progress.inFlight && this.#stream?.connection.ready === true;
       const message = `the submit was not confirmed within ${submission.timeout} ms`;
-      this.#finish(submission, this.#lastError ?? deadlineError(message, false));
+      this.#finish(submission, stopped ?? this.#lastError ?? deadlineError(message, false));
     }
+    this.#stopped = undefined;
+  }
+
+  #retryMargin(timeout: number): number {
+    if (this.#refusedInMs === undefined) return 0;
+    return Math.min(Math.max(Math.min(RETRY_MARGIN_MS, timeout / 4), 2 * this.#refusedInMs), timeout / 2);
+  }
+
+  /** Fails the packages that must follow one that has just failed. */
+  #failFollowers(): void {
+    if (!this.#stopped) return;
+    for (const [submission, { inFlight }] of this.#pending) {
+      const error = !inFlight && this.#stopped.check(submission.keys);
+      if (error) this.#finish(submission, error);
+    }
+    this.#stopped = undefined;
   }
 
   #failAll(error: WharfError): void {
-    for (const submission of [...this.#pending.keys()]) this.#finish(submission, error);
+    for (const submission of [...this.#pending.keys()]) {
+      submission.stopped?.stop(submission.keys, error);
+      this.#finish(submission, error);
+    }
+    this.#stopped = undefined;
   }
 
   #finish(submission: Submission, outcome: SubmitResult | WharfError): void {
     const progress = this.#pending.get(submission);
     if (!progress) return;
     this.withdraw(submission);
+    if (outcome instanceof Error && isRetryable(outcome)) {
+      (this.#stopped ??= new Stopped()).stop(submission.keys, outcome);
+      submission.stopped?.stop(submission.keys, outcome);
+    }
     submission.done(outcome instanceof Error ? withId(withOutcome(outcome, progress.unknown), submission.id) : outcome);
   }
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 from typing import cast
 
 from .. import _tracing, proto
@@ -15,6 +16,7 @@ from .._transport.operation import Operation, Signal
 from .._transport.stream import Stream
 from ..errors import BatchError, DeadlineExceeded, Error
 from ..types import NewPackage, Receipt
+from . import order
 from .messages import fill_package, new_id
 
 BATCH_PACKAGES = 1000
@@ -30,6 +32,9 @@ def submit_many(
 
     The input is consumed lazily. If some packages are rejected, the others are still submitted, and `BatchError`
     reports the outcome of each. The timeout limits the time without progress.
+
+    If a package fails for a retryable reason, such as a full queue, later ones fail too if they share its queue and its
+    group or unique key, or name it in `after`. Repeating the call with the same ids therefore keeps their order.
 
     With `atomic`, up to 1,000 packages are either all accepted or all rejected, and the rejection itself is raised.
     """
@@ -59,61 +64,108 @@ def _add(
     return message.ByteSize()
 
 
-def _batches(packages: Iterable[NewPackage], trace: Mapping[str, str]) -> Iterator[proto.SubmitStreamRequest]:
-    request, count, size = proto.SubmitStreamRequest(), 0, 0
+@dataclass
+class _Batch:
+    """The unconfirmed packages of one request."""
+
+    request: proto.SubmitStreamRequest = field(default_factory=proto.SubmitStreamRequest)
+    positions: list[int] = field(default_factory=list)
+    """The input position of each package."""
+    awaited: set[order.Key] = field(default_factory=set)
+    has_dependencies: bool = False
+    in_flight: bool = False
+    uncertain: bool = False
+    """An earlier attempt may have been applied."""
+    _owned: set[order.Key] | None = None
+
+    def follows(self, earlier: _Batch) -> bool:
+        if not self.has_dependencies:
+            # A batch awaits the same groups and unique keys that it owns.
+            return not self.awaited.isdisjoint(earlier.awaited)
+        if earlier._owned is None:
+            earlier._owned = {key for package in earlier.request.packages for key in order.owned(package)}
+        return not self.awaited.isdisjoint(earlier._owned)
+
+
+def _batches(packages: Iterable[NewPackage], trace: Mapping[str, str]) -> Iterator[_Batch]:
+    batch, count, size = _Batch(), 0, 0
     for package in packages:
-        size += _add(request, package, trace)
+        size += _add(batch.request, package, trace)
         count += 1
+        if package.options and not order.OPTIONS.isdisjoint(package.options):
+            batch.awaited.update(order.awaited(batch.request.packages[-1]))
+            batch.has_dependencies |= "after" in package.options
         if count == BATCH_PACKAGES or size >= BATCH_BYTES:
-            yield request
-            request, count, size = proto.SubmitStreamRequest(), 0, 0
+            yield batch
+            batch, count, size = _Batch(), 0, 0
     if count:
-        yield request
+        yield batch
 
 
 class _Pipeline:
-    """Keeps a few batches in flight. After a break, it resends the unconfirmed packages with the same ids."""
+    """Keeps a few batches in flight, but only one for each ordering key.
 
-    def __init__(self, context: Context, batches: Iterator[proto.SubmitStreamRequest], timeout: float) -> None:
+    After a break, it resends the unconfirmed packages in order, with the same ids.
+    """
+
+    def __init__(self, context: Context, batches: Iterator[_Batch], timeout: float) -> None:
         self._nodes = context.nodes
         self._batches = batches
         self._timeout = timeout
         self._results: dict[int, Receipt | Error] = {}
         self._count = 0
-        # By `seq`: each unanswered request, and the input positions of its packages.
-        self._pending: dict[int, tuple[proto.SubmitStreamRequest, list[int]]] = {}
-        # Packages before this position were in flight during a break, so they may have been accepted.
-        self._uncertain_below = 0
+        # By `seq`, in input order.
+        self._pending: dict[int, _Batch] = {}
+        # The keys of packages that failed for a retryable reason.
+        self._stopped: dict[order.Key, Error] = {}
+        # Why the server refused the last attempt.
+        self._refusal: Error | None = None
         self._progress()
 
     def run(self) -> Operation[list[Receipt | Error]]:
         try:
             while (error := (yield from self._attempt())) is not None:
-                if error.outcome_unknown:
-                    self._uncertain_below = self._count
+                for batch in self._pending.values():
+                    batch.uncertain |= batch.in_flight and error.outcome_unknown
+                    batch.in_flight = False
+                self._refusal = None if error.outcome_unknown or status.is_transport(error) else error
                 yield from self._retries.pause(error)
         except Error as error:
             if not self._pending:
                 raise
-            for _, positions in self._pending.values():
-                self._results.update(dict.fromkeys(positions, error))
+            for batch in self._pending.values():
+                outcome = order.with_outcome(error, batch.uncertain or batch.in_flight)
+                self._results.update(dict.fromkeys(batch.positions, outcome))
         return [self._results[position] for position in range(self._count)]
 
     def _progress(self) -> None:
         self._retries = Retries(self._nodes, self._timeout, Repeat.IDEMPOTENT)
+        self._refusal = None
 
     def _attempt(self) -> Operation[Error | None]:
         """Uses one stream until the input ends or the stream fails."""
         stream = Stream(self._nodes, self._nodes.pick(Lane.UPLOADS), _METHOD, Signal())
+        started = time.monotonic()
+        # After this error, the other responses are awaited, because closing the stream would leave them unknown.
+        overloaded = None
         try:
-            for request, _ in self._pending.values():
-                stream.send(serialize(request))
-            while self._send_more(stream):
+            while self._in_flight() if overloaded else self._send_more(stream):
                 try:
                     if (response := stream.receive()) is not None:
-                        self._record(stream, proto.SubmitStreamResponse.FromString(response))
+                        transient = self._record(proto.SubmitStreamResponse.FromString(response))
+                        if transient is None:
+                            started = time.monotonic()
+                        elif transient.reason == "OVERLOADED":
+                            overloaded = transient
+                        else:
+                            self._nodes.report(stream.node, transient)
+                            for batch in self._in_flight():
+                                batch.uncertain = True
+                            return transient
                     elif self._retries.left() > 0:
                         yield stream.signal, min(POLL_SECONDS, self._retries.left())
+                    elif refusal := overloaded or self._refusal:
+                        return order.with_outcome(refusal, True)
                     else:
                         message = f"{stream.node.address} confirmed nothing for {self._timeout:g}s"
                         return DeadlineExceeded(message, outcome_unknown=True)
@@ -122,43 +174,77 @@ class _Pipeline:
                     error.outcome_unknown |= error.code == "UNAVAILABLE" and error.reason not in status.NEVER_SENT
                     error.outcome_unknown |= error.code == "UNAUTHENTICATED" and bool(self._results)
                     return error
-            return None
+            if overloaded and self._retries.left() < min(2 * (time.monotonic() - started), self._timeout / 2):
+                raise overloaded  # The response to another attempt might come too late.
+            return overloaded
         finally:
             stream.close()
 
+    def _in_flight(self) -> list[_Batch]:
+        return [batch for batch in self._pending.values() if batch.in_flight]
+
     def _send_more(self, stream: Stream) -> bool:
         """Fills the window, and returns whether any batch is unanswered."""
+        self._send_ready(stream)
         while len(self._pending) < BATCHES_IN_FLIGHT:
             started = time.monotonic()
-            request = next(self._batches, None)
+            if (batch := next(self._batches, None)) is not None:
+                batch.request.seq, self._count = self._count, self._count + len(batch.request.packages)
+                batch.positions = list(range(batch.request.seq, self._count))
+                self._pending[batch.request.seq] = batch
+                self._send_ready(stream)
             self._retries.deadline += time.monotonic() - started  # A slow input is not the cluster's fault.
-            if request is None:
+            if batch is None:
                 break
-            request.seq, self._count = self._count, self._count + len(request.packages)
-            self._pending[request.seq] = request, list(range(request.seq, self._count))
-            stream.send(serialize(request))
         return bool(self._pending)
 
-    def _record(self, stream: Stream, response: proto.SubmitStreamResponse) -> None:
-        """Stores the results of a batch. Raises the error if some of its packages must be sent again."""
-        request, positions = self._pending[response.seq]
+    def _send_ready(self, stream: Stream) -> None:
+        """Sends batches in order, up to the first that must wait for a response."""
+        for batch in [batch for batch in self._pending.values() if not batch.in_flight]:
+            if any(batch.follows(earlier) for earlier in self._in_flight()):
+                return
+            if not self._stopped.keys().isdisjoint(batch.awaited):
+                self._fail_stopped(batch)
+            if batch.positions:
+                stream.send(serialize(batch.request))
+                batch.in_flight = True
+
+    def _fail_stopped(self, batch: _Batch) -> None:
+        rest = []
+        for index, package in enumerate(batch.request.packages):
+            if error := next(filter(None, map(self._stopped.get, order.awaited(package))), None):
+                self._stopped.update(dict.fromkeys(order.owned(package), error))
+                self._results[batch.positions[index]] = order.with_outcome(error, batch.uncertain)
+            else:
+                rest.append(index)
+        self._retain(batch, rest)
+
+    def _retain(self, batch: _Batch, indexes: list[int]) -> None:
+        seq, packages = batch.request.seq, batch.request.packages
+        batch.request = proto.SubmitStreamRequest(seq=seq, packages=[packages[index] for index in indexes])
+        batch.positions = [batch.positions[index] for index in indexes]
+        if not indexes:
+            del self._pending[seq]
+
+    def _record(self, response: proto.SubmitStreamResponse) -> Error | None:
+        """Stores the results of a batch. Returns the error if some of its packages must be sent again."""
+        batch = self._pending[response.seq]
+        batch.in_flight = False
         again: list[int] = []
-        transient = None
-        for index, (position, result) in enumerate(zip(positions, response.results, strict=True)):
+        transient, uncertain = None, batch.uncertain
+        for index, (position, result) in enumerate(zip(batch.positions, response.results, strict=True)):
             if not result.HasField("error") or not result.error.code:
                 self._results[position] = Receipt(result.queue, result.id, result.duplicate)
             elif status.is_transient(error := status.from_status(result.error)):
                 again.append(index)
                 transient = error
+                batch.uncertain |= error.outcome_unknown
             else:
-                error.outcome_unknown |= position < self._uncertain_below
+                if error.retry_after is not None or error.outcome_unknown:
+                    self._stopped.update(dict.fromkeys(order.owned(batch.request.packages[index]), error))
+                error.outcome_unknown |= uncertain
                 self._results[position] = error
-        if len(again) < len(positions):
+        if len(again) < len(batch.positions):
             self._progress()
-        if transient is None:
-            del self._pending[response.seq]
-            return
-        rest = proto.SubmitStreamRequest(seq=response.seq, packages=[request.packages[index] for index in again])
-        self._pending[response.seq] = rest, [positions[index] for index in again]
-        self._nodes.report(stream.node, transient)
-        raise transient
+        self._retain(batch, again)
+        return transient

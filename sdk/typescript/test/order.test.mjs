@@ -1,0 +1,88 @@
+// Order and error reporting of pipelined submits, against a scripted node.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { promisify } from "node:util";
+import grpc from "@grpc/grpc-js";
+import { Client } from "wharf";
+import * as proto from "../dist/generated/proto.js";
+import { BATCH_BYTES } from "../dist/limits.js";
+import { decode, encode } from "../dist/wire/fields.js";
+
+const CODES = { NO_LEADER: 14, OUTCOME_UNKNOWN: 14, BAD_FIELD: 3, OVERLOADED: 8, QUEUE_FULL: 8 };
+/** A package that fills a request. */
+const large = (id, options) => ({ queue: "jobs", id, payload: Buffer.alloc(BATCH_BYTES / 2), ...options });
+/** Each must follow the one before it. */
+const CHAIN = [
+  large("a"),
+  large("b", { after: ["a"], group: "g" }),
+  large("c", { queue: "default/jobs", group: "g", uniqueKey: "u" }),
+  large("d", { uniqueKey: "u" }),
+];
+
+function refusal(reason) {
+  const details = [{ type_url: "/google.rpc.ErrorInfo", value: encode(proto.writeRpcErrorInfo, { reason }) }];
+  if (reason !== "BAD_FIELD")
+    details.push({ type_url: "/google.rpc.RetryInfo", value: encode(proto.writeRpcRetryInfo, { retryDelay: 1 }) });
+  return { code: CODES[reason], details };
+}
+
+/** Starts a node that refuses each id in `times` that many times. */
+async function scripted(t, reason, times, latency = 30) {
+  const accepted = new Set();
+  const server = new grpc.Server();
+  const handle = (call) =>
+    call.on("data", ({ seq, packages: [{ queue, id }] }) => {
+      const error = times[id]-- > 0 ? refusal(reason) : undefined;
+      if (!error) accepted.add(id);
+      setTimeout(() => call.write({ seq, results: [{ queue, id, error }] }), latency);
+    });
+  const write = (response) => encode(proto.writeSubmitStreamResponse, response);
+  const read = (bytes) => decode(proto.readSubmitStreamRequest, bytes);
+  server.register("/wharf.v1.PackageService/SubmitStream", handle, write, read, "bidi");
+  const port = await promisify(server.bindAsync).call(server, "127.0.0.1:0", grpc.ServerCredentials.createInsecure());
+  const client = new Client({ addr: `127.0.0.1:${port}` });
+  t.after(() => {
+    client.close();
+    server.forceShutdown();
+  });
+  return { client, accepted };
+}
+
+const outcome = (result) => (result.outcomeUnknown ? "unknown" : (result.reason ?? "ok"));
+const outcomes = async (call) => (await call.catch((error) => error.results)).map(outcome);
+const submit = (client, { queue, payload, ...options }) => client.submit(queue, payload, options).then(outcome, outcome);
+
+for (const reason of ["OVERLOADED", "NO_LEADER", "OUTCOME_UNKNOWN"]) {
+  test(`only unrelated packages overtake one that is retried after ${reason}`, async (t) => {
+    const { client, accepted } = await scripted(t, reason, { a: 3, b: 2, c: 1 });
+    await client.submitMany([...CHAIN, large("x", { group: "other" })]);
+    assert.equal([...accepted].join(""), "xabcd");
+  });
+}
+
+test("a full queue stops a group for the whole call, and no longer", async (t) => {
+  const { client, accepted } = await scripted(t, "QUEUE_FULL", { a: 1 });
+  const packages = [...CHAIN, ...Array.from({ length: 40 }, (_, n) => large(`${n}`, { group: "g" }))];
+  assert.deepEqual(await outcomes(client.submitMany([...packages, large("x")])), [...Array(44).fill("QUEUE_FULL"), "ok"]);
+  await client.submitMany(CHAIN);
+  assert.equal([...accepted].join(""), "xabcd");
+});
+
+test("a timeout fails the concurrent submits that must follow", async (t) => {
+  const { client } = await scripted(t, "OUTCOME_UNKNOWN", { a: Infinity });
+  const results = [{ ...CHAIN[0], timeout: 1_000 }, ...CHAIN.slice(1)].map((pkg) => submit(client, pkg));
+  assert.deepEqual(await Promise.all(results), ["unknown", "CLIENT", "CLIENT", "CLIENT"]);
+  assert.equal(await submit(client, CHAIN[3]), "ok");
+});
+
+test("an invalid package does not stop its group", async (t) => {
+  const { client } = await scripted(t, "BAD_FIELD", { b: 1 });
+  assert.deepEqual(await outcomes(client.submitMany(CHAIN)), ["ok", "BAD_FIELD", "ok", "ok"]);
+});
+
+test("the deadline reports the last refusal", async (t) => {
+  const { client } = await scripted(t, "OVERLOADED", { a: Infinity, x: Infinity }, 300);
+  const results = await outcomes(client.submitMany([large("x"), ...CHAIN], { timeout: 2_000 }));
+  assert.deepEqual(results, Array(5).fill("OVERLOADED"));
+});
