@@ -19,15 +19,20 @@ use wharf_base::proto::internal::{
 use wharf_base::types::stored::StoredPayload;
 use wharf_base::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall, limits};
 
-use super::{FORMAT, PACKAGE, TOMBSTONE_BYTES, scheduling};
-use crate::change::Carried;
-use crate::payloads::StoredRef;
-use crate::settings::{Cluster, Settings};
-use crate::state::{Alert, Happening, Package, Queue, QueueNo, Rare, Route, Session, Settlement, State, Sweep, Work};
+use crate::model::alert::{Alert, EventDetail};
+use crate::model::body::{BodyOptions, PackageBody, Profile};
+use crate::model::package::{Carried, Extra, Package, Settlement};
+use crate::model::payload::StoredRef;
+use crate::model::queue::{Queue, Route, Sweep, SweepKind};
+use crate::model::reject::Broken;
+use crate::model::session::Session;
+use crate::model::settings::{Cluster, Settings};
+use crate::model::state::State;
+use crate::model::view::{AttributeView, FailureView};
+use crate::model::{QueueNo, version};
+use crate::snapshot::{FORMAT, PACKAGE, TOMBSTONE_BYTES, scheduling};
 use crate::tables::slab::{NONE, Slab, Slot};
-use crate::tombstones::{Tombstone, Tombstones};
-use crate::view::{AttributeView, BodyOptions, FailureView, PackageBody, Profile};
-use crate::{Broken, version};
+use crate::tables::tombstones::{Tombstone, Tombstones};
 
 /// No record is larger: a package at its ceilings and then some.
 const MAX_RECORD_BYTES: usize = 64 << 20;
@@ -37,7 +42,7 @@ const READ_BYTES: usize = 32 << 10;
 const PAYLOAD: u32 = 4;
 const STORED_LENGTHS: Range<usize> = limits::INLINE_PAYLOAD_BYTES + 1..MAX_RECORD_BYTES;
 
-pub(super) fn broken(problem: impl std::fmt::Display) -> Broken {
+pub(crate) fn broken(problem: impl std::fmt::Display) -> Broken {
     Broken::Snapshot(problem.to_string())
 }
 
@@ -109,6 +114,7 @@ pub fn read_state(
     let mut queues: Vec<Slot<Queue>> = Vec::new();
     let mut sessions: Vec<Slot<Session>> = Vec::new();
     let mut profiles = Profiles::new();
+    let mut results = scheduling::Results::default();
     let mut state = State::new();
     let mut shared = BTreeMap::new();
     let mut locate = |package: &SnapshotPackage| match package.stored {
@@ -127,7 +133,13 @@ pub fn read_state(
         // Packages, by the million, are read into one place.
         if let Some(value) = bytes.strip_prefix(&[(PACKAGE as u8) << 3 | WireType::LengthDelimited as u8]) {
             let payload = (decode_package(value, &mut package)?, locate(&package)?);
-            state.packages.append(Slot::Used(load_package(&mut package, payload, &queues, &mut profiles)?));
+            state.packages.append(Slot::Used(load_package(
+                &mut package,
+                payload,
+                &queues,
+                &mut profiles,
+                &mut results,
+            )?));
             continue;
         }
         match decode(bytes)? {
@@ -142,13 +154,19 @@ pub fn read_state(
             Record::Package(mut package) => {
                 let inline = take(&mut package.payload);
                 let payload = (&inline[..], locate(&package)?);
-                state.packages.append(Slot::Used(load_package(&mut package, payload, &queues, &mut profiles)?));
+                state.packages.append(Slot::Used(load_package(
+                    &mut package,
+                    payload,
+                    &queues,
+                    &mut profiles,
+                    &mut results,
+                )?));
             }
-            Record::Tombstones(graves) => {
-                let Some(Slot::Used(queue)) = queues.get_mut(graves.queue as usize) else {
+            Record::Tombstones(tombstones) => {
+                let Some(Slot::Used(queue)) = queues.get_mut(tombstones.queue as usize) else {
                     return Err(broken("tombstones of a queue that is not there"));
                 };
-                unpack(graves.packed, queue)?;
+                unpack(tombstones.packed, queue)?;
             }
             Record::Sweep(sweep) => {
                 let (number, sweep) = load_sweep(sweep)?;
@@ -234,6 +252,7 @@ fn load_queue(stored: SnapshotQueue) -> Result<Queue, Broken> {
         old_tombstones: stored.old_tombstones,
         old_until: Ticks(stored.old_until),
         buckets: stored.buckets.into_iter().map(scheduling::load_bucket).collect(),
+        saved_turns: stored.saved_turns.into_iter().map(|(group, turn)| (group.into(), turn)).collect(),
     })
 }
 
@@ -267,6 +286,7 @@ fn load_package(
     (inline, on_disk): (&[u8], Option<StoredRef>),
     queues: &[Slot<Queue>],
     profiles: &mut Profiles,
+    results: &mut scheduling::Results,
 ) -> Result<Package, Broken> {
     let Some(Slot::Used(queue)) = queues.get(stored.queue as usize) else {
         return Err(broken("a package of a queue that is not there"));
@@ -302,8 +322,8 @@ fn load_package(
         ticks: Ticks(stored.ticks),
         create_revision: Revision(stored.create_revision),
         revision: Revision(stored.revision),
-        finish_seq: stored.rare.as_ref().map_or(0, |rare| rare.finish_seq),
-        rare: stored.rare.take().map(load_rare).transpose()?.map(Into::into),
+        finish_seq: stored.rare.as_ref().map_or(0, |extra| extra.finish_seq),
+        extra: stored.rare.take().map(|extra| load_extra(extra, results)).transpose()?.map(Into::into),
     })
 }
 
@@ -339,7 +359,7 @@ fn load_name(text: &str) -> Result<Option<QueueName>, Broken> {
     (!text.is_empty()).then(|| QueueName::parse(text)).transpose().map_err(broken)
 }
 
-fn load_rare(stored: SnapshotRare) -> Result<Rare, Broken> {
+fn load_extra(stored: SnapshotRare, results: &mut scheduling::Results) -> Result<Extra, Broken> {
     let failure = stored.failure.map(|failure| {
         let cause = Cause::from_number(failure.cause).ok_or_else(|| broken("an unknown cause"))?;
         Ok(Arc::new(FailureView {
@@ -356,14 +376,15 @@ fn load_rare(stored: SnapshotRare) -> Result<Rare, Broken> {
         result_content_type: stored.result_content_type.map(Into::into),
         moved_to: stored.moved_to.map(Into::into),
         failure: failure.transpose()?,
-        inputs: scheduling::load_inputs(stored.inputs)?,
+        inputs: scheduling::load_inputs(stored.inputs, results)?,
     };
-    Ok(Rare {
+    Ok(Extra {
         carried: (carried != Carried::default()).then(|| Arc::new(carried)),
         result_evicted: stored.result_evicted,
         renewals: stored.renewals.try_into().map_err(broken)?,
         losses: stored.losses.try_into().map_err(broken)?,
         turn: stored.turn,
+        former_batch: stored.former_batch,
         leased: stored.leased.map(Ticks),
         finish: Wall(stored.finish),
         worker: stored.worker.map(Into::into),
@@ -420,18 +441,18 @@ fn load_alert(stored: SnapshotAlert) -> Result<(QueueName, Alert), Broken> {
         last: stored.last.map(Wall),
         next: Ticks(stored.next),
         raised: stored.raised,
-        told: stored.told.into_iter().collect(),
+        notified: stored.told.into_iter().collect(),
         waiting: stored.waiting,
-        latest: Happening { queue: stored.queue, id: stored.id, detail: stored.detail },
+        latest: EventDetail { queue: stored.queue, id: stored.id, detail: stored.detail },
     };
     Ok((name, alert))
 }
 
 fn load_sweep(stored: SnapshotSweep) -> Result<(u64, Sweep), Broken> {
     let work = match stored.work.ok_or_else(|| broken("a sweep of an unknown kind"))? {
-        StoredWork::Purge(phases) => Work::Purge { phases },
-        StoredWork::Delete(_) => Work::Delete,
-        StoredWork::Redrive(redrive) => Work::Redrive { to: load_name(&redrive.to)?, left: redrive.left },
+        StoredWork::Purge(phases) => SweepKind::Purge { phases },
+        StoredWork::Delete(_) => SweepKind::Delete,
+        StoredWork::Redrive(redrive) => SweepKind::Redrive { to: load_name(&redrive.to)?, left: redrive.left },
     };
     let sweep = Sweep {
         work,
@@ -440,6 +461,7 @@ fn load_sweep(stored: SnapshotSweep) -> Result<(u64, Sweep), Broken> {
         cursor: stored.cursor,
         end: stored.end,
         changed: stored.changed,
+        progress: stored.progress,
     };
     Ok((stored.number, sweep))
 }

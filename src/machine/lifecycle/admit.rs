@@ -1,0 +1,265 @@
+//! Admission: the only way into a queue. The package's [`Origin`] decides which rules apply.
+//!
+//! [`Machine::admit`] checks a package and then commits it. A request that is all or nothing calls the two halves itself: it
+//! checks every package into a [`Plan`] before it commits any.
+
+use std::borrow::Cow;
+
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{PackageId, QueueName, State as Phase, limits, mutant};
+
+use crate::lifecycle::capacity::{EMPTY_PLAN, Plan, PlannedQueue, Size};
+use crate::lifecycle::origin::{Id, Inherits, Joins, Key, Origin, Validation};
+use crate::lifecycle::validate::{check_fields, check_rules, has_rules};
+use crate::machine::Machine;
+use crate::model::command::{Flow, NewPackage, PackageRef, Submitted};
+use crate::model::entry::WrittenPackage;
+use crate::model::reject::{Reject, Result};
+use crate::model::scheduling::DEPENDENCY_FAILED;
+use crate::model::settings::Settings;
+use crate::model::{QueueNo, Slot, truncate, version};
+
+/// What will happen to a package that passed the checks.
+pub(crate) enum Decision {
+    Accept(Target, Size),
+    /// The queue already has its id.
+    Duplicate,
+    /// This package has its unique key.
+    KeyHeld(PackageId),
+}
+
+pub(crate) enum Target {
+    Queue(QueueNo),
+    /// A queue to create automatically.
+    New(QueueName),
+}
+
+impl Machine {
+    /// `queue` is the number of the package's queue, if that exists.
+    #[inline(always)]
+    pub(crate) fn admit(
+        &mut self,
+        origin: Origin<'_>,
+        queue: Option<QueueNo>,
+        new: &WrittenPackage<'_>,
+    ) -> Result<Submitted> {
+        let decision = self.check_admission(origin, queue, new, &EMPTY_PLAN)?;
+        if let Decision::Accept(_, size) = &decision
+            && size.memory > 0
+            && !self.reserve_memory(size.memory)
+        {
+            return Err(self.over_budget());
+        }
+        Ok(self.commit(origin, new, decision))
+    }
+
+    /// Admits a package that the server has built. If it has to be renamed, its id gets `suffix`.
+    #[inline(never)]
+    pub(crate) fn admit_derived(
+        &mut self,
+        origin: Origin<'_>,
+        queue: QueueNo,
+        new: &NewPackage,
+        suffix: u64,
+    ) -> Result<PackageId> {
+        let id =
+            if origin.rules().id == Id::Rename { self.free_id(queue, &new.id, suffix) } else { new.id.as_str().into() };
+        self.admit(origin, Some(queue), &WrittenPackage::of(new, (&id).into())).map(|_| id)
+    }
+
+    /// Checks a package, and adds it to the plan.
+    pub(crate) fn plan_admission<'a>(
+        &self,
+        origin: Origin<'_>,
+        new: &'a WrittenPackage<'a>,
+        plan: &mut Plan<'a>,
+    ) -> Result<Decision> {
+        let decision = self.check_admission(origin, self.index.queue(new.queue), new, plan)?;
+        self.add_to_plan(new, &decision, plan);
+        Ok(decision)
+    }
+
+    /// The first half of admission. `plan` has the earlier packages of the request.
+    #[inline(always)]
+    pub(crate) fn check_admission(
+        &self,
+        origin: Origin<'_>,
+        number: Option<QueueNo>,
+        new: &WrittenPackage<'_>,
+        plan: &Plan<'_>,
+    ) -> Result<Decision> {
+        let not_found = || Reject::QueueNotFound { queue: new.queue.to_owned() };
+        let queue = number.map(|number| self.state.queues.at(number));
+        let name = match queue {
+            Some(queue) => Cow::Borrowed(&queue.name),
+            None => Cow::Owned(QueueName::parse(new.queue).map_err(|_| not_found())?),
+        };
+        let validation = match origin.rules().validation {
+            Validation::Relaxed if !self.state.has(version::LIFE_CYCLE) => Validation::Full,
+            validation => validation,
+        };
+        check_fields(origin, validation, new)?;
+        if queue.is_some_and(|queue| queue.deleting) {
+            return Err(not_found());
+        }
+        // A retried submit gets its first answer, even if the queue has since been sealed or filled.
+        if self.is_duplicate(origin, number, new, plan.queues.get(&*name))? {
+            return Ok(Decision::Duplicate);
+        }
+        if let Some(flow) = &new.more.flow
+            && let Some(holder) = self.check_flow(origin, number, flow, plan)?
+        {
+            return Ok(Decision::KeyHeld(holder));
+        }
+        if validation == Validation::Full {
+            self.check_destinations(origin, new)?;
+        }
+        let defaults;
+        let settings = match number.zip(queue) {
+            Some((number, queue))
+                if queue.sealed && origin.is_stopped_by_seal(number) && !mutant::is(Mutant::AcceptIntoSealed) =>
+            {
+                return Err(Reject::QueueSealed { queue: name.to_string() });
+            }
+            Some((_, queue)) => &queue.settings,
+            None if !self.state.cluster.auto_create_queues => return Err(not_found()),
+            None => {
+                if !plan.queues.contains_key(&*name) {
+                    self.check_queue_count(plan.new_queues)?;
+                }
+                defaults = Settings::default();
+                &defaults
+            }
+        };
+        if validation != Validation::Exempt && has_rules(settings) {
+            check_rules(settings, origin, new)?;
+        }
+        let size = self.check_limits(origin, number, &name, settings, new, plan)?;
+        Ok(Decision::Accept(number.map_or_else(|| Target::New(name.into_owned()), Target::Queue), size))
+    }
+
+    #[inline(always)]
+    fn is_duplicate(
+        &self,
+        origin: Origin<'_>,
+        queue: Option<QueueNo>,
+        new: &WrittenPackage<'_>,
+        planned: Option<&PlannedQueue<'_>>,
+    ) -> Result<bool> {
+        let conflict = || Err(Reject::IdConflict { queue: new.queue.to_owned(), id: new.named.id.to_string() });
+        match origin.rules().id {
+            Id::Deduplicate if mutant::is(Mutant::ForgetDuplicates) => Ok(false),
+            Id::Deduplicate => {
+                let stored = queue.and_then(|queue| self.content_hash_of(queue, &new.named));
+                match stored.or_else(|| planned?.ids.get(&new.named).copied()) {
+                    Some(hash) if hash != new.content_hash => conflict(),
+                    hash => Ok(hash.is_some()),
+                }
+            }
+            Id::Reuse => match queue.and_then(|queue| self.find(queue, &new.named)) {
+                Some(slot) if !self.gives_up_id(slot, origin) => conflict(),
+                _ => Ok(false),
+            },
+            Id::Rename | Id::Same => Ok(false),
+        }
+    }
+
+    /// Whether a stored package is only the record that the returning one left behind.
+    pub(crate) fn gives_up_id(&self, slot: Slot, origin: Origin<'_>) -> bool {
+        let stored = self.state.packages.at(slot);
+        let failure = stored.carried().and_then(|carried| carried.failure.as_deref());
+        self.state.has(version::LIFE_CYCLE)
+            && match origin {
+                Origin::Redrive(_) => stored.moved(),
+                _ => {
+                    stored.phase == Phase::Cancelled
+                        && failure.is_some_and(|failure| *failure.code == *DEPENDENCY_FAILED)
+                }
+            }
+    }
+
+    /// Checks the keys, batch and dependencies. Returns the package that makes this one a duplicate, if there is one.
+    #[inline(never)]
+    fn check_flow(
+        &self,
+        origin: Origin<'_>,
+        queue: Option<QueueNo>,
+        flow: &Flow,
+        plan: &Plan<'_>,
+    ) -> Result<Option<PackageId>> {
+        let rules = origin.rules();
+        if rules.validation != Validation::Exempt {
+            self.check_flow_fields(origin, flow)?;
+        }
+        // If an earlier package of the request replaces the holder, the commit finds the new one.
+        let is_planned = |queue| {
+            plan.queues
+                .get(&self.state.queues.at(queue).name)
+                .is_some_and(|planned| planned.keys.contains_key(&*flow.unique))
+        };
+        if let Some(holder) = queue.filter(|queue| !is_planned(*queue)).and_then(|queue| self.duplicate_of(queue, flow))
+        {
+            match (rules.unique_key, origin) {
+                (Key::Refuse, Origin::Retry(slot)) if self.may_take_key_back(slot) => {}
+                (Key::Refuse, _) => return Err(Reject::UniqueKeyHeld { holder: holder.to_string() }),
+                (Key::Deduplicate | Key::None, _) => return Ok(Some(holder)),
+            }
+        }
+        let rejoins =
+            rules.batch == Joins::Former && !matches!(origin, Origin::Restore(_, details) if details.batch == 0);
+        if !rejoins {
+            self.check_joining(&flow.batch)?;
+        }
+        let mut awaited = flow.after.iter().filter(|after| after.completed.is_none());
+        awaited.try_for_each(|after| self.check_dependency(after, plan)).map(|()| None)
+    }
+
+    fn check_dependency(&self, after: &PackageRef, plan: &Plan<'_>) -> Result<()> {
+        let id = self.resolve_dependency(after);
+        if plan.has(&after.queue, &id) || self.content_hash_of(self.queue_no(&after.queue)?, &id).is_some() {
+            return Ok(());
+        }
+        Err(Reject::PackageNotFound { queue: after.queue.clone(), id: after.id.clone() })
+    }
+
+    /// The second half of admission. It cannot fail.
+    #[inline(always)]
+    pub(crate) fn commit(&mut self, origin: Origin<'_>, new: &WrittenPackage<'_>, decision: Decision) -> Submitted {
+        let queue = match decision {
+            Decision::Duplicate => return Submitted { duplicate: true, holder: None },
+            Decision::KeyHeld(holder) => return self.note_duplicate(new, holder),
+            Decision::Accept(Target::Queue(queue), _) => queue,
+            // An earlier package of the command may have created it.
+            Decision::Accept(Target::New(name), _) => match self.index.queue_by_name.get(&name) {
+                Some(queue) => *queue,
+                None => self.auto_create_queue(name),
+            },
+        };
+        if let Origin::Retry(slot) = origin {
+            self.revive(slot);
+        } else if new.more.flow.is_some() || origin.rules().inherits == Inherits::All {
+            return self.insert_related(origin, queue, new);
+        } else {
+            let body = self.body_of(new, self.profile_of(queue, new));
+            self.insert(new.named.hash, queue, body, new.content_hash, None);
+        }
+        Submitted::default()
+    }
+
+    /// The id that is wanted, by which the letter is looked for; or the next that nobody has.
+    fn free_id(&self, queue: QueueNo, wanted: &str, number: u64) -> PackageId {
+        let taken = |id: &str| {
+            let named = id.into();
+            self.find(queue, &named).is_some() || self.find_tombstone(queue, &named).is_some()
+        };
+        if !taken(wanted) {
+            return wanted.into();
+        }
+        // Nobody else writes such ids, unless to be a nuisance; what comes next nobody can take ahead for long.
+        let revision = self.state.revision.0;
+        let stem = truncate(wanted, limits::MAX_ID_BYTES - "#18446744073709551615.18446744073709551615".len());
+        let later = (revision..).map(|revision| format!("{stem}#{number}.{revision}"));
+        let mut numbered = std::iter::once(format!("{stem}#{number}")).chain(later);
+        numbered.find(|id| !taken(id)).expect("numbers do not run out").as_str().into()
+    }
+}

@@ -1,0 +1,197 @@
+//! Checks queue limits and cluster budgets against the net effect of a request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{QueueName, limits, mutant};
+
+use crate::lifecycle::admit::{Decision, Target};
+use crate::lifecycle::origin::{Limits, Origin};
+use crate::machine::Machine;
+use crate::model::command::Flow;
+use crate::model::entry::WrittenPackage;
+use crate::model::options::cost;
+use crate::model::reject::{Reject, Result};
+use crate::model::settings::Settings;
+use crate::model::{QueueNo, overhead, version};
+use crate::tables::ids::HashedId;
+
+/// What a package adds.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Size {
+    pub packages: u64,
+    /// Against its queue's `max_bytes`.
+    pub bytes: u64,
+    /// Against the memory budget.
+    pub memory: u64,
+}
+
+/// The packages of an all-or-nothing request that have passed their checks.
+#[derive(Default)]
+pub(crate) struct Plan<'a> {
+    pub queues: BTreeMap<QueueName, PlannedQueue<'a>>,
+    /// The queues and ids of those whose unique key is held.
+    pub duplicates: BTreeSet<(&'a str, &'a HashedId)>,
+    pub new_queues: u64,
+    pub memory: u64,
+    /// By how much they may exceed the memory budget.
+    pub allowance: u64,
+}
+
+pub(crate) static EMPTY_PLAN: Plan<'static> =
+    Plan { queues: BTreeMap::new(), duplicates: BTreeSet::new(), new_queues: 0, memory: 0, allowance: 0 };
+
+#[derive(Default)]
+pub(crate) struct PlannedQueue<'a> {
+    /// With their content hashes.
+    pub ids: BTreeMap<&'a HashedId, u64>,
+    /// Unique keys, with the sizes of their holders.
+    pub keys: BTreeMap<&'a str, Size>,
+    new_kinds: BTreeSet<&'a str>,
+    packages: u64,
+    bytes: u64,
+}
+
+impl Plan<'_> {
+    pub fn has(&self, queue: &str, id: &HashedId) -> bool {
+        self.queues.get(queue).is_some_and(|queue| queue.ids.contains_key(id)) || self.duplicates.contains(&(queue, id))
+    }
+
+    /// Adds a package that is the only one for its queue.
+    pub fn add_alone(&mut self, decision: &Decision) {
+        if let Decision::Accept(target, size) = decision {
+            self.new_queues += u64::from(matches!(target, Target::New(_)));
+            self.memory += size.memory;
+        }
+    }
+}
+
+impl Machine {
+    #[inline(always)]
+    pub(crate) fn size_of(&self, new: &WrittenPackage<'_>) -> Size {
+        let bytes = cost(new);
+        Size {
+            packages: 1,
+            bytes,
+            memory: self.memory_cost(bytes, new.payload.len()) + self.counted(overhead::of_new(new)),
+        }
+    }
+
+    /// `size` without the package that this one replaces, or nothing if it will turn out to be a duplicate.
+    #[inline(never)]
+    fn net_size(&self, size: Size, queue: Option<QueueNo>, flow: &Flow, planned: Option<&PlannedQueue<'_>>) -> Size {
+        let freed = match planned.and_then(|planned| planned.keys.get(&*flow.unique)) {
+            Some(_) if flow.debounce_ms == 0 => size,
+            Some(holder) => *holder,
+            None => {
+                let Some(slot) = queue.and_then(|queue| self.replaced_by(queue, flow)) else { return size };
+                let replaced = self.state.packages.at(slot);
+                Size { packages: 1, bytes: self.unshared_bytes(replaced), memory: self.memory_of(replaced) }
+            }
+        };
+        Size {
+            packages: 0,
+            bytes: size.bytes.saturating_sub(freed.bytes),
+            memory: size.memory.saturating_sub(freed.memory),
+        }
+    }
+
+    pub(super) fn add_to_plan<'a>(&self, new: &'a WrittenPackage<'a>, decision: &Decision, plan: &mut Plan<'a>) {
+        let flow =
+            new.more.flow.as_deref().filter(|flow| !flow.unique.is_empty() && self.state.has(version::LIFE_CYCLE));
+        let (name, is_known_kind, size) = match decision {
+            Decision::Duplicate => return,
+            Decision::KeyHeld(_) => return plan.duplicates.extend(flow.map(|_| (new.queue, &new.named))),
+            Decision::Accept(Target::Queue(queue), size) => {
+                (&self.state.queues.at(*queue).name, self.index.of_queue(*queue).kinds.contains_key(new.kind), size)
+            }
+            Decision::Accept(Target::New(name), size) => {
+                plan.new_queues += u64::from(!plan.queues.contains_key(name));
+                (name, false, size)
+            }
+        };
+        let queue = plan.queues.entry(name.clone()).or_default();
+        queue.ids.insert(&new.named, new.content_hash);
+        queue.new_kinds.extend((!is_known_kind).then_some(new.kind));
+        if let Some(flow) = flow.filter(|flow| flow.debounce_ms > 0 || size.packages > 0) {
+            queue.keys.insert(&flow.unique, self.size_of(new));
+        }
+        queue.packages += size.packages;
+        queue.bytes += size.bytes;
+        plan.memory += size.memory;
+    }
+
+    /// Returns what the package is charged.
+    #[inline(always)]
+    pub(super) fn check_limits(
+        &self,
+        origin: Origin<'_>,
+        number: Option<QueueNo>,
+        name: &QueueName,
+        settings: &Settings,
+        new: &WrittenPackage<'_>,
+        plan: &Plan<'_>,
+    ) -> Result<Size> {
+        let rule = origin.rules().limits;
+        if matches!(rule, Limits::Reserved | Limits::Exempt) || mutant::is(Mutant::IgnoreLimits) {
+            return Ok(Size::default());
+        }
+        if new.payload.len() as u64 > settings.max_payload {
+            return Err(Reject::BadField {
+                field: format!("{origin}.payload"),
+                problem: format!("is {} bytes; the queue's max_payload is {}", new.payload.len(), settings.max_payload),
+            });
+        }
+        let (mut size, planned) = (self.size_of(new), plan.queues.get(name));
+        if let Some(flow) = &new.more.flow
+            && self.state.has(version::LIFE_CYCLE)
+        {
+            size = self.net_size(size, number, flow, planned);
+        }
+        if rule == Limits::All
+            && let Some(number) = number
+        {
+            self.check_queue_limits(number, size, planned)?;
+        }
+        let (kinds, new_kinds) =
+            (number.map(|number| &self.index.of_queue(number).kinds), planned.map(|planned| &planned.new_kinds));
+        if kinds.map_or(0, BTreeMap::len) + new_kinds.map_or(0, BTreeSet::len) >= limits::MAX_KINDS_A_QUEUE
+            && !kinds.is_some_and(|kinds| kinds.contains_key(new.kind))
+            && !new_kinds.is_some_and(|kinds| kinds.contains(new.kind))
+        {
+            return Err(Reject::TooManyKinds { queue: name.to_string(), limit: limits::MAX_KINDS_A_QUEUE as u64 });
+        }
+        if self.index.tombstones >= self.dedup_budget() {
+            return Err(Reject::DedupBudget { limit: self.dedup_budget() });
+        }
+        if size.memory > 0
+            && self.memory_needed() + plan.memory + size.memory > self.memory_budget().saturating_add(plan.allowance)
+        {
+            return Err(self.over_budget());
+        }
+        Ok(size)
+    }
+
+    /// `max_packages` and `max_bytes`. What adds nothing fits even in a queue that is over its limit.
+    #[inline(always)]
+    pub(super) fn check_queue_limits(
+        &self,
+        number: QueueNo,
+        size: Size,
+        planned: Option<&PlannedQueue<'_>>,
+    ) -> Result<()> {
+        let queue = self.state.queues.at(number);
+        let (packages, bytes) = planned.map_or((0, 0), |planned| (planned.packages, planned.bytes));
+        let check = |used: u64, added: u64, limit, unit| match added > 0 && used + added > limit {
+            true => Err(Reject::QueueFull { queue: queue.name.to_string(), limit, unit }),
+            false => Ok(()),
+        };
+        check(
+            self.index.of_queue(number).counted() + packages,
+            size.packages,
+            queue.settings.max_packages,
+            "packages",
+        )?;
+        check(self.queue_bytes(number) + bytes, size.bytes, queue.settings.max_bytes, "bytes")
+    }
+}

@@ -1,0 +1,220 @@
+//! Builds and stores a package that has passed admission.
+
+use std::sync::Arc;
+
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{Blob, Fence, PackageId, State as Phase, Ticks, limits, mutant};
+
+use crate::lifecycle::origin::{Id, Order, Origin};
+use crate::lifecycle::transition::level;
+use crate::machine::Machine;
+use crate::model::body::{PackageBody, Profile};
+use crate::model::command::{Flow, Submitted};
+use crate::model::entry::WrittenPackage;
+use crate::model::options::{has_options, is_profile_of, options_of};
+use crate::model::package::{Carried, Extra, Package, Settlement};
+use crate::model::scheduling::{Input, key};
+use crate::model::{NONE, QueueNo, Slot, version};
+
+impl Machine {
+    #[inline(always)]
+    pub(crate) fn body_of(&self, new: &WrittenPackage<'_>, profile: Arc<Profile>) -> PackageBody {
+        let priority = new.more.priority.map(|priority| priority.min(limits::MAX_PRIORITY) as u8);
+        let (id, now) = (new.named.id.clone(), self.state.wall);
+        match self.pending.fan_out.as_ref().and_then(|fan_out| fan_out.share(new.payload)) {
+            Some(shared) => PackageBody::external(profile, id, priority, now, triomphe::ArcUnion::from_second(shared)),
+            None => PackageBody::new(profile, id, priority, now, new.payload),
+        }
+    }
+
+    /// What the package has in common with others of its queue, shared with them where that is easily seen: it takes
+    /// more room than what is left of a package that has ended.
+    #[inline(always)]
+    pub(crate) fn profile_of(&self, queue: QueueNo, new: &WrittenPackage<'_>) -> Arc<Profile> {
+        let queue_index = self.index.of_queue(queue);
+        let plain = queue_index.kinds.get(new.kind).map(|kind| &kind.profile);
+        if let Some(plain) = plain.filter(|_| !has_options(new)) {
+            return plain.clone();
+        }
+        // Who sets options mostly sets them as before.
+        let last = queue_index.by_seq.last().map(|(_, slot)| self.state.packages.at(slot).body.profile());
+        if let Some(last) = last.filter(|last| is_profile_of(last, new)) {
+            return last.clone();
+        }
+        let options = options_of(new, self.state.wall);
+        match plain {
+            Some(plain) => plain.with(options),
+            None => {
+                let (queue, kind) = (self.state.queues.at(queue).name.clone(), Arc::from(new.kind));
+                Arc::new(Profile { queue, kind, options })
+            }
+        }
+    }
+
+    /// Inserts a package that has keys, a batch or dependencies, or that continues another one.
+    #[inline(never)]
+    pub(super) fn insert_related(&mut self, origin: Origin<'_>, queue: QueueNo, new: &WrittenPackage<'_>) -> Submitted {
+        let no_flow = Flow::default();
+        let flow = new.more.flow.as_deref().unwrap_or(&no_flow);
+        // An earlier package of the command may have taken the key since the check.
+        if let Some(holder) = self.duplicate_of(queue, flow) {
+            return self.note_duplicate(new, holder);
+        }
+        if origin.rules().id == Id::Reuse
+            && let Some(record) = self.find(queue, &new.named)
+        {
+            self.remove(record, false);
+            self.trim(queue);
+        }
+        let mut profile = self.profile_of(queue, new);
+        let debounced = (flow.debounce_ms > 0).then(|| self.debounce(queue, &new.named.id, flow, &mut profile));
+        let (replaced, predecessors) = debounced.unwrap_or_default();
+        let (mut inputs, failure) = self.inputs_for(queue, &flow.after);
+        // A package never goes ahead of one that it waits for: in one group, neither would ever start.
+        let position = match (origin.rules().order, origin) {
+            (Order::Original, Origin::Restore(_, details)) if flow.debounce_ms == 0 => details.seq.filter(|seq| {
+                inputs.iter().filter_map(|input| self.awaited_package(input)).all(|awaited| awaited.seq < *seq)
+            }),
+            _ => replaced.filter(|_| inputs.iter().all(|input| input.awaits == 0)),
+        };
+        inputs.extend(predecessors);
+        let (body, extra) = self.inherit(origin, new, profile, inputs);
+        let next_seq = position.map(|seq| std::mem::replace(&mut self.state.next_seq, seq));
+        let slot = self.insert(
+            new.named.hash,
+            queue,
+            body,
+            new.content_hash,
+            (extra != Extra::default()).then(|| extra.into()),
+        );
+        self.state.next_seq = next_seq.unwrap_or(self.state.next_seq);
+        if position.is_some() && self.state.packages.at(slot).body.cached_bytes() > 0 {
+            self.index.replacements.insert(slot);
+        }
+        self.await_inputs(slot, failure);
+        self.join_batch(&flow.batch);
+        Submitted::default()
+    }
+
+    /// Adds what a `NewPackage` cannot express: a payload that may be on disk, received inputs, and a checkpoint.
+    fn inherit(
+        &self,
+        origin: Origin<'_>,
+        new: &WrittenPackage<'_>,
+        profile: Arc<Profile>,
+        inputs: Vec<Input>,
+    ) -> (PackageBody, Extra) {
+        let mut carried = Carried { inputs: (!inputs.is_empty()).then(|| Arc::new(inputs)), ..Carried::default() };
+        let mut former_batch = 0;
+        let body = match origin {
+            Origin::DeadLetter(source) | Origin::Redrive(source) => {
+                let (source, is_dead_letter) =
+                    (self.state.packages.at(source), matches!(origin, Origin::DeadLetter(_)));
+                carried.inputs = source.inputs();
+                if self.state.has(version::LIFE_CYCLE) && !mutant::is(Mutant::DropCheckpoint) {
+                    carried.checkpoint = source.checkpoint();
+                }
+                former_batch =
+                    self.batch_to_rejoin(source).filter(|_| is_dead_letter).map_or(0, |batch| batch.revision.0);
+                source.body.copy(
+                    profile,
+                    new.named.id.clone(),
+                    if is_dead_letter { self.state.wall } else { source.body.create() },
+                )
+            }
+            Origin::Restore(_, details) => {
+                carried.checkpoint = Blob::copied(&details.checkpoint);
+                self.body_of(new, profile)
+            }
+            _ => self.body_of(new, profile),
+        };
+        let carried = (carried != Carried::default()).then(|| Arc::new(carried));
+        (body, Extra { carried, former_batch, ..Extra::default() })
+    }
+
+    /// Removes the package that a debounced one replaces, and sets the times in its profile. Returns the position of the
+    /// replaced package, and the packages to wait for.
+    fn debounce(
+        &mut self,
+        queue: QueueNo,
+        id: &PackageId,
+        flow: &Flow,
+        profile: &mut Arc<Profile>,
+    ) -> (Option<u64>, Vec<Input>) {
+        let (key, now) = (key(&flow.unique), self.state.wall);
+        let (mut position, mut deadline) = (None, now.plus(flow.debounce_max_ms));
+        if let Some(slot) = self.replaced_by(queue, flow) {
+            let replaced = self.state.packages.at(slot);
+            position = Some(replaced.seq);
+            // A package that has been leased has ended its burst.
+            let burst = replaced.body.relations().filter(|_| replaced.fence.0 == 0);
+            deadline = burst.and_then(|relations| relations.deadline).unwrap_or(deadline);
+            self.note_cancellation(slot, "REPLACED", &format!("replaced by package `{id}`"));
+            // Its reply could take the id of a package that was checked together with the replacement.
+            self.pending.is_replacing = true;
+            self.end_and_remove(slot, true);
+            self.pending.is_replacing = false;
+            self.index.arm_queue(&self.state, queue);
+        }
+        let options = &mut Arc::make_mut(profile).options;
+        options.not_before = Some(now.plus(flow.debounce_ms).min(deadline));
+        options.relations.get_or_insert_default().deadline = Some(deadline);
+        let holders = self.holders_of(queue, key.as_ref());
+        (position, holders.map(|slot| Input::predecessor(self.state.packages.at(slot))).collect())
+    }
+
+    /// Stores a package as SCHEDULED or READY. If its expiry time has passed, it expires at the end of the command, so that its
+    /// consequences cannot come between packages that were checked together.
+    #[inline(always)]
+    pub(super) fn insert(
+        &mut self,
+        id_hash: u128,
+        queue: QueueNo,
+        body: PackageBody,
+        content_hash: u64,
+        extra: Option<triomphe::Arc<Extra>>,
+    ) -> Slot {
+        let (revision, now) = (self.state.next_revision(), self.state.clocks());
+        let target = self.state.queues.at_mut(queue);
+        let seq = if mutant::is(Mutant::NewestFirst) { u64::MAX - self.state.next_seq } else { self.state.next_seq };
+        self.state.next_seq += 1;
+        let phase = if body.not_before().is_some_and(|due| due > self.state.wall && !mutant::is(Mutant::DeliverEarly)) {
+            Phase::Scheduled
+        } else {
+            Phase::Ready
+        };
+        let overdue = body.expire().is_some_and(|expire| expire <= self.state.wall);
+        let mut package = Package {
+            level: level(&target.settings, &body),
+            body,
+            queue,
+            session: NONE,
+            attempts: 0,
+            phase,
+            suspect: false,
+            settlement: Settlement::None,
+            seq,
+            content_hash,
+            fence: Fence(0),
+            settled: Fence(0),
+            ticks: Ticks(0),
+            create_revision: revision,
+            revision,
+            finish_seq: 0,
+            extra,
+        };
+        if package.extra.is_some() && package.awaited().next().is_some() {
+            package.phase = Phase::Scheduled;
+        }
+        let slot = self.state.packages.vacant();
+        self.index.add(slot, &package, id_hash);
+        self.pending.changes.record((&package, &target.settings, now), None, None, None);
+        self.state.packages.insert(package);
+        target.submitted += 1;
+        self.pending.work += 1;
+        if overdue {
+            self.pending.overdue.push(slot);
+        }
+        slot
+    }
+}

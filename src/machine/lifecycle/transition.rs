@@ -1,0 +1,119 @@
+//! How a package moves between states: the only place that changes a package's state, so that
+//! orders, counts, timers and revisions always move with it.
+
+use std::sync::Arc;
+
+use wharf_base::types::mutant::Mutant;
+use wharf_base::types::{Cause, State as Phase, Ticks, limits, mutant};
+
+use crate::machine::Machine;
+use crate::model::body::PackageBody;
+use crate::model::change::LeaseEnd;
+use crate::model::package::Package;
+use crate::model::settings::Settings;
+use crate::model::view::FailureView;
+use crate::model::{NONE, Slot};
+
+impl Machine {
+    /// Changes a package: out of its orders, changed, into those of its new state. `end`: how its lease
+    /// ended, if it had one.
+    #[inline(always)]
+    pub(crate) fn transition(&mut self, slot: Slot, end: Option<LeaseEnd>, change: impl FnOnce(&mut Package)) {
+        let (revision, now) = (self.state.next_revision(), self.state.clocks());
+        let package = self.state.packages.at_mut(slot);
+        let (queue, from, holder) = (package.queue, package.phase, package.session);
+        self.index.unlink(slot, package);
+        let (before, was_live) = (package.bytes(), !package.phase.is_finished());
+        package.end_turn();
+        change(package);
+        package.revision = revision;
+        self.index.link(slot, package);
+        if was_live == package.phase.is_finished() {
+            self.index.count_schedule_run(package, !was_live);
+        }
+        // `place` counted the finished bytes anew; the other sums only know the difference.
+        let after = package.bytes();
+        let queue_index = &mut self.index.by_queue[queue as usize];
+        queue_index.bytes = queue_index.bytes - before + after;
+        self.index.bytes = self.index.bytes - before + after;
+        if was_live && queue_index.live() == 0 {
+            self.pending.emptied.push(queue);
+        }
+        self.pending.work += 1;
+        let settings = &self.state.queues.at(queue).settings;
+        self.pending.changes.record((package, settings, now), Some(from), self.index.holder(holder), end);
+    }
+
+    /// See [`Machine::insert`].
+    pub(crate) fn expire_overdue(&mut self) {
+        for slot in std::mem::take(&mut self.pending.overdue) {
+            self.expire_if_due(slot);
+        }
+    }
+
+    /// Back in line, at its old place; or expired, if its time came while it was away.
+    pub(crate) fn make_ready(&mut self, slot: Slot, end: Option<LeaseEnd>) {
+        let package = self.state.packages.at(slot);
+        let level = level(&self.state.queues.at(package.queue).settings, &package.body);
+        self.transition(slot, end, |package| {
+            package.phase = Phase::Ready;
+            package.level = level;
+            package.session = NONE;
+            package.ticks = Ticks(0);
+        });
+        self.expire_if_due(slot);
+    }
+
+    /// To rest until `due`.
+    pub(crate) fn make_scheduled(&mut self, slot: Slot, due: Ticks, end: Option<LeaseEnd>) {
+        self.transition(slot, end, |package| {
+            package.phase = Phase::Scheduled;
+            package.session = NONE;
+            package.ticks = due;
+        });
+        self.expire_if_due(slot);
+    }
+
+    fn is_due_to_expire(&self, slot: Slot) -> bool {
+        // A later package of the same command may have replaced it.
+        let Some(package) = self.state.packages.get(slot) else { return false };
+        let waits = matches!(package.phase, Phase::Scheduled | Phase::Ready);
+        waits && package.body.expire().is_some_and(|expire| expire <= self.state.wall)
+    }
+
+    fn expire_if_due(&mut self, slot: Slot) {
+        if self.is_due_to_expire(slot) {
+            self.finish(slot, Phase::Expired);
+        }
+    }
+
+    /// Says what went wrong with a package that is in no session's hold and is not yet finished.
+    pub(crate) fn note_failure(&mut self, slot: Slot, failure: FailureView) {
+        let package = self.state.packages.at_mut(slot);
+        let before = package.bytes();
+        package.carried_mut().failure = Some(Arc::new(failure));
+        self.note_resize(slot, before);
+    }
+
+    /// The size of a package that left its session's hold and is not yet finished has changed.
+    pub(crate) fn note_resize(&mut self, slot: Slot, before: u64) {
+        let package = self.state.packages.at(slot);
+        let after = package.bytes();
+        let queue_index = self.index.of_queue_mut(package.queue);
+        queue_index.bytes =
+            if mutant::is(Mutant::KeepBytes) { queue_index.bytes } else { queue_index.bytes - before + after };
+        self.index.bytes = self.index.bytes - before + after;
+    }
+
+    /// A lease that ended without anybody's fault.
+    pub(crate) fn requeue(&mut self, slot: Slot, cause: Cause) {
+        self.state.queues.at_mut(self.state.packages.at(slot).queue).count_lease_end(cause);
+        self.state.packages.at_mut(slot).attempts += u32::from(mutant::is(Mutant::BlameTheInnocent));
+        self.make_ready(slot, LeaseEnd::free(cause));
+    }
+}
+
+/// Its priority, if it becomes ready now.
+pub(super) fn level(settings: &Settings, body: &PackageBody) -> u8 {
+    body.priority().map_or(settings.default_priority, u32::from).min(limits::MAX_PRIORITY) as u8
+}
