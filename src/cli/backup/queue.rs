@@ -38,21 +38,26 @@ pub async fn restore(
 
     // Positions, batches and dependents in other queues mean something only where the packages came from.
     let status = client.status().await?;
-    let is_undo = from == to && status.cluster_id == cluster_id && status.machine_version >= version::LIFE_CYCLE;
+    let is_current = status.machine_version >= version::LIFE_CYCLE;
+    let is_undo = is_current && from == to && status.cluster_id == cluster_id;
     let packages = state.plan_restore(from, dead).map_err(|_| missing())?;
     let (mut report, mut reader, bar) = (Report::default(), payloads.reader(), output::bar(None, "restoring"));
     let (mut batch, mut bytes) = (Vec::new(), 0);
-    for mut found in packages.filter(|found| is_undo || !found.details.only_if_waiting) {
+    for mut found in packages.filter(|found| is_undo || !found.details.conditional) {
         bar.inc(1);
-        if found.is_superseded {
+        if found.is_superseded || (found.has_successor && !is_current) {
             report.skip("an unfinished or newer package in the backup has the unique key".to_owned(), found.package.id);
             continue;
         }
         if !is_undo {
-            (found.details.seq, found.details.batch, found.package.queue) = (None, 0, to.to_owned());
+            (found.details.seq, found.details.batch, found.details.former_batch) = (None, 0, 0);
+            to.clone_into(&mut found.package.queue);
             let after = found.package.flow.iter_mut().flat_map(|flow| &mut flow.after);
             after.filter(|after| after.queue == from).for_each(|after| to.clone_into(&mut after.queue));
         }
+        let mut after = found.package.flow.iter().flat_map(|flow| &flow.after);
+        found.details.conditional &=
+            !after.any(|after| report.restored.contains(&(after.queue.clone(), after.id.clone())));
         let package =
             restored_package(found, &mut reader).context("cannot read a payload from the temporary directory")?;
         bytes += prost::Message::encoded_len(&package);
@@ -69,7 +74,8 @@ pub async fn restore(
 
 #[derive(Default)]
 struct Report {
-    restored: usize,
+    /// Queues and ids.
+    restored: BTreeSet<(String, String)>,
     /// How many of them are dependents in other queues.
     elsewhere: usize,
     /// By reason: how many, and the first ids.
@@ -99,10 +105,13 @@ impl Report {
         for (((queue, group), id), result) in sent.into_iter().zip(results) {
             match result {
                 Ok(None) => {
-                    self.restored += 1;
                     self.elsewhere += usize::from(queue != own_queue);
+                    self.restored.insert((queue, id));
                 }
                 Ok(Some(reason)) => self.skip(reason, if queue == own_queue { id } else { format!("{queue}={id}") }),
+                Err(error) if queue != own_queue && error.is_not_found() => {
+                    self.skip("in another queue, and that or a dependency is gone".to_owned(), format!("{queue}={id}"))
+                }
                 Err(error) => {
                     if error.retry_after().is_some() && !group.is_empty() {
                         self.stopped_groups.insert((queue, group));
@@ -123,7 +132,7 @@ impl Report {
 
     fn print(self) -> anyhow::Result<Exit> {
         let skipped: usize = self.skipped.values().map(|(count, _)| count).sum();
-        output::line(format_args!("{} restored, {skipped} skipped, {} rejected", self.restored, self.rejected))?;
+        output::line(format_args!("{} restored, {skipped} skipped, {} rejected", self.restored.len(), self.rejected))?;
         if self.elsewhere > 0 {
             output::line(format_args!("  {} restored as dependents in other queues", self.elsewhere))?;
         }

@@ -1,5 +1,6 @@
 //! `Cancel`, `Retry` and `ResolveDead`, which act on individual packages.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use wharf_base::types::{Cause, State as Phase, limits};
@@ -51,7 +52,7 @@ impl Machine {
 
     pub(crate) fn on_resolve_dead(&mut self, op: &ResolveDead) -> Result<Reply> {
         let queue = self.queue_no(&op.queue)?;
-        let mut count = 0;
+        let (mut count, mut stopped_groups) = (0, BTreeSet::new());
         let mut seqs: Vec<_> = op.seqs.iter().take(limits::MAX_CHANGES_A_COMMAND).collect();
         if self.state.has(version::LIFE_CYCLE) {
             seqs.sort_unstable();
@@ -65,7 +66,7 @@ impl Machine {
             if op.purge {
                 self.end_and_remove(slot, true);
             }
-            count += u64::from(op.purge || self.redrive_one(slot, None));
+            count += u64::from(op.purge || self.redrive_one(slot, None, &mut stopped_groups));
         }
         self.index.arm_queue(&self.state, queue);
         Ok(Reply::Count(count))

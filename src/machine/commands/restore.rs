@@ -1,11 +1,12 @@
 //! `Restore`: submits packages from a backup again, and undoes what their removal did to dependents, groups and
 //! batches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use wharf_base::proto::internal::RestoreDetails;
 use wharf_base::proto::internal::new_package::Expiry;
-use wharf_base::types::{State as Phase, limits};
+use wharf_base::types::{PackageId, State as Phase, limits};
 
 use crate::lifecycle::ordering::Refused;
 use crate::lifecycle::origin::Origin;
@@ -13,7 +14,7 @@ use crate::machine::Machine;
 use crate::model::command::{NewPackage, PackageRef, Reply, Restore, Skipped, Submitted};
 use crate::model::entry::{WrittenPackage, written};
 use crate::model::reject::Result;
-use crate::model::version;
+use crate::model::{QueueNo, version};
 
 impl Machine {
     pub(crate) fn on_restore(&mut self, op: &Restore) -> Result<Reply> {
@@ -22,6 +23,7 @@ impl Machine {
         details.resize_with(packages.len(), RestoreDetails::default);
         self.check_details(&mut packages, &mut details);
         let (packages, mut refused) = (written::<_, WrittenPackage<'_>>(&packages), Refused::default());
+        let mut restored = BTreeSet::<(&str, PackageId)>::new();
         let results = packages.iter().zip(&details).enumerate().map(|(index, (new, details))| {
             let (queue, origin) = (self.queue_no(new.queue)?, Origin::Restore(index, details));
             let stored = self.find(queue, &new.named);
@@ -32,13 +34,23 @@ impl Machine {
                     earlier.filter(|phase| phase.is_finished()).map_or(Skipped::Unfinished, Skipped::Finished),
                 ));
             }
-            if let Some(reason) = self.why_futile(new, details).filter(|_| self.state.has(version::LIFE_CYCLE)) {
+            let mut after = new.more.flow.iter().flat_map(|flow| &flow.after);
+            if details.conditional
+                && stored.is_none()
+                && !after.any(|after| restored.contains(&(after.queue.as_str(), after.id.as_str().into())))
+            {
+                return Ok(Some(Skipped::Unaffected));
+            }
+            let position = op.details.get(index).and_then(|details| details.seq);
+            if let Some(reason) = self.why_futile(queue, new, position).filter(|_| self.state.has(version::LIFE_CYCLE))
+            {
                 return Ok(Some(reason));
             }
             let Submitted { duplicate, .. } = self.admit_in_order(origin, Some(queue), new, &mut refused)?;
             if !duplicate && let Some(batch) = self.active_batch(details.batch).map(|batch| batch.name.clone()) {
                 self.retract_outcome(&batch, earlier);
             }
+            restored.extend((!duplicate).then(|| (new.queue, new.named.id.clone())));
             Ok(duplicate.then_some(Skipped::KeyHeld))
         });
         Ok(Reply::Restored(results.collect()))
@@ -64,7 +76,15 @@ impl Machine {
     }
 
     /// Why the package would end again at once, or should not run.
-    fn why_futile(&self, new: &WrittenPackage<'_>, details: &RestoreDetails) -> Option<Skipped> {
+    fn why_futile(&self, queue: QueueNo, new: &WrittenPackage<'_>, position: Option<u64>) -> Option<Skipped> {
+        let occupant = position
+            .and_then(|seq| self.index.of_queue(queue).by_seq.get(seq))
+            .map(|slot| self.state.packages.at(slot));
+        let has_key = |key: &Arc<str>| new.more.flow.as_ref().is_some_and(|flow| *flow.unique == **key);
+        if occupant.is_some_and(|other| other.phase != Phase::Cancelled && other.body.unique_key().is_some_and(has_key))
+        {
+            return Some(Skipped::Replaced);
+        }
         if matches!(new.more.expiry, Some(Expiry::ExpireWall(time)) if time <= self.state.wall.0) {
             return Some(Skipped::Expired);
         }
@@ -72,10 +92,9 @@ impl Machine {
         let state_of = |after: &PackageRef| {
             Some(self.package(&after.queue, &self.resolve_dependency(after).id.text()).ok()?.state)
         };
-        let states: Vec<Phase> = awaited.filter_map(state_of).collect();
-        if states.iter().any(|state| state.is_finished() && *state != Phase::Completed) {
-            return Some(Skipped::DependencyFailed);
-        }
-        (details.only_if_waiting && states.iter().all(|state| state.is_finished())).then_some(Skipped::NotWaiting)
+        awaited
+            .filter_map(state_of)
+            .any(|state| state.is_finished() && state != Phase::Completed)
+            .then_some(Skipped::DependencyFailed)
     }
 }

@@ -211,10 +211,8 @@ impl Machine {
     /// Whether an unfinished package of the schedule keeps it from firing.
     fn overlaps(&self, name: &QueueName, schedule: &ScheduleView) -> bool {
         let has_run = |queue| self.index.of_queue(queue).schedule_runs.contains_key(name.as_str());
-        let is_running = match self.state.has(version::LIFE_CYCLE) {
-            true => self.index.queue(schedule.queue()).is_some_and(has_run),
-            false => self.running(schedule).next().is_some(),
-        };
+        let is_running =
+            self.index.queue(schedule.queue()).is_some_and(has_run) || self.running(schedule).next().is_some();
         is_running && !schedule.stored.allow_overlap && !mutant::is(Mutant::IgnoreOverlap)
     }
 
@@ -237,8 +235,8 @@ impl Machine {
             let (running, now) = (
                 [package.id.clone()]
                     .into_iter()
-                    .chain(running)
                     .filter(|_| !self.state.has(version::LIFE_CYCLE))
+                    .chain(running)
                     .collect(),
                 self.state.wall,
             );

@@ -4,6 +4,8 @@
 //! first step, and each `Advance` takes one of the sweep that has waited longest. Steps are small while the cluster has
 //! other work.
 
+use std::collections::BTreeSet;
+
 use wharf_base::proto::internal::SweepProgress;
 use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{QueueName, State as Phase, limits, mutant};
@@ -13,7 +15,6 @@ use crate::index::references::Referrer;
 use crate::machine::Machine;
 use crate::model::command::{DeleteQueue, Purge, Redrive, Reply};
 use crate::model::effect::Effect;
-use crate::model::package::Package;
 use crate::model::queue::{Sweep, SweepKind, phases};
 use crate::model::reject::{Reject, Result};
 use crate::model::{QueueNo, Slot, version};
@@ -90,7 +91,10 @@ impl Machine {
         let end = self.state.packages.slots();
         let progress = SweepProgress { end_seq: self.state.next_seq, revision: begin.0, ..SweepProgress::default() };
         let progress = self.state.has(version::LIFE_CYCLE).then_some(progress);
-        self.state.sweeps.insert(sweep, Sweep { progress, work, queue, begin, cursor: 0, end, changed: 0 });
+        self.state.sweeps.insert(
+            sweep,
+            Sweep { progress, work, queue, begin, cursor: 0, end, changed: 0, stopped_groups: BTreeSet::new() },
+        );
         if self.state.sweeps.len() == 1 || progress.is_some() {
             self.step(sweep);
         }
@@ -123,6 +127,7 @@ impl Machine {
         };
         // Removals add tombstones, and may change the next retention deadline.
         self.index.arm_queue(&self.state, sweep.queue);
+        self.index.candidates.insert(sweep.queue);
         let exhausted = matches!(sweep.work, SweepKind::Redrive { left: 0, .. });
         if !is_done && !exhausted {
             self.state.sweeps.insert(number, sweep);
@@ -160,8 +165,7 @@ impl Machine {
     }
 
     fn visit(&mut self, slot: Slot, sweep: &mut Sweep) {
-        let is_covered = |package: &Package| package.queue == sweep.queue && package.create_revision <= sweep.begin;
-        if self.state.packages.get(slot).is_some_and(is_covered) && self.sweep_one(slot, &mut sweep.work) {
+        if self.state.packages.get(slot).is_some_and(|package| sweep.covers(package)) && self.sweep_one(slot, sweep) {
             sweep.changed += 1;
         }
     }
@@ -173,7 +177,7 @@ impl Machine {
             && self.pending.work < limits::MAX_CHANGES_A_COMMAND
             && let Some((_, slot)) = self.index.of_queue(sweep.queue).by_seq.first()
         {
-            sweep.changed += u64::from(self.sweep_one(slot, &mut sweep.work));
+            sweep.changed += u64::from(self.sweep_one(slot, sweep));
         }
         if self.index.of_queue(sweep.queue).by_seq.is_empty() {
             return true;
@@ -186,9 +190,9 @@ impl Machine {
         sweep.cursor >= sweep.end
     }
 
-    fn sweep_one(&mut self, slot: Slot, work: &mut SweepKind) -> bool {
+    fn sweep_one(&mut self, slot: Slot, sweep: &mut Sweep) -> bool {
         let package = self.state.packages.at(slot);
-        match work {
+        match &mut sweep.work {
             SweepKind::Purge { phases } => {
                 let selected = *phases & (1 << package.phase as u32) != 0 || mutant::is(Mutant::PurgeAnything);
                 if selected {
@@ -209,7 +213,7 @@ impl Machine {
                 true
             }
             SweepKind::Redrive { to, left } => {
-                let moved = *left > 0 && self.redrive_one(slot, to.as_ref());
+                let moved = *left > 0 && self.redrive_one(slot, to.as_ref(), &mut sweep.stopped_groups);
                 *left -= u64::from(moved);
                 moved
             }

@@ -107,12 +107,11 @@ impl Index {
         }
     }
 
-    /// Counts a package that becomes unfinished or finishes, if a schedule created it. Its label and the start of its
-    /// id show that after a redrive or a restore too.
+    /// Counts a package that becomes unfinished or finishes, if a schedule created it.
     #[inline(always)]
     pub fn count_schedule_run(&mut self, package: &Package, present: bool) {
-        if let Some(name) = label(&package.body, SCHEDULE)
-            && package.body.id().text().strip_prefix(name).is_some_and(|rest| rest.starts_with('@'))
+        if package.is_from_schedule()
+            && let Some(name) = label(&package.body, SCHEDULE)
         {
             count(&mut self.by_queue[package.queue as usize].schedule_runs, name.into(), present);
         }

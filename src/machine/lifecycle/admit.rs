@@ -15,7 +15,7 @@ use crate::machine::Machine;
 use crate::model::command::{Flow, NewPackage, PackageRef, Submitted};
 use crate::model::entry::WrittenPackage;
 use crate::model::reject::{Reject, Result};
-use crate::model::scheduling::DEPENDENCY_FAILED;
+use crate::model::scheduling::{DEPENDENCY_FAILED, key};
 use crate::model::settings::Settings;
 use crate::model::{QueueNo, Slot, truncate, version};
 
@@ -197,7 +197,8 @@ impl Machine {
                 .get(&self.state.queues.at(queue).name)
                 .is_some_and(|planned| planned.keys.contains_key(&*flow.unique))
         };
-        if let Some(holder) = queue.filter(|queue| !is_planned(*queue)).and_then(|queue| self.duplicate_of(queue, flow))
+        if let Some(holder) =
+            queue.filter(|queue| !is_planned(*queue)).and_then(|queue| self.conflicting_holder(origin, queue, flow))
         {
             match (rules.unique_key, origin) {
                 (Key::Refuse, Origin::Retry(slot)) if self.may_take_key_back(slot) => {}
@@ -212,6 +213,17 @@ impl Machine {
         }
         let mut awaited = flow.after.iter().filter(|after| after.completed.is_none());
         awaited.try_for_each(|after| self.check_dependency(after, plan)).map(|()| None)
+    }
+
+    /// The holder of a new package's unique key. A restored package that was waiting for an earlier holder waits again.
+    pub(super) fn conflicting_holder(&self, origin: Origin<'_>, queue: QueueNo, flow: &Flow) -> Option<PackageId> {
+        if let Origin::Restore(_, details) = origin
+            && details.follows_holder
+        {
+            let latest = self.state.packages.at(self.holder_of(queue, key(&flow.unique).as_ref())?);
+            return details.seq.is_some_and(|seq| latest.seq > seq).then(|| latest.body.id().clone());
+        }
+        self.duplicate_of(queue, flow)
     }
 
     fn check_dependency(&self, after: &PackageRef, plan: &Plan<'_>) -> Result<()> {
@@ -237,7 +249,10 @@ impl Machine {
         };
         if let Origin::Retry(slot) = origin {
             self.revive(slot);
-        } else if new.more.flow.is_some() || origin.rules().inherits == Inherits::All {
+        } else if new.more.flow.is_some()
+            || origin.rules().inherits == Inherits::All
+            || matches!(origin, Origin::Schedule)
+        {
             return self.insert_related(origin, queue, new);
         } else {
             let body = self.body_of(new, self.profile_of(queue, new));

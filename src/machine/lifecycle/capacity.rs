@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_base::types::mutant::Mutant;
-use wharf_base::types::{QueueName, limits, mutant};
+use wharf_base::types::{Blob, QueueName, limits, mutant};
 
 use crate::lifecycle::admit::{Decision, Target};
-use crate::lifecycle::origin::{Limits, Origin};
+use crate::lifecycle::origin::{Limits, Origin, Validation};
 use crate::machine::Machine;
 use crate::model::command::Flow;
 use crate::model::entry::WrittenPackage;
 use crate::model::options::cost;
 use crate::model::reject::{Reject, Result};
+use crate::model::scheduling::SharedResult;
 use crate::model::settings::Settings;
 use crate::model::{QueueNo, overhead, version};
 use crate::tables::ids::HashedId;
@@ -136,7 +137,9 @@ impl Machine {
         if matches!(rule, Limits::Reserved | Limits::Exempt) || mutant::is(Mutant::IgnoreLimits) {
             return Ok(Size::default());
         }
-        if new.payload.len() as u64 > settings.max_payload {
+        // The queue may have held a larger package that was exempt, such as a dead letter.
+        let is_exempt = origin.rules().validation == Validation::Relaxed && self.state.has(version::LIFE_CYCLE);
+        if new.payload.len() as u64 > if is_exempt { limits::MAX_PAYLOAD_CEILING_BYTES } else { settings.max_payload } {
             return Err(Reject::BadField {
                 field: format!("{origin}.payload"),
                 problem: format!("is {} bytes; the queue's max_payload is {}", new.payload.len(), settings.max_payload),
@@ -147,6 +150,7 @@ impl Machine {
             && self.state.has(version::LIFE_CYCLE)
         {
             size = self.net_size(size, number, flow, planned);
+            size.memory += number.map_or(0, |queue| self.restored_result_bytes(queue, flow));
         }
         if rule == Limits::All
             && let Some(number) = number
@@ -193,5 +197,14 @@ impl Machine {
             "packages",
         )?;
         check(self.queue_bytes(number) + bytes, size.bytes, queue.settings.max_bytes, "bytes")
+    }
+
+    /// The inputs that a restored package brings, which would be omitted if they did not fit.
+    fn restored_result_bytes(&self, queue: QueueNo, flow: &Flow) -> u64 {
+        let results = flow.after.iter().filter_map(|after| Some(Blob::copied(&after.completed.as_ref()?.result)));
+        let is_new = |result: &Blob| {
+            SharedResult::of(result).is_none_or(|shared| !self.index.of_queue(queue).results.contains_key(&shared))
+        };
+        results.filter(is_new).map(|result| result.len() as u64).sum()
     }
 }

@@ -11,6 +11,7 @@ use crate::machine::Machine;
 use crate::model::body::{PackageBody, Profile};
 use crate::model::command::{Flow, Submitted};
 use crate::model::entry::WrittenPackage;
+use crate::model::labels::SCHEDULE;
 use crate::model::options::{has_options, is_profile_of, options_of};
 use crate::model::package::{Carried, Extra, Package, Settlement};
 use crate::model::scheduling::{Input, key};
@@ -57,7 +58,7 @@ impl Machine {
         let no_flow = Flow::default();
         let flow = new.more.flow.as_deref().unwrap_or(&no_flow);
         // An earlier package of the command may have taken the key since the check.
-        if let Some(holder) = self.duplicate_of(queue, flow) {
+        if let Some(holder) = self.conflicting_holder(origin, queue, flow) {
             return self.note_duplicate(new, holder);
         }
         if origin.rules().id == Id::Reuse
@@ -67,8 +68,8 @@ impl Machine {
             self.trim(queue);
         }
         let mut profile = self.profile_of(queue, new);
-        let debounced = (flow.debounce_ms > 0).then(|| self.debounce(queue, &new.named.id, flow, &mut profile));
-        let (replaced, predecessors) = debounced.unwrap_or_default();
+        let replaced =
+            if flow.debounce_ms > 0 { self.debounce(queue, &new.named.id, flow, &mut profile) } else { None };
         let (mut inputs, failure) = self.inputs_for(queue, &flow.after);
         // A package never goes ahead of one that it waits for: in one group, neither would ever start.
         let position = match (origin.rules().order, origin) {
@@ -77,7 +78,8 @@ impl Machine {
             }),
             _ => replaced.filter(|_| inputs.iter().all(|input| input.awaits == 0)),
         };
-        inputs.extend(predecessors);
+        let holders = self.holders_of(queue, key(&flow.unique).as_ref());
+        inputs.extend(holders.map(|slot| Input::predecessor(self.state.packages.at(slot))));
         let (body, extra) = self.inherit(origin, new, profile, inputs);
         let next_seq = position.map(|seq| std::mem::replace(&mut self.state.next_seq, seq));
         let slot = self.insert(
@@ -105,12 +107,13 @@ impl Machine {
         inputs: Vec<Input>,
     ) -> (PackageBody, Extra) {
         let mut carried = Carried { inputs: (!inputs.is_empty()).then(|| Arc::new(inputs)), ..Carried::default() };
-        let mut former_batch = 0;
+        let (mut former_batch, mut from_schedule) = (0, matches!(origin, Origin::Schedule));
         let body = match origin {
             Origin::DeadLetter(source) | Origin::Redrive(source) => {
                 let (source, is_dead_letter) =
                     (self.state.packages.at(source), matches!(origin, Origin::DeadLetter(_)));
                 carried.inputs = source.inputs();
+                from_schedule = source.is_from_schedule();
                 if self.state.has(version::LIFE_CYCLE) && !mutant::is(Mutant::DropCheckpoint) {
                     carried.checkpoint = source.checkpoint();
                 }
@@ -124,24 +127,19 @@ impl Machine {
             }
             Origin::Restore(_, details) => {
                 carried.checkpoint = Blob::copied(&details.checkpoint);
+                (former_batch, from_schedule) = (details.former_batch, new.more.labels.contains_key(SCHEDULE));
                 self.body_of(new, profile)
             }
             _ => self.body_of(new, profile),
         };
         let carried = (carried != Carried::default()).then(|| Arc::new(carried));
-        (body, Extra { carried, former_batch, ..Extra::default() })
+        from_schedule &= self.state.has(version::LIFE_CYCLE);
+        (body, Extra { carried, former_batch, from_schedule, ..Extra::default() })
     }
 
-    /// Removes the package that a debounced one replaces, and sets the times in its profile. Returns the position of
-    /// the replaced package, and the packages to wait for.
-    fn debounce(
-        &mut self,
-        queue: QueueNo,
-        id: &PackageId,
-        flow: &Flow,
-        profile: &mut Arc<Profile>,
-    ) -> (Option<u64>, Vec<Input>) {
-        let (key, now) = (key(&flow.unique), self.state.wall);
+    /// Removes the package that a debounced one replaces, and returns its position. Sets the times in the new profile.
+    fn debounce(&mut self, queue: QueueNo, id: &PackageId, flow: &Flow, profile: &mut Arc<Profile>) -> Option<u64> {
+        let now = self.state.wall;
         let (mut position, mut deadline) = (None, now.plus(flow.debounce_max_ms));
         if let Some(slot) = self.replaced_by(queue, flow) {
             let replaced = self.state.packages.at(slot);
@@ -159,8 +157,7 @@ impl Machine {
         let options = &mut Arc::make_mut(profile).options;
         options.not_before = Some(now.plus(flow.debounce_ms).min(deadline));
         options.relations.get_or_insert_default().deadline = Some(deadline);
-        let holders = self.holders_of(queue, key.as_ref());
-        (position, holders.map(|slot| Input::predecessor(self.state.packages.at(slot))).collect())
+        position
     }
 
     /// Stores a package as SCHEDULED or READY. If its expiry time has passed, it expires at the end of the command, so

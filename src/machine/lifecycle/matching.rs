@@ -9,13 +9,14 @@
 use std::collections::BTreeMap;
 
 use wharf_base::types::mutant::Mutant;
-use wharf_base::types::{limits, mutant};
+use wharf_base::types::{State as Phase, limits, mutant};
 
 use crate::index::queue::Lane;
 use crate::machine::Machine;
 use crate::machine::preload::Lookahead;
 use crate::model::effect::{Delivery, Effect};
-use crate::model::{QueueNo, SessionNo};
+use crate::model::queue::SweepKind;
+use crate::model::{QueueNo, SessionNo, Slot};
 use crate::tables::ready::Head;
 
 /// A candidate for the next grant.
@@ -34,6 +35,7 @@ impl Machine {
         let mut budget = limits::MAX_GRANTS_A_BATCH;
         self.update_groups();
         self.apply_subscription_changes();
+        self.index.candidates.extend(self.state.sweeps.values().map(|sweep| sweep.queue));
         while budget > 0 {
             let cursor = self.state.cursor;
             let turn = self
@@ -79,6 +81,22 @@ impl Machine {
     /// The queue's next package and the session to lease it to.
     #[inline(always)]
     pub(crate) fn choose(&self, number: QueueNo) -> Option<(Head, SessionNo)> {
+        self.best_match(number).filter(|(head, _)| self.state.sweeps.is_empty() || !self.is_being_purged(head.slot))
+    }
+
+    /// A purge takes several steps, and what it is about to remove must not start meanwhile.
+    #[cold]
+    fn is_being_purged(&self, slot: Slot) -> bool {
+        let package = self.state.packages.at(slot);
+        self.state.sweeps.values().any(|sweep| {
+            sweep.covers(package)
+                && sweep.progress.is_some_and(|progress| package.seq >= progress.next_seq)
+                && matches!(sweep.work, SweepKind::Purge { phases } if phases & (1 << Phase::Ready as u32) != 0)
+        })
+    }
+
+    #[inline(always)]
+    fn best_match(&self, number: QueueNo) -> Option<(Head, SessionNo)> {
         let queue = self.state.queues.get(number)?;
         let queue_index = self.index.of_queue(number);
         let cap = queue.settings.max_in_flight;

@@ -1,52 +1,78 @@
 //! Retries and redrives DEAD packages and dead letters.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use wharf_base::types::{QueueName, State as Phase, Ticks};
 
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
-use crate::model::Slot;
 use crate::model::body::Profile;
 use crate::model::command::{Flow, NewPackage};
 use crate::model::labels::{as_submitted, dead_letter_origin, metadata_of};
 use crate::model::reject::Result;
 use crate::model::scheduling::Input;
+use crate::model::{QueueNo, Slot, version};
+use crate::tables::ids::hash_of;
 
 impl Machine {
     /// Redrives a package to `to`. By default, a dead letter returns to its source queue and a DEAD package is retried
     /// in place. Returns whether it was redriven.
-    pub(crate) fn redrive_one(&mut self, slot: Slot, to: Option<&QueueName>) -> bool {
+    pub(crate) fn redrive_one(
+        &mut self,
+        slot: Slot,
+        to: Option<&QueueName>,
+        stopped_groups: &mut BTreeSet<u64>,
+    ) -> bool {
         let package = self.state.packages.at(slot);
         // A dead letter can wait for dependencies after a restore. Its copy would never get their outcomes.
         if !package.is_dead() || package.awaited().next().is_some() {
             return false;
         }
-        let (dead, origin) = (package.phase == Phase::Dead, dead_letter_origin(&package.body));
+        let origin = dead_letter_origin(&package.body);
         // A submitter can forge the origin label, so it must not lead to a queue that the caller was not checked for.
         let is_source = |origin: &QueueName| self.dead_letters_to(origin, package.body.queue().as_str());
         if to.is_none() && self.state.access.is_enabled() && origin.as_ref().is_some_and(|origin| !is_source(origin)) {
             return false;
         }
-        let Some(target) = to.cloned().or(origin) else {
-            return self.retry(slot).is_ok();
+        let target = to.cloned().or(origin);
+        let number = match &target {
+            Some(target) => self.index.queue_by_name.get(target).copied().filter(|number| *number != package.queue),
+            None => Some(package.queue),
         };
-        let Some(number) = self.index.queue_by_name.get(&target).copied() else { return false };
-        if number == package.queue {
+        let Some(number) = number else { return false };
+        let new = as_submitted(package, self.state.version);
+        // The rest of an ordered group must not overtake a package that is skipped.
+        let is_ordered =
+            self.state.has(version::LIFE_CYCLE) && self.state.queues.at(number).settings.group_concurrency == 1;
+        let group = new
+            .flow
+            .as_ref()
+            .filter(|flow| is_ordered && !flow.group.is_empty())
+            .map(|flow| hash_of(&flow.group) ^ u64::from(number));
+        if group.is_some_and(|group| stopped_groups.contains(&group)) {
             return false;
         }
-        let mut new = as_submitted(package, self.state.version);
+        let is_redriven = if target.is_some() { self.move_to(slot, number, new) } else { self.retry(slot) }.is_ok();
+        stopped_groups.extend(group.filter(|_| !is_redriven));
+        is_redriven
+    }
+
+    /// Admits a copy to another queue, and leaves a record that points to it.
+    fn move_to(&mut self, slot: Slot, number: QueueNo, mut new: NewPackage) -> Result<()> {
+        let (package, target) = (self.state.packages.at(slot), self.state.queues.at(number).name.clone());
+        let dead = package.phase == Phase::Dead;
         let batch = self.batch_to_rejoin(package).map(|batch| batch.name.clone());
         if let Some(batch) = &batch {
             new.flow.get_or_insert_default().batch = batch.to_string();
         }
-        let Ok(id) = self.admit_derived(Origin::Redrive(slot), number, &new, 0) else { return false };
+        let id = self.admit_derived(Origin::Redrive(slot), number, &new, 0)?;
         if let Some(batch) = batch {
             self.retract_outcome(&batch, Some(Phase::Dead));
         }
         let phase = if dead { Phase::Dead } else { Phase::Cancelled };
         self.finish_as(slot, phase, Some(format!("{target}/{id}").into()), None);
-        true
+        Ok(())
     }
 
     /// Retries a DEAD package in its own queue.

@@ -99,6 +99,8 @@ pub enum Skipped {
     Expired,
     #[error("a dependency has failed, or was not restored")]
     DependencyFailed,
-    #[error("a dependent in another queue, with nothing left to wait for")]
-    NotWaiting,
+    #[error("in another queue, and its dependencies were not restored")]
+    Unaffected,
+    #[error("replaced by a debounced package")]
+    Replaced,
 }

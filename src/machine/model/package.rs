@@ -55,6 +55,8 @@ pub struct Extra {
     pub turn: u64,
     /// For a dead letter: the revision of the batch that a redrive returns it to. 0: none.
     pub former_batch: u64,
+    /// A schedule created it, so its `wharf.schedule` label can be trusted.
+    pub from_schedule: bool,
     /// When the current lease started to count against `max_run`, if it has.
     pub leased: Option<Ticks>,
     pub finish: Wall,
@@ -173,6 +175,11 @@ impl Package {
     /// Finished and subject to retention. DEAD packages stay until they are moved or resolved.
     pub fn is_removable(&self) -> bool {
         self.phase.is_finished() && (self.phase != Phase::Dead || self.moved())
+    }
+
+    #[inline(always)]
+    pub fn is_from_schedule(&self) -> bool {
+        self.extra.as_ref().is_some_and(|extra| extra.from_schedule)
     }
 
     #[inline(always)]

@@ -1,12 +1,13 @@
 //! Stored queues, with their routes, rate limit buckets and sweeps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use wharf_base::proto::internal;
 use wharf_base::proto::internal::SweepProgress;
 use wharf_base::types::{Cause, QueueName, Revision, State as Phase, Ticks};
 
+use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::settings::Settings;
 use crate::model::{QueueNo, Slot};
@@ -78,6 +79,8 @@ pub struct Sweep {
     pub cursor: Slot,
     pub end: Slot,
     pub changed: u64,
+    /// Of a redrive: the hashes of ordered groups in which it had to skip a package.
+    pub stopped_groups: BTreeSet<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -117,4 +120,11 @@ pub(crate) fn phases(states: &[u32]) -> Result<u32> {
             Phase::ALL.iter().filter(|phase| **phase != Phase::Leased).fold(0, |bits, phase| bits | 1 << *phase as u32);
     }
     Ok(bits)
+}
+
+impl Sweep {
+    /// Whether the package was in the sweep's queue when it began.
+    pub fn covers(&self, package: &Package) -> bool {
+        package.queue == self.queue && package.create_revision <= self.begin
+    }
 }

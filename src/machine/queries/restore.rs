@@ -25,6 +25,8 @@ pub struct Restorable<'a> {
     pub details: RestoreDetails,
     /// It must be left out, because an unfinished or newer package of the backup has its unique key.
     pub is_superseded: bool,
+    /// A later package with its unique key waits for it. Before machine version 6, only that one can be restored.
+    pub has_successor: bool,
 }
 
 impl Package {
@@ -73,8 +75,9 @@ impl Machine {
         queue: &str,
         dead: bool,
     ) -> Result<impl Iterator<Item = (NewPackage, Option<&StoredPayload>)>> {
-        let own =
-            self.plan_restore(queue, dead)?.filter(|found| !found.is_superseded && !found.details.only_if_waiting);
+        let own = self
+            .plan_restore(queue, dead)?
+            .filter(|found| !found.is_superseded && !found.has_successor && !found.details.conditional);
         Ok(own.map(|found| (found.package, found.stored)))
     }
 
@@ -98,17 +101,21 @@ impl Machine {
             let package = packages.at(slot);
             let key = package.body.unique_key();
             let owner = self.holder_of(package.queue, key).or_else(|| latest_dead.get(key?).copied());
+            let shares_key = owner.is_some_and(|owner| owner != slot);
             let details = RestoreDetails {
                 checkpoint: package.checkpoint().to_bytes(),
                 seq: Some(package.seq),
                 batch: self.batch_of(package).map_or(0, |batch| batch.revision.0),
-                only_if_waiting: package.queue != queue,
+                conditional: package.queue != queue,
+                follows_holder: package.each_input().any(|input| input.is_predecessor && input.awaits != 0),
+                former_batch: package.extra.as_ref().map_or(0, |extra| extra.former_batch),
             };
             Restorable {
                 package: package.to_new(),
                 stored: package.body.stored(),
                 details,
-                is_superseded: owner.is_some_and(|owner| owner != slot),
+                is_superseded: shares_key && package.phase == Phase::Dead,
+                has_successor: shares_key && package.phase != Phase::Dead,
             }
         }))
     }

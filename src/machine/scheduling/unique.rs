@@ -8,7 +8,6 @@ use wharf_base::types::{PackageId, State as Phase, mutant};
 use crate::machine::Machine;
 use crate::model::command::{Flow, Submitted};
 use crate::model::entry::WrittenPackage;
-use crate::model::package::Package;
 use crate::model::scheduling::key;
 use crate::model::{QueueNo, Slot, version};
 
@@ -31,30 +30,19 @@ impl Machine {
         holder.filter(|slot| self.state.packages.at(*slot).phase != Phase::Leased)
     }
 
-    /// Whether a DEAD package may be retried although its key is held. If it blocks its group, the holders may be stuck
-    /// behind it, so they wait for it instead. That cannot deadlock if it is first in its group, or if they are behind
-    /// it there anyway.
+    /// Whether a DEAD package may be retried although its key is held. If it blocks its group, later holders may be stuck
+    /// behind it, so they wait for it instead. Packages only ever wait for earlier ones, which rules out deadlocks.
     pub(crate) fn may_take_key_back(&self, slot: Slot) -> bool {
         let dead = self.state.packages.at(slot);
-        let Some(group) = dead.body.group().and_then(|key| self.index.of_queue(dead.queue).groups.get(key)) else {
-            return false;
-        };
         let settings = &self.state.queues.at(dead.queue).settings;
-        let is_first =
-            [&group.ready, &group.scheduled, &group.dead].iter().all(|seqs| seqs.range(..dead.seq).next().is_none());
-        let can_wait = |holder: &Package| {
-            holder.phase != Phase::Leased
-                && (is_first || (holder.body.group() == dead.body.group() && holder.seq > dead.seq))
-        };
-        // The holders would mistake a pending cascade from its earlier death for the outcome of the retry.
+        let blocks = dead.body.group().is_some() && settings.dead_blocks_group && settings.group_concurrency == 1;
+        let mut holders = self.holders_of(dead.queue, dead.body.unique_key()).map(|slot| self.state.packages.at(slot));
+        // They would mistake the unfinished cascade of its death for the end of the retry.
         let is_cascading = self.state.cascades.iter().any(|cascade| cascade.create_revision == dead.create_revision.0);
         self.state.has(version::LIFE_CYCLE)
-            && settings.dead_blocks_group
-            && settings.group_concurrency == 1
+            && blocks
             && !is_cascading
-            && self
-                .holders_of(dead.queue, dead.body.unique_key())
-                .all(|holder| can_wait(self.state.packages.at(holder)))
+            && holders.all(|holder| holder.phase != Phase::Leased && holder.seq > dead.seq)
     }
 
     /// Records that a package was not created because `holder` has its key. Its dependents in this command wait for the

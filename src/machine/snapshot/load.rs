@@ -385,6 +385,7 @@ fn load_extra(stored: SnapshotRare, results: &mut scheduling::Results) -> Result
         losses: stored.losses.try_into().map_err(broken)?,
         turn: stored.turn,
         former_batch: stored.former_batch,
+        from_schedule: stored.from_schedule,
         leased: stored.leased.map(Ticks),
         finish: Wall(stored.finish),
         worker: stored.worker.map(Into::into),
@@ -462,6 +463,7 @@ fn load_sweep(stored: SnapshotSweep) -> Result<(u64, Sweep), Broken> {
         end: stored.end,
         changed: stored.changed,
         progress: stored.progress,
+        stopped_groups: stored.stopped_groups.into_iter().collect(),
     };
     Ok((stored.number, sweep))
 }

@@ -184,6 +184,7 @@ fn store_extra(extra: &Extra, finish_seq: u64) -> SnapshotRare {
         losses: extra.losses.into(),
         turn: extra.turn,
         former_batch: extra.former_batch,
+        from_schedule: extra.from_schedule,
         inputs: carried.inputs.iter().flat_map(|inputs| inputs.iter()).map(scheduling::store_input).collect(),
         worker: extra.worker.as_ref().map(|text| text.to_string()),
     }
@@ -206,6 +207,7 @@ pub(crate) fn store_sweep(number: u64, sweep: &Sweep) -> SnapshotSweep {
         end: sweep.end,
         changed: sweep.changed,
         progress: sweep.progress,
+        stopped_groups: sweep.stopped_groups.iter().copied().collect(),
         work: Some(work),
     }
 }

@@ -161,8 +161,15 @@ impl Rpc for v1::RestorePackagesRequest {
             let mut package =
                 convert::new_package(v1::NewPackage { labels: own, ..package }, at, true, &mut problems, String::new);
             package.labels.extend(added);
-            let v1::RestoredPackage { checkpoint, sequence: seq, batch_revision: batch, only_if_waiting, .. } =
-                restored;
+            let v1::RestoredPackage {
+                checkpoint,
+                sequence: seq,
+                batch_revision: batch,
+                conditional,
+                follows_holder,
+                former_batch,
+                ..
+            } = restored;
             if checkpoint.len() > limits::MAX_CHECKPOINT_BYTES {
                 problems.bad(
                     At::Item("packages", index),
@@ -173,12 +180,12 @@ impl Rpc for v1::RestorePackagesRequest {
             convert::restore_inputs(&mut package, restored.inputs, at, &mut problems);
             (
                 NewPackage { content_hash: restored.content_hash, ..package },
-                RestoreDetails { checkpoint, seq, batch, only_if_waiting },
+                RestoreDetails { checkpoint, seq, batch, conditional, follows_holder, former_batch },
             )
         });
         let (mut packages, details): (Vec<_>, Vec<_>) = each.unzip();
         problems.check()?;
-        let is_conditional = details.iter().any(|details| details.only_if_waiting);
+        let is_conditional = details.iter().any(|details| details.conditional);
         core.require_version(if is_conditional { version::LIFE_CYCLE } else { version::BACKUP })?;
         core.vouch(&mut packages).await;
         let names: Vec<_> = packages.iter().map(|new| (new.queue.clone(), new.id.clone())).collect();
@@ -210,8 +217,10 @@ pub fn to_restore<'a>(
     dead: bool,
 ) -> Option<(v1::QueueSettings, impl Iterator<Item = io::Result<v1::RestoredPackage>> + use<'a>)> {
     let mut reader = payloads.reader();
-    let own =
-        state.plan_restore(queue, dead).ok()?.filter(|found| !found.is_superseded && !found.details.only_if_waiting);
+    let own = state
+        .plan_restore(queue, dead)
+        .ok()?
+        .filter(|found| !found.is_superseded && !found.has_successor && !found.details.conditional);
     let packages = own.map(move |found| restored_package(found, &mut reader));
     Some((convert::settings(&state.queue(queue).ok()?.settings), packages))
 }
@@ -222,7 +231,8 @@ pub fn restored_package(found: Restorable<'_>, payloads: &mut Reader) -> io::Res
     if let Some(stored) = stored {
         package.payload = Bytes::copy_from_slice(payloads.read(stored)?);
     }
-    let RestoreDetails { checkpoint, seq: sequence, batch: batch_revision, only_if_waiting } = details;
+    let RestoreDetails { checkpoint, seq: sequence, batch: batch_revision, conditional, follows_holder, former_batch } =
+        details;
     Ok(v1::RestoredPackage {
         content_hash: package.content_hash,
         inputs: convert::restored_inputs(&package),
@@ -230,6 +240,8 @@ pub fn restored_package(found: Restorable<'_>, payloads: &mut Reader) -> io::Res
         checkpoint,
         sequence,
         batch_revision,
-        only_if_waiting,
+        conditional,
+        follows_holder,
+        former_batch,
     })
 }
