@@ -21,7 +21,7 @@ fn catches(seed: u64, planted: &Planted) -> bool {
     let Some(report) = run(seed, Some(planted.mutant)) else { return false };
     let found = report.violations.iter().find(|violation| violation.contains(planted.by));
     if let Some(found) = found {
-        println!("{:?}: seed {seed}: {found}", planted.mutant);
+        println!("{:?} (breaks: {}): seed {seed}: {found}", planted.mutant, planted.promise);
     }
     report.verdict == Verdict::Fail && found.is_some()
 }

@@ -6,6 +6,5 @@ mod elsewhere;
 mod hosts;
 mod node;
 mod raft;
-mod scheduling;
 mod seeds;
 mod storage;

@@ -6,6 +6,7 @@
 //! across them only on gaps far above that.
 
 mod event;
+pub mod scheduling;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};

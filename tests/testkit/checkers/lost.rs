@@ -6,7 +6,7 @@ use crate::history::{Answer, Event, History};
 
 pub const INVARIANT: &str = "nothing confirmed is lost";
 /// The test's own duty.
-const READ: &str = "everything confirmed is read at the end";
+pub(super) const READ: &str = "everything confirmed is read at the end";
 
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();

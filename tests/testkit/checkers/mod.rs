@@ -17,6 +17,7 @@ pub mod completed_once;
 pub mod components;
 pub mod crossed;
 pub mod declared;
+mod descriptions;
 pub mod doors;
 pub mod explained;
 pub mod fences_grow;
@@ -37,11 +38,14 @@ pub mod redelivery;
 pub mod refusals;
 pub mod revisions;
 pub mod same_state;
+pub mod scheduling;
 pub mod told;
 pub mod used;
 pub mod watched;
 
 use std::fmt;
+
+pub use descriptions::describe;
 
 use super::history::History;
 
@@ -56,7 +60,8 @@ pub struct Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}: {}", self.invariant, self.about, self.problem)
+        write!(f, "{}: {}: {}", self.invariant, self.about, self.problem)?;
+        describe(self.invariant).map_or(Ok(()), |description| write!(f, " (Rule: {description})"))
     }
 }
 
@@ -103,7 +108,7 @@ pub const ALWAYS: &[(&str, Checker)] = &[
 
 /// What every history must hold.
 pub fn check(history: &History) -> Vec<Violation> {
-    ALWAYS.iter().flat_map(|(_, checker)| checker(history)).collect()
+    ALWAYS.iter().flat_map(|(_, checker)| checker(history)).chain(scheduling::check(history)).collect()
 }
 
 /// The same, and everything confirmed has come to its end.
@@ -115,7 +120,11 @@ pub fn check_to_the_end(history: &History) -> Vec<Violation> {
 
 /// The names of all that [`check_to_the_end`] judges, broken or not.
 pub fn invariants() -> impl Iterator<Item = &'static str> {
-    ALWAYS.iter().map(|(invariant, _)| *invariant).chain([finished::INVARIANT])
+    ALWAYS
+        .iter()
+        .map(|(invariant, _)| *invariant)
+        .chain([finished::INVARIANT])
+        .chain(scheduling::INVARIANTS.iter().copied())
 }
 
 /// States in which a package stays.
@@ -191,8 +200,9 @@ mod tests {
 
     #[test]
     fn every_checker_rejects_five_bad_histories_at_least() {
-        assert_eq!(ALL.len(), invariants().count());
-        let mut broken = BTreeSet::new();
+        // The scheduling checker has its own tests.
+        assert_eq!(ALL.len() + scheduling::INVARIANTS.len(), invariants().count());
+        let mut broken: BTreeSet<&str> = scheduling::INVARIANTS.iter().copied().collect();
         for (checker, bad) in ALL {
             assert!(bad.len() >= 5, "{bad:?}");
             for text in *bad {

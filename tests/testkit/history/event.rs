@@ -5,6 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::scheduling::{FlowSettings, Transition};
+
 /// A package, by name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key {
@@ -415,6 +417,17 @@ pub enum Event {
     Down {
         code: u32,
     },
+    /// A watch, whose name is `who`, reported a change in a queue of the scheduling workload.
+    Changed(Box<Transition>),
+    /// The settings of such a queue were read.
+    Configured(FlowSettings),
+    /// The scheduling workload compared an outcome with the documented one.
+    Compared {
+        invariant: String,
+        about: String,
+        expected: String,
+        actual: String,
+    },
     /// A node's state at an index of the log.
     State {
         node: String,
@@ -483,6 +496,9 @@ impl Event {
             | Event::Alert { .. }
             | Event::Alerted { .. }
             | Event::Crossed { .. }
+            | Event::Changed(_)
+            | Event::Configured(_)
+            | Event::Compared { .. }
             | Event::Up
             | Event::Down { .. }
             | Event::State { .. } => None,

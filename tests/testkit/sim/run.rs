@@ -20,7 +20,7 @@ use crate::dice::{Dice, mix};
 use crate::history::{Key, Recorder};
 use crate::report::{Left, Report};
 use crate::workload::crowd::{Crowd, QUEUE, queues};
-use crate::workload::{Handling, WorkerSpec, compare, explain, read_all};
+use crate::workload::{Backups, Handling, WorkerSpec, compare, explain, read_all};
 use crate::{checkers, wait};
 
 /// Packages a second of the producer that streams, and of the one that calls.
@@ -95,7 +95,7 @@ impl Run {
             stage.step_clock(node, *skew_ms);
         }
         let (history, told) = (stage.history_path().to_owned(), Told::default());
-        stage.client(PRODUCER, inside(told.clone(), PRODUCER, produce(plan.clone(), history.clone())));
+        stage.client(PRODUCER, inside(told.clone(), PRODUCER, produce(plan.clone(), history.clone(), stage.backups())));
         if !plan.changes.is_empty() {
             stage.client(REORGANIZER, inside(told.clone(), REORGANIZER, reorganize(plan.clone())));
         }
@@ -227,7 +227,7 @@ async fn inside(told: Told, who: &'static str, program: impl Future<Output = any
 }
 
 /// Submits as long as faults come; then waits for the end of all work, and reads everything once more.
-async fn produce(plan: Plan, history: PathBuf) -> anyhow::Result<()> {
+async fn produce(plan: Plan, history: PathBuf, backups: Backups) -> anyhow::Result<()> {
     let heal_at = Instant::now() + plan.suffer;
     let env = world::env(mix(plan.seed ^ 0xc11e));
     let client = Client::builder(&client_addrs(plan.nodes)).env(env.clone()).build()?;
@@ -246,7 +246,7 @@ async fn produce(plan: Plan, history: PathBuf) -> anyhow::Result<()> {
     let addrs = |nodes: Vec<u64>| nodes.into_iter().map(|node| (node, client_addr(node))).collect::<Vec<_>>();
     let nodes = addrs((1..=plan.nodes).collect());
     let crowd = Crowd { seed: plan.seed, rates: RATES, honest_from: heal_at, nodes, node };
-    let mut crowd = crowd.start(connect, &recorder)?;
+    let mut crowd = crowd.start_with(connect, &recorder, backups)?;
     let reads = tokio::spawn(look(plan.clone(), recorder.clone()));
     sleep_until(heal_at).await;
     let keys = crowd.stop_submits().await;

@@ -25,6 +25,7 @@ use super::world::{self, Skew};
 use super::{kept_back, time};
 use crate::dice::mix;
 use crate::history::History;
+use crate::workload::Backups;
 
 /// Where a node's files are on its disk.
 pub const DIR: &str = "/data";
@@ -349,6 +350,12 @@ impl Stage {
     /// A running node.
     pub fn handle(&self, node: u64) -> Option<Handle> {
         self.handles.lock().get(&node).cloned()
+    }
+
+    /// Backups from the state of the running nodes.
+    pub fn backups(&self) -> Backups {
+        let handles = Arc::clone(&self.handles);
+        Backups::InProcess(Arc::new(move || handles.lock().values().cloned().collect()))
     }
 
     pub fn leader(&self) -> Option<u64> {

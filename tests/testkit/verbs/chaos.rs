@@ -261,7 +261,7 @@ fn tell_invariants(report: &Report) {
     let (held, broken): (Vec<_>, Vec<_>) = report.invariants.iter().partition(|(_, times)| **times == 0);
     println!("  invariants: {} held, {} broken", held.len(), broken.len());
     for (invariant, times) in broken {
-        println!("    {invariant}: broken {times} times");
+        println!("    {invariant}: broken {times} times. {}", crate::checkers::describe(invariant).unwrap_or_default());
     }
 }
 

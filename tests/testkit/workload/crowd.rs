@@ -1,17 +1,18 @@
 //! What the clients of a run do beside its workers: two producers, a liar and a pair of twins with a queue of their own, two
 //! watches, a queue where letters arrive that nobody takes, who publishes, listens, counts, declares and calls, and who
-//! compares the nodes' states.
+//! compares the nodes' states. The scheduling workload runs beside them.
 
 use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::join_all;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use wharf_client::{Client, Error, Pattern, QueueSettings, Route};
 
 use super::exchange::{self, Exchange};
 use super::producer::RESULTS;
+use super::scheduling::{Backups, Scheduling};
 use super::states::compare_often;
 use super::{Liar, Producer, Production, Watcher, twins};
 use crate::history::{Key, Recorder};
@@ -47,6 +48,22 @@ impl Crowd {
         client: impl Fn(Option<u64>) -> Result<Client, Error>,
         recorder: &Recorder,
     ) -> Result<Doing, Error> {
+        self.start_with(client, recorder, Backups::Streamed)
+    }
+
+    /// Like [`Self::start`], with another source of backups.
+    pub fn start_with(
+        self,
+        client: impl Fn(Option<u64>) -> Result<Client, Error>,
+        recorder: &Recorder,
+        backups: Backups,
+    ) -> Result<Doing, Error> {
+        let scheduling = Scheduling {
+            client: client(None)?,
+            recorder: recorder.named("scheduling"),
+            backups,
+            healed_at: self.honest_from,
+        };
         let asking =
             |producer: Producer| Producer { mixed_priorities: true, letters: LETTERS.into(), fickle: true, ..producer };
         let streams = Producer::new(QUEUE, self.rates.0);
@@ -65,6 +82,7 @@ impl Crowd {
             ],
             exchange: Exchange::start(&client, self.node, QUEUE, ODD, self.honest_from, recorder)?,
             comparing: tokio::spawn(compare_often(client(None)?, recorder.named("comparing"), self.nodes)),
+            scheduling: scheduling.start(self.seed),
         })
     }
 }
@@ -85,6 +103,7 @@ pub struct Doing {
     watches: Vec<Watcher>,
     exchange: Exchange,
     comparing: JoinHandle<()>,
+    scheduling: JoinSet<anyhow::Result<()>>,
 }
 
 impl Doing {
@@ -108,6 +127,11 @@ impl Doing {
         for queue in [QUEUE, ODD] {
             let waited = client.wait_queue(queue, within).await;
             waited.with_context(|| format!("waiting for the end of work of the queue {queue}"))?;
+        }
+        while let Some(ended) =
+            timeout(within, self.scheduling.join_next()).await.context("the scheduling workload does not end")?
+        {
+            ended?.context("the scheduling workload")?;
         }
         Ok(timeout(within, &mut self.liar).await.context("the liar does not end")??)
     }

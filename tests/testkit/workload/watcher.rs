@@ -7,6 +7,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use wharf_client::{Attribute, AttributeEvent, Client, Watch};
 
+use super::scheduling;
 use crate::history::{Event, Key, Recorder};
 
 /// How often a watch that is told nothing sees whether it may end.
@@ -63,6 +64,13 @@ async fn follow(client: Client, recorder: Recorder, wanted: watch::Receiver<Opti
         match timeout(LOOK_EVERY, watch.next()).await {
             Ok(Ok(event)) => {
                 let package = event.package.clone().unwrap_or_default();
+                // These packages can be reordered and can finish twice, so they have their own checkers.
+                if package.queue.starts_with(scheduling::NAMESPACE) {
+                    if package.queue.starts_with(scheduling::MIXED) {
+                        named.record(Event::Changed(Box::new(package.into())));
+                    }
+                    continue;
+                }
                 named.record(Event::Watched {
                     key: Key::new(&package.queue, &package.id),
                     revision: event.revision,

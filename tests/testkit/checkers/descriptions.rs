@@ -1,0 +1,75 @@
+//! A plain description of each invariant, for reports. The names are stable, because they are keys in JSON reports.
+
+use super::*;
+
+/// What the invariant with this name requires.
+pub fn describe(invariant: &str) -> Option<&'static str> {
+    Some(match invariant {
+        lost::INVARIANT => "No acknowledged package is lost.",
+        lost::READ => "The final reads cover every acknowledged package.",
+        invented::INVARIANT => "Every observed package was submitted.",
+        completed_once::INVARIANT => "A package is completed at most once.",
+        accepted_fence::INVARIANT => "Only the current lease can settle a package.",
+        fences_grow::INVARIANT => "Each new lease of a package has a higher fence.",
+        one_end::INVARIANT => "A package has one final state.",
+        redelivery::INVARIANT => "Every redelivery has a recorded cause.",
+        blame::INVARIANT => "Every counted attempt has a recorded cause.",
+        linearizable::INVARIANT => "Operations on a package are linearizable.",
+        watched::INVARIANT => "Package watches have no gaps, duplicates or reordering.",
+        one_lease::INVARIANT => "Leases of a package never overlap.",
+        revisions::INVARIANT => "A reader's revisions never decrease.",
+        fifo::INVARIANT => "Equivalent packages are leased in submit order.",
+        answered::INVARIANT => "Replies and forwarded results are created once, atomically with the final state.",
+        children::INVARIANT => "Children are created atomically with the completion.",
+        cancelled::INVARIANT => "A cancelled package is never completed.",
+        called::INVARIANT => "A call returns its package's final state or cancels the package.",
+        used::INVARIANT => "A private queue does not expire while in use.",
+        purged::INVARIANT => "A purge removes exactly the selected packages.",
+        published::INVARIANT => "A publish is atomic across queues.",
+        heard::INVARIANT => "Listeners receive each publish once, in order.",
+        kept::INVARIANT => "A persister writes each package once.",
+        doors::INVARIANT => "Packages that violate a validation rule are rejected.",
+        declared::INVARIANT => "A topology is applied atomically.",
+        attributes::INVARIANT => "Operations on an attribute are linearizable.",
+        told::INVARIANT => "Attribute watches have no gaps, duplicates or reordering.",
+        explained::INVARIANT => "An explanation matches the package's state at that revision.",
+        alerted::INVARIANT => "An alert counts each event once.",
+        losses::INVARIANT => "An alert reports every killed worker.",
+        refusals::INVARIANT => "An alert reports every rejection that a client received.",
+        crossed::INVARIANT => "A threshold alert matches the state of its queue.",
+        components::INVARIANT => "A failed component is restarted, and never runs twice at once.",
+        same_state::INVARIANT => "Replicas are identical at the same log index.",
+        recount::INVARIANT => "The state machine's counters match a recount.",
+        finished::INVARIANT => "Every acknowledged package reaches a final state.",
+        scheduling::GROUP_ORDER => {
+            "A group's packages start in order and within its concurrency, also after a redrive."
+        }
+        scheduling::GROUP_TURNS => "A group keeps its turn, and a kind without a worker blocks only strict groups.",
+        scheduling::SUBMIT_ORDER => "The bulk submitter keeps a group's order through full queues and reconnects.",
+        scheduling::RATE_LIMIT => "Starts stay within the rate limits, and a new limit takes prefetched packages back.",
+        scheduling::UNIQUE_KEY => "A held key admits only a debounced successor, and never has two leases.",
+        scheduling::DEPENDENCIES => "A package runs after its dependencies complete, and is cancelled if one fails.",
+        scheduling::CALLBACK => "A sealed batch creates its callback once, after its last member finishes.",
+        scheduling::SCHEDULE => "A schedule follows the quorum's clock and never repeats an occurrence.",
+        scheduling::OVERLAP => "A schedule skips occurrences while any of its packages is unfinished.",
+        scheduling::INTACT => "A retried, redriven or restored package keeps its checkpoint, labels, group and batch.",
+        scheduling::RESTORE => "A restore returns purged packages and their dependents, in preference to DEAD ones.",
+        scheduling::LIMITS => "Queue limits count unfinished and DEAD packages, by a submit's net effect.",
+        scheduling::ADVICE => "Following the remedies of `explain` unblocks a package.",
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_invariant_has_the_documented_description() {
+        let page = include_str!("../../../docs/histories.md");
+        for name in invariants() {
+            let (start, end) = (format!("| {name} |"), format!("| {} |", describe(name).expect(name)));
+            assert!(page.lines().any(|row| row.starts_with(&start) && row.ends_with(&end)), "{name}");
+        }
+    }
+}

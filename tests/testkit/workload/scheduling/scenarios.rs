@@ -1,0 +1,323 @@
+//! Short scripts that each test a promise of the guides, on new queues.
+
+use anyhow::{Context, Result, ensure};
+use futures::future::{BoxFuture, pending};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use wharf_client::{CallLease, Completion, Error, Failure, NewPackage, QueueSettings, State};
+
+use super::advice::Operator;
+use super::trial::{CHECKPOINT, Trial};
+use super::{POLL_EVERY, SECOND, UNSERVED_KIND, every_second, job, list, original_id, per_second};
+use crate::checkers::scheduling::{
+    ADVICE, CALLBACK, DEPENDENCIES, GROUP_ORDER, GROUP_TURNS, INTACT, LIMITS, OVERLAP, RATE_LIMIT, RESTORE, SCHEDULE,
+    UNIQUE_KEY,
+};
+
+/// A name, which its queues also have, and a script.
+pub type Scenario = (&'static str, fn(&mut Trial) -> BoxFuture<'_, Result<()>>);
+
+pub const ALL: [Scenario; 17] = [
+    ("redrive-in-place", |trial| Box::pin(trial.redrive(false))),
+    ("redrive-dead-letters", |trial| Box::pin(trial.redrive(true))),
+    ("restore", |trial| Box::pin(trial.restore())),
+    ("turn-after-cancel", |trial| Box::pin(trial.keep_turn(Removal::Cancel))),
+    ("turn-after-replace", |trial| Box::pin(trial.keep_turn(Removal::Replace))),
+    ("turn-after-expiry", |trial| Box::pin(trial.keep_turn(Removal::Expire))),
+    ("unserved-kind", |trial| Box::pin(trial.unserved_kind())),
+    ("dead-group-head", |trial| Box::pin(trial.dead_group_head())),
+    ("after-duplicate", |trial| Box::pin(trial.after_duplicate())),
+    ("after-failure", |trial| Box::pin(trial.after_failure())),
+    ("batch-members", |trial| Box::pin(trial.batch_members())),
+    ("callback-queue", |trial| Box::pin(trial.callback_queue())),
+    ("finished-bytes", |trial| Box::pin(trial.finished_bytes())),
+    ("replace-when-full", |trial| Box::pin(trial.replace_when_full())),
+    ("new-rate-limit", |trial| Box::pin(trial.new_rate_limit())),
+    ("overlap-in-place", |trial| Box::pin(trial.overlap(false))),
+    ("overlap-dead-letter", |trial| Box::pin(trial.overlap(true))),
+];
+
+/// How many successful calls a scenario makes while it waits for something. Time without a leader does not count.
+const POLLS: usize = 20;
+
+/// How a group loses its next package.
+#[derive(Clone, Copy, PartialEq)]
+enum Removal {
+    Cancel,
+    Replace,
+    Expire,
+}
+
+/// "accepted", or `reason` if the call was refused for it. Any other error abandons the trial.
+fn outcome<T>(result: Result<T, Error>, reason: &'static str) -> Result<&'static str> {
+    match result {
+        Ok(_) => Ok("accepted"),
+        Err(error) if error.reason() == reason && !error.is_unknown() => Ok(reason),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn permanent() -> Failure {
+    Failure::permanent("planned failure")
+}
+
+impl Trial {
+    /// Creates the queues, and returns the one to redrive.
+    async fn create_for_redrive(&self, dead_letters: bool) -> Result<String> {
+        let dead_letter_queue = if dead_letters { self.other.clone() } else { String::new() };
+        self.create(QueueSettings { dead_letter_queue, ..Default::default() }).await?;
+        Ok(if dead_letters { &self.other } else { &self.queue }.clone())
+    }
+
+    async fn open_batch(&self) -> Result<()> {
+        self.client.open_batch(&self.queue, job(&self.other, "callback"), None).await?;
+        Ok(())
+    }
+
+    fn member(&self, id: &str) -> NewPackage {
+        self.job(id).with_group("g").with_batch(&self.queue).with_label("owner", "ann")
+    }
+
+    /// The member `a` must have come back with all that it had.
+    fn expect_intact(&mut self, leases: &[CallLease]) -> Result<()> {
+        let lease =
+            leases.iter().find(|lease| original_id(&lease.package.id) == "a").context("`a` was not delivered")?;
+        self.expect(INTACT, "checkpoint", String::from_utf8_lossy(&lease.checkpoint), CHECKPOINT);
+        self.expect(INTACT, "label", lease.package.labels.get("owner"), Some("ann"));
+        self.expect(INTACT, "group", &lease.package.group_key, "g");
+        self.expect(INTACT, "batch", &lease.package.batch, self.queue.clone());
+        Ok(())
+    }
+
+    async fn state(&self, id: &str) -> Result<State> {
+        Ok(self.client.get_package(&self.queue, id).await?.state())
+    }
+
+    /// A redrive keeps the order and the content of packages, and ignores limits and seals.
+    async fn redrive(&mut self, dead_letters: bool) -> Result<()> {
+        let source = self.create_for_redrive(dead_letters).await?;
+        self.open_batch().await?;
+        // Removed packages leave gaps, so that storage order differs from queue order.
+        self.submit(vec![self.job(""); 24]).await?;
+        self.client.purge_packages(&self.queue, &[], false).await?;
+        self.submit(["a", "b", "c", "d"].map(|id| self.member(id))).await?;
+        for _ in 0..3 {
+            self.fail_next(permanent()).await?;
+        }
+        let full = QueueSettings { max_packages: Some(1), ..Default::default() };
+        self.client.update_queue(&self.queue, full, &["max_packages"], None).await?;
+        self.client.seal_queue(&self.queue, None).await?;
+        self.client.seal_batch(&self.queue).await?;
+        self.client.redrive_queue(&source, "", 0).await?;
+        let order = if dead_letters { ["d", "a", "b", "c"] } else { ["a", "b", "c", "d"] };
+        let leases = self.expect_deliveries(GROUP_ORDER, &order).await?;
+        self.expect_intact(&leases)
+    }
+
+    /// A restore brings back purged packages and their cancelled dependents, and prefers them to DEAD ones.
+    async fn restore(&mut self) -> Result<()> {
+        self.create(QueueSettings::default()).await?;
+        self.open_batch().await?;
+        self.submit([self.member("dead").with_unique_key("k")]).await?;
+        self.fail_next(permanent()).await?;
+        self.submit([
+            self.member("a"),
+            self.member("b").with_after(&self.queue, "a"),
+            self.member("c").with_unique_key("k"),
+        ])
+        .await?;
+        self.fail_next(Failure::release()).await?;
+        let backup = self.backups.take(&self.client, &self.queue).await?;
+        self.client.purge_packages(&self.queue, &[State::Ready, State::Dead], false).await?;
+        self.client.restore_packages(backup).await?;
+        let leases = self.expect_deliveries(RESTORE, &["a", "b", "c"]).await?;
+        self.expect_intact(&leases)
+    }
+
+    /// The group `first` stays ahead of `second` when `b` takes over from `a`.
+    async fn keep_turn(&mut self, removal: Removal) -> Result<()> {
+        self.create(QueueSettings::default()).await?;
+        let [a, b] = ["a", "b"].map(|id| self.job(id).with_group("first"));
+        self.submit([if removal == Removal::Expire { a.with_ttl(SECOND / 2) } else { a.with_unique_key("k") }]).await?;
+        self.submit([self.job("c").with_group("second")]).await?;
+        if removal == Removal::Replace {
+            self.submit([b.with_unique_key("k").with_debounce(SECOND / 20, SECOND)]).await?;
+        } else {
+            self.submit([b]).await?;
+            ensure!(self.state("a").await? == State::Ready, "`a` expired too early");
+        }
+        if removal == Removal::Cancel {
+            self.client.cancel_package(&self.queue, "a", "", None).await?;
+        }
+        for _ in 0..POLLS {
+            if self.state("a").await? != State::Ready && self.state("b").await? == State::Ready {
+                return self.expect_deliveries(GROUP_TURNS, &["b", "c"]).await.map(drop);
+            }
+            sleep(POLL_EVERY).await;
+        }
+        // The cluster's wall clock can stand still after a clock fault.
+        Ok(())
+    }
+
+    /// A kind without a worker does not block an unordered group.
+    async fn unserved_kind(&mut self) -> Result<()> {
+        self.create(QueueSettings { group_concurrency: Some(2), ..Default::default() }).await?;
+        self.submit([self.job("a").with_kind(UNSERVED_KIND), self.job("b")].map(|job| job.with_group("g"))).await?;
+        self.expect_deliveries(GROUP_TURNS, &["b"]).await.map(drop)
+    }
+
+    /// The advice for a blocked package works even if that package holds the key of the DEAD one ahead of it.
+    async fn dead_group_head(&mut self) -> Result<()> {
+        self.create(QueueSettings { dead_blocks_group: Some(true), ..Default::default() }).await?;
+        let [a, b] = ["a", "b"].map(|id| self.job(id).with_group("g").with_unique_key("k"));
+        self.submit([a]).await?;
+        self.fail_next(permanent()).await?;
+        self.submit([b]).await?;
+        let followed = Operator::default().follow(&self.client, &self.queue, "b").await;
+        self.expect(ADVICE, "remedy", outcome(followed, "UNIQUE_KEY_HELD")?, "accepted");
+        self.expect_deliveries(ADVICE, &["a", "b"]).await.map(drop)
+    }
+
+    /// A dependency on a duplicate in the same request means the holder of the key.
+    async fn after_duplicate(&mut self) -> Result<()> {
+        self.create(QueueSettings::default()).await?;
+        let [a, b] = ["a", "b"].map(|id| self.job(id).with_unique_key("k"));
+        let dependent = self.job("c").with_after(&self.queue, "b").with_priority(9);
+        let results = self.client.submit_atomic(vec![a, b, dependent]).await?;
+        self.expect(UNIQUE_KEY, "id returned for the duplicate", &results[1].id, "a");
+        self.expect_deliveries(DEPENDENCIES, &["a", "c"]).await.map(drop)
+    }
+
+    /// A failure cancels dependents transitively, and a retry does not bring them back.
+    async fn after_failure(&mut self) -> Result<()> {
+        self.create(QueueSettings::default()).await?;
+        self.submit([self.job("a"), self.job("b").with_after("", "a"), self.job("c").with_after("", "b")]).await?;
+        self.fail_next(permanent()).await?;
+        self.client.retry_package(&self.queue, "a", None).await?;
+        self.expect_deliveries(DEPENDENCIES, &["a"]).await?;
+        let state = self.state("c").await?;
+        self.expect(DEPENDENCIES, "indirect dependent", state, State::Cancelled);
+        Ok(())
+    }
+
+    /// A child joins a sealed batch. A detached child and a forwarded result do not.
+    async fn batch_members(&mut self) -> Result<()> {
+        self.create(QueueSettings::default()).await?;
+        self.open_batch().await?;
+        self.submit([self.member("a").with_forward_to(&self.other)]).await?;
+        self.client.seal_batch(&self.queue).await?;
+        let lease = self.lease().await?;
+        let detached = NewPackage { detached: true, ..job(&self.other, "detached") };
+        self.worker.settle(&lease, Ok(Completion::new("").with_child(self.job("child")).with_child(detached))).await?;
+        self.drain().await?;
+        let packages = list(&self.client, &self.other, &[]).await?;
+        let totals: Vec<_> = packages.iter().filter_map(|package| package.labels.get("wharf.batch-total")).collect();
+        self.expect(CALLBACK, "totals of the callbacks", totals, ["2"]);
+        Ok(())
+    }
+
+    /// The callback queue of an open or sealed batch is neither deleted nor expired.
+    async fn callback_queue(&mut self) -> Result<()> {
+        self.create(QueueSettings::default()).await?;
+        self.open_batch().await?;
+        self.submit([self.member("a")]).await?;
+        let idle = QueueSettings { expire_after_idle: POLL_EVERY.try_into().ok(), ..Default::default() };
+        self.client.update_queue(&self.other, idle, &["expire_after_idle"], None).await?;
+        for status in ["open", "sealed"] {
+            let deleted = outcome(self.client.delete_queue(&self.other, false).await, "QUEUE_HAS_BATCH")?;
+            self.expect(CALLBACK, &format!("deleting the queue while {status}"), deleted, "QUEUE_HAS_BATCH");
+            sleep(POLL_EVERY * 3).await;
+            let read = outcome(self.client.get_queue(&self.other).await, "QUEUE_NOT_FOUND")?;
+            self.expect(CALLBACK, &format!("reading the idle queue while {status}"), read, "accepted");
+            self.client.seal_batch(&self.queue).await?;
+        }
+        Ok(())
+    }
+
+    async fn expect_submit(&mut self, what: &str, package: NewPackage, expected: &str) -> Result<()> {
+        let submitted = outcome(self.client.submit(package).await, "QUEUE_FULL")?;
+        self.expect(LIMITS, what, submitted, expected);
+        Ok(())
+    }
+
+    /// `max_bytes` counts DEAD packages, but not completed ones.
+    async fn finished_bytes(&mut self) -> Result<()> {
+        self.create(QueueSettings { max_bytes: Some(3_000), ..Default::default() }).await?;
+        let [a, b, c] = ["a", "b", "c"].map(|id| NewPackage { payload: vec![0; 1_500].into(), ..self.job(id) });
+        self.submit([a]).await?;
+        let lease = self.lease().await?;
+        self.worker.settle(&lease, Ok(Completion::new(vec![0; 1_500]))).await?;
+        self.expect_submit("submit after a completion", b, "accepted").await?;
+        self.fail_next(permanent()).await?;
+        self.expect_submit("submit behind a DEAD package", c, "QUEUE_FULL").await
+    }
+
+    /// A debounced replacement fits in a full queue.
+    async fn replace_when_full(&mut self) -> Result<()> {
+        self.create(QueueSettings { max_packages: Some(1), ..Default::default() }).await?;
+        let [a, b] = ["a", "b"].map(|id| self.job(id).with_unique_key("k").with_debounce(SECOND, SECOND));
+        self.submit([a]).await?;
+        self.expect_submit("replacement", b, "accepted").await?;
+        self.expect_submit("additional package", self.job("c"), "QUEUE_FULL").await
+    }
+
+    /// Waits for this number of leases, and returns the last number seen.
+    async fn await_leased(&self, wanted: usize) -> Result<usize> {
+        let mut leased = 0;
+        for _ in 0..POLLS {
+            sleep(POLL_EVERY).await;
+            leased = list(&self.client, &self.queue, &[State::Leased]).await?.len();
+            if leased == wanted {
+                break;
+            }
+        }
+        Ok(leased)
+    }
+
+    /// A new rate limit takes prefetched packages back.
+    async fn new_rate_limit(&mut self) -> Result<()> {
+        self.create(QueueSettings::default()).await?;
+        self.submit(vec![self.job(""); 4]).await?;
+        let (worker, mut task) =
+            (self.client.worker([&self.queue]).name("prefetching").max_in_flight(4), JoinSet::new());
+        task.spawn(worker.run(|_| pending::<Result<Completion, Failure>>()));
+        ensure!(self.await_leased(4).await? == 4, "the worker did not prefetch");
+        let limited = QueueSettings { rate_limit: Some(per_second(1)), ..Default::default() };
+        self.client.update_queue(&self.queue, limited, &["rate_limit"], None).await?;
+        let leased = self.await_leased(1).await?;
+        self.expect(RATE_LIMIT, "prefetched packages", leased.saturating_sub(1), 0);
+        Ok(())
+    }
+
+    /// A schedule skips its next occurrence while a redriven run is unfinished, even if a later run has finished.
+    async fn overlap(&mut self, dead_letters: bool) -> Result<()> {
+        let source = self.create_for_redrive(dead_letters).await?;
+        self.client.create_schedule(every_second(&self.queue), false).await?;
+        self.client.pause_schedule(&self.queue, None).await?;
+        self.client.trigger_schedule(&self.queue).await?;
+        self.fail_next(permanent()).await?;
+        self.client.trigger_schedule(&self.queue).await?;
+        self.drain().await?;
+        self.client.redrive_queue(&source, "", 0).await?;
+        let before = self.client.resume_schedule(&self.queue, None).await?;
+        let (resumed, mut overdue_polls) = (self.cluster_seconds().await?, 0);
+        for _ in 0..POLLS {
+            sleep(POLL_EVERY * 2).await;
+            let now = self.client.get_schedule(&self.queue).await?;
+            if (now.fired, now.skipped) != (before.fired, before.skipped) {
+                self.expect(OVERLAP, "new runs", now.fired - before.fired, 0);
+                overdue_polls = 0;
+                break;
+            }
+            overdue_polls += usize::from(self.cluster_seconds().await? > resumed + 1);
+        }
+        self.expect(SCHEDULE, "stalled while the cluster's clock advanced", overdue_polls >= POLLS / 2, false);
+        Ok(self.client.delete_schedule(&self.queue, None).await?)
+    }
+
+    /// The quorum's time, as the creation time of a new package.
+    async fn cluster_seconds(&self) -> Result<i64> {
+        let id = self.client.submit(job(&self.other, "")).await?.id;
+        Ok(self.client.get_package(&self.other, &id).await?.create_time.context("no creation time")?.seconds)
+    }
+}
