@@ -11,13 +11,13 @@ use super::trial::{CHECKPOINT, Trial};
 use super::{POLL_EVERY, SECOND, UNSERVED_KIND, every_second, job, list, original_id, per_second};
 use crate::checkers::scheduling::{
     ADVICE, CALLBACK, DEPENDENCIES, GROUP_ORDER, GROUP_TURNS, INTACT, LIMITS, OVERLAP, RATE_LIMIT, RESTORE, SCHEDULE,
-    UNIQUE_KEY,
+    SUBMIT_ORDER, UNIQUE_KEY,
 };
 
 /// A name, which its queues also have, and a script.
 pub type Scenario = (&'static str, fn(&mut Trial) -> BoxFuture<'_, Result<()>>);
 
-pub const ALL: [Scenario; 17] = [
+pub const ALL: [Scenario; 18] = [
     ("redrive-in-place", |trial| Box::pin(trial.redrive(false))),
     ("redrive-dead-letters", |trial| Box::pin(trial.redrive(true))),
     ("restore", |trial| Box::pin(trial.restore())),
@@ -35,6 +35,7 @@ pub const ALL: [Scenario; 17] = [
     ("new-rate-limit", |trial| Box::pin(trial.new_rate_limit())),
     ("overlap-in-place", |trial| Box::pin(trial.overlap(false))),
     ("overlap-dead-letter", |trial| Box::pin(trial.overlap(true))),
+    ("bulk-when-full", |trial| Box::pin(trial.bulk_when_full())),
 ];
 
 /// How many successful calls a scenario makes while it waits for something. Time without a leader does not count.
@@ -259,6 +260,26 @@ impl Trial {
         self.submit([a]).await?;
         self.expect_submit("replacement", b, "accepted").await?;
         self.expect_submit("additional package", self.job("c"), "QUEUE_FULL").await
+    }
+
+    /// A small package does not overtake a large one of its group that the submitter has to send again.
+    async fn bulk_when_full(&mut self) -> Result<()> {
+        self.create(QueueSettings { max_bytes: Some(10_000), ..Default::default() }).await?;
+        let (submitter, mut delivered) = (self.client.submitter().timeout(SECOND * 3_600).build(), Vec::new());
+        for (id, bytes) in [("a", 6_000), ("b", 6_000), ("c", 0)] {
+            drop(
+                submitter.submit(NewPackage { payload: vec![0; bytes].into(), ..self.job(id).with_group("g") }).await?,
+            );
+        }
+        for _ in 0..POLLS * 2 {
+            delivered.extend(self.drain().await?.into_iter().map(|lease| lease.package.id));
+            if delivered.len() == 3 {
+                break;
+            }
+        }
+        ensure!(delivered.len() == 3, "only {delivered:?} were delivered");
+        self.expect(SUBMIT_ORDER, "deliveries", delivered, ["a", "b", "c"]);
+        Ok(())
     }
 
     /// Waits for this number of leases, and returns the last number seen.
