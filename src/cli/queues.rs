@@ -306,11 +306,13 @@ impl QueueVerb {
                     args::for_sweep(client, stats.dead + stats.ready).redrive_queue(&verb.from, &to, verb.max).await?,
                 )?;
                 output::note("packages redriven");
-                let left =
-                    client.get_queue(&verb.from).await.ok().and_then(|queue| queue.stats).unwrap_or_default().dead;
+                let failures = client.list_failures(&verb.from).await.unwrap_or_default();
+                let left: u64 = failures.groups.iter().map(|group| group.count).sum();
+                let at_least = if failures.partial { "at least " } else { "" };
                 if verb.max == 0 && left > 0 {
                     output::note(format_args!(
-                        "{left} DEAD packages remain; one is skipped if its id or unique key is in use at the destination"
+                        "{at_least}{left} DEAD packages remain; one is skipped, with the rest of its ordered group, if its id or \
+                         unique key is in use at the destination"
                     ));
                 }
             }

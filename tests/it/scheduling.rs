@@ -153,7 +153,8 @@ async fn a_restored_queue_keeps_dependencies_inputs_and_the_latest_debounced_pac
     assert_eq!(worker.lease(1, SOON / 2).await.unwrap().leases[0].package.id, "old");
     scene.sh("wharf submit jobs x --id new --unique-key k --debounce 1h; wharf backup create all.bk").await.ok();
     let restore = "wharf queue delete jobs --force --yes && wharf backup restore all.bk --queue jobs --to copy";
-    assert!(scene.sh(restore).await.ok().contains("3 restored, 0 skipped"));
+    assert!(scene.sh(restore).await.ok().contains("4 restored, 0 skipped"));
+    assert!(scene.sh("wharf explain copy new").await.ok().contains("`old`"), "it waits for the one that was running");
 
     let inputs = scene.client.get_package("copy", "c").await.unwrap().inputs;
     let inputs: Vec<_> =

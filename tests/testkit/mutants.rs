@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use wharf_base::types::mutant::{Mutant, VARIABLE, name};
 
 use super::checkers::{
-    answered, attributes, declared, doors, linearizable, lost, published, purged, redelivery, same_state,
+    answered, attributes, declared, doors, linearizable, lost, published, purged, redelivery, same_state, scheduling,
 };
 
 /// Where tests are.
@@ -99,6 +99,14 @@ pub const TABLE: &[Planted] = {
         planted(KeepBytes, "counters equal a recount", Machine, "commands::complete"),
         planted(IgnoreLimits, "a full queue rejects submits", Machine, "stories::atomic_limits"),
         planted(ForgetFiring, "a deferred alert notification is sent later", Machine, "stories::alerts"),
+        planted(IgnoreGroupOrder, "a group's packages start in order", Simulation, scheduling::GROUP_ORDER),
+        planted(IgnoreRateLimit, "starts stay within the rate limit", Simulation, scheduling::RATE_LIMIT),
+        planted(IgnoreUniqueKey, "a submit with a held unique key is a duplicate", Simulation, scheduling::UNIQUE_KEY),
+        planted(IgnoreDependencies, "a package waits for its dependencies", Simulation, scheduling::DEPENDENCIES),
+        planted(ForgetCallback, "a finished batch creates its callback", Simulation, scheduling::CALLBACK),
+        planted(IgnoreOverlap, "a schedule skips while a run is unfinished", Simulation, scheduling::OVERLAP),
+        planted(DropCheckpoint, "a dead letter keeps its checkpoint", Simulation, scheduling::INTACT),
+        planted(CountFinishedBytes, "completed packages do not fill a queue", Simulation, scheduling::LIMITS),
     ]
 };
 

@@ -1,5 +1,5 @@
 //! Counters equal a recount: whenever a node counts again what its state holds, it finds what the state says
-//! (`machine/check.rs`). Nodes that agree with each other may all be wrong.
+//! (`machine/queries/check.rs`). Nodes that agree with each other may all be wrong.
 
 use super::Violation;
 use crate::history::{Event, History};

@@ -92,7 +92,10 @@ fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
             };
             (
                 Code::GroupBlocked,
-                format!("group `{group}` runs in order, and its earlier package `{by}` is {}", state.as_str()),
+                format!(
+                    "group `{group}` starts its packages in order, and its earlier package `{by}` is {}",
+                    state.as_str()
+                ),
                 remedy,
             )
         }
