@@ -98,6 +98,11 @@ impl Handle {
         self.shared.waiters.followed().await;
     }
 
+    /// [`Self::wait_package`] and [`Self::following`] together, also if leadership changes in between.
+    pub(crate) async fn follow_package(&self, queue: &QueueName, id: &str) -> Result<Waiter, Full> {
+        self.shared.waiters.follow_package(queue, id).await
+    }
+
     /// Registers for the end of a queue. Look at the state after this, not before.
     pub fn wait_queue(&self, queue: QueueName) -> Result<Waiter, Full> {
         self.shared.waiters.wait_queue(queue)

@@ -91,6 +91,19 @@ impl Waiters {
         self.wait(Key::Package(queue, id))
     }
 
+    /// Registers for the end of a package, and returns once no end can be missed.
+    pub async fn follow_package(self: &Arc<Self>, queue: &QueueName, id: &str) -> Result<Waiter, Full> {
+        loop {
+            let mut waiter = self.wait_package(queue.clone(), id.into())?;
+            tokio::select! {
+                biased;
+                () = self.followed() => return Ok(waiter),
+                // It is no longer registered, so nothing would start following for it.
+                _ = waiter.woken() => {}
+            }
+        }
+    }
+
     pub fn wait_queue(self: &Arc<Self>, queue: QueueName) -> Result<Waiter, Full> {
         self.wait(Key::Queue(queue))
     }
@@ -260,5 +273,19 @@ mod tests {
         }
         let _forgotten = waiters.wait_sweep(0).unwrap();
         assert_eq!(waiters.len(), 1, "it waits, as for one that goes on");
+    }
+
+    #[test]
+    fn a_call_that_is_woken_before_ends_are_followed_registers_again() {
+        use futures::FutureExt as _;
+        let (waiters, queue) = (Arc::new(Waiters::new(1)), QueueName::parse("q").unwrap());
+        let mut call = Box::pin(waiters.follow_package(&queue, "a"));
+        assert!((&mut call).now_or_never().is_none());
+        waiters.wake_all(Wake::LeaderLost);
+        assert!(waiters.wanted().now_or_never().is_some() && !waiters.still_wanted());
+        assert!((&mut call).now_or_never().is_none());
+        assert!(waiters.wanted().now_or_never().is_some() && waiters.still_wanted());
+        waiters.follow(true);
+        assert!(call.now_or_never().is_some());
     }
 }

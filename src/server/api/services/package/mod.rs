@@ -148,10 +148,8 @@ impl Api {
 
     /// Once this is there, no end that this node applies is missed.
     async fn register(&self, call: &Call, name: &QueueName, id: &str) -> Result<Waiter, Refusal> {
-        let waiter = self.core.dispatch.wait_package(name.clone(), id)?;
-        let following = tokio::time::timeout_at(call.anew().ends(), self.core.dispatch.following());
-        following.await.map_err(|_| Refusal::Deadline)?;
-        Ok(waiter)
+        let waiter = tokio::time::timeout_at(call.anew().ends(), self.core.dispatch.follow_package(name, id));
+        Ok(waiter.await.map_err(|_| Refusal::Deadline)??)
     }
 
     /// Goes on with a waiter. `open`: a revision at which a quorum knew the package, and it was not finished.
