@@ -589,7 +589,13 @@ class RestoredPackage(_Message):
     package: NewPackage
     content_hash: _b.int
     inputs: _c.RepeatedCompositeFieldContainer[Input]
-    def __init__(self, *, package: _t.Any = ..., content_hash: _t.Any = ..., inputs: _t.Any = ...) -> None: ...
+    checkpoint: _b.bytes
+    sequence: _b.int
+    batch_revision: _b.int
+    conditional: _b.bool
+    follows_holder: _b.bool
+    former_batch: _b.int
+    def __init__(self, *, package: _t.Any = ..., content_hash: _t.Any = ..., inputs: _t.Any = ..., checkpoint: _t.Any = ..., sequence: _t.Any = ..., batch_revision: _t.Any = ..., conditional: _t.Any = ..., follows_holder: _t.Any = ..., former_batch: _t.Any = ...) -> None: ...
 
 class RestorePackagesRequest(_Message):
     packages: _c.RepeatedCompositeFieldContainer[RestoredPackage]
@@ -598,7 +604,8 @@ class RestorePackagesRequest(_Message):
 class RestorePackagesResponse(_Message):
     results: _c.RepeatedCompositeFieldContainer[SubmitResult]
     revision: _b.int
-    def __init__(self, *, results: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+    skip_reasons: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, results: _t.Any = ..., revision: _t.Any = ..., skip_reasons: _t.Any = ...) -> None: ...
 
 class Batch(_Message):
     STATUS_UNSPECIFIED: _b.int
