@@ -169,7 +169,20 @@ impl<'a> Replay<'a> {
             1 => other.is_unfinished() || (settings.dead_blocks_group && other.state == "DEAD" && !other.moved),
             _ => other.state == "READY" && other.kind == package.kind,
         };
-        let earlier = group().find(|other| other.create_revision < package.create_revision && blocks(other))?;
+        // A restored package returns to its position, unless a replacement or a later dependency is in the way.
+        let position = |package: &Transition| match package.has(RESTORED) {
+            true => {
+                group().find(|first| first.id == package.id && !first.has(RESTORED)).map(|first| first.create_revision)
+            }
+            false => Some(package.create_revision),
+        };
+        let latest = |other: &Transition| {
+            position(other)
+                .filter(|_| other.unique_key.is_empty() && other.after.is_empty())
+                .unwrap_or(other.create_revision)
+        };
+        let own = position(package)?;
+        let earlier = group().find(|other| latest(other) < own && blocks(other))?;
         Some(format!("started before {}, which is {}", earlier.id, earlier.state))
     }
 
@@ -205,8 +218,11 @@ impl<'a> Replay<'a> {
     }
 
     fn duplicate_key(&self, package: &'a Transition) -> Option<String> {
-        // A debounced package may wait behind one that has started.
-        let holder = self.holders(package).find(|other| !package.has(DEBOUNCED) || other.fence == 0)?;
+        // A debounced package may wait behind one that has started, and a restored one that waited does so again.
+        let has_started = |other: &Transition| other.fence != 0 || other.has(RESTORED);
+        let holder = self
+            .holders(package)
+            .find(|other| !((package.has(DEBOUNCED) || package.has(RESTORED)) && has_started(other)))?;
         Some(format!("was created while {} held its key", holder.id))
     }
 
