@@ -148,7 +148,9 @@ impl Queue {
                 self.settle.len() < limits::MAX_COMMANDS_WAITING / 4 && self.bytes < limits::MAX_BYTES_WAITING / 2
             }
             Lane::Submit => {
-                self.submit.len() < limits::SUBMITS_WAITING_BEFORE_HOLD && self.bytes < limits::MAX_BYTES_WAITING / 4
+                // A call waits behind whatever is queued, and must still meet its deadline.
+                let max_bytes = if self.is_slow { limits::MAX_BATCH_BYTES } else { limits::MAX_BYTES_WAITING / 4 };
+                self.submit.len() < limits::SUBMITS_WAITING_BEFORE_HOLD && self.bytes < max_bytes
             }
         }
     }
@@ -419,13 +421,9 @@ impl Proposer {
             Lane::Submit => &self.submitters,
         };
         let _first = line.lock().await;
-        self.until(|queue| queue.is_ready(lane)).await;
-    }
-
-    async fn until(&self, condition: impl Fn(&Queue) -> bool) {
         loop {
             let room = self.room.notified();
-            if condition(&self.queue.lock()) {
+            if self.queue.lock().is_ready(lane) {
                 return;
             }
             room.await;
@@ -436,8 +434,6 @@ impl Proposer {
     /// behind hundreds.
     pub async fn ready_for_stream(&self) {
         let _first = self.streams.lock().await;
-        // Unary calls wait behind whatever streams have queued, so that must fit into one round of commits.
-        self.until(|queue| queue.bytes < if queue.is_slow { 1 } else { 4 } * limits::MAX_BATCH_BYTES).await;
         self.ready(Lane::Submit).await;
     }
 

@@ -349,11 +349,10 @@ fn with_slow_commits_a_stream_delays_a_call_by_one_batch() {
     while proposer.ready_for_stream().now_or_never().is_some() {
         proposer.send(Lane::Submit, &submit(100_000), Responder::None);
     }
+    proposer.send(Lane::Settle, &complete(1), Responder::None);
+    proposer.take().unwrap();
     assert!(proposer.ready(Lane::Submit).now_or_never().is_some());
     proposer.send(Lane::Submit, &submit(1), Responder::None);
-    for _ in 0..2 {
-        proposer.send(Lane::Settle, &complete(1), Responder::None);
-        proposer.take().unwrap();
-    }
+    proposer.take().unwrap();
     assert_eq!(proposer.waiting(), 0);
 }
