@@ -13,7 +13,7 @@ use crate::model::package::Carried;
 use crate::model::queue::phases;
 use crate::model::reject::{Reject, Result};
 use crate::model::view::{PackageView, QueueView, SessionStatus, SessionView, Summary};
-use crate::model::{QueueNo, SessionNo, Slot};
+use crate::model::{QueueNo, SessionNo, Slot, version};
 use crate::tables::pattern;
 use crate::tables::tombstones::Tombstone;
 
@@ -172,7 +172,8 @@ impl Machine {
             cancelled: queue.cancelled,
             expired: queue.expired,
             submitted: queue.submitted,
-            bytes: self.queue_bytes(number),
+            bytes: queue_index.bytes
+                - if self.state.has(version::LIFE_CYCLE) { queue_index.repeated_result_bytes } else { 0 },
             oldest_ready_age_ms: oldest.map_or(0, |since| self.state.wall.since(since)),
             workers: queue_index.sessions,
             lease_ends: queue.lease_ends,
