@@ -67,7 +67,8 @@ impl Pump {
         let mut standing = self.shared.raft.standing();
         let look = sleep_until(Instant::now());
         tokio::pin!(look);
-        self.follow(&standing.borrow_and_update().clone());
+        let first = standing.borrow_and_update().clone();
+        self.follow(&first);
         loop {
             tokio::select! {
                 biased;

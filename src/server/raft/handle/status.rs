@@ -56,10 +56,12 @@ impl Handle {
         metrics.memory_budget_bytes = inner.state.machine.read().memory_budget();
         metrics.payload_cache_bytes = inner.state.machine.read().cached_payload_bytes();
         inner.disk.fill_metrics(&mut metrics);
+        // The borrow must end here: `under_way` borrows too, which deadlocks with a waiting writer.
+        let leader = inner.standing.borrow().leader.clone();
         Status {
             cluster_id: self.cluster_id_text(),
             node: self.node(),
-            leader: inner.standing.borrow().leader.clone(),
+            leader,
             term: view.current_term,
             last_log_index: view.last_log_index.unwrap_or(0),
             committed_index: index(&view.local_committed),
