@@ -20,6 +20,8 @@ const PUBLIC: &[&str] = &[
     "wharf/v1/failure.proto",
     "wharf/v1/schedule.proto",
     "wharf/v1/batch.proto",
+    "wharf/v1/quota.proto",
+    "wharf/v1/access.proto",
 ];
 const INTERNAL: &[&str] =
     &["wharf/internal/v1/stored.proto", "wharf/internal/v1/snapshot.proto", "wharf/internal/v1/peer.proto"];
