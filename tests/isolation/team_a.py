@@ -1,0 +1,189 @@
+"""Team A: random calls, and the checks on what it receives."""
+
+import base64
+import random
+import re
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, TextIO
+
+from api import METHODS, Fields, Status, Stream, show
+from generator import Existing, Generator
+from node import Node
+from team_b import AFTER, BEFORE, TeamB
+
+ROUNDS = 12
+# Calls per round. Every other RPC is called once.
+WEIGHTS = {
+    "Submit": 20,
+    "LeasePackages": 26,
+    "CompletePackage": 22,
+    "FailPackage": 20,
+    "RedriveQueue": 12,
+    "CreateQueue": 18,
+    "DeleteQueue": 6,
+    "UpdateQueue": 3,
+    "ResumeQueue": 5,
+    "UnsealQueue": 5,
+    "Publish": 4,
+    "ApplyTopology": 5,
+    "OpenBatch": 4,
+    "CreateRoute": 3,
+    "CreateAlert": 3,
+    "CreateSchedule": 3,
+    "Work": 2,
+}
+MUST_SUCCEED = ("CreateQueue", "Submit", "LeasePackages", "FailPackage", "RedriveQueue", "CompletePackage", "Publish")
+BLOCKING = ("Wait", "Call")
+# Seconds after which A goes on without the response to a call that may block.
+PATIENCE = 0.02
+# UNKNOWN, DEADLINE_EXCEEDED, INTERNAL, UNAVAILABLE, DATA_LOSS and UNAUTHENTICATED.
+UNEXPECTED_CODES = (2, 4, 13, 14, 15, 16)
+
+
+class TeamA:
+    def __init__(self, node: Node, b: TeamB, trace: TextIO) -> None:
+        self.node = node
+        self.client = node.team("team-a", "a")
+        self.secrets = b.secrets
+        self.trace = trace
+        self.generator = Generator(b.names(BEFORE[0]), b.names(AFTER[0]), b.held[BEFORE[0]], node.mock.address)
+        self.streams: list[Stream] = []
+        self.successes: Counter[str] = Counter()
+        # The first example of each violation, for each RPC that shows it.
+        self.findings: dict[str, dict[str, str]] = {}
+
+    def run(self, seed: int) -> None:
+        calls = [method for method in METHODS for _ in range(WEIGHTS.get(method, 1) * ROUNDS)]
+        random.Random(seed).shuffle(calls)
+        for step, method in enumerate(calls):
+            self.generator.begin(seed, step, mostly_valid=method in WEIGHTS)
+            request = self.generator.request(method)
+            if names := list(existing_names(request)):
+                self.compare(method, request, self.generator.random.choice(names))
+            else:
+                self.call(method, request)
+        for method in MUST_SUCCEED:
+            if not self.successes[method]:
+                self.report("An RPC never succeeded", method, "adjust the tables in generator.py")
+
+    def finish(self) -> None:
+        """Checks what A can see after B's later calls."""
+        for method in METHODS:
+            if method.startswith(("List", "Search", "Get")):
+                self.call(method, {})
+        self.scan("/metrics", "", self.node.metrics(self.client))
+        for stream in self.streams:
+            stream.close()
+            for response in stream.responses:
+                self.inspect(stream.method, stream.request, response)
+        for path, content in self.node.mock.requests:
+            if path == "/a":
+                self.scan("a webhook", "", content)
+
+    def compare(self, method: str, request: Fields, name: Existing) -> None:
+        """Sends a request with an existing and an absent name. If the first fails, the second must fail equally."""
+        # Clients choose random session ids, and an unused id opens a session.
+        if method in ("LeasePackages", "Work") and name == request.get("hello", request).get("session"):
+            self.call(method, request)
+            return
+        absent = f"{name[:-4]}{self.generator.step:04x}"
+        requests = {"existing": request, "absent": replace(request, name, absent)}
+
+        def error(variant: str) -> str | None:
+            response = self.call(method, requests[variant])
+            return None if response is None else error_of(response).replace(absent, name)
+
+        first, second = self.generator.random.sample(list(requests), 2)
+        one, other = error(first), error(second)
+        # The repetition rules out a concurrent change, such as the end of a queue's deletion.
+        if one and other is not None and one != other and error(first) == one:
+            detail = f"{request}\n{first} {name}: {one}\n{second}: {other or 'OK'}"
+            what = "private queue" if "private/" in one + other else name.role
+            self.report(f"A can tell whether B's {what} exists", method, detail)
+
+    def call(self, method: str, request: Fields) -> Any:
+        """Returns the first response, or None if the call is still waiting."""
+        descriptor = METHODS[method]
+        print(self.generator.step, method, request, file=self.trace)
+        if descriptor.client_streaming:
+            responses = self.converse(method, request)
+        elif descriptor.server_streaming or method.startswith(BLOCKING):
+            stream = Stream(self.client, method, request)
+            self.streams.append(stream)
+            stream.wait(timeout=PATIENCE)
+            responses = stream.responses[:1]
+        else:
+            responses = [self.client.call(method, **request)]
+        for response in responses:
+            error = error_of(response)
+            print("  ->", error or "OK", file=self.trace)
+            self.successes[method] += not error
+            if self.inspect(method, request, response) and not error:
+                self.generator.learn(method, response)
+        return responses[0] if responses else None
+
+    def converse(self, method: str, request: Fields) -> list[Any]:
+        stream = Stream(self.client, method, request)
+        stream.wait()
+        if stream.responses and not error_of(stream.responses[0]):
+            for _ in range(self.generator.random.randrange(4)):
+                following = self.generator.request(method, first=False)
+                print("  then", following, file=self.trace)
+                stream.send(following)
+        stream.close(grace=1)
+        return stream.responses
+
+    def inspect(self, method: str, request: Fields, response: Any) -> bool:
+        """Returns whether the response is free of secrets."""
+        if isinstance(response, Status) and response.code in UNEXPECTED_CODES:
+            self.report("A call failed unexpectedly", method, f"{request}\n{show(response)}")
+        token = decode(getattr(response, "next_page_token", ""))
+        raw = response.SerializeToString().decode("latin-1") + token
+        if not any(secret in raw for secret in self.secrets()):
+            return True
+        source = f"an error of {method}" if error_of(response) else method
+        self.scan(source, request, f"{show(response)} {token!r} {raw!r}")
+        return False
+
+    def scan(self, source: str, request: object, text: str) -> None:
+        if found := re.search("|".join(map(re.escape, self.secrets())), text):
+            excerpt = text[max(0, found.start() - 150) : found.end() + 40]
+            self.report(f"A received B's data from {source}", source, f"{request}\n{excerpt}")
+
+    def report(self, title: str, source: str, detail: str) -> None:
+        self.findings.setdefault(title, {}).setdefault(source, f"step {self.generator.step}: {source} {detail}")
+
+
+def error_of(response: Any) -> str:
+    """The error of a call that failed as a whole or for each of its packages, and so changed nothing."""
+    if isinstance(response, Status):
+        return show(response)
+    errors = [getattr(result, "error", Status()) for result in getattr(response, "results", ())]
+    return "; ".join(map(show, errors)) if all(error.code for error in errors) else ""
+
+
+def decode(token: str) -> str:
+    """The content of a page token in hexadecimal or Base64."""
+    with suppress(ValueError):
+        return bytes.fromhex(token).decode("latin-1")
+    with suppress(ValueError):
+        return base64.urlsafe_b64decode(token + "==").decode("latin-1")
+    return ""
+
+
+def existing_names(value: Any) -> Iterator[Existing]:
+    if isinstance(value, Existing):
+        yield value
+    elif isinstance(value, dict | list):
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from existing_names(item)
+
+
+def replace(value: Any, name: str, absent: str) -> Any:
+    if isinstance(value, dict):
+        return {key: replace(item, name, absent) for key, item in value.items()}
+    if isinstance(value, list):
+        return [replace(item, name, absent) for item in value]
+    return absent if isinstance(value, Existing) and value == name else value
