@@ -16,6 +16,9 @@ use crate::types::limits;
 
 /// The organizational unit that marks a certificate as a node's.
 pub const NODE_UNIT: &str = "wharf-node";
+/// The start of the common name of a CA that `wharf tls` has created.
+pub const CA_NAME: &str = "Wharf CA";
+const KEY_TYPES: &str = "RSA (2048 to 4096 bits), P-256, P-384 or Ed25519";
 /// The files in a directory of certificates: the CA, the certificate and its key.
 pub const FILES: [&str; 3] = ["ca.crt", "tls.crt", "tls.key"];
 
@@ -67,10 +70,7 @@ pub fn unusable(cert: &Path, key: &Path, error: &Error) -> String {
             format!("{} {}; append any intermediate certificates to it", cert.display(), fault(error))
         }
         Error::InvalidCertificate(error) => format!("{} {}", cert.display(), fault(error)),
-        error => format!(
-            "{} is not a supported RSA (2048 bits or more), P-256, P-384 or Ed25519 key: {error}",
-            key.display()
-        ),
+        _ => format!("{} has an unsupported key type; use {KEY_TYPES}", key.display()),
     }
 }
 
@@ -107,6 +107,9 @@ pub fn fault(error: &CertificateError) -> String {
             text if text.contains("UnsupportedCertVersion") => {
                 "is X.509 version 1; reissue it with extensions".to_owned()
             }
+            text if text.contains("Unsupported") && text.contains("Signature") => format!(
+                "or its CA has an unsupported key type or signature algorithm; use {KEY_TYPES}, with SHA-256 or SHA-384"
+            ),
             text => format!("is invalid: {text:.400}"),
         },
     }
@@ -118,6 +121,9 @@ pub fn explain(error: &io::Error) -> Option<String> {
     Some(match error.get_ref()?.downcast_ref::<Error>()? {
         Error::InvalidCertificate(error) => format!("its certificate {}", fault(error)),
         Error::InvalidMessage(_) => "it answered in plaintext, so it does not use TLS".to_owned(),
+        Error::PeerIncompatible(_) | Error::AlertReceived(HandshakeFailure) => {
+            format!("there is no TLS version, cipher or key type in common; use TLS 1.2 or 1.3, and {KEY_TYPES}")
+        }
         Error::NoCertificatesPresented => "it presented no certificate".to_owned(),
         Error::AlertReceived(UnknownCA | DecryptError) => "it does not trust the CA of our certificate".to_owned(),
         Error::AlertReceived(CertificateExpired) => "it rejected our certificate as expired".to_owned(),

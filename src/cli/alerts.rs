@@ -6,13 +6,14 @@ use std::path::Path;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 use wharf_base::types::Webhook;
-use wharf_client::{self as client, Client};
+use wharf_client::{self as client, Client, ReferenceType};
 
 use super::args::{self, Output};
 use super::exit::{Exit, Failure};
 use super::output::{self, Period, Row};
 use super::resource;
 use super::rule::{Above, On, REPEATED_HEADER, Rule, SecretFiles};
+use crate::owners::note_orphans;
 
 /// Manage alerts, which send notifications to a queue or a webhook.
 #[derive(Args, Debug)]
@@ -196,6 +197,13 @@ fn as_flags(problem: &str) -> String {
 
 impl AlertVerb {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
+        match &self.verb {
+            Verbs::List(list) => {
+                note_orphans(client, ReferenceType::Alert, |name| name.starts_with(&list.prefix)).await
+            }
+            Verbs::Show(show) => note_orphans(client, ReferenceType::Alert, |name| name == show.name).await,
+            _ => {}
+        }
         match self.verb {
             Verbs::Create(verb) => {
                 let alert = client.create_alert(verb.alert()?).await?;

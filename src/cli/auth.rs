@@ -84,6 +84,7 @@ impl AuthVerb {
             }
             Verbs::Anonymous(verb) => {
                 let allow = client.set_permissions(ANONYMOUS, verb.allow).await?.allow;
+                crate::owners::note_effects(client, "anonymous").await;
                 let allow = if allow.is_empty() { "none".to_owned() } else { allow.join(" ") };
                 output::note(format_args!("permissions of callers without credentials: {allow}"));
             }

@@ -43,11 +43,24 @@ pub fn client(config: &Config) -> Result<Client, client::Error> {
 /// Applies a manifest, unless the cluster has ever had one. Retries until the outcome is known.
 pub async fn apply(client: Client, manifest: Manifest) {
     const EVERY: Duration = Duration::from_secs(1);
-    let mut told = String::new();
+    let (mut told, mut is_first) = (String::new(), false);
     loop {
         let options = ApplyOptions { prefix: manifest.prefix.clone(), only_first: true, ..ApplyOptions::default() };
-        match client.apply_topology(manifest.topology(), options).await {
-            Ok(differences) if differences.is_empty() => {
+        let applied = async {
+            let differences = client.apply_topology(manifest.topology(), options).await?;
+            // Existing quotas stay as an administrator has left them.
+            is_first |=
+                !differences.is_empty() || (!manifest.quotas.is_empty() && client.list_queues("").await?.is_empty());
+            for (pattern, before, limits) in if is_first { manifest.changed_quotas(&client).await? } else { Vec::new() }
+            {
+                if before.is_none() {
+                    client.set_quota(limits.for_pattern(pattern)).await?;
+                }
+            }
+            Ok(differences)
+        };
+        match applied.await {
+            Ok(differences) if differences.is_empty() && !is_first => {
                 tracing::info!("skipped --bootstrap: the cluster already has a topology");
                 return;
             }

@@ -32,10 +32,12 @@ pub mod local;
 mod manifest;
 mod members;
 mod output;
+mod owners;
 mod packages;
 mod persist;
 mod port;
 mod queues;
+mod quotas;
 mod rate;
 #[cfg(test)]
 mod reference;
@@ -141,6 +143,7 @@ enum Verb {
     Tls(tls::TlsVerb),
     Auth(auth::AuthVerb),
     Token(token::TokenVerb),
+    Quota(quotas::QuotaCommand),
     Backup(backup::BackupVerb),
     Verify(backup::verify::Verify),
     Check(cluster::Check),
@@ -361,6 +364,7 @@ async fn dispatch(verb: Verb, target: &Target, told: Told) -> anyhow::Result<Exi
         Verb::Queue(verb) => verb.run(&client()?).await,
         Verb::Schedule(verb) => verb.run(&client()?).await,
         Verb::Batch(verb) => verb.run(&client()?).await,
+        Verb::Quota(verb) => verb.run(&client()?).await,
         Verb::Route(verb) => verb.run(&client()?).await,
         Verb::Publish(verb) => verb.run(&client()?).await,
         Verb::Subscribe(verb) => verb.run(&client()?).await,

@@ -13,6 +13,7 @@ use wharf_client::{
 };
 
 use super::exit::{Exit, Failure};
+use super::quotas::Limits;
 use super::rate::Rate;
 use super::rule::{Rule, SecretFiles};
 use super::schedules::Declared;
@@ -33,6 +34,8 @@ pub struct Manifest {
     pub alerts: BTreeMap<String, Alert>,
     #[serde(default, rename = "schedule", skip_serializing_if = "BTreeMap::is_empty")]
     pub schedules: BTreeMap<String, Declared>,
+    #[serde(default, rename = "quota", skip_serializing_if = "BTreeMap::is_empty")]
+    pub quotas: BTreeMap<String, Limits>,
     /// The programs may stand in the same file: `wharf work --manifest` reads them.
     #[serde(default, rename = "worker", skip_serializing)]
     pub _workers: IgnoredAny,
@@ -183,7 +186,7 @@ impl From<prost_types::Duration> for Span {
 
 /// Bytes, as a number or as `64KiB`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Size(u64);
+pub struct Size(pub u64);
 
 impl<'de> Deserialize<'de> for Size {
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
@@ -213,6 +216,11 @@ impl Manifest {
                 let message = format!("route `{name}` needs exactly one of `exact`, `glob` and `regex`");
                 return Err(invalid(file.error_in(&["route", name], message)).into());
             }
+        }
+        for pattern in manifest.quotas.keys() {
+            wharf_base::types::permission::check_pattern(pattern).map_err(|problem| {
+                invalid(file.error_in(&["quota", pattern], format!("quota `{pattern}`: {problem}")))
+            })?;
         }
         for (name, schedule) in &manifest.schedules {
             schedule.check().map_err(|problem| {
@@ -273,6 +281,17 @@ impl Manifest {
             && self.routes.is_empty()
             && self.alerts.is_empty()
             && self.schedules.is_empty()
+    }
+
+    /// The declared quotas that differ from the cluster's: the pattern, and the limits before and after.
+    pub async fn changed_quotas(
+        &self,
+        client: &wharf_client::Client,
+    ) -> Result<Vec<(&str, Option<Limits>, Limits)>, wharf_client::Error> {
+        let current = if self.quotas.is_empty() { Vec::new() } else { client.list_quotas().await? };
+        let before = |pattern: &str| current.iter().find(|quota| quota.pattern == pattern).map(Limits::of);
+        let all = self.quotas.iter().map(|(pattern, after)| (pattern.as_str(), before(pattern), *after));
+        Ok(all.filter(|(_, before, after)| *before != Some(*after)).collect())
     }
 
     /// As the API takes it.

@@ -47,6 +47,7 @@ Examples:
     Wait(Wait),
     Delete(Delete),
     Redrive(Redrive),
+    References(crate::owners::References),
     Purge(packages::Purge),
 }
 
@@ -298,6 +299,7 @@ impl QueueVerb {
             Verbs::Resume(verb) => show(verb.output, client.resume_queue(&verb.name, verb.if_revision).await?)?,
             Verbs::Wait(verb) => return verb.run(client).await,
             Verbs::Purge(verb) => return verb.run(client).await,
+            Verbs::References(verb) => verb.run(client).await?,
             Verbs::Delete(verb) => verb.run(client).await?,
             Verbs::Redrive(verb) => {
                 let to = verb.to.unwrap_or_default();
@@ -312,7 +314,7 @@ impl QueueVerb {
                 if verb.max == 0 && left > 0 {
                     output::note(format_args!(
                         "{at_least}{left} DEAD packages remain; one is skipped, with the rest of its ordered group, if its id or \
-                         unique key is in use at the destination"
+                         unique key is in use at the destination, or that is far above its quota"
                     ));
                 }
             }

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
-use wharf_client::{self as client, Client, Pattern};
+use wharf_client::{self as client, Client, Pattern, ReferenceType};
 
 use super::args::{self, Output};
 use super::content::{self, Content, Payload};
 use super::exit::{self, Exit, Failure};
 use super::output::{self, Period, Row};
 use super::{resource, submit};
+use crate::owners::note_orphans;
 
 /// Manage routes, which copy published packages into queues by subject.
 #[derive(Args, Debug)]
@@ -210,6 +211,13 @@ impl Row for Published {
 
 impl RouteVerb {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
+        match &self.verb {
+            Verbs::List(list) => {
+                note_orphans(client, ReferenceType::Route, |name| name.starts_with(&list.prefix)).await
+            }
+            Verbs::Show(show) => note_orphans(client, ReferenceType::Route, |name| name == show.name).await,
+            _ => {}
+        }
         match self.verb {
             Verbs::Create(verb) => {
                 let format = verb.output.output;

@@ -183,6 +183,7 @@ pub fn explain(error: client::Error, queue: &str, id: &str) -> anyhow::Error {
         "QUEUE_NOT_FOUND" => format!("wharf queue create {queue}"),
         "PACKAGE_NOT_FOUND" => "--after ID for an earlier package of this queue, or --after QUEUE=ID".to_owned(),
         "QUEUE_SEALED" => format!("wharf queue unseal {queue}"),
+        "QUOTA_EXCEEDED" => "wharf quota list".to_owned(),
         "QUEUE_FULL" => format!("wharf queue show {queue}"),
         "ID_CONFLICT" => output::package_command("get", queue, id, &[]),
         _ if error.is_unknown() => retry_with_id(id),

@@ -11,6 +11,7 @@ use wharf_client::{self as client, Client, IssuedToken, NewToken};
 use super::args::{self, Output};
 use super::exit::{self, Exit, Failure};
 use super::output::{self, Row};
+use super::owners;
 
 /// Manage principals, their tokens and their permissions.
 #[derive(Args, Debug)]
@@ -49,7 +50,7 @@ enum Verbs {
     Rotate {
         #[command(flatten)]
         named: Named,
-        /// How long the old token keeps working [default: 1h]
+        /// How long the old token keeps working. 0s also ends earlier overlaps [default: 1h]
         #[arg(long, value_name = "DURATION", value_parser = args::duration)]
         overlap: Option<Duration>,
         /// How long the new token is valid [default: as long as the old one was]
@@ -61,6 +62,9 @@ enum Verbs {
     /// Delete a principal. Its tokens and certificates stop working, and its open streams end.
     #[command(alias = "delete")]
     Revoke(Named),
+    Objects(owners::Objects),
+    /// Take over a principal's routes, alerts, schedules and dead-letter settings, so that they run without it.
+    Adopt(Named),
     /// Print a random token for auth.admin_token_file or auth.recovery_token_file. Needs no cluster.
     Generate,
 }
@@ -144,10 +148,16 @@ impl TokenVerb {
             Verbs::Update(Granted { named: Named { name }, allow }) => {
                 let allow = client()?.set_permissions(&name, allow).await?.allow;
                 output::note(format_args!("permissions of {name}: {}", allow.join(" ")));
+                owners::note_effects(&client()?, &name).await;
             }
             Verbs::Revoke(Named { name }) => {
                 client()?.revoke_token(&name).await?;
                 output::note(format_args!("{name} revoked"));
+                owners::note_effects(&client()?, &name).await;
+            }
+            Verbs::Objects(objects) => objects.run(&client()?).await?,
+            Verbs::Adopt(Named { name }) => {
+                output::note(format_args!("objects adopted from {name}: {}", client()?.adopt_references(&name).await?))
             }
             Verbs::Generate => output::line(tls::new_token(&*Env::real().random))?,
         }

@@ -7,6 +7,7 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use wharf_base::input;
+use wharf_base::types::permission::{self, Permissions};
 use wharf_base::types::{QueueName, Webhook};
 use wharf_client::{ApplyOptions, Client, DeclaredQueue, Difference, DifferenceOf, QueueSettings, Topology};
 
@@ -14,6 +15,7 @@ use super::args::Output;
 use super::exit::{Exit, Failure};
 use super::manifest::{self, Manifest};
 use super::output::{self, Format};
+use super::quotas::Limits;
 use super::rule::Rule;
 use super::schedules::Declared;
 
@@ -23,6 +25,7 @@ use super::schedules::Declared;
 Prints one line per change: + created, ~ changed, - deleted. Applying the same file again changes
 nothing. Objects that are not in the file are kept unless you pass --prune. If the file sets
 `prefix = \"team-a/\"`, all its names must start with that prefix, and only such names are pruned.
+Quotas in the file are set first, one by one, and are never pruned.
 
 Examples:
   wharf apply -f exchange.toml --dry-run
@@ -112,11 +115,31 @@ impl Apply {
         }
         let prefix = manifest.prefix.clone();
         let options = ApplyOptions { prune: self.prune, prefix, dry_run: self.dry_run, only_first: false };
-        let differences = match client.apply_topology(manifest.topology(), options).await {
-            Err(error) if !error.violations().is_empty() => return Err(manifest.locate(&error).into()),
-            applied => applied?,
+        let quotas = manifest.changed_quotas(client).await?;
+        let apply = async |dry_run| match client
+            .apply_topology(manifest.topology(), ApplyOptions { dry_run, ..options.clone() })
+            .await
+        {
+            Err(error) if !error.violations().is_empty() => Err(manifest.locate(&error).into()),
+            Err(error) if dry_run && !quotas.is_empty() && error.reason() == "QUOTA_EXCEEDED" => {
+                if self.dry_run {
+                    output::note("the other changes cannot be shown, because they exceed the current quotas");
+                }
+                Ok(Vec::new())
+            }
+            applied => anyhow::Ok(applied?),
         };
-        let rows: Vec<Row> = differences.into_iter().filter_map(Row::of).collect();
+        // The new queues may need the new quotas, so those are set first, once the rest is known to be valid.
+        if !quotas.is_empty() && !self.dry_run {
+            apply(true).await?;
+            for (pattern, _, limits) in &quotas {
+                client.set_quota(limits.for_pattern(pattern)).await?;
+            }
+        }
+        let of_quotas = quotas.iter().map(|(pattern, before, after)| {
+            Row::new("quota", (*pattern).to_owned(), before.as_ref().map(fields), Some(fields(after)))
+        });
+        let rows: Vec<Row> = of_quotas.chain(apply(self.dry_run).await?.into_iter().filter_map(Row::of)).collect();
         for row in &rows {
             match self.output.output {
                 Format::Table => output::line(row.line())?,
@@ -154,6 +177,15 @@ impl Row {
                 ("schedule", schedule.name, fields(schedule.before), fields(schedule.after))
             }
         };
+        Some(Self::new(kind, name, before, after))
+    }
+
+    fn new(
+        kind: &'static str,
+        name: String,
+        before: Option<Map<String, Value>>,
+        after: Option<Map<String, Value>>,
+    ) -> Self {
         let action = match (&before, &after) {
             (None, _) => Action::Create,
             (_, None) => Action::Delete,
@@ -163,7 +195,7 @@ impl Row {
             (Some(before), Some(after)) => changed(before, after),
             _ => BTreeMap::new(),
         };
-        Some(Self { action, kind, name, fields: changed })
+        Self { action, kind, name, fields: changed }
     }
 
     fn line(&self) -> String {
@@ -183,7 +215,7 @@ impl Row {
             "ttl",
             "above",
         ];
-        const SIZES: [&str; 4] = ["max_bytes", "max_payload", "max_result", "keep_finished_bytes"];
+        const SIZES: [&str; 5] = ["bytes", "max_bytes", "max_payload", "max_result", "keep_finished_bytes"];
         let shown = |field: &str, value: &Value| match (value, value.as_u64()) {
             (Value::Null, _) => "none".to_owned(),
             (_, Some(bytes)) if SIZES.contains(&field) => output::size_text(bytes),
@@ -236,23 +268,30 @@ impl Export {
                 manifest.queues.insert(queue.name, without(settings.into(), &usual)?);
             }
         }
+        // Lists also have other teams' objects that send to the caller's queues. The first release has no permissions.
+        let permissions = supported(client.auth_status().await.map(Some))?
+            .map_or_else(Permissions::admin, |status| Permissions::stored(&status.allow));
+        let is_own = |name: &str| permissions.allows(permission::Action::Read, name);
+        if permissions.allows_some(permission::Action::Admin) {
+            let quotas = supported(client.list_quotas().await)?
+                .into_iter()
+                .filter(|quota| quota.pattern.starts_with(&self.prefix));
+            manifest.quotas = quotas.map(|quota| (quota.pattern.clone(), Limits::of(&quota))).collect();
+        }
         for route in client.list_routes(&self.prefix).await? {
-            if !private.contains(&route.queue) {
+            if !private.contains(&route.queue) && is_own(&route.name) {
                 manifest.routes.insert(route.name.clone(), route.into());
             }
         }
         for alert in client.list_alerts(&self.prefix).await? {
             let rule = Rule::from(alert.clone());
-            if ![rule.of, rule.to].iter().flatten().any(|queue| private.contains(queue)) {
+            if ![rule.of, rule.to].iter().flatten().any(|queue| private.contains(queue)) && is_own(&alert.name) {
                 manifest.alerts.insert(alert.name.clone(), alert.into());
             }
         }
-        let schedules = match client.list_schedules(&self.prefix).await {
-            // Older releases have no schedules.
-            Err(error) if error.code() == tonic::Code::Unimplemented => Vec::new(),
-            schedules => schedules?,
-        };
-        for schedule in schedules {
+        for schedule in
+            supported(client.list_schedules(&self.prefix).await)?.into_iter().filter(|schedule| is_own(&schedule.name))
+        {
             if schedule.redacted {
                 let message =
                     format!("exporting schedule {} needs the permission `read-payload` on its queue", schedule.name);
@@ -263,6 +302,11 @@ impl Export {
         output::raw(format!("{}\n", toml::to_string(&manifest)?.trim_end()).as_bytes())?;
         Ok(Exit::Ok)
     }
+}
+
+/// An empty result, if an older release lacks the RPC.
+fn supported<T: Default>(result: Result<T, wharf_client::Error>) -> Result<T, wharf_client::Error> {
+    result.or_else(|error| if error.code() == tonic::Code::Unimplemented { Ok(T::default()) } else { Err(error) })
 }
 
 /// What a queue has of which nothing is declared, as the cluster says.

@@ -55,6 +55,7 @@
 //!
 //! The client does not cache reads or balance load across followers. It prefers the leader, but any node can serve it.
 
+mod access;
 mod alerts;
 mod attributes;
 mod auth;
@@ -75,6 +76,7 @@ mod members;
 mod nodes;
 mod packages;
 mod queues;
+mod quotas;
 mod routes;
 mod schedules;
 mod security;
@@ -108,12 +110,13 @@ pub use wharf_base::proto::{NotCompleted, TraceContext};
 pub use wharf_base::proto::v1::{
     Alarm, Alert, Attempt, Attribute, AttributeEvent, Backoff as BackoffSettings, Batch, Cause, ClusterSettings,
     Debounce, DeclaredQueue, Difference, Event, ExplainPackageResponse as Explanation, Failure as LastFailure,
-    FailureGroup, FailureSelector, GetAuthResponse as AuthStatus, GetStatusResponse as NodeStatus, History,
-    HistoryEntry, HistoryGap, Input, ListFailuresResponse as Failures, ListHistoryRequest as HistoryQuery,
-    ListHistoryResponse as HistoryPage, Member, Names, NewPackage, Package, PackageRef, Principal, Queue,
-    QueueSettings, QueueStats, RateLimit, Route, Schedule, State, StateHash, Topology, Worker as WorkerInfo, alert,
-    batch::Status as BatchStatus, difference::Of as DifferenceOf, route::Pattern, schedule,
-    worker::Status as WorkerStatus,
+    FailureGroup, FailureSelector, GetAuthResponse as AuthStatus, GetCertificatePolicyResponse as CertificatePolicy,
+    GetStatusResponse as NodeStatus, History, HistoryEntry, HistoryGap, Input, ListFailuresResponse as Failures,
+    ListHistoryRequest as HistoryQuery, ListHistoryResponse as HistoryPage, ListReferencesRequest as ReferenceQuery,
+    Member, Names, NewPackage, Package, PackageRef, Principal, Queue, QueueSettings, QueueStats, Quota, QuotaUsage,
+    RateLimit, Reference, Route, Schedule, State, StateHash, Topology, Worker as WorkerInfo, alert,
+    batch::Status as BatchStatus, difference::Of as DifferenceOf, reference::Type as ReferenceType, route::Pattern,
+    schedule, worker::Status as WorkerStatus,
 };
 pub use worker::{Completion, Delivery, Failure, Worker};
 // Crates and modules whose types appear in this API.

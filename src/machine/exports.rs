@@ -17,7 +17,9 @@ pub use crate::tables::ids::salt;
 pub use crate::tables::pattern;
 
 pub mod access {
+    pub use crate::model::owners::{Owner, PrivateQueues, Referrer, authority};
     pub use crate::model::state::Access;
+    pub use crate::queries::references::Reference;
 }
 
 pub mod alerts {
@@ -40,6 +42,7 @@ pub mod payloads {
 }
 
 pub mod view {
+    pub use crate::machine::quotas::QuotaView;
     pub use crate::model::body::{BodyOptions, LABEL_BYTES, PackageBody, Profile};
     pub use crate::model::scheduling::{BatchStatus, BatchView, Input, Inputs, Relations, ScheduleView};
     pub use crate::model::view::{

@@ -177,6 +177,7 @@ pub fn package(args: &mut Args, wall: u64) -> Result<NewPackage> {
         max_attempts: args.number("max_attempts")?,
         reply_to: args.text("reply_to").unwrap_or_default(),
         forward_to: args.text("forward_to").unwrap_or_default(),
+        authority: None,
         forward_heard: args.flag("forward_heard")?,
         content_hash: 0,
         flow: flow(args, "")?,

@@ -80,11 +80,14 @@ fn name(op: &Op) -> &'static str {
         Op::ChangeSchedule(_) => "change_schedule",
         Op::FireSchedules(_) => "fire_schedules",
         Op::ChangeBatch(_) => "change_batch",
+        Op::OnBehalf(_) => "on_behalf",
+        Op::ChangeQuota(_) => "change_quota",
+        Op::Adopt(_) => "adopt",
     }
 }
 
 /// How many commands there are: the tags of `Command.op` in stored.proto.
-const COMMANDS: usize = 48;
+const COMMANDS: usize = 51;
 
 fn access(change: Change) -> Op {
     Op::ChangeAccess(ChangeAccess { name: "ci".into(), change: Some(change) })
@@ -153,6 +156,7 @@ fn package() -> NewPackage {
         reply_to: String::new(),
         forward_to: String::new(),
         forward_heard: false,
+        authority: None,
         content_hash: 0x0123_4567_89ab_cdef,
         flow: None,
     }
@@ -207,6 +211,7 @@ fn samples() -> Vec<Op> {
         Op::Release(Release { speaker: speaker(), leases: vec![lease(), lease()] }),
         Op::SetCredit(SetCredit { speaker: speaker(), max_in_flight: 64 }),
         Op::OpenSession(OpenSession {
+            queue_kinds: Vec::new(),
             session: "w1".into(),
             worker: "alpha".into(),
             queues: vec![queue(), "news".into()],

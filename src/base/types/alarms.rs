@@ -12,6 +12,7 @@ pub const NAMES: &[&str] = &[
     "MEMORY_LIMIT",
     "NODE_WIPED",
     "NO_QUORUM",
+    "ORPHANED_OBJECTS",
     "PAYLOAD_DAMAGED",
     "REPLICATION_STALLED",
     "STATE_DIVERGED",
@@ -31,6 +32,9 @@ pub fn remedy(name: &str) -> &'static str {
         "MEMORY_LIMIT" => "add workers, purge dead packages, or give the node more memory",
         "NODE_WIPED" => "restart it on its old data directory, or run `wharf cluster replace`",
         "NO_QUORUM" => "start the missing nodes; if a majority is lost for good, see `wharf cluster recover --help`",
+        "ORPHANED_OBJECTS" => {
+            "list them with `wharf token objects --orphaned`; delete them, or keep them with `wharf token adopt`"
+        }
         "PAYLOAD_DAMAGED" => "check the node's disk; purge dead packages whose payload no member has",
         "REPLICATION_STALLED" => "fix the cause that the alarm names; do not stop another node meanwhile",
         "STATE_DIVERGED" => "run `wharf check`, and replace the node whose hash differs",

@@ -613,6 +613,8 @@ pub const MAX_HEALTH_ANSWER_BYTES: u64 = 4 << 10;
 
 /// Principals in a cluster.
 pub const MAX_PRINCIPALS: usize = 1_000;
+/// Quotas per cluster.
+pub const MAX_QUOTAS: usize = 1_000;
 /// Length of a principal's name.
 pub const MAX_PRINCIPAL_BYTES: usize = 128;
 /// Total length of a principal's permissions.

@@ -13,7 +13,7 @@ use crate::proto::text::escape;
 pub struct QueueName(Arc<str>);
 
 /// What names that nobody chose begin with.
-const PRIVATE: &str = "private/";
+pub const PRIVATE: &str = "private/";
 
 /// Why a text is no queue name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,8 +1,11 @@
 //! Permissions, such as `submit:orders/*`, and the names that they match.
+//!
+//! The state machine evaluates them too, so a change to what a pattern matches needs a new machine version.
 
 use std::fmt;
 
 use super::limits;
+use super::name::PRIVATE;
 
 /// The principal of callers without credentials.
 pub const ANONYMOUS: &str = "anonymous";
@@ -56,7 +59,8 @@ impl Action {
         matches!(self, Self::Publish | Self::Subscribe)
     }
 
-    fn is_on_queues(self) -> bool {
+    /// Whether its patterns are those of queue names.
+    pub fn is_on_queues(self) -> bool {
         self <= Self::Manage
     }
 }
@@ -91,6 +95,11 @@ impl Permissions {
         Ok(Self(all))
     }
 
+    /// Parses a principal's stored entries. A permission of a later version grants nothing.
+    pub fn stored(entries: &[String]) -> Self {
+        Self(entries.iter().flat_map(|entry| Self::parse(&[entry]).unwrap_or_default().0).collect())
+    }
+
     /// The canonical entries, one action each.
     pub fn entries(&self) -> Vec<String> {
         self.0.iter().map(|(action, pattern)| Needed(*action, pattern).to_string()).collect()
@@ -118,6 +127,34 @@ impl Permissions {
     /// Whether the action is allowed on every canonical queue name that starts with `prefix`.
     pub fn allows_prefix(&self, action: Action, prefix: &str) -> bool {
         self.patterns(action).any(|pattern| pattern.ends_with('*') && matches(pattern, prefix))
+    }
+
+    /// Whether the action is allowed on a private queue by a pattern that does not match all private queues.
+    pub fn names_private(&self, action: Action, name: &str) -> bool {
+        self.patterns(action)
+            .any(|pattern| pattern.starts_with(PRIVATE) && !matches(pattern, PRIVATE) && matches(pattern, name))
+    }
+
+    /// Whether a permission on queues, other than one on all of them, covers the name or is in its namespace.
+    pub fn claims(&self, name: &str) -> bool {
+        let namespace = name.find('/').map(|end| &name[..=end]);
+        let mut patterns = self.0.iter().filter(|(action, _)| action.is_on_queues()).map(|(_, pattern)| pattern);
+        patterns.any(|pattern| match namespace {
+            Some(namespace) => pattern.starts_with(namespace),
+            None => pattern.find('*').is_some_and(|at| at > 0) && matches(pattern, name),
+        })
+    }
+
+    /// The pattern that best describes the principal's own queues.
+    pub fn home(&self) -> Option<&str> {
+        let mut patterns =
+            [Action::Manage, Action::Work, Action::Submit].into_iter().flat_map(|action| self.patterns(action));
+        patterns.find(|pattern| !pattern.starts_with(PRIVATE))
+    }
+
+    /// Only the permission `read`, on the same names.
+    pub fn metadata_only(&self) -> Self {
+        Self(self.patterns(Action::Read).map(|pattern| (Action::Read, pattern.to_owned())).collect())
     }
 
     fn patterns(&self, action: Action) -> impl Iterator<Item = &str> {
@@ -172,6 +209,14 @@ fn parse_one(action: &str, pattern: Option<&str>) -> Result<(Action, String), St
     Ok((action, if pattern == ">" && action.is_on_subjects() { "*" } else { pattern }.to_owned()))
 }
 
+/// Checks a pattern of queue names.
+pub fn check_pattern(pattern: &str) -> Result<(), String> {
+    // A pattern is valid if some name matches it.
+    super::QueueName::canonical(&pattern.replace('*', "x"))
+        .map(drop)
+        .map_err(|_| "must be a queue name in which `*` matches any characters, such as `billing/*`".to_owned())
+}
+
 /// Checks the name of a principal.
 pub fn check_name(name: &str) -> Result<(), String> {
     let in_names = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
@@ -184,7 +229,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 /// Queues in the default namespace have two spellings, and so have patterns.
-fn matches_queue(pattern: &str, name: &str) -> bool {
+pub fn matches_queue(pattern: &str, name: &str) -> bool {
     let name = name.strip_prefix("default/").unwrap_or(name);
     match pattern.strip_prefix("default/") {
         Some(pattern) => !name.contains('/') && matches(pattern, name),
@@ -193,7 +238,7 @@ fn matches_queue(pattern: &str, name: &str) -> bool {
 }
 
 /// `*` matches any characters.
-fn matches(pattern: &str, name: &str) -> bool {
+pub fn matches(pattern: &str, name: &str) -> bool {
     let Some((head, tail)) = pattern.split_once('*') else { return pattern == name };
     let (middle, end) = tail.rsplit_once('*').unwrap_or(("", tail));
     let rest = name.strip_prefix(head).and_then(|rest| rest.strip_suffix(end));

@@ -1,6 +1,7 @@
 //! `wharf doctor`: collects the facts that `checks` judges.
 
 mod checks;
+mod teams;
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use super::output::{self, Format};
 #[derive(Args, Debug)]
 #[command(after_help = "\
 It checks quorum, replication lag, fsync latency, disk, memory, clocks, certificates, versions, other
-alarms, the last backup, and queues without workers. It changes nothing.
+alarms, the last backup, queues without workers, quotas and owners. It changes nothing.
 
 Exits with 3 if a check fails. Warnings do not affect the exit code, except with --strict.")]
 pub struct Doctor {
@@ -36,7 +37,12 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 impl Doctor {
     pub async fn run(self, client: &Client, target: &Target) -> anyhow::Result<Exit> {
-        let findings = checks::all(&gather(client, target.timeout.min(PATIENCE), self.max_backup_age).await?);
+        let within = target.timeout.min(PATIENCE);
+        let (facts, addrs) = gather(client, within, self.max_backup_age).await?;
+        let mut findings = checks::all(&facts);
+        if facts.queues.is_ok() {
+            findings.extend(teams::all(client, target, &addrs, within).await);
+        }
         if self.output.output == Format::Table {
             for finding in &findings {
                 let (level, message) = (finding.level.name(), wharf_base::input::escape(&finding.message));
@@ -57,7 +63,8 @@ impl Doctor {
     }
 }
 
-async fn gather(client: &Client, within: Duration, max_backup_age: Duration) -> anyhow::Result<Facts> {
+/// Also returns the addresses that answered.
+async fn gather(client: &Client, within: Duration, max_backup_age: Duration) -> anyhow::Result<(Facts, Vec<String>)> {
     let first = client.statuses(within).await;
     let addrs: Vec<&String> = first.iter().filter(|(_, answer)| answer.is_ok()).map(|(addr, _)| addr).collect();
     // Again, all at the same moment and over open connections, so that their clocks can be compared.
@@ -76,5 +83,5 @@ async fn gather(client: &Client, within: Duration, max_backup_age: Duration) -> 
         true => client.with_timeout(within).list_queues("").await.map_err(|error| error.to_string()),
         false => Err("the cluster has no leader".to_owned()),
     };
-    Ok(Facts { nodes, clock_error, queues, max_backup_age })
+    Ok((Facts { nodes, clock_error, queues, max_backup_age }, addrs.into_iter().cloned().collect()))
 }

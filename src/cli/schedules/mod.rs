@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
 use wharf_client::schedule::When;
-use wharf_client::{Client, Schedule};
+use wharf_client::{Client, ReferenceType, Schedule};
 
 pub use self::declared::Declared;
 use self::declared::Overlap;
@@ -16,6 +16,7 @@ use super::content::{Content, Payload};
 use super::exit::Exit;
 use super::output::{self, Format, Row};
 use super::{resource, rows};
+use crate::owners::note_orphans;
 
 /// Manage schedules, which submit a package at recurring times.
 #[derive(Args, Debug)]
@@ -191,6 +192,13 @@ impl Row for Shown {
 
 impl ScheduleVerb {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
+        match &self.verb {
+            Verbs::List(list) => {
+                note_orphans(client, ReferenceType::Schedule, |name| name.starts_with(&list.prefix)).await
+            }
+            Verbs::Show(show) => note_orphans(client, ReferenceType::Schedule, |name| name == show.name).await,
+            _ => {}
+        }
         let (schedule, output) = match self.verb {
             Verbs::Create(verb) => {
                 let schedule = Schedule {

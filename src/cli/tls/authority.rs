@@ -45,7 +45,7 @@ impl Authority {
             return Err(failure.next("add or renew a certificate with `wharf tls issue`, or use another --dir").into());
         }
         // A unique name lets verifiers tell the CAs in a bundle apart.
-        let name = format!("Wharf CA {:08x}", Env::real().random.next() as u32);
+        let name = format!("{} {:08x}", wharf_base::tls::CA_NAME, Env::real().random.next() as u32);
         let mut params = params(&name, &[], at_least.max(10 * YEAR))?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

@@ -581,6 +581,7 @@ fn greeting(options: &Options, prefetch: Option<&Prefetch>, ledger: &Ledger) -> 
         max_in_flight_bytes: options.max_in_flight_bytes,
         concurrency: options.concurrency,
         held: ledger.held(),
+        subscriptions: Vec::new(),
         max_silence: options.max_silence.map(duration),
     };
     Greeting { hello, received_fence: ledger.received_fence(), batch: options.batch }

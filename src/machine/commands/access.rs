@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use wharf_base::proto::internal::OlderToken;
 use wharf_base::proto::internal::change_access::Change;
 use wharf_base::types::limits;
 use wharf_base::types::permission::{ADMIN, ANONYMOUS};
@@ -13,7 +14,10 @@ use wharf_base::types::permission::{ADMIN, ANONYMOUS};
 use crate::machine::Machine;
 use crate::model::command::{ChangeAccess, Principal, Reply, Speaker};
 use crate::model::reject::{Reject, Result};
-use crate::model::{NONE, SessionNo};
+use crate::model::{NONE, SessionNo, version};
+
+/// Part of the machine version.
+const MAX_OLDER_TOKENS: usize = 8;
 
 fn is_admin(principal: &Principal) -> bool {
     principal.allow.iter().any(|permission| permission == ADMIN)
@@ -65,8 +69,24 @@ impl Machine {
                 } else {
                     Default::default()
                 };
+                let previous = OlderToken { hash: old.previous_hash.clone(), expire: old.previous_expire };
+                let keeps_older = rotate.overlap_ms > 0 && self.state.has(version::ISOLATION);
+                let older: Vec<_> = old
+                    .older
+                    .iter()
+                    .cloned()
+                    .chain([previous])
+                    .filter(|token| keeps_older && token.expire > now)
+                    .collect();
+                if older.len() > MAX_OLDER_TOKENS {
+                    let problem = format!(
+                        "{} replaced tokens still work; wait until one expires, or use 0 to end all of them",
+                        older.len()
+                    );
+                    return Err(Reject::BadField { field: "overlap".to_owned(), problem });
+                }
                 let (hash, expire) = (copy(&rotate.hash), expire(lifetime_ms));
-                Some(Principal { hash, expire, lifetime_ms, previous_hash, previous_expire, ..old })
+                Some(Principal { hash, expire, lifetime_ms, previous_hash, previous_expire, older, ..old })
             }
             Some(Change::Revoke(_)) => existing().map(|_| None)?,
             Some(Change::Permit(permit)) => {

@@ -11,6 +11,7 @@ use crate::commands::expect;
 use crate::machine::Machine;
 use crate::model::alert::{Alert, Event, EventDetail, Notification, WEBHOOKS, detail, targets, webhook_settings};
 use crate::model::command::{Alert as Stored, CreateAlert, DeleteAlert, Reply, Report};
+use crate::model::owners::Referrer;
 use crate::model::reject::{Reject, Result};
 use crate::model::settings::Settings;
 use crate::model::version;
@@ -106,6 +107,7 @@ impl Machine {
     pub(crate) fn forget_alert(&mut self, name: &QueueName) -> Option<Arc<Alert>> {
         let alert = self.remove_alert(name)?;
         self.index.references.set_alert(&alert.stored, false);
+        self.state.owners.remove(Referrer::Alert, name.as_str());
         Some(alert)
     }
 

@@ -72,6 +72,7 @@ impl Machine {
         if self.fire_due_alerts() {
             self.match_packages(0);
         }
+        self.enforce_quotas();
         self.arm_alerts();
         // This comes last, because one command may empty a queue and the next refill it.
         self.announce_ends();
@@ -105,6 +106,7 @@ impl Machine {
 
     pub(crate) fn apply_step(&mut self, meta: Meta, step: &Step<'_>) -> Outcome {
         self.pending.work = 0;
+        self.update_quota_usage();
         let result = match step {
             Step::Submit { packages, atomic } => self.on_submit(packages, *atomic),
             Step::Complete(speaker, completions) => self.on_complete(*speaker, completions),
@@ -115,7 +117,7 @@ impl Machine {
         Outcome { revision: self.state.revision, result }
     }
 
-    fn run(&mut self, meta: Meta, op: &Op) -> Result<Reply> {
+    pub(super) fn run(&mut self, meta: Meta, op: &Op) -> Result<Reply> {
         match op {
             Op::Submit(_) | Op::SubmitRows(_) | Op::Complete(_) | Op::CompleteRows(_) => {
                 unreachable!("each has its own step")
@@ -154,7 +156,7 @@ impl Machine {
             Op::CreateAlert(op) => self.on_create_alert(op),
             Op::DeleteAlert(op) => self.on_delete_alert(op),
             Op::Report(op) => self.on_report(op),
-            Op::ChangeAccess(op) => self.on_change_access(op),
+            Op::ChangeAccess(op) => self.on_change_access(op).inspect(|_| self.review_owners()),
             Op::Restore(op) => self.on_restore(op),
             Op::NoteBackup(_) => {
                 self.state.last_backup = self.state.wall;
@@ -167,6 +169,9 @@ impl Machine {
             Op::ChangeSchedule(op) => self.on_change_schedule(op),
             Op::FireSchedules(op) => self.on_fire_schedules(op),
             Op::ChangeBatch(op) => self.on_change_batch(op),
+            Op::OnBehalf(op) => self.on_behalf(meta, op),
+            Op::Adopt(op) => Ok(self.on_adopt(op)),
+            Op::ChangeQuota(op) => self.on_change_quota(op),
             // `advance_clocks` has already set the clock.
             Op::RewindClock(_) => self.rewind_schedules(),
             // It acts on the batch as a whole.

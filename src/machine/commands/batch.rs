@@ -7,6 +7,7 @@ use wharf_base::proto::internal::change_batch::{Change, Open};
 use wharf_base::types::{QueueName, Wall, limits};
 
 use crate::machine::Machine;
+use crate::machine::quotas::{Added, Margin};
 use crate::model::command::{ChangeBatch, NewPackage, Reply};
 use crate::model::reject::{Reject, Result};
 use crate::model::scheduling::{BatchStatus, BatchView, owned};
@@ -19,6 +20,12 @@ impl Machine {
             Some(Change::Open(open)) => self.open_batch(&op.name, open)?,
             Some(Change::Seal(_)) => match self.batch(&op.name)?.status {
                 BatchStatus::Open => {
+                    // An empty batch would otherwise be a way around the quota.
+                    let batch = self.batch(&op.name)?;
+                    for at in self.quotas_of(&batch.callback.queue).iter().filter(|_| batch.pending == 0) {
+                        self.check_quota(*at, self.size_of(&(&*batch.callback).into()).into(), Margin::Derived)?;
+                    }
+
                     self.state.next_revision();
                     self.change_batch(&op.name, |batch| batch.status = BatchStatus::Sealed);
                     self.finish_batch(&op.name);
@@ -52,6 +59,7 @@ impl Machine {
         let missing = match self.queue_no(&callback.queue) {
             Err(not_found) if self.state.has(version::LIFE_CYCLE) => {
                 self.check_queue_count(0)?;
+                self.check_queue_quotas(&callback.queue, &Added::new())?;
                 Some(
                     QueueName::parse(&callback.queue)
                         .ok()
@@ -61,6 +69,10 @@ impl Machine {
             }
             _ => None,
         };
+        // The callback itself is never refused.
+        for at in self.quotas_of(&callback.queue).iter() {
+            self.check_quota(*at, self.size_of(&(&callback).into()).into(), Margin::None)?;
+        }
         let mut batch = BatchView {
             name: name.into(),
             callback: Arc::new(callback),

@@ -6,7 +6,9 @@ use wharf_base::types::QueueName;
 
 use crate::commands::expect;
 use crate::machine::Machine;
+use crate::machine::quotas::Added;
 use crate::model::command::{CreateQueue, PauseQueue, Reply, SealQueue, UpdateQueue};
+use crate::model::owners::Referrer;
 use crate::model::reject::{Reject, Result};
 use crate::model::settings::Settings;
 use crate::model::{QueueNo, version};
@@ -29,6 +31,7 @@ impl Machine {
             return Ok(self.reply_queue(number));
         }
         self.check_queue_count(0)?;
+        self.check_queue_quotas(name.as_str(), &Added::new())?;
         self.check_dead_letter(&name, &settings)?;
         let number = self.create_queue(name, settings);
         Ok(self.reply_queue(number))
@@ -69,6 +72,9 @@ impl Machine {
         queue.revision = revision;
         self.index.references.set_dead_letters(&queue.name, &before, false);
         self.index.references.set_dead_letters(&queue.name, &queue.settings, true);
+        if before.dead_letter_queue != queue.settings.dead_letter_queue {
+            self.state.owners.remove(Referrer::Queue, queue.name.as_str());
+        }
         let window = queue.settings.dedup_window_ms;
         if window < before.dedup_window_ms {
             // Tombstones expire in order, so cap the existing ones or they would delay all later ones.

@@ -9,6 +9,7 @@ use crate::commands::expect;
 use crate::lifecycle::validate::check_labels;
 use crate::machine::Machine;
 use crate::model::command::{CreateRoute, DeleteRoute, Op, Reply, Route as Stored};
+use crate::model::owners::Referrer;
 use crate::model::queue::Route;
 use crate::model::reject::{Reject, Result};
 use crate::model::version;
@@ -68,6 +69,7 @@ impl Machine {
             self.index.patterns.remove(name, pattern);
         }
         self.index.references.set_route(&route.stored, false);
+        self.state.owners.remove(Referrer::Route, name.as_str());
         self.state.next_revision();
     }
 }

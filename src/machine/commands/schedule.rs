@@ -16,6 +16,7 @@ use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::command::{ChangeSchedule, FireSchedules, NewPackage, Reply, Schedule, Submitted};
 use crate::model::labels::SCHEDULE;
+use crate::model::owners::{Referrer, authority};
 use crate::model::reject::{Reject, Result};
 use crate::model::scheduling::{ScheduleView, owned, schedule_bytes};
 use crate::model::settings::Settings;
@@ -154,6 +155,7 @@ impl Machine {
         let schedule = self.state.schedules.remove(name)?;
         self.index.index_schedule(name, &schedule, false);
         self.index.references.set_schedule(name, &schedule, false);
+        self.state.owners.remove(Referrer::Schedule, name.as_str());
         self.state.next_revision();
         Some(schedule)
     }
@@ -227,6 +229,16 @@ impl Machine {
 
     fn submit_scheduled(&mut self, name: &QueueName, id: String, time: &str) -> Result<Submitted> {
         let mut package = NewPackage { id, ..self.state.schedules[name].stored.package.clone().unwrap_or_default() };
+        self.check_not_suspended(Referrer::Schedule, name)?;
+        if let Some(owner) = self
+            .state
+            .owners
+            .get(Referrer::Schedule, name.as_str())
+            .filter(|owner| !owner.is_admin && self.state.access.is_enabled())
+        {
+            package.authority =
+                authority(&package, &package.queue, &owner.principal, self.permissions_of(&owner.principal));
+        }
         package.labels.insert(SCHEDULE.to_owned(), name.to_string());
         package.labels.insert("wharf.scheduled-time".to_owned(), time.to_owned());
         let submitted = self.admit(Origin::Schedule, self.index.queue(&package.queue), &(&package).into())?;
@@ -287,6 +299,8 @@ fn reason(reject: &Reject) -> &'static str {
         Reject::MemoryBudget { .. } => "MEMORY_BUDGET",
         Reject::DedupBudget { .. } => "DEDUP_BUDGET",
         Reject::TooManyKinds { .. } => "TOO_MANY_KINDS",
+        Reject::QuotaExceeded { .. } => "QUOTA_EXCEEDED",
+        Reject::Denied { .. } => "DENIED",
         _ => "BAD_FIELD",
     }
 }

@@ -1,5 +1,6 @@
 //! Session commands: open or resume, detach, drain, close, set credit and reclaim.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use wharf_base::types::mutant::Mutant;
@@ -86,12 +87,11 @@ impl Machine {
             return Err(bad("queues", problem));
         }
         let mut queues = op.queues.iter().map(|name| self.queue_no(name)).collect::<Result<Vec<QueueNo>>>()?;
+        let selective = queues.iter().zip(&op.queue_kinds).filter(|(_, kinds)| !kinds.names.is_empty());
+        let queue_kinds = selective.map(|(queue, kinds)| (*queue, sorted(&kinds.names))).collect();
         queues.sort_unstable();
         queues.dedup();
-        let mut kinds: Vec<Arc<str>> = op.kinds.iter().map(|kind| kind.as_str().into()).collect();
-        kinds.sort();
-        kinds.dedup();
-        let key = (queues, kinds);
+        let key = (queues, sorted(&op.kinds), queue_kinds);
         let is_new = !self.index.session_by_id.contains_key(op.session.as_str());
         let max = u64::from(self.state.cluster.max_sessions);
         if is_new && u64::from(self.state.sessions.len()) >= max {
@@ -112,6 +112,7 @@ impl Machine {
             epoch: Epoch(1),
             queues: Vec::new(),
             kinds: Vec::new(),
+            queue_kinds: BTreeMap::new(),
             labels: Vec::new(),
             max_in_flight: 0,
             max_in_flight_bytes: 0,
@@ -304,11 +305,15 @@ impl Machine {
     }
 }
 
+fn sorted(kinds: &[String]) -> Vec<Arc<str>> {
+    kinds.iter().collect::<BTreeSet<_>>().into_iter().map(|kind| kind.as_str().into()).collect()
+}
+
 /// Copies a Hello's settings into its session, and marks the session as attached.
 fn apply_hello(session: &mut Session, key: ClassKey, meta: Meta, op: &OpenSession) {
     let or = |value: u64, default: u64| if value == 0 { default } else { value };
     session.worker = op.worker.as_str().into();
-    (session.queues, session.kinds) = key;
+    (session.queues, session.kinds, session.queue_kinds) = key;
     session.labels = op.labels.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
     session.max_in_flight = or(u64::from(op.max_in_flight), u64::from(limits::DEFAULT_MAX_IN_FLIGHT)) as u32;
     session.max_in_flight_bytes = or(op.max_in_flight_bytes, limits::DEFAULT_MAX_IN_FLIGHT_BYTES);

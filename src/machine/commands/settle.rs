@@ -72,6 +72,11 @@ impl Machine {
         }
         check_length(op.result_content_type, || format!("completions[{position}].result_content_type"))?;
         let forwarding = if forwards { Some(self.plan_forwarding(slot, position, op, remaining)?) } else { None };
+        if self.limits_teams()
+            && (forwards || !op.children.is_empty() || self.state.packages.at(slot).body.reply_to().is_some())
+        {
+            self.check_completion_quotas(slot, op, forwarding.as_ref())?;
+        }
         if !op.children.is_empty() {
             self.admit_children(slot, position, &op.children, remaining)?;
         }
@@ -141,6 +146,7 @@ impl Machine {
                 Ok(decision) => decisions.push(decision),
                 // The child is not at fault, and a later retry can succeed.
                 Err(cause @ (Reject::MemoryBudget { .. } | Reject::DedupBudget { .. })) => return Err(cause),
+                Err(cause @ Reject::QuotaExceeded { unit, .. }) if unit != "queues" => return Err(cause),
                 Err(cause) => return Err(Reject::ChildRejected { index: position as u32, cause: Box::new(cause) }),
             }
         }
@@ -214,9 +220,8 @@ impl Machine {
                 problem: format!("is {} bytes; the limit is {}", op.checkpoint.len(), limits::MAX_CHECKPOINT_BYTES),
             });
         }
-        if !self.checkpoint_fits(self.state.packages.at(slot), op.checkpoint.len()) {
-            return Err(self.over_budget());
-        }
+        self.update_quota_usage();
+        self.check_checkpoint(self.state.packages.at(slot), op.checkpoint.len())?;
         if !op.checkpoint.is_empty() {
             let package = self.state.packages.at_mut(slot);
             let before = package.bytes();

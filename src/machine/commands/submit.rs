@@ -84,7 +84,7 @@ impl Machine {
             let refused = |cause| Reject::NotPublished { queue: copy.queue.clone(), cause: Box::new(cause) };
             let new = WrittenPackage::of(&package, named.clone());
             let decision = self.check_admission(Origin::Publish, queue, &new, &plan).map_err(refused)?;
-            plan.add_alone(&decision);
+            self.add_alone_to_plan(&copy.queue, &decision, &mut plan);
             decisions.push(decision);
         }
         if !self.reserve_memory(plan.memory) {

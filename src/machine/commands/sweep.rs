@@ -11,10 +11,10 @@ use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{QueueName, State as Phase, limits, mutant};
 
 use crate::index::queue::QueueIndex;
-use crate::index::references::Referrer;
 use crate::machine::Machine;
 use crate::model::command::{DeleteQueue, Purge, Redrive, Reply};
 use crate::model::effect::Effect;
+use crate::model::owners::Referrer;
 use crate::model::queue::{Sweep, SweepKind, phases};
 use crate::model::reject::{Reject, Result};
 use crate::model::{QueueNo, Slot, version};

@@ -103,6 +103,7 @@ impl Machine {
 
     fn tombstones_due(&mut self, number: QueueNo) {
         self.index.of_queue_mut(number).tombstone_timer = None;
+        self.index.mark_usage(number);
         while self.pending.work < limits::MAX_CHANGES_A_COMMAND {
             let queue = self.state.queues.at_mut(number);
             if queue.next_tombstone_expiry().is_none_or(|until| until > self.state.ticks) {

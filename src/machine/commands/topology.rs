@@ -9,10 +9,12 @@ use wharf_base::types::{QueueName, limits, mutant};
 
 use crate::commands::alert::{check_alert, subject};
 use crate::commands::route::{check_declared_expressions, check_route};
-use crate::index::references::Referrer;
+use crate::index::quotas::Usage;
 use crate::machine::Machine;
+use crate::machine::quotas::{Added, Margin};
 use crate::model::QueueNo;
 use crate::model::command::{Alert, ApplyTopology, Reply, Route, Schedule};
+use crate::model::owners::Referrer;
 use crate::model::queue::{Queue, SweepKind};
 use crate::model::reject::{Reject, Result};
 use crate::model::settings::Settings;
@@ -107,7 +109,9 @@ impl Machine {
     /// Plans the deletion of what is not declared. Keeps internal queues, and temporary queues with their routes and
     /// alerts.
     fn prune(&self, prefix: &str, plan: Plan) -> Plan {
-        let is_temporary = |queue: &Queue| queue.settings.expire_after_idle_ms > 0;
+        let is_temporary = |queue: &Queue| {
+            queue.settings.expire_after_idle_ms > 0 || self.state.private_queues.0.contains_key(&queue.name)
+        };
         let is_exempt = |queue: &str| {
             let queue = self.index.queue(queue).map(|number| self.state.queues.at(number));
             queue.is_some_and(|queue| is_temporary(queue) && !plan.queues.contains_key(&queue.name))
@@ -164,6 +168,16 @@ impl Machine {
         let limit = u64::from(self.state.cluster.max_queues);
         if new > 0 && u64::from(self.state.queues.len()) + new > limit {
             return Err(Reject::TooManyQueues { limit });
+        }
+        let (mut added, mut pruned, one) = (Added::new(), Added::new(), Usage { queues: 1, ..Usage::default() });
+        for (name, _) in plan.queues.iter().filter(|(_, (number, _))| number.is_none()) {
+            self.add_usage(&mut added, name.as_str(), one);
+        }
+        for number in &plan.pruned_queues {
+            self.add_usage(&mut pruned, self.state.queues.at(*number).name.as_str(), one);
+        }
+        for (at, added) in added {
+            self.check_quota(at, added.minus(pruned.remove(&at).unwrap_or_default()), Margin::None)?;
         }
         let routes = self.other_routes(plan).map(|(_, route)| route).chain(plan.routes.values());
         let is_regex: Vec<bool> = routes.map(|route| matches!(route.pattern, Some(Pattern::Regex(_)))).collect();
@@ -317,6 +331,7 @@ impl Machine {
             let queue = self.state.queues.at_mut(number);
             self.index.references.set_dead_letters(&queue.name, &queue.settings, false);
             queue.settings.dead_letter_queue.clear();
+            self.state.owners.remove(Referrer::Queue, queue.name.as_str());
             self.begin_sweep(number, SweepKind::Delete).expect("it was checked that no sweep is under way");
         }
     }

@@ -3,6 +3,7 @@
 
 pub mod group;
 pub mod queue;
+pub mod quotas;
 pub mod references;
 pub mod related;
 pub mod sessions;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use wharf_base::types::{QueueName, State as Phase, Ticks, Wall};
 
 use crate::index::queue::QueueIndex;
+use crate::index::quotas::QuotaIndex;
 use crate::index::references::References;
 use crate::index::related::Catalog;
 use crate::index::sessions::{Class, ClassKey, ClassNo, SessionIndex};
@@ -78,6 +80,10 @@ pub struct Index {
     pub repeated_result_bytes: u64,
     /// Queues whose `served_kinds` may have changed. Empty between log entries.
     pub resubscribed: BTreeSet<QueueNo>,
+    /// In the order of `State::quotas`.
+    pub quotas: Vec<QuotaIndex>,
+    /// Queues whose changes `quotas` does not include yet. Empty between log entries.
+    pub outdated_usage: Vec<QueueNo>,
 }
 
 /// Timers in cluster time (ticks).
@@ -179,6 +185,7 @@ impl Index {
             }
         }
         index.watch_all(state);
+        index.index_quotas(state);
         if state.failover_armed {
             index.timers.insert((state.leader_ticks.plus(state.cluster.failover_grace_ms), Timer::Failover));
         }
@@ -266,6 +273,9 @@ impl Index {
         }
         let overhead = overhead::of(package);
         self.overhead += overhead;
+        queue_index.overhead += overhead;
+        queue_index.movable_bytes += package.body.movable_bytes();
+        queue_index.charge.mark(package.queue, &mut self.outdated_usage);
         match phase {
             Phase::Ready => {
                 queue_index.enter_ready(slot, package);
@@ -286,6 +296,7 @@ impl Index {
                 queue_index.finished_bytes += bytes;
                 self.finished_bytes += bytes;
                 self.finished_overhead += overhead;
+                queue_index.finished_overhead += overhead;
                 self.with_finished.insert(package.queue);
             }
             _ => {
@@ -313,6 +324,9 @@ impl Index {
         }
         let overhead = overhead::of(package);
         self.overhead -= overhead;
+        queue_index.overhead -= overhead;
+        queue_index.movable_bytes -= package.body.movable_bytes();
+        queue_index.charge.mark(package.queue, &mut self.outdated_usage);
         match phase {
             Phase::Ready => queue_index.leave_ready(package),
             Phase::Scheduled if package.ticks.0 != 0 => {
@@ -329,6 +343,7 @@ impl Index {
                 queue_index.finished_bytes -= bytes;
                 self.finished_bytes -= bytes;
                 self.finished_overhead -= overhead;
+                queue_index.finished_overhead -= overhead;
                 if queue_index.finished.is_empty() {
                     self.with_finished.remove(&package.queue);
                 }
@@ -350,6 +365,7 @@ impl Index {
 
     /// Updates the byte counts after a package's size changed from `before`.
     pub fn resized(&mut self, package: &Package, before: u64) {
+        self.mark_usage(package.queue);
         let after = package.bytes();
         let queue_index = self.of_queue_mut(package.queue);
         queue_index.bytes = queue_index.bytes - before + after;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use wharf_base::types::{State as Phase, Ticks};
 
 use crate::index::group::Group;
+use crate::index::quotas::Charge;
 use crate::index::sessions::ClassNo;
 use crate::model::body::Profile;
 use crate::model::package::Package;
@@ -66,6 +67,12 @@ pub struct QueueIndex {
     pub ready: u64,
     pub leased: u64,
     pub bytes: u64,
+    /// The part of `bytes` in payloads that can move to disk.
+    pub movable_bytes: u64,
+    /// As in the index of all queues.
+    pub overhead: u64,
+    pub finished_overhead: u64,
+    pub charge: Charge,
     /// The subscriptions to this queue, sorted. Each grant scans them.
     pub classes: Vec<ClassNo>,
     pub sessions: u64,

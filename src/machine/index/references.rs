@@ -7,35 +7,10 @@ use wharf_base::types::QueueName;
 use crate::index::mark;
 use crate::model::alert::targets;
 use crate::model::command::{Alert, Route};
-use crate::model::reject::Reject;
+use crate::model::owners::Referrer;
 use crate::model::scheduling::{BatchView, ScheduleView};
 use crate::model::settings::Settings;
 use crate::model::version;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Referrer {
-    Route,
-    Alert,
-    Schedule,
-    /// A queue, with its `dead_letter_queue`.
-    Queue,
-    /// An open or sealed batch, with its callback.
-    Batch,
-}
-
-impl Referrer {
-    /// Why `queue` cannot be deleted while the referrer with this name exists.
-    pub fn refusal(self, name: &str, queue: &QueueName) -> Reject {
-        let (name, queue) = (name.to_owned(), queue.to_string());
-        match self {
-            Self::Route => Reject::QueueRouted { queue, route: name },
-            Self::Alert => Reject::QueueAlerted { queue, alert: name },
-            Self::Schedule => Reject::QueueScheduled { queue, schedule: name },
-            Self::Queue => Reject::QueueReferred { queue, by: name },
-            Self::Batch => Reject::QueueHasBatch { queue, batch: name },
-        }
-    }
-}
 
 /// The target queue, and the type and name of what refers to it.
 #[derive(Clone, Debug, Default, PartialEq)]

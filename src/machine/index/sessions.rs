@@ -9,7 +9,7 @@ use wharf_base::types::{Ticks, mutant};
 use crate::index::{Index, Timer, get_or_grow, rearm};
 use crate::model::change::Holder;
 use crate::model::package::Package;
-use crate::model::session::Session;
+use crate::model::session::{QueueKinds, Session};
 use crate::model::{QueueNo, SessionNo, Slot};
 use crate::tables::ordered::Ordered;
 
@@ -50,8 +50,8 @@ pub struct Rank {
     pub session: SessionNo,
 }
 
-/// Queues by number and kinds by name; no kinds: all.
-pub type ClassKey = (Vec<QueueNo>, Vec<Arc<str>>);
+/// A session's `queues`, `kinds` and `queue_kinds`.
+pub type ClassKey = (Vec<QueueNo>, Vec<Arc<str>>, QueueKinds);
 
 /// Sessions with the same subscription.
 #[derive(Clone, Debug, Default)]
@@ -65,8 +65,15 @@ pub struct Class {
 }
 
 impl Class {
-    pub fn takes(&self, kind: &str) -> bool {
-        self.key.1.is_empty() || self.key.1.binary_search_by(|known| (**known).cmp(kind)).is_ok()
+    /// The kinds that it takes from one of its queues. Empty means all.
+    #[inline(always)]
+    pub fn kinds(&self, queue: QueueNo) -> &[Arc<str>] {
+        self.key.2.get(&queue).unwrap_or(&self.key.1)
+    }
+
+    pub fn takes(&self, queue: QueueNo, kind: &str) -> bool {
+        let kinds = self.kinds(queue);
+        kinds.is_empty() || kinds.binary_search_by(|known| (**known).cmp(kind)).is_ok()
     }
 
     fn places(&mut self, without_suspect: bool) -> &mut BTreeSet<Rank> {
@@ -150,7 +157,7 @@ impl Index {
     }
 
     pub fn join_class(&mut self, number: SessionNo, session: &Session) {
-        let key = (session.queues.clone(), session.kinds.clone());
+        let key = (session.queues.clone(), session.kinds.clone(), session.queue_kinds.clone());
         let class = match self.class_by_key.get(&key) {
             Some(class) => *class,
             None => {

@@ -43,6 +43,7 @@ impl Machine {
         queue: Option<QueueNo>,
         new: &WrittenPackage<'_>,
     ) -> Result<Submitted> {
+        self.update_quota_usage();
         let decision = self.check_admission(origin, queue, new, &EMPTY_PLAN)?;
         if let Decision::Accept(_, size) = &decision
             && size.memory > 0
@@ -113,6 +114,9 @@ impl Machine {
         }
         if validation == Validation::Full {
             self.check_destinations(origin, new)?;
+            if let Some(number) = number.filter(|_| new.more.authority.is_some()) {
+                self.check_replacement(number, new)?;
+            }
         }
         let defaults;
         let settings = match number.zip(queue) {
@@ -126,6 +130,7 @@ impl Machine {
             None => {
                 if !plan.queues.contains_key(&*name) {
                     self.check_queue_count(plan.new_queues)?;
+                    self.check_queue_quotas(name.as_str(), &plan.quotas)?;
                 }
                 defaults = Settings::default();
                 &defaults
@@ -252,6 +257,7 @@ impl Machine {
         } else if new.more.flow.is_some()
             || origin.rules().inherits == Inherits::All
             || matches!(origin, Origin::Schedule)
+            || self.authority_of(origin, new).is_some()
         {
             return self.insert_related(origin, queue, new);
         } else {

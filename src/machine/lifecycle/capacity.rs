@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{Blob, QueueName, limits, mutant};
 
+use crate::index::quotas::Usage;
 use crate::lifecycle::admit::{Decision, Target};
 use crate::lifecycle::origin::{Limits, Origin, Validation};
 use crate::machine::Machine;
+use crate::machine::quotas::Added;
 use crate::model::command::Flow;
 use crate::model::entry::WrittenPackage;
 use crate::model::options::cost;
@@ -34,13 +36,20 @@ pub(crate) struct Plan<'a> {
     /// The queues and ids of those whose unique key is held.
     pub duplicates: BTreeSet<(&'a str, &'a HashedId)>,
     pub new_queues: u64,
+    pub quotas: Added,
     pub memory: u64,
     /// By how much they may exceed the memory budget.
     pub allowance: u64,
 }
 
-pub(crate) static EMPTY_PLAN: Plan<'static> =
-    Plan { queues: BTreeMap::new(), duplicates: BTreeSet::new(), new_queues: 0, memory: 0, allowance: 0 };
+pub(crate) static EMPTY_PLAN: Plan<'static> = Plan {
+    queues: BTreeMap::new(),
+    duplicates: BTreeSet::new(),
+    new_queues: 0,
+    quotas: BTreeMap::new(),
+    memory: 0,
+    allowance: 0,
+};
 
 #[derive(Default)]
 pub(crate) struct PlannedQueue<'a> {
@@ -56,14 +65,6 @@ pub(crate) struct PlannedQueue<'a> {
 impl Plan<'_> {
     pub fn has(&self, queue: &str, id: &HashedId) -> bool {
         self.queues.get(queue).is_some_and(|queue| queue.ids.contains_key(id)) || self.duplicates.contains(&(queue, id))
-    }
-
-    /// Adds a package that is the only one for its queue.
-    pub fn add_alone(&mut self, decision: &Decision) {
-        if let Decision::Accept(target, size) = decision {
-            self.new_queues += u64::from(matches!(target, Target::New(_)));
-            self.memory += size.memory;
-        }
     }
 }
 
@@ -97,6 +98,17 @@ impl Machine {
         }
     }
 
+    /// Adds a package that is the only one for its queue.
+    pub(crate) fn add_alone_to_plan(&self, queue: &str, decision: &Decision, plan: &mut Plan<'_>) {
+        let Decision::Accept(target, size) = decision else { return };
+        let queues = u64::from(matches!(target, Target::New(name) if !plan.queues.contains_key(name)));
+        plan.new_queues += queues;
+        plan.memory += size.memory;
+        if !self.state.quotas.is_empty() {
+            self.add_usage(&mut plan.quotas, queue, Usage { queues, ..(*size).into() });
+        }
+    }
+
     pub(super) fn add_to_plan<'a>(&self, new: &'a WrittenPackage<'a>, decision: &Decision, plan: &mut Plan<'a>) {
         let flow =
             new.more.flow.as_deref().filter(|flow| !flow.unique.is_empty() && self.state.has(version::LIFE_CYCLE));
@@ -106,11 +118,9 @@ impl Machine {
             Decision::Accept(Target::Queue(queue), size) => {
                 (&self.state.queues.at(*queue).name, self.index.of_queue(*queue).kinds.contains_key(new.kind), size)
             }
-            Decision::Accept(Target::New(name), size) => {
-                plan.new_queues += u64::from(!plan.queues.contains_key(name));
-                (name, false, size)
-            }
+            Decision::Accept(Target::New(name), size) => (name, false, size),
         };
+        self.add_alone_to_plan(new.queue, decision, plan);
         let queue = plan.queues.entry(name.clone()).or_default();
         queue.ids.insert(&new.named, new.content_hash);
         queue.new_kinds.extend((!is_known_kind).then_some(new.kind));
@@ -119,7 +129,6 @@ impl Machine {
         }
         queue.packages += size.packages;
         queue.bytes += size.bytes;
-        plan.memory += size.memory;
     }
 
     /// Returns what the package is charged.
@@ -134,6 +143,11 @@ impl Machine {
         plan: &Plan<'_>,
     ) -> Result<Size> {
         let rule = origin.rules().limits;
+        if let Origin::DeadLetter(source) | Origin::Redrive(source) = origin
+            && self.limits_teams()
+        {
+            self.check_move_quotas(source, name.as_str())?;
+        }
         if matches!(rule, Limits::Reserved | Limits::Exempt) || mutant::is(Mutant::IgnoreLimits) {
             return Ok(Size::default());
         }
@@ -156,6 +170,16 @@ impl Machine {
             && let Some(number) = number
         {
             self.check_queue_limits(number, size, planned)?;
+        }
+        if self.limits_teams() {
+            match rule {
+                Limits::All => self.check_submit_quotas(origin, new, size, plan)?,
+                // The completion as a whole has been checked against the quotas of its children.
+                _ => self.check_destination_quotas(new, &self.quotas_of(new.queue)).map_err(|reject| match reject {
+                    Reject::QueueFull { .. } => self.over_budget(),
+                    other => other,
+                })?,
+            }
         }
         let (kinds, new_kinds) =
             (number.map(|number| &self.index.of_queue(number).kinds), planned.map(|planned| &planned.new_kinds));

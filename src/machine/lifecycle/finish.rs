@@ -8,6 +8,7 @@ use wharf_base::types::{Cause, Epoch, QueueName, State as Phase, Wall, limits, m
 use crate::machine::Machine;
 use crate::model::change::LeaseEnd;
 use crate::model::effect::{Effect, SessionId};
+use crate::model::owners::Referrer;
 use crate::model::package::{Extra, Package};
 use crate::model::view::FailureView;
 use crate::model::{NONE, QueueNo, Slot, truncate};
@@ -101,7 +102,7 @@ impl Machine {
         let end = LeaseEnd::charged(attempt.cause);
         let failure = FailureView {
             cause: attempt.cause,
-            message: truncate(attempt.message, self.max_failure_bytes()).into(),
+            message: truncate(attempt.message, self.max_failure_bytes(self.state.packages.at(slot))).into(),
             code: truncate(attempt.code, limits::MAX_CODE_BYTES).into(),
             time: self.state.wall,
             worker: attempt.worker.clone(),
@@ -132,7 +133,8 @@ impl Machine {
         let target = QueueName::parse(&settings.dead_letter_queue)
             .ok()
             .and_then(|name| self.index.queue_by_name.get(&name).copied())
-            .filter(|target| !self.state.queues.at(*target).deleting);
+            .filter(|target| !self.state.queues.at(*target).deleting)
+            .filter(|_| !self.state.owners.is_suspended(Referrer::Queue, package.body.queue().as_str()));
         let moved_to = target.and_then(|target| self.send_dead_letter(slot, target));
         self.finish_as(slot, Phase::Dead, moved_to, end);
     }

@@ -8,8 +8,10 @@ use wharf_base::types::{QueueName, limits};
 use crate::lifecycle::capacity::Size;
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
+use crate::machine::quotas::Margin;
 use crate::model::alert::{ALERT, Alert, EVENT, Event, EventDetail, KIND, Notification, targets};
 use crate::model::command::NewPackage;
+use crate::model::owners::Referrer;
 use crate::model::package::OVERHEAD_BYTES;
 use crate::model::reject::Result;
 use crate::model::{QueueNo, truncate};
@@ -19,6 +21,7 @@ impl Machine {
     /// Sends one package to each of the alert's destinations. Fails if any of them is full.
     pub(crate) fn fire(&mut self, name: &QueueName, notification: Notification) -> Result<()> {
         let Some(alert) = self.state.alerts.get(name).cloned() else { return Ok(()) };
+        self.check_not_suspended(Referrer::Alert, name)?;
         let number = alert.fired + 1;
         let payload = self.payload(&alert, number, &notification);
         let targets: Vec<QueueNo> = targets(&alert.stored).filter_map(|target| self.index.queue(target)).collect();
@@ -58,8 +61,13 @@ impl Machine {
     /// Checks queue limits and the memory budget, so that alerts cannot exhaust memory. Seals do not apply.
     fn check_alert_capacity(&mut self, targets: &[QueueNo], payload: usize) -> Result<()> {
         let bytes = (payload + limits::MAX_ID_BYTES + OVERHEAD_BYTES) as u64;
+        self.update_quota_usage();
         for target in targets {
             self.check_queue_limits(*target, Size { packages: 1, bytes, memory: 0 }, None)?;
+            // An alert about a full queue must get through.
+            for at in &self.index.of_queue(*target).charge.quotas {
+                self.check_quota(*at, Size { packages: 1, bytes, memory: bytes }.into(), Margin::Derived)?;
+            }
         }
         if !self.reserve_memory(self.memory_cost(bytes, payload) * targets.len() as u64) {
             return Err(self.over_budget());

@@ -9,7 +9,7 @@ use wharf_base::types::{QueueName, State as Phase, limits};
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::Slot;
-use crate::model::command::{NewPackage, Publish};
+use crate::model::command::{Authority, NewPackage, Publish};
 use crate::model::entry::WrittenCompletion;
 use crate::model::labels::{outcome_of, result_of, under};
 use crate::model::options::cost;
@@ -20,9 +20,9 @@ use crate::tables::pattern;
 /// The copies of a result, which have passed their checks and can no longer be rejected.
 #[derive(Default)]
 pub(crate) struct Forwarding {
-    copies: Vec<NewPackage>,
+    pub copies: Vec<NewPackage>,
     /// The publication for listeners.
-    published: Option<Box<Publish>>,
+    pub published: Option<Box<Publish>>,
 }
 
 /// What the completions of one command may still create. This bounds the command's work.
@@ -48,7 +48,7 @@ impl Machine {
     }
 
     /// Whether `to` is an existing queue, or one to create automatically because no route matches the result.
-    fn resolves_to_queue(&self, to: &str, result: impl FnOnce() -> NewPackage) -> bool {
+    pub(super) fn resolves_to_queue(&self, to: &str, result: impl FnOnce() -> NewPackage) -> bool {
         match self.index.queue(to) {
             Some(number) => !self.state.queues.at(number).deleting,
             None => {
@@ -67,7 +67,10 @@ impl Machine {
             return false;
         }
         let result = result();
-        names.into_iter().filter_map(|name| self.state.routes.get(name)).any(|route| route.takes(&result))
+        names
+            .into_iter()
+            .filter_map(|name| self.state.routes.get(name))
+            .any(|route| self.is_active(route) && route.takes(&result))
     }
 
     /// Resolves the destinations of a package's result, and reserves capacity for the copies.
@@ -110,12 +113,14 @@ impl Machine {
             content_type: op.result_content_type.to_owned(),
             ..outcome_of(package, Phase::Completed)
         };
-        if self.resolves_to_queue(to, || under(to, result.clone())) {
+        // Queues come and go, so the name may no longer mean what the submitter was authorized for.
+        let Authority { no_queue, no_subject, .. } = package.authority().unwrap_or_default();
+        if !no_queue && self.resolves_to_queue(to, || under(to, result.clone())) {
             result.queue = to.to_owned();
             return Ok(Forwarding { copies: vec![result], published: None });
         }
-        if pattern::check_subject(to).is_err() {
-            // Not a valid subject, so it named a queue that has been deleted.
+        if no_subject || pattern::check_subject(to).is_err() {
+            // It named a queue that has been deleted.
             return Ok(Forwarding::default());
         }
         let publish = Publish { subject: to.to_owned(), package: Some(under(to, result)), ..Publish::default() };

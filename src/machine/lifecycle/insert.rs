@@ -5,13 +5,13 @@ use std::sync::Arc;
 use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{Blob, Fence, PackageId, State as Phase, Ticks, limits, mutant};
 
-use crate::lifecycle::origin::{Id, Order, Origin};
+use crate::lifecycle::origin::{Id, Inherits, Order, Origin};
 use crate::lifecycle::transition::level;
 use crate::machine::Machine;
 use crate::model::body::{PackageBody, Profile};
-use crate::model::command::{Flow, Submitted};
+use crate::model::command::{Authority, Flow, Submitted};
 use crate::model::entry::WrittenPackage;
-use crate::model::labels::SCHEDULE;
+use crate::model::labels::{SCHEDULE, is_dead_letter_label};
 use crate::model::options::{has_options, is_profile_of, options_of};
 use crate::model::package::{Carried, Extra, Package, Settlement};
 use crate::model::scheduling::{Input, key};
@@ -98,6 +98,18 @@ impl Machine {
         Submitted::default()
     }
 
+    #[inline(always)]
+    pub(super) fn authority_of(&self, origin: Origin<'_>, new: &WrittenPackage<'_>) -> Option<Authority> {
+        let (labels, mut authority) = (&new.more.labels, new.more.authority);
+        if !labels.is_empty()
+            && origin.rules().inherits == Inherits::Nothing
+            && labels.keys().any(|key| is_dead_letter_label(key))
+        {
+            authority.get_or_insert_default().forged_labels = true;
+        }
+        authority.filter(|_| self.state.has(version::ISOLATION))
+    }
+
     /// Adds what a `NewPackage` cannot express: a payload that may be on disk, received inputs, and a checkpoint.
     fn inherit(
         &self,
@@ -108,12 +120,14 @@ impl Machine {
     ) -> (PackageBody, Extra) {
         let mut carried = Carried { inputs: (!inputs.is_empty()).then(|| Arc::new(inputs)), ..Carried::default() };
         let (mut former_batch, mut from_schedule) = (0, matches!(origin, Origin::Schedule));
+        let mut authority = self.authority_of(origin, new);
         let body = match origin {
             Origin::DeadLetter(source) | Origin::Redrive(source) => {
                 let (source, is_dead_letter) =
                     (self.state.packages.at(source), matches!(origin, Origin::DeadLetter(_)));
                 carried.inputs = source.inputs();
                 from_schedule = source.is_from_schedule();
+                authority = source.authority().map(|authority| Authority { forged_labels: false, ..authority });
                 if self.state.has(version::LIFE_CYCLE) && !mutant::is(Mutant::DropCheckpoint) {
                     carried.checkpoint = source.checkpoint();
                 }
@@ -134,7 +148,7 @@ impl Machine {
         };
         let carried = (carried != Carried::default()).then(|| Arc::new(carried));
         from_schedule &= self.state.has(version::LIFE_CYCLE);
-        (body, Extra { carried, former_batch, from_schedule, ..Extra::default() })
+        (body, Extra { carried, former_batch, from_schedule, authority, ..Extra::default() })
     }
 
     /// Removes the package that a debounced one replaces, and returns its position. Sets the times in the new profile.

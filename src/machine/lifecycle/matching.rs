@@ -111,7 +111,7 @@ impl Machine {
         let oldest = (queue.grants + 1) % limits::OLDEST_EVERY == 0;
         if let [only] = queue_index.classes[..]
             && let class = &self.index.classes[only as usize]
-            && class.key.1.is_empty()
+            && class.kinds(number).is_empty()
             && queue_index.all.suspects.is_empty()
         {
             // Fast path: one subscription class, no kind filter and no suspects.
@@ -139,7 +139,7 @@ impl Machine {
                         best = Some(Choice { head, suspect });
                     }
                 };
-                let (_, kinds) = &class.key;
+                let kinds = class.kinds(number);
                 if kinds.is_empty() {
                     offer(&queue_index.all);
                 }
@@ -155,7 +155,7 @@ impl Machine {
             self.index.classes[only as usize].next(choice.suspect)?
         } else {
             let kind = self.state.packages.at(choice.head.slot).body.kind();
-            let classes = self.index.classes_of(number).filter(|class| class.takes(kind));
+            let classes = self.index.classes_of(number).filter(|class| class.takes(number, kind));
             classes.filter_map(|class| class.next(choice.suspect)).min()?
         };
         Some((choice.head, rank.session))

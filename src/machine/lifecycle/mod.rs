@@ -14,6 +14,7 @@ pub mod matching;
 pub mod ordering;
 pub mod origin;
 pub mod queues;
+pub mod quotas;
 pub mod redrive;
 pub mod retention;
 pub mod routing;

@@ -48,8 +48,12 @@ impl Machine {
             Some(reject) => Err(reject),
             None => self.admit(origin, queue, new),
         };
-        if let Err(reject @ (Reject::QueueFull { .. } | Reject::MemoryBudget { .. } | Reject::DedupBudget { .. })) =
-            &result
+        if let Err(
+            reject @ (Reject::QueueFull { .. }
+            | Reject::QuotaExceeded { .. }
+            | Reject::MemoryBudget { .. }
+            | Reject::DedupBudget { .. }),
+        ) = &result
             && self.state.has(version::LIFE_CYCLE)
         {
             let links = keys(new).chain([(new.queue, Link::Id(new.named.id.clone()))]);

@@ -1,11 +1,14 @@
 //! Creates and removes queues.
 
+use std::sync::Arc;
+
 use wharf_base::types::{QueueName, Ticks, limits};
 
 use crate::index::Timer;
 use crate::machine::Machine;
 use crate::model::QueueNo;
 use crate::model::effect::Effect;
+use crate::model::owners::Referrer;
 use crate::model::queue::Queue;
 use crate::model::reject::{Reject, Result};
 use crate::model::settings::Settings;
@@ -48,6 +51,8 @@ impl Machine {
         self.index.queue_by_name.insert(name.clone(), number);
         *self.index.of_queue_mut(number) = Default::default();
         self.index.of_queue_mut(number).index_rate_limits(self.state.queues.at(number));
+        self.note_private_queue(&name, 0);
+        self.index.charge(&self.state, number, self.state.quotas_for(name.as_str()));
         self.index.arm_queue(&self.state, number);
         self.rewatch(&name);
 
@@ -58,6 +63,15 @@ impl Machine {
     pub(crate) fn auto_create_queue(&mut self, name: QueueName) -> QueueNo {
         let expire_after_idle_ms = if name.is_private() { limits::PRIVATE_QUEUE_IDLE_MS } else { 0 };
         self.create_queue(name, Settings { expire_after_idle_ms, ..Settings::default() })
+    }
+
+    fn note_private_queue(&mut self, name: &QueueName, deleted: u64) {
+        if self.state.private_queues.0.contains_key(name) {
+            Arc::make_mut(&mut self.state.private_queues)
+                .0
+                .entry(name.clone())
+                .and_modify(|queue| queue.deleted = deleted);
+        }
     }
 
     /// Restarts the queue's idle timeout.
@@ -80,6 +94,7 @@ impl Machine {
             self.index.leave_class(session, &before);
             let after = self.state.sessions.at_mut(session);
             after.queues.retain(|queue| *queue != number);
+            after.queue_kinds.remove(&number);
             let after = after.clone();
             self.index.join_class(session, &after);
             self.refresh(session);
@@ -88,6 +103,9 @@ impl Machine {
             }
         }
         self.pending.effects.push(Effect::QueueEnded { queue: name.clone() });
+        self.index.charge(&self.state, number, Vec::new());
+        self.note_private_queue(&name, self.state.revision.0);
+        self.state.owners.remove(Referrer::Queue, name.as_str());
         let queue = self.state.queues.remove(number);
         self.index.references.set_dead_letters(&name, &queue.settings, false);
         self.index.schemas -= u64::from(queue.settings.has_schema());

@@ -29,8 +29,8 @@ impl Machine {
         if !package.is_dead() || package.awaited().next().is_some() {
             return false;
         }
-        let origin = dead_letter_origin(&package.body);
-        // A submitter can forge the origin label, so it must not lead to a queue that the caller was not checked for.
+        let origin = dead_letter_origin(package);
+        // The caller's permissions were checked only for the queues that use this dead-letter queue now.
         let is_source = |origin: &QueueName| self.dead_letters_to(origin, package.body.queue().as_str());
         if to.is_none() && self.state.access.is_enabled() && origin.as_ref().is_some_and(|origin| !is_source(origin)) {
             return false;

@@ -12,6 +12,7 @@ use crate::machine::Machine;
 use crate::model::change::Publication;
 use crate::model::command::{NewPackage, Publish, Route as Stored};
 use crate::model::labels::under;
+use crate::model::owners::Referrer;
 use crate::model::queue::Route;
 use crate::model::reject::{Reject, Result};
 use crate::tables::pattern;
@@ -38,7 +39,8 @@ impl Machine {
     pub(crate) fn resolve_destinations(&self, package: &NewPackage, op: &Publish) -> Result<Vec<Destination>> {
         pattern::check_subject(&op.subject)
             .map_err(|problem| Reject::BadField { field: "subject".to_owned(), problem })?;
-        let routes = self.routes_of(&self.index.patterns.matching(&op.subject));
+        let mut routes = self.routes_of(&self.index.patterns.matching(&op.subject));
+        routes.retain(|route| self.is_active(route));
         let wanted = |alternate| {
             routes.iter().filter(move |route| route.stored.alternate == alternate).filter(|route| route.takes(package))
         };
@@ -70,6 +72,10 @@ impl Machine {
             }),
             _ => Ok(destinations.all.iter().map(|(queue, route)| Destination::of(package, queue, *route)).collect()),
         }
+    }
+
+    pub(super) fn is_active(&self, route: &Route) -> bool {
+        !self.state.owners.is_suspended(Referrer::Route, &route.stored.name)
     }
 
     /// Looks up routes by sorted names. They are usually adjacent, so it tries the next entry before seeking.

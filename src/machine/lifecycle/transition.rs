@@ -97,6 +97,7 @@ impl Machine {
     pub(crate) fn note_resize(&mut self, slot: Slot, before: u64) {
         let package = self.state.packages.at(slot);
         let after = package.bytes();
+        self.index.mark_usage(package.queue);
         let queue_index = self.index.of_queue_mut(package.queue);
         queue_index.bytes =
             if mutant::is(Mutant::KeepBytes) { queue_index.bytes } else { queue_index.bytes - before + after };

@@ -7,7 +7,7 @@ use crate::index::queue::QueueIndex;
 use crate::machine::Machine;
 use crate::model::package::Package;
 use crate::model::payload::PayloadBytes;
-use crate::model::reject::Reject;
+use crate::model::reject::{Reject, Result};
 use crate::model::{QueueNo, overhead, version};
 
 /// Packages get this share of a node's memory. A node holds two states while it installs a snapshot, and the allocator
@@ -85,16 +85,27 @@ impl Machine {
     }
 
     /// A failure cannot be refused, and every waiting package can fail, so its message is shortened instead.
-    pub(crate) fn max_failure_bytes(&self) -> usize {
-        if self.exceeds_headroom(self.memory_needed()) { SHORT_FAILURE_BYTES } else { limits::MAX_MESSAGE_BYTES }
+    pub(crate) fn max_failure_bytes(&self, package: &Package) -> usize {
+        if self.check_growth(package).is_err() || self.exceeds_headroom(self.memory_needed()) {
+            SHORT_FAILURE_BYTES
+        } else {
+            limits::MAX_MESSAGE_BYTES
+        }
     }
 
     /// Refusing a checkpoint delays work that would free memory, so the limit is half of a node's memory and not the
     /// budget.
-    pub(crate) fn checkpoint_fits(&self, package: &Package, len: usize) -> bool {
-        self.state.version < version::FULL_ACCOUNTING
-            || len <= package.carried().map_or(0, |carried| carried.checkpoint.len()).max(SMALL_CHECKPOINT_BYTES)
-            || self.memory_needed() <= self.usable_memory() / 2
+    pub(crate) fn check_checkpoint(&self, package: &Package, len: usize) -> Result<()> {
+        let is_small =
+            len <= package.carried().map_or(0, |carried| carried.checkpoint.len()).max(SMALL_CHECKPOINT_BYTES);
+        if is_small || !self.state.has(version::FULL_ACCOUNTING) {
+            return Ok(());
+        }
+        if self.memory_needed() > self.usable_memory() / 2 {
+            Err(self.over_budget())
+        } else {
+            self.check_growth(package)
+        }
     }
 
     pub(crate) fn over_budget(&self) -> Reject {

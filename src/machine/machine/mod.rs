@@ -2,7 +2,9 @@
 
 pub mod budget;
 pub mod lookup;
+pub mod owners;
 pub mod preload;
+pub mod quotas;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,6 +76,8 @@ pub(crate) struct Pending {
     pub duplicates: BTreeMap<(QueueNo, PackageId), PackageId>,
     pub replies: Vec<Package>,
     pub fan_out: Option<FanOut>,
+    /// The principal of the current publish, unless it is an administrator.
+    pub publisher: Option<String>,
     /// Batches that may have finished.
     pub batches: Vec<std::sync::Arc<str>>,
 }

@@ -179,6 +179,13 @@ impl PackageBody {
         if len > limits::INLINE_PAYLOAD_BYTES { len as u64 } else { 0 }
     }
 
+    /// The payload's length if it is large enough to move to disk, otherwise 0.
+    #[inline]
+    pub(crate) fn movable_bytes(&self) -> u64 {
+        let len = self.payload_len();
+        if len > limits::INLINE_PAYLOAD_BYTES { len as u64 } else { 0 }
+    }
+
     /// Payload, id and options.
     pub fn bytes(&self) -> usize {
         self.head().bytes as usize

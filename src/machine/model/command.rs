@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 pub use wharf_base::proto::internal::command::Op;
 pub use wharf_base::proto::internal::{
-    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, ChangeBatch, ChangeSchedule, CheckState,
-    CloseSession, ClusterSettings, Command, Complete, CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute,
-    DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail,
-    Failed, Fingerprint, FireSchedules, Flow, Heard, LeaderStarted, Lease, Names, NewPackage, NoteBackup, OpenSession,
-    PackageRef, PauseQueue, Principal, Publish, Purge, QueueSettings, RaiseVersion, RateLimit, Reclaim, Redrive,
-    Release, Report, ResolveDead, Restore, RestoredResult, Retry, RewindClock, Route, Schedule, SealQueue,
-    SetAttribute, SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, SubmitRows, Tick, UpdateQueue,
+    Adopt, Advance, Alert, ApplyTopology, Attribute, Authority, Batch, Cancel, ChangeAccess, ChangeBatch, ChangeQuota,
+    ChangeSchedule, CheckState, CloseSession, ClusterSettings, Command, Complete, CompleteRows, Completion,
+    CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession,
+    DrainSession, Extend, Extension, Fail, Failed, Fingerprint, FireSchedules, Flow, Heard, LeaderStarted, Lease,
+    Names, NewPackage, NoteBackup, OnBehalf, OpenSession, PackageRef, PauseQueue, Principal, Publish, Purge,
+    QueueSettings, Quota, RaiseVersion, RateLimit, Reclaim, Redrive, Release, Report, ResolveDead, Restore,
+    RestoredResult, Retry, RewindClock, Route, Schedule, SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory,
+    Speaker, Submit, SubmitRows, Tick, UpdateQueue,
 };
 use wharf_base::types::{PackageId, Revision, State as Phase};
 

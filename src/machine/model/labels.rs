@@ -1,7 +1,8 @@
 //! What derived packages take from their original, and the `wharf.*` labels that the server gives them.
 //!
 //! A dead letter must not reply, forward or hold keys in the dead-letter queue. It keeps those options as labels, from
-//! which a redrive restores them.
+//! which a redrive restores them. A submitter can set the same labels, so admission records that in the package's
+//! authority, and they are then ignored.
 
 use std::collections::BTreeMap;
 
@@ -41,11 +42,15 @@ const SAVED: [(&str, &str); 5] = [
 ];
 
 impl Package {
+    pub(crate) fn has_forged_labels(&self) -> bool {
+        self.authority().is_some_and(|authority| authority.forged_labels)
+    }
+
     /// Whether a redrive applies to it.
     pub(crate) fn is_dead(&self) -> bool {
         match self.phase {
             Phase::Dead => !self.moved(),
-            Phase::Ready | Phase::Scheduled => dead_letter_origin(&self.body).is_some(),
+            Phase::Ready | Phase::Scheduled => dead_letter_origin(self).is_some(),
             _ => false,
         }
     }
@@ -56,9 +61,18 @@ pub(crate) fn label<'a>(body: &'a PackageBody, key: &str) -> Option<&'a str> {
 }
 
 /// The queue in which a dead letter died. None for any other package.
-pub(crate) fn dead_letter_origin(body: &PackageBody) -> Option<QueueName> {
-    label(body, ATTEMPTS)?;
-    QueueName::parse(label(body, ORIGIN_QUEUE)?).ok()
+pub(crate) fn dead_letter_origin(package: &Package) -> Option<QueueName> {
+    label(&package.body, ATTEMPTS).filter(|_| !package.has_forged_labels())?;
+    QueueName::parse(label(&package.body, ORIGIN_QUEUE)?).ok()
+}
+
+pub(crate) fn is_dead_letter_label(key: &str) -> bool {
+    DEAD_LETTER_ONLY.contains(&key)
+}
+
+/// An option that the server saved on a dead letter.
+fn saved_option<'a>(package: &'a Package, key: &str, in_force: u32) -> Option<&'a str> {
+    label(&package.body, key).filter(|_| in_force < version::ISOLATION || dead_letter_origin(package).is_some())
 }
 
 fn is_user_label(key: &str) -> bool {
@@ -117,13 +131,14 @@ fn add_origin(labels: &mut Labels, package: &Package, has_failed: bool) {
 }
 
 /// The labels that a package had before it became a dead letter.
-fn original_labels(body: &PackageBody, in_force: u32) -> Labels {
+fn original_labels(package: &Package, in_force: u32) -> Labels {
+    let body = &package.body;
     if in_force < version::LIFE_CYCLE {
         let is_scheduling = |key: &str| key.starts_with(SCHEDULE) || key.starts_with("wharf.batch");
         return labels_where(body, |key| is_user_label(key) || (in_force >= version::SCHEDULING && is_scheduling(key)));
     }
-    let mut labels = labels_where(body, |key| !DEAD_LETTER_ONLY.contains(&key));
-    if dead_letter_origin(body).is_some() {
+    let mut labels = labels_where(body, |key| !is_dead_letter_label(key));
+    if dead_letter_origin(package).is_some() {
         for (key, saved) in SAVED {
             move_label(&mut labels, saved, key);
         }
@@ -139,29 +154,30 @@ fn move_label(labels: &mut Labels, from: &str, to: &str) {
 }
 
 /// The group key and the unique key that a package had before it became a dead letter.
-fn original_keys(body: &PackageBody, in_force: u32) -> [Option<&str>; 2] {
+fn original_keys(package: &Package, in_force: u32) -> [Option<&str>; 2] {
+    let body = &package.body;
     let is_valid = |key: &&str| in_force >= version::SCHEDULING && (1..=limits::MAX_KEY_BYTES).contains(&key.len());
     [(body.group(), GROUP_KEY), (body.unique_key(), UNIQUE_KEY)]
-        .map(|(own, name)| own.map(|key| &**key).or_else(|| label(body, name).filter(is_valid)))
+        .map(|(own, name)| own.map(|key| &**key).or_else(|| saved_option(package, name, in_force).filter(is_valid)))
 }
 
 pub(crate) fn dead_letter_labels(package: &Package, in_force: u32) -> Labels {
     let body = &package.body;
-    let mut labels = original_labels(body, in_force);
+    let mut labels = original_labels(package, in_force);
     for (key, saved) in SAVED {
         move_label(&mut labels, key, saved);
     }
     add_origin(&mut labels, package, true);
     labels.insert(ATTEMPTS.into(), package.attempts.to_string());
     let (max_attempts, [group, unique]) =
-        (body.max_attempts().map(|max| max.to_string()), original_keys(body, in_force));
+        (body.max_attempts().map(|max| max.to_string()), original_keys(package, in_force));
     let options = [
         (REPLY_TO, body.reply_to().map(QueueName::as_str)),
         (FORWARD_TO, body.forward_to()),
         (MAX_ATTEMPTS, max_attempts.as_deref()),
     ];
     // A dead letter that dies again has them as labels already.
-    let options = options.map(|(key, value)| (key, value.or_else(|| label(body, key))));
+    let options = options.map(|(key, value)| (key, value.or_else(|| saved_option(package, key, in_force))));
     for (key, value) in options.into_iter().chain([(GROUP_KEY, group), (UNIQUE_KEY, unique)]) {
         labels.extend(value.map(|value| (key.into(), value.into())));
     }
@@ -172,13 +188,13 @@ pub(crate) fn dead_letter_labels(package: &Package, in_force: u32) -> Labels {
 pub(crate) fn as_submitted(package: &Package, in_force: u32) -> NewPackage {
     let body = &package.body;
     let text = |text: Option<&str>| text.unwrap_or_default().to_owned();
-    let [group, unique] = original_keys(body, in_force).map(text);
+    let [group, unique] = original_keys(package, in_force).map(text);
     NewPackage {
         content_type: body.content_type().to_owned(),
-        labels: original_labels(body, in_force),
-        reply_to: text(body.reply_to().map(QueueName::as_str).or_else(|| label(body, REPLY_TO))),
-        forward_to: text(body.forward_to().or_else(|| label(body, FORWARD_TO))),
-        max_attempts: body.max_attempts().or_else(|| label(body, MAX_ATTEMPTS)?.parse().ok()),
+        labels: original_labels(package, in_force),
+        reply_to: text(body.reply_to().map(QueueName::as_str).or_else(|| saved_option(package, REPLY_TO, in_force))),
+        forward_to: text(body.forward_to().or_else(|| saved_option(package, FORWARD_TO, in_force))),
+        max_attempts: body.max_attempts().or_else(|| saved_option(package, MAX_ATTEMPTS, in_force)?.parse().ok()),
         flow: Some(Flow { group, unique, ..Flow::default() }).filter(|flow| *flow != Flow::default()).map(Box::new),
         ..metadata_of(package)
     }

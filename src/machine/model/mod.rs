@@ -9,6 +9,7 @@ pub mod entry;
 pub mod labels;
 pub mod options;
 pub mod overhead;
+pub mod owners;
 pub mod package;
 pub mod payload;
 pub mod queue;

@@ -19,6 +19,8 @@ const LABEL_BYTES: u64 = 32;
 const TIMER_BYTES: u64 = 48;
 /// A group of its own.
 const GROUP_BYTES: u64 = 320;
+/// The extra fields, which hold its authority.
+const AUTHORITY_BYTES: u64 = 128;
 /// The last failure, and the backoff timer.
 const FAILURE_BYTES: u64 = 384;
 /// The finish time, the worker and the result's header.
@@ -38,7 +40,9 @@ pub fn of(package: &Package) -> u64 {
         return BASE_BYTES + history;
     }
     let timers = [options.not_before.is_some(), options.expire.is_some()];
-    with_options(options.labels.len(), timers, package.body.group().is_some()) + history
+    with_options(options.labels.len(), timers, package.body.group().is_some())
+        + history
+        + package.authority().map_or(0, |_| AUTHORITY_BYTES)
 }
 
 /// Like [`of`], for a package that is about to be added.
@@ -50,6 +54,7 @@ pub fn of_new(new: &WrittenPackage<'_>) -> u64 {
     let more = &new.more;
     let has_group = more.flow.as_ref().is_some_and(|flow| !flow.group.is_empty());
     with_options(more.labels.len(), [more.schedule.is_some(), more.expiry.is_some()], has_group)
+        + more.authority.map_or(0, |_| AUTHORITY_BYTES)
 }
 
 fn with_options(labels: usize, timers: [bool; 2], has_group: bool) -> u64 {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use wharf_base::types::{Blob, Fence, Revision, State as Phase, Ticks, Wall};
 
 use crate::model::body::PackageBody;
+use crate::model::command::Authority;
 use crate::model::scheduling::{Input, Inputs, SharedResult};
 use crate::model::settings::Settings;
 use crate::model::view::FailureView;
@@ -57,6 +58,8 @@ pub struct Extra {
     pub former_batch: u64,
     /// A schedule created it, so its `wharf.schedule` label can be trusted.
     pub from_schedule: bool,
+    /// Dead letters and redriven copies inherit it.
+    pub authority: Option<Authority>,
     /// When the current lease started to count against `max_run`, if it has.
     pub leased: Option<Ticks>,
     pub finish: Wall,
@@ -104,6 +107,11 @@ impl Package {
     /// Bytes that count against budgets.
     pub fn bytes(&self) -> u64 {
         (self.body.bytes() + self.carried().map_or(0, |carried| carried.bytes()) + OVERHEAD_BYTES) as u64
+    }
+
+    #[inline(always)]
+    pub fn authority(&self) -> Option<Authority> {
+        self.extra.as_ref()?.authority
     }
 
     /// See [`Extra::losses`].

@@ -205,6 +205,12 @@ pub enum Reject {
         limit: u64,
         unit: &'static str,
     },
+    /// `unit` is `packages`, `bytes`, `queues`, `memory` or `ids`.
+    QuotaExceeded {
+        quota: String,
+        limit: u64,
+        unit: &'static str,
+    },
     MemoryBudget {
         limit_bytes: u64,
     },

@@ -217,8 +217,20 @@ fn options(package: &NewPackage) -> impl PartialEq {
         forward_to,
         forward_heard,
         flow,
+        authority,
     } = package;
-    (labels, priority, schedule, expiry, max_attempts, non_empty(reply_to), non_empty(forward_to), forward_heard, flow)
+    (
+        labels,
+        priority,
+        schedule,
+        expiry,
+        max_attempts,
+        non_empty(reply_to),
+        non_empty(forward_to),
+        forward_heard,
+        flow,
+        authority,
+    )
 }
 
 /// Most strings here are empty, and comparing those through their dangling pointers is slow on some CPUs.

@@ -1,11 +1,15 @@
 //! A worker's stored session.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use wharf_base::types::{Epoch, Fence, Ticks, Wall};
 
 use crate::model::QueueNo;
 use crate::model::package::Package;
+
+/// Each list is sorted, unique and not empty.
+pub type QueueKinds = BTreeMap<QueueNo, Vec<Arc<str>>>;
 
 /// A worker's registration.
 #[derive(Clone, Debug, PartialEq)]
@@ -19,6 +23,8 @@ pub struct Session {
     pub queues: Vec<QueueNo>,
     /// Sorted and unique. Empty means all kinds.
     pub kinds: Vec<Arc<str>>,
+    /// Replaces `kinds` for these queues.
+    pub queue_kinds: QueueKinds,
     pub labels: Vec<(String, String)>,
     pub max_in_flight: u32,
     pub max_in_flight_bytes: u64,
@@ -57,7 +63,17 @@ impl Session {
 
     /// Whether its subscription matches the package.
     pub fn takes(&self, package: &Package) -> bool {
-        let kind = package.body.kind();
-        self.queues.binary_search(&package.queue).is_ok() && (self.kinds.is_empty() || self.kinds.contains(kind))
+        self.subscribes(package.queue, package.body.kind())
+    }
+
+    pub fn subscribes(&self, queue: QueueNo, kind: &str) -> bool {
+        let kinds = self.queue_kinds.get(&queue).unwrap_or(&self.kinds);
+        self.queues.binary_search(&queue).is_ok() && (kinds.is_empty() || kinds.iter().any(|known| **known == *kind))
+    }
+
+    /// The kinds that it takes from any of its queues. Empty means all.
+    pub fn all_kinds(&self) -> Vec<Arc<str>> {
+        let own = self.queue_kinds.values().flatten().filter(|_| self.queue_kinds.len() == self.queues.len());
+        own.chain(&self.kinds).cloned().collect::<BTreeSet<_>>().into_iter().collect()
     }
 }

@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem::size_of;
 use std::sync::Arc;
 
+use wharf_base::types::permission::matches_queue;
 use wharf_base::types::{QueueName, Revision, Ticks, Wall};
 
 use crate::model::alert::Alert;
-use crate::model::command::Principal;
+use crate::model::command::{Principal, Quota};
+use crate::model::owners::{Owners, PrivateQueues};
 use crate::model::package::Package;
 use crate::model::queue::{Queue, Route, Sweep};
 use crate::model::scheduling::{BatchView, Cascade, ScheduleView};
@@ -74,6 +76,10 @@ pub struct State {
     pub batches: BTreeMap<Arc<str>, Arc<BatchView>>,
     /// Oldest first.
     pub cascades: VecDeque<Cascade>,
+    /// Sorted by pattern.
+    pub quotas: Vec<Quota>,
+    pub(crate) owners: Owners,
+    pub private_queues: Arc<PrivateQueues>,
 }
 
 impl State {
@@ -110,6 +116,9 @@ impl State {
             schedules: BTreeMap::new(),
             batches: BTreeMap::new(),
             cascades: VecDeque::new(),
+            quotas: Vec::new(),
+            owners: Owners::default(),
+            private_queues: Arc::default(),
         }
     }
 
@@ -117,6 +126,13 @@ impl State {
     #[inline(always)]
     pub fn has(&self, version: u32) -> bool {
         self.version >= version
+    }
+
+    /// The positions in `quotas` of those that apply to a queue.
+    pub fn quotas_for(&self, queue: &str) -> Vec<usize> {
+        let names = [Some(queue), self.private_queues.0.get(queue).map(|private| &*private.home)];
+        let applies = |at: &usize| names.iter().flatten().any(|name| matches_queue(&self.quotas[*at].pattern, name));
+        (0..self.quotas.len()).filter(applies).collect()
     }
 
     pub fn clocks(&self) -> Clocks {

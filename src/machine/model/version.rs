@@ -41,6 +41,13 @@ pub const SHARED_PAYLOADS: u32 = 6;
 /// kinds without workers, a batch keeps its callback's queue, and a schedule remembers which occurrences have fired.
 pub const LIFE_CYCLE: u32 = 6;
 
+/// From this version on there are quotas and owners, packages record what their submitter was permitted to do, and a token
+/// rotation keeps earlier overlaps.
+pub const ISOLATION: u32 = 6;
+
+/// From this version on, a session can subscribe to different kinds in each queue.
+pub const QUEUE_KINDS: u32 = 6;
+
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
 /// command must not be proposed. New packages are checked one by one, for their `flow`.
 pub fn uses_scheduling(op: &Op) -> bool {
@@ -71,6 +78,8 @@ pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
         Some(Op::ChangeAccess(_)) => Some(ACCESS),
         Some(Op::Restore(_) | Op::NoteBackup(_)) => Some(BACKUP),
         Some(Op::ResolveDead(_)) => Some(RESOLVE_DEAD),
+        Some(Op::OnBehalf(_) | Op::ChangeQuota(_) | Op::Adopt(_)) => Some(ISOLATION),
+        Some(Op::OpenSession(op)) if !op.queue_kinds.is_empty() => Some(QUEUE_KINDS),
         Some(op) if uses_scheduling(op) => Some(SCHEDULING),
         _ => None,
     });

@@ -95,6 +95,11 @@ impl Machine {
                 expect(self.index.queue(target).is_some(), &|| format!("alert {name}: {target} does not exist"));
             }
         }
+        for (referrer, name, _) in state.owners.iter() {
+            expect(self.reference(referrer, name).is_some(), &|| {
+                format!("{referrer:?} {name}: has an owner, but does not exist")
+            });
+        }
         self.check_scheduling(&mut expect);
         self.compare(&Index::rebuild(state), &mut expect);
         expect(self.undelivered().is_none(), &|| self.undelivered().unwrap_or_default());
@@ -122,6 +127,7 @@ impl Machine {
         same("watches of alerts", live.watches == fresh.watches);
         same("references to queues", live.references == fresh.references);
         same("shared results", live.repeated_result_bytes == fresh.repeated_result_bytes);
+        same("quotas", live.quotas == fresh.quotas && live.outdated_usage.is_empty());
         same("dependents", live.dependents == fresh.dependents);
         same("schedules, batches and expiring attributes", live.catalog == fresh.catalog);
         same("unsettled groups", live.dirty.is_empty());
@@ -140,6 +146,7 @@ impl Machine {
             |index: &Index| index.timers.iter().filter(|(_, timer)| !may_differ(timer)).copied().collect::<Vec<_>>();
         same("timers", comparable(live) == comparable(fresh));
         for (number, queue) in self.state.queues.iter() {
+            same("usage totals", live.usage_of(&self.state, number) == fresh.usage_of(&self.state, number));
             let (live, fresh) = (live.of_queue(number), fresh.of_queue(number));
             same(&format!("orders and counts of {}", queue.name), queue_indexes_equal(live, fresh));
         }

@@ -33,7 +33,7 @@ impl Package {
             Some(failure) => (failure.time, failure.message.clone()),
             None => (self.body.create(), label(ERROR).or(label(CAUSE)).unwrap_or_default().into()),
         };
-        let origin = dead_letter_origin(&self.body);
+        let origin = dead_letter_origin(self);
         Dead { seq: self.seq, id: self.body.id().clone(), revision: self.revision, time, error, origin }
     }
 }

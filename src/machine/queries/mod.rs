@@ -7,4 +7,5 @@ pub mod dead;
 pub mod explain;
 pub mod list;
 pub mod read;
+pub mod references;
 pub mod restore;

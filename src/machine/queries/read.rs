@@ -224,7 +224,7 @@ impl Machine {
             epoch: session.epoch,
             status,
             queues: session.queues.iter().map(|queue| self.state.queues.at(*queue).name.clone()).collect(),
-            kinds: session.kinds.clone(),
+            kinds: session.all_kinds(),
             labels: session.labels.clone(),
             max_in_flight: session.max_in_flight,
             max_in_flight_bytes: session.max_in_flight_bytes,
@@ -303,7 +303,8 @@ impl Machine {
             }
             let Some((_, slot)) = session_index.leases.last() else { continue };
             let package = self.state.packages.at(slot);
-            let classes = self.index.classes_of(package.queue).filter(|class| class.takes(package.body.kind()));
+            let classes =
+                self.index.classes_of(package.queue).filter(|class| class.takes(package.queue, package.body.kind()));
             let idle: usize = classes
                 .flat_map(|class| [&class.without_suspect, &class.with_suspect])
                 .map(|ranks| ranks.iter().take_while(|rank| rank.share == 0).take(MAX_IDLE).count())

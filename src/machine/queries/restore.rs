@@ -12,7 +12,7 @@ use wharf_base::types::stored::StoredPayload;
 use crate::machine::Machine;
 use crate::model::Slot;
 use crate::model::command::{Flow, NewPackage, PackageRef, RestoredResult};
-use crate::model::labels::{labels_where, metadata_of};
+use crate::model::labels::{is_dead_letter_label, labels_where, metadata_of};
 use crate::model::package::Package;
 use crate::model::reject::Result;
 
@@ -36,7 +36,7 @@ impl Package {
             queue: body.queue().to_string(),
             payload: if body.stored().is_some() { Bytes::new() } else { body.share_payload() },
             content_type: body.content_type().to_owned(),
-            labels: labels_where(body, |_| true),
+            labels: labels_where(body, |key| !(self.has_forged_labels() && is_dead_letter_label(key))),
             schedule: body.not_before().map(|wall| Schedule::NotBeforeWall(wall.0)),
             // As in a redrive, a DEAD package loses its expiry.
             expiry: body.expire().filter(|_| self.phase != Phase::Dead).map(|wall| Expiry::ExpireWall(wall.0)),

@@ -8,8 +8,10 @@ use wharf_base::types::{PackageId, State as Phase, mutant};
 use crate::machine::Machine;
 use crate::model::command::{Flow, Submitted};
 use crate::model::entry::WrittenPackage;
+use crate::model::reject::{Reject, Result};
 use crate::model::scheduling::key;
 use crate::model::{QueueNo, Slot, version};
+use crate::tables::ids::hash_of;
 
 impl Machine {
     /// The unfinished packages with this key, latest first. A package that is being completed has released it to its
@@ -28,6 +30,27 @@ impl Machine {
     pub(crate) fn replaced_by(&self, queue: QueueNo, flow: &Flow) -> Option<Slot> {
         let holder = self.holder_of(queue, key(&flow.unique).as_ref().filter(|_| flow.debounce_ms > 0));
         holder.filter(|slot| self.state.packages.at(*slot).phase != Phase::Leased)
+    }
+
+    /// A replacement cancels a package. Without `manage`, that must be the submitter's own, or a debounced one without dependents.
+    pub(crate) fn check_replacement(&self, queue: QueueNo, new: &WrittenPackage<'_>) -> Result<()> {
+        let authority =
+            new.more.authority.filter(|authority| authority.no_cancel && self.state.has(version::ISOLATION));
+        let slot = new.more.flow.as_deref().and_then(|flow| self.replaced_by(queue, flow));
+        let Some((authority, replaced)) = authority.zip(slot.map(|slot| self.state.packages.at(slot))) else {
+            return Ok(());
+        };
+        let revision = replaced.create_revision.0;
+        let is_replaceable = replaced.body.relations().is_some_and(|relations| relations.deadline.is_some())
+            && self.index.dependents.range((revision, 0)..=(revision, u64::MAX)).next().is_none();
+        if is_replaceable || replaced.authority().is_some_and(|other| other.submitter == authority.submitter) {
+            return Ok(());
+        }
+        let principal = self.state.access.principals.keys().find(|name| hash_of(name) == authority.submitter);
+        Err(Reject::Denied {
+            principal: principal.cloned().unwrap_or_default(),
+            needs: "the permission `manage` on the queue to replace another principal's package".to_owned(),
+        })
     }
 
     /// Whether a DEAD package may be retried although its key is held. If it blocks its group, later holders may be stuck

@@ -30,6 +30,7 @@ use crate::model::settings::{Cluster, Settings};
 use crate::model::state::State;
 use crate::model::view::{AttributeView, FailureView};
 use crate::model::{QueueNo, version};
+use crate::snapshot::owners::{load_owner, load_private_queue};
 use crate::snapshot::{FORMAT, PACKAGE, TOMBSTONE_BYTES, scheduling};
 use crate::tables::slab::{NONE, Slab, Slot};
 use crate::tables::tombstones::{Tombstone, Tombstones};
@@ -193,6 +194,9 @@ pub fn read_state(
             Record::Schedule(stored) => scheduling::load_schedule(stored, &mut state)?,
             Record::Batch(stored) => scheduling::load_batch(stored, &mut state)?,
             Record::Cascade(stored) => scheduling::load_cascade(stored, &mut state),
+            Record::Quota(quota) => state.quotas.push(quota),
+            Record::Owner(stored) => load_owner(stored, &mut state)?,
+            Record::PrivateQueue(stored) => load_private_queue(stored, &mut state)?,
             Record::End(end) if end.records == records => break,
             Record::End(_) => return Err(broken("records are missing")),
         }
@@ -262,6 +266,11 @@ fn load_session(stored: SnapshotSession) -> Session {
         worker: stored.worker.into(),
         epoch: Epoch(stored.epoch),
         queues: stored.queues,
+        queue_kinds: stored
+            .queue_kinds
+            .into_iter()
+            .map(|(queue, kinds)| (queue, kinds.names.into_iter().map(Into::into).collect()))
+            .collect(),
         kinds: stored.kinds.into_iter().map(Into::into).collect(),
         labels: stored.labels.into_iter().collect(),
         max_in_flight: stored.max_in_flight,
@@ -386,6 +395,7 @@ fn load_extra(stored: SnapshotRare, results: &mut scheduling::Results) -> Result
         turn: stored.turn,
         former_batch: stored.former_batch,
         from_schedule: stored.from_schedule,
+        authority: stored.authority,
         leased: stored.leased.map(Ticks),
         finish: Wall(stored.finish),
         worker: stored.worker.map(Into::into),

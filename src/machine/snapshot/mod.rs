@@ -6,6 +6,7 @@
 //! once.
 
 pub mod load;
+pub mod owners;
 pub mod payloads;
 pub mod reseed;
 pub mod scheduling;
@@ -223,7 +224,7 @@ impl Frozen {
         for principal in self.state.access.principals.values() {
             out.put(Record::Principal((**principal).clone()))?;
         }
-        scheduling::records(&self.state).try_for_each(|record| out.put(record))?;
+        scheduling::records(&self.state).chain(owners::records(&self.state)).try_for_each(|record| out.put(record))?;
         let records = out.records;
         out.put(Record::End(SnapshotEnd { records }))
     }

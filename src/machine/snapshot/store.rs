@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use wharf_base::proto::internal::snapshot_sweep::Work as StoredWork;
 use wharf_base::proto::internal::{
-    PayloadLocation, SnapshotAlert, SnapshotAttribute, SnapshotFailure, SnapshotGlobals, SnapshotPackage,
+    Names, PayloadLocation, SnapshotAlert, SnapshotAttribute, SnapshotFailure, SnapshotGlobals, SnapshotPackage,
     SnapshotQueue, SnapshotRare, SnapshotRedrive, SnapshotSession, SnapshotSweep,
 };
 use wharf_base::types::limits;
@@ -78,6 +78,11 @@ pub(crate) fn store_session(session: &Session) -> SnapshotSession {
         worker: session.worker.to_string(),
         epoch: session.epoch.0,
         queues: session.queues.clone(),
+        queue_kinds: session
+            .queue_kinds
+            .iter()
+            .map(|(queue, kinds)| (*queue, Names { names: kinds.iter().map(ToString::to_string).collect() }))
+            .collect(),
         kinds: session.kinds.iter().map(|kind| kind.to_string()).collect(),
         labels: session.labels.iter().cloned().collect(),
         max_in_flight: session.max_in_flight,
@@ -185,6 +190,7 @@ fn store_extra(extra: &Extra, finish_seq: u64) -> SnapshotRare {
         turn: extra.turn,
         former_batch: extra.former_batch,
         from_schedule: extra.from_schedule,
+        authority: extra.authority,
         inputs: carried.inputs.iter().flat_map(|inputs| inputs.iter()).map(scheduling::store_input).collect(),
         worker: extra.worker.as_ref().map(|text| text.to_string()),
     }

@@ -77,6 +77,7 @@ impl Write<'_> {
         self.memory(sample.resident_bytes, &sample.status.metrics)?;
         self.raft(sample)?;
         self.alerts(sample)?;
+        self.quotas(sample)?;
         self.scheduling(sample)?;
         self.past(sample)?;
         self.security(sample)?;
@@ -183,6 +184,33 @@ impl Write<'_> {
         self.gauges(metric::RAFT_PEER_LAG, "Replication lag of a member in log entries; reported by the leader", lags)?;
         let reachable = peers.iter().map(|(node, reachable, _)| ([("peer", node.as_str())], u64::from(*reachable)));
         self.gauges(metric::RAFT_PEER_REACHABLE, "1 if this node reaches the member", reachable)
+    }
+
+    fn quotas(&mut self, sample: &Sample) -> fmt::Result {
+        let each = sample.quotas.iter().flat_map(|view| {
+            let quota = &view.quota;
+            [
+                ("packages", view.packages, quota.max_packages),
+                ("bytes", view.bytes, quota.max_bytes),
+                ("queues", view.queues, quota.max_queues),
+            ]
+            .map(|(unit, used, limit)| ([("quota", quota.pattern.as_str()), ("unit", unit)], used, limit))
+        });
+        self.gauges(
+            metric::QUOTA_USED,
+            "What the quota's queues hold",
+            each.clone().map(|(labels, used, _)| (labels, used)),
+        )?;
+        self.gauges(
+            metric::QUOTA_LIMIT,
+            "Limit of the quota",
+            each.filter_map(|(labels, _, limit)| Some((labels, limit?))),
+        )?;
+        let exhausted = sample
+            .quotas
+            .iter()
+            .map(|view| ([("quota", view.quota.pattern.as_str())], u64::from(view.exhausted.is_some())));
+        self.gauges(metric::QUOTA_EXHAUSTED, "1 while the quota refuses all submits", exhausted)
     }
 
     fn scheduling(&mut self, sample: &Sample) -> fmt::Result {
@@ -420,6 +448,7 @@ mod tests {
             http_responses: Vec::new(),
             schedules: Vec::new(),
             schedule_count: 0,
+            quotas: Vec::new(),
             batch_count: 0,
         }
     }

@@ -140,6 +140,8 @@ impl Node {
         (sample.auth_enabled, (sample.denials, sample.audit_lost)) = (auth.is_enforced(), auth.audit.counts());
         let certificate = if let Proof::Client(certificate) = &remote.proof { Some(certificate) } else { None };
         match auth.authenticate_now(&Credential::of(headers, certificate)) {
+            // Its permissions may be out of date.
+            _ if sources.raft.freshness() == raft::handle::Freshness::Behind => sample.retain(|_| false),
             Ok(grant) => sample.retain(|name| grant.allows(Action::Read, name)),
             Err(Failure::Missing | Failure::UnknownCertificate(_)) => sample.retain(|_| false),
             Err(_) => {

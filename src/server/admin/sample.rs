@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use wharf_base::types::{Cause, Wall, limits};
 use wharf_machine::Machine;
-use wharf_machine::view::{AlertView, QueueView, ScheduleView, Summary};
+use wharf_machine::view::{AlertView, QueueView, QuotaView, ScheduleView, Summary};
 
 use super::Sources;
 use crate::history;
@@ -22,6 +22,7 @@ pub struct Sample {
     /// The first ones by name.
     pub schedules: Vec<std::sync::Arc<ScheduleView>>,
     pub schedule_count: usize,
+    pub quotas: Vec<QuotaView>,
     pub batch_count: usize,
     /// Webhooks that answered well, and calls that failed.
     pub notified: (u64, u64),
@@ -58,6 +59,7 @@ impl Sample {
             schedule_count,
             batch_count,
             status: handle.status(),
+            quotas: handle.view(|machine| machine.quotas().collect()),
             summary,
             queues,
             alerts,
@@ -81,6 +83,7 @@ impl Sample {
     pub fn retain(&mut self, visible: impl Fn(&str) -> bool) {
         self.queues.retain(|queue| visible(queue.name.as_str()));
         self.schedules.retain(|view| visible(&view.stored.name));
+        self.quotas.retain(|view| visible(&view.quota.pattern));
         self.alerts.retain(|view| visible(&view.alert.name));
         self.status.metrics.refused.retain(|refused| visible(&refused.queue));
     }

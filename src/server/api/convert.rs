@@ -86,6 +86,7 @@ pub fn new_package(
         reply_to,
         forward_to,
         forward_heard: false,
+        authority: None,
         flow,
         content_hash: 0,
     };

@@ -49,6 +49,7 @@ use tonic::{Response, Status};
 use wharf_base::env::Env;
 use wharf_base::proto::direct::Direct;
 use wharf_base::proto::internal::listening_server::ListeningServer;
+use wharf_base::proto::v1::access_service_server::AccessServiceServer;
 use wharf_base::proto::v1::alert_service_server::AlertServiceServer;
 use wharf_base::proto::v1::attribute_service_server::AttributeServiceServer;
 use wharf_base::proto::v1::auth_service_server::AuthServiceServer;
@@ -59,12 +60,13 @@ use wharf_base::proto::v1::failure_service_server::FailureServiceServer;
 use wharf_base::proto::v1::inspect_service_server::InspectServiceServer;
 use wharf_base::proto::v1::package_service_server::PackageServiceServer;
 use wharf_base::proto::v1::queue_service_server::QueueServiceServer;
+use wharf_base::proto::v1::quota_service_server::QuotaServiceServer;
 use wharf_base::proto::v1::route_service_server::RouteServiceServer;
 use wharf_base::proto::v1::schedule_service_server::ScheduleServiceServer;
 use wharf_base::proto::v1::topology_service_server::TopologyServiceServer;
 use wharf_base::proto::v1::worker_service_server::WorkerServiceServer;
 use wharf_base::types::{Revision, limits};
-use wharf_machine::command::{Command, Op};
+use wharf_machine::command::{Command, OnBehalf, Op};
 use wharf_machine::view::QueueView;
 use wharf_machine::{Machine, Outcome, Reject, Reply, version};
 
@@ -89,6 +91,7 @@ pub(crate) struct Core {
     dispatch: dispatch::Handle,
     history: crate::history::Handle,
     auth: Arc<Authenticator>,
+    audit_locks: request::audit::Locks,
     env: Env,
     rates: Rates,
     activity: Activity,
@@ -129,6 +132,7 @@ impl Api {
             history,
             env,
             rates: Rates::default(),
+            audit_locks: Default::default(),
             activity: Activity::default(),
             doors: Doors::default(),
             refused: Refused::default(),
@@ -172,6 +176,8 @@ impl Api {
             .add_service(limited!(ScheduleServiceServer))
             .add_service(limited!(BatchServiceServer))
             .add_service(limited!(AuthServiceServer))
+            .add_service(limited!(AccessServiceServer))
+            .add_service(limited!(QuotaServiceServer))
             .add_service(limited!(BackupServiceServer));
         let routes = request::caller::authenticated(request::oversize::named(routes), api.clone());
         match mode {
@@ -234,10 +240,15 @@ pub fn server() -> Server {
 
 impl Core {
     /// Proposes and gives what the machine answered, with the revision after it.
-    async fn propose(&self, lane: Lane, op: Op, call: &Call) -> Result<(Reply, Revision), Refusal> {
+    async fn propose(&self, lane: Lane, mut op: Op, call: &Call) -> Result<(Reply, Revision), Refusal> {
         wharf_machine::check_expressions(&op)?;
         if version::uses_scheduling(&op) {
             self.require_version(version::SCHEDULING)?;
+        }
+        let is_frequent = matches!(op, Op::Submit(_) | Op::Complete(_));
+        if call.grant().is_enforced() && !is_frequent && self.raft.view(|machine| machine.needs_principal(&op)) {
+            let (principal, command) = (call.grant().name().to_owned(), Some(Command { op: Some(op) }.into()));
+            op = Op::OnBehalf(OnBehalf { principal, is_admin: call.grant().is_admin(), command }.into());
         }
         let Outcome { revision, result } = self.raft.propose(lane, Command { op: Some(op) }, call.left()).await?;
         Ok((result?, revision))

@@ -32,6 +32,9 @@ pub struct Record<'a> {
     /// `ok`, `unknown` or an error reason.
     pub outcome: &'a str,
     pub revision: Option<u64>,
+    /// The objects that changed, with their settings before and after.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    pub changes: &'a [serde_json::Value],
 }
 
 /// See the module. The default only counts.
@@ -102,7 +105,7 @@ impl Audit {
         let Some(Output { lines, node, clock, .. }) = &self.output else { return };
         let time = jiff::Timestamp::from_millisecond(clock.wall().0 as i64).unwrap_or_default();
         let omitted_denials = Some(self.omitted.swap(0, Relaxed)).filter(|count| *count > 0);
-        let record = Record { method: shortened(record.method), target: shortened(record.target), ..record };
+        let record = Record { method: &shortened(record.method), target: &shortened(record.target), ..record };
         let line = serde_json::to_string(&Line { time, node: *node, record, omitted_denials });
         if line.ok().is_none_or(|line| lines.try_send(line + "\n").is_err()) {
             self.lost.fetch_add(1, Relaxed);
@@ -111,8 +114,10 @@ impl Audit {
 }
 
 /// Callers choose these texts.
-fn shortened(text: &str) -> &str {
-    text.char_indices().nth(limits::MAX_PERMISSIONS_BYTES).map_or(text, |(end, _)| &text[..end])
+fn shortened(text: &str) -> String {
+    text.char_indices()
+        .nth(limits::MAX_PERMISSIONS_BYTES)
+        .map_or_else(|| text.to_owned(), |(end, _)| format!("{}...", &text[..end]))
 }
 
 fn open(path: &Path) -> io::Result<File> {

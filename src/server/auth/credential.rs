@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use wharf_base::env::link::Link;
-use wharf_base::types::Wall;
+use wharf_base::types::{Wall, permission};
 use wharf_machine::access::Access;
 
 /// Tokens are random, so a fast hash is enough.
@@ -69,5 +69,19 @@ pub struct LocalTokens {
 impl LocalTokens {
     pub(super) fn is_enforced(&self, access: &Access) -> bool {
         access.enabled.unwrap_or(self.admin.is_some())
+    }
+}
+
+/// Which client certificates this node accepts.
+#[derive(Clone, Default)]
+pub struct CertificatePolicy {
+    /// See `tls.client_names`.
+    pub names: Vec<String>,
+    pub has_external_ca: bool,
+}
+
+impl CertificatePolicy {
+    pub fn allows(&self, principal: &str) -> bool {
+        self.names.is_empty() || self.names.iter().any(|pattern| permission::matches(pattern, principal))
     }
 }

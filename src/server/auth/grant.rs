@@ -1,14 +1,16 @@
 //! What an authenticated caller may do, for as long as its credential is valid.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use wharf_base::types::Wall;
+use wharf_base::types::name::PRIVATE;
 use wharf_base::types::permission::{ADMIN, ANONYMOUS, Action, Permissions};
-use wharf_machine::access::Access;
+use wharf_machine::access::{Access, PrivateQueues};
 use wharf_machine::command::Principal;
 
-use super::credential::{Credential, LocalTokens};
+use super::credential::{CertificatePolicy, Credential, LocalTokens};
 
 /// The principal of `auth.recovery_token_file`. No other can have this name.
 const RECOVERY: &str = "(recovery)";
@@ -25,7 +27,7 @@ pub enum Failure {
     Expired(String),
     /// The grant has ended, but the caller may get another.
     Changed,
-    /// The credential is unknown here, and this node cannot tell whether it is up to date.
+    /// This node may not know the current permissions, and cannot ask the leader.
     Unverified,
 }
 
@@ -37,6 +39,7 @@ pub struct Grant {
     is_admin: bool,
     is_enforced: bool,
     by_token: bool,
+    pub(super) private_queues: Option<watch::Receiver<Arc<PrivateQueues>>>,
     why: OnceLock<Failure>,
     ended: CancellationToken,
 }
@@ -51,6 +54,7 @@ impl Grant {
             is_admin,
             is_enforced,
             by_token,
+            private_queues: None,
             why: OnceLock::new(),
             ended: CancellationToken::new(),
         }
@@ -84,7 +88,22 @@ impl Grant {
     }
 
     pub fn allows(&self, action: Action, name: &str) -> bool {
-        self.is_admin || self.permissions.allows(action, name)
+        self.is_admin || (self.permissions.allows(action, name) && !self.is_excluded(action, name))
+    }
+
+    /// Whether the name is that of another principal's private queue.
+    fn is_excluded(&self, action: Action, name: &str) -> bool {
+        name.starts_with(PRIVATE)
+            && self
+                .private_queues
+                .as_ref()
+                .is_some_and(|queues| queues.borrow().excludes(&self.name, &self.permissions, action, name))
+    }
+
+    /// A grant for one call that shows no payloads, results or attributes.
+    pub fn metadata_only(&self) -> Self {
+        let private_queues = self.private_queues.clone().filter(|_| !self.is_admin);
+        Self { private_queues, ..Self::new(&self.name, self.permissions.metadata_only(), true, self.by_token) }
     }
 
     /// Fails once the grant has ended.
@@ -121,16 +140,13 @@ fn time(expire: u64) -> Wall {
 pub(super) fn resolve(
     access: &Access,
     local: &LocalTokens,
+    certificates: Option<&CertificatePolicy>,
     credential: &Credential,
     now: Wall,
 ) -> Result<(Grant, Wall), Failure> {
     let (is_enforced, by_token) = (local.is_enforced(access), matches!(credential, Credential::Token(_)));
     let grant = |name: &str, permissions| Grant::new(name, permissions, is_enforced, by_token);
-    // A permission of a later version grants nothing here.
-    let of = |principal: &Principal| {
-        let known: Vec<_> = principal.allow.iter().filter(|one| Permissions::parse(&[one]).is_ok()).collect();
-        grant(&principal.name, Permissions::parse(&known).unwrap_or_default())
-    };
+    let of = |principal: &Principal| grant(&principal.name, Permissions::stored(&principal.allow));
     let found = match credential {
         Credential::None => Err(Failure::Missing),
         Credential::Token(hash) if local.recovery == Some(*hash) => Ok((grant(RECOVERY, Permissions::admin()), NEVER)),
@@ -143,13 +159,16 @@ pub(super) fn resolve(
                     [(&principal.hash, principal.expire), (&principal.previous_hash, principal.previous_expire)];
                 tokens
                     .into_iter()
+                    .chain(principal.older.iter().map(|token| (&token.hash, token.expire)))
                     .find(|(stored, _)| stored[..] == hash[..])
                     .map(|(_, expire)| (of(principal), time(expire)))
             });
             by_hash.ok_or(Failure::Unknown)
         }
         Credential::Certificate(certificate) => {
-            let principal = access.principals.get(&certificate.common_name).filter(|found| found.name != ANONYMOUS);
+            let principal = access.principals.get(&certificate.common_name).filter(|found| {
+                found.name != ANONYMOUS && certificates.is_none_or(|policy| policy.allows(&found.name))
+            });
             let found = principal.map(|principal| (of(principal), time(principal.expire).min(certificate.expires)));
             found.ok_or_else(|| Failure::UnknownCertificate(certificate.common_name.clone()))
         }

@@ -28,7 +28,7 @@ use wharf_machine::command::{ChangeAccess, Command, Op};
 use wharf_machine::version;
 
 use self::audit::Audit;
-pub use self::credential::{Certificate, Credential, LocalTokens, Proof, Remote, TokenHash, hash};
+pub use self::credential::{Certificate, CertificatePolicy, Credential, LocalTokens, Proof, Remote, TokenHash, hash};
 use self::grant::resolve;
 pub use self::grant::{Failure, Grant};
 use crate::raft;
@@ -51,6 +51,8 @@ pub struct Authenticator {
 struct Grants {
     access: watch::Receiver<Arc<Access>>,
     local: LocalTokens,
+    /// None without TLS.
+    certificates: Option<CertificatePolicy>,
     /// With the time at which each must be resolved again.
     by_credential: BTreeMap<Credential, (Arc<Grant>, Wall)>,
 }
@@ -64,7 +66,7 @@ impl Grants {
             if !all && now < *until {
                 return true;
             }
-            let why = match resolve(&access, &self.local, credential, now) {
+            let why = match resolve(&access, &self.local, self.certificates.as_ref(), credential, now) {
                 Ok((current, later)) if current.is_like(grant) => {
                     *until = later;
                     return Arc::strong_count(grant) > 1;
@@ -81,7 +83,8 @@ impl Grants {
 
 impl Authenticator {
     pub fn new(raft: raft::Handle, clock: Arc<dyn Clock>, local: LocalTokens, audit: Audit) -> Self {
-        let grants = Mutex::new(Grants { access: raft.access(), local, by_credential: BTreeMap::new() });
+        let grants =
+            Mutex::new(Grants { access: raft.access(), local, certificates: None, by_credential: BTreeMap::new() });
         let unverified = Semaphore::new(limits::MAX_UNVERIFIED_CALLS);
         Self { raft, clock, grants, unverified, audit, peers_authenticated: false }
     }
@@ -96,6 +99,25 @@ impl Authenticator {
         let mut grants = self.grants.lock();
         grants.local = local;
         grants.refresh(self.clock.wall(), true);
+    }
+
+    pub fn certificate_policy(&self) -> Option<CertificatePolicy> {
+        self.grants.lock().certificates.clone()
+    }
+
+    pub fn set_certificate_policy(&self, policy: Option<CertificatePolicy>) {
+        let mut grants = self.grants.lock();
+        grants.certificates = policy;
+        grants.refresh(self.clock.wall(), true);
+    }
+
+    /// Fails if anything that this node has applied so far ends the grant.
+    pub fn recheck(&self, grant: &Grant) -> Result<(), Failure> {
+        let mut grants = self.grants.lock();
+        if grants.access.has_changed().unwrap_or(false) {
+            grants.refresh(self.clock.wall(), false);
+        }
+        grant.check()
     }
 
     /// Whether callers need credentials on this node.
@@ -114,7 +136,9 @@ impl Authenticator {
         if let Some((grant, _)) = grants.by_credential.get(credential) {
             return Ok(grant.clone());
         }
-        let (grant, until) = resolve(&grants.access.borrow(), &grants.local, credential, now)?;
+        let (mut grant, until) =
+            resolve(&grants.access.borrow(), &grants.local, grants.certificates.as_ref(), credential, now)?;
+        grant.private_queues = Some(self.raft.private_queues());
         // Anyone can invent credentials, so those that count as anonymous share one entry.
         let key = if grant.owner().is_empty() { Credential::None } else { credential.clone() };
         Ok(grants.by_credential.entry(key).or_insert((Arc::new(grant), until)).0.clone())
@@ -158,11 +182,30 @@ impl Authenticator {
         let mut access = self.raft.access();
         loop {
             self.enable_from_file().await;
+            self.report_orphans();
             if let Ok(Err(_)) = timeout(Duration::from_millis(limits::CREDENTIAL_CHECK_MS), access.changed()).await {
                 return std::future::pending().await;
             }
             self.grants.lock().refresh(self.clock.wall(), false);
         }
+    }
+
+    /// Every principal can read alarms, so the message has no names.
+    fn report_orphans(&self) {
+        let (leads, now) = (self.raft.standing().borrow().leading.is_some(), self.clock.wall());
+        let (mut suspended, mut expired) = (0, 0);
+        self.raft.view(|machine| {
+            for (.., owner) in machine.owners().take_while(|_| leads) {
+                suspended += usize::from(owner.suspended);
+                expired += usize::from(machine.has_expired(owner, now));
+            }
+        });
+        let message = || {
+            format!(
+                "routes, alerts, schedules or dead-letter settings have lost their owner's permission: {suspended} suspended, {expired} running for an expired owner"
+            )
+        };
+        self.raft.set_alarm("ORPHANED_OBJECTS", (suspended + expired > 0).then(message));
     }
 
     /// On the leader of a cluster that has never had authentication, stores the token of `auth.admin_token_file`.

@@ -45,6 +45,14 @@ impl Config {
                 check.fail(key, "is required for TLS; set it, or set `tls.dir`");
             }
         }
+        for pattern in &self.tls.client_names {
+            if wharf_base::types::permission::check_name(&pattern.replace('*', "x")).is_err() {
+                check.fail(
+                    "tls.client_names",
+                    format!("{} is not the name of a principal, or a pattern such as `app-*`", quote(pattern)),
+                );
+            }
+        }
         for name in
             self.tls.peer_names.iter().filter(|name| wharf_base::tls::server_name(&format!("{name}:0")).is_err())
         {

@@ -26,6 +26,9 @@ pub struct Tls {
     /// If not empty, a peer's certificate must be valid for one of these names.
     #[serde(deserialize_with = "list_or_commas")]
     pub peer_names: Vec<String>,
+    /// If not empty, a client certificate can only name a principal that matches one of these patterns.
+    #[serde(deserialize_with = "list_or_commas")]
+    pub client_names: Vec<String>,
     /// False: the admin listener stays plaintext.
     pub admin: bool,
 }
@@ -45,7 +48,7 @@ pub enum TlsMode {
 impl Default for Tls {
     fn default() -> Self {
         let (mode, dir, ca, cert, key, client_ca, peer_names) = Default::default();
-        Self { mode, dir, ca, cert, key, client_ca, peer_names, admin: true }
+        Self { mode, dir, ca, cert, key, client_ca, peer_names, client_names: Vec::new(), admin: true }
     }
 }
 

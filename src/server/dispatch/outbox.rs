@@ -73,7 +73,12 @@ impl Refusal {
         matches!(
             self,
             Refusal::Propose(ProposeError::DiskFull | ProposeError::Overloaded)
-                | Refusal::Reject(Reject::MemoryBudget { .. } | Reject::DedupBudget { .. } | Reject::TooManyCopies)
+                | Refusal::Reject(
+                    Reject::MemoryBudget { .. }
+                        | Reject::DedupBudget { .. }
+                        | Reject::QuotaExceeded { .. }
+                        | Reject::TooManyCopies
+                )
         )
     }
 }

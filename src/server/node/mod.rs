@@ -260,6 +260,7 @@ impl Node {
         let mut auth = Authenticator::new(started.handle.clone(), env.clock.clone(), tokens, audit);
         auth.peers_authenticated = tls.as_ref().is_some_and(|tls| tls.is_required());
         let secrets = Secrets { tls: tls.clone(), auth: Arc::new(auth), clock: env.clock.clone() };
+        secrets.set_certificate_policy(config);
         let api = Api::with_auth(
             started.handle.clone(),
             to_dispatch.clone(),

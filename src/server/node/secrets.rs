@@ -9,7 +9,7 @@ use std::time::Duration;
 use wharf_base::env::Clock;
 use wharf_base::types::Wall;
 
-use crate::auth::{self, Authenticator, LocalTokens, TokenHash};
+use crate::auth::{self, Authenticator, CertificatePolicy, LocalTokens, TokenHash};
 use crate::config::{self, Config, Problem};
 use crate::tls::Tls;
 
@@ -51,12 +51,21 @@ pub(super) struct Secrets {
 }
 
 impl Secrets {
+    pub fn set_certificate_policy(&self, config: &Config) {
+        let policy = |tls: &Arc<Tls>| CertificatePolicy {
+            names: config.tls.client_names.clone(),
+            has_external_ca: tls.has_external_ca(),
+        };
+        self.auth.set_certificate_policy(self.tls.as_ref().map(policy));
+    }
+
     pub fn reload(&self, config: &Config) {
         match self.tls.as_ref().map(|tls| tls.reload(config, self.clock.wall())) {
             Some(Ok(())) => tracing::info!("SIGHUP: reloaded the certificates"),
             Some(Err(error)) => tracing::error!(%error, "SIGHUP: keeping the previous certificates"),
             None => {}
         }
+        self.set_certificate_policy(config);
         // Each falls back to the safer state: without its admin token, a new cluster would be open to everyone.
         let admin = admin_token(config).unwrap_or_else(|error| {
             tracing::error!(%error, "SIGHUP: keeping the previous admin token");
@@ -115,6 +124,7 @@ impl CertificateFiles {
             Some(Ok(())) => {
                 tracing::info!("the certificate files changed; reloaded the certificates");
                 self.loaded.clone_from(&self.seen);
+                secrets.set_certificate_policy(&self.config);
             }
             Some(Err(error)) if self.rejected != self.seen => {
                 tracing::error!(%error, "the certificate files changed, but are invalid; keeping the previous certificates");

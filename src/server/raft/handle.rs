@@ -31,6 +31,7 @@ use super::apply::{Raft, State};
 pub use super::interface::{
     EffectBatch, Feed, FingerprintResult, Lane, Leader, ProposeError, Responder, Sink, Standing,
 };
+pub(crate) use super::membership::catch_up::Freshness;
 use super::membership::reconfig::Reconfig;
 use super::membership::rules;
 use super::payloads::Payloads;
@@ -163,6 +164,16 @@ impl Handle {
     /// The principals, as this node has applied them.
     pub fn access(&self) -> watch::Receiver<Arc<wharf_machine::access::Access>> {
         self.inner.state.access.subscribe()
+    }
+
+    /// The owners of private queues. Unlike [`Self::view`], it can be read within a view.
+    pub(crate) fn private_queues(&self) -> watch::Receiver<Arc<wharf_machine::access::PrivateQueues>> {
+        self.inner.state.private_queues.subscribe()
+    }
+
+    /// Whether a machine version is in force, without locking the state.
+    pub(crate) fn has_version(&self, version: u32) -> bool {
+        self.inner.state.version.load(Ordering::Relaxed) >= version
     }
 
     /// Raises the machine version even if it is held. Returns the members that keep it from going further.

@@ -23,6 +23,8 @@ pub struct Certificates {
     admin: Arc<ServerConfig>,
     pub dial: Arc<ClientConfig>,
     pub expiry: Expiry,
+    /// Clients can have certificates from a CA that `wharf tls` did not create.
+    pub has_external_ca: bool,
 }
 
 impl Certificates {
@@ -84,7 +86,10 @@ impl Certificates {
         let last_ca = authorities.iter().filter_map(|der| Expiry::of(&ca, der)).max_by_key(|expiry| expiry.at);
         let expiry =
             chain.iter().filter_map(|der| Expiry::of(&cert, der)).chain(last_ca).min_by_key(|expiry| expiry.at);
+        let client_cas =
+            tls::certificates(config.tls.client_ca.as_ref().unwrap_or(&ca)).map_err(on("tls.client_ca"))?;
         Ok(Self {
+            has_external_ca: client_cas.iter().filter_map(inspect).any(|ca| !ca.common_name.starts_with(tls::CA_NAME)),
             client: listener(clients.clone(), &[b"h2"]).map_err(unusable)?,
             peer: listener(Arc::new(peers), &[b"h2"]).map_err(unusable)?,
             admin: listener(clients, &[]).map_err(unusable)?,

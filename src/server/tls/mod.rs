@@ -61,6 +61,10 @@ impl Tls {
         Ok(())
     }
 
+    pub fn has_external_ca(&self) -> bool {
+        self.current.read().has_external_ca
+    }
+
     pub fn is_required(&self) -> bool {
         self.mode == TlsMode::Require
     }

@@ -367,6 +367,7 @@ impl Runner {
         };
         let queues = args.rest();
         let op = OpenSession {
+            queue_kinds: Vec::new(),
             worker: args.text("worker").unwrap_or_else(|| session.clone()),
             queues: if queues.is_empty() { vec![self.queue.clone()] } else { queues },
             kinds: list(args.text("kinds")),

@@ -27,6 +27,7 @@ pub fn content(package: &NewPackage) -> u64 {
         queue: _,
         id: _,
         forward_heard: _,
+        authority: _,
         content_hash: _,
     } = package;
     let mut row = Row::new();

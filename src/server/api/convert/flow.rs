@@ -186,6 +186,7 @@ pub fn public_package(package: NewPackage) -> v1::NewPackage {
         reply_to,
         forward_to,
         forward_heard: _,
+        authority: _,
         flow,
     } = package;
     let Flow { group, unique, debounce_ms, debounce_max_ms, batch, detached, after } = *flow.unwrap_or_default();

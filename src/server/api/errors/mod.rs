@@ -358,7 +358,7 @@ fn of_authentication(failure: &auth::Failure) -> Parts {
         ),
         auth::Failure::Unknown => unauthenticated("the token is unknown or has been revoked. Ask an administrator for one"),
         auth::Failure::UnknownCertificate(name) => unauthenticated(&format!(
-            "the client certificate's common name `{name}` is not a principal. Create it with `wharf token create`"
+            "the client certificate's common name `{name}` is not a principal, or `tls.client_names` excludes it. See `wharf token list`"
         )),
         auth::Failure::Expired(name) => Parts::new(
             Code::Unauthenticated,
@@ -374,7 +374,7 @@ fn of_authentication(failure: &auth::Failure) -> Parts {
         auth::Failure::Unverified => Parts::new(
             Code::Unavailable,
             "NO_LEADER",
-            "this node does not know the credential, and cannot ask the leader about it now. Retry, or use another node",
+            "this node may not know the current permissions, and cannot confirm them with the leader now. Retry, or use another node",
         )
         .retry_ms(FAILOVER_RETRY_MS),
     }

@@ -19,6 +19,19 @@ pub(super) fn of_mismatch(subject: &str, expected: Revision, actual: Revision) -
     Parts::new(Code::Aborted, "REVISION_MISMATCH", message).meta("expected", expected).meta("actual", actual)
 }
 
+fn of_quota(quota: &str, limit: u64, unit: &str) -> Parts {
+    let (what, remedy) = match unit {
+        "queues" => ("queues", "Delete queues"),
+        "memory" => ("bytes of the cluster's memory budget now", "Retry when workers have caught up"),
+        "ids" => ("ids of the cluster's deduplication budget now", "Retry later, or shorten `dedup_window`"),
+        _ => (unit, "Retry when workers have caught up, or purge packages"),
+    };
+    let message = format!("quota `{quota}` allows only {limit} {what}. {remedy}. See `wharf quota list`");
+    let parts = Parts::new(Code::ResourceExhausted, "QUOTA_EXCEEDED", message).quota(format!("quota:{quota}"));
+    let parts = parts.meta("quota", quota).meta("limit", limit).meta("unit", unit);
+    if unit == "queues" { parts } else { parts.retry_ms(1_000) }
+}
+
 pub(super) fn of_reject(reject: &Reject) -> Parts {
     use Code::{Aborted, AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted};
     match reject {
@@ -351,6 +364,13 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         .quota("cluster:attributes")
         .meta("limit", limit)
         .meta("unit", unit),
+        // The publisher may not know the queue, so neither its name nor its settings are shown.
+        Reject::NotPublished { queue, cause } if queue.is_empty() => {
+            let Parts { code, reason, details, .. } = of_reject(cause);
+            let message = format!("nothing was published, because a subscriber's queue refused it with {reason}");
+            let parts = Parts::new(code, reason, message);
+            if details.retry_info().is_some() { parts.retry_ms(1_000) } else { parts }
+        }
         Reject::NotPublished { queue, cause } => {
             of_reject(cause).within(format!("nothing was published because of queue `{queue}`")).meta("queue", queue)
         }
@@ -374,6 +394,7 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         .meta("queue", queue)
         .meta("limit", limit)
         .meta("unit", unit),
+        Reject::QuotaExceeded { quota, limit, unit } => of_quota(quota, *limit, unit),
         Reject::MemoryBudget { limit_bytes } => Parts::new(
             ResourceExhausted,
             "MEMORY_BUDGET",

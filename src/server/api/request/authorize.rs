@@ -6,11 +6,15 @@ use std::task::Poll;
 use futures::{FutureExt, StreamExt};
 use tonic::Status;
 use wharf_base::proto::v1;
-use wharf_base::types::permission::{Action, Needed};
+use wharf_base::types::name::PRIVATE;
+use wharf_base::types::permission::{Action, Needed, Permissions};
 use wharf_base::types::{QueueName, limits};
-use wharf_machine::Reject;
-use wharf_machine::alerts::NOTIFIER;
+use wharf_machine::access::{Referrer, authority};
+use wharf_machine::alerts::{NOTIFIER, WEBHOOKS};
+use wharf_machine::command::NewPackage;
+use wharf_machine::{Reject, version};
 
+use super::audit::Entry;
 use super::context::Call;
 use super::forward::Rpc;
 use crate::api::errors::{self, Refusal};
@@ -79,14 +83,70 @@ impl<'a> Check<'a> {
     /// Adding a package to a queue, which may create the queue.
     pub fn submit(self, queue: &str) -> Verdict {
         self.need(Action::Submit, queue)?;
-        let creates =
-            self.core.raft.creates_queues() && !self.grant().allows(Action::Manage, queue) && !self.exists(queue);
-        if creates { self.lacks(Action::Manage, queue) } else { Ok(()) }
+        if self.grant().is_admin() {
+            return Ok(());
+        }
+        // The leader would sign such a package and send it to the webhook that its label names.
+        if queue == WEBHOOKS {
+            return self.admin();
+        }
+        match self.core.raft.creates_queues() {
+            true if !self.grant().allows(Action::Manage, queue) && !self.exists(queue) => {
+                self.lacks(Action::Manage, queue)
+            }
+            // It would be created without an owner.
+            true if self.is_unknown_private(queue) => self.lacks(Action::Submit, queue),
+            _ => Ok(()),
+        }
+    }
+
+    fn is_unknown_private(self, queue: &str) -> bool {
+        queue.starts_with(PRIVATE)
+            && self.core.raft.has_version(version::ISOLATION)
+            && !self.grant().permissions().names_private(Action::Read, queue)
+            && self
+                .core
+                .raft
+                .view(|machine| machine.private_queues().owner(queue).is_none() && machine.queue_name(queue).is_none())
+    }
+
+    /// A queue's history outlasts the record of its owner.
+    pub fn history(self, queue: &str) -> Verdict {
+        if !self.grant().is_admin() && self.is_unknown_private(queue) {
+            self.lacks(Action::Read, queue)
+        } else {
+            self.need(Action::Read, queue)
+        }
+    }
+
+    /// Showing or deleting a route, alert or schedule. The manager of the queue that it sends to may do both.
+    pub fn referrer(self, action: Action, referrer: Referrer, name: &str) -> Verdict {
+        let is_manager = self
+            .core
+            .raft
+            .view(|machine| machine.reference(referrer, name).is_some_and(|found| manages(self.grant(), found.queue)));
+        if is_manager { Ok(()) } else { self.need(action, name) }
+    }
+
+    /// Records in new packages what the state machine must know of the caller's permissions.
+    #[inline]
+    pub fn stamp(self, packages: &mut [NewPackage]) {
+        if self.grant().is_enforced() && self.core.raft.has_version(version::ISOLATION) {
+            for package in packages {
+                package.authority = authority(package, &package.queue, self.grant().name(), |action, name| {
+                    self.grant().allows(action, name)
+                });
+            }
+        }
     }
 
     /// Making a route, alert or dead-letter setting deliver to a queue, if there is one.
     pub fn deliver(self, queue: &str) -> Verdict {
-        if queue.is_empty() || self.grant().allows(Action::Manage, queue) { Ok(()) } else { self.submit(queue) }
+        if queue.is_empty() || (queue != WEBHOOKS && self.grant().allows(Action::Manage, queue)) {
+            Ok(())
+        } else {
+            self.submit(queue)
+        }
     }
 
     /// Moving packages between queues, which must not reveal their payloads to the caller.
@@ -106,14 +166,28 @@ impl<'a> Check<'a> {
         self.destinations(package)
     }
 
-    /// The action on the queue of a batch's callback.
+    /// The action on the queue of a batch's callback. A name in another principal's namespace is denied before the batch exists,
+    /// and its manager can always delete the batch.
     pub fn batch(self, action: Action, name: &str) -> Verdict {
-        match self.core.raft.view(|machine| machine.batch(name)) {
-            Ok(batch) if !self.grant().allows(action, &batch.callback.queue) => {
-                self.deny(format!("the permission `{}` on the queue of the batch's callback", action.as_str()))
+        let (grant, permissions) = (self.grant(), self.grant().permissions());
+        let is_allowed = match self.core.raft.view(|machine| machine.batch(name)) {
+            Ok(batch) => {
+                grant.allows(action, &batch.callback.queue)
+                    || (action == Action::Manage && permissions.claims(name) && grant.allows(action, name))
             }
-            _ => self.some(action),
+            Err(_) if name.is_empty() || knows(grant, name) || permissions.claims(name) => true,
+            Err(_) => {
+                let access = self.core.raft.view(|machine| machine.access().clone());
+                !access.principals.values().any(|other| Permissions::stored(&other.allow).claims(name))
+            }
+        };
+        if is_allowed {
+            return self.some(action);
         }
+        self.deny(format!(
+            "the permission `{}` on the queue of the batch's callback, or a batch name in its own namespace",
+            action.as_str()
+        ))
     }
 
     /// A schedule, and the package that it will submit on the caller's behalf.
@@ -136,10 +210,18 @@ impl<'a> Check<'a> {
                 self.need(Action::ReadPayload, other)?;
             }
         }
-        if !package.reply_to.is_empty() {
-            self.submit(&package.reply_to)?;
+        // Before machine version 6, a redrive turns these labels into destinations.
+        if !package.labels.is_empty() && !self.core.raft.has_version(version::ISOLATION) {
+            let label = |key| package.labels.get(key).map_or("", String::as_str);
+            self.result_to(label("wharf.reply-to"), label("wharf.forward-to"))?;
         }
-        let to = package.forward_to.as_str();
+        self.result_to(&package.reply_to, &package.forward_to)
+    }
+
+    fn result_to(self, reply_to: &str, to: &str) -> Verdict {
+        if !reply_to.is_empty() {
+            self.submit(reply_to)?;
+        }
         if to.is_empty() {
             return Ok(());
         }
@@ -147,6 +229,11 @@ impl<'a> Check<'a> {
             let is_routed = self.core.raft.view(|machine| machine.has_route_for(to));
             self.core.raft.creates_queues() && QueueName::canonical(to).is_ok() && !is_routed
         };
+        if ![Action::Submit, Action::Publish].iter().any(|action| self.grant().allows(*action, to)) {
+            // The denial must not show whether the queue exists.
+            let to = cut(to.to_owned(), 2 * limits::MAX_NAME_BYTES);
+            return self.deny(format!("the permission `submit:{to}`, or the permission `publish:{to}`"));
+        }
         if self.exists(to) || is_created() { self.submit(to) } else { self.need(Action::Publish, to) }
     }
 
@@ -198,14 +285,23 @@ impl<'a> Check<'a> {
             return self.transfer(from, to);
         }
         let sources = self.core.raft.view(|machine| machine.dead_letter_sources(canonical(from)));
-        sources.iter().try_for_each(|source| self.transfer(from, source.as_str()))
+        unnamed(
+            sources.iter().try_for_each(|source| self.transfer(from, source.as_str())),
+            "the permissions to redrive to every queue that uses this dead-letter queue",
+        )
     }
 
     pub fn drain(self, session: &str) -> Verdict {
         self.some(Action::Manage)?;
         let queues =
             self.core.raft.view(|machine| machine.session(session).map(|view| view.queues).unwrap_or_default());
-        queues.iter().try_for_each(|queue| self.need(Action::Manage, queue.as_str()))
+        let is_visible = queues.iter().any(|queue| self.grant().allows(Action::Read, queue.as_str()));
+        let verdict = unnamed(
+            queues.iter().try_for_each(|queue| self.need(Action::Manage, queue.as_str())),
+            "the permission `manage` on all of the worker's queues",
+        );
+        verdict
+            .map_err(|denial| if is_visible { denial } else { Reject::SessionNotFound { session: session.to_owned() } })
     }
 
     pub fn route(self, route: &v1::Route) -> Verdict {
@@ -234,6 +330,24 @@ impl<'a> Check<'a> {
     }
 }
 
+/// Replaces the text of a denial that has a name which the caller did not give. The audit log keeps the name.
+fn unnamed(verdict: Verdict, needs: &str) -> Verdict {
+    verdict.map_err(|reject| match reject {
+        Reject::Denied { principal, .. } => Reject::Denied { principal, needs: needs.to_owned() },
+        other => other,
+    })
+}
+
+/// False for an empty name.
+pub fn manages(grant: &Grant, queue: &str) -> bool {
+    !queue.is_empty() && grant.allows(Action::Manage, queue)
+}
+
+/// Whether a response may contain the name of a queue.
+pub fn knows(grant: &Grant, queue: &str) -> bool {
+    [Action::Read, Action::Submit, Action::Work].iter().any(|action| grant.allows(*action, queue))
+}
+
 fn canonical(queue: &str) -> &str {
     QueueName::canonical(queue).unwrap_or(queue)
 }
@@ -243,13 +357,21 @@ pub async fn execute<R: Rpc>(request: &R, core: &Core, call: &Call) -> Result<R:
     request.check(Check { core, call })?;
     let is_audited = call.grant().is_enforced() || core.auth.audit.is_always_on() || R::PATH.contains(".AuthService/");
     let target = (is_audited && !call.caller.abandoned).then(|| request.change()).flatten();
-    let mut entry = target.map(|target| Entry { core, call, target, outcome: "unknown".to_owned(), revision: None });
+    let mut entry = match target {
+        Some(target) => {
+            Some(Box::pin(Entry::begin(core, call, target, core.raft.view(|machine| request.objects(machine)))).await?)
+        }
+        None => None,
+    };
     let mut result = loop {
         match request.run(core, call).await {
             Err(Refusal::Reject(Reject::VersionTooLow { needs, .. })) if core.reaches_version(needs, call).await => {}
             result => break result,
         }
     };
+    if let (Some(entry), Some(created)) = (&mut entry, result.as_ref().ok().and_then(R::created)) {
+        entry.add_created(created);
+    }
     match (&mut entry, &result) {
         (Some(entry), Ok(response)) => (entry.outcome, entry.revision) = ("ok".to_owned(), Some(R::revision(response))),
         (Some(entry), Err(refusal)) => entry.outcome = errors::reason(&refusal.clone().into()).unwrap_or_default(),
@@ -259,23 +381,6 @@ pub async fn execute<R: Rpc>(request: &R, core: &Core, call: &Call) -> Result<R:
         R::redact(response, call.grant());
     }
     result
-}
-
-/// An audit record that is written even if the caller cancels the call.
-struct Entry<'a> {
-    core: &'a Core,
-    call: &'a Call,
-    target: String,
-    outcome: String,
-    revision: Option<u64>,
-}
-
-impl Drop for Entry<'_> {
-    fn drop(&mut self) {
-        let mut record = self.call.caller.record(&self.target, &self.outcome);
-        record.revision = self.revision;
-        self.core.auth.audit.write(record);
-    }
 }
 
 /// Ends a call that waits once its grant has ended.

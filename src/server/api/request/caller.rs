@@ -49,7 +49,7 @@ impl Caller {
     /// An audit record of this call.
     pub fn record<'a>(&'a self, target: &'a str, outcome: &'a str) -> Record<'a> {
         let (principal, source) = (self.grant.name(), self.source);
-        Record { principal, source, method: method(&self.uri), target, outcome, revision: None }
+        Record { principal, source, method: method(&self.uri), target, outcome, revision: None, changes: &[] }
     }
 
     /// The metadata of a forwarded call.

@@ -24,6 +24,7 @@ use wharf_base::types::{NodeId, limits};
 
 use super::authorize::{Check, execute, guarded, while_granted};
 use super::context::{Call, HOP};
+use super::freshness::{Visible, unverified};
 use super::oversize::unreadable;
 use super::rules::{Rule, UnaryRule};
 use crate::api::errors::{self, Refusal};
@@ -45,8 +46,10 @@ pub enum Place {
     Leader,
     /// By the leader; it changes nothing.
     LeaderRead,
-    /// By whoever is asked.
+    /// By the node that is asked, if it knows the caller's permissions. See `freshness`.
     Anybody,
+    /// By the node that is asked, in any state. The response has no data of queues.
+    Node,
 }
 
 impl Place {
@@ -64,6 +67,11 @@ pub trait Rpc: UnaryRule {
 
     /// It ends only by the caller's deadline.
     const WAITS: bool = false;
+
+    /// For the audit log: the object that it has created, if the server can choose its name.
+    fn created(_response: &Self::Response) -> Option<super::audit::Object> {
+        None
+    }
 
     /// Answers it on this node.
     fn run(&self, core: &Core, call: &Call) -> impl Future<Output = Result<Self::Response, Refusal>> + Send;
@@ -92,7 +100,7 @@ macro_rules! unary_service {
                     &self,
                     request: tonic::Request<v1::$asked>,
                 ) -> Result<tonic::Response<Self::$stream>, tonic::Status> {
-                    self.told_here(request, $serve)
+                    self.stream_here(request, $serve).await
                 }
             )*
         }
@@ -125,14 +133,22 @@ impl Api {
     }
 
     /// Serves a stream of what this node applies.
-    pub(crate) fn told_here<Q: Rule, A: 'static>(
+    pub(crate) async fn stream_here<Q: Rule, A: 'static>(
         &self,
         request: Request<Q>,
         serve: impl FnOnce(&Arc<Core>, &Call, Q) -> Result<BoxStream<A>, Refusal>,
     ) -> Result<Response<BoxStream<A>>, Status> {
         let call = Call::of(&request, self.mode)?;
+        if self.core.visible_to(&call).await? != Visible::Everything {
+            return self.with_leader(Err(unverified()));
+        }
         request.get_ref().check(Check { core: &self.core, call: &call }).map_err(Refusal::from)?;
-        self.streamed(&call, serve(&self.core, &call, request.into_inner()).map_err(Status::from))
+        self.streamed(
+            &call,
+            serve(&self.core, &call, request.into_inner())
+                .map(|stream| self.core.rechecked(&call, stream))
+                .map_err(Status::from),
+        )
     }
 
     /// The response of a streaming call.
@@ -145,8 +161,10 @@ impl Api {
     }
 
     pub(crate) async fn route<R: Rpc>(&self, call: &Call, request: R) -> Result<R::Response, Status> {
-        if request.place() == Place::Anybody {
-            return Ok(execute(&request, &self.core, call).await?);
+        match request.place() {
+            Place::Node => return Ok(execute(&request, &self.core, call).await?),
+            Place::Anybody => return Box::pin(self.read_here(call, &request)).await,
+            Place::Leader | Place::LeaderRead => {}
         }
         let mut standing = self.core.raft.standing();
         let read = request.place() == Place::LeaderRead;
@@ -185,6 +203,22 @@ impl Api {
                 let leader = standing.borrow().leader.clone();
                 return Err(Refusal::from(ProposeError::NotLeader { leader }).into());
             }
+        }
+    }
+
+    async fn read_here<R: Rpc>(&self, call: &Call, request: &R) -> Result<R::Response, Status> {
+        let core = &*self.core;
+        let visible = core.visible_to(call).await?;
+        request.check(Check { core, call }).map_err(Refusal::from)?;
+        let response =
+            execute(request, core, &if visible == Visible::Metadata { call.metadata_only() } else { call.clone() })
+                .await;
+        core.auth.recheck(call.grant()).map_err(Refusal::from)?;
+        match response {
+            Err(Refusal::Reject(wharf_machine::Reject::Denied { .. })) if visible == Visible::Metadata => {
+                Err(unverified())
+            }
+            response => Ok(response?),
         }
     }
 
@@ -370,7 +404,7 @@ fn stream_status(status: Status) -> Status {
 }
 
 /// Without the hop's own headers.
-fn bare(status: Status) -> Status {
+pub(super) fn bare(status: Status) -> Status {
     Status::with_details(status.code(), status.message(), status.details().to_vec().into())
 }
 

@@ -3,10 +3,14 @@
 //! An RPC without a rule does not compile. Lists filter their items themselves, so that pages stay full. `Submit`,
 //! `SubmitStream` and `Work` also check each item, so that one denied item does not fail the others.
 
+use prost::Message;
 use wharf_base::proto::{Unary, v1};
 use wharf_base::types::permission::Action::{self, *};
 use wharf_base::types::{QueueName, Webhook};
+use wharf_machine::Machine;
+use wharf_machine::access::Referrer;
 
+use super::audit::{self, Kind, Object, named};
 use super::authorize::{Check, Verdict};
 use crate::auth::Grant;
 
@@ -22,14 +26,20 @@ pub trait UnaryRule: Rule + Unary {
         None
     }
 
+    /// The objects whose settings the audit log records.
+    fn objects(&self, _machine: &Machine) -> Vec<Object> {
+        Vec::new()
+    }
+
     fn revision(response: &Self::Response) -> u64;
 
     fn redact(_response: &mut Self::Response, _grant: &Grant) {}
 }
 
-/// `r` is the request and `c` the check. `audit` gives a target or an optional one.
+/// `r` is the request, `c` the check and `m` the state. `audit` gives a target or an optional one, and the objects.
 macro_rules! rules {
-    ($r:ident, $c:ident; $($request:ident: $rule:expr $(, audit $target:expr)? $(, redact $redact:expr)?;)*) => {$(
+    ($r:ident, $c:ident, $m:ident;
+     $($request:ident: $rule:expr $(, audit $target:expr $(=> $objects:expr)?)? $(, redact $redact:expr)?;)*) => {$(
         rules!(stream $r, $c; $request: $rule);
 
         #[allow(unused_variables, reason = "not every rule needs its request")]
@@ -37,7 +47,12 @@ macro_rules! rules {
             $(fn change(&self) -> Option<String> {
                 let $r = self;
                 $target.into()
-            })?
+            }
+
+            $(fn objects(&self, $m: &Machine) -> Vec<Object> {
+                let $r = self;
+                $objects
+            })?)?
 
             fn revision(response: &Self::Response) -> u64 {
                 response.revision
@@ -60,7 +75,7 @@ macro_rules! rules {
     };
 }
 
-rules! { r, c;
+rules! { r, c, m;
     SubmitRequest: c.some(Submit);
     GetPackageRequest: c.need(Read, &r.queue), redact |response, grant| payloads(&mut response.package, grant);
     ListPackagesRequest: c.need(Read, &r.queue), redact |response, grant| payloads(&mut response.packages, grant);
@@ -71,7 +86,7 @@ rules! { r, c;
     RetryPackageRequest: c.need(Manage, &r.queue),
         audit format!("{} {}", r.queue, r.id), redact |response, grant| payloads(&mut response.package, grant);
     PurgePackagesRequest: c.need(Manage, &r.queue), audit (!r.validate_only).then(|| r.queue.clone());
-    ListHistoryRequest: c.need(Read, &r.queue),
+    ListHistoryRequest: c.history(&r.queue),
         redact |response, grant| payloads(response.entries.iter_mut().flat_map(|entry| &mut entry.package), grant);
     ExplainPackageRequest: c.need(Read, &r.queue);
 
@@ -85,16 +100,17 @@ rules! { r, c;
     CreateQueueRequest: match r.name.as_str() {
         "" => c.prefix(Manage, &QueueName::private("")).and_then(|()| c.queue(&QueueName::private("*"), r.settings.as_ref())),
         name => c.queue(name, r.settings.as_ref()),
-    }, audit r.name.clone();
+    }, audit r.name.clone() => named(Kind::Queue, &r.name);
     GetQueueRequest: c.need(Read, &r.name);
     ListQueuesRequest: c.some(Read);
     UpdateQueueRequest: present(&r.queue, |queue| c.queue(&queue.name, queue.settings.as_ref())),
-        audit r.queue.as_ref().map(|queue| queue.name.clone());
-    DeleteQueueRequest: c.need(Manage, &r.name), audit r.name.clone();
-    PauseQueueRequest: c.need(Manage, &r.name), audit r.name.clone();
-    ResumeQueueRequest: c.need(Manage, &r.name), audit r.name.clone();
-    SealQueueRequest: c.need(Manage, &r.name), audit r.name.clone();
-    UnsealQueueRequest: c.need(Manage, &r.name), audit r.name.clone();
+        audit r.queue.as_ref().map(|queue| queue.name.clone())
+        => r.queue.iter().flat_map(|queue| named(Kind::Queue, &queue.name)).collect();
+    DeleteQueueRequest: c.need(Manage, &r.name), audit r.name.clone() => named(Kind::Queue, &r.name);
+    PauseQueueRequest: c.need(Manage, &r.name), audit r.name.clone() => named(Kind::Queue, &r.name);
+    ResumeQueueRequest: c.need(Manage, &r.name), audit r.name.clone() => named(Kind::Queue, &r.name);
+    SealQueueRequest: c.need(Manage, &r.name), audit r.name.clone() => named(Kind::Queue, &r.name);
+    UnsealQueueRequest: c.need(Manage, &r.name), audit r.name.clone() => named(Kind::Queue, &r.name);
     WaitQueueRequest: c.need(Read, &r.name);
     RedriveQueueRequest: c.redrive(&r.from, &r.to), audit format!("{} {}", r.from, r.to).trim_end().to_owned();
     ListWorkersRequest: c.one_or_some(Read, &r.queue);
@@ -114,14 +130,20 @@ rules! { r, c;
         audit r.selector.as_ref().filter(|_| !r.validate_only).map(|selector| selector.queue.clone());
 
     CreateScheduleRequest: present(&r.schedule, |schedule| c.schedule(schedule)),
-        audit r.schedule.as_ref().map(|schedule| schedule.name.clone()), redact |response, grant| templates(&mut response.schedule, grant);
-    GetScheduleRequest: c.need(Read, &r.name), redact |response, grant| templates(&mut response.schedule, grant);
+        audit r.schedule.as_ref().map(|schedule| schedule.name.clone())
+        => r.schedule.iter().flat_map(|schedule| named(Kind::Schedule, &schedule.name)).collect(),
+        redact |response, grant| templates(&mut response.schedule, grant);
+    GetScheduleRequest: c.referrer(Read, Referrer::Schedule, &r.name),
+        redact |response, grant| templates(&mut response.schedule, grant);
     ListSchedulesRequest: c.some(Read), redact |response, grant| templates(&mut response.schedules, grant);
-    DeleteScheduleRequest: c.need(Manage, &r.name), audit r.name.clone();
+    DeleteScheduleRequest: c.referrer(Manage, Referrer::Schedule, &r.name),
+        audit r.name.clone() => named(Kind::Schedule, &r.name);
     PauseScheduleRequest: c.need(Manage, &r.name),
-        audit r.name.clone(), redact |response, grant| templates(&mut response.schedule, grant);
+        audit r.name.clone() => named(Kind::Schedule, &r.name),
+        redact |response, grant| templates(&mut response.schedule, grant);
     ResumeScheduleRequest: c.need(Manage, &r.name),
-        audit r.name.clone(), redact |response, grant| templates(&mut response.schedule, grant);
+        audit r.name.clone() => named(Kind::Schedule, &r.name),
+        redact |response, grant| templates(&mut response.schedule, grant);
     TriggerScheduleRequest: c.need(Manage, &r.name), audit r.name.clone();
 
     OpenBatchRequest: present(&r.callback, |callback| c.package(callback)).and_then(|()| c.batch(Submit, &r.name));
@@ -130,14 +152,13 @@ rules! { r, c;
     ListBatchesRequest: c.some(Read);
     DeleteBatchRequest: c.batch(Manage, &r.name), audit r.name.clone();
 
-    CreateRouteRequest: present(&r.route, |route| c.route(route)), audit r.route.as_ref().map(|route| route.name.clone());
-    GetRouteRequest: c.need(Read, &r.name);
+    CreateRouteRequest: present(&r.route, |route| c.route(route)), audit r.route.as_ref().map(|route| route.name.clone())
+        => r.route.iter().flat_map(|route| named(Kind::Route, &route.name)).collect();
+    GetRouteRequest: c.referrer(Read, Referrer::Route, &r.name);
     ListRoutesRequest: c.some(Read);
-    DeleteRouteRequest: c.need(Manage, &r.name), audit r.name.clone();
-    PublishRequest: publish(r, c), redact |response, grant| {
-        let knows = |queue: &str| [Read, Submit, Work].iter().any(|action| grant.allows(*action, queue));
-        response.results.iter_mut().filter(|result| !knows(&result.queue)).for_each(|result| result.queue.clear());
-    };
+    DeleteRouteRequest: c.referrer(Manage, Referrer::Route, &r.name),
+        audit r.name.clone() => named(Kind::Route, &r.name);
+    PublishRequest: publish(r, c);
 
     SetAttributeRequest: c.need(WriteAttribute, &r.name);
     GetAttributeRequest: c.need(ReadAttribute, &r.name);
@@ -145,13 +166,18 @@ rules! { r, c;
     DeleteAttributeRequest: c.need(WriteAttribute, &r.name);
 
     CreateAlertRequest: present(&r.alert, |alert| c.alert(alert)),
-        audit r.alert.as_ref().map(|alert| alert.name.clone()), redact |response, _| urls(&mut response.alert);
-    GetAlertRequest: c.need(Read, &r.name), redact |response, _| urls(&mut response.alert);
+        audit r.alert.as_ref().map(|alert| alert.name.clone())
+        => r.alert.iter().flat_map(|alert| named(Kind::Alert, &alert.name)).collect(),
+        redact |response, _| urls(&mut response.alert);
+    GetAlertRequest: c.referrer(Read, Referrer::Alert, &r.name),
+        redact |response, _| urls(&mut response.alert);
     ListAlertsRequest: c.some(Read), redact |response, _| urls(&mut response.alerts);
-    DeleteAlertRequest: c.need(Manage, &r.name), audit r.name.clone();
+    DeleteAlertRequest: c.referrer(Manage, Referrer::Alert, &r.name),
+        audit r.name.clone() => named(Kind::Alert, &r.name);
     TestAlertRequest: c.need(Manage, &r.name), audit r.name.clone(), redact |response, _| urls(&mut response.alert);
 
-    ApplyTopologyRequest: topology(r, c), audit (!r.validate_only).then(|| declared(r)), redact |response, grant| {
+    ApplyTopologyRequest: topology(r, c), audit (!r.validate_only).then(|| declared(r)) => audit::topology(m, r),
+        redact |response, grant| {
         for difference in &mut response.differences {
             match &mut difference.of {
                 Some(v1::difference::Of::Alert(alert)) => urls(alert.before.iter_mut().chain(&mut alert.after)),
@@ -167,7 +193,8 @@ rules! { r, c;
     TransferLeadershipRequest: c.admin(), audit format!("node {}", r.to);
     TakeSnapshotRequest: c.admin(), audit String::new();
     FingerprintRequest: c.admin();
-    SetClusterRequest: c.admin(), audit r.settings.filter(|new| *new != Default::default()).map(|new| format!("{new:?}"));
+    SetClusterRequest: c.admin(), audit r.settings.filter(|new| *new != Default::default())
+        .map(|new| audit::to_json("ClusterSettings", &new.encode_to_vec()).to_string()) => named(Kind::Cluster, "");
     AddMemberRequest: c.admin(), audit format!("node {} at {}", r.node, r.peer_addr);
     PromoteMemberRequest: c.admin(), audit format!("nodes {:?}", r.nodes);
     RemoveMemberRequest: c.admin(), audit format!("nodes {:?}", r.nodes);
@@ -177,17 +204,30 @@ rules! { r, c;
     RestorePackagesRequest: c.admin(),
         audit r.packages.first().and_then(|first| Some(format!("{} ({})", first.package.as_ref()?.queue, r.packages.len())));
 
+    SetQuotaRequest: c.admin(), audit r.quota.as_ref().map(|quota| quota.pattern.clone())
+        => r.quota.iter().map(|quota| (Kind::Quota, quota.pattern.clone())).collect();
+    DeleteQuotaRequest: c.admin(), audit r.pattern.clone() => vec![(Kind::Quota, r.pattern.clone())];
+    ListQuotasRequest: c.some(Read);
+
+    ListReferencesRequest: c.one_or_some(Read, &r.queue);
+    RemoveReferenceRequest: c.need(Manage, &r.queue), audit format!("{} {}", r.queue, r.name) => audit::reference(r);
+    AdoptReferencesRequest: c.admin(), audit r.owner.clone() => audit::principal(m, &r.owner);
+    GetCertificatePolicyRequest: c.admin();
+
     GetAuthRequest: Ok(());
-    EnableAuthRequest: c.admin(), audit String::new();
+    EnableAuthRequest: c.admin(), audit String::new() => named(Kind::Principal, "admin");
     DisableAuthRequest: c.admin(), audit String::new();
-    CreateTokenRequest: c.admin(), audit format!("{} {}", r.name, r.allow.join(" "));
+    CreateTokenRequest: c.admin(), audit format!("{} {}", r.name, r.allow.join(" ")) => audit::principal(m, &r.name);
     ListTokensRequest: c.admin();
-    RotateTokenRequest: c.admin(), audit r.name.clone();
-    RevokeTokenRequest: c.admin(), audit r.name.clone();
-    SetPermissionsRequest: c.admin(), audit format!("{} {}", r.name, r.allow.join(" "));
+    RotateTokenRequest: c.admin(), audit r.name.clone() => audit::principal(m, &r.name);
+    RevokeTokenRequest: c.admin(), audit r.name.clone() => audit::principal(m, &r.name);
+    SetPermissionsRequest: c.admin(), audit format!("{} {}", r.name, r.allow.join(" ")) => audit::principal(m, &r.name);
 }
 
-rules!(stream r, c; Hello: c.session(&r.session, r.queues.iter().chain(r.held.iter().map(|held| &held.queue))));
+rules!(stream r, c; Hello: c.session(&r.session, {
+    let subscribed = r.subscriptions.iter().map(|subscription| &subscription.queue);
+    r.queues.iter().chain(subscribed).chain(r.held.iter().map(|held| &held.queue))
+}));
 rules!(stream r, c; CreateBackupRequest: c.admin());
 rules!(stream r, c; WatchRequest: c.one_or_some(Read, &r.queue));
 rules!(stream r, c; WatchAttributesRequest: c.some(ReadAttribute));

@@ -191,6 +191,10 @@ impl Resource for AlertView {
         &self.alert.name
     }
 
+    fn destination(&self) -> &str {
+        &self.alert.queue
+    }
+
     fn size_bytes(&self) -> usize {
         const BESIDE: usize = 96;
         BESIDE + prost::Message::encoded_len(&self.alert)

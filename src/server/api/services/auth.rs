@@ -31,9 +31,19 @@ unary_service! {
     }
 }
 
-fn shown(principal: &Principal) -> v1::Principal {
-    let Principal { name, allow, hash, create, expire, lifetime_ms: _, previous_hash: _, previous_expire, revision } =
-        principal.clone();
+pub fn shown(principal: &Principal) -> v1::Principal {
+    let Principal {
+        name,
+        allow,
+        hash,
+        create,
+        expire,
+        lifetime_ms: _,
+        previous_hash: _,
+        previous_expire,
+        revision,
+        older,
+    } = principal.clone();
     let time = |ms: u64| (ms > 0).then(|| convert::timestamp(Wall(ms)));
     v1::Principal {
         name,
@@ -41,7 +51,7 @@ fn shown(principal: &Principal) -> v1::Principal {
         has_token: !hash.is_empty(),
         create_time: time(create),
         expire_time: time(expire),
-        previous_expire_time: time(previous_expire),
+        previous_expire_time: time(older.iter().map(|token| token.expire).fold(previous_expire, u64::max)),
         revision,
     }
 }
@@ -85,7 +95,7 @@ async fn change(core: &Core, call: &Call, name: &str, change: Change) -> Result<
 
 impl Rpc for v1::GetAuthRequest {
     fn place(&self) -> Place {
-        Place::Anybody
+        Place::Node
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -149,6 +159,12 @@ impl Rpc for v1::RotateTokenRequest {
         let overlap_ms =
             self.overlap.map_or(limits::TOKEN_OVERLAP_MS, |time| problems.duration_ms(At::Top, "overlap", &time));
         let lifetime_ms = lifetime_ms(self.expires, &mut problems);
+        let previous_expire = core
+            .raft
+            .view(|machine| machine.access().principals.get(&self.name).map_or(0, |known| known.previous_expire));
+        if overlap_ms > 0 && previous_expire > core.raft.wall().0 && !core.raft.has_version(version::ISOLATION) {
+            problems.bad(At::Top, "overlap", "an earlier overlap has not ended, and the cluster can keep only one until its upgrade is finalized; wait, or use 0 to end both");
+        }
         problems.check()?;
         let token = new_token(&*core.env.random);
         let rotate = Rotate { hash: hash(&token), overlap_ms, lifetime_ms };

@@ -75,6 +75,7 @@ impl Api {
                 machine.snapshot_bytes(u64::MAX) + machine.stored_payload_bytes(),
             )
         });
+        core.auth.recheck(call.grant()).map_err(Refusal::from)?;
         let header = Header {
             cluster_id: core.raft.cluster_id(),
             node: core.raft.node(),

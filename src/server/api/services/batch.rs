@@ -13,6 +13,7 @@ use wharf_machine::{Machine, Reply};
 use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
+use crate::api::request::authorize::Check;
 use crate::api::request::context::Call;
 use crate::api::request::forward::Rpc;
 use crate::api::{Core, convert, unary_service};
@@ -117,10 +118,11 @@ impl Rpc for v1::OpenBatchRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let Self { name, callback, expire_after_idle } = self.clone();
         let mut problems = Problems::default();
-        let callback = [convert::template(callback, At::In("callback"), LABELS, "unique_key", &mut problems)];
+        let mut callback = [convert::template(callback, At::In("callback"), LABELS, "unique_key", &mut problems)];
         let idle_ms =
             expire_after_idle.map_or(DEFAULT_IDLE_MS, |idle| problems.lifetime_ms(At::Top, "expire_after_idle", &idle));
         problems.check()?;
+        Check { core, call }.stamp(&mut callback);
         core.check_templates(&callback, &[], |_| "callback.payload".to_owned()).await?;
         let name = if name.is_empty() { convert::mint_id(&core.env) } else { name };
         let open = Open { callback: callback.into_iter().next(), idle_ms };

@@ -1,8 +1,9 @@
 //! One module for each gRPC service.
 
+pub mod access;
 pub mod alert;
 pub mod attribute;
-mod auth;
+pub mod auth;
 pub mod backup;
 mod batch;
 pub mod cluster;
@@ -11,6 +12,7 @@ pub mod health;
 pub mod inspect;
 pub mod package;
 pub mod queue;
+pub mod quota;
 mod resource;
 pub mod route;
 pub mod schedule;

@@ -6,6 +6,7 @@ use wharf_machine::Machine;
 
 use crate::api::Core;
 use crate::api::errors::Refusal;
+use crate::api::request::authorize::manages;
 use crate::api::request::context::Call;
 use crate::api::request::paging::TextPage;
 
@@ -24,6 +25,11 @@ pub trait Resource: Sized {
     /// The name on which a caller needs the permission `read`.
     fn scope(&self) -> &str {
         self.name()
+    }
+
+    /// The queue that it sends to, whose manager can list it too.
+    fn destination(&self) -> &str {
+        ""
     }
 
     /// What the stored names start with. Names in the default namespace are stored without it.
@@ -53,7 +59,9 @@ pub async fn list<R: Resource>(
     let prefix = R::stored_prefix(prefix);
     let look = |machine: &Machine| {
         let list = |after: Option<&str>, count| R::list(machine, prefix, after, count);
-        page.fill(list, R::name, |view| call.grant().allows(Action::Read, view.scope()))
+        page.fill(list, R::name, |view| {
+            call.grant().allows(Action::Read, view.scope()) || manages(call.grant(), view.destination())
+        })
     };
     let (mut views, revision) = core.read(stale_ok, call, look).await?;
     let next_page_token = page.cut(&mut views, R::name, R::size_bytes);

@@ -106,6 +106,10 @@ impl Resource for Arc<ScheduleView> {
         &self.stored.name
     }
 
+    fn destination(&self) -> &str {
+        self.queue()
+    }
+
     fn size_bytes(&self) -> usize {
         self.stored.encoded_len() + self.last_id.len() + 256
     }

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use wharf_base::types::mutant::{self, Mutant};
 use wharf_base::types::{NodeId, limits};
-use wharf_machine::access::Access;
+use wharf_machine::access::{Access, PrivateQueues};
 use wharf_machine::command::{Batch, Command, Op};
 use wharf_machine::{Applied, AttributeChange, Broken, Effect, Machine, Meta, Publication};
 
@@ -51,6 +51,7 @@ pub struct State {
     pub routes: AtomicUsize,
     pub creates_queues: AtomicBool,
     pub access: watch::Sender<Arc<Access>>,
+    pub private_queues: watch::Sender<Arc<PrivateQueues>>,
     /// The state's machine version, for the proposer.
     pub version: Arc<AtomicU32>,
     /// How many changes of packages the last batch made.
@@ -97,6 +98,7 @@ impl State {
             routes: AtomicUsize::new(0),
             creates_queues: AtomicBool::new(false),
             access: watch::Sender::default(),
+            private_queues: watch::Sender::default(),
             version: Arc::default(),
             last_changes: AtomicUsize::new(0),
             applied: Notify::new(),
@@ -155,6 +157,9 @@ impl State {
         self.version.store(machine.version(), Ordering::Relaxed);
         self.routes.store(machine.route_count(), Ordering::Relaxed);
         self.creates_queues.store(machine.creates_queues(), Ordering::Relaxed);
+        if !Arc::ptr_eq(&self.private_queues.borrow(), machine.private_queues()) {
+            self.private_queues.send_replace(machine.private_queues().clone());
+        }
         if !Arc::ptr_eq(&self.access.borrow(), machine.access()) {
             self.access.send_replace(machine.access().clone());
         }

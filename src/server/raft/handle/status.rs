@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use wharf_base::types::{NodeId, limits};
 
-use super::{Handle, MemberStatus, Status};
+use super::{Freshness, Handle, MemberStatus, Status};
 use crate::raft::membership::rules::Seen;
 use crate::raft::transport::peers::PeerView;
 use crate::raft::types::TypeConfig;
@@ -18,6 +18,14 @@ impl Handle {
             (Some(_), _) if self.inner.peers.health().stalled_ms < limits::DISK_STALL_MS => None,
             (None, None) => Some(self.waiting().unwrap_or_else(|| "no leader is known".to_owned())),
             _ => self.inner.reconfig.catch_up.check().map(str::to_owned),
+        }
+    }
+
+    pub(crate) fn freshness(&self) -> Freshness {
+        match self.inner.reconfig.catch_up.freshness() {
+            // It is joining, and its log does not reach its own addition.
+            Freshness::Unknown if self.inner.peers.member(self.node()).is_none() => Freshness::Behind,
+            freshness => freshness,
         }
     }
 

@@ -30,6 +30,20 @@ pub struct CatchUp {
     peers: Arc<Peers>,
     standing: watch::Receiver<Standing>,
     commits: Mutex<Commits>,
+    /// When a leader's commit index was last known, and whether this node had applied it.
+    last_contact: Mutex<Option<(Instant, bool)>>,
+}
+
+/// What a node knows about the age of its state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    /// It lacks at most the last two seconds.
+    Current,
+    Behind,
+    /// It was current when it lost the leader, this long ago.
+    CutOff(Duration),
+    /// It has not heard from a leader since it started.
+    Unknown,
 }
 
 /// The commit indexes that were announced within the window, oldest first.
@@ -65,12 +79,41 @@ impl Commits {
 impl CatchUp {
     pub fn new(raft: Raft, peers: Arc<Peers>, standing: watch::Receiver<Standing>, tuning: &Tuning) -> Self {
         let window = WINDOW.max(Duration::from_millis(4 * tuning.heartbeat_ms));
-        Self { raft, peers, standing, commits: Mutex::new(Commits { window, ..Commits::default() }) }
+        Self {
+            raft,
+            peers,
+            standing,
+            last_contact: Mutex::default(),
+            commits: Mutex::new(Commits { window, ..Commits::default() }),
+        }
     }
 
     /// The leader of this term has announced its commit index.
     pub fn observe(&self, term: u64, committed: pb::LogId) {
         self.commits.lock().observe(term, committed, Instant::now());
+    }
+
+    pub fn freshness(&self) -> Freshness {
+        let applied = self.raft.data_metrics().borrow_watched().last_applied.map(|id| id.index);
+        let (now, leads) = (Instant::now(), self.standing.borrow().leading.is_some());
+        let goal = self.commits.lock().goal(now);
+        let mut last = self.last_contact.lock();
+        let has_contact = leads || goal.is_some();
+        if has_contact {
+            // The last announcement of a leader that dies can be for entries that have not arrived.
+            let was_current = last.is_some_and(|(at, is_current)| is_current && now - at < WINDOW);
+            if leads || applied >= goal {
+                *last = Some((now, true));
+            } else if !was_current {
+                *last = Some((now, false));
+            }
+        }
+        match *last {
+            Some((at, true)) if has_contact && at == now => Freshness::Current,
+            Some((at, true)) => Freshness::CutOff(now - at),
+            Some((_, false)) => Freshness::Behind,
+            None => Freshness::Unknown,
+        }
     }
 
     /// Returns why this node is not caught up, and updates what it reports to its peers.
@@ -84,6 +127,7 @@ impl CatchUp {
         if let Some((term, committed)) = leading.zip(committed) {
             self.observe(term, convert::log_id_to_proto(&committed));
         }
+        self.freshness();
         let flushed = self.raft.watch_log_progress().get().and_then(|point| point.last_log_id);
         let (health, goal) = (self.peers.health(), self.commits.lock().goal(Instant::now()));
         let problem = match goal {

@@ -35,7 +35,7 @@ unary_service! {
 
 impl Rpc for v1::GetStatusRequest {
     fn place(&self) -> Place {
-        Place::Anybody
+        Place::Node
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -160,7 +160,7 @@ impl Rpc for v1::TransferLeadershipRequest {
 
 impl Rpc for v1::TakeSnapshotRequest {
     fn place(&self) -> Place {
-        Place::Anybody
+        Place::Node
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {

@@ -42,7 +42,7 @@ unary_service! {
 
 impl Rpc for v1::ListNodesRequest {
     fn place(&self) -> Place {
-        Place::Anybody
+        Place::Node
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {

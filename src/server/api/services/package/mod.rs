@@ -125,7 +125,7 @@ impl PackageService for Api {
     }
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        self.told_here(request, watch::serve)
+        self.stream_here(request, watch::serve).await
     }
 }
 
@@ -176,6 +176,7 @@ impl Api {
             match wait(waiter, call.waits_until()).await {
                 Ok(()) => {
                     if let Some(end) = self.end_here(name, id, since) {
+                        self.core.auth.recheck(call.grant()).map_err(Refusal::from)?;
                         return Ok(end);
                     }
                 }

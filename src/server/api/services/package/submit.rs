@@ -53,6 +53,7 @@ impl Rpc for v1::SubmitRequest {
             // Nothing can be taken: what is wrong with several at once.
             return Err(core.report_refusal(results.told(), refusal).await);
         }
+        Check { core, call }.stamp(&mut submit.packages);
         let screened = screen(core, &mut submit, &mut results).await;
         let mut results = std::mem::take(results.told());
         if let Err(refusal) = screened {
@@ -291,6 +292,7 @@ async fn admit(core: &Core, call: &Call, request: v1::SubmitStreamRequest) -> (S
     let knows_flow = core.knows_flow(&request.packages, call).await;
     let (mut submit, mut results) =
         prepare_alone(request, &core.env, knows_flow, |package| Check { core, call }.package(package));
+    Check { core, call }.stamp(&mut submit.packages);
     if let Err(refusal) = screen(core, &mut submit, &mut results).await {
         submit.packages.clear();
         refuse_open(results.told(), refusal);

@@ -16,6 +16,7 @@ use super::package::wait;
 use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
+use crate::api::request::audit::{Kind, Object};
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
 use crate::api::request::paging::TextPage;
@@ -71,6 +72,10 @@ impl Core {
 }
 
 impl Rpc for v1::CreateQueueRequest {
+    fn created(response: &Self::Response) -> Option<Object> {
+        Some((Kind::Queue, response.queue.as_ref()?.name.clone()))
+    }
+
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let mut settings = self.settings.clone().unwrap_or_default();

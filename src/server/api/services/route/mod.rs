@@ -7,6 +7,7 @@ use wharf_base::proto::v1;
 use wharf_base::proto::v1::route::Pattern;
 use wharf_base::proto::v1::route_service_server::RouteService;
 use wharf_base::types::limits;
+use wharf_base::types::permission::Action;
 use wharf_machine::command::{CreateRoute, DeleteRoute, Op, Publish, Published, Route};
 use wharf_machine::view::RouteView;
 use wharf_machine::{Machine, Reject, Reply};
@@ -15,6 +16,7 @@ use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::content_hash;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
+use crate::api::request::authorize::{Check, knows};
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
 use crate::api::{Core, convert, unary_service};
@@ -103,6 +105,10 @@ impl Resource for RouteView {
         &self.route.name
     }
 
+    fn destination(&self) -> &str {
+        &self.route.queue
+    }
+
     fn size_bytes(&self) -> usize {
         const BESIDE: usize = 64;
         BESIDE + prost::Message::encoded_len(&self.route)
@@ -127,10 +133,16 @@ impl Rpc for v1::PublishRequest {
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let answer = publish(self, core, call).await;
-        match answer {
-            Err(refusal) if !self.validate_only => Err(core.report_unpublished(refusal).await),
-            answer => answer,
-        }
+        let refusal = match answer {
+            Err(refusal) if !self.validate_only => core.report_unpublished(refusal).await,
+            answer => return answer,
+        };
+        Err(match refusal {
+            Refusal::Reject(Reject::NotPublished { queue, cause }) if !knows(call.grant(), &queue) => {
+                Reject::NotPublished { queue: String::new(), cause }.into()
+            }
+            refusal => refusal,
+        })
     }
 }
 
@@ -158,6 +170,12 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
     // The same under another subject is another.
     package.content_hash = content_hash::under(&request.subject, package.content_hash);
     core.vouch(std::slice::from_mut(&mut package)).await;
+    Check { core, call }.stamp(std::slice::from_mut(&mut package));
+    // Its queues are not known yet.
+    package
+        .authority
+        .iter_mut()
+        .for_each(|authority| authority.no_cancel = !call.grant().permissions().allows_prefix(Action::Manage, ""));
     let id = package.id.clone();
     let mut publish = Publish {
         subject: request.subject.clone(),
@@ -166,6 +184,9 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
         unrouted_ok: request.unrouted_ok,
     };
     let result = |Published { queue, duplicate, holder }| {
+        if !knows(call.grant(), &queue) {
+            return v1::PublishResult { queue: String::new(), id: id.clone(), duplicate };
+        }
         let id = holder.map_or_else(|| id.clone(), |holder| holder.to_string());
         v1::PublishResult { queue, id, duplicate }
     };

@@ -62,6 +62,10 @@ impl Refusals {
                 "DEDUP_BUDGET: the cluster remembers too many ids to add its children",
                 "shorten the queues' `dedup_window`, or raise the cluster's `dedup_budget`",
             ),
+            Refusal::Reject(Reject::QuotaExceeded { .. }) => (
+                "QUOTA_EXCEEDED: its children, reply or checkpoint would go to queues that are far above their quota",
+                "drain or purge those queues, or have the quota raised; see: wharf quota list",
+            ),
             _ => return,
         };
         let mut all = self.0.lock();

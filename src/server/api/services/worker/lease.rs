@@ -83,8 +83,9 @@ fn checked(request: &v1::LeasePackagesRequest) -> Result<(OpenSession, Duration)
         concurrency: 0,
         held: Vec::new(),
         max_silence: None,
+        subscriptions: Vec::new(),
     };
-    let hello = worker::subscription(hello, At::Top, &mut problems);
+    let hello = worker::subscription::checked(hello, At::Top, &mut problems);
     problems.check()?;
     Ok((OpenSession { unary: true, ..hello }, Duration::from_millis(wait)))
 }

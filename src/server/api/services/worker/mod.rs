@@ -12,6 +12,7 @@ mod presence;
 mod reader;
 pub(crate) mod release_delay;
 mod settle;
+mod subscription;
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -34,6 +35,7 @@ use wharf_base::types::limits;
 use wharf_base::types::permission::Action;
 use wharf_machine::command::{Command, Op, OpenSession};
 use wharf_machine::effect::{Delivery, Verdict, VerdictKind};
+use wharf_machine::version::QUEUE_KINDS;
 use wharf_machine::{Outcome, Reject, Reply};
 
 use self::presence::Presence;
@@ -233,6 +235,12 @@ async fn first(inbound: &mut impl Requests, check: Check<'_>) -> Result<(OpenSes
     match request.request {
         Some(Asked::Hello(hello)) => {
             hello.check(check)?;
+            if !hello.subscriptions.is_empty()
+                && !check.core.raft.has_version(QUEUE_KINDS)
+                && !check.core.reaches_version(QUEUE_KINDS, check.call).await
+            {
+                check.core.require_version(QUEUE_KINDS)?;
+            }
             let (max_silence, owner) = (presence::max_silence(&hello), check.call.grant().owner().to_owned());
             Ok((OpenSession { owner, ..open_session(hello, received)? }, max_silence))
         }
@@ -258,52 +266,9 @@ fn open_session(hello: v1::Hello, received_fence: u64) -> Result<OpenSession, Re
     if max_silence_ms > limits::MAX_WORKER_SILENCE_MS {
         problems.bad(at, "max_silence", format_args!("must be at most {} s", limits::MAX_WORKER_SILENCE_MS / 1000));
     }
-    let hello = subscription(hello, at, &mut problems);
+    let hello = subscription::checked(hello, at, &mut problems);
     problems.check()?;
     Ok(OpenSession { received_fence, ..hello })
-}
-
-/// Who the worker is and what it wants, checked.
-pub fn subscription(hello: v1::Hello, at: At, problems: &mut Problems) -> OpenSession {
-    problems.word(at, "worker", &hello.worker);
-    problems.word(at, "session", &hello.session);
-    if hello.session.is_empty() {
-        problems.bad(at, "session", "is required; generate an id, and send the same one to resume the session");
-    }
-    problems.items(&format!("{at}queues"), hello.queues.len(), limits::MAX_LANES_A_CLASS, true);
-    problems.items(&format!("{at}kinds"), hello.kinds.len(), limits::MAX_LANES_A_CLASS, false);
-    problems.labels(at, &hello.labels);
-    let queues = hello.queues.iter().enumerate();
-    let mut queues: Vec<_> =
-        queues.map(|(index, queue)| problems.queue(At::Top, &format!("{at}queues[{index}]"), queue)).collect();
-    // One subscription has one form: workers that want the same share a class.
-    queues.sort_unstable();
-    queues.dedup();
-    for (index, kind) in hello.kinds.iter().enumerate() {
-        problems.word(At::Top, &format!("{at}kinds[{index}]"), kind);
-    }
-    let mut kinds = hello.kinds;
-    kinds.sort_unstable();
-    kinds.dedup();
-    if queues.len() * kinds.len().max(1) > limits::MAX_LANES_A_CLASS {
-        let limit = limits::MAX_LANES_A_CLASS;
-        problems.bad(at, "kinds", format_args!("multiplied by the number of queues must be at most {limit}"));
-    }
-    let held = hello.held.into_iter().enumerate();
-    let held = held.map(|(index, held)| settle::held(held, At::Item("hello.held", index), problems)).collect();
-    OpenSession {
-        owner: String::new(),
-        session: hello.session,
-        worker: hello.worker,
-        queues,
-        kinds,
-        labels: hello.labels,
-        max_in_flight: hello.max_in_flight,
-        max_in_flight_bytes: hello.max_in_flight_bytes,
-        concurrency: hello.concurrency,
-        held,
-        ..OpenSession::default()
-    }
 }
 
 /// Opens the session and reads until the client or the stream ends.

@@ -157,7 +157,7 @@ impl<'a> Reader<'a> {
             let item = settle::completion(item, at, &mut batch.problems, self.core);
             if let Some(item) = batch.add(item)
                 && !item.children.is_empty()
-                && let Some(reject) = settle::refused_child(self.core, item, at).await?
+                && let Some(reject) = settle::refused_child(self.check, item, at).await?
             {
                 batch.refuse_last(reject);
             }

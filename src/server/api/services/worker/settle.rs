@@ -9,6 +9,7 @@ use wharf_machine::{Reject, Reply};
 use super::capacity;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
+use crate::api::request::authorize::Check;
 use crate::api::request::context::Call;
 use crate::api::request::forward::Rpc;
 use crate::api::text::cut;
@@ -49,7 +50,9 @@ pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &
 }
 
 /// Payloads of children must satisfy the schemas of their queues, or the completion is refused as the machine does.
-pub async fn refused_child(core: &Core, item: &mut Completion, at: At) -> Result<Option<Reject>, ProposeError> {
+pub async fn refused_child(check: Check<'_>, item: &mut Completion, at: At) -> Result<Option<Reject>, ProposeError> {
+    let core = check.core;
+    check.stamp(&mut item.children);
     core.vouch(&mut item.children).await;
     let cases = core.cases(&item.children, |index| format!("{}payload", at.child(index)));
     let first = core.judge(cases).await?.into_iter().next();
@@ -100,7 +103,7 @@ macro_rules! settle_by_call {
                 let $item = check(item, At::In(stringify!($field)), &mut problems, core);
                 problems.check()?;
                 $(let mut $item = $item;
-                if let Some(reject) = $judge(core, &mut $item, At::In(stringify!($field))).await? {
+                if let Some(reject) = $judge(Check { core, call }, &mut $item, At::In(stringify!($field))).await? {
                     return Err(reject.into());
                 })?
                 Ok(v1::$response { revision: settled(core, $op, call).await? })

@@ -1,0 +1,162 @@
+//! `wharf queue references` and `wharf token objects`, and the notices about objects that have lost their owner.
+
+use clap::Args;
+use serde::Serialize;
+use wharf_client::{Client, Reference, ReferenceQuery, ReferenceType};
+
+use super::args::{self, Output};
+use super::exit::{Exit, Failure};
+use super::output::{self, Row};
+
+const MAX_NOTICES: usize = 50;
+
+/// List or remove the routes, alerts, schedules, batches and queues that send packages to a queue.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+The queue's manager can do both, whoever owns the object.
+
+Examples:
+  wharf queue references billing/inbox
+  wharf queue references billing/inbox --remove route:shop/invoices")]
+pub struct References {
+    /// The receiving queue.
+    #[arg(value_parser = args::queue)]
+    queue: String,
+    /// Delete this object. For the type `queue`, only clear its dead-letter queue.
+    #[arg(long, value_name = "TYPE:NAME", value_parser = typed_name)]
+    remove: Option<(ReferenceType, String)>,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// List routes, alerts, schedules and dead-letter settings with their owners.
+#[derive(Args, Debug)]
+pub struct Objects {
+    /// Only those of this principal.
+    #[arg(value_parser = args::principal)]
+    owner: Option<String>,
+    /// Only those that are suspended, or whose owner has expired.
+    #[arg(long)]
+    orphaned: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+fn typed_name(text: &str) -> Result<(ReferenceType, String), &'static str> {
+    let parsed = text
+        .split_once(':')
+        .and_then(|(kind, name)| Some((ReferenceType::from_str_name(&kind.to_ascii_uppercase())?, name.to_owned())));
+    parsed.ok_or("expected route:NAME, alert:NAME, schedule:NAME, batch:NAME or queue:NAME")
+}
+
+#[derive(Serialize)]
+struct Shown {
+    r#type: String,
+    name: String,
+    queue: String,
+    owner: String,
+    status: &'static str,
+}
+
+impl From<Reference> for Shown {
+    fn from(found: Reference) -> Self {
+        let status = match (found.suspended, found.owner_expired) {
+            (true, _) => "suspended",
+            (_, true) => "owner expired",
+            _ => "active",
+        };
+        Self {
+            r#type: found.r#type().as_str_name().to_ascii_lowercase(),
+            name: found.name,
+            queue: found.queue,
+            owner: found.owner,
+            status,
+        }
+    }
+}
+
+impl Row for Shown {
+    const HEAD: &'static [&'static str] = &["TYPE", "NAME", "SENDS TO", "OWNER", "STATUS"];
+
+    fn cells(&self) -> Vec<String> {
+        [&*self.r#type, &self.name, &self.queue, &self.owner, self.status].map(str::to_owned).into()
+    }
+}
+
+fn print(output: Output, found: impl IntoIterator<Item = Reference>) -> anyhow::Result<()> {
+    Ok(output::list(output.output, &found.into_iter().map(Shown::from).collect::<Vec<_>>())?)
+}
+
+impl References {
+    pub async fn run(self, client: &Client) -> anyhow::Result<()> {
+        let Self { queue, remove, output } = self;
+        let Some((kind, name)) = remove else {
+            return print(output, client.list_references(&ReferenceQuery { queue, ..Default::default() }).await?);
+        };
+        if !client.remove_reference(&queue, kind, &name).await? {
+            return Err(Failure::new(Exit::NotFound, format!("no such object sends to queue `{queue}`"))
+                .next(format!("wharf queue references {queue}"))
+                .into());
+        }
+        output::note(format_args!("{name} no longer sends to {queue}"));
+        Ok(())
+    }
+}
+
+impl Objects {
+    pub async fn run(self, client: &Client) -> anyhow::Result<()> {
+        let query =
+            ReferenceQuery { owner: self.owner.unwrap_or_default(), orphaned: self.orphaned, ..Default::default() };
+        print(
+            self.output,
+            client.list_references(&query).await?.into_iter().filter(|found| found.r#type() != ReferenceType::Batch),
+        )
+    }
+}
+
+pub fn describe(found: &Reference) -> String {
+    let subject = match found.r#type() {
+        ReferenceType::Queue => "the dead-letter setting of queue".to_owned(),
+        other => other.as_str_name().to_ascii_lowercase(),
+    };
+    let state = match found {
+        Reference { suspended: true, owner, .. } => {
+            format!("is suspended, because its owner {owner} lacks a permission that it needs")
+        }
+        Reference { owner_expired: true, owner, .. } => {
+            format!("keeps running, although its owner {owner} has expired")
+        }
+        Reference { owner, .. } if owner.is_empty() => "has no recorded owner, and keeps running".to_owned(),
+        _ => "keeps running".to_owned(),
+    };
+    format!("{subject} {} {state}", found.name)
+}
+
+fn note_all(found: &[Reference]) {
+    found.iter().take(MAX_NOTICES).for_each(|found| output::note(describe(found)));
+    if found.len() > MAX_NOTICES {
+        output::note(format_args!("and {} more; see `wharf token objects`", found.len() - MAX_NOTICES));
+    }
+}
+
+/// Reports what a change of permissions means for the objects that a principal has, or may have, created.
+pub async fn note_effects(client: &Client, principal: &str) {
+    // Older releases have no owners.
+    let mut found = client.list_references(&ReferenceQuery::default()).await.unwrap_or_default();
+    found.retain(|found| found.r#type() != ReferenceType::Batch && [principal, ""].contains(&&*found.owner));
+    found.sort_by_key(|found| (!found.suspended, found.owner.is_empty()));
+    note_all(&found);
+    if found.iter().any(|found| found.suspended) {
+        output::note(format_args!("to resume what is suspended: wharf token adopt {principal}"));
+    }
+}
+
+/// Reports the orphaned objects among those that a command has shown.
+pub async fn note_orphans(client: &Client, kind: ReferenceType, is_shown: impl Fn(&str) -> bool) {
+    // The command itself reports an unreachable cluster.
+    let client = client.with_timeout(std::time::Duration::from_secs(1));
+    let mut found =
+        client.list_references(&ReferenceQuery { orphaned: true, ..Default::default() }).await.unwrap_or_default();
+    found.retain(|found| found.r#type() == kind && is_shown(&found.name));
+    note_all(&found);
+}

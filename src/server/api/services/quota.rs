@@ -1,0 +1,86 @@
+//! QuotaService.
+
+use wharf_base::proto::v1;
+use wharf_base::proto::v1::quota_service_server::QuotaService;
+use wharf_base::types::permission::{Action, check_pattern};
+use wharf_machine::command::{ChangeQuota, Op, Quota};
+use wharf_machine::view::QuotaView;
+use wharf_machine::{Machine, Reply, version};
+
+use crate::api::admission::validate::{At, Problems};
+use crate::api::errors::Refusal;
+use crate::api::request::context::Call;
+use crate::api::request::forward::{Place, Rpc};
+use crate::api::{Core, unary_service};
+use crate::raft::handle::Lane;
+
+unary_service! {
+    QuotaService {
+        async fn set_quota(SetQuotaRequest) -> SetQuotaResponse;
+        async fn delete_quota(DeleteQuotaRequest) -> DeleteQuotaResponse;
+        async fn list_quotas(ListQuotasRequest) -> ListQuotasResponse;
+    }
+}
+
+fn shown(view: QuotaView) -> v1::Quota {
+    let QuotaView { quota, packages, bytes, queues, finished_bytes, remembered_ids, exhausted, .. } = view;
+    let Quota { pattern, max_packages, max_bytes, max_queues, initial_packages: _, initial_bytes: _ } = quota;
+    let usage = v1::QuotaUsage {
+        packages,
+        bytes,
+        queues,
+        finished_bytes,
+        remembered_ids,
+        exhausted: exhausted.unwrap_or_default().to_owned(),
+    };
+    v1::Quota { pattern, max_packages, max_bytes, max_queues, usage: Some(usage) }
+}
+
+pub fn find(machine: &Machine, pattern: &str) -> Option<v1::Quota> {
+    machine.quotas().find(|view| view.quota.pattern == pattern).map(shown)
+}
+
+/// Returns whether the quota existed, and the revision.
+async fn change(core: &Core, call: &Call, at: At, quota: Quota, delete: bool) -> Result<(bool, u64), Refusal> {
+    let mut problems = Problems::default();
+    check_pattern(&quota.pattern).unwrap_or_else(|problem| problems.bad(at, "pattern", problem));
+    problems.check()?;
+    core.require_version(version::ISOLATION)?;
+    let (reply, revision) =
+        core.propose(Lane::Settle, Op::ChangeQuota(ChangeQuota { quota: Some(quota), delete }), call).await?;
+    Ok((matches!(reply, Reply::Count(1)), revision.0))
+}
+
+impl Rpc for v1::SetQuotaRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let v1::Quota { pattern, max_packages, max_bytes, max_queues, usage: _ } =
+            self.quota.clone().unwrap_or_default();
+        let quota = Quota { pattern: pattern.clone(), max_packages, max_bytes, max_queues, ..Quota::default() };
+        let (_, revision) = change(core, call, At::In("quota"), quota, false).await?;
+        Ok(v1::SetQuotaResponse {
+            quota: core.raft.view(|machine| find(machine, &pattern)).or_else(|| self.quota.clone()),
+            revision,
+        })
+    }
+}
+
+impl Rpc for v1::DeleteQuotaRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let (deleted, revision) =
+            change(core, call, At::Top, Quota { pattern: self.pattern.clone(), ..Quota::default() }, true).await?;
+        Ok(v1::DeleteQuotaResponse { deleted, revision })
+    }
+}
+
+impl Rpc for v1::ListQuotasRequest {
+    fn place(&self) -> Place {
+        Place::of_read(self.stale_ok)
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let is_visible = |view: &QuotaView| call.grant().allows(Action::Read, &view.quota.pattern);
+        let (quotas, revision) =
+            core.read(self.stale_ok, call, |machine| machine.quotas().filter(is_visible).map(shown).collect()).await?;
+        Ok(v1::ListQuotasResponse { quotas, revision: revision.0 })
+    }
+}
