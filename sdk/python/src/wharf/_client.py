@@ -14,6 +14,7 @@ from ._api.feed import Feed
 from ._api.method import describe
 from ._config import ConnectOptions, resolve
 from ._convert import Duration, seconds
+from ._middleware import SubmitMiddleware
 from ._transport.call import Context, R, Repeat, invoke
 from ._transport.nodes import Nodes
 from ._transport.operation import Operation, run
@@ -167,15 +168,21 @@ class Client:
     """
 
     def __init__(
-        self, addr: str | Sequence[str] | None = None, *, timeout: Duration = 30, **options: Unpack[ConnectOptions]
+        self,
+        addr: str | Sequence[str] | None = None,
+        *,
+        timeout: Duration = 30,
+        middleware: Sequence[SubmitMiddleware] = (),
+        **options: Unpack[ConnectOptions],
     ) -> None:
         """
         Args:
             addr: Node addresses, as a list or comma-separated. Default: `WHARF_ADDR`, or else `127.0.0.1:7411`.
             timeout: Time limit of a call, including its retries. It does not apply to waiting for a package or queue.
+            middleware: Wraps each call that submits packages. The first is the outermost.
             options: See `ConnectOptions`.
         """
-        self._context = Context(Nodes(resolve(addr, options)), seconds(timeout))
+        self._context = Context(Nodes(resolve(addr, options)), seconds(timeout), tuple(middleware))
 
     submit = _wrapping(packages.submit, _handle)
     submit_many = _wrapping(bulk.submit_many, _handles)

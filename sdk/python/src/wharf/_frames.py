@@ -14,6 +14,7 @@ CHECKPOINT = 5  # fence; body: the checkpoint
 ALIVE = 6  # count: 1 if every slot is occupied by a handler that ignores its cancellation
 DRAIN = 7
 ABORT = 8
+GROUP = 16  # value: the process group of a pool child; count: 1 when it starts, 0 when it has ended
 
 # From the connection process.
 DELIVER = 9  # fence: session index; body: a WorkResponse

@@ -1485,7 +1485,13 @@ class Hello(_Message):
     concurrency: _b.int
     held: _c.RepeatedCompositeFieldContainer[Held]
     max_silence: _t.Any
-    def __init__(self, *, worker: _t.Any = ..., session: _t.Any = ..., queues: _t.Any = ..., kinds: _t.Any = ..., labels: _t.Any = ..., max_in_flight: _t.Any = ..., max_in_flight_bytes: _t.Any = ..., concurrency: _t.Any = ..., held: _t.Any = ..., max_silence: _t.Any = ...) -> None: ...
+    subscriptions: _c.RepeatedCompositeFieldContainer[QueueKinds]
+    def __init__(self, *, worker: _t.Any = ..., session: _t.Any = ..., queues: _t.Any = ..., kinds: _t.Any = ..., labels: _t.Any = ..., max_in_flight: _t.Any = ..., max_in_flight_bytes: _t.Any = ..., concurrency: _t.Any = ..., held: _t.Any = ..., max_silence: _t.Any = ..., subscriptions: _t.Any = ...) -> None: ...
+
+class QueueKinds(_Message):
+    queue: _b.str
+    kinds: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, queue: _t.Any = ..., kinds: _t.Any = ...) -> None: ...
 
 class Held(_Message):
     queue: _b.str

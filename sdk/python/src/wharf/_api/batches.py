@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from .. import _tracing, proto
 from .._convert import Duration, to_dict
+from .._middleware import submitting
 from .._transport.call import Context, Repeat, invoke
 from .._transport.operation import Operation
 from ..errors import Error, UsageError
@@ -34,13 +35,15 @@ def open_batch(
     package has joined it for `expire_after_idle` (default 24 hours).
     """
     request = build(proto.OpenBatchRequest, name=name or new_id(), expire_after_idle=expire_after_idle)
-    # A named batch must have the same definition when it is opened again, possibly in another trace.
-    fill_package(request.callback, queue, payload, options, {} if name else _tracing.current_labels())
-    try:
-        return _to_batch((yield from invoke(context, request, proto.OpenBatchResponse, Repeat.IDEMPOTENT)).batch)
-    except Error as error:
-        error.metadata.setdefault("name", request.name)
-        raise
+    with submitting(context.middleware, [NewPackage(queue, payload, **options)]) as (callback,):
+        # A named batch must have the same definition when it is opened again, possibly in another trace.
+        trace = {} if name else _tracing.current_labels()
+        fill_package(request.callback, callback.queue, callback.payload, callback.options, trace)
+        try:
+            return _to_batch((yield from invoke(context, request, proto.OpenBatchResponse, Repeat.IDEMPOTENT)).batch)
+        except Error as error:
+            error.metadata.setdefault("name", request.name)
+            raise
 
 
 def seal_batch(context: Context, name: str) -> Operation[Batch]:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import cast
 
 from .. import _tracing, proto
+from .._clock import monotonic
 from .._convert import Duration, seconds
+from .._middleware import submitting
 from .._transport import status
 from .._transport.call import POLL_SECONDS, Context, Repeat, Retries, invoke, serialize
 from .._transport.node import BATCH_BYTES, Lane
@@ -38,6 +39,13 @@ def submit_many(
 
     With `atomic`, up to 1,000 packages are either all accepted or all rejected, and the rejection itself is raised.
     """
+    with submitting(context.middleware, packages) as prepared:
+        return (yield from _submit(context, prepared, atomic, timeout))
+
+
+def _submit(
+    context: Context, packages: Iterable[NewPackage], atomic: bool, timeout: Duration | None
+) -> Operation[list[Receipt]]:
     trace = _tracing.current_labels()
     if atomic:
         request = proto.SubmitRequest(atomic=True)
@@ -145,7 +153,7 @@ class _Pipeline:
     def _attempt(self) -> Operation[Error | None]:
         """Uses one stream until the input ends or the stream fails."""
         stream = Stream(self._nodes, self._nodes.pick(Lane.UPLOADS), _METHOD, Signal())
-        started = time.monotonic()
+        started = monotonic()
         # After this error, the other responses are awaited, because closing the stream would leave them unknown.
         overloaded = None
         try:
@@ -154,7 +162,7 @@ class _Pipeline:
                     if (response := stream.receive()) is not None:
                         transient = self._record(proto.SubmitStreamResponse.FromString(response))
                         if transient is None:
-                            started = time.monotonic()
+                            started = monotonic()
                         elif transient.reason == "OVERLOADED":
                             overloaded = transient
                         else:
@@ -174,7 +182,7 @@ class _Pipeline:
                     error.outcome_unknown |= error.code == "UNAVAILABLE" and error.reason not in status.NEVER_SENT
                     error.outcome_unknown |= error.code == "UNAUTHENTICATED" and bool(self._results)
                     return error
-            if overloaded and self._retries.left() < min(2 * (time.monotonic() - started), self._timeout / 2):
+            if overloaded and self._retries.left() < min(2 * (monotonic() - started), self._timeout / 2):
                 raise overloaded  # The response to another attempt might come too late.
             return overloaded
         finally:
@@ -187,13 +195,13 @@ class _Pipeline:
         """Fills the window, and returns whether any batch is unanswered."""
         self._send_ready(stream)
         while len(self._pending) < BATCHES_IN_FLIGHT:
-            started = time.monotonic()
+            started = monotonic()
             if (batch := next(self._batches, None)) is not None:
                 batch.request.seq, self._count = self._count, self._count + len(batch.request.packages)
                 batch.positions = list(range(batch.request.seq, self._count))
                 self._pending[batch.request.seq] = batch
                 self._send_ready(stream)
-            self._retries.deadline += time.monotonic() - started  # A slow input is not the cluster's fault.
+            self._retries.deadline += monotonic() - started  # A slow input is not the cluster's fault.
             if batch is None:
                 break
         return bool(self._pending)

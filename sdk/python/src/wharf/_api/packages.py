@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from .. import _tracing, proto
+from .._clock import monotonic
 from .._convert import Duration, seconds, to_dict
+from .._middleware import submitting
 from .._transport import status
 from .._transport.call import Context, Repeat, invoke, invoke_waiting
 from .._transport.nodes import method_of
 from .._transport.operation import Operation
 from ..errors import Error
-from ..types import Event, Package, PackageOptions, Receipt, State
+from ..types import Event, NewPackage, Package, PackageOptions, Receipt, State
 from .feed import Feed
 from .messages import build, fill_package, list_all, new_id, to_package
 
@@ -40,15 +41,17 @@ def submit(
 
     If an unfinished package holds the `unique_key`, the handle is that package's, and its `duplicate` is true.
     """
-    id = options.pop("id", None) or new_id()
-    with _tracing.producing(queue, id) as trace:
-        request = proto.SubmitRequest()
-        fill_package(request.packages.add(id=id), queue, payload, options, trace)
-        try:
-            return (yield from _submit_one(context, request, timeout))
-        except Error as error:
-            error.metadata.setdefault("id", id)
-            raise
+    with submitting(context.middleware, [NewPackage(queue, payload, **options)]) as (package,):
+        id = package.options.get("id") or new_id()
+        with _tracing.producing(package.queue, id) as trace:
+            request = proto.SubmitRequest()
+            fill_package(request.packages.add(), package.queue, package.payload, package.options, trace)
+            request.packages[0].id = id
+            try:
+                return (yield from _submit_one(context, request, timeout))
+            except Error as error:
+                error.metadata.setdefault("id", id)
+                raise
 
 
 def _submit_one(context: Context, request: proto.SubmitRequest, timeout: Duration | None) -> Operation[Receipt]:
@@ -76,13 +79,18 @@ def call(
     package, and never cancels it.
     """
     limit = context.timeout if timeout is None else seconds(timeout)
+    with submitting(context.middleware, [NewPackage(queue, payload, **options)]) as (package,):
+        return (yield from _call(context, package.queue, package.payload, package.options.copy(), limit))
+
+
+def _call(context: Context, queue: str, payload: object, options: PackageOptions, limit: float) -> Operation[Any]:
     id = options.pop("id", None)
     if not id and options.get("ttl") is None and options.get("expire_time") is None and limit < 365 * 86400:
         # If this process dies, nothing cancels the package. A caller's own id must keep the same content.
         options["ttl"] = limit + CANCEL_SECONDS
     id = id or new_id()
     cancel = proto.CancelPackageRequest(queue=queue, id=id, reason="the caller stopped waiting")
-    deadline, awaited, accepted = time.monotonic() + limit, id, False
+    deadline, awaited, accepted = monotonic() + limit, id, False
     with _tracing.producing(queue, id) as trace:
         # With `goes_on`, the package survives an attempt that is abandoned for another node.
         request = proto.CallPackageRequest(package={"id": id}, goes_on=True)
@@ -93,7 +101,7 @@ def call(
                 submission = proto.SubmitRequest(packages=[request.package])
                 awaited = (yield from _submit_one(context, submission, limit)).id
                 accepted = True
-                return (yield from wait(context, queue, awaited, timeout=max(deadline - time.monotonic(), 0))).result()
+                return (yield from wait(context, queue, awaited, timeout=max(deadline - monotonic(), 0))).result()
             response = yield from invoke_waiting(
                 context, request, proto.CallPackageResponse, Repeat.IDEMPOTENT, limit, f"package {queue}/{id}"
             )

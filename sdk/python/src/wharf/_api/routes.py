@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING
 
 from .. import _tracing, proto
 from .._convert import Duration, to_dict
+from .._middleware import submitting
 from .._transport.call import Context, Repeat, invoke
 from .._transport.operation import Operation
-from ..errors import UsageError
-from ..types import Message, PackageOptions, Receipt, Route, _build
+from ..errors import Error, UsageError
+from ..types import Message, NewPackage, PackageOptions, Receipt, Route, _build
 from .feed import Feed
 from .messages import build, delete, fill_package, list_all, new_id
 
@@ -32,13 +33,18 @@ def publish(
 
     Returns a handle for each copy. Raises `Unroutable` if nothing matches, unless `unrouted_ok` is set.
     """
-    id = options.pop("id", None) or new_id()
-    with _tracing.producing(subject, id) as trace:
-        request = build(proto.PublishRequest, subject=subject, queues=queues, unrouted_ok=unrouted_ok)
-        request.package.id = id
-        fill_package(request.package, "", payload, options, trace)
-        response = yield from invoke(context, request, proto.PublishResponse, Repeat.IDEMPOTENT, timeout)
-        return [Receipt(result.queue, result.id, result.duplicate) for result in response.results]
+    with submitting(context.middleware, [NewPackage(subject, payload, **options)]) as (package,):
+        id = package.options.get("id") or new_id()
+        with _tracing.producing(package.queue, id) as trace:
+            request = build(proto.PublishRequest, subject=package.queue, queues=queues, unrouted_ok=unrouted_ok)
+            fill_package(request.package, "", package.payload, package.options, trace)
+            request.package.id = id
+            try:
+                response = yield from invoke(context, request, proto.PublishResponse, Repeat.IDEMPOTENT, timeout)
+            except Error as error:
+                error.metadata.setdefault("id", id)
+                raise
+            return [Receipt(result.queue, result.id, result.duplicate) for result in response.results]
 
 
 def subscribe(

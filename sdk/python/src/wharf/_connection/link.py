@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from .. import _frames
+from .._clock import monotonic
 from .._transport.operation import Signal
 
 BATCH_SECONDS = 0.002
@@ -27,7 +28,7 @@ class Link:
 
     def __init__(self, channel: socket.socket, signal: Signal) -> None:
         self.inbox: deque[_frames.Frame] = deque()
-        self.last_heard = time.monotonic()
+        self.last_heard = monotonic()
         self._ended = False
         self._channel = channel
         self._signal = signal
@@ -67,7 +68,7 @@ class Link:
     def _read(self) -> None:
         reader = _frames.Reader(self._channel)
         while frames := reader.read():
-            self.last_heard = time.monotonic()
+            self.last_heard = monotonic()
             self.inbox.extend(frames)
             self._signal.set()
             if len(frames) > 2:

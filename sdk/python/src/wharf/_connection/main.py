@@ -11,6 +11,7 @@ import time
 from contextlib import suppress
 
 from .. import _frames, proto
+from .._clock import monotonic
 from .._config import Config
 from .._transport import status
 from .._transport.call import Context, Repeat, invoke
@@ -60,17 +61,21 @@ class Connection:
             Session(index, queues, kinds, self._settings, self._nodes, link, wake)
             for index, (queues, kinds) in enumerate(values["subscriptions"])
         ]
+        self._groups: set[int] = set()
         self._suspended = self._draining = False
-        self._ticked_at = self._checked_at = time.monotonic()
+        self._ticked_at = self._checked_at = monotonic()
         self._exit_at: float | None = None
 
     def run(self) -> None:
         self._discover_leader()
         while not all(session.finished for session in self._sessions):
-            now = time.monotonic()
+            now = monotonic()
             dead = self._link.worker_is_dead()
             self._read_frames(now)
             if dead:
+                while self._groups:
+                    with suppress(OSError):
+                        os.killpg(self._groups.pop(), signal.SIGKILL)
                 self._exit_at = self._exit_at or now + GOODBYE_SECONDS
                 # Deliver the finished work, but release nothing: the cluster must see that the worker was lost.
                 if not any(self._has_settlements(session) for session in self._sessions):
@@ -85,15 +90,15 @@ class Connection:
                     session.step(now)
                     wake_at = min(wake_at, session.wake_at)
                 self._check_end()
-            self._wake.wait(max(0, wake_at - time.monotonic()))
+            self._wake.wait(max(0, wake_at - monotonic()))
 
     def _discover_leader(self) -> None:
         """A follower would proxy the stream for its whole life, so it is worth one call to start at the leader."""
         with suppress(Error):
             context = Context(self._nodes, DISCOVERY_SECONDS)
             run(invoke(context, proto.GetStatusRequest(), proto.GetStatusResponse, Repeat.READ))
-            deadline = time.monotonic() + DISCOVERY_SECONDS
-            while self._nodes.verifying and time.monotonic() < deadline:
+            deadline = monotonic() + DISCOVERY_SECONDS
+            while self._nodes.verifying and monotonic() < deadline:
                 time.sleep(0.005)
 
     @staticmethod
@@ -112,6 +117,8 @@ class Connection:
                         session.leases.checkpoint(lease, body)
                     else:
                         session.settle(lease, kind, count, value, body, now)
+            elif kind == _frames.GROUP:
+                (self._groups.add if count else self._groups.discard)(int(value))
             elif kind == _frames.ALIVE:
                 for session in self._sessions:
                     session.pause(bool(count))

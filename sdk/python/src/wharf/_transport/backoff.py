@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import random
-import time
+
+from .._clock import monotonic
 
 FIRST = 0.005
 MAX = 1.0
@@ -24,7 +25,7 @@ class Backoff:
 
     def pause(self, requested: float | None = None) -> float:
         """Returns the next pause, with jitter. It is never shorter than what the server requested."""
-        now = time.monotonic()
+        now = monotonic()
         self._first_failure = self._first_failure or now
         step = min(self._step, MAX_DURING_FAILOVER if now - self._first_failure < FAILOVER_SECONDS else MAX)
         self._step = step * 2

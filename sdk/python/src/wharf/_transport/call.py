@@ -5,7 +5,6 @@ from __future__ import annotations
 import enum
 import logging
 import math
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeVar
@@ -14,7 +13,9 @@ import grpc
 from google.protobuf.message import Message
 
 from .. import proto
+from .._clock import monotonic
 from .._convert import Duration, seconds
+from .._middleware import SubmitMiddleware
 from ..errors import DeadlineExceeded, Error, TlsError, UsageError
 from . import status
 from .backoff import Backoff
@@ -42,6 +43,7 @@ class Context:
 
     nodes: Nodes
     timeout: float
+    middleware: tuple[SubmitMiddleware, ...] = ()
 
 
 class Repeat(enum.Enum):
@@ -62,7 +64,7 @@ class Retries:
     """Decides whether and when to try again, until a deadline."""
 
     def __init__(self, nodes: Nodes, timeout: float, repeat: Repeat) -> None:
-        self.deadline = time.monotonic() + timeout
+        self.deadline = monotonic() + timeout
         self._margin = min(MIN_RETRY_SECONDS, timeout / 4)
         self._repeat = repeat
         self._backoff = Backoff()
@@ -84,7 +86,7 @@ class Retries:
         raise error
 
     def left(self) -> float:
-        return self.deadline - time.monotonic()
+        return self.deadline - monotonic()
 
 
 def serialize(request: Message) -> bytes:
@@ -139,7 +141,7 @@ def _retry(
     per_attempt += len(data) / SLOW_LINK_BYTES_PER_SECOND
     retries = Retries(nodes, timeout, repeat)
     while True:
-        node, started, signal = nodes.pick(lane), time.monotonic(), Signal()
+        node, started, signal = nodes.pick(lane), monotonic(), Signal()
         allowed = max(min(per_attempt, retries.left()), 0.001)
         call = nodes.start(node, method, data, None if allowed == math.inf else allowed)
         error = None
@@ -161,7 +163,7 @@ def _retry(
                 return result
             error = status.from_status(rejection(result))
             nodes.report(node, error)
-        elif call.code() is grpc.StatusCode.DEADLINE_EXCEEDED or time.monotonic() - started >= allowed:
+        elif call.code() is grpc.StatusCode.DEADLINE_EXCEEDED or monotonic() - started >= allowed:
             error = DeadlineExceeded(f"{node.address} did not respond within {allowed:.3g}s", outcome_unknown=True)
             # A wait that times out, or a caller in a hurry, says nothing about the node.
             if not waits and allowed >= ATTEMPT_SECONDS:
@@ -170,6 +172,6 @@ def _retry(
             error.reason = "DEADLINE"
         else:
             error = nodes.failed(node, call)
-        if error.reason == "OUTCOME_UNKNOWN" and time.monotonic() - started >= SLOW_COMMIT_SHARE * allowed:
+        if error.reason == "OUTCOME_UNKNOWN" and monotonic() - started >= SLOW_COMMIT_SHARE * allowed:
             per_attempt *= SLOW_COMMIT_FACTOR
         yield from retries.pause(error)

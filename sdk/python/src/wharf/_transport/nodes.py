@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 import weakref
 from typing import Any
 
@@ -19,6 +18,7 @@ import grpc
 from google.protobuf.message import Message
 
 from .. import proto
+from .._clock import monotonic
 from .._config import Config
 from ..errors import Error, UsageError
 from . import status
@@ -171,7 +171,7 @@ class Nodes:
         Silence alone proves nothing: the response may be large and the link slow, or the call may be a long wait.
         With `response_due`, even the only node is probed, so that `timed_out` knows whether its connection works.
         """
-        now = time.monotonic()
+        now = monotonic()
         others = [address for address in self.config.addresses if address != node.address]
         if now - silent_since < PROBE_AFTER or not (others or response_due):
             return False
@@ -228,14 +228,14 @@ class Nodes:
             self._cursor = next((turn for turn in turns if not self._is_avoided(seeds[turn])), turns[0])
 
     def _is_avoided(self, address: str) -> bool:
-        return time.monotonic() < self._avoided_until.get(address, 0)
+        return monotonic() < self._avoided_until.get(address, 0)
 
     def _is_connecting(self, address: str) -> bool:
         nodes = (self._open.get((address, lane)) for lane in (Lane.CALLS, Lane.UPLOADS))
         return any(node and node.is_connecting() for node in nodes)
 
     def _avoid(self, address: str, briefly: bool) -> None:
-        now = time.monotonic()
+        now = monotonic()
         self._avoided_until = {other: until for other, until in self._avoided_until.items() if until > now}
         self._avoided_until[address] = now + (AVOID_SEED if briefly else AVOID_HINT)
 
@@ -248,7 +248,7 @@ class _Probe:
     """Asks a silent node for its status on the silent connection itself, which usually settles the question."""
 
     def __init__(self, nodes: Nodes, node: Node, timeout: float, was_usable: bool) -> None:
-        self.started = time.monotonic()
+        self.started = monotonic()
         self._was_usable = was_usable
         self._connecting = node.is_connecting()
         # Leaving a node during the handshake wastes nothing, so that timeout does not grow.
@@ -261,7 +261,7 @@ class _Probe:
         if self._others or _answered(self._calls[0]):
             return
         if not self._connecting:
-            left = max(self.started + self._timeout - time.monotonic(), PROBE_TIMEOUT / 2)
+            left = max(self.started + self._timeout - monotonic(), PROBE_TIMEOUT / 2)
             self._calls.append(nodes.start(nodes.node(address, Lane.PROBES), _GET_STATUS, b"", left))
         # The others get less time, so that a congested link cannot pass for a dead node.
         self._others = [nodes.start(nodes.node(other), _GET_STATUS, b"", PROBE_TIMEOUT / 3) for other in others]

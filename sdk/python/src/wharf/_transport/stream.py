@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import queue
 import threading
-import time
 from collections import deque
 from typing import Any
 
 import grpc
 
+from .._clock import monotonic
 from ..errors import Error
 from . import status
 from .node import Node
@@ -44,7 +44,7 @@ class Stream:
     def __init__(self, nodes: Nodes, node: Node, method: str, signal: Signal) -> None:
         self.node = node
         self.signal = signal
-        self.last_heard = time.monotonic()
+        self.last_heard = monotonic()
         self._nodes = nodes
         self._requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._responses: deque[bytes | Error] = deque()
@@ -89,7 +89,7 @@ class Stream:
             for number, response in enumerate(self._call):
                 if number == 0:
                     self._nodes.succeeded(self.node, self._call)
-                self.last_heard = time.monotonic()
+                self.last_heard = monotonic()
                 self._responses.append(response)
                 self.signal.set()
                 self._space.acquire()

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import inspect
 import logging
+import os
+import sys
 import traceback
+from contextvars import copy_context
 from datetime import timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 from .. import _encoding, _tracing, proto
 from .._frames import DONE, FAIL
@@ -40,25 +43,32 @@ class _BadResult(Exception):
 
 
 def run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Settlement:
+    """Runs a blocking handler in a copy of the thread's context, so that its context variables end with it."""
+    return copy_context().run(_run, handler, delivery, tracer)
+
+
+def _run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Settlement:
     _tracing.current_package.set(delivery._package)
+    pid = os.getpid()
     try:
         if tracer is None:
-            return _completed(delivery, handler.function(delivery))
+            return _completed(delivery, handler.function(delivery), pid)
         with _tracing.consuming(tracer, delivery._message):
-            return _completed(delivery, handler.function(delivery))
+            return _completed(delivery, handler.function(delivery), pid)
     except BaseException as error:
-        return _raised(delivery, error)
+        return _raised(delivery, error, pid)
 
 
 async def run_async(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Settlement:
     _tracing.current_package.set(delivery._package)
+    pid = os.getpid()
     try:
         if tracer is None:
-            return _completed(delivery, await handler.function(delivery))
+            return _completed(delivery, await handler.function(delivery), pid)
         with _tracing.consuming(tracer, delivery._message):
-            return _completed(delivery, await handler.function(delivery))
+            return _completed(delivery, await handler.function(delivery), pid)
     except BaseException as error:
-        return _raised(delivery, error)
+        return _raised(delivery, error, pid)
 
 
 def failure(delivery: BaseDelivery, code: str, message: str) -> Settlement:
@@ -67,7 +77,23 @@ def failure(delivery: BaseDelivery, code: str, message: str) -> Settlement:
     return FAIL, 0, proto.Failed(code=code, message=_shorten(message, MAX_FAILURE_BYTES)).SerializeToString()
 
 
-def _completed(delivery: BaseDelivery, value: object) -> Settlement:
+def _exit_fork(error: BaseException) -> NoReturn:
+    """Ends a process that the handler has forked. It would otherwise settle the package and start the next one."""
+    status = 1
+    try:
+        if isinstance(error, SystemExit) and isinstance(error.code, int | None):
+            status = error.code or 0
+        else:
+            traceback.print_exception(error)
+        sys.stdout.flush()
+        sys.stderr.flush()
+    finally:
+        os._exit(status)
+
+
+def _completed(delivery: BaseDelivery, value: object, pid: int) -> Settlement:
+    if os.getpid() != pid:
+        _exit_fork(SystemExit())
     if value is None and delivery._children is None:
         return _NO_RESULT
     try:
@@ -90,7 +116,9 @@ def _completed(delivery: BaseDelivery, value: object) -> Settlement:
     return DONE, len(children), body
 
 
-def _raised(delivery: BaseDelivery, error: BaseException) -> Settlement:
+def _raised(delivery: BaseDelivery, error: BaseException, pid: int) -> Settlement:
+    if os.getpid() != pid:
+        _exit_fork(error)
     if isinstance(error, _BadResult):
         return failure(delivery, error.code, str(error))
     code, summary, trace = type(error).__name__, type(error).__name__, ""

@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import os
+import pickle
 import queue
 import signal
 import sys
 import threading
-from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from multiprocessing.connection import Connection
+from pathlib import Path
 
 from .. import _tracing, proto
 from . import attempt
@@ -22,21 +24,43 @@ from .handlers import Handlers
 _PR_SET_PDEATHSIG = 1
 
 
-def main(pipe: Connection, handlers: Handlers, initializer: Callable[[], object] | None) -> None:
-    # Ctrl-C and service managers signal the whole group, but the parent decides when a handler stops. Unlike SIG_IGN,
-    # a handler function is not inherited by the programs that a handler starts.
+def main(pipe: Connection, initializer: bytes, handlers: bytes, max_memory: int | None) -> None:
+    """The functions arrive pickled, because importing the handlers' modules may depend on the initializer."""
+    os.setsid()  # The programs that a handler starts join this process group, and are killed with it.
+    os.set_inheritable(pipe.fileno(), False)
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: None)
+        signal.signal(number, partial(_ignore_signal, os.getpid()))
     if sys.platform == "linux":
-        # Reading the pipe also detects the parent's death, but not while a handler holds the GIL.
+        # This also covers the time before the connection process runs, which kills the group if the parent dies.
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL))
-    if initializer is not None:
-        initializer()
-    Child(pipe, handlers).run()
+    if (initialize := pickle.loads(initializer)) is not None:
+        initialize()
+    Child(pipe, pickle.loads(handlers).prepared(), max_memory).run()
+
+
+def _ignore_signal(pid: int, number: int, _frame: object) -> None:
+    """Service managers signal every process, but the parent decides when a handler stops.
+
+    Unlike SIG_IGN, this does not affect the processes that a handler starts or forks.
+    """
+    if os.getpid() != pid:
+        signal.signal(number, signal.SIG_DFL)
+        signal.raise_signal(number)
+
+
+def _resident_bytes() -> int:
+    """The resident set size, or its peak on systems without /proc."""
+    import resource  # Windows lacks it, and can still use the client.
+
+    try:
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
+    except OSError:
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
 class Child:
-    def __init__(self, pipe: Connection, handlers: Handlers) -> None:
+    def __init__(self, pipe: Connection, handlers: Handlers, max_memory: int | None) -> None:
+        self._max_memory = max_memory
         self._pipe = pipe
         self._handlers = handlers
         self._send_lock = threading.Lock()
@@ -54,7 +78,8 @@ class Child:
                 settlement = loop.run_until_complete(self._run_async(delivery))
             else:
                 settlement = attempt.run(handler, delivery, self._tracer)
-            self._send("settle", settlement)
+            too_large = self._max_memory is not None and _resident_bytes() > self._max_memory
+            self._send("settle", (settlement, too_large))
         loop.close()
 
     async def _run_async(self, delivery: BaseDelivery) -> attempt.Settlement:
@@ -96,4 +121,4 @@ class Child:
                     self._checkpoints.get().set_exception(value)
                 elif kind == "exit":
                     self._deliveries.put(None)
-        os._exit(1)
+        os.killpg(os.getpid(), signal.SIGKILL)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
+from .. import _django_db, _middleware
 from ..errors import UsageError
 
 MAX_SUBSCRIPTION = 64
@@ -21,7 +23,8 @@ class Handler:
 
 
 class Handlers:
-    def __init__(self) -> None:
+    def __init__(self, middleware: Sequence[_middleware.HandlerMiddleware] = ()) -> None:
+        self._middleware = tuple(middleware)
         self.by_key: dict[tuple[str, str | None], Handler] = {}
 
     def add(self, queue: str, kind: str | None, function: Callable[[Any], Any], timeout: float | None) -> None:
@@ -29,7 +32,16 @@ class Handlers:
         if key in self.by_key:
             raise UsageError(f"queue {queue} already has a handler" + ("" if kind is None else f" for kind {kind!r}"))
         is_async = inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+        if self._middleware:
+            function = partial(_middleware.handle_async if is_async else _middleware.handle, self._middleware, function)
         self.by_key[key] = Handler(function, is_async, timeout)
+
+    def prepared(self) -> Handlers:
+        """Returns a copy for one run in this process, with the hooks of the frameworks that it has imported."""
+        copy = Handlers()
+        for key, handler in self.by_key.items():
+            copy.by_key[key] = replace(handler, function=_django_db.wrap(handler.function, handler.is_async))
+        return copy
 
     def find(self, queue: str, kind: str) -> Handler:
         return self.by_key.get((queue, kind)) or self.by_key[queue, None]

@@ -2,83 +2,131 @@
 
 from __future__ import annotations
 
+import logging
+import math
 import multiprocessing
+import os
 import pickle
 import signal
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 
+from .._clock import monotonic
 from ..errors import Error, UsageError
 from . import attempt, child
 from .handlers import Handlers
 from .runtime import CANCEL_GRACE_SECONDS, Attempt, Runtime
 
 POLL_SECONDS = 0.05
+FIRST_RESPAWN_PAUSE = 0.25
+MAX_RESPAWN_PAUSE = 30.0
+
+log = logging.getLogger("wharf")
 
 # Forking a process that has threads can deadlock the child.
 _context = multiprocessing.get_context("spawn")
 
 
+@dataclass(frozen=True)
+class Options:
+    initializer: Callable[[], object] | None
+    max_packages_per_child: int | None
+    max_memory_per_child: int | None
+
+
 def check_importable(handlers: Handlers, initializer: Callable[[], object] | None) -> None:
     """Children find the functions by module and name."""
-    for function in (*(handler.function for handler in handlers.by_key.values()), initializer):
-        try:
-            pickle.dumps(function)
-        except (pickle.PicklingError, AttributeError, TypeError) as error:
-            raise UsageError(f'with pool="process", define {function!r} at the top level of a module') from error
+    try:
+        pickle.dumps((handlers, initializer))
+    except (pickle.PicklingError, AttributeError, TypeError) as error:
+        functions = "handlers, middleware and the initializer"
+        raise UsageError(f'with pool="process", define {functions} at the top level of a module: {error}') from error
 
 
 class Slot:
-    def __init__(self, runtime: Runtime, handlers: Handlers, initializer: Callable[[], object] | None) -> None:
+    def __init__(self, runtime: Runtime, handlers: Handlers, options: Options) -> None:
         self.started = threading.Event()
         """Set once the first child is ready or has failed to start."""
-        self._runtime, self._handlers, self._initializer = runtime, handlers, initializer
+        self._runtime, self._options = runtime, options
+        self._arguments = pickle.dumps(options.initializer), pickle.dumps(handlers), options.max_memory_per_child
+        self._packages_left = 0.0
+        self._group: int | None = None
 
     def serve(self) -> None:
         try:
             self._spawn()
         except BaseException as error:
-            self._runtime.fail(error)
+            if not self._runtime.stopping:  # The signal that stops the worker also kills a child that is starting.
+                self._runtime.fail(error)
             return
         finally:
             self.started.set()
         try:
             while (running := self._runtime.take(wait=True)) is not None:
-                if not self._process.is_alive():  # It died while idle, which is not this package's fault.
-                    self._replace()
-                self._runtime.finish(running, self._run(running))
-                if not self._process.is_alive() and not self._runtime.done.is_set():
-                    self._replace()
+                if self._process.is_alive():
+                    self._runtime.finish(running, self._run(running))
+                else:  # It died while idle, which is not this package's fault.
+                    self._runtime.release_unstarted(running)
+                # A cancelled handler may have left programs running.
+                if not self._packages_left or running.delivery.cancelled or not self._process.is_alive():
+                    with self._runtime.slot_unavailable():
+                        self._retire()
+                        self._respawn()
         finally:
-            with suppress(OSError):
-                self._pipe.send(("exit", None))
-            self._reap(CANCEL_GRACE_SECONDS)
+            self._retire()
 
     def _spawn(self) -> None:
         self._pipe, theirs = _context.Pipe()
         with theirs:
-            self._process = _context.Process(target=child.main, args=(theirs, self._handlers, self._initializer))
-            self._process.start()
-        try:
-            while not self._pipe.poll(POLL_SECONDS):
+            process = _context.Process(target=child.main, args=(theirs, *self._arguments))
+            process.start()
+        assert process.pid is not None
+        self._process, self._group = process, process.pid
+        self._runtime.track_group(process.pid, True)
+        self._packages_left = self._options.max_packages_per_child or math.inf
+        with suppress(EOFError, OSError):
+            while process.is_alive():
+                if self._pipe.poll(POLL_SECONDS):
+                    self._pipe.recv()
+                    return
                 if self._runtime.done.is_set():
                     self._reap(0)
                     return
-            self._pipe.recv()
-        except (EOFError, OSError):
-            status = self._reap(CANCEL_GRACE_SECONDS)
-            raise Error(f"a pool process exited with status {status} while starting; see its error output") from None
+        status = self._reap(CANCEL_GRACE_SECONDS)
+        raise Error(f"a pool process exited with status {status} while starting; see its error output")
 
-    def _replace(self) -> None:
-        self._reap(0)
-        self._spawn()
+    def _respawn(self) -> None:
+        """Tries until the worker stops. The first child did start, so the cause is probably temporary."""
+        pause = FIRST_RESPAWN_PAUSE
+        while not self._runtime.stopping:
+            try:
+                self._spawn()
+                return
+            except (Error, OSError) as error:
+                log.error("cannot replace a pool process; retrying in %gs: %s", pause, error)
+            self._runtime.done.wait(pause)
+            pause = min(2 * pause, MAX_RESPAWN_PAUSE)
+
+    def _retire(self) -> None:
+        with suppress(OSError):
+            self._pipe.send(("exit", None))
+        self._reap(CANCEL_GRACE_SECONDS)
 
     def _reap(self, patience: float) -> int:
-        self._process.join(patience)
-        self._process.kill()
-        self._process.join()
+        """Ends the child and the programs that it has started, and returns its exit status."""
+        if self._group is not None:
+            # A process that the child has forked can keep open the pipe that `join` waits for.
+            deadline = monotonic() + patience
+            while self._process.is_alive() and monotonic() < deadline:
+                self._process.join(POLL_SECONDS)
+            self._process.kill()
+            self._process.join()
+            with suppress(OSError):
+                os.killpg(self._group, signal.SIGKILL)
+            self._runtime.track_group(self._group, False)
+            self._group = None
         self._pipe.close()
         return self._process.exitcode or 0
 
@@ -90,13 +138,15 @@ class Slot:
                 if self._pipe.poll(POLL_SECONDS):
                     kind, value = self._pipe.recv()
                     if kind == "settle":
-                        settlement: attempt.Settlement = value
+                        settlement: attempt.Settlement = value[0]
+                        too_large = value[1]
+                        self._packages_left = 0 if too_large else self._packages_left - 1
                         return settlement
                     self._pipe.send(("checkpointed", self._runtime.save_checkpoint(*value).exception()))
                 elif not self._process.is_alive():
                     break
                 if reason := delivery._cancel_reason:
-                    if reason == "timeout" or time.monotonic() - running.cancelled_at > CANCEL_GRACE_SECONDS:
+                    if reason == "timeout" or monotonic() - running.cancelled_at > CANCEL_GRACE_SECONDS:
                         self._reap(0)
                         return attempt.DISCARDED
                     if not notified:

@@ -10,13 +10,13 @@ import subprocess
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
-from time import monotonic
 
 from .. import _frames, proto
+from .._clock import monotonic
 from .._config import Config
 from .._connection.session import Settings
 from .._transport import status
@@ -67,6 +67,9 @@ class Runtime:
         self._prefetched: deque[tuple[int, proto.Delivery]] = deque()
         self._running: dict[int, Attempt] = {}
         self._checkpoints: dict[int, deque[Future[None]]] = {}
+        self._groups: set[int] = set()
+        self._unavailable_since: list[float] = []
+        self._configured = False
         self._may_start_until = 0.0
         self._abort_at: float | None = None
         self._aborted = False
@@ -84,6 +87,9 @@ class Runtime:
         subscriptions = self._handlers.subscriptions()
         values = {"config": asdict(config), "settings": asdict(self._settings), "subscriptions": subscriptions}
         self._send(_frames.pack(_frames.CONFIGURE, body=json.dumps(values).encode()))
+        self._configured = True
+        for group in list(self._groups):
+            self.track_group(group, True)
         threading.Thread(target=self._read, name="wharf-connection", daemon=True).start()
 
     def close(self) -> None:
@@ -102,6 +108,25 @@ class Runtime:
         """Stops the worker with an error."""
         self.error = self.error or error
         self._shutdown.abort = True
+
+    @property
+    def stopping(self) -> bool:
+        return self._shutdown.drain or self.done.is_set()
+
+    def track_group(self, group: int, exists: bool) -> None:
+        """Records a process group, which the connection process kills if this process dies."""
+        (self._groups.add if exists else self._groups.discard)(group)
+        if self._configured:
+            self._send(_frames.pack(_frames.GROUP, count=exists, value=group))
+
+    @contextmanager
+    def slot_unavailable(self) -> Iterator[None]:
+        """Marks a slot that has no package, but cannot start one either."""
+        self._unavailable_since.append(since := monotonic())
+        try:
+            yield
+        finally:
+            self._unavailable_since.remove(since)
 
     def take(self, wait: bool) -> Attempt | None:
         """Starts the oldest prefetched package. With `wait`, returns None only once the run is over."""
@@ -130,7 +155,7 @@ class Runtime:
             self._fail_checkpoints(running.fence, "the handler has returned")
 
     def release_unstarted(self, running: Attempt) -> None:
-        """Returns a package whose task was cancelled before the handler began. Does nothing after `finish`."""
+        """Returns a package whose handler was never called. Does nothing after `finish`."""
         if running.fence in self._running:
             self.finish(running, (_frames.RELEASE, 0, b""))
 

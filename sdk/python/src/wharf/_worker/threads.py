@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterable
 
 from .. import _tracing
+from .._clock import monotonic
 from . import attempt
 from .runtime import CANCEL_GRACE_SECONDS, Runtime
 
@@ -34,6 +34,6 @@ def start(runtime: Runtime, targets: Iterable[Callable[[], None]]) -> list[threa
 
 
 def join(threads: list[threading.Thread]) -> None:
-    deadline = time.monotonic() + CANCEL_GRACE_SECONDS + 1
+    deadline = monotonic() + CANCEL_GRACE_SECONDS + 1
     for thread in threads:
-        thread.join(max(0, deadline - time.monotonic()))
+        thread.join(max(0, deadline - monotonic()))

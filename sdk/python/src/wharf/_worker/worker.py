@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
@@ -17,8 +16,9 @@ from .._config import ConnectOptions, resolve
 from .._connection.credit import MAX_CREDIT
 from .._connection.session import Settings
 from .._convert import Duration, seconds
+from .._middleware import HandlerMiddleware
 from ..errors import UsageError
-from . import processes, threads
+from . import processes, signals, threads
 from .handlers import Handlers
 from .runtime import Runtime, Shutdown
 from .tasks import TaskPool
@@ -53,6 +53,9 @@ class Worker:
         concurrency: int = 1,
         pool: Literal["thread", "process"] = "thread",
         initializer: Callable[[], object] | None = None,
+        max_packages_per_child: int | None = None,
+        max_memory_per_child: int | None = None,
+        middleware: Sequence[HandlerMiddleware] = (),
         name: str | None = None,
         labels: Mapping[str, str] | None = None,
         max_in_flight: int | None = None,
@@ -69,7 +72,10 @@ class Worker:
             concurrency: Number of packages that run at once, up to 1,000.
             pool: With "thread", blocking handlers run in threads and `async def` handlers in asyncio tasks. With
                 "process", all handlers run in child processes.
-            initializer: Called once in each child of a process pool.
+            initializer: Called once in each child of a process pool, before it imports the handlers' modules.
+            max_packages_per_child: Replace a child of a process pool after this many attempts. Default: no limit.
+            max_memory_per_child: Replace a child whose resident memory exceeds this many bytes after an attempt.
+            middleware: Wraps each attempt, in the handler's thread, task or process. The first is the outermost.
             name: Name in `wharf worker list`. Default: `WHARF_WORKER`, or else the host name and process id.
             labels: Metadata for `wharf worker list`.
             max_in_flight: Packages held, running and prefetched together. By default it follows the handlers' speed.
@@ -90,8 +96,12 @@ class Worker:
             raise UsageError(f"max_silence is {max_silence}; use at least 1 second")
         if pool not in ("thread", "process"):
             raise UsageError(f'pool is {pool!r}; use "thread" or "process"')
-        if initializer is not None and pool != "process":
-            raise UsageError('initializer requires pool="process"')
+        self._process_options = processes.Options(initializer, max_packages_per_child, max_memory_per_child)
+        for option, value in vars(self._process_options).items():
+            if value is not None and pool != "process":
+                raise UsageError(f'{option} requires pool="process"')
+            if value is not None and option != "initializer" and not (isinstance(value, int) and value > 0):
+                raise UsageError(f"{option} is {value!r}; use a positive integer")
         # The environment is read again by each run, so that a test can redirect a worker that it has imported.
         self._resolve = partial(resolve, addr, options)
         self._config = self._resolve()
@@ -105,8 +115,8 @@ class Worker:
             connect_timeout=None if connect_timeout is None else seconds(connect_timeout),
             exit_when_ended=exit_when_ended,
         )
-        self._pool, self._initializer, self._drain_timeout = pool, initializer, seconds(drain_timeout)
-        self._handlers = Handlers()
+        self._pool, self._drain_timeout = pool, seconds(drain_timeout)
+        self._handlers = Handlers(middleware)
         self._shutdown = Shutdown()
         self._active = threading.Lock()
 
@@ -134,8 +144,9 @@ class Worker:
     def run(self, *, handle_signals: bool = True) -> None:
         """Works until the worker is stopped or drained, or its queues have ended.
 
-        In the main thread, the first SIGTERM or SIGINT drains the worker and the second stops it at once. Raises an
-        error that retrying cannot fix, such as `Unauthenticated`.
+        In the main thread, SIGTERM or SIGINT drains the worker, and another one over a second later stops it at once.
+        The application's own signal handlers are still called. Raises an error that retrying cannot fix, such as
+        `Unauthenticated`.
         """
         if self._uses_tasks():
             asyncio.run(self.run_async(handle_signals=handle_signals))
@@ -195,7 +206,7 @@ class Worker:
         concurrency, pool = self._settings.concurrency, []
         try:
             if self._pool == "process":
-                slots = [processes.Slot(runtime, self._handlers, self._initializer) for _ in range(concurrency)]
+                slots = [processes.Slot(runtime, self._handlers, self._process_options) for _ in range(concurrency)]
                 pool = threads.start(runtime, [slot.serve for slot in slots])
                 for slot in slots:
                     while not slot.started.wait(_WAKE_SECONDS) and not self._shutdown.drain:
@@ -217,28 +228,16 @@ class Worker:
         if not self._handlers.by_key:
             raise UsageError("the worker has no handlers; register one with @worker.handler(QUEUE)")
         if self._pool == "process":
-            processes.check_importable(self._handlers, self._initializer)
+            processes.check_importable(self._handlers, self._process_options.initializer)
         self._config = self._resolve()
         if not self._active.acquire(blocking=False):
             raise UsageError("the worker is already running")
-        runtime = Runtime(self._handlers, self._settings, self._shutdown, self._drain_timeout)
-        previous = {}
+        runtime = Runtime(self._handlers.prepared(), self._settings, self._shutdown, self._drain_timeout)
         try:
-            if handle_signals and threading.current_thread() is threading.main_thread():
-                for number in (signal.SIGTERM, signal.SIGINT):
-                    previous[number] = signal.signal(number, partial(self._on_signal, os.getpid()))
-            yield runtime
+            with signals.handling(self._shutdown) if handle_signals else nullcontext():
+                yield runtime
         finally:
-            for number, handler in previous.items():
-                signal.signal(number, signal.SIG_DFL if handler is None else handler)
             self._shutdown = Shutdown()
             self._active.release()
         if runtime.error is not None:
             raise runtime.error
-
-    def _on_signal(self, pid: int, number: int, _frame: object) -> None:
-        if os.getpid() == pid:
-            self.stop(drain=not self._shutdown.drain)
-        else:  # A process that a handler has forked must still be able to terminate.
-            signal.signal(number, signal.SIG_DFL)
-            signal.raise_signal(number)
