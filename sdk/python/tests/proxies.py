@@ -58,6 +58,23 @@ class Tunnel(Listener):
             sink.shutdown(socket.SHUT_RDWR)
 
 
+class Blackhole(Tunnel):
+    """Discards the traffic of the connections in `silent`, or of all while it is `cut`, without closing them."""
+
+    def __init__(self, target):
+        self.cut, self.silent = False, set()
+        super().__init__(target)
+
+    def silence(self):
+        self.silent.update(self.connections)
+
+    def _pipe(self, source, sink):
+        with suppress(OSError):
+            while data := source.recv(8192):
+                if not self.cut and self.silent.isdisjoint((source, sink)):
+                    sink.sendall(data)
+
+
 class SlowHandshakes(Tunnel):
     """Accepts TCP at once, but serves a new connection only after `delay` seconds, like a node with a backlog."""
 

@@ -1,5 +1,8 @@
+import json
 import os
+import re
 import signal
+from collections import Counter
 
 import pytest
 
@@ -85,3 +88,118 @@ def test_handlers_must_be_importable(node):
     worker.handler("jobs")(lambda _: None)
     with pytest.raises(wharf.UsageError, match="top level"):
         worker.run()
+
+
+SPAWNING = """
+    import json, multiprocessing, os, subprocess, sys, time, wharf
+
+    if os.path.exists(os.environ.get("BROKEN", "")):
+        sys.exit("cannot start")
+    worker = wharf.Worker(**{"pool": "process", **json.loads(os.environ.get("OPTIONS", "{}"))})
+    queue, leaked = os.environ["QUEUE"], []
+
+    @worker.handler(queue, kind="timeout", timeout=1)
+    @worker.handler(queue, kind="program")
+    def convert(package):
+        print("program", package.id, subprocess.Popen(["sleep", "100"]).pid, "started")
+        if package.id == "crash":
+            os._exit(1)
+        package.wait_cancelled()
+
+    def sleep(started):
+        started.set()
+        time.sleep(100)
+
+    @worker.handler(queue, kind="fork")
+    def fork(package):
+        if (exits := os.fork()) == 0:
+            sys.exit(3)
+        if (returns := os.fork()) == 0:
+            return "the fork's result"
+        forking = multiprocessing.get_context("fork")
+        helper = forking.Process(target=sleep, args=[started := forking.Event()])
+        helper.start()
+        started.wait()
+        while helper.is_alive():
+            helper.terminate()
+            helper.join(0.1)
+        return [*(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) for pid in (exits, returns)), helper.exitcode]
+
+    @worker.handler(queue)
+    def leak(package):
+        leaked.append(b"x" * package.json())
+        return os.getpid()
+
+    if __name__ == "__main__":
+        worker.run()
+"""
+
+
+@pytest.mark.parametrize(
+    "ending", ["timeout", *(pytest.param(each, marks=pytest.mark.full) for each in ("crash", "cancel", "kill"))]
+)
+def test_programs_end_with_their_attempt(node, client, new_queue, program, ending):
+    queue = new_queue(max_attempts=1)
+    worker = program(SPAWNING, node.addr, QUEUE=queue)
+    submitted = client.submit(queue, id=ending, kind="timeout" if ending == "timeout" else "program")
+    pid = int(until(lambda: re.search(r"(\d+) started", worker.output))[1])
+    if ending == "cancel":
+        submitted.cancel()
+    elif ending == "kill":
+        worker.process.kill()
+    until(lambda: not is_running(pid), "the program to end")
+
+
+@pytest.mark.parametrize("pool", [pytest.param("thread", marks=pytest.mark.full), "process"])
+def test_a_handler_can_fork(node, client, new_queue, program, pool):
+    queue = new_queue(max_attempts=1)
+    program(SPAWNING, node.addr, QUEUE=queue, OPTIONS=json.dumps({"pool": pool}))
+    assert client.call(queue, kind="fork") == [3, 0, -signal.SIGTERM]
+
+
+def test_children_are_recycled_by_count_and_memory(node, client, queue, program):
+    options = {"max_packages_per_child": 3, "max_memory_per_child": 150 << 20}
+    program(SPAWNING, node.addr, QUEUE=queue, OPTIONS=json.dumps(options))
+    packages = [client.submit(queue, size).wait(SOON) for size in (0, 0, 0, 0, 150 << 20, 0)]
+    assert list(Counter(package.result() for package in packages).values()) == [3, 2, 1]
+    assert {package.attempts for package in packages} == {1}
+
+
+def test_recycling_options_are_checked(node):
+    with pytest.raises(wharf.UsageError, match="max_packages_per_child requires"):
+        wharf.Worker(node.addr, max_packages_per_child=1)
+    with pytest.raises(wharf.UsageError, match="max_memory_per_child is 0"):
+        wharf.Worker(node.addr, pool="process", max_memory_per_child=0)
+
+
+@pytest.mark.full
+def test_a_failed_respawn_is_retried_and_holds_no_package(node, client, queue, program, tmp_path):
+    worker = program(SPAWNING, node.addr, QUEUE=queue, BROKEN=tmp_path / "broken")
+    child = client.call(queue, 0)
+    (tmp_path / "broken").touch()
+    os.kill(child, signal.SIGKILL)
+    until(lambda: not is_running(child))
+    waiting = client.submit(queue, 0)
+    worker.expect("cannot replace a pool process", count=2)
+    until(lambda: waiting.get().state == "READY", "the release")
+    (tmp_path / "broken").unlink()
+    assert waiting.wait(SOON).attempts == 1
+
+
+def test_the_initializer_precedes_the_imports_of_handlers(node, client, queue, program, tmp_path):
+    (tmp_path / "models.py").write_text("from sys import configured\ndef handle(_): return configured")
+    source = """
+        import os, sys, wharf
+
+        def configure():
+            sys.configured = "yes"
+
+        if __name__ == "__main__":
+            configure()
+            import models
+            worker = wharf.Worker(pool="process", initializer=configure)
+            worker.handler(os.environ["QUEUE"])(models.handle)
+            worker.run()
+    """
+    program(source, node.addr, QUEUE=queue)
+    assert client.call(queue) == "yes"

@@ -222,7 +222,8 @@ def test_a_second_signal_releases_the_running_package(node, client, queue, progr
     worker.expect("started")
     worker.process.terminate()
     until(lambda: client.list_workers(queue)[0].status == "DRAINING")
-    worker.process.terminate()
+    # Signals in quick succession count as one.
+    until(lambda: running.get().state == "READY" or worker.process.terminate(), "the release")
     assert worker.wait() == 0
     assert (running.get().state, running.get().attempts) == ("READY", 0)
 

@@ -6,7 +6,9 @@ import codecs
 import ipaddress
 import os
 import re
+import ssl
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypedDict
@@ -16,6 +18,7 @@ from .errors import UsageError
 DEFAULT_PORT = 7411
 MAX_ADDRESSES = 64
 _ADDRESS = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(?::(\d{1,5}))?", re.ASCII)
+_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[\w\s+/=]+-----END CERTIFICATE-----")
 _TOKEN = re.compile(r"[!-~]+")
 
 
@@ -91,15 +94,46 @@ def resolve(addr: str | Sequence[str] | None, options: ConnectOptions) -> Config
                 f"the token would be sent to {address} in plaintext; "
                 "use TLS (WHARF_CA or https://), or set insecure_token=True (WHARF_INSECURE_TOKEN=true)"
             )
-    for path, setting in ((ca, "ca"), (cert, "cert"), (key, "key")):
-        if path:
-            read_pem(path, setting)
+    if ca:
+        read_ca(ca)
+    if cert:
+        read_identity(cert, key)
     if config.token_file:
         read_token(config.token_file)
     return config
 
 
-def read_pem(path: str, setting: str) -> bytes:
+def read_ca(path: str) -> bytes:
+    return _read_certificates(path, "ca")
+
+
+def read_identity(cert: str, key: str) -> tuple[bytes, bytes]:
+    """Returns a certificate chain and its key. grpcio would report an unusable pair only as a failure to connect."""
+    chain, secret = _read_certificates(cert, "cert"), _read_pem(key, "key")
+    if b"ENCRYPTED" in secret:
+        raise UsageError(f"key (WHARF_KEY): {key} is encrypted; remove the passphrase with `openssl pkey`")
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(cert, key, password="")
+    except OSError as error:
+        reason = getattr(error, "reason", None) or "no valid PEM private key"
+        raise UsageError(f"key (WHARF_KEY): {key} is not a usable key for {cert}: {reason}") from None
+    return chain, secret
+
+
+def _read_certificates(path: str, setting: str) -> bytes:
+    """Like the command line, skips the entries of a bundle that are not usable certificates."""
+    content, usable = _read_pem(path, setting), []
+    context, blocks = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), _CERTIFICATE.findall(content)
+    for block in blocks:
+        with suppress(ssl.SSLError):
+            context.load_verify_locations(cadata=block.decode())
+            usable.append(block + b"\n")
+    if not usable or len(blocks) < content.count(b"-----BEGIN CERTIFICATE-----"):
+        raise UsageError(f"{setting} (WHARF_{setting.upper()}): {path} is truncated, or has no valid certificate")
+    return b"".join(usable)
+
+
+def _read_pem(path: str, setting: str) -> bytes:
     content = _read(path, setting)
     if b"-----BEGIN " not in content:
         raise UsageError(f"{setting} (WHARF_{setting.upper()}): {path} is not a PEM file")

@@ -381,7 +381,8 @@ class BatchError(Error):
     """Some packages of `submit_many` were not confirmed.
 
     Attributes:
-        results: A receipt or an error for each package that was read from the input, in input order.
+        results: A receipt or an error for each package, in input order. An error has the package's id in
+            `metadata["id"]`. If the cluster stayed unavailable, the rest of an iterator is unread and has no entries.
         errors: The errors by input position.
     """
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Sized
 from typing import TYPE_CHECKING
 
 from .. import _tracing, proto
@@ -76,9 +76,10 @@ def member_options(name: str, options: PackageOptions) -> PackageOptions:
     return {**options, "batch": name}
 
 
-def members(name: str, packages: Iterable[NewPackage]) -> Iterator[NewPackage]:
-    """Lazily copies packages into the batch `name`."""
-    return (NewPackage(each.queue, each.payload, **member_options(name, each.options)) for each in packages)
+def members(name: str, packages: Iterable[NewPackage]) -> Iterable[NewPackage]:
+    """Copies packages into the batch `name`, lazily if they come from an iterator."""
+    copies = (NewPackage(each.queue, each.payload, **member_options(name, each.options)) for each in packages)
+    return list(copies) if isinstance(packages, Sized) else copies
 
 
 def _to_batch(message: proto.Batch) -> Batch:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+import copy
+from collections.abc import Iterable, Iterator, Mapping, Sized
 from dataclasses import dataclass, field
 from typing import cast
 
@@ -11,17 +12,19 @@ from .._clock import monotonic
 from .._convert import Duration, seconds
 from .._middleware import submitting
 from .._transport import status
-from .._transport.call import POLL_SECONDS, Context, Repeat, Retries, invoke, serialize
-from .._transport.node import BATCH_BYTES, Lane
+from .._transport.call import ATTEMPT_SECONDS, POLL_SECONDS, Context, Repeat, Retries, invoke, serialize
+from .._transport.node import BATCH_BYTES, MAX_MESSAGE_BYTES, SLOW_LINK_BYTES_PER_SECOND, Lane
 from .._transport.operation import Operation, Signal
 from .._transport.stream import Stream
-from ..errors import BatchError, DeadlineExceeded, Error
+from ..errors import BatchError, DeadlineExceeded, Error, UsageError
 from ..types import NewPackage, Receipt
 from . import order
 from .messages import fill_package, new_id
 
 BATCH_PACKAGES = 1000
 BATCHES_IN_FLIGHT = 4
+MAX_PACKAGE_BYTES = MAX_MESSAGE_BYTES - 2 * BATCH_BYTES
+"""A package of this size still fits at the end of a batch."""
 
 _METHOD = proto.METHODS["wharf.v1.SubmitStreamRequest"]
 
@@ -31,13 +34,16 @@ def submit_many(
 ) -> Operation[list[Receipt]]:
     """Submits any number of packages in pipelined batches, and returns their handles in input order.
 
-    The input is consumed lazily. If some packages are rejected, the others are still submitted, and `BatchError`
-    reports the outcome of each. The timeout limits the time without progress.
+    An iterator is consumed lazily, unless the client has middleware. If some packages are invalid or rejected, the
+    others are still submitted, and `BatchError` reports the outcome and id of each. The timeout limits the time without
+    progress. An exception of the input is raised once the packages already sent have an outcome. Its attribute
+    `wharf_results` lists those outcomes.
 
     If a package fails for a retryable reason, such as a full queue, later ones fail too if they share its queue and its
     group or unique key, or name it in `after`. Repeating the call with the same ids therefore keeps their order.
 
     With `atomic`, up to 1,000 packages are either all accepted or all rejected, and the rejection itself is raised.
+    It also has `wharf_results`.
     """
     with submitting(context.middleware, packages) as prepared:
         return (yield from _submit(context, prepared, atomic, timeout))
@@ -50,26 +56,39 @@ def _submit(
     if atomic:
         request = proto.SubmitRequest(atomic=True)
         for package in packages:
-            _add(request, package, trace)
+            _fill(request.packages.add(), package, trace)
         if not request.packages:
             return []
-        response = yield from invoke(context, request, proto.SubmitResponse, Repeat.IDEMPOTENT, timeout)
+        try:
+            response = yield from invoke(context, request, proto.SubmitResponse, Repeat.IDEMPOTENT, timeout)
+        except Error as error:
+            vars(error)["wharf_results"] = [_about(error, each.queue, each.id) for each in request.packages]
+            raise
         return [Receipt(result.queue, result.id, result.duplicate) for result in response.results]
     pipeline = _Pipeline(context, _batches(packages, trace), context.timeout if timeout is None else seconds(timeout))
-    results = yield from pipeline.run()
+    results = yield from pipeline.run(finite=isinstance(packages, Sized))
+    if pipeline.input_error is not None:
+        vars(pipeline.input_error)["wharf_results"] = results
+        raise pipeline.input_error
     if any(isinstance(result, Error) for result in results):
         raise BatchError(results)
     return cast("list[Receipt]", results)
 
 
-def _add(
-    request: proto.SubmitRequest | proto.SubmitStreamRequest, package: NewPackage, trace: Mapping[str, str]
-) -> int:
-    message = request.packages.add()
+def _fill(message: proto.NewPackage, package: NewPackage, trace: Mapping[str, str]) -> int:
     fill_package(message, package.queue, package.payload, package.options, trace)
     if not message.id:
         message.id = new_id()
-    return message.ByteSize()
+    if (size := message.ByteSize()) > MAX_PACKAGE_BYTES:
+        raise UsageError(f"the package has {size:,} bytes; the limit is {MAX_PACKAGE_BYTES:,}")
+    return size
+
+
+def _about(error: Error, queue: str, id: str) -> Error:
+    """Returns a copy of the error that names one package."""
+    error = copy.copy(error)
+    error.metadata = {"queue": queue, **error.metadata, "id": id}
+    return error
 
 
 @dataclass
@@ -79,6 +98,8 @@ class _Batch:
     request: proto.SubmitStreamRequest = field(default_factory=proto.SubmitStreamRequest)
     positions: list[int] = field(default_factory=list)
     """The input position of each package."""
+    invalid: dict[int, Error] = field(default_factory=dict)
+    """The packages that could not be encoded, by input position."""
     awaited: set[order.Key] = field(default_factory=set)
     has_dependencies: bool = False
     in_flight: bool = False
@@ -96,18 +117,23 @@ class _Batch:
 
 
 def _batches(packages: Iterable[NewPackage], trace: Mapping[str, str]) -> Iterator[_Batch]:
-    batch, count, size = _Batch(), 0, 0
-    for package in packages:
-        size += _add(batch.request, package, trace)
-        count += 1
+    batch, size = _Batch(), 0
+    for position, package in enumerate(packages):
+        try:
+            size += _fill(batch.request.packages.add(), package, trace)
+        except (TypeError, ValueError, RecursionError) as error:
+            del batch.request.packages[-1]
+            id = str(package.options.get("id") or new_id())
+            batch.invalid[position] = _about(UsageError(str(error)), str(package.queue), id)
+            continue
+        batch.positions.append(position)
         if package.options and not order.OPTIONS.isdisjoint(package.options):
             batch.awaited.update(order.awaited(batch.request.packages[-1]))
             batch.has_dependencies |= "after" in package.options
-        if count == BATCH_PACKAGES or size >= BATCH_BYTES:
+        if len(batch.positions) == BATCH_PACKAGES or size >= BATCH_BYTES:
             yield batch
-            batch, count, size = _Batch(), 0, 0
-    if count:
-        yield batch
+            batch, size = _Batch(), 0
+    yield batch
 
 
 class _Pipeline:
@@ -121,7 +147,9 @@ class _Pipeline:
         self._batches = batches
         self._timeout = timeout
         self._results: dict[int, Receipt | Error] = {}
-        self._count = 0
+        self.input_error: Exception | None = None
+        self._patience = ATTEMPT_SECONDS
+        self._sent_at = 0.0
         # By `seq`, in input order.
         self._pending: dict[int, _Batch] = {}
         # The keys of packages that failed for a retryable reason.
@@ -130,7 +158,8 @@ class _Pipeline:
         self._refusal: Error | None = None
         self._progress()
 
-    def run(self) -> Operation[list[Receipt | Error]]:
+    def run(self, finite: bool) -> Operation[list[Receipt | Error]]:
+        """After an error that ends the call, only a `finite` input is read to its end."""
         try:
             while (error := (yield from self._attempt())) is not None:
                 for batch in self._pending.values():
@@ -139,12 +168,39 @@ class _Pipeline:
                 self._refusal = None if error.outcome_unknown or status.is_transport(error) else error
                 yield from self._retries.pause(error)
         except Error as error:
-            if not self._pending:
+            if not self._pending and not self._results:
                 raise
-            for batch in self._pending.values():
-                outcome = order.with_outcome(error, batch.uncertain or batch.in_flight)
-                self._results.update(dict.fromkeys(batch.positions, outcome))
-        return [self._results[position] for position in range(self._count)]
+            self._fail_pending(error)
+            while finite and self._read():
+                self._fail_pending(error)
+        return [self._results[position] for position in range(len(self._results))]
+
+    def _fail_pending(self, error: Error) -> None:
+        for batch in self._pending.values():
+            outcome = order.with_outcome(error, batch.uncertain or batch.in_flight)
+            for index in range(len(batch.positions)):
+                self._fail(batch, index, outcome)
+        self._pending.clear()
+
+    def _fail(self, batch: _Batch, index: int, error: Error) -> None:
+        package = batch.request.packages[index]
+        self._results[batch.positions[index]] = _about(error, package.queue, package.id)
+
+    def _read(self) -> bool:
+        """Takes the next batch from the input, and returns False at its end."""
+        started = monotonic()
+        try:
+            batch = next(self._batches, None)
+        except Exception as error:
+            self.input_error, batch = error, None
+        self._retries.deadline += monotonic() - started  # A slow input is not the cluster's fault.
+        if batch is None:
+            return False
+        self._results.update(batch.invalid)
+        if batch.positions:
+            batch.request.seq = batch.positions[0]
+            self._pending[batch.request.seq] = batch
+        return True
 
     def _progress(self) -> None:
         self._retries = Retries(self._nodes, self._timeout, Repeat.IDEMPOTENT)
@@ -159,7 +215,7 @@ class _Pipeline:
         try:
             while self._in_flight() if overloaded else self._send_more(stream):
                 try:
-                    if (response := stream.receive()) is not None:
+                    if (response := stream.receive(response_due=True)) is not None:
                         transient = self._record(proto.SubmitStreamResponse.FromString(response))
                         if transient is None:
                             started = monotonic()
@@ -171,6 +227,7 @@ class _Pipeline:
                                 batch.uncertain = True
                             return transient
                     elif self._retries.left() > 0:
+                        self._check_silence(stream)
                         yield stream.signal, min(POLL_SECONDS, self._retries.left())
                     elif refusal := overloaded or self._refusal:
                         return order.with_outcome(refusal, True)
@@ -180,7 +237,7 @@ class _Pipeline:
                 except Error as error:
                     # Whatever ended an established stream, its other batches may have been applied.
                     error.outcome_unknown |= error.code == "UNAVAILABLE" and error.reason not in status.NEVER_SENT
-                    error.outcome_unknown |= error.code == "UNAUTHENTICATED" and bool(self._results)
+                    error.outcome_unknown |= error.reason not in status.NEVER_SENT and stream.is_established()
                     return error
             if overloaded and self._retries.left() < min(2 * (monotonic() - started), self._timeout / 2):
                 raise overloaded  # The response to another attempt might come too late.
@@ -188,22 +245,24 @@ class _Pipeline:
         finally:
             stream.close()
 
+    def _check_silence(self, stream: Stream) -> None:
+        """Gives up a connection that has stayed silent for longer than the slowest link needs for the batches."""
+        since = max(stream.last_heard, self._sent_at)
+        if (excess := monotonic() - since - self._patience) < 0:
+            return
+        size = sum(batch.request.ByteSize() for batch in self._in_flight())
+        if excess > size / SLOW_LINK_BYTES_PER_SECOND and not self._nodes.is_only_slow(stream.node, stream.last_heard):
+            self._patience *= 2
+            raise stream.timed_out()
+
     def _in_flight(self) -> list[_Batch]:
         return [batch for batch in self._pending.values() if batch.in_flight]
 
     def _send_more(self, stream: Stream) -> bool:
         """Fills the window, and returns whether any batch is unanswered."""
         self._send_ready(stream)
-        while len(self._pending) < BATCHES_IN_FLIGHT:
-            started = monotonic()
-            if (batch := next(self._batches, None)) is not None:
-                batch.request.seq, self._count = self._count, self._count + len(batch.request.packages)
-                batch.positions = list(range(batch.request.seq, self._count))
-                self._pending[batch.request.seq] = batch
-                self._send_ready(stream)
-            self._retries.deadline += monotonic() - started  # A slow input is not the cluster's fault.
-            if batch is None:
-                break
+        while len(self._pending) < BATCHES_IN_FLIGHT and self._read():
+            self._send_ready(stream)
         return bool(self._pending)
 
     def _send_ready(self, stream: Stream) -> None:
@@ -215,14 +274,14 @@ class _Pipeline:
                 self._fail_stopped(batch)
             if batch.positions:
                 stream.send(serialize(batch.request))
-                batch.in_flight = True
+                batch.in_flight, self._sent_at = True, monotonic()
 
     def _fail_stopped(self, batch: _Batch) -> None:
         rest = []
         for index, package in enumerate(batch.request.packages):
             if error := next(filter(None, map(self._stopped.get, order.awaited(package))), None):
                 self._stopped.update(dict.fromkeys(order.owned(package), error))
-                self._results[batch.positions[index]] = order.with_outcome(error, batch.uncertain)
+                self._fail(batch, index, order.with_outcome(error, batch.uncertain))
             else:
                 rest.append(index)
         self._retain(batch, rest)
@@ -251,7 +310,7 @@ class _Pipeline:
                 if error.retry_after is not None or error.outcome_unknown:
                     self._stopped.update(dict.fromkeys(order.owned(batch.request.packages[index]), error))
                 error.outcome_unknown |= uncertain
-                self._results[position] = error
+                self._fail(batch, index, error)
         if len(again) < len(batch.positions):
             self._progress()
         self._retain(batch, again)

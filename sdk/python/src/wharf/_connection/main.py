@@ -18,12 +18,13 @@ from .._transport.call import Context, Repeat, invoke
 from .._transport.nodes import Nodes
 from .._transport.operation import Signal, run
 from ..errors import Error
+from . import subscription
 from .link import Link
-from .session import Session, Settings
+from .session import KindsRefused, Session, Settings
 
 TICK_SECONDS = 0.1
 START_WINDOW_SECONDS = 0.75
-"""How long a tick lets the worker start prefetched packages. The server reclaims them 1 second after a recall."""
+"""How long after a response prefetched packages may start. The server reclaims them 1 second after a recall."""
 STOPPED_CHECK_SECONDS = 1.0
 FROZEN_SECONDS = 3.0
 """A gap of this length between ticks means that this process was frozen, and its leases may have ended."""
@@ -36,6 +37,7 @@ def main(descriptor: int) -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     wake = Signal()
+    os.set_blocking(descriptor, True)  # gevent makes every socket non-blocking.
     link = Link(socket.socket(fileno=descriptor), wake)
     while not link.inbox:
         if link.worker_is_dead():
@@ -57,10 +59,9 @@ class Connection:
         self._link, self._wake = link, wake
         self._nodes = Nodes(Config(**values["config"]))
         self._settings = Settings(**values["settings"])
-        self._sessions = [
-            Session(index, queues, kinds, self._settings, self._nodes, link, wake)
-            for index, (queues, kinds) in enumerate(values["subscriptions"])
-        ]
+        self._kinds: subscription.Kinds = values["kinds"]
+        self._open_sessions(subscription.plan(self._kinds))
+        self._may_start_until = 0.0
         self._groups: set[int] = set()
         self._suspended = self._draining = False
         self._ticked_at = self._checked_at = monotonic()
@@ -86,11 +87,46 @@ class Connection:
                 self._tick(now)
             wake_at = self._ticked_at + TICK_SECONDS
             if not self._suspended:
-                for session in self._sessions:
-                    session.step(now)
-                    wake_at = min(wake_at, session.wake_at)
+                self._step(now)
+                wake_at = min(wake_at, *(session.wake_at for session in self._sessions))
                 self._check_end()
+            self._send_tick(now)
             self._wake.wait(max(0, wake_at - monotonic()))
+
+    def _open_sessions(self, plan: list[subscription.Kinds]) -> None:
+        self._sessions = [
+            Session(index, kinds, self._settings, self._nodes, self._link, self._wake, shared=len(plan) > 1)
+            for index, kinds in enumerate(plan)
+        ]
+
+    def _step(self, now: float) -> None:
+        try:
+            for session in self._sessions:
+                session.step(now)
+        except KindsRefused as error:
+            self._link.log(logging.INFO, f"using one session for each set of kinds: {error}")
+            self._open_sessions(subscription.split(self._kinds))
+            if self._draining:
+                self._drain()
+            self._wake.set()
+
+    def _share_slots(self, unavailable: int, long_running: dict[int, int]) -> None:
+        """Limits each session to the slots that it can use.
+
+        The cluster counts a session's oldest leases as running, up to the concurrency, and applies `max_run` to them.
+        """
+        concurrency = self._settings.concurrency
+        free = max(0, concurrency - unavailable - sum(long_running.values()))
+        shared = len(self._sessions) > 1
+        contended = unavailable or (shared and long_running)
+        # One session resumes per tick, starting with the one that has waited longest, so that none starves.
+        resumed = False
+        for session in sorted(self._sessions, key=lambda session: session.served_at):
+            if shared and not free:
+                session.set_limit(0)
+            elif session.limit != 0 or not resumed:
+                resumed |= session.limit == 0
+                session.set_limit(free + long_running.get(session.index, 0) if contended else None)
 
     def _discover_leader(self) -> None:
         """A follower would proxy the stream for its whole life, so it is worth one call to start at the leader."""
@@ -120,8 +156,7 @@ class Connection:
             elif kind == _frames.GROUP:
                 (self._groups.add if count else self._groups.discard)(int(value))
             elif kind == _frames.ALIVE:
-                for session in self._sessions:
-                    session.pause(bool(count))
+                self._share_slots(count, dict(json.loads(body)))
             else:
                 self._drain()
                 if kind == _frames.ABORT:
@@ -138,7 +173,7 @@ class Connection:
         if self._settings.exit_when_ended and all(session.ended for session in self._sessions):
             self._link.log(logging.INFO, "all queues have ended")
             self._drain()
-        elif any(session.finished and not session.ended for session in self._sessions):
+        elif any(session.finished for session in self._sessions):
             self._drain()  # An operator has drained one of the sessions.
 
     def _tick(self, now: float) -> None:
@@ -147,13 +182,17 @@ class Connection:
             self._disconnect()
         self._ticked_at = now
         self._check_worker(now)
-        if self._suspended and now != self._checked_at:
-            return
         for session in self._sessions:
             session.tick(now)
-        # While a session is disconnected, its prefetched packages may already belong to another worker.
-        current = all(session.attached or not session.leases.by_fence for session in self._sessions)
-        self._link.send(_frames.TICK, value=now + START_WINDOW_SECONDS if current else 0)
+
+    def _send_tick(self, now: float) -> None:
+        """Lets the worker start prefetched packages for as long as the cluster cannot have taken them back."""
+        heard = (session.heard_at if session.attached else 0 for session in self._sessions if session.leases.by_fence)
+        until = min(heard, default=now) + START_WINDOW_SECONDS
+        due = now == (self._checked_at if self._suspended else self._ticked_at)
+        if due or (not self._suspended and abs(until - self._may_start_until) > START_WINDOW_SECONDS / 2):
+            self._may_start_until = until
+            self._link.send(_frames.TICK, value=until)
 
     def _check_worker(self, now: float) -> None:
         """A frozen worker must lose its packages, so the sessions go silent with it."""

@@ -12,8 +12,8 @@ import grpc
 
 from .. import _frames, proto
 from .._transport import status
-from .._transport.backoff import Backoff, spread
-from .._transport.node import BATCH_BYTES, Lane, Node
+from .._transport.backoff import LARGE_FLEET, Backoff, spread
+from .._transport.node import BATCH_BYTES, SLOW_LINK_BYTES_PER_SECOND, Lane, Node
 from .._transport.nodes import Nodes
 from .._transport.operation import Signal
 from .._transport.stream import Stream, StreamEnded
@@ -21,8 +21,13 @@ from ..errors import Error, QueueNotFound, TlsError, Unavailable
 from .credit import Credit
 from .leases import Lease, Leases
 from .link import Link
+from .subscription import PROBE_FENCE, Kinds, Subscription
 
 PING_SECONDS = 1.0
+SHARED_PING_SECONDS = 0.4
+"""A package starts only shortly after a response on each of the worker's sessions that has leases."""
+FIRST_PROBE_SECONDS = 0.25
+MAX_PROBE_SECONDS = 10.0
 WELCOME_SECONDS = 5.0
 SLOW_WELCOME_SECONDS = 12.0
 """Replaces `WELCOME_SECONDS` while the node answers probes. It doubles whenever it is exceeded."""
@@ -33,9 +38,12 @@ WARN_EVERY_SECONDS = 30.0
 LINK_SILENCE_SECONDS = 10
 """The initial `Hello.max_silence`. Handlers cannot block this process, so it only has to cover the network."""
 SLOW_LINK_SILENCE_SECONDS = 180
+LARGE_FLEET_SECONDS = 30
+"""The further silence that an overloaded leader allows, and may itself need."""
 
 _WORK = proto.METHODS["wharf.v1.WorkRequest"]
 _COMPLETE = proto.METHODS["wharf.v1.CompletePackageRequest"]
+_QUEUE_EXISTS = ("PACKAGE_NOT_FOUND", "LEASE_LOST", "ALREADY_FINISHED")
 _FATAL = ("INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED", "UNIMPLEMENTED")
 
 
@@ -53,50 +61,60 @@ class Settings:
     exit_when_ended: bool
 
 
+class KindsRefused(Exception):
+    """The cluster does not accept `Hello.subscriptions`."""
+
+
 class Session:
     """Its owner calls `step` whenever the signal is set or `wake_at` is reached, and `tick` periodically."""
 
     def __init__(
         self,
         index: int,
-        queues: list[str],
-        kinds: list[str],
+        kinds: Kinds,
         settings: Settings,
         nodes: Nodes,
         link: Link,
         signal: Signal,
+        shared: bool,
     ) -> None:
+        """`shared` means that other sessions use the same slots."""
         self.leases = Leases(link)
         self.attached = False
         self.finished = False
         self.wake_at = math.inf
-        self._index, self._queues, self._kinds = index, queues, kinds
+        self.index = index
+        self.limit: int | None = None
+        self.heard_at = self.served_at = 0.0
+        self._subscription = Subscription(kinds)
+        self._ping_seconds = SHARED_PING_SECONDS if shared else PING_SECONDS
         self._settings, self._nodes, self._link, self._signal = settings, nodes, link, signal
         self._id = str(uuid.uuid4())
-        self._credit = Credit(settings.concurrency, settings.max_in_flight)
+        # A fixed prefetch could keep the packages of the other sessions waiting for long.
+        self._credit = Credit(settings.concurrency, None if shared else settings.max_in_flight)
         self._stream: Stream | None = None
         self._uploads: list[tuple[Lease, Node, Any]] = []
         self._backoff = Backoff()
-        self._ended: set[str] = set()
-        self._received_fence = self._epoch = self._workers = 0
+        self._received_fence = self._epoch = self._workers = self._hello_credit = 0
         self._session_grace = 0.0
         self._link_silence = LINK_SILENCE_SECONDS
         self._slow_welcome = SLOW_WELCOME_SECONDS
         self._tls_failures = 0
-        self._draining = self._paused = False
+        self._draining = self._large_deliveries = False
+        self._welcomed_at = self._attached_until = self._probe_at = self._upload_progress_at = 0.0
         self._sent_at = self._progress_at = self._warn_at = 0.0
         self._detached_at: float | None = None
 
     @property
     def ended(self) -> bool:
         """Whether none of the queues has any more work."""
-        return self._ended.issuperset(self._queues)
+        return self._subscription.ended.issuperset(self._subscription.kinds)
 
     def settle(self, lease: Lease, kind: int, children: int, seconds: float, body: bytes, now: float) -> None:
         self.leases.settle(lease, kind, children, body)
         if kind != _frames.RELEASE:
             self._credit.record(seconds)
-            self._progress_at = now
+            self._progress_at = self.served_at = now
 
     def drain(self) -> None:
         if not self._draining:
@@ -104,10 +122,10 @@ class Session:
             if self.attached:
                 self._send(proto.WorkRequest(drain={}))
 
-    def pause(self, paused: bool) -> None:
-        """Hands the packages back, and takes no more, while no handler can start."""
-        if paused != self._paused:
-            self._paused = paused
+    def set_limit(self, limit: int | None) -> None:
+        """Caps the credit, and hands back the unstarted packages beyond it."""
+        if limit != self.limit:
+            self.limit = limit
             if self.attached:
                 self._set_credit()
 
@@ -121,22 +139,43 @@ class Session:
 
     def tick(self, now: float) -> None:
         if not self.attached:
+            self._check_cut_off(now)
             return
+        self._attached_until = now
+        if self._subscription.outdated and not self._draining:
+            self.disconnect()
+            self.wake_at = now + spread(self._workers, self._session_grace)
+            return
+        if self._subscription.missing and now >= self._probe_at:
+            self._send(self._subscription.probe())
+            self._probe_at = now + min(FIRST_PROBE_SECONDS + (now - self._welcomed_at) / 4, MAX_PROBE_SECONDS)
         self.leases.check_timers(now)
         unsettled = self.leases.unsettled()
         if unsettled < self._settings.concurrency:  # A slot is waiting for packages, so prefetch is not too high.
             self._progress_at = now
         elif now - self._progress_at > STALL_SECONDS:
             self._credit.stalled(now - self._progress_at)
-        if self.leases.credit_withheld and unsettled < self._settings.concurrency and not self._paused:
+        if self.leases.credit_withheld and unsettled < self._settings.concurrency and self.limit != 0:
             self._set_credit()
-        if now - self._sent_at >= PING_SECONDS:
+        elif self.limit is not None:
+            self._recall_surplus()  # A delivery can cross the request that lowers the credit.
+        if now - self._sent_at >= self._ping_seconds:
             self._send(proto.WorkRequest(ping={}))
             self._sent_at = now
 
+    def _check_cut_off(self, now: float) -> None:
+        """Cancels the handlers once the cluster may have closed the session. Results still wait for their verdict."""
+        noticed_at = max(self.heard_at + LINK_SILENCE_SECONDS, self._attached_until)
+        if now > noticed_at + self._session_grace + self._fleet_allowance():
+            for lease in [lease for lease in self.leases.by_fence.values() if not lease.settlement]:
+                self.leases.revoke(lease.fence, f"no contact with the cluster for {now - self.heard_at:.0f}s")
+
+    def _fleet_allowance(self) -> float:
+        return LARGE_FLEET_SECONDS if self._workers > LARGE_FLEET else 0
+
     def step(self, now: float) -> None:
         """Raises an error if the worker must stop."""
-        if not self.attached and (not self._queues or (self._draining and not self.leases.by_fence)):
+        if not self.attached and self._draining and not self.leases.by_fence:
             self.disconnect()
             self.finished, self.wake_at = True, math.inf
         elif self._stream is not None:
@@ -144,19 +183,18 @@ class Session:
             try:
                 self._exchange(stream, now)
             except Error as error:
-                self._lost(stream, error, now)
+                self._lost(stream, self._nodes.unless_renewed(stream.node, error), now)
         elif self.wake_at == math.inf or now >= self.wake_at:
             self._connect(now)
 
     def _connect(self, now: float) -> None:
         settings = self._settings
+        self._hello_credit = self._wanted_credit() or 1  # 0 would mean the default.
         hello = proto.Hello(
             worker=settings.name,
             session=self._id,
-            queues=self._queues,
-            kinds=self._kinds,
             labels=settings.labels,
-            max_in_flight=self._credit.value,
+            max_in_flight=self._hello_credit,
             max_in_flight_bytes=settings.max_in_flight_bytes,
             concurrency=settings.concurrency,
             held=[
@@ -164,6 +202,7 @@ class Session:
             ],
             max_silence={"seconds": self._link_silence},
         )
+        self._subscription.fill(hello)
         self._stream = Stream(self._nodes, self._nodes.pick(), _WORK, self._signal)
         self._send(proto.WorkRequest(hello=hello))
         self._sent_at, self.wake_at = now, math.inf
@@ -179,6 +218,9 @@ class Session:
         if not self.attached:
             self._await_welcome(stream, now - self._sent_at)
             return
+        # HTTP/2 keepalives reach only as far as the nearest proxy.
+        if now - self.heard_at > self._link_silence + self._fleet_allowance():
+            raise stream.timed_out()
         self._finish_uploads(now)
         for request in self.leases.requests(now, self._upload):
             self._send(request)
@@ -196,22 +238,29 @@ class Session:
 
     def _handle(self, stream: Stream, data: bytes, now: float) -> None:
         response = proto.WorkResponse.FromString(data)
+        self.heard_at = now
         match response.WhichOneof("response"):
             case "deliver":
                 self._deliver(response, data, now)
             case "settled":
                 for outcome in response.settled.outcomes:
-                    self.leases.answer(outcome.fence, outcome.status, now)
+                    if (fence := outcome.fence) != PROBE_FENCE:
+                        self.leases.answer(fence, outcome.status, now)
+                    elif status.from_status(outcome.status).reason in _QUEUE_EXISTS:
+                        self._subscription.found(outcome.queue)
             case "recall":
-                self._link.send(_frames.RECALL, self._index, response.recall.count)
+                self._link.send(_frames.RECALL, self.index, response.recall.count)
             case "revoke":
                 for held in response.revoke.held:
                     self.leases.revoke(held.fence, response.revoke.reason)
             case "end_of_work":
-                self._ended.add(response.end_of_work.queue)
+                self._subscription.end(response.end_of_work.queue)
             case "pong":
                 # After a failover, the fleet looks small until it has reconnected.
                 self._workers = max(response.pong.workers, self._workers - self._workers // 16)
+                self._subscription.repeats.clear()
+                if not self._large_deliveries and now - self._welcomed_at > WELCOME_SECONDS:
+                    self._link_silence = LINK_SILENCE_SECONDS
             case "welcome":
                 self._welcome(stream, response.welcome, now)
             case "goaway":
@@ -224,12 +273,14 @@ class Session:
         self.attached, self._epoch, self._detached_at, self._backoff = True, welcome.epoch, None, Backoff()
         self._progress_at, self._session_grace = now, welcome.session_grace.ToMilliseconds() / 1000
         self._slow_welcome = SLOW_WELCOME_SECONDS
-        queues = ", ".join(self._queues)
+        self._welcomed_at = self._probe_at = now
+        self._subscription.welcomed()
+        queues = ", ".join(self._subscription.queues())
         self._link.log(logging.INFO, f"connected to {stream.node.address} for {queues} (epoch {welcome.epoch})")
         self.leases.resume(welcome.verdicts, now)
         if self._draining:
             self._send(proto.WorkRequest(drain={}))
-        elif self._paused:
+        elif self._wanted_credit() != self._hello_credit:
             self._set_credit()
 
     def _deliver(self, response: proto.WorkResponse, data: bytes, now: float) -> None:
@@ -238,26 +289,33 @@ class Session:
             new = [delivery for delivery in deliveries if delivery.fence not in leases]
             response = proto.WorkResponse(deliver=proto.Deliver(deliveries=new))
             data, deliveries = response.SerializeToString(), response.deliver.deliveries
-        self._link.send(_frames.DELIVER, self._index, body=data)
+        self._link.send(_frames.DELIVER, self.index, body=data)
         # On a slow link, much of the lease may have passed while a large message was in transit.
         delayed = len(data) > BATCH_BYTES
+        self._large_deliveries |= delayed
+        ended = self._subscription.ended
         for delivery in deliveries:
             package, fence, duration = delivery.package, delivery.fence, delivery.lease
             interval = (duration.seconds + duration.nanos / 1e9) / 3
             leases[fence] = Lease(package.queue, package.id, fence, interval, now if delayed else now + interval)
             if fence > self._received_fence:
                 self._received_fence = fence
-            if self._ended:
-                self._ended.discard(package.queue)
+            if ended:
+                ended.discard(package.queue)
 
     def _set_credit(self) -> None:
         if self._draining:
             return
-        credit = 0 if self._paused else self._credit.value
-        self._send(proto.WorkRequest(set_credit={"max_in_flight": credit}))
+        self._send(proto.WorkRequest(set_credit={"max_in_flight": self._wanted_credit()}))
         self.leases.credit_withheld = False
-        if (surplus := self.leases.unsettled() - credit) > 0:
-            self._link.send(_frames.RECALL, self._index, surplus)
+        self._recall_surplus()
+
+    def _wanted_credit(self) -> int:
+        return min(cap for cap in (self._credit.value, self._settings.max_in_flight, self.limit) if cap is not None)
+
+    def _recall_surplus(self) -> None:
+        if (surplus := self.leases.unsettled() - self._wanted_credit()) > 0:
+            self._link.send(_frames.RECALL, self.index, surplus)
 
     def _upload(self, lease: Lease) -> None:
         node = self._nodes.pick(Lane.UPLOADS)
@@ -267,8 +325,15 @@ class Session:
         self._uploads.append((lease, node, lease.upload))
 
     def _finish_uploads(self, now: float) -> None:
+        transfer = sum(len(lease.body) for lease, _, _ in self._uploads) / SLOW_LINK_BYTES_PER_SECOND
+        if not self._uploads:
+            self._upload_progress_at = now
+        elif now - self._upload_progress_at > LINK_SILENCE_SECONDS + transfer + self._fleet_allowance():
+            for _, _, call in self._uploads:  # They are sent again on a new connection.
+                call.cancel()
         for upload in [upload for upload in self._uploads if upload[2].done()]:
             self._uploads.remove(upload)
+            self._upload_progress_at = now
             lease, node, call = upload
             lease.upload = None
             if lease.fence in self.leases.by_fence:
@@ -276,20 +341,30 @@ class Session:
                 self.leases.conclude(lease, _frames.DONE, error, now)
 
     def _lost(self, stream: Stream, error: Error, now: float) -> None:
+        refused = not self.attached and error.reason in ("BAD_FIELD", "VERSION_TOO_LOW")
         fleet_pause = spread(self._workers, self._session_grace) / (1 if self.attached else 3)
         if self.attached:
-            self._link.log(logging.INFO, f"disconnected: {error.message}")
-            if now - stream.last_heard > LINK_SILENCE_SECONDS / 2 and status.is_transient(error):
+            silent = now - stream.last_heard > LINK_SILENCE_SECONDS / 2
+            self._link.log(logging.WARNING if silent else logging.INFO, f"disconnected: {error.message}")
+            if silent and not status.is_keepalive_timeout(error) and status.is_transient(error):
                 self._link_silence = SLOW_LINK_SILENCE_SECONDS  # A large delivery may have been in transit.
         self.disconnect()
+        if refused and self._subscription.per_queue:
+            for fence in list(self.leases.by_fence):
+                self.leases.revoke(fence, error.message)
+            raise KindsRefused(error.message)
         self._tls_failures += isinstance(error, TlsError)
         if error.code in _FATAL or (not self._epoch and self._tls_failures >= len(self._nodes.config.addresses)):
             raise error
+        queue = error.metadata.get("queue", "")
         if isinstance(error, StreamEnded):
             self._draining = True
-        elif isinstance(error, QueueNotFound) and self._epoch and error.metadata.get("queue") in self._queues:
-            self._link.log(logging.WARNING, f"queue {error.metadata['queue']} was deleted")
-            self._queues.remove(error.metadata["queue"])
+        elif isinstance(error, QueueNotFound) and self._epoch and queue in self._subscription.kinds:
+            if queue in self._subscription.missing:
+                self._report_waiting(error, now)
+            else:
+                self._link.log(logging.WARNING, f"queue {queue} was deleted; waiting for it to be created again")
+            self._subscription.not_found(queue)
         else:
             self._report_waiting(error, now)
         self.wake_at = now + max(self._backoff.pause(error.retry_after), fleet_pause)

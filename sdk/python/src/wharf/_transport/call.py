@@ -82,8 +82,12 @@ class Retries:
             yield from sleep(pause)
             if self.left() > self._margin:
                 return
+        raise self.final(error)
+
+    def final(self, error: Error) -> Error:
+        """Returns the error that ends the call, marked if any attempt may have been applied."""
         error.outcome_unknown = self._unknown and self._repeat is not Repeat.READ
-        raise error
+        return error
 
     def left(self) -> float:
         return self.deadline - monotonic()
@@ -141,9 +145,13 @@ def _retry(
     per_attempt += len(data) / SLOW_LINK_BYTES_PER_SECOND
     retries = Retries(nodes, timeout, repeat)
     while True:
-        node, started, signal = nodes.pick(lane), monotonic(), Signal()
+        started, signal = monotonic(), Signal()
         allowed = max(min(per_attempt, retries.left()), 0.001)
-        call = nodes.start(node, method, data, None if allowed == math.inf else allowed)
+        try:
+            node = nodes.pick(lane)
+            call = nodes.start(node, method, data, None if allowed == math.inf else allowed)
+        except UsageError as closed:
+            raise retries.final(closed) from None
         error = None
         try:
             call.add_done_callback(signal.set)

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import enum
-import os
-import ssl
-from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import grpc
 
-from .._config import Config, read_pem, read_token
+from .._config import Config
 from .._version import __version__
-from ..errors import UsageError
+from . import green
+from .credentials import Credentials
 
 MAX_MESSAGE_BYTES = 16 << 20
 BATCH_BYTES = 256 << 10
@@ -34,18 +31,25 @@ class Lane(enum.Enum):
 class Node:
     """The channel closes when the last reference is dropped, so calls that are in progress can finish."""
 
-    def __init__(self, config: Config, address: str, lane: Lane) -> None:
+    def __init__(self, config: Config, credentials: Credentials, address: str, lane: Lane) -> None:
+        green.prepare()
+        self.credentials = credentials
         self.address = address
         self.lane = lane
         # gRPC sends a keepalive only while it receives nothing, so a slow download is safe. During an upload, the
         # keepalive waits behind the data.
         longest_upload_ms = 1000 * MAX_MESSAGE_BYTES // SLOW_LINK_BYTES_PER_SECOND
+        ping_timeout_ms = longest_upload_ms if lane is Lane.UPLOADS else 5_000
         options = [
             ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES + (1 << 20)),
             ("grpc.max_metadata_size", 64 << 10),
-            ("grpc.keepalive_time_ms", 5_000),
-            ("grpc.keepalive_timeout_ms", longest_upload_ms if lane is Lane.UPLOADS else 15_000),
-            ("grpc.http2.ping_timeout_ms", longest_upload_ms),
+            ("grpc.keepalive_time_ms", 3_000),
+            ("grpc.keepalive_timeout_ms", ping_timeout_ms),
+            # Newer versions use this timeout instead, also for the pings that size the flow control window. Their
+            # replies would wait behind a slow download, so the window is fixed.
+            ("grpc.http2.ping_timeout_ms", ping_timeout_ms),
+            ("grpc.http2.bdp_probe", 0),
+            ("grpc.http2.lookahead_bytes", 4 << 20),
             ("grpc.http2.max_pings_without_data", 0),
             ("grpc.min_reconnect_backoff_ms", 1000 * HANDSHAKE_SECONDS),  # Despite its name, the connect timeout.
             ("grpc.max_reconnect_backoff_ms", 1_000),
@@ -55,7 +59,8 @@ class Node:
             ("grpc.primary_user_agent", f"wharf-python/{__version__}"),
         ]
         if config.tls:
-            self.channel = grpc.secure_channel(f"dns:///{address}", _tls_credentials(config), options)
+            tls = grpc.ssl_channel_credentials(credentials.roots, credentials.key, credentials.cert)
+            self.channel = grpc.secure_channel(f"dns:///{address}", tls, options)
         else:
             self.channel = grpc.insecure_channel(f"dns:///{address}", options)
 
@@ -70,32 +75,3 @@ class Node:
         except (AttributeError, ValueError):  # The channel is of an unknown type, or closed.
             return False
         return state in grpc.ChannelConnectivity.CONNECTING.value
-
-
-def _tls_credentials(config: Config) -> grpc.ChannelCredentials:
-    """Reads the files for every connection, which picks up renewed certificates."""
-    roots = None
-    if config.ca:
-        roots = read_pem(config.ca, "ca")
-    elif system := ssl.get_default_verify_paths().cafile:
-        roots = Path(system).read_bytes()
-    if not config.cert:
-        return grpc.ssl_channel_credentials(roots)
-    return grpc.ssl_channel_credentials(roots, read_pem(config.key, "key"), read_pem(config.cert, "cert"))
-
-
-class Token:
-    """The current bearer token. While a token file is being replaced, the previous token stays in use."""
-
-    def __init__(self, config: Config) -> None:
-        self._path = config.token_file
-        self._token = read_token(self._path) if self._path else config.token
-        self._version: tuple[int, int] | None = None
-
-    def get(self) -> str:
-        if self._path:
-            with suppress(OSError, UsageError):
-                stat = os.stat(self._path)
-                if (version := (stat.st_ino, stat.st_mtime_ns)) != self._version:
-                    self._token, self._version = read_token(self._path), version
-        return self._token

@@ -20,9 +20,10 @@ from google.protobuf.message import Message
 from .. import proto
 from .._clock import monotonic
 from .._config import Config
-from ..errors import Error, UsageError
+from ..errors import Error, Unavailable, UsageError
 from . import status
-from .node import Lane, Node, Token
+from .credentials import CredentialFiles
+from .node import Lane, Node
 
 PROBE_AFTER = 1.0
 """Seconds of silence after which a caller asks whether the node is alive."""
@@ -51,7 +52,7 @@ class Nodes:
 
     def __init__(self, config: Config) -> None:
         self.config = config
-        self._token = Token(config)
+        self._credentials = CredentialFiles(config)
         self._cursor = 0
         self._cluster: str | None = None
         self._leader: str | None = None
@@ -82,8 +83,9 @@ class Nodes:
         with self._lock:
             if self._closed:
                 raise UsageError("the client is closed")
-            if (node := self._open.get((address, lane))) is None:
-                node = self._open[address, lane] = Node(self.config, address, lane)
+            credentials = self._credentials.get()
+            if (node := self._open.get((address, lane))) is None or node.credentials is not credentials:
+                node = self._open[address, lane] = Node(self.config, credentials, address, lane)
                 self._all.add(node)
             return node
 
@@ -97,7 +99,7 @@ class Nodes:
 
     def metadata(self, node: Node, with_token: bool = True) -> tuple[tuple[str, str], ...]:
         pairs = []
-        if with_token and (token := self._token.get()):
+        if with_token and (token := node.credentials.token):
             pairs.append(("authorization", f"Bearer {token}"))
         if self._cluster and node.address not in self.config.addresses:
             pairs.append(("wharf-cluster", self._cluster))
@@ -123,7 +125,16 @@ class Nodes:
         self.report(node, error)
         if not status.is_transport(error):
             self._learn(node, dict(call.trailing_metadata() or ()))
-        return error
+        return self.unless_renewed(node, error)
+
+    def unless_renewed(self, node: Node, error: Error) -> Error:
+        """Makes a refusal of credentials transient if their files have changed since the connection was opened."""
+        with self._lock:
+            if error.code != "UNAUTHENTICATED" or node.credentials is self._credentials.get():
+                return error
+        renewed = Unavailable(f"reconnecting with the renewed credentials: {error.message}")
+        renewed.reason = error.reason
+        return renewed
 
     def report(self, node: Node, error: Error) -> None:
         with self._lock:

@@ -24,6 +24,7 @@ _TLS_FAILURE = re.compile(
     r"CERTIFICATE_VERIFY_FAILED|WRONG_VERSION_NUMBER|Peer name|verification (check )?failed", re.I
 )
 _HTTP_STATUS = re.compile(r"http2 header with status: (\d+)")
+_KEEPALIVE = re.compile(r"(ping|keepalive|watchdog) timeout")
 _STREAM_RESET = re.compile(r"RST_STREAM|GOAWAY|Stream removed|too_many_pings")
 
 
@@ -81,6 +82,11 @@ def from_call(call: Any, address: str) -> Error:
 
 def unresponsive(address: str) -> Error:
     return errors.Unavailable(f"{address} does not respond", outcome_unknown=True)
+
+
+def is_keepalive_timeout(error: Error) -> bool:
+    """Whether no byte arrived on the connection, which rules out a slow download."""
+    return bool(_KEEPALIVE.search(error.message))
 
 
 def is_transport(error: Error) -> bool:

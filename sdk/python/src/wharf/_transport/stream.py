@@ -46,6 +46,7 @@ class Stream:
         self.signal = signal
         self.last_heard = monotonic()
         self._nodes = nodes
+        self._established = False
         self._requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._responses: deque[bytes | Error] = deque()
         self._space = threading.Semaphore(MAX_BUFFERED)
@@ -72,6 +73,10 @@ class Stream:
         self._space.release()
         return response
 
+    def is_established(self) -> bool:
+        """Whether the server had accepted the stream, so that it may have applied requests without answering them."""
+        return self._established
+
     def timed_out(self) -> Error:
         """Moves on to another node, and returns the error to raise."""
         self._nodes.timed_out(self.node, self.last_heard)
@@ -88,6 +93,7 @@ class Stream:
         try:
             for number, response in enumerate(self._call):
                 if number == 0:
+                    self._established = True
                     self._nodes.succeeded(self.node, self._call)
                 self.last_heard = monotonic()
                 self._responses.append(response)
@@ -95,6 +101,7 @@ class Stream:
                 self._space.acquire()
         except grpc.RpcError:
             if not self._reader.closed:
+                self._established |= bool(self._call.initial_metadata())
                 end = self._nodes.failed(self.node, self._call)
         finally:
             self._responses.append(end)

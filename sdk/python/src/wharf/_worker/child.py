@@ -107,6 +107,8 @@ class Child:
         delivery: BaseDelivery | None = None
         with suppress(EOFError, OSError):
             while True:
+                if "gevent" in sys.modules:  # This thread may be a greenlet, and `recv` does not yield.
+                    self._pipe.poll(None)
                 kind, value = self._pipe.recv()
                 if kind == "run":
                     message = proto.Delivery.FromString(value)

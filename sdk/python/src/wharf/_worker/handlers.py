@@ -1,4 +1,4 @@
-"""The registered handlers, and the subscriptions that deliver exactly their packages."""
+"""The registered handlers, by queue and kind."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .. import _django_db, _middleware
 from ..errors import UsageError
 
 MAX_SUBSCRIPTION = 64
-"""A session's number of queues times its number of kinds must not exceed this."""
+"""Limit of a session's pairs of a queue and a kind."""
 
 
 @dataclass(frozen=True)
@@ -46,22 +46,10 @@ class Handlers:
     def find(self, queue: str, kind: str) -> Handler:
         return self.by_key.get((queue, kind)) or self.by_key[queue, None]
 
-    def subscriptions(self) -> list[tuple[list[str], list[str]]]:
-        """Returns the queues and kinds of each session. A session applies its kinds to all its queues."""
-        kinds_of: dict[str, list[str | None]] = {}
+    def kinds(self) -> dict[str, list[str]]:
+        """Returns the sorted kinds of each queue, or none for a queue whose handlers take all kinds."""
+        kinds_of: dict[str, list[str]] = {queue: [] for queue, _ in self.by_key}
         for queue, kind in self.by_key:
-            kinds_of.setdefault(queue, []).append(kind)
-        queues_of: dict[tuple[str, ...], list[str]] = {}
-        for queue, kinds in kinds_of.items():
-            named = [] if None in kinds else sorted(kind for kind in kinds if kind is not None)
-            for group in _chunks(named, MAX_SUBSCRIPTION) or [[]]:
-                queues_of.setdefault(tuple(group), []).append(queue)
-        return [
-            (some, list(group))
-            for group, queues in queues_of.items()
-            for some in _chunks(queues, MAX_SUBSCRIPTION // max(len(group), 1))
-        ]
-
-
-def _chunks(items: list[str], size: int) -> list[list[str]]:
-    return [items[start : start + size] for start in range(0, len(items), size)]
+            if kind is not None and (queue, None) not in self.by_key:
+                kinds_of[queue].append(kind)
+        return {queue: sorted(kinds) for queue, kinds in kinds_of.items()}

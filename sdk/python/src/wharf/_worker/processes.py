@@ -80,6 +80,8 @@ class Slot:
     def _spawn(self) -> None:
         self._pipe, theirs = _context.Pipe()
         with theirs:
+            for end in (self._pipe, theirs):  # gevent makes every socket non-blocking.
+                os.set_blocking(end.fileno(), True)
             process = _context.Process(target=child.main, args=(theirs, *self._arguments))
             process.start()
         assert process.pid is not None
@@ -124,7 +126,10 @@ class Slot:
             self._process.kill()
             self._process.join()
             with suppress(OSError):
-                os.killpg(self._group, signal.SIGKILL)
+                try:
+                    os.kill(self._group, 0)  # If a process has this id, the group ended and its id was reused.
+                except ProcessLookupError:
+                    os.killpg(self._group, signal.SIGKILL)
             self._runtime.track_group(self._group, False)
             self._group = None
         self._pipe.close()

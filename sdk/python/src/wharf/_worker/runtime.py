@@ -9,7 +9,7 @@ import socket
 import subprocess
 import sys
 import threading
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
@@ -28,6 +28,8 @@ from .handlers import Handler, Handlers
 CANCEL_GRACE_SECONDS = 5.0
 """How long a cancelled handler has to return."""
 EXIT_SECONDS = 5.0
+OCCUPIED_SECONDS = 0.5
+"""After this long, a slot no longer counts as about to be free."""
 
 _BOOTSTRAP = "import sys; sys.path[:] = sys.argv[2:]; from wharf._connection.main import main; main(int(sys.argv[1]))"
 log = logging.getLogger("wharf")
@@ -44,9 +46,10 @@ class Shutdown:
 class Attempt:
     """A package that occupies one of the worker's slots."""
 
-    __slots__ = ("cancelled_at", "delivery", "fence", "handler", "started")
+    __slots__ = ("cancelled_at", "delivery", "fence", "handler", "session", "started")
 
-    def __init__(self, handler: Handler, delivery: BaseDelivery, fence: int, started: float) -> None:
+    def __init__(self, handler: Handler, delivery: BaseDelivery, session: int, fence: int, started: float) -> None:
+        self.session = session
         self.handler, self.delivery, self.fence, self.started = handler, delivery, fence, started
         self.cancelled_at = math.inf
 
@@ -84,8 +87,7 @@ class Runtime:
             self._process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, pass_fds=[theirs.fileno()], start_new_session=True
             )
-        subscriptions = self._handlers.subscriptions()
-        values = {"config": asdict(config), "settings": asdict(self._settings), "subscriptions": subscriptions}
+        values = {"config": asdict(config), "settings": asdict(self._settings), "kinds": self._handlers.kinds()}
         self._send(_frames.pack(_frames.CONFIGURE, body=json.dumps(values).encode()))
         self._configured = True
         for group in list(self._groups):
@@ -136,11 +138,11 @@ class Runtime:
                 if not wait or self.done.is_set():
                     return None
                 self._available.wait()
-            _, message = self._prefetched.popleft()
+            session, message = self._prefetched.popleft()
             package, fence = message.package, message.fence
             handler = self._handlers.find(package.queue, package.kind)
             delivery = (AsyncDelivery if handler.is_async else Delivery)(message, self.save_checkpoint)
-            started = self._running[fence] = Attempt(handler, delivery, fence, now)
+            started = self._running[fence] = Attempt(handler, delivery, session, fence, now)
             return started
 
     def finish(self, running: Attempt, settlement: attempt.Settlement) -> None:
@@ -263,18 +265,23 @@ class Runtime:
         return running
 
     def _check_attempts(self) -> None:
-        now, stuck = monotonic(), 0
+        now = monotonic()
+        unavailable = sum(now - since > OCCUPIED_SECONDS for since in list(self._unavailable_since))
+        long_running: Counter[int] = Counter()
         with self._lock:
             attempts = list(self._running.values())
         for running in attempts:
-            stuck += now - running.cancelled_at > CANCEL_GRACE_SECONDS
+            if now - running.cancelled_at > OCCUPIED_SECONDS:
+                unavailable += 1
+            elif now - running.started > OCCUPIED_SECONDS:
+                long_running[running.session] += 1
             timeout = running.handler.timeout
             if timeout is not None and now - running.started > timeout and self._cancel(running.fence, "timeout"):
                 kind, _, body = attempt.failure(
                     running.delivery, "timeout", f"the handler timed out after {timeout:g}s"
                 )
                 self._send(_frames.pack(kind, running.fence, 0, timeout, body))
-        self._send(_frames.pack(_frames.ALIVE, count=stuck >= self._settings.concurrency))
+        self._send(_frames.pack(_frames.ALIVE, count=unavailable, body=json.dumps(list(long_running.items())).encode()))
 
     def _check_shutdown(self) -> None:
         shutdown = self._shutdown

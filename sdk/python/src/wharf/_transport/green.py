@@ -1,0 +1,22 @@
+"""Support for libraries that replace threads with greenlets, which grpcio would block all at once."""
+
+from __future__ import annotations
+
+import sys
+from functools import cache
+from importlib import import_module
+
+from ..errors import UsageError
+
+
+def prepare() -> None:
+    """Call it before creating a channel. A server such as gunicorn can patch a process long after its imports."""
+    if (gevent := sys.modules.get("gevent.monkey")) and gevent.is_module_patched("threading"):
+        _use_gevent()
+    elif (eventlet := sys.modules.get("eventlet.patcher")) and eventlet.is_monkey_patched("thread"):
+        raise UsageError("grpcio does not support eventlet's threads; use gevent, or monkey_patch(thread=False)")
+
+
+@cache
+def _use_gevent() -> None:
+    import_module("grpc.experimental.gevent").init_gevent()

@@ -1,0 +1,91 @@
+"""Connections that go silent without closing, when there is only one address."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+import pytest
+
+import wharf
+from proxies import Blackhole
+from support import SOON, until
+from wharf import NewPackage, proto
+
+pytestmark = pytest.mark.full
+
+
+@pytest.fixture
+def link(node, stack):
+    return stack.enter_context(Blackhole(node.addr))
+
+
+def test_a_worker_reconnects_and_keeps_its_package(client, queue, link):
+    worker, runs = wharf.Worker(link.addr, follow_leader=False), []
+    worker.handler(queue)(lambda package: runs.append(package.id) or link.silence())
+    with worker.background():
+        assert runs == [client.submit(queue).wait(SOON).id]
+
+
+def test_a_large_result_is_sent_again(client, queue, link):
+    worker, large = wharf.Worker(link.addr, follow_leader=False), bytes(300_000)
+    worker.handler(queue)(lambda _: large)
+    with worker.background():
+        client.call(queue)
+        link.silent.add(link.connections[-1])
+        assert client.call(queue, timeout=SOON) == large
+
+
+def test_a_watch_and_a_bulk_submit_reconnect(queue, link):
+    with wharf.Client(link.addr, follow_leader=False) as client:
+        client.submit_many([NewPackage(queue)])
+        with client.watch(queue) as events:
+            link.silence()
+            [submitted] = client.submit_many([NewPackage(queue)])
+            assert events.next(SOON).package.id == submitted.id
+
+
+def test_a_worker_leaves_a_silent_stream_on_a_live_connection(stack):
+    hellos = []
+
+    def work(requests, _):
+        hellos.append(next(requests))
+        yield proto.WorkResponse(welcome={"epoch": len(hellos)}).SerializeToString()
+        next((each for each in requests if each.HasField("drain")), None)
+
+    methods = {"Work": grpc.stream_stream_rpc_method_handler(work, proto.WorkRequest.FromString)}
+    service = grpc.method_handlers_generic_handler("wharf.v1.WorkerService", methods)
+    server = grpc.server(ThreadPoolExecutor(4), [service], options=[("grpc.http2.max_ping_strikes", 0)])
+    worker = wharf.Worker(f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}")
+    server.start()
+    stack.callback(server.stop, None)
+    worker.handler("jobs")(print)
+    with worker.background():
+        until(lambda: len(hellos) == 2, "a second stream")
+
+
+def test_a_cut_off_worker_cancels_its_handlers_and_starts_nothing(node, client, queue, link):
+    started, cancelled, gate = [], threading.Event(), threading.Event()
+    worker, successor = wharf.Worker(link.addr, follow_leader=False, concurrency=2), wharf.Worker(node.addr)
+    successor.handler(queue)(lambda _: "successor")
+
+    @worker.handler(queue)
+    def handle(package):
+        started.append(package.id)
+        if package.id == "long" and package.wait_cancelled(2 * SOON):
+            cancelled.set()
+        gate.wait(SOON)
+
+    *_, prefetched = client.submit_many(NewPackage(queue, id=id) for id in ("long", "short", "prefetched"))
+    with worker.background():
+        until(lambda: len(started) == 2)
+        link.cut = True
+        with successor.background():
+            assert prefetched.result(SOON) == "successor"
+            gate.set()
+            assert cancelled.wait(SOON)
+            client.wait(queue, "long", timeout=SOON)
+            client.wait(queue, "short", timeout=SOON)
+        link.silence()
+        link.cut = False
+        client.call(queue, id="later")
+    assert sorted(started) == ["later", "long", "short"]
