@@ -20,8 +20,8 @@ from pathlib import Path
 
 from wharf.testing import Cluster, free_port
 
-SYSTEMS = ("wharf", "celery --pool=solo", "celery --pool=prefork", "dramatiq")
-"""Each is the name of a distribution, followed by arguments for its worker."""
+SYSTEMS = ("wharf", "wharf_tasks", "celery --pool=solo", "celery --pool=prefork", "dramatiq")
+"""Each is the name of a module without its suffix `_app`, followed by arguments for its worker."""
 TIMEOUT_SECONDS = 900
 
 
@@ -42,7 +42,7 @@ def running(command: list[str], log: Path) -> Iterator[subprocess.Popen[bytes]]:
 @contextmanager
 def server(system: str, nodes: int, directory: Path) -> Iterator[None]:
     """Starts an empty server, and puts its address in the environment."""
-    if system == "wharf":
+    if system.startswith("wharf"):
         with Cluster(nodes) as cluster:
             os.environ["WHARF_ADDR"] = cluster.addr
             yield
@@ -90,7 +90,7 @@ def print_table(runs: dict[str, list[dict[str, float]]]) -> None:
         rates = [run["work"] for run in results]
         work, submit = statistics.median(rates), statistics.median(run["submit"] for run in results)
         spread = f"{min(rates):,.0f} to {max(rates):,.0f}"
-        label = f"`{system}` {version(system.split()[0])}"
+        label = f"`{system}` {version(system.split()[0].partition('_')[0])}"
         print(f"| {label} | {work:,.0f} | {spread} | {baseline / work:.1f}x | {submit:,.0f} |")
 
 

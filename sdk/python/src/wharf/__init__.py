@@ -1,7 +1,7 @@
 """Client and worker for Wharf, a Raft-replicated job queue.
 
-`Client` and `AsyncClient` submit and manage packages (jobs), and `Worker` runs them. The guide is
-docs/guides/python.md in the Wharf repository.
+`Client` and `AsyncClient` submit and manage packages (jobs), and `Worker` runs them. `App` adds typed tasks on top.
+The guides are docs/guides/python.md and tasks.md in the Wharf repository.
 """
 
 from pkgutil import extend_path
@@ -9,6 +9,9 @@ from pkgutil import extend_path
 from ._async_client import AsyncClient, AsyncOpenBatch, AsyncStream, AsyncSubmitted
 from ._client import Client, OpenBatch, Stream, Submitted
 from ._config import ConnectOptions
+from ._middleware import HandlerMiddleware, SubmitMiddleware
+from ._tasks.app import App
+from ._tasks.task import AsyncJob, AsyncTask, BadArguments, Job, Task, current_delivery
 from ._version import __version__
 from ._worker.delivery import AsyncDelivery, Delivery, PermanentFailure, RetryAfter
 from ._worker.worker import Worker
@@ -102,15 +105,19 @@ __all__ = [
     "Aborted",
     "AlreadyExists",
     "AlreadyFinished",
+    "App",
     "AsyncClient",
     "AsyncDelivery",
+    "AsyncJob",
     "AsyncOpenBatch",
     "AsyncStream",
     "AsyncSubmitted",
+    "AsyncTask",
     "Attribute",
     "AttributeEvent",
     "AttributeNotFound",
     "Backoff",
+    "BadArguments",
     "BadField",
     "Batch",
     "BatchCounts",
@@ -128,10 +135,12 @@ __all__ = [
     "FailedPrecondition",
     "Failure",
     "FailureGroup",
+    "HandlerMiddleware",
     "IdConflict",
     "Input",
     "InputUnavailable",
     "InvalidArgument",
+    "Job",
     "LeaseLost",
     "Message",
     "NewPackage",
@@ -176,7 +185,9 @@ __all__ = [
     "ScheduleNotFound",
     "State",
     "Stream",
+    "SubmitMiddleware",
     "Submitted",
+    "Task",
     "TlsError",
     "TlsRequired",
     "TokenExpired",
@@ -192,4 +203,5 @@ __all__ = [
     "Worker",
     "WorkerInfo",
     "__version__",
+    "current_delivery",
 ]

@@ -1,4 +1,4 @@
-"""Real Wharf nodes on loopback, for tests and examples. `wharf.pytest_plugin` wraps them in fixtures."""
+"""Real Wharf nodes on loopback, which `wharf.pytest_plugin` wraps in fixtures, and handler calls without one."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sysconfig
 import tempfile
 import threading
 import time
@@ -18,7 +19,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from . import proto
+from ._clock import monotonic
 from ._config import Config
+from ._offline import AttemptOptions as AttemptOptions
+from ._offline import Outcome as Outcome
+from ._offline import run_handler as run_handler
+from ._offline import run_handler_async as run_handler_async
+from ._offline import run_task as run_task
+from ._offline import run_task_async as run_task_async
 from ._transport.call import Context, Repeat, invoke
 from ._transport.nodes import Nodes
 from ._transport.operation import run
@@ -42,7 +50,7 @@ class Cluster:
 
     Args:
         nodes: Number of nodes.
-        binary: Path of `wharf`. Default: `WHARF_BIN`, or else `wharf` on `PATH`.
+        binary: Path of `wharf`. Default: `WHARF_BIN`, or else `wharf` in this Python environment or on `PATH`.
         args: Further arguments for `wharf serve`.
         secure: Enable TLS and authentication. Connect with `ca=cluster.ca` and a token from `cluster.run("token",
             "create", ...)`, or with the admin token `cluster.token`.
@@ -57,7 +65,8 @@ class Cluster:
         secure: bool = False,
     ) -> None:
         wanted = os.fspath(binary or os.environ.get("WHARF_BIN") or "wharf")
-        if (found := shutil.which(wanted)) is None:
+        # The server's wheel installs it beside Python, which is not on PATH unless the environment is activated.
+        if (found := shutil.which(wanted, path=sysconfig.get_path("scripts")) or shutil.which(wanted)) is None:
             raise UsageError(f"cannot find the server binary {wanted!r}; set WHARF_BIN or add `wharf` to PATH")
         self.binary = os.path.abspath(found)
         self._count, self._args = nodes, list(args)
@@ -141,8 +150,8 @@ class Cluster:
 
     def leader(self) -> int:
         """Waits until a node leads, and returns its number."""
-        deadline = time.monotonic() + READY_SECONDS
-        while time.monotonic() < deadline:
+        deadline = monotonic() + READY_SECONDS
+        while monotonic() < deadline:
             terms = {}
             for node, process in self._processes.items():
                 if process.poll() is not None:

@@ -1,0 +1,45 @@
+"""Gives each job the database connection handling that Django gives each request."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Callable
+from typing import Any
+
+log = logging.getLogger("wharf")
+
+
+def wrap(function: Callable[[Any], Any], is_async: bool) -> Callable[[Any], Any]:
+    """Returns the handler unchanged unless the application has imported Django."""
+    if "django.conf" not in sys.modules:
+        return function
+    from asgiref.sync import ThreadSensitiveContext, sync_to_async
+    from django import db
+    from django.conf import settings
+
+    def clean(close: Callable[[], object]) -> None:
+        if not settings.configured:
+            return
+        try:
+            db.reset_queries()
+            close()
+        except db.Error as error:  # It must not change the job's outcome.
+            log.warning("cannot close a database connection: %s", error)
+
+    def blocking(delivery: object) -> object:
+        clean(db.close_old_connections)
+        try:
+            return function(delivery)
+        finally:
+            clean(db.close_old_connections)
+
+    async def asynchronous(delivery: object) -> object:
+        # As under ASGI, each job has its own thread for the ORM, so it never closes a connection that another is using.
+        async with ThreadSensitiveContext():  # type: ignore[no-untyped-call, unused-ignore]
+            try:
+                return await function(delivery)
+            finally:
+                await sync_to_async(clean)(db.connections.close_all)
+
+    return asynchronous if is_async else blocking

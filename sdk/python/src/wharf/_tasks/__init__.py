@@ -1,0 +1,1 @@
+"""Typed tasks, a layer over `Client` and `Worker`."""

@@ -1,0 +1,189 @@
+"""The registry of an application's tasks, with its clients and workers."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Protocol, overload
+
+from .. import proto
+from .._api.messages import build, new_id
+from .._async_client import AsyncClient
+from .._client import Client
+from .._config import ConnectOptions
+from .._convert import Duration
+from .._worker.worker import Worker
+from ..errors import PermissionDenied, QueueExists, QueueNotFound, UsageError
+from ..types import NewPackage, PackageOptions, QueueSettings, Receipt
+from .task import AsyncTask, P, R, Task, check_options
+from .worker import AppWorker, short_name
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+    from .._middleware import HandlerMiddleware, SubmitMiddleware
+
+
+class _Decorator(Protocol):
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> Task[P, R]: ...
+
+
+class App:
+    """A set of tasks: functions that are called through a queue.
+
+        app = wharf.App()
+
+        @app.task(queue="mail")
+        def welcome(user_id: int) -> str: ...
+
+        welcome.delay(7).result(timeout=20)
+
+    It reads the environment and connects on first use, so it can be created at import time and before a `fork`.
+    """
+
+    def __init__(
+        self,
+        addr: str | Sequence[str] | None = None,
+        *,
+        queues: Mapping[str, QueueSettings] | None = None,
+        create_queues: bool = True,
+        submit_middleware: Sequence[SubmitMiddleware] = (),
+        handler_middleware: Sequence[HandlerMiddleware] = (),
+        timeout: Duration = 30,
+        **options: Unpack[ConnectOptions],
+    ) -> None:
+        """
+        Args:
+            addr: Node addresses, as for `Client`.
+            queues: Settings for the queues that the application creates. An existing queue is never changed.
+            create_queues: Create missing queues, if the token has the permission `manage`.
+            submit_middleware: The `middleware` of the clients.
+            handler_middleware: The `middleware` of the workers.
+            timeout: Time limit of a submit, including its retries.
+            options: See `ConnectOptions`.
+        """
+        if unknown := options.keys() - ConnectOptions.__annotations__.keys():
+            raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+        self.tasks: dict[str, Task[..., Any] | AsyncTask[..., Any]] = {}
+        self._addr, self._options, self._timeout = addr, options, timeout
+        self._queues = {short_name(name): settings for name, settings in (queues or {}).items()}
+        self._create_queues = create_queues
+        self._submit_middleware, self._handler_middleware = submit_middleware, handler_middleware
+        for settings in self._queues.values():
+            build(proto.QueueSettings, **settings)  # Reports a misspelled setting now.
+
+    @cached_property
+    def client(self) -> Client:
+        """The client that `delay` uses."""
+        return Client(self._addr, timeout=self._timeout, middleware=self._submit_middleware, **self._options)
+
+    @cached_property
+    def async_client(self) -> AsyncClient:
+        """The client that `delay_async` uses."""
+        return AsyncClient(self._addr, timeout=self._timeout, middleware=self._submit_middleware, **self._options)
+
+    @overload
+    def task(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
+    @overload
+    def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
+    @overload
+    def task(
+        self,
+        /,
+        *,
+        queue: str = "default",
+        name: str | None = None,
+        timeout: Duration | None = None,
+        **options: Unpack[PackageOptions],
+    ) -> _Decorator: ...
+
+    def task(
+        self,
+        function: Callable[..., Any] | None = None,
+        /,
+        *,
+        queue: str = "default",
+        name: str | None = None,
+        timeout: Duration | None = None,
+        **options: Unpack[PackageOptions],
+    ) -> Any:
+        """Registers the decorated function as a task.
+
+        Args:
+            queue: Name of the queue.
+            name: The kind of the task's packages. Default: `module.function`.
+            timeout: Time limit of an attempt. See `Worker.handler`.
+            options: Defaults for every call, such as `max_attempts` and `priority`.
+        """
+        check_options(options)
+
+        def register(function: Callable[..., Any]) -> object:
+            if not callable(function):
+                raise UsageError('name the queue by keyword, as in @app.task(queue="mail")')
+            cls = AsyncTask if inspect.iscoroutinefunction(function) else Task
+            task: Any = cls(self, function, short_name(queue), timeout, {**options, "kind": name})
+            # A module that is imported again, or also run as a script, registers the same definition twice.
+            if (other := self.tasks.get(task.name)) and _origin(other._function) != _origin(function):
+                raise UsageError(f"there is already a task named {task.name}; give one of them another `name`")
+            self.tasks[task.name] = task
+            return task
+
+        return register if function is None else register(function)
+
+    def worker(self, queues: Sequence[str] | None = None, **options: Any) -> Worker:
+        """Returns a worker for the tasks of these queues, by default all. `options` are those of `Worker`."""
+        return AppWorker(self, queues, {}, options)
+
+    def _submit(self, package: NewPackage) -> Receipt:
+        options = _with_id(package.options)
+        try:
+            return self.client.submit(package.queue, package.payload, **options)
+        except QueueNotFound as error:
+            self._create_missing(package.queue, error)
+        return self.client.submit(package.queue, package.payload, **options)
+
+    async def _submit_async(self, package: NewPackage) -> Receipt:
+        options = _with_id(package.options)
+        try:
+            return await self.async_client.submit(package.queue, package.payload, **options)
+        except QueueNotFound as error:
+            await asyncio.to_thread(self._create_missing, package.queue, error)
+        return await self.async_client.submit(package.queue, package.payload, **options)
+
+    def _create_missing(self, queue: str, error: QueueNotFound) -> None:
+        """Creates the queue that a submit did not find, or raises `QueueNotFound`."""
+        if not self._create_queues or short_name(error.metadata.get("queue", queue)) != short_name(queue):
+            raise error
+        try:
+            self._create(self.client, queue)
+        except PermissionDenied as denied:
+            message = (
+                f"queue {queue} does not exist, and this token may not create it; run `wharf queue create {queue}`"
+            )
+            raise QueueNotFound(message, metadata=error.metadata) from denied
+
+    def _create(self, client: Client, queue: str) -> None:
+        """Creates a queue, after the dead-letter queues that it needs."""
+        chain: dict[str, QueueSettings] = {}
+        while (queue := short_name(queue)) and queue not in chain:
+            chain[queue] = self._queues.get(queue, {})
+            queue = chain[queue].get("dead_letter_queue") or ""
+        for name, settings in reversed(chain.items()):
+            with suppress(QueueExists):
+                client.create_queue(name, **settings)
+
+
+def _with_id(options: PackageOptions) -> PackageOptions:
+    return {**options, "id": options.get("id") or new_id()}
+
+
+def _origin(function: Callable[..., Any]) -> object:
+    if "<" in function.__qualname__:  # Closures and lambdas share their names.
+        return function
+    return inspect.getfile(inspect.unwrap(function)), function.__qualname__

@@ -1,0 +1,5 @@
+"""The Django application. The guide is docs/guides/django.md in the Wharf repository."""
+
+from .outbox import Relay, enqueue
+
+__all__ = ["Relay", "enqueue"]

@@ -1,0 +1,106 @@
+"""Converts packages to Django's `Task` and `TaskResult`."""
+
+from __future__ import annotations
+
+import builtins
+import importlib
+import re
+import sys
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, TypeAlias
+
+from django.apps import apps
+from django.conf import settings
+from django.tasks import Task, TaskResult, TaskResultStatus
+from django.tasks.base import TaskError
+from django.utils import timezone
+
+from ..types import Failure, Package, State
+
+AnyTask: TypeAlias = "Task[Any, Any]"
+AnyResult: TypeAlias = "TaskResult[Any, Any]"
+
+PRIORITY_LABEL = "django.priority"
+_STATUS = {
+    State.SCHEDULED: TaskResultStatus.READY,
+    State.READY: TaskResultStatus.READY,
+    State.LEASED: TaskResultStatus.RUNNING,
+    State.COMPLETED: TaskResultStatus.SUCCESSFUL,
+}
+_ENDINGS = {State.CANCELLED: "wharf.PackageCancelled", State.EXPIRED: "wharf.PackageExpired"}
+
+
+def find_task(path: str) -> AnyTask | None:
+    """A package names its task, but must not make a worker import or call whatever its submitter likes."""
+    module, _, name = path.rpartition(".")
+    if module not in sys.modules:
+        roots = [config.name for config in apps.get_app_configs()]
+        roots += [settings.SETTINGS_MODULE.partition(".")[0]] if settings.SETTINGS_MODULE else []
+        if "__main__" in module or not any(f"{module}.".startswith(f"{root}.") for root in roots):
+            return None
+    try:
+        task = getattr(importlib.import_module(module), name, None)
+    except ModuleNotFoundError as error:
+        if not f"{module}.".startswith(f"{error.name}."):
+            raise
+        return None
+    return task if isinstance(task, Task) else None
+
+
+def ready(task: AnyTask, id: str, call: Mapping[str, Any], enqueued_at: datetime | None) -> AnyResult:
+    return TaskResult(
+        task=task,
+        id=f"{task.queue_name}:{id}",
+        status=TaskResultStatus.READY,
+        enqueued_at=_local(enqueued_at),
+        started_at=None,
+        last_attempted_at=None,
+        finished_at=None,
+        args=call.get("args", []),
+        kwargs=call.get("kwargs", {}),
+        backend=task.backend,
+        errors=[],
+        worker_ids=[],
+    )
+
+
+def update(result: AnyResult, **values: object) -> None:
+    """`TaskResult` is frozen for applications, and backends change it this way."""
+    for name, value in values.items():
+        object.__setattr__(result, name, value)
+
+
+def rejected(result: AnyResult, error: str) -> AnyResult:
+    update(
+        result, status=TaskResultStatus.FAILED, errors=[TaskError(exception_class_path="wharf.Error", traceback=error)]
+    )
+    return result
+
+
+def from_package(task: AnyTask, package: Package) -> AnyResult:
+    completed, failure = package.state is State.COMPLETED, package.last_failure
+    stored = (package.result() if completed else package.payload and package.json()) or {}
+    result = ready(task, package.id, stored, package.create_time)
+    update(result, status=_STATUS.get(package.state, TaskResultStatus.FAILED), finished_at=_local(package.finish_time))
+    if completed and stored:
+        started = datetime.fromisoformat(stored["started_at"])
+        update(result, _return_value=stored["value"], started_at=started, last_attempted_at=started)
+    if package.attempts:
+        worker = stored.get("worker") or package.worker or (failure.worker if failure else "")
+        result.worker_ids.extend([""] * (package.attempts - 1) + [worker])
+    if path := _ENDINGS.get(package.state) or (failure and _exception_path(failure)):
+        result.errors.append(TaskError(exception_class_path=path, traceback=failure.message if failure else ""))
+    return result
+
+
+def _exception_path(failure: Failure) -> str:
+    """The message starts with the exception's class, and only the traceback after it has the module."""
+    name = re.split(r"[:\n]", failure.message, maxsplit=1)[0]
+    if qualified := re.findall(rf"^([\w.]+\.{re.escape(name)})(?::|$)", failure.message, re.MULTILINE):
+        return str(qualified[-1])
+    return f"builtins.{name}" if isinstance(getattr(builtins, name, None), type) else "wharf.PackageFailed"
+
+
+def _local(time: datetime | None) -> datetime | None:
+    return timezone.make_naive(time) if time and timezone.is_aware(time) and not settings.USE_TZ else time

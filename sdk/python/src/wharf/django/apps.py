@@ -1,0 +1,6 @@
+from django.apps import AppConfig
+
+
+class WharfConfig(AppConfig):
+    name = "wharf.django"
+    label = "wharf"

@@ -1,0 +1,166 @@
+"""The backend for `django.tasks`, which needs Django 6."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import socket
+import traceback
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus, task_backends
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.base import TaskError
+from django.tasks.exceptions import TaskResultDoesNotExist
+from django.tasks.signals import task_enqueued, task_finished, task_started
+from django.utils import timezone
+from django.utils.json import normalize_json
+from django.utils.module_loading import import_string
+
+from .. import proto
+from .._api.messages import new_id
+from .._tasks.app import App
+from .._tasks.task import AppPackage, P, R, running
+from .._tasks.worker import AppWorker, Fallbacks, reject_unknown, short_name
+from .._worker.delivery import Delivery, PermanentFailure
+from .._worker.worker import Worker
+from ..errors import InvalidArgument, NotFound
+from ..types import PackageOptions
+from . import _results, outbox
+from ._results import AnyResult, AnyTask
+
+MAX_KEPT_ARGUMENT_BYTES = 16 << 10
+"""The cluster discards a completed package's payload, so arguments up to this size are copied into the result."""
+_OPTIONS = ("app", "outbox", "task_timeout")
+
+# Django creates a backend for each thread and asyncio context, but they should share their connections.
+_default_app = App()
+
+
+class WharfBackend(BaseTaskBackend):
+    """Runs Django's tasks on Wharf.
+
+    Options:
+        app: Import path of a `wharf.App`, for its connection, queue settings and middleware.
+        outbox: Alias of a database. Tasks are then enqueued in its transactions.
+        task_timeout: Time limit of an attempt. See `Worker.handler`.
+    """
+
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = True
+    supports_priority = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        setting = f"TASKS[{alias!r}]['OPTIONS']"
+        if unknown := self.options.keys() - _OPTIONS:
+            raise ImproperlyConfigured(f"{setting} has the unknown key {min(unknown)!r}; use {', '.join(_OPTIONS)}")
+        self.outbox: str | None = self.options.get("outbox")
+        if self.outbox and self.outbox not in settings.DATABASES:
+            raise ImproperlyConfigured(f"{setting}['outbox'] is {self.outbox!r}; use a key of DATABASES")
+
+    @property
+    def app(self) -> App:
+        path = self.options.get("app")
+        app: App = import_string(path.replace(":", ".")) if path else _default_app
+        return app
+
+    def enqueue(self, task: Task[P, R], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult[P, R]:
+        self.validate_task(task)
+        call: Any = normalize_json({"args": args, "kwargs": kwargs})
+        run_after = task.run_after
+        options: PackageOptions = {
+            "id": new_id(),
+            "kind": task.module_path,
+            "priority": _priority(task.priority),
+            "not_before": timezone.make_aware(run_after) if run_after and timezone.is_naive(run_after) else run_after,
+            "labels": {_results.PRIORITY_LABEL: str(int(task.priority))} if task.priority else None,
+        }
+        package = AppPackage(self.app, task.queue_name, call, options)
+        id = outbox.enqueue(package, using=self.outbox) if self.outbox else self.app._submit(package).id
+        result = _results.ready(task, id, call, timezone.now())
+        task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> AnyResult:
+        queue, _, id = str(result_id).partition(":")
+        if not (queue and id and result_id.isprintable()) or (self.queues and queue not in self.queues):
+            raise TaskResultDoesNotExist(result_id)
+        # The outbox comes first, because the relay deletes a row only after the cluster has its package.
+        if self.outbox and (row := outbox.rows(self.outbox).filter(queue=short_name(queue), package_id=id).first()):
+            waiting = proto.NewPackage.FromString(bytes(row.package))
+            if task := self._find(queue, waiting.kind, waiting.labels):
+                result = _results.ready(task, id, json.loads(waiting.payload), row.created_at)
+                return result if row.error is None else _results.rejected(result, row.error)
+        try:
+            package = self.app.client.get(queue, id)
+        except (NotFound, InvalidArgument):
+            raise TaskResultDoesNotExist(result_id) from None
+        if package.result_evicted or not (task := self._find(queue, package.kind, package.labels)):
+            raise TaskResultDoesNotExist(result_id)
+        return _results.from_package(task, package)
+
+    def worker(self, queues: Sequence[str] | None = None, **options: Any) -> Worker:
+        """Returns a worker for these queues, by default all. `options` are those of `Worker`."""
+        return AppWorker(self.app, queues, self._fallbacks(queues), options)
+
+    def _fallbacks(self, wanted: Sequence[str] | None) -> Fallbacks:
+        """`Task.using` can send any task to any queue, so a worker takes every kind. Empty QUEUES allow any name."""
+        timeout = self.options.get("task_timeout")
+        queues = self.queues or wanted or ["default"]
+        return {short_name(queue): (partial(_handle, self.alias, queue), timeout) for queue in queues}
+
+    def _find(self, queue: str, kind: str, labels: Mapping[str, str]) -> AnyTask | None:
+        task = _results.find_task(kind)
+        priority = int(labels.get(_results.PRIORITY_LABEL, 0))
+        return task and task.using(backend=self.alias, queue_name=queue, priority=priority)
+
+    def _run(self, queue: str, delivery: Delivery) -> object:
+        task = self._find(queue, delivery.kind, delivery.labels) or reject_unknown(delivery)
+        result = _results.ready(task, delivery.id, delivery.json() if delivery.payload else {}, delivery.create_time)
+        # Parsed again, because the task may change its arguments.
+        kept = delivery.json() if 0 < len(delivery.payload) <= MAX_KEPT_ARGUMENT_BYTES else {}
+        started, worker = timezone.now(), f"{socket.gethostname()}-{os.getpid()}"
+        _results.update(result, status=TaskResultStatus.RUNNING, started_at=started, last_attempted_at=started)
+        result.worker_ids.extend([""] * (delivery.attempt - 1) + [worker])
+        running.set(delivery)
+        task_started.send_robust(type(self), task_result=result)
+        try:
+            context: list[object] = [TaskContext(task_result=result)] if task.takes_context else []
+            value = _normalize_result(task.call(*context, *result.args, **result.kwargs))
+        except BaseException as error:
+            if isinstance(error, PermanentFailure) or delivery.attempt >= delivery.max_attempts:
+                path = f"{type(error).__module__}.{type(error).__qualname__}"
+                result.errors.append(TaskError(exception_class_path=path, traceback=traceback.format_exc()))
+                self._finish(result, TaskResultStatus.FAILED, None)
+            raise
+        self._finish(result, TaskResultStatus.SUCCESSFUL, value)
+        return {**kept, "value": value, "started_at": started.isoformat(), "worker": worker}
+
+    def _finish(self, result: AnyResult, status: TaskResultStatus, value: object) -> None:
+        _results.update(result, status=status, finished_at=timezone.now(), _return_value=value)
+        task_finished.send_robust(type(self), task_result=result)  # A failing receiver must not repeat the task.
+
+
+def _handle(alias: str, queue: str, delivery: Delivery) -> object:
+    backend = task_backends[alias]
+    assert isinstance(backend, WharfBackend)
+    return backend._run(queue, delivery)
+
+
+def _normalize_result(value: object) -> object:
+    try:
+        return normalize_json(value)
+    except (TypeError, ValueError) as error:
+        raise PermanentFailure(f"the result is not JSON: {error}", code="RESULT_NOT_SERIALIZABLE") from None
+
+
+def _priority(priority: int) -> int:
+    """Maps -100 to 100 onto 0 to 9. Only 0 becomes the default, 4."""
+    return 4 + (math.ceil(priority / 20) if priority > 0 else math.floor(priority / 25))

@@ -1,0 +1,19 @@
+import os
+
+INSTALLED_APPS = ["wharf.django", "shop"]
+DATABASES = {
+    "default": {
+        "ENGINE": "django.db.backends.postgresql",
+        "HOST": os.environ["SHOP_DIRECTORY"],
+        "PORT": 5432,
+        "NAME": "postgres",
+        "USER": "postgres",
+        "CONN_MAX_AGE": None,
+    },
+    "sqlite": {"ENGINE": "django.db.backends.sqlite3", "NAME": os.environ["SHOP_DIRECTORY"] + "/django.db"},
+}
+BACKEND = {"BACKEND": "wharf.django.backend.WharfBackend", "QUEUES": ["default", "mail"]}
+TASKS = {
+    "default": {**BACKEND, "OPTIONS": {"app": "shop.queues.app"}},
+    "transactional": {**BACKEND, "OPTIONS": {"outbox": "default"}},
+}

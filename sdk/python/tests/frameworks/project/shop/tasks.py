@@ -1,0 +1,43 @@
+import json
+
+from django.tasks import task
+
+from wharf.django.models import OutboxRow
+
+from .queues import app
+
+
+@task
+def add(a, b):
+    return a + b
+
+
+@task
+def parse(text):
+    return json.loads(text)
+
+
+@task(takes_context=True)
+def second_try(context):
+    assert context.attempt == 2
+    return context.task_result.id
+
+
+@task
+def count():
+    return OutboxRow.objects.count()
+
+
+@task
+async def count_async():
+    return await OutboxRow.objects.acount()
+
+
+@app.task
+def typed_count() -> int:
+    return OutboxRow.objects.count()
+
+
+@app.task
+async def typed_count_async() -> int:
+    return await OutboxRow.objects.acount()

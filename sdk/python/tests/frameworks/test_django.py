@@ -1,0 +1,152 @@
+"""The `django.tasks` backend, the worker command, and database connections."""
+
+import asyncio
+import importlib
+import json
+import sys
+from datetime import timedelta
+
+import pytest
+from django.core.management import CommandError, call_command
+from django.db import transaction
+from django.tasks import default_task_backend, signals
+from django.tasks.exceptions import TaskResultDoesNotExist
+from django.test import override_settings
+from django.utils import timezone
+from django.utils.safestring import mark_safe
+
+import wharf.django
+from support import SOON, until
+from wharf.testing import run_task
+
+
+@pytest.fixture
+def tasks(outboxes):
+    return importlib.import_module("shop.tasks")
+
+
+def finished(result):
+    until(lambda: result.refresh() or result.is_finished)
+    return result
+
+
+def test_results_errors_and_signals(tasks):
+    seen = []
+
+    def record(task_result, **_):
+        seen.append((task_result.id, task_result.status))
+
+    for signal in (signals.task_enqueued, signals.task_started, signals.task_finished):
+        signal.connect(record)
+    added, failed, retried = tasks.add.enqueue(1, b=2), tasks.parse.enqueue("{"), tasks.second_try.enqueue()
+    assert (tasks.add.get_result(added.id).status, tasks.add.get_result(added.id).attempts) == ("READY", 0)
+    with default_task_backend.worker().background():
+        assert (finished(retried).return_value, retried.attempts) == (retried.id, 2)
+        assert finished(failed).errors[0].exception_class is json.JSONDecodeError
+        assert finished(tasks.add.enqueue(1, "a")).errors[0].exception_class is TypeError
+        assert finished(asyncio.run(tasks.add.using(queue_name="mail").aenqueue("a", "b"))).return_value == "ab"
+    stored = tasks.add.get_result(added.id)
+    assert (stored.return_value, stored.args, stored.kwargs, stored.attempts) == (3, [1], {"b": 2}, 1)
+    assert None not in (stored.enqueued_at, stored.started_at, stored.finished_at)
+    assert [status for id, status in seen if id == added.id] == ["READY", "RUNNING", "SUCCESSFUL"]
+    assert [status for id, status in seen if id == failed.id] == ["READY", "RUNNING", "RUNNING", "FAILED"]
+
+
+def test_priorities(tasks, wharf_client):
+    results = [tasks.add.using(priority=priority).enqueue(1, 2) for priority in (-100, -1, 0, 1, 100)]
+    assert [package.priority for package in wharf_client.list_packages("default")] == [0, 3, 4, 5, 9]
+    assert tasks.add.get_result(results[1].id).task.priority == -1
+
+
+@pytest.mark.parametrize("use_tz", [True, False])
+def test_a_deferred_task_can_be_cancelled(tasks, wharf_client, use_tz):
+    with override_settings(USE_TZ=use_tz):
+        later = timezone.now().replace(microsecond=0) + timedelta(hours=1)
+        result = tasks.add.using(run_after=later).enqueue(1, 2)
+        assert wharf_client.get(*result.id.split(":")).not_before.timestamp() == later.timestamp()
+        wharf_client.cancel(*result.id.split(":"))
+        assert finished(result).errors[0].exception_class is wharf.PackageCancelled
+        assert result.finished_at < later
+
+
+def test_unknown_ids(tasks):
+    for id in ("", "123", "default:123", "other:123", "default:\0", "default:" + "x" * 999):
+        with pytest.raises(TaskResultDoesNotExist):
+            tasks.add.using(backend="transactional").get_result(id)
+
+
+def test_a_package_can_only_name_a_task(tasks, wharf_client):
+    wharf_client.create_queue("default", max_attempts=1)
+    with default_task_backend.worker(["default"]).background():
+        for kind in ("", "os.getpid", "this.s", "shop.gone.task", "shop.tasks.gone"):
+            assert wharf_client.submit("default", kind=kind).wait(SOON).last_failure.code == "UNKNOWN_TASK"
+    assert "this" not in sys.modules
+
+
+def test_the_backend_with_an_outbox(tasks, wharf_client):
+    add = tasks.add.using(backend="transactional")
+    wharf_client.create_queue("default", max_payload=100)
+    with transaction.atomic():
+        kept, large = add.enqueue(1, 2), add.enqueue("x" * 100, "")
+        with transaction.atomic():
+            dropped = add.enqueue(3, 4)
+            transaction.set_rollback(True)
+    assert add.get_result(kept.id).status == "READY"
+    assert wharf.django.Relay().flush() == 1
+    assert add.get_result(large.id).status == "FAILED"
+    with pytest.raises(TaskResultDoesNotExist):
+        dropped.refresh()
+    with add.get_backend().worker().background():
+        assert finished(kept).return_value == 3
+
+
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_the_worker_survives_database_restarts(tasks, module, restart_postgres, pool):
+    worker = module("django", "wharf_worker", "--pool", pool)
+    for call in (
+        lambda: finished(tasks.count.enqueue()).return_value,
+        lambda: finished(tasks.count_async.enqueue()).return_value,
+        lambda: tasks.typed_count.delay().result(SOON),
+        lambda: tasks.typed_count_async.delay().result(SOON),
+    ):
+        assert call() == 0
+        restart_postgres()
+        assert call() == 0
+    worker.process.terminate()
+    assert worker.wait() == 0
+
+
+def test_a_plain_worker_survives_a_database_restart(tasks, wharf_client, restart_postgres):
+    wharf_client.create_queue("plain", max_attempts=2, backoff={"initial": 0.01})
+    worker = wharf.Worker()
+    worker.handler("plain")(lambda _: tasks.count.call())
+    with worker.background():
+        assert wharf_client.call("plain") == 0
+        restart_postgres()
+        assert wharf_client.call("plain") == 0
+
+
+@pytest.mark.parametrize("command", [("wharf", "worker"), ("django", "wharf_worker")])
+def test_typed_tasks_are_discovered(tasks, module, command):
+    module(*command, "shop.queues:app", "--max-packages-per-child=1")
+    assert [tasks.typed_count.delay().result(SOON) for _ in range(2)] == [0, 0]
+
+
+def test_a_rendered_template_is_a_string():
+    @wharf.App().task
+    def send(body: str) -> str:
+        return body
+
+    assert run_task(send, mark_safe("<p>")) == "<p>"
+
+
+def test_command_errors(tasks):
+    with pytest.raises(CommandError, match="the queues are default, mail"):
+        call_command("wharf_worker", "--queues=typo")
+    with pytest.raises(CommandError, match="typo"):
+        call_command("wharf_relay", "--backend=typo")
+
+
+def test_the_migration_matches_the_model(tasks, capsys):
+    call_command("makemigrations", "wharf", "--dry-run")
+    assert "No changes detected" in capsys.readouterr().out

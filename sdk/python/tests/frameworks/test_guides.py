@@ -1,0 +1,54 @@
+"""Runs the code in the guides to tasks, testing, Django and the outbox."""
+
+import re
+
+import pytest
+
+from support import ROOT, SOON, until
+
+
+def blocks(guide):
+    return re.findall(r"```python\n(.*?)```", (ROOT / f"docs/guides/{guide}.md").read_text(), re.S)
+
+
+@pytest.fixture(autouse=True)
+def jobs(tmp_path):
+    (tmp_path / "jobs.py").write_text(blocks("tasks")[0])
+
+
+def test_tasks(module, tmp_path):
+    (tmp_path / "call.py").write_text(blocks("tasks")[1])
+    module("wharf", "worker", "jobs:app")
+    module("call").expect("user 7 joined in 2026")
+
+
+def test_testing(module, tmp_path):
+    (tmp_path / "test_jobs.py").write_text("\n".join(blocks("testing")))
+    assert module("pytest").wait() == 0
+
+
+def test_sqlalchemy(module, tmp_path, monkeypatch, wharf_client):
+    monkeypatch.setenv("DATABASE_URL", "sqlite:///shop.db")
+    _, database, enqueue = blocks("outbox")
+    (tmp_path / "database.py").write_text(database + "metadata.create_all(engine)")
+    (tmp_path / "enqueue.py").write_text(enqueue)
+    assert module("enqueue").wait() == 0
+    module("wharf", "relay", "database:relay")
+    until(lambda: [queue.stats.ready for queue in wharf_client.list_queues()] == [1])
+
+
+def test_a_new_django_project(module, tmp_path, wharf_client, monkeypatch):
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+    assert module("django", "startproject", "shop", ".").wait() == 0
+    settings, tasks = blocks("django")
+    with open(tmp_path / "shop/settings.py", "a") as file:
+        file.write(settings)
+    (tmp_path / "shop/tasks.py").write_text(tasks)
+    assert module("manage", "migrate").wait() == 0
+    calls = "import shop.tasks; shop.tasks.welcome.enqueue(7); from jobs import welcome\n" + blocks("outbox")[0]
+    assert module("manage", "shell", "-c", calls).wait() == 0
+    [package] = wharf_client.list_packages("mail")
+    module("manage", "wharf_worker", "--reload")
+    assert wharf_client.wait("mail", package.id, timeout=SOON).result()["value"] == "welcomed 7"
+    module("manage", "wharf_relay", "jobs:app")
+    until(lambda: wharf_client.list_packages("mail", kind="jobs.welcome"))

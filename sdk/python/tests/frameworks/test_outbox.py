@@ -1,0 +1,212 @@
+"""Transactional enqueue, with both libraries."""
+
+import asyncio
+import signal
+from contextlib import contextmanager
+
+import pytest
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+import wharf
+from support import SOON, until
+from wharf import NewPackage
+from wharf._outbox import BATCH_ROWS
+from wharf.testing import Cluster
+
+ROWS = "SELECT package_id FROM wharf_outbox ORDER BY id"
+REJECTED = "SELECT package_id FROM wharf_outbox WHERE error IS NOT NULL ORDER BY id"
+INTERRUPTED_RELAY = """
+submit = wharf.Client.rpc
+def interrupted(*args, **kwargs):
+    wharf.Client.rpc = submit
+    response = submit(*args, **kwargs)
+    print("submitted")
+    signal.raise_signal({})
+    return response
+wharf.Client.rpc = interrupted
+outbox.relay().run()
+"""
+postgresql_only = pytest.mark.parametrize("name", ["django", "sqlalchemy"])
+
+
+@pytest.fixture(params=["django", "sqlalchemy", "django-sqlite", "sqlalchemy-sqlite"])
+def name(request):
+    return request.param
+
+
+@pytest.fixture
+def outbox(outboxes, name):
+    return outboxes[name]
+
+
+@pytest.fixture
+def script(wharf_node, program, name):
+    prelude = f"import signal, wharf\nfrom shop.outboxes import OUTBOXES\noutbox = OUTBOXES[{name!r}]\n"
+    return lambda source: program(prelude + source, wharf_node.addr)
+
+
+@pytest.fixture
+def start_relay(module, name):
+    command = ("django", "wharf_relay") if name == "django" else ("wharf", "relay", "shop.outboxes")
+    return lambda: module(*command)
+
+
+def commit(outbox, *packages):
+    with outbox.transaction() as enqueue:
+        return [enqueue(package) for package in packages]
+
+
+def ids(client, queue="q"):
+    return [package.id for package in client.list_packages(queue)]
+
+
+def test_only_a_commit_enqueues(outbox, wharf_client):
+    tenant = "request"
+
+    @contextmanager
+    def label(packages):
+        packages[0].options["labels"]["tenant"] = tenant
+        yield
+
+    app = wharf.App(queues={"q": {"max_attempts": 9}}, submit_middleware=[label])
+    task = app.task(queue="q")(lambda n: n)
+    with pytest.raises(KeyError), outbox.transaction() as enqueue:
+        enqueue(task.package(1))
+        raise KeyError
+    [id] = commit(outbox, task.package(2))
+    tenant = "relay"
+    assert (outbox.relay(app).flush(), ids(wharf_client), outbox.sql(ROWS)) == (1, [id], [])
+    package = task.job(id).get()
+    assert (package.json(), package.labels, package.max_attempts) == ({"n": 2}, {"tenant": "request"}, 9)
+
+
+def test_rejected_rows_are_set_aside(outbox, wharf_client):
+    wharf_client.create_queue("q", max_payload=10)
+    wharf_client.submit("q", 1, id="taken")
+    bad = commit(
+        outbox,
+        NewPackage("q", "x" * 11, id="large"),
+        NewPackage("q", bytes(20 << 20)),
+        NewPackage("q", 2, id="taken"),
+        NewPackage("not a name"),
+        NewPackage("q", priority=10),
+        NewPackage("q", after=["nothing"]),
+        NewPackage("q", batch="nothing"),
+        NewPackage("q", id="corrupt"),
+    )
+    outbox.sql("UPDATE wharf_outbox SET package = substr(package, 1, 2) WHERE package_id = 'corrupt'")
+    commit(outbox, NewPackage("q", id="good"))
+    assert (outbox.relay().flush(), outbox.sql(REJECTED)) == (1, bad)
+    wharf_client.update_queue("q", max_payload=11)
+    outbox.sql("UPDATE wharf_outbox SET error = NULL WHERE package_id = 'large'")
+    assert (outbox.relay().flush(), ids(wharf_client)) == (1, ["taken", "good", "large"])
+
+
+def test_a_full_or_sealed_queue_delays_only_its_own_rows_and_their_dependents(outbox, wharf_client):
+    wharf_client.create_queue("q", max_packages=1)
+    wharf_client.seal_queue(wharf_client.create_queue("sealed").name)
+    ordered = commit(outbox, *[NewPackage("q", group="g")] * (BATCH_ROWS + 5))
+    commit(outbox, NewPackage("sealed"), NewPackage("next", after=[("q", ordered[-1])]), NewPackage("other", id="free"))
+    assert (outbox.relay().flush(), ids(wharf_client, "other"), outbox.sql(REJECTED)) == (2, ["free"], [])
+    wharf_client.update_queue("q", max_packages=None)
+    wharf_client.unseal_queue("sealed")
+    outbox.relay().flush()
+    assert (ids(wharf_client), outbox.sql(ROWS)) == (ordered, [])
+
+
+@postgresql_only
+def test_a_running_relay_resumes_a_full_queue(outbox, start_relay, wharf_client):
+    wharf_client.create_queue("q", max_packages=1)
+    sent = commit(outbox, NewPackage("q"), NewPackage("q"))
+    start_relay().expect("cannot relay to queue q")
+    wharf_client.update_queue("q", max_packages=2)
+    until(lambda: ids(wharf_client) == sent)
+
+
+@postgresql_only
+def test_missing_permissions_reject_no_row(outbox):
+    with Cluster(secure=True) as cluster:
+        token = cluster.run("token", "create", "relay", "--allow", "submit:q", "--allow", "submit:missing")
+        cluster.run("queue", "create", "q")
+        *waiting, _ = commit(outbox, NewPackage("denied"), NewPackage("missing"), NewPackage("q"))
+        with pytest.raises(wharf.Unauthenticated):
+            outbox.relay(wharf.App(cluster.addr, ca=cluster.ca, token="wrong")).flush()
+        assert outbox.relay(wharf.App(cluster.addr, ca=cluster.ca, token=token)).flush() == 1
+        assert outbox.sql(ROWS) == waiting
+        assert outbox.relay(wharf.App(cluster.addr, ca=cluster.ca, token=cluster.token)).flush() == 2
+
+
+@postgresql_only
+def test_a_commit_survives_the_producer_the_cluster_and_the_database(
+    outbox, script, start_relay, wharf_node, wharf_client, restart_postgres
+):
+    wharf_node.kill(1)
+    producer = script("""
+with outbox.transaction() as enqueue:
+    enqueue(wharf.NewPackage("q", id="committed"))
+with outbox.transaction() as enqueue:
+    enqueue(wharf.NewPackage("q", id="uncommitted"))
+    signal.raise_signal(signal.SIGKILL)
+""")
+    assert producer.wait() == -signal.SIGKILL
+    relay = start_relay()
+    relay.expect("cannot relay the outbox")
+    restart_postgres()
+    wharf_node.start(1)
+    relay.expect("recovered")
+    assert (ids(wharf_client), outbox.sql(ROWS)) == (["committed"], [])
+    relay.process.terminate()
+    assert relay.wait() == 0
+
+
+@postgresql_only
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
+def test_a_relay_that_fails_before_deleting_repeats_nothing(outbox, script, wharf_client, number):
+    wharf_client.create_queue("q", keep_finished_count=0, dedup_window=600)
+    sent = commit(outbox, NewPackage("q", 1, ttl=600))
+    script(INTERRUPTED_RELAY.format(int(number))).expect("submitted")
+    if number == signal.SIGSTOP:
+        assert outbox.sql(f"{ROWS} FOR UPDATE SKIP LOCKED") == []
+    worker = wharf.Worker()
+    worker.handler("q")(lambda _: None)
+    with worker.background():
+        until(lambda: not ids(wharf_client), "the package to finish and be removed")
+    assert outbox.sql(ROWS) == sent
+    assert (outbox.relay().flush(), outbox.sql(ROWS), ids(wharf_client)) == (1, [], [])
+
+
+@postgresql_only
+def test_two_relays_keep_the_order(outbox, start_relay, wharf_client):
+    for relay in [start_relay(), start_relay()]:
+        relay.expect("relaying")
+    ordered = commit(outbox, *[NewPackage("q", group="g")] * (20 * BATCH_ROWS))
+    until(lambda: not outbox.sql(ROWS))
+    assert ids(wharf_client) == ordered
+
+
+@postgresql_only
+def test_a_slow_transaction_is_not_skipped(outbox, script, start_relay, wharf_client):
+    wharf_client.create_queue("q")
+    start_relay()
+    with outbox.transaction() as enqueue:
+        enqueue(NewPackage("q", id="slow"))
+        script("with outbox.transaction() as enqueue: enqueue(wharf.NewPackage('q', id='fast'))").wait(SOON)
+        assert until(lambda: ids(wharf_client)) == ["fast"]
+    until(lambda: ids(wharf_client) == ["fast", "slow"])
+
+
+def test_an_asyncio_session(outboxes):
+    blocking = outboxes["sqlalchemy"]
+
+    async def enqueue():
+        engine = create_async_engine(blocking.engine.url)
+        async with AsyncSession(engine) as session:
+            with pytest.raises(wharf.UsageError, match="enqueue_async"):
+                blocking.outbox.enqueue(session, NewPackage("q"))
+            for end in (session.rollback, session.commit):
+                await blocking.outbox.enqueue_async(session, NewPackage("q", id=end.__name__))
+                await end()
+        await engine.dispose()
+
+    asyncio.run(enqueue())
+    assert blocking.sql(ROWS) == ["commit"]

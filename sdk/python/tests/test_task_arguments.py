@@ -1,0 +1,127 @@
+"""Arguments and results of tasks, without a server."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+import wharf
+from wharf.testing import run_handler, run_task
+
+NOW = datetime(2026, 3, 1, 12, 0, 0, 5, timezone(timedelta(hours=2)))
+
+
+class Size(enum.Enum):
+    SMALL = "small"
+
+
+@dataclass
+class Part:
+    price: Decimal
+    parts: list[Part]
+    due: date | None = None
+
+
+def echo(hint):
+    def function(value):
+        return value
+
+    function.__annotations__ = {"value": hint, "return": hint}
+    return wharf.App().task(function)
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (datetime, NOW),
+        (datetime, NOW.replace(tzinfo=None)),
+        (timedelta, timedelta(days=-1, microseconds=1)),
+        (Decimal, Decimal("0.10")),
+        (UUID | None, UUID(int=7)),
+        (UUID | None, None),
+        (Size, Size.SMALL),
+        (bytes, b"\xff\0"),
+        (str, ""),
+        (int, 2**70),
+        (Path, Path("a/b")),
+        (dict[int, tuple[date, set[str]]], {1: (NOW.date(), {"a"})}),
+        (Part, Part(Decimal("1.50"), [Part(Decimal(2), [], NOW.date())])),
+        (Any, {"a": [1, None]}),
+    ],
+)
+def test_values_are_restored(hint, value):
+    assert repr(run_task(echo(hint), value)) == repr(value)
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (int, "7"),
+        (Any, NOW),
+        (float | None, float("nan")),
+        (date, NOW),
+        (Part, object()),
+        (complex, 1),
+        (str, "\ud800"),
+    ],
+)
+def test_a_value_that_would_not_arrive_fails_in_the_caller(hint, value):
+    with pytest.raises(wharf.BadArguments, match="argument 'value'"):
+        echo(hint).package(value)
+
+
+@pytest.mark.parametrize(("hint", "problem"), [("Missing", "TYPE_CHECKING"), (datetime | str, "cannot restore")])
+def test_an_unusable_annotation_stops_the_worker_from_starting(hint, problem):
+    with pytest.raises(wharf.UsageError, match=problem):
+        echo(hint).app.worker()
+
+
+def test_every_kind_of_parameter():
+    @wharf.App().task
+    def describe(a: date, b=2, /, *rest: Decimal, self=3, **more: UUID):
+        return repr((a, b, rest, self, more))
+
+    for args, kwargs in [((), {}), ((5, Decimal(1)), {"self": 4, "queue": UUID(int=1)})]:
+        assert run_task(describe, NOW.date(), *args, **kwargs) == describe(NOW.date(), *args, **kwargs)
+
+
+def test_waiting_packages_and_a_changed_signature():
+    payload = wharf.App().task(lambda a, b, c=0: None).package(1, 2).payload
+    assert payload == {"a": 1, "b": 2}
+    assert run_handler(wharf.App().task(lambda b, a, d=3: [a, b, d]).handle, payload).result == [1, 2, 3]
+    for function, problem in [(lambda a: 0, "unexpected argument 'b'"), (lambda a, b, d: 0, "missing argument 'd'")]:
+        with pytest.raises(wharf.BadArguments, match=problem):
+            run_handler(wharf.App().task(function).handle, payload)
+
+
+@pytest.mark.parametrize("payload", [b"\xff", [1], "{"])
+def test_a_foreign_payload(payload):
+    with pytest.raises(wharf.BadArguments):
+        run_handler(echo(int).handle, payload)
+
+
+def test_an_unserializable_result_is_not_retried():
+    with pytest.raises(wharf.PermanentFailure):
+        run_task(wharf.App().task(lambda: object()))
+
+
+def test_mistakes_in_definitions():
+    app = wharf.App()
+    task = app.task(name="same")(lambda: 1)
+    with pytest.raises(wharf.UsageError, match="already a task"):
+        app.task(name="same")(lambda: 2)
+    with pytest.raises(wharf.UsageError, match="by keyword"):
+        app.task("mail")
+    with pytest.raises(TypeError, match="countdown"):
+        task.options(countdown=1)
+    with pytest.raises(TypeError, match="retries"):
+        wharf.App(queues={"mail": {"retries": 1}})
+    with pytest.raises(wharf.UsageError, match="the queues are default"):
+        app.worker(["mail"])

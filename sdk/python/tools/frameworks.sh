@@ -1,0 +1,41 @@
+# Sourced by `check`. Finds what the tests in tests/frameworks need.
+
+# Prints an interpreter that can run Django 6.
+django_python() {
+  local python
+  for python in ${WHARF_DJANGO_PYTHON:-python3 python3.1{2,3,4} "${PYENV_ROOT:-$HOME/.pyenv}"/versions/3.1[2-9]*/bin/python}; do
+    if "$python" -c 'import sys; sys.exit(sys.version_info < (3, 12))' 2>/dev/null; then
+      echo "$python"
+      return
+    fi
+  done
+  echo "Django 6 needs Python 3.12 or later; set WHARF_DJANGO_PYTHON" >&2
+  return 1
+}
+
+# unpack_postgresql DIR: unpacks Debian's server and its missing libraries. Installing it would start a system service.
+unpack_postgresql() (
+  cd "$1"
+  chmod a+rx . # The server does not run as root.
+  server=$(apt-cache depends postgresql | awk '/Depends: postgresql-[0-9]/ { print $2 }') || true
+  [ -n "$server" ] || { echo "cannot find PostgreSQL; run apt-get update, or set POSTGRES_BIN" >&2; exit 1; }
+  libraries=$(apt-get install --simulate --no-install-recommends "$server" | awk '/^Inst lib/ { print $2 }')
+  # shellcheck disable=SC2086
+  apt-get -qq -o Acquire::Retries=10 download "$server" $libraries
+  for package in *.deb; do
+    dpkg-deb --extract "$package" .
+  done
+)
+
+# find_postgresql DIR: exports POSTGRES_BIN, after unpacking the server in DIR if none is installed.
+find_postgresql() {
+  [ -z "${POSTGRES_BIN:-}" ] || return 0
+  local found=(/usr/lib/postgresql/*/bin/initdb)
+  if [ ! -x "${found[0]}" ]; then
+    unpack_postgresql "$1"
+    found=("$1"/usr/lib/postgresql/*/bin/initdb)
+    LD_LIBRARY_PATH=$(echo "$1"/usr/lib/*-linux-gnu)${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}
+    export LD_LIBRARY_PATH
+  fi
+  export POSTGRES_BIN=${found[0]%/initdb}
+}
