@@ -156,7 +156,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="wharf-package-") as files, ExitStack() as cleanup:
         host = guide.Host("1", "127.0.0.1", files, binary)
         home = Path(host.dir, "home")
-        guide.run("deploy/package", "--binary", binary, "--output", str(home))
+        guide.run("deploy/package", "--binary", binary, "--output", str(home), "tarball", "deb")
         # The host has a /var/lib of its own. dpkg needs the database to check dependencies.
         shutil.copytree("/var/lib/dpkg", Path(host.dir, "disk", "dpkg"), symlinks=True)
         cleanup.callback(host.end)
