@@ -2,19 +2,23 @@
 
 import { readFileSync } from "node:fs";
 import { isIPv4 } from "node:net";
+import { resolve } from "node:path";
 import { clientError } from "./errors";
 
 const DEFAULT_PORT = 7411;
 const MAX_ADDRESSES = 64;
 const ADDRESS = /^(\[[\da-f:.]+\]|[\w.-]+)(?::(\d{1,5}))?$/i;
 
-/** How to reach the cluster. Each option defaults to the environment variable that it names. */
+/**
+ * How to reach the cluster. Each option defaults to the environment variable that it names. Files are read again when
+ * they change.
+ */
 export interface ConnectionOptions {
   /** Node addresses as `host:port`, in an array or separated by commas. `WHARF_ADDR`, or `127.0.0.1:7411`. */
   addr?: string | readonly string[];
   /** Bearer token. `WHARF_TOKEN`. */
   token?: string;
-  /** File that holds the token. The SDK notices when it changes. `WHARF_TOKEN_FILE`. */
+  /** File that holds the token. `WHARF_TOKEN_FILE`. */
   tokenFile?: string;
   /** CA certificates, as the path of a PEM file or its bytes. Enables TLS. `WHARF_CA`. */
   ca?: string | Uint8Array;
@@ -32,12 +36,19 @@ export interface ConnectionOptions {
   silenceTimeout?: number;
 }
 
+/** PEM text, and the option and file that it came from. */
+export interface Pem {
+  text: string;
+  option: string;
+  file?: string;
+}
+
 /** Validated settings. They are plain data, so that they can be sent to a thread. */
 export interface Config {
   addrs: string[];
   token?: string;
   tokenFile?: string;
-  tls?: { ca?: string; cert?: string; key?: string };
+  tls?: { ca?: Pem; cert?: Pem; key?: Pem };
   insecureToken: boolean;
   followLeader: boolean;
   silenceTimeout: number;
@@ -57,17 +68,16 @@ export function resolveConfig(
     ca || cert || entries.some((entry) => /^https:/i.test(entry)) || (options.tls ?? flag(env, "WHARF_TLS"));
   const explicit = options.token || options.tokenFile;
   const tokenFile = (explicit ? options.tokenFile : env.WHARF_TOKEN_FILE) || undefined;
-  const token = tokenFile ? undefined : (explicit ? options.token : env.WHARF_TOKEN)?.trim() || undefined;
+  const token = tokenFile ? readToken(tokenFile) : (explicit ? options.token : env.WHARF_TOKEN)?.trim() || undefined;
   const config: Config = {
     addrs: [...new Set(entries.map(parseAddress))],
     token: token && checkToken(token, explicit ? "token" : "WHARF_TOKEN"),
-    tokenFile,
+    tokenFile: tokenFile && resolve(tokenFile),
     tls: secure ? { ca, cert, key } : undefined,
     insecureToken: options.insecureToken ?? flag(env, "WHARF_INSECURE_TOKEN"),
     followLeader: options.followLeader ?? true,
     silenceTimeout: positive(options.silenceTimeout ?? 3_000, "silenceTimeout"),
   };
-  if (config.tokenFile) readToken(config.tokenFile);
   const exposed = config.addrs.find((addr) => exposesToken(config, addr));
   if (exposed) {
     const remedy = "use TLS, or set insecureToken (WHARF_INSECURE_TOKEN=true)";
@@ -88,7 +98,7 @@ export function hostOf(addr: string): string {
 }
 
 export function isAddress(addr: string): boolean {
-  return ADDRESS.exec(addr)?.[2] !== undefined;
+  return ADDRESS.exec(addr)?.[2] !== undefined && URL.canParse(`http://${addr}`);
 }
 
 export function readToken(file: string): string {
@@ -118,7 +128,7 @@ function addressList(...sources: ConnectionOptions["addr"][]): string[] {
 
 function parseAddress(entry: string): string {
   const [, host, port = DEFAULT_PORT] = ADDRESS.exec(entry.replace(/^https?:\/\//i, "").replace(/\/+$/, "")) ?? [];
-  if (!host || Number(port) < 1 || Number(port) > 65_535)
+  if (!host || Number(port) < 1 || !isAddress(`${host}:${port}`))
     throw clientError(`invalid address \`${entry}\`: use host:port`);
   return `${host}:${Number(port)}`;
 }
@@ -130,15 +140,17 @@ function flag(env: Record<string, string | undefined>, name: string): boolean {
   throw clientError(`${name} must be true or false, not \`${value}\``);
 }
 
-function pem(option: string | Uint8Array | undefined, name: string, fromEnv: string | undefined): string | undefined {
+function pem(option: string | Uint8Array | undefined, name: string, fromEnv: string | undefined): Pem | undefined {
   const source = option || fromEnv;
-  if (!source) return undefined;
-  const label = option ? name : `WHARF_${name.toUpperCase()}`;
+  return source ? readPem(source, option ? name : `WHARF_${name.toUpperCase()}`) : undefined;
+}
+
+export function readPem(source: string | Uint8Array, option: string): Pem {
   // PEM text in place of a path is accepted too: an error about the path would print a private key.
   const isPath = typeof source === "string" && !source.includes("-----BEGIN ");
-  const text = isPath ? read(source, label) : Buffer.from(source).toString();
-  if (!text.includes("-----BEGIN ")) throw clientError(`${label}${isPath ? ` (${source})` : ""} is not in PEM format`);
-  return text.replace(/\r\n?/g, "\n");
+  const text = isPath ? read(source, option) : Buffer.from(source).toString();
+  if (!text.includes("-----BEGIN ")) throw clientError(`${option}${isPath ? ` (${source})` : ""} is not in PEM format`);
+  return { text: text.replace(/\r\n?/g, "\n"), option, file: isPath ? resolve(source) : undefined };
 }
 
 function read(file: string, option: string): string {

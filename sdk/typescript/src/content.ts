@@ -1,6 +1,6 @@
 /** Converts between values and bytes with a content type, in the same way as the other SDKs. */
 
-import { isAnyArrayBuffer } from "node:util/types";
+import { isAnyArrayBuffer, isBoxedPrimitive } from "node:util/types";
 import { asBuffer, EMPTY } from "./wire/fields";
 
 export interface Content {
@@ -19,7 +19,20 @@ export function encodeContent(value: unknown): Content {
   }
   const json = JSON.stringify(value) as string | undefined;
   if (json === undefined) throw new TypeError(`a value of type ${typeof value} cannot be converted to JSON`);
+  if (json.includes("{}")) JSON.stringify(value, rejectHiddenContent); // a replacer is slow
   return { data: json, contentType: "application/json" };
+}
+
+/** `JSON.stringify` writes promises, collections and binary objects as `{}`. */
+function rejectHiddenContent(key: string, value: unknown): unknown {
+  if (typeof value !== "object" || value === null || Array.isArray(value) || isBoxedPrimitive(value)) return value;
+  const isPromise = typeof (value as Partial<Promise<unknown>>).then === "function";
+  const isContainer =
+    Symbol.iterator in value || Symbol.asyncIterator in value || "byteLength" in value || value instanceof Blob;
+  if (!(isPromise || isContainer) || Object.keys(value).length > 0) return value;
+  const type = Object.prototype.toString.call(value).slice(8, -1);
+  const remedy = isPromise ? "await it" : "convert it to an array, a plain object or a string";
+  throw new TypeError(`the ${type}${key && ` in \`${key}\``} cannot be converted to JSON; ${remedy}`);
 }
 
 export function toBytes(data: string | Uint8Array): Buffer {

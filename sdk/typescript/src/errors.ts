@@ -187,6 +187,10 @@ export function deadlineError(message: string, outcomeUnknown: boolean): WharfEr
   return createError({ code: "DEADLINE_EXCEEDED", reason: "DEADLINE", message, outcomeUnknown });
 }
 
+export function unreachable(message: string): WharfError {
+  return createError({ code: "UNAVAILABLE", reason: "UNREACHABLE", message });
+}
+
 export function leaseLostError(message: string): WharfError {
   return createError({ code: "FAILED_PRECONDITION", reason: "LEASE_LOST", message });
 }

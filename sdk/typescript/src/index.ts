@@ -4,6 +4,7 @@ export { Batch, type BatchCallback, type BatchOptions } from "./client/batch";
 export type { Packages } from "./client/bulk";
 export { Client } from "./client/client";
 export type { Feed } from "./client/feed";
+export type { OutgoingPackage, SubmitMiddleware } from "./client/middleware";
 export type { QueueChanges, QueueSettings, RateLimit } from "./client/settings";
 export { BatchError, Submitted } from "./client/submitted";
 export type {
@@ -15,6 +16,8 @@ export type {
   NewSchedule,
   PackageEvent,
   Queue,
+  SubmitManyOptions,
+  SubmitOptions,
 } from "./client/types";
 export type { ConnectionOptions } from "./config";
 export {
@@ -73,8 +76,10 @@ export type {
 } from "./generated/proto";
 export type { Input } from "./input";
 export type { BatchCounts, NewPackage, Package, PackageOptions, PackageRef, Payload } from "./package";
+export { defineTask, type Jsonified, type Task, type TaskHandler, type TaskOptions, type TaskResult } from "./task";
 export type { CallOptions } from "./transport/unary";
 export { Delivery } from "./worker/delivery";
-export type { Handler, HandlerOptions } from "./worker/handlers";
+export type { Handler, HandlerMiddleware, HandlerOptions } from "./worker/handlers";
+export type { Invocation, InvokeOptions } from "./worker/invoke";
 export type { Logger } from "./worker/runtime";
 export { Worker, type WorkerOptions } from "./worker/worker";

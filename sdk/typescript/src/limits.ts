@@ -11,7 +11,7 @@ export const MAX_BATCH_ITEMS = 1_000;
 export const MAX_CREDIT = 1_000;
 /** Leases that a `Hello` can list. */
 export const MAX_HELD = 2_000;
-/** Queues multiplied by kinds in one session. */
+/** Pairs of a queue and a kind in one session. */
 export const MAX_SUBSCRIPTIONS = 64;
 
 /** Bytes in a batch, unless it has a single item. This also keeps its labels under the limit of 65,536 items. */

@@ -224,3 +224,52 @@ test("a script exits without closing its client", async () => {
   assert.equal(await launch(process.execPath, ["-e", script], options).exited, 0);
   assert.equal((await node.client.get(queue, "a")).state, "READY");
 });
+
+test("a value that JSON would store as {} is rejected", async () => {
+  const queue = await node.queue();
+  for (const value of [new Map([[1, 2]]), new Set([1]), Promise.resolve(1), [1].values(), new Blob(["a"])]) {
+    await assert.rejects(node.client.submit(queue, value), /cannot be converted to JSON/);
+    await assert.rejects(node.client.submit(queue, [{ nested: value }]), /in `nested` cannot be converted/);
+  }
+  const payload = [{}, "{}", new (class {})(), Object.assign(new Set(), { toJSON: () => [1] })];
+  assert.deepEqual((await (await node.client.submit(queue, payload)).get()).json(), [{}, "{}", {}, [1]]);
+});
+
+test("every row of an array gets an outcome and an id", async () => {
+  const queue = await node.queue();
+  const mixed = await node.client.submitMany([{ queue }, { queue, labels: { n: 1 } }, null]).catch((error) => error);
+  assert.deepEqual([mixed.ids[0], new Set(mixed.ids).size], [mixed.results[0].id, 3]);
+  const client = new wharf.Client({ addr: `127.0.0.1:${await freePort()}`, timeout: 100 });
+  const rows = Array(20).fill({ queue, payload: Buffer.alloc(1 << 20) });
+  const { results, ids, outcomeUnknown } = await client.submitMany(rows).catch((error) => error);
+  assert.deepEqual([results.map(({ metadata }) => metadata.id), ids.length, outcomeUnknown], [ids, 20, false]);
+});
+
+for (const atomic of [false, true]) {
+  test(`if the input throws, onResult reports exactly what was stored (atomic: ${atomic})`, async () => {
+    const [queue, results] = [await node.queue(), []];
+    function* packages() {
+      yield* Array(3).fill({ queue });
+      throw new RangeError("bad row");
+    }
+    await assert.rejects(
+      node.client.submitMany(packages(), { atomic, onResult: (one) => results.push(one) }),
+      RangeError,
+    );
+    assert.deepEqual(
+      results.map((one) => one instanceof Error),
+      Array(3).fill(atomic),
+    );
+    assert.equal((await node.client.getQueue(queue)).stats.ready, atomic ? 0 : 3);
+  });
+}
+
+test("an aborted submitMany reports no stored package as failed", async () => {
+  const [queue, results, controller] = [await node.queue(), new Map(), new AbortController()];
+  const onResult = (result, { id }) => (results.set(id, result), controller.abort());
+  const rows = Array(60).fill({ queue, payload: Buffer.alloc(100_000) });
+  await assert.rejects(node.client.submitMany(rows, { signal: controller.signal, onResult }), { name: "AbortError" });
+  const stored = (await collect(node.client.list(queue))).map(({ id }) => results.get(id));
+  assert.deepEqual([results.size, stored.length > 0, stored.length < 60], [60, true, true]);
+  assert.ok(stored.every((result) => result instanceof wharf.Submitted || result.outcomeUnknown));
+});

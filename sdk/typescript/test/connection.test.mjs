@@ -1,7 +1,7 @@
 // Addresses and leader hints.
 
 import assert from "node:assert/strict";
-import { createServer as createHttp2Server } from "node:http2";
+import { constants, createServer as createHttp2Server } from "node:http2";
 import { test } from "node:test";
 import { Client } from "wharf";
 import { resolveConfig } from "../dist/config.js";
@@ -62,4 +62,38 @@ test("a client that knows only a follower moves to the leader", async (t) => {
     return status.node === status.leader && status;
   });
   assert.equal(status.leaderClientAddr, three.cluster.address(status.node));
+});
+
+test("responses are reassembled, and broken ones are errors", async (t) => {
+  let respond;
+  const server = createHttp2Server().on("stream", (stream) => respond(stream.on("error", () => {}).resume()));
+  const client = new Client({ addr: `127.0.0.1:${await listen(t, server)}` });
+  const body = (bytes) => async (stream) => {
+    stream.respond({ "content-type": "application/grpc" }, { waitForTrailers: true });
+    stream.on("wantTrailers", () => stream.sendTrailers({ "grpc-status": 0 }));
+    for (const byte of bytes) await new Promise((sent) => stream.write(Buffer.of(byte), sent));
+    stream.end();
+  };
+  const seven = body([0, 0, 0, 0, 2, 8, 7]);
+  const unknown = { code: "UNAVAILABLE", outcomeUnknown: true };
+  for (const [broken, expected] of [
+    [body([0, 0, 0, 0, 2, 8]), unknown],
+    [body([0, 255, 0, 0, 0]), /cannot be decoded/],
+    [body([1, 0, 0, 0, 0]), /cannot be decoded/],
+    [body([]), /sent no response/],
+    [(stream) => stream.close(constants.NGHTTP2_INTERNAL_ERROR), unknown],
+    [(stream) => stream.session.destroy(), unknown],
+    [(stream) => (stream.respond({ ":status": 404 }), stream.end("<html>")), { code: "UNIMPLEMENTED", message: /404/ }],
+    [(stream) => stream.respond({ "grpc-status": 5, "grpc-message": "caf%C3%A9" }, { endStream: true }), /café/],
+  ]) {
+    respond = broken;
+    await assert.rejects(client.purge("q"), expected);
+    respond = seven;
+    assert.equal(await client.purge("q"), 7);
+  }
+  // A call outlives a GOAWAY, and a refused stream is safe to repeat.
+  respond = (stream) => (stream.session.close(), seven(stream));
+  assert.equal(await client.purge("q"), 7);
+  respond = (stream) => ((respond = seven), stream.close(constants.NGHTTP2_REFUSED_STREAM));
+  assert.equal(await client.purge("q"), 7);
 });

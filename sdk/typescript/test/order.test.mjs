@@ -8,6 +8,7 @@ import { Client } from "wharf";
 import * as proto from "../dist/generated/proto.js";
 import { BATCH_BYTES } from "../dist/limits.js";
 import { decode, encode } from "../dist/wire/fields.js";
+import { freePort } from "./support/cluster.mjs";
 
 const CODES = { NO_LEADER: 14, OUTCOME_UNKNOWN: 14, BAD_FIELD: 3, OVERLOADED: 8, QUEUE_FULL: 8 };
 /** A package that fills a request. */
@@ -27,7 +28,7 @@ function refusal(reason) {
   return { code: CODES[reason], details };
 }
 
-/** Starts a node that refuses each id in `times` that many times. */
+/** Starts a node that refuses each id in `times` that many times, and every unary submit. */
 async function scripted(t, reason, times, latency = 30) {
   const accepted = new Set();
   const server = new grpc.Server();
@@ -40,13 +41,20 @@ async function scripted(t, reason, times, latency = 30) {
   const write = (response) => encode(proto.writeSubmitStreamResponse, response);
   const read = (bytes) => decode(proto.readSubmitStreamRequest, bytes);
   server.register("/wharf.v1.PackageService/SubmitStream", handle, write, read, "bidi");
+  const refuse = (_, respond) => {
+    const metadata = new grpc.Metadata();
+    metadata.set("grpc-status-details-bin", encode(proto.writeRpcStatus, refusal(reason)));
+    setTimeout(() => respond({ code: CODES[reason], metadata }), latency);
+  };
+  for (const method of ["Submit", "CallPackage"])
+    server.register(`/wharf.v1.PackageService/${method}`, refuse, Buffer.from, Buffer.from, "unary");
   const port = await promisify(server.bindAsync).call(server, "127.0.0.1:0", grpc.ServerCredentials.createInsecure());
   const client = new Client({ addr: `127.0.0.1:${port}` });
   t.after(() => {
     client.close();
     server.forceShutdown();
   });
-  return { client, accepted };
+  return { client, accepted, addr: `127.0.0.1:${port}` };
 }
 
 const outcome = (result) => (result.outcomeUnknown ? "unknown" : (result.reason ?? "ok"));
@@ -85,4 +93,14 @@ test("the deadline reports the last refusal", async (t) => {
   const { client } = await scripted(t, "OVERLOADED", { a: Infinity, x: Infinity }, 300);
   const results = await outcomes(client.submitMany([large("x"), ...CHAIN], { timeout: 2_000 }));
   assert.deepEqual(results, Array(5).fill("OVERLOADED"));
+});
+
+test("the deadline of a unary call reports the last refusal, even if another node is unreachable", async (t) => {
+  const calls = ["OVERLOADED", "NO_LEADER"].map(async (reason) => {
+    const { addr } = await scripted(t, reason, {}, 300);
+    const client = new Client({ addr: [addr, `127.0.0.1:${await freePort()}`], timeout: 2_000 });
+    const both = [client.call("jobs"), client.submitMany([{ queue: "jobs" }], { atomic: true })];
+    assert.deepEqual(await Promise.all(both.map((call) => call.catch(outcome))), [reason, reason]);
+  });
+  await Promise.all(calls);
 });

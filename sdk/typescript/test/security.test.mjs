@@ -1,10 +1,13 @@
 // TLS, tokens and permissions, against a secured node.
 
 import assert from "node:assert/strict";
-import { writeFileSync } from "node:fs";
+import { execFileSync } from "node:child_process";
+import { generateKeyPairSync } from "node:crypto";
+import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
+import { createServer as createTlsServer } from "node:tls";
 import { Client, PermissionDeniedError, RedactedError, TokenExpiredError, UnauthenticatedError } from "wharf";
 import { collect, gate, ownCluster, sharedNode } from "./support/fixtures.mjs";
 import { forwardTo, listen } from "./support/proxy.mjs";
@@ -47,7 +50,14 @@ test("redacted content is an error", async (t) => {
 
 test("a client certificate from the environment names a principal", async (t) => {
   const queue = await node.queue();
-  await node.cluster.run("token", "create", "app", "--certificate-only", "--allow", `submit,work,read-payload:${queue}`);
+  await node.cluster.run(
+    "token",
+    "create",
+    "app",
+    "--certificate-only",
+    "--allow",
+    `submit,work,read-payload:${queue}`,
+  );
   await node.cluster.run("tls", "issue", "--client", "app");
   for (const [name, file] of Object.entries({ WHARF_CA: "ca.crt", WHARF_CERT: "tls.crt", WHARF_KEY: "tls.key" })) {
     process.env[name] = join(node.cluster.directory, "tls/client-app", file);
@@ -103,4 +113,70 @@ test("streams survive new permissions and a rotated token", async (t) => {
   const attempts = (await collect(feed, 2)).map((event) => event.package.attempts);
   assert.deepEqual([...runs, ...attempts], ["a", "b", 1, 1]);
   await assert.rejects(new Client(options).getQueue(queue), UnauthenticatedError);
+});
+
+const file = (path) => join(node.cluster.directory, path);
+
+test("replaced CA, certificate and key files are used once they match", async (t) => {
+  const queue = await node.queue();
+  for (const name of ["old", "new"]) {
+    await node.cluster.run(
+      "token",
+      "create",
+      name,
+      "--certificate-only",
+      "--allow",
+      `submit,work,read-payload:${queue}`,
+    );
+    await node.cluster.run("tls", "issue", "--client", name);
+  }
+  await node.cluster.run("tls", "init", "--dir", "former", "127.0.0.1");
+  const options = {
+    ca: file("former/ca.crt"),
+    cert: file("tls/client-old/tls.crt"),
+    key: file("tls/client-old/tls.key"),
+  };
+  const client = new Client({ addr: node.addr, ...options });
+  await assert.rejects(client.submit(queue), { name: "TlsError" });
+  copyFileSync(node.cluster.admin.ca, options.ca);
+  const feed = await client.watch({ queue, states: ["COMPLETED"] });
+  t.after(() => feed.close());
+  node.worker(t, (worker) => worker.handler(queue, () => "ok"), node.cluster.admin);
+  copyFileSync(file("tls/client-new/tls.crt"), options.cert);
+  assert.equal(await client.call(queue), "ok");
+  copyFileSync(file("tls/client-new/tls.key"), options.key);
+  await node.cluster.run("token", "revoke", "old");
+  assert.equal(await client.call(queue), "ok");
+  assert.equal((await collect(feed, 2)).length, 2);
+});
+
+test("an unusable key or CA is reported with its file", async (t) => {
+  const pem = (options) => generateKeyPairSync("ed448").privateKey.export({ type: "pkcs8", format: "pem", ...options });
+  for (const [option, text, message] of [
+    ["key", pem(), /bad.pem\) is not the private key of cert/],
+    ["key", pem({ cipher: "aes-128-cbc", passphrase: "secret" }), /bad.pem\): it must not be encrypted/],
+    ["ca", "-----BEGIN CERTIFICATE-----\nAAAA", /cannot use ca .*bad.pem/],
+  ]) {
+    writeFileSync(file("bad.pem"), text);
+    const options = { cert: file("tls/node-1/tls.crt"), key: file("tls/node-1/tls.key"), [option]: file("bad.pem") };
+    assert.throws(() => new Client({ addr: node.addr, ...options }), { name: "InvalidArgumentError", message });
+    await assert.rejects(idleWorker(t, "q", options), { name: "InvalidArgumentError", message });
+  }
+});
+
+test("an issuing CA is trusted without its root", async (t) => {
+  for (const [name, flags] of [
+    ["root", ""],
+    ["issuing", "-CA root.crt -CAkey root.key"],
+    ["sibling", "-CA root.crt -CAkey root.key"],
+    ["leaf", "-CA issuing.crt -CAkey issuing.key -addext subjectAltName=IP:127.0.0.1"],
+  ]) {
+    const args = `req -x509 -newkey ed25519 -noenc -subj /CN=${name} -out ${name}.crt -keyout ${name}.key ${flags}`;
+    execFileSync("openssl", args.trim().split(" "), { cwd: node.cluster.directory, stdio: "pipe" });
+  }
+  const identity = { cert: readFileSync(file("leaf.crt")), key: readFileSync(file("leaf.key")), ALPNProtocols: ["h2"] };
+  const addr = `127.0.0.1:${await listen(t, createTlsServer(identity, forwardTo((await ownCluster(t, 1)).addr)))}`;
+  const status = (ca) => new Client({ addr, ca: file(ca), followLeader: false }).status();
+  assert.equal((await status("issuing.crt")).node, 1);
+  await assert.rejects(status("sibling.crt"), { name: "TlsError" });
 });

@@ -1,11 +1,12 @@
 /** Batches, which submit a callback package when all of their packages have finished. */
 
 import type * as proto from "../generated/proto";
-import type { NewPackage, PackageOptions } from "../package";
+import type { NewPackage } from "../package";
 import type { CallOptions } from "../transport/unary";
 import type { Packages } from "./bulk";
 import type { Client } from "./client";
 import type { Submitted } from "./submitted";
+import type { SubmitManyOptions, SubmitOptions } from "./types";
 
 /** The package that a batch submits at its end. Its id defaults to the name of the batch. */
 export type BatchCallback = Omit<
@@ -33,17 +34,17 @@ export class Batch {
   }
 
   /** Like `Client.submit`, and adds the package to the batch. */
-  submit(
-    queue: string,
-    payload?: unknown,
-    options?: Omit<PackageOptions, "batch"> & CallOptions,
-  ): Promise<Submitted> {
+  submit(queue: string, payload?: unknown, options?: Omit<SubmitOptions, "batch">): Promise<Submitted> {
     return this.#track(this.#client.submit(queue, payload, { ...options, batch: this.name }));
   }
 
   /** Like `Client.submitMany`, and adds the packages to the batch. */
-  submitMany(packages: Packages, options?: CallOptions & { atomic?: boolean }): Promise<Submitted[]> {
-    return this.#track(this.#client.submitMany(inBatch(packages, this.name), options));
+  submitMany(packages: Packages, options?: SubmitManyOptions): Promise<Submitted[]> {
+    const batch = this.name;
+    const members = Array.isArray(packages)
+      ? packages.map((pkg: NewPackage) => ({ ...pkg, batch }))
+      : inBatch(packages, batch);
+    return this.#track(this.#client.submitMany(members, options));
   }
 
   /** Waits for this object's submits in progress, then seals the batch. If one of them fails, the batch stays open. */

@@ -1,11 +1,9 @@
 import { positive, resolveConfig } from "../config";
 import { encodeContent, toBytes } from "../content";
-import { clientError, NotFoundError, WharfError, withId, withOutcome } from "../errors";
+import { clientError, NotFoundError } from "../errors";
 import type * as proto from "../generated/proto";
 import type { Rpcs, UnaryRpcs } from "../generated/proto";
-import { MAX_TIMER_MS } from "../limits";
-import { encodePackage, newId, required, toPackage, type Package, type PackageOptions } from "../package";
-import { traceSend, type TraceLabels } from "../tracing";
+import { encodePackage, newId, required, toPackage, type Package } from "../package";
 import { Nodes } from "../transport/nodes";
 import {
   IDEMPOTENT,
@@ -18,12 +16,11 @@ import {
   type Policy,
 } from "../transport/unary";
 import { Batch, type BatchCallback, type BatchOptions } from "./batch";
-import { submitAll, type Packages } from "./bulk";
+import type { Packages } from "./bulk";
 import { ReconnectingFeed, type Feed } from "./feed";
-import { Keys } from "./order";
+import { Producer } from "./producer";
 import { changedPaths, toSettings, type QueueChanges, type QueueSettings } from "./settings";
-import { BatchError, Submitted } from "./submitted";
-import { Submitter, type Submission } from "./submitter";
+import type { Submitted } from "./submitted";
 import { toAttribute, toBatch, toQueue, toSchedule } from "./types";
 import type {
   Attribute,
@@ -34,12 +31,13 @@ import type {
   NewSchedule,
   Options,
   PackageEvent,
+  PublishOptions,
   Queue,
+  SubmitManyOptions,
+  SubmitOptions,
 } from "./types";
 
 const DEFAULT_TIMEOUT_MS = 30_000;
-/** How long `call` tries to cancel its package after giving up. */
-const CANCEL_TIMEOUT_MS = 2_000;
 
 type Conditional = CallOptions & { ifRevision?: number };
 type PagedRpc = {
@@ -58,13 +56,13 @@ type PagedRpc = {
  */
 export class Client {
   readonly #nodes: Nodes;
-  readonly #submitter: Submitter;
+  readonly #producer: Producer;
   readonly #timeout: number;
 
   constructor(options: ClientOptions = {}) {
     this.#timeout = positive(options.timeout ?? DEFAULT_TIMEOUT_MS, "timeout");
     this.#nodes = new Nodes(resolveConfig(options));
-    this.#submitter = new Submitter(this.#nodes);
+    this.#producer = new Producer(this, this.#nodes, this.#timeout, [...(options.middleware ?? [])]);
   }
 
   /** Closes the connections. Calls in progress are rejected. */
@@ -80,32 +78,8 @@ export class Client {
    * The payload is bytes, a string, or any value that `JSON.stringify` accepts. The id is chosen before the first
    * attempt, so retries never create a second package. An error has the id in `metadata.id`.
    */
-  async submit(queue: string, payload?: unknown, options: PackageOptions & CallOptions = {}): Promise<Submitted> {
-    const { timeout = this.#timeout, signal, ...fields } = options;
-    const id = fields.id || newId();
-    positive(timeout, "timeout");
-    signal?.throwIfAborted();
-    const send = (trace: TraceLabels | undefined): Promise<Submitted> =>
-      new Promise((resolve, reject) => {
-        const abort = (): void => {
-          this.#submitter.withdraw(submission);
-          reject(signal?.reason as Error);
-        };
-        const submission: Submission = {
-          id,
-          timeout,
-          bytes: encodePackage({ ...fields, queue, payload, id }, trace),
-          keys: new Keys(queue, id, fields),
-          done: (outcome) => {
-            signal?.removeEventListener("abort", abort);
-            if (outcome instanceof Error) reject(outcome);
-            else resolve(new Submitted(this, outcome));
-          },
-        };
-        signal?.addEventListener("abort", abort);
-        this.#submitter.add(submission);
-      });
-    return traceSend(queue, id, send);
+  submit(queue: string, payload?: unknown, options: SubmitOptions = {}): Promise<Submitted> {
+    return this.#producer.submit(queue, payload, options);
   }
 
   /**
@@ -117,16 +91,8 @@ export class Client {
    *
    * With `atomic`, up to 1,000 packages are either all accepted or all rejected, and the rejection itself is thrown.
    */
-  submitMany(packages: Packages, options: CallOptions & { atomic?: boolean } = {}): Promise<Submitted[]> {
-    const { timeout = this.#timeout, signal, atomic } = options;
-    return traceSend(undefined, undefined, async (trace) => {
-      const outcomes = atomic
-        ? await this.#submitAtomically(packages, trace, { timeout, signal })
-        : await submitAll(this.#submitter, packages, trace, positive(timeout, "timeout"), signal);
-      const results = outcomes.map((outcome) => (outcome instanceof Error ? outcome : new Submitted(this, outcome)));
-      if (results.every((result) => result instanceof Submitted)) return results;
-      throw new BatchError(results);
-    });
+  submitMany(packages: Packages, options: SubmitManyOptions = {}): Promise<Submitted[]> {
+    return this.#producer.submitMany(packages, options);
   }
 
   /**
@@ -135,40 +101,8 @@ export class Client {
    *
    * If another package holds the `uniqueKey`, the call returns the result of that package, and never cancels it.
    */
-  async call<T = unknown>(queue: string, payload?: unknown, options: PackageOptions & CallOptions = {}): Promise<T> {
-    const { timeout = this.#timeout, signal, ...fields } = options;
-    signal?.throwIfAborted();
-    // If this process dies, nothing cancels the package. A caller's own id must keep the same content on a retry.
-    if (!fields.id && !fields.expireTime && timeout <= MAX_TIMER_MS) fields.ttl ??= timeout + CANCEL_TIMEOUT_MS;
-    const id = fields.id || newId();
-    return traceSend(queue, id, async (trace) => {
-      const bytes = encodePackage({ ...fields, queue, payload, id }, trace);
-      let holder = id;
-      let response: proto.WaitPackageResponse;
-      try {
-        if (fields.uniqueKey) {
-          // Two steps, because a repeated `CallPackage` would create a package if the holder had finished meanwhile.
-          const deadline = performance.now() + timeout;
-          const request = { packages: [bytes], atomic: true, timeout, signal };
-          holder = required((await this.#call("PackageService/Submit", request, IDEMPOTENT)).results[0], "result").id;
-          const wait = { queue, id: holder, timeout: Math.max(1, Math.ceil(deadline - performance.now())), signal };
-          response = await this.#call("PackageService/WaitPackage", wait, WAIT).catch((error: unknown) => {
-            throw error instanceof WharfError && error !== signal?.reason ? withOutcome(error, true) : error;
-          });
-        } else {
-          // With `goesOn`, the package survives an attempt that is abandoned for another node.
-          const request = { package: bytes, goesOn: true, timeout, signal };
-          response = await this.#call("PackageService/CallPackage", request, { ...IDEMPOTENT, waits: true });
-        }
-      } catch (error) {
-        if (holder === id && (signal?.aborted || (error instanceof WharfError && error.outcomeUnknown))) {
-          const options = { reason: "the caller stopped waiting", timeout: CANCEL_TIMEOUT_MS };
-          await this.cancel(queue, id, options).catch(() => {});
-        }
-        throw error instanceof WharfError && error !== signal?.reason ? withId(error, holder) : error;
-      }
-      return toPackage(response.package).decodeResult<T>();
-    });
+  call<T = unknown>(queue: string, payload?: unknown, options: SubmitOptions = {}): Promise<T> {
+    return this.#producer.call(queue, payload, options);
   }
 
   /** Waits until a package has finished in any state. By default there is no timeout. */
@@ -339,19 +273,8 @@ export class Client {
   // Publish/subscribe
 
   /** Atomically copies a package to the queues of matching routes, and sends it to subscribers. Returns the copies. */
-  async publish(
-    subject: string,
-    payload?: unknown,
-    options: PackageOptions & Options<proto.PublishRequestInit, "subject" | "package" | "validateOnly"> = {},
-  ): Promise<Submitted[]> {
-    const { timeout, signal, queues, unroutedOk, ...fields } = options;
-    const id = fields.id || newId();
-    return traceSend(subject, id, async (trace) => {
-      const pkg = encodePackage({ ...fields, queue: "", payload, id }, trace);
-      const request = { subject, package: pkg, queues, unroutedOk, timeout, signal };
-      const { results } = await this.#call("RouteService/Publish", request, IDEMPOTENT);
-      return results.map((result) => new Submitted(this, result));
-    });
+  publish(subject: string, payload?: unknown, options: PublishOptions = {}): Promise<Submitted[]> {
+    return this.#producer.publish(subject, payload, options);
   }
 
   /**
@@ -538,17 +461,6 @@ export class Client {
     const policy = validateOnly ? READ : selector.maxRevision ? IDEMPOTENT : ONCE;
     const request = { selector: { ...selector, queue }, validateOnly, timeout, signal };
     return this.#call(method, request, { ...policy, waits: true });
-  }
-
-  async #submitAtomically(
-    input: Packages,
-    trace: TraceLabels | undefined,
-    options: CallOptions,
-  ): Promise<proto.SubmitResult[]> {
-    const packages = [];
-    for await (const pkg of input) packages.push(encodePackage({ ...pkg, id: pkg.id || newId() }, trace));
-    if (packages.length === 0) return [];
-    return (await this.#call("PackageService/Submit", { ...options, packages, atomic: true }, IDEMPOTENT)).results;
   }
 }
 

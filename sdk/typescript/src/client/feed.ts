@@ -1,5 +1,6 @@
 /** Watches and subscriptions: server streams that reconnect by themselves. */
 
+import { clearTimeout, setTimeout } from "../clock";
 import { clientError, deadlineError, type WharfError } from "../errors";
 import type { Rpcs } from "../generated/proto";
 import { MAX_TIMER_MS } from "../limits";

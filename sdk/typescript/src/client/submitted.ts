@@ -5,7 +5,7 @@ import type { CallOptions } from "../transport/unary";
 import type { Client } from "./client";
 
 /** A package that a quorum has on disk. */
-export class Submitted {
+export class Submitted<Result = unknown> {
   readonly queue: string;
   /** If another package holds the `uniqueKey`, this is its id, and the methods act on that package. */
   readonly id: string;
@@ -22,7 +22,7 @@ export class Submitted {
   }
 
   /** Waits for the result. Throws a `PackageFailedError` if the package ends as DEAD, CANCELLED or EXPIRED. */
-  async result<T = unknown>(options?: CallOptions): Promise<T> {
+  async result<T extends Result = Result>(options?: CallOptions): Promise<T> {
     return (await this.wait(options)).decodeResult<T>();
   }
 
@@ -42,10 +42,12 @@ export class Submitted {
 
 /** `submitMany` could not submit some packages. The others were accepted. */
 export class BatchError extends WharfError {
-  /** The outcome of each package in input order. If the cluster was unusable, the rest of the input was not read. */
+  /** The outcome of each package in input order. If the cluster was unusable, the rest of an iterator was not read. */
   readonly results: (Submitted | Error)[];
+  /** The id of each package in `results`. Use it to submit a failed package again without creating a second one. */
+  readonly ids: string[];
 
-  constructor(results: (Submitted | Error)[]) {
+  constructor(results: (Submitted | Error)[], ids: string[] = []) {
     const errors = results.filter((result) => result instanceof Error);
     const [first] = errors;
     super({
@@ -55,5 +57,6 @@ export class BatchError extends WharfError {
       outcomeUnknown: errors.some((error) => error instanceof WharfError && error.outcomeUnknown),
     });
     this.results = results;
+    this.ids = ids;
   }
 }

@@ -6,12 +6,13 @@
  * and unrelated packages pass it.
  */
 
+import { clearInterval, clearTimeout, performance, setImmediate, setInterval, setTimeout } from "../clock";
 import { clientError, deadlineError, isTransient, withId, withOutcome, type WharfError } from "../errors";
 import type { SubmitResult, SubmitStreamResponse } from "../generated/proto";
 import { BATCH_BYTES, MAX_BATCH_ITEMS, TICK_MS } from "../limits";
 import type { Call, Connection } from "../transport/connection";
 import type { Nodes } from "../transport/nodes";
-import { Retry } from "../transport/retry";
+import { Retry, retryMargin } from "../transport/retry";
 import { encodeRequest } from "../transport/unary";
 import { itemError } from "../wire/status";
 import { isRetryable, Stopped, type Keys } from "./order";
@@ -19,8 +20,8 @@ import { isRetryable, Stopped, type Keys } from "./order";
 const BATCHES_IN_FLIGHT = 8;
 /** Bounds the search for packages that can be sent. It exceeds the window of a `submitMany`. */
 const MAX_HELD = 16_000;
-/** A retry with less time could time out, and so turn a refusal into an unknown outcome. */
-const RETRY_MARGIN_MS = 500;
+/** Refusals after which the node still answers the other requests in flight. */
+const KEEPS_STREAM = new Set(["OVERLOADED", "QUEUE_NOT_FOUND"]);
 
 export interface Submission {
   readonly id: string;
@@ -30,6 +31,8 @@ export interface Submission {
   readonly keys: Keys;
   /** Shared by the packages of a bulk call, so that a failure also stops those that are added later. */
   readonly stopped?: Stopped;
+  /** Returns true to retry after an error that is otherwise final. */
+  readonly recover?: (error: WharfError) => boolean;
   /** Called once, unless the submission is withdrawn. */
   done(outcome: SubmitResult | WharfError): void;
 }
@@ -56,10 +59,10 @@ export class Submitter {
   /** Retryable failures that `#failFollowers` has not handled yet. */
   #stopped: Stopped | undefined;
   /** Set while the remaining responses are awaited before a retry. Closing the stream would leave them unknown. */
-  #overloaded: WharfError | undefined;
+  #refusal: WharfError | undefined;
   /** The round trip of the last batch, if the server refused it. */
   #refusedInMs: number | undefined;
-  #stream: { connection: Connection; call: Call; answered: boolean } | undefined;
+  #stream: { connection: Connection; call: Call } | undefined;
   #seq = 0;
   #flushQueued = false;
   #pause: NodeJS.Timeout | undefined;
@@ -83,13 +86,21 @@ export class Submitter {
     this.#flushSoon();
   }
 
+  /** Withdraws a submission, and reports whether it may still be accepted. */
+  cancel(submission: Submission): void {
+    const progress = this.#pending.get(submission);
+    if (!progress) return;
+    progress.unknown ||= progress.inFlight;
+    this.#finish(submission, clientError("the call was aborted", "CANCELLED"));
+  }
+
   #flushSoon(): void {
     if (this.#flushQueued) return;
     this.#flushQueued = true;
     setImmediate(() => {
       this.#flushQueued = false;
       if (this.#pending.size === 0) this.#idle();
-      else if (!this.#pause && !this.#overloaded) this.#flush();
+      else if (!this.#pause && !this.#refusal) this.#flush();
     });
   }
 
@@ -168,13 +179,13 @@ export class Submitter {
       message: (response) => this.#receive(response),
       end: (error) => this.#broken(error ?? withOutcome(clientError("the stream ended early", "UNAVAILABLE"), true)),
     });
-    this.#stream = { connection, call, answered: false };
+    this.#stream = { connection, call };
     return call;
   }
 
   #closeStream(): void {
     this.#stream?.call.cancel();
-    this.#stream = this.#busy = this.#overloaded = undefined;
+    this.#stream = this.#busy = this.#refusal = undefined;
     this.#inFlight.clear();
     this.#held = [];
     this.#unsent = [...this.#pending.keys()];
@@ -191,24 +202,25 @@ export class Submitter {
     let transient: WharfError | undefined;
     for (const [index, submission] of request.batch.entries()) {
       const result = results[index] ?? results[0]; // a rejected request has a single result
-      const error = result ? itemError(result.error) : clientError("the response has no results", "INTERNAL");
+      const error = result
+        ? stream.call.unlessRenewed(itemError(result.error))
+        : clientError("the response has no results", "INTERNAL");
       const progress = this.#pending.get(submission);
       if (progress) progress.inFlight = false;
       if (progress && error?.outcomeUnknown) progress.unknown = true;
-      if (error && isTransient(error)) transient = error;
+      if (error && (isTransient(error) || submission.recover?.(error))) transient = error;
       else this.#finish(submission, error ?? result!);
       stream.call.unansweredBytes -= submission.bytes.length;
     }
-    stream.answered = true;
     this.#failFollowers();
     if (transient) {
       this.#refusedInMs = performance.now() - request.sentAt;
       this.nodes.failed(stream.connection, transient);
-      if (transient.reason !== "OVERLOADED") return this.#broken(transient);
-      this.#lastError = this.#overloaded = transient;
+      if (!KEEPS_STREAM.has(transient.reason)) return this.#broken(transient);
+      this.#lastError = this.#refusal = transient;
     }
-    if (this.#overloaded) {
-      if (this.#inFlight.size === 0) this.#broken(this.#overloaded);
+    if (this.#refusal) {
+      if (this.#inFlight.size === 0) this.#broken(this.#refusal);
       return;
     }
     this.#retry.reset();
@@ -218,13 +230,14 @@ export class Submitter {
   }
 
   #broken(error: WharfError): void {
-    const { connection, answered } = this.#stream!;
+    const { connection, call } = this.#stream!;
     // Only a stream that was rejected at its start has certainly applied nothing.
-    if (answered || error.outcomeUnknown || ["CLIENT", "SHUTTING_DOWN", "NO_LEADER"].includes(error.reason))
+    if (call.stream.accepted || error.outcomeUnknown || ["CLIENT", "SHUTTING_DOWN", "NO_LEADER"].includes(error.reason))
       this.#markSent();
+    const retryable = error === this.#refusal || this.#retry.allows(error, connection.addr);
     this.#closeStream();
     this.#lastError = error;
-    if (!this.#retry.allows(error, connection.addr)) return this.#failAll(error);
+    if (!retryable) return this.#failAll(error);
     this.#pause = setTimeout(() => {
       this.#pause = undefined;
       this.#expire(0);
@@ -251,8 +264,7 @@ export class Submitter {
   }
 
   #retryMargin(timeout: number): number {
-    if (this.#refusedInMs === undefined) return 0;
-    return Math.min(Math.max(Math.min(RETRY_MARGIN_MS, timeout / 4), 2 * this.#refusedInMs), timeout / 2);
+    return this.#refusedInMs === undefined ? 0 : retryMargin(timeout, this.#refusedInMs);
   }
 
   /** Fails the packages that must follow one that has just failed. */

@@ -3,13 +3,33 @@
 import type { ConnectionOptions } from "../config";
 import { decodeContent } from "../content";
 import type * as proto from "../generated/proto";
-import { required, type NewPackage, type Package, type Payload } from "../package";
+import { required, type NewPackage, type Package, type PackageOptions, type Payload } from "../package";
 import type { CallOptions } from "../transport/unary";
+import type { SubmitMiddleware } from "./middleware";
+import type { Submitted } from "./submitted";
 
 export interface ClientOptions extends ConnectionOptions {
   /** Milliseconds for a call and its retries. Default: 30,000. */
   timeout?: number;
+  /** Wraps each package of `submit`, `submitMany`, `call` and `publish`. The first is the outermost. */
+  middleware?: readonly SubmitMiddleware[];
 }
+
+export interface SendOptions extends CallOptions {
+  /** Create a missing queue with default settings, if the client has the permission. Default: true only for tasks. */
+  createQueue?: boolean;
+}
+
+export type SubmitOptions = PackageOptions & SendOptions;
+
+export interface SubmitManyOptions extends SendOptions {
+  /** Accept all of up to 1,000 packages, or none. Default: false. */
+  atomic?: boolean;
+  /** Called once for each package that was read, before the call ends, even if the input throws or the signal aborts. */
+  onResult?: (result: Submitted | Error, row: { index: number; id: string }) => void;
+}
+
+export type PublishOptions = PackageOptions & Options<proto.PublishRequestInit, "subject" | "package" | "validateOnly">;
 
 /** The fields of a request, except those that the method takes as arguments or manages itself. */
 export type Options<Request, Taken extends string = never> = Omit<Request, Taken | "pageToken"> & CallOptions;

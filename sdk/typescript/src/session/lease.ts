@@ -22,6 +22,8 @@ export class Lease {
   /** The unary call that carries a large completion. */
   upload: AbortController | undefined;
   resendAt = 0;
+  /** Since when the package has waited for a slot while the cluster treats it as running. */
+  waitingSince: number | undefined;
 
   constructor(
     readonly queue: string,

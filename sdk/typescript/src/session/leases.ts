@@ -1,5 +1,6 @@
 /** The leases of one session: what to send for each, and what to do with the outcome. */
 
+import { performance } from "../clock";
 import { isTransient, leaseLostError, type WharfError } from "../errors";
 import type { CompletionInit, Delivery, Verdict, WorkRequestInit } from "../generated/proto";
 import { BATCH_BYTES } from "../limits";
@@ -33,6 +34,21 @@ export class Leases {
     let count = 0;
     for (const lease of this.byFence.values()) if (!lease.settlement) count++;
     return count;
+  }
+
+  running(): Lease[] {
+    return [...this.byFence.values()].filter((lease) => !lease.settlement && this.tickets.isClaimed(lease.ticket));
+  }
+
+  /** The longest time for which one of the `concurrency` oldest packages has been seen waiting for a slot. */
+  longestWait(concurrency: number, now: number): number {
+    const oldest = [...this.byFence.values()].filter((lease) => !lease.settlement).slice(0, concurrency);
+    const waiting = oldest.filter((lease) => !this.tickets.isClaimed(lease.ticket));
+    return Math.max(0, ...waiting.map((lease) => now - (lease.waitingSince ??= now)));
+  }
+
+  loseQueue(queue: string): void {
+    for (const lease of this.byFence.values()) if (lease.queue === queue) this.#lose(lease, "the queue was deleted");
   }
 
   /** Returns the new lease's ticket, or 0 for a retransmission. A `late` delivery is extended at once. */

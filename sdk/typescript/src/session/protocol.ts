@@ -8,12 +8,7 @@ import type { Config } from "../config";
 import type { Content } from "../content";
 import type { ErrorFields } from "../errors";
 import type { FailedInit } from "../generated/proto";
-
-/** The queues and kinds of one session. No kinds means all kinds. */
-export interface Subscription {
-  queues: string[];
-  kinds: string[];
-}
+import type { Subscription } from "./subscriptions";
 
 /** The worker's options that concern the connection thread. */
 export interface Settings {
@@ -25,6 +20,8 @@ export interface Settings {
   maxSilence: number;
   connectTimeout: number;
   exitWhenEnded: boolean;
+  /** Queues to create if they are missing at the start. */
+  taskQueues: string[];
 }
 
 export interface ThreadData {
@@ -52,6 +49,8 @@ export type Command =
   | { type: "checkpoint"; fence: number; serial: number; data: Uint8Array }
   /** While `paused`, no handler can start, so the sessions take no packages. */
   | { type: "pause"; paused: boolean }
+  /** A slot is free, but the tickets have expired. */
+  | { type: "confirm" }
   | { type: "drain" };
 
 /** From the connection thread. */
@@ -59,6 +58,10 @@ export type Notice =
   /** An encoded `WorkResponse`, with a ticket for each delivery. The ticket 0 marks a delivery to skip. */
   | { type: "deliver"; response: Uint8Array; tickets: number[] }
   | { type: "revoke"; fence: number; reason: string }
+  /** The session of these running packages has been out of contact for long enough to lose them, or is back. */
+  | { type: "contact"; fences: number[]; cutOff: boolean }
+  /** The tickets are valid again. */
+  | { type: "wake" }
   /** The outcome of the lease's checkpoints up to `serial`. */
   | { type: "checkpointed"; fence: number; serial: number; error?: ErrorFields }
   | { type: "log"; level: Level; message: string }

@@ -1,9 +1,10 @@
 /** One worker session: its `Work` stream, reconnects, heartbeats and credit. See docs/reference/worker-protocol.md. */
 
 import { randomUUID } from "node:crypto";
+import { clearTimeout, performance, setTimeout } from "../clock";
 import { createError, type WharfError } from "../errors";
 import type { Delivery, Goaway, Welcome, WorkRequestInit, WorkResponse } from "../generated/proto";
-import { BATCH_BYTES } from "../limits";
+import { BATCH_BYTES, TICK_MS } from "../limits";
 import type { Call, Connection } from "../transport/connection";
 import type { Nodes } from "../transport/nodes";
 import { Retry } from "../transport/retry";
@@ -12,8 +13,10 @@ import { itemError } from "../wire/status";
 import { Credit } from "./credit";
 import { held, type Lease } from "./lease";
 import { Leases, type Upload } from "./leases";
-import { isolate, type Level, type Notify, type Settings, type Settlement, type Subscription } from "./protocol";
+import type { MissingQueues } from "./missing";
+import { isolate, type Level, type Notify, type Settings, type Settlement } from "./protocol";
 import { Spread } from "./spread";
+import { helloFields, splitByKinds, type Subscription } from "./subscriptions";
 import type { Tickets } from "./tickets";
 
 const PING_MS = 1_000;
@@ -27,6 +30,10 @@ const WARN_EVERY_MS = 30_000;
 const LINK_SILENCE_MS = 10_000;
 /** Its value once a stream has broken during what may have been a large delivery on a slow link. */
 const SLOW_LINK_SILENCE_MS = 180_000;
+/** Prefetched packages start only this soon after a response. An unanswered `Recall` revokes them in 1 second. */
+const FRESH_MS = 750;
+/** How an older cluster refuses `Hello.subscriptions`. */
+const UNSUPPORTED = new Set(["BAD_FIELD", "VERSION_TOO_LOW"]);
 const FATAL = new Set(["INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED", "UNIMPLEMENTED"]);
 
 /** What the sessions of one worker share. */
@@ -36,6 +43,8 @@ export interface SessionContext {
   readonly tickets: Tickets;
   readonly notify: Notify;
   readonly upload: Upload;
+  readonly missing: MissingQueues;
+  addSession(subscription: Subscription): void;
   /** Asks for `flush` to be called soon. */
   changed(): void;
   /** The worker cannot continue. */
@@ -46,12 +55,18 @@ export class Session {
   readonly leases: Leases;
   draining = false;
   finished = false;
+  receivedFence = 0;
   readonly #id = randomUUID();
   readonly #credit: Credit;
   readonly #retry: Retry;
-  readonly #kinds: string[];
-  readonly #queues: Set<string>;
-  readonly #endedQueues = new Set<string>();
+  /** The part of the subscription that the latest `Hello` named. */
+  #subscribed: Subscription = [];
+  #endedQueues = new Set<string>();
+  /** Queues that ended on the previous stream. If they are sealed, the cluster repeats that right after `Welcome`. */
+  #expectedEnds = new Set<string>();
+  /** A queue has ended, and only a new `Hello` shows whether it was sealed or deleted. */
+  #unverifiedEnd = false;
+  #cutOff = false;
   readonly #spread = new Spread();
   #stream: { connection: Connection; call: Call } | undefined;
   /** The current stream has received its `Welcome`. */
@@ -61,19 +76,18 @@ export class Session {
   #paused = false;
   #suspended = false;
   #reconnect: NodeJS.Timeout | undefined;
-  #receivedFence = 0;
   #linkSilence = LINK_SILENCE_MS;
   #pingedAt = 0;
   #heardAt = 0;
+  /** Like `#heardAt`, but only while attached, and part of a large message counts too. */
+  #contactAt = 0;
   #progressAt = 0;
   #warnAt = 0;
 
   constructor(
-    { queues, kinds }: Subscription,
+    private subscription: Subscription,
     private readonly context: SessionContext,
   ) {
-    this.#queues = new Set(queues);
-    this.#kinds = kinds;
     this.#credit = new Credit(context.settings.concurrency, context.settings.maxInFlight);
     this.#retry = new Retry(context.nodes);
     this.leases = new Leases(context.tickets, context.notify, context.upload);
@@ -81,7 +95,15 @@ export class Session {
 
   /** True if none of the queues has any more work. */
   get ended(): boolean {
-    return [...this.#queues].every((queue) => this.#endedQueues.has(queue));
+    return this.subscription.every(
+      ({ queue }) => this.#endedQueues.has(queue) || this.context.missing.wasDeleted(queue),
+    );
+  }
+
+  /** Until when this session allows prefetched packages to start. */
+  startDeadline(now: number): number {
+    if (this.leases.byFence.size === 0) return now + FRESH_MS;
+    return this.#attached ? this.#contactAt + FRESH_MS : 0;
   }
 
   settle(lease: Lease, settlement: Settlement, busyMs: number): void {
@@ -99,6 +121,7 @@ export class Session {
 
   /** Gives the prefetched packages back, and takes no more, while no handler can start. */
   pause(paused: boolean): void {
+    if (this.#paused === paused) return;
     this.#paused = paused;
     if (this.#attached) this.#setCredit();
   }
@@ -118,17 +141,22 @@ export class Session {
 
   /** Runs the timers. The caller flushes afterwards. */
   tick(now: number): void {
+    this.#checkContact(now);
     if (!this.#attached || !this.#stream) return;
+    const outdated = this.#unverifiedEnd || this.#existing().some((entry) => !this.#subscribed.includes(entry));
+    if (outdated && !this.draining) return this.disconnect();
     if (this.context.nodes.hasBetter(this.#stream.connection)) return this.disconnect();
     this.leases.checkTimers(now);
     const unsettled = this.leases.unsettled();
     if (unsettled === 0) this.#progressAt = now;
     else if (now - this.#progressAt > STALL_MS) this.#credit.stalled(now - this.#progressAt);
     if (this.leases.creditWithheld && unsettled < this.context.settings.concurrency && !this.#paused) this.#setCredit();
-    if (now - this.#pingedAt >= PING_MS) {
-      this.#pingedAt = now;
-      this.#request({ ping: {} });
-    }
+    if (now - this.#pingedAt >= PING_MS) this.#ping(now);
+  }
+
+  /** Asks for a response, if a prefetched package cannot start without one. */
+  confirm(now: number): void {
+    if (this.#attached && this.#pingedAt <= this.#heardAt && this.startDeadline(now) <= now + TICK_MS) this.#ping(now);
   }
 
   /** Connects if necessary, and sends everything that is due. */
@@ -140,13 +168,29 @@ export class Session {
       this.#drainSent = this.draining;
       for (const request of this.leases.requests(now)) this.#request(request);
     } else if (!this.#stream) {
-      this.finished = this.#queues.size === 0 || (this.draining && this.leases.byFence.size === 0);
+      this.finished = this.draining && this.leases.byFence.size === 0;
       if (this.finished) this.disconnect();
       else if (!this.#reconnect && !this.#suspended) this.#connect();
     }
   }
 
+  #existing(): Subscription {
+    return this.subscription.filter(({ queue }) => !this.context.missing.has(queue));
+  }
+
+  /** By this time, a cluster that is still up has closed the session and requeued its packages. */
+  #checkContact(now: number): void {
+    if (this.#attached) this.#contactAt = Math.max(this.#contactAt, this.#stream?.connection.progressAt ?? 0);
+    const cutOff = !this.#attached && now - this.#contactAt > LINK_SILENCE_MS + this.#spread.sessionGraceMs;
+    if (cutOff === this.#cutOff) return;
+    this.#cutOff = cutOff;
+    this.context.notify({ type: "contact", cutOff, fences: this.leases.running().map(({ fence }) => fence) });
+  }
+
   #connect(): void {
+    for (const { queue } of this.subscription) if (this.context.missing.has(queue)) this.leases.loseQueue(queue);
+    this.#subscribed = this.#existing();
+    if (this.#subscribed.length === 0) return this.#retry.reset();
     const { name, labels, maxInFlightBytes, concurrency } = this.context.settings;
     const connection = this.context.nodes.pick();
     const call = connection.open("WorkerService/Work", {
@@ -162,8 +206,7 @@ export class Session {
       hello: {
         worker: name,
         session: this.#id,
-        queues: [...this.#queues],
-        kinds: this.#kinds,
+        ...helloFields(this.#subscribed),
         labels,
         maxInFlight: this.#credit.value,
         maxInFlightBytes,
@@ -175,13 +218,18 @@ export class Session {
   }
 
   #send(request: WorkRequestInit): void {
-    this.#stream?.call.write(encodeRequest("WorkerService/Work", { ...request, receivedFence: this.#receivedFence }));
+    this.#stream?.call.write(encodeRequest("WorkerService/Work", { ...request, receivedFence: this.receivedFence }));
   }
 
   /** Sends a message that the cluster answers. */
   #request(request: WorkRequestInit): void {
     this.#send(request);
     this.#stream?.call.expect(this.#retry.patience * (request.hello ? WELCOME_PATIENCE_FACTOR : 1));
+  }
+
+  #ping(now: number): void {
+    this.#pingedAt = now;
+    this.#request({ ping: {} });
   }
 
   #setCredit(): void {
@@ -195,15 +243,22 @@ export class Session {
   #receive(response: WorkResponse, bytes: Buffer, connection: Connection): void {
     const now = (this.#heardAt = performance.now());
     const { welcome, deliver, settled, recall, revoke, endOfWork, goaway, pong } = response;
+    if (!goaway) this.#contactAt = now;
+    if (pong) this.#expectedEnds.clear();
     if (deliver) this.#deliver(deliver.deliveries, bytes, now);
     else if (settled)
       for (const { fence, status } of settled.outcomes) this.leases.answer(fence, itemError(status), now);
     else if (recall) this.leases.recall(recall.count);
     else if (revoke) for (const { fence } of revoke.held) this.leases.revoke(fence, revoke.reason);
-    else if (endOfWork) this.#endedQueues.add(endOfWork.queue);
+    else if (endOfWork) this.#endOfWork(endOfWork.queue);
     else if (pong) this.#spread.report(pong.workers);
     else if (welcome) this.#welcome(welcome, connection, now);
     else if (goaway) this.#goaway(goaway, connection);
+  }
+
+  #endOfWork(queue: string): void {
+    this.#endedQueues.add(queue);
+    if (!this.#expectedEnds.delete(queue)) this.#unverifiedEnd = true;
   }
 
   #welcome({ epoch, verdicts, sessionGrace }: Welcome, { addr }: Connection, now: number): void {
@@ -212,8 +267,14 @@ export class Session {
     this.#warnAt = WARN_AFTER_MS;
     this.#retry.reset();
     this.#spread.sessionGraceMs = sessionGrace ?? 0;
-    this.#log("info", `connected to ${addr} for ${[...this.#queues].join(", ")} (epoch ${epoch})`);
+    this.#expectedEnds = this.#endedQueues;
+    this.#endedQueues = new Set();
+    this.#unverifiedEnd = false;
+    const queues = this.#subscribed.map(({ queue }) => queue);
+    for (const queue of queues) this.context.missing.found(queue);
+    this.#log("info", `connected to ${addr} for ${queues.join(", ")} (epoch ${epoch})`);
     this.leases.resume(verdicts, now);
+    this.#checkContact(now);
     if (this.#paused) this.#setCredit();
   }
 
@@ -221,7 +282,7 @@ export class Session {
     // On a slow link, much of the lease may have passed while a large message was in transit.
     const late = bytes.length > BATCH_BYTES;
     const tickets = deliveries.map((delivery) => {
-      this.#receivedFence = Math.max(this.#receivedFence, delivery.fence);
+      this.receivedFence = Math.max(this.receivedFence, delivery.fence);
       this.#endedQueues.delete(delivery.package?.queue ?? "");
       return this.leases.add(delivery, late, now);
     });
@@ -244,24 +305,31 @@ export class Session {
     if (attached && !FATAL.has(error.code)) {
       this.#log("info", `disconnected: ${error.message}`);
       if (performance.now() - this.#heardAt > LINK_SILENCE_MS / 2) this.#linkSilence = SLOW_LINK_SILENCE_MS;
-    } else if (this.#isFatal(error, addr)) {
-      return this.context.fail(error);
+    } else if (!attached && UNSUPPORTED.has(error.reason) && helloFields(this.#subscribed).subscriptions) {
+      return this.#split();
     } else if (
       error.reason === "QUEUE_NOT_FOUND" &&
-      this.#everAttached &&
-      this.#queues.delete(error.metadata.queue ?? "")
+      this.#subscribed.some(({ queue }) => queue === error.metadata.queue)
     ) {
-      this.#log("warn", `queue ${error.metadata.queue} was deleted`);
+      return this.context.missing.add(error.metadata.queue!, error);
+    } else if (this.#isFatal(error, addr)) {
+      return this.context.fail(error);
     } else if (this.#retry.elapsed >= this.#warnAt) {
       this.#warnAt = this.#retry.elapsed + WARN_EVERY_MS;
-      const awaited = error.reason === "QUEUE_NOT_FOUND" ? "the queue to be created" : "the cluster";
-      this.#log("warn", `waiting for ${awaited}: ${error.message}`);
+      this.#log("warn", `waiting for the cluster: ${error.message}`);
     }
     const pause = Math.max(this.#retry.after(error), this.#spread.pause() / (attached ? 1 : 3));
     this.#reconnect = setTimeout(() => {
       this.#reconnect = undefined;
       this.context.changed();
     }, pause);
+  }
+
+  #split(): void {
+    const groups = splitByKinds(this.subscription);
+    this.#log("info", `the cluster does not accept kinds per queue; using ${groups.length} sessions`);
+    this.subscription = groups.shift()!;
+    for (const group of groups) this.context.addSession(group);
   }
 
   #isFatal(error: WharfError, addr: string): boolean {

@@ -1,14 +1,18 @@
 /** The entry point of a worker's connection thread. */
 
 import { workerData } from "node:worker_threads";
+import { clearInterval, performance, setImmediate, setInterval, setTimeout } from "../clock";
 import { leaseLostError, type WharfError } from "../errors";
 import type { CompletionInit } from "../generated/proto";
 import { TICK_MS } from "../limits";
 import { Nodes } from "../transport/nodes";
 import { IDEMPOTENT, unary } from "../transport/unary";
+import { MissingQueues } from "./missing";
 import type { Command, Notice, Settings, ThreadData } from "./protocol";
 import { Session, type SessionContext } from "./session";
+import type { Subscription } from "./subscriptions";
 import { Tickets } from "./tickets";
+import { Turns } from "./turns";
 
 /** Under load, settlements accumulate for this long and are then sent in one message. */
 const BATCH_MS = 1;
@@ -17,9 +21,11 @@ class ConnectionThread implements SessionContext {
   readonly nodes: Nodes;
   readonly settings: Settings;
   readonly tickets: Tickets;
+  readonly missing: MissingQueues = new MissingQueues(this);
   /** Separate connections, so that an upload on a slow link does not delay the streams. */
   readonly #uploadNodes: Nodes;
-  readonly #sessions: Session[];
+  readonly #sessions: Session[] = [];
+  readonly #turns: Turns;
   readonly #timer = setInterval(() => this.#tick(), TICK_MS);
   #flushQueued = false;
   #settledAt = 0;
@@ -27,6 +33,7 @@ class ConnectionThread implements SessionContext {
   #heartbeat = 0;
   #blockedMs = 0;
   #hung = false;
+  #paused = false;
   #finished = false;
 
   constructor(private readonly data: ThreadData) {
@@ -34,7 +41,12 @@ class ConnectionThread implements SessionContext {
     this.#uploadNodes = new Nodes(data.config);
     this.settings = data.settings;
     this.tickets = new Tickets(data.tickets);
-    this.#sessions = data.subscriptions.map((subscription) => new Session(subscription, this));
+    this.#turns = new Turns(this.#sessions, data.settings.concurrency);
+    for (const subscription of data.subscriptions) this.addSession(subscription);
+  }
+
+  addSession(subscription: Subscription): void {
+    this.#sessions.push(new Session(subscription, this));
   }
 
   start(): void {
@@ -70,7 +82,11 @@ class ConnectionThread implements SessionContext {
 
   #execute(command: Command): void {
     if (command.type === "drain") return this.#sessions.forEach((session) => session.drain());
-    if (command.type === "pause") return this.#sessions.forEach((session) => session.pause(command.paused));
+    if (command.type === "confirm") return this.#sessions.forEach((session) => session.confirm(performance.now()));
+    if (command.type === "pause") {
+      this.#paused = command.paused;
+      return;
+    }
     const { fence } = command;
     for (const session of this.#sessions) {
       const lease = session.leases.byFence.get(fence);
@@ -91,6 +107,8 @@ class ConnectionThread implements SessionContext {
 
   #tick(): void {
     this.#watchApplication();
+    this.#drainTogether();
+    this.#turns.tick(performance.now());
     for (const session of this.#sessions) session.tick(performance.now());
     this.#flush();
   }
@@ -108,15 +126,26 @@ class ConnectionThread implements SessionContext {
     }
   }
 
+  #drainTogether(): void {
+    const sessions = this.#sessions;
+    const ended = this.settings.exitWhenEnded && sessions.every((session) => session.ended);
+    if (ended || sessions.some((session) => session.draining)) for (const session of sessions) session.drain();
+  }
+
   #flush(): void {
     if (this.#finished) return;
     const now = performance.now();
     const sessions = this.#sessions;
     if (this.#settlements > 1) this.#settledAt = now;
     this.#settlements = 0;
-    const ended = this.settings.exitWhenEnded && sessions.every((session) => session.ended);
-    if (ended || sessions.some((session) => session.draining)) for (const session of sessions) session.drain();
-    for (const session of sessions) session.flush(now);
+    this.#drainTogether();
+    this.#turns.advance(now);
+    for (const session of sessions) {
+      session.pause(this.#paused || !this.#turns.allows(session));
+      session.flush(now);
+    }
+    const deadline = Math.min(...sessions.map((session) => session.startDeadline(now)));
+    if (this.tickets.setDeadline(deadline)) this.notify({ type: "wake" });
     if (sessions.every((session) => session.finished)) this.#finish();
   }
 

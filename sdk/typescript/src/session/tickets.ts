@@ -1,6 +1,8 @@
+import { performance } from "../clock";
 import { MAX_HELD } from "../limits";
 
 const MAX_TICKET = 2 ** 31 - 1;
+const DEADLINE_BYTES = BigInt64Array.BYTES_PER_ELEMENT;
 
 /**
  * Decides atomically which thread gets a prefetched package: the application's, to start it, or the connection
@@ -11,15 +13,32 @@ const MAX_TICKET = 2 ** 31 - 1;
  */
 export class Tickets {
   readonly #slots: Int32Array;
+  readonly #deadline: BigInt64Array;
   #last = 0;
 
   constructor(memory: SharedArrayBuffer) {
-    this.#slots = new Int32Array(memory);
+    this.#slots = new Int32Array(memory, DEADLINE_BYTES);
+    this.#deadline = new BigInt64Array(memory, 0, 1);
   }
 
   /** Enough memory that a slot is always free. */
   static allocate(sessions: number): SharedArrayBuffer {
-    return new SharedArrayBuffer(sessions * MAX_HELD * Int32Array.BYTES_PER_ELEMENT);
+    return new SharedArrayBuffer(DEADLINE_BYTES + sessions * MAX_HELD * Int32Array.BYTES_PER_ELEMENT);
+  }
+
+  /** False while the prefetched packages may have been reassigned. A deadline also covers a suspended process. */
+  get valid(): boolean {
+    return performance.timeOrigin + performance.now() < Atomics.load(this.#deadline, 0);
+  }
+
+  /** Sets the deadline, by this thread's clock. Returns true if that has made expired tickets valid. */
+  setDeadline(time: number): boolean {
+    const previous = Atomics.exchange(this.#deadline, 0, BigInt(Math.floor(performance.timeOrigin + time)));
+    return previous <= performance.timeOrigin + performance.now() && this.valid;
+  }
+
+  isClaimed(ticket: number): boolean {
+    return Atomics.load(this.#slots, ticket % this.#slots.length) !== ticket;
   }
 
   /** Only the connection thread issues tickets. */

@@ -1,3 +1,5 @@
+import { performance } from "../clock";
+
 const FIRST_MS = 5;
 const MAX_MS = 1_000;
 /** Pauses stay short for as long as a failover can take. */

@@ -9,14 +9,14 @@
  */
 
 import type { SecureContext } from "node:tls";
-import * as grpc from "@grpc/grpc-js";
-import { hostOf } from "../config";
-import { createError, deadlineError, type WharfError } from "../errors";
+import { clearInterval, performance, setInterval } from "../clock";
+import { createError, deadlineError, unreachable, type WharfError } from "../errors";
 import { RPCS, type Rpcs } from "../generated/proto";
-import { MAX_MESSAGE_BYTES, MAX_TIMER_MS, SLOW_LINK_BYTES_PER_MS, TICK_MS } from "../limits";
+import { SLOW_LINK_BYTES_PER_MS, TICK_MS } from "../limits";
 import { decode, type Read } from "../wire/fields";
-import { callError } from "../wire/status";
-import { SocketCredentials } from "./credentials";
+import type { Metadata } from "../wire/status";
+import { Channel } from "./channel";
+import { Stream, undecodable } from "./stream";
 
 /** More bytes than this in one tick are part of a message, not only HTTP/2 pings. */
 const PROGRESS_BYTES = 256;
@@ -27,19 +27,18 @@ const ELECTION_MS = 3_000;
 const LATE_PROBE_SHARE = 0.1;
 /** A handshake that takes longer is replaced, within the default failover grace period. The server has the same limit. */
 const HANDSHAKE_MS = 10_000;
-const WINDOW_BYTES = 8 << 20;
 /** Replaces the server's default deadline of 10 seconds. The SDK enforces the caller's timeout itself. */
 const NO_SERVER_DEADLINE = "24H";
-const NEVER_SENT = /^(No connection established|Name resolution failed)/;
 
 /** What a connection needs from, and reports to, the set of nodes. */
 export interface ConnectionOwner {
-  readonly tlsContext: SecureContext | undefined;
+  tlsContext(): SecureContext | undefined;
+  token(): string | undefined;
   readonly silenceTimeout: number;
   /** `silenceTimeout`, or more if earlier connections to this node have exceeded it. */
   silenceLimit(connection: Connection): number;
-  requestMetadata(connection: Connection): grpc.Metadata;
-  learn(connection: Connection, metadata: grpc.Metadata): void;
+  requestMetadata(connection: Connection, token: string | undefined): Metadata;
+  learn(connection: Connection, metadata: Metadata): void;
   failed(connection: Connection, error: WharfError): void;
   /** Called while a response is overdue. Returns true if another node is known to lead. */
   isDeposed(connection: Connection): boolean;
@@ -51,62 +50,49 @@ export interface CallListener<Response> {
   end(error: WharfError | undefined): void;
 }
 
-const identity = (bytes: Buffer): Buffer => bytes;
-
 export class Connection {
-  readonly #client: grpc.Client;
-  readonly #credentials: SocketCredentials;
+  /** When part of a large message last arrived. */
+  progressAt = 0;
+  readonly #tlsContext: SecureContext | undefined;
+  readonly #channel: Channel;
   readonly #calls = new Set<Call>();
   #timer: NodeJS.Timeout | undefined;
   #bytesRead = 0;
   #silentMs = 0;
+  #sincePingMs = 0;
   #retired = false;
-  #everReady = false;
 
+  /** Starts to connect. */
   constructor(
     readonly addr: string,
     private readonly owner: ConnectionOwner,
   ) {
-    this.#credentials = new SocketCredentials(hostOf(addr), owner.tlsContext);
-    this.#client = new grpc.Client(`dns:${addr}`, this.#credentials, {
-      "grpc.max_receive_message_length": MAX_MESSAGE_BYTES,
-      "grpc-node.flow_control_window": WINDOW_BYTES,
-      // The pings only make an idle node send bytes. Their acknowledgements can wait behind a large message.
-      "grpc.keepalive_time_ms": Math.min(Math.ceil(owner.silenceTimeout / 3), MAX_TIMER_MS),
-      "grpc.keepalive_timeout_ms": MAX_TIMER_MS,
-      "grpc.use_local_subchannel_pool": 1,
-      "grpc.enable_retries": 0,
-      "grpc.enable_channelz": 0,
-      "grpc.enable_http_proxy": 0,
-      "grpc.service_config_disable_resolution": 1,
+    this.#tlsContext = owner.tlsContext();
+    this.#channel = new Channel(addr, this.#tlsContext, {
+      ready: (session) => this.#calls.forEach((call) => call.stream.start(session)),
+      failed: (error) => this.#fail(error),
     });
   }
 
   /** True if requests are being sent, as opposed to waiting for the connection to be established. */
   get ready(): boolean {
-    return this.#client.getChannel().getConnectivityState(false) === grpc.connectivityState.READY;
+    return this.#channel.session !== undefined;
+  }
+
+  /** False if new calls need a new connection, because this one has closed or its certificates were replaced. */
+  get usable(): boolean {
+    return !this.#channel.closed && this.#tlsContext === this.owner.tlsContext();
   }
 
   /** True if the node has accepted the socket, and can still be expected to finish the TLS and HTTP/2 handshakes. */
   get handshaking(): boolean {
-    return this.#awaitsHandshake && performance.now() - this.#credentials.connectedAt < HANDSHAKE_MS;
-  }
-
-  get #awaitsHandshake(): boolean {
-    return (
-      this.#client.getChannel().getConnectivityState(false) === grpc.connectivityState.CONNECTING &&
-      this.#credentials.socket?.destroyed === false
-    );
+    const { connectedAt, closed } = this.#channel;
+    return !this.ready && !closed && connectedAt !== undefined && performance.now() - connectedAt < HANDSHAKE_MS;
   }
 
   /** True if the connection is worth keeping after a call has timed out. Two missed pings mean that it is not. */
   get onlySlow(): boolean {
     return this.ready ? this.#silentMs <= (this.owner.silenceLimit(this) * 2) / 3 : this.handshaking;
-  }
-
-  /** Starts to connect without a call. */
-  connect(): void {
-    this.#client.getChannel().getConnectivityState(true);
   }
 
   get idle(): boolean {
@@ -115,39 +101,35 @@ export class Connection {
 
   /** Starts a call of any type. On the wire, a unary call is a stream with one message each way. */
   open<M extends keyof Rpcs>(method: M, listener: CallListener<Rpcs[M]["response"]>, lengthy = false): Call {
-    const metadata = this.owner.requestMetadata(this);
-    if (lengthy) metadata.set("grpc-timeout", NO_SERVER_DEADLINE);
-    const stream = this.#client.makeBidiStreamRequest(`/wharf.v1.${method}`, identity, identity, metadata);
-    const call = new Call(
+    const token = this.owner.token();
+    const headers: Metadata = { ":path": `/wharf.v1.${method}`, ...this.owner.requestMetadata(this, token) };
+    if (lengthy) headers["grpc-timeout"] = NO_SERVER_DEADLINE;
+    const read: Read<Rpcs[M]["response"]> = RPCS[method].read;
+    const stream = new Stream(this.addr, headers, {
+      headers: (metadata) => this.owner.learn(this, metadata),
+      message: (bytes) => {
+        call.stalledMs = 0;
+        let response;
+        try {
+          response = decode(read, bytes);
+        } catch {
+          return call.finish(undecodable(this.addr));
+        }
+        listener.message(response, bytes);
+      },
+      end: (error, trailers) => {
+        if (error) this.owner.failed(this, error);
+        this.owner.learn(this, trailers);
+        call.finish(call.unlessRenewed(error));
+      },
+    });
+    const call: Call = new Call(
       stream,
       (error) => listener.end(error),
       () => this.#remove(call),
+      () => token !== this.owner.token() || this.#tlsContext !== this.owner.tlsContext(),
     );
-    const read: Read<Rpcs[M]["response"]> = RPCS[method].read;
-    let status: grpc.StatusObject | undefined;
-    stream.on("metadata", (headers: grpc.Metadata) => this.owner.learn(this, headers));
-    stream.on("data", (bytes: Buffer) => {
-      if (!this.#calls.has(call)) return;
-      call.stalledMs = 0;
-      let response;
-      try {
-        response = decode(read, bytes);
-      } catch {
-        const message = `${this.addr} sent a response that cannot be decoded`;
-        return call.finish(createError({ code: "INTERNAL", reason: "CLIENT", message, outcomeUnknown: true }));
-      }
-      listener.message(response, bytes);
-    });
-    stream.on("error", () => {}); // the status reports it too
-    stream.on("status", (received: grpc.StatusObject) => (status = received));
-    // Unlike the status, this event comes after the last message.
-    stream.on("end", () => {
-      if (!this.#calls.has(call) || !status) return;
-      const error = status.code === grpc.status.OK ? undefined : this.#errorOf(status);
-      if (error) this.owner.failed(this, error);
-      this.owner.learn(this, status.metadata);
-      call.finish(error);
-    });
+    if (this.#channel.session) stream.start(this.#channel.session);
     this.#calls.add(call);
     this.#timer ??= setInterval(() => this.#tick(), TICK_MS);
     return call;
@@ -158,8 +140,7 @@ export class Connection {
     this.#retired = true;
     if (this.#calls.size > 0) return;
     clearInterval(this.#timer);
-    this.#client.close();
-    this.#credentials.socket?.destroy();
+    this.#channel.close();
   }
 
   /** Ends all calls with `error` and closes the connection. */
@@ -177,42 +158,33 @@ export class Connection {
     if (this.#retired) this.retire();
   }
 
-  #errorOf(status: grpc.StatusObject): WharfError {
-    const { tlsFailure, socket } = this.#credentials;
-    if (status.code !== grpc.status.UNAVAILABLE || !NEVER_SENT.test(status.details))
-      return callError(status, this.addr);
-    if (tlsFailure) {
-      return createError({
-        code: "UNAVAILABLE",
-        reason: "TLS_FAILED",
-        message: `TLS with ${this.addr} failed: ${tlsFailure}`,
-      });
-    }
-    const cause = status.details.replace(/^.*?Last error: (Error: )?|\.? Resolution note:.*$| \(\d{4}-[^)]*\)/gs, "");
-    const hint =
-      socket && !this.#everReady && !this.owner.tlsContext ? "; if the port uses TLS, set ca (WHARF_CA)" : "";
-    return unreachable(`cannot connect to ${this.addr}: ${cause}${hint}`);
+  #fail(error: WharfError): void {
+    this.owner.failed(this, error);
+    this.destroy(error);
   }
 
   #tick(): void {
-    const bytesRead = this.#credentials.socket?.bytesRead ?? 0;
-    const received = Math.abs(bytesRead - this.#bytesRead); // a new socket starts at 0
-    this.#bytesRead = bytesRead;
-    this.#everReady ||= this.ready;
+    this.#sincePingMs += TICK_MS;
+    if (this.#sincePingMs >= this.owner.silenceTimeout / 3) {
+      this.#sincePingMs = 0;
+      this.#channel.ping();
+    }
+    const received = this.#channel.bytesRead - this.#bytesRead;
+    this.#bytesRead += received;
+    if (received > PROGRESS_BYTES) this.progressAt = performance.now();
     this.#silentMs = received > 0 ? 0 : this.#silentMs + TICK_MS;
 
     let uploadMs = 0;
-    if (this.#everReady) for (const call of this.#calls) uploadMs += call.unansweredBytes / SLOW_LINK_BYTES_PER_MS;
+    if (this.ready) for (const call of this.#calls) uploadMs += call.unansweredBytes / SLOW_LINK_BYTES_PER_MS;
     const limit = this.ready ? this.owner.silenceLimit(this) : this.owner.silenceTimeout;
-    const handshakeExpired = !this.#everReady && this.#awaitsHandshake && !this.handshaking;
+    const connected = this.#channel.connectedAt !== undefined;
+    const handshakeExpired = connected && !this.ready && !this.handshaking;
     if (handshakeExpired || this.#silentMs > limit + uploadMs) {
       if (this.handshaking) return this.#abandonHandshakeWaiters();
       const message = handshakeExpired
         ? `${this.addr} did not finish the handshake within ${HANDSHAKE_MS} ms`
         : `${this.addr} sent nothing for ${this.#silentMs} ms`;
-      const error = this.#credentials.socket ? deadlineError(message, true) : unreachable(message);
-      this.owner.failed(this, error);
-      return this.destroy(error);
+      return this.#fail(connected ? deadlineError(message, this.ready) : unreachable(message));
     }
     for (const call of [...this.#calls]) {
       call.stalledMs = received > PROGRESS_BYTES || call.patience === Infinity ? 0 : call.stalledMs + TICK_MS;
@@ -229,9 +201,7 @@ export class Connection {
   }
 
   #abandon(call: Call, problem: string): void {
-    // With a later socket, the call may have been sent on an earlier one.
-    const neverSent = this.handshaking && this.#credentials.sockets === 1;
-    const error = deadlineError(`${this.addr} ${problem}`, !neverSent);
+    const error = deadlineError(`${this.addr} ${problem}`, this.ready);
     this.owner.failed(this, error);
     call.finish(error);
   }
@@ -239,10 +209,6 @@ export class Connection {
 
 function isProbeDue({ stalledMs }: Call): boolean {
   return stalledMs > PROBE_AFTER_MS && (stalledMs <= ELECTION_MS || Math.random() < LATE_PROBE_SHARE);
-}
-
-export function unreachable(message: string): WharfError {
-  return createError({ code: "UNAVAILABLE", reason: "UNREACHABLE", message });
 }
 
 /** One call in progress. Its user keeps the liveness fields current. */
@@ -257,10 +223,17 @@ export class Call {
   #ended = false;
 
   constructor(
-    private readonly stream: grpc.ClientDuplexStream<Buffer, Buffer>,
+    readonly stream: Stream,
     private readonly onEnd: (error: WharfError | undefined) => void,
     private readonly unregister: () => void,
+    private readonly credentialsChanged: () => boolean,
   ) {}
+
+  /** Makes an authentication error transient if the credentials have been replaced since the call started. */
+  unlessRenewed(error: WharfError | undefined): WharfError | undefined {
+    if (error?.code !== "UNAUTHENTICATED" || !this.credentialsChanged()) return error;
+    return createError({ ...error.toJSON(), code: "UNAVAILABLE" });
+  }
 
   write(message: Buffer): void {
     this.unansweredBytes += message.length;
@@ -282,7 +255,7 @@ export class Call {
 
   /** Tells the node that no more requests follow. */
   closeSend(): void {
-    this.stream.end();
+    this.stream.closeSend();
   }
 
   pause(): void {
@@ -298,7 +271,6 @@ export class Call {
     if (this.#ended) return;
     this.#ended = true;
     this.stream.cancel();
-    this.stream.resume();
     this.unregister();
   }
 

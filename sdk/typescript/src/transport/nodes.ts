@@ -5,16 +5,16 @@
  * address is therefore checked in the background before it is used, and every request to it names the expected cluster.
  */
 
-import { setTimeout as sleep } from "node:timers/promises";
 import type { SecureContext } from "node:tls";
-import { Metadata } from "@grpc/grpc-js";
+import { performance, sleep } from "../clock";
 import { exposesToken, isAddress, type Config } from "../config";
 import { clientError, type WharfError } from "../errors";
 import type { GetStatusResponse } from "../generated/proto";
 import { MAX_TIMEOUT_FACTOR, TICK_MS } from "../limits";
 import { EMPTY } from "../wire/fields";
+import type { Metadata } from "../wire/status";
 import { Connection, type ConnectionOwner } from "./connection";
-import { createTlsContext, tokenSource } from "./credentials";
+import { tlsSource, tokenSource } from "./credentials";
 
 const LEADER_KEY = "wharf-leader";
 const CLUSTER_KEY = "wharf-cluster";
@@ -25,10 +25,10 @@ const STATUS_PATIENCE_MS = 1_000;
 const SLOW_STATUS_PATIENCE_MS = 12_000;
 
 export class Nodes implements ConnectionOwner {
-  readonly tlsContext: SecureContext | undefined;
+  readonly tlsContext: () => SecureContext | undefined;
   readonly silenceTimeout: number;
   readonly seeds: readonly string[];
-  readonly #token: () => string | undefined;
+  readonly token: () => string | undefined;
   /** Holds the seeds, the latest leader and the hints that are being checked. */
   readonly #connections = new Map<string, Connection>();
   /** Replaced connections that still have calls. */
@@ -47,8 +47,8 @@ export class Nodes implements ConnectionOwner {
   constructor(private readonly config: Config) {
     this.seeds = config.addrs;
     this.silenceTimeout = config.silenceTimeout;
-    this.tlsContext = createTlsContext(config);
-    this.#token = tokenSource(config);
+    this.tlsContext = tlsSource(config);
+    this.token = tokenSource(config);
   }
 
   /** The connection to use now. A connected seed forwards calls while the leader's handshake is in progress. */
@@ -56,11 +56,12 @@ export class Nodes implements ConnectionOwner {
     const seed = this.seeds[this.#cursor]!;
     const best = this.connection(this.#leader ?? seed);
     const fallback = this.#connections.get(seed);
-    return best.handshaking && fallback?.ready ? fallback : best;
+    return best.handshaking && fallback?.ready && fallback.usable ? fallback : best;
   }
 
   connection(addr: string): Connection {
     if (this.#closed) throw closedError();
+    if (this.#connections.get(addr)?.usable === false) this.#drop(addr);
     let connection = this.#connections.get(addr);
     if (!connection) this.#connections.set(addr, (connection = new Connection(addr, this)));
     return connection;
@@ -69,9 +70,7 @@ export class Nodes implements ConnectionOwner {
   /** True if another node leads and is connected. Starts to connect to it if necessary. */
   hasBetter(connection: Connection): boolean {
     if (this.#closed || this.#leader === undefined || this.#leader === connection.addr) return false;
-    const leader = this.connection(this.#leader);
-    leader.connect();
-    return leader.ready;
+    return this.connection(this.#leader).ready;
   }
 
   silenceLimit({ addr }: Connection): number {
@@ -84,20 +83,19 @@ export class Nodes implements ConnectionOwner {
     this.#connections.clear();
   }
 
-  requestMetadata({ addr }: Connection): Metadata {
-    const metadata = new Metadata();
+  requestMetadata({ addr }: Connection, token: string | undefined): Metadata {
+    const metadata: Metadata = {};
     // A hinted address gets the token only once it has passed its check.
-    const token = (addr === this.#leader || this.seeds.includes(addr)) && this.#token();
-    if (token) metadata.set("authorization", `Bearer ${token}`);
-    if (this.#cluster && !this.seeds.includes(addr)) metadata.set(CLUSTER_KEY, this.#cluster);
+    if (token && (addr === this.#leader || this.seeds.includes(addr))) metadata.authorization = `Bearer ${token}`;
+    if (this.#cluster && !this.seeds.includes(addr)) metadata[CLUSTER_KEY] = this.#cluster;
     return metadata;
   }
 
   learn({ addr }: Connection, metadata: Metadata): void {
-    const cluster = metadata.get(CLUSTER_KEY)[0]?.toString();
+    const cluster = metadata[CLUSTER_KEY]?.toString();
     if (cluster) this.#silenceLimits.delete(addr);
     if (cluster && this.seeds.includes(addr)) this.#cluster = cluster;
-    if (cluster && cluster === this.#cluster) this.hint(metadata.get(LEADER_KEY)[0]?.toString() ?? "");
+    if (cluster && cluster === this.#cluster) this.hint(metadata[LEADER_KEY]?.toString() ?? "");
   }
 
   /** A node says that `addr` leads. */
@@ -157,7 +155,7 @@ export class Nodes implements ConnectionOwner {
     const kept = this.#connections.get(addr);
     if (kept && error?.code === "DEADLINE_EXCEEDED") {
       // A pending call would keep the process alive.
-      while (kept.handshaking) await sleep(TICK_MS, undefined, { ref: false });
+      while (kept.handshaking) await sleep(TICK_MS);
       ({ status, error } = await this.#status(addr, SLOW_STATUS_PATIENCE_MS));
     }
     this.#checking.delete(addr);

@@ -3,6 +3,18 @@ import { MAX_TIMEOUT_FACTOR } from "../limits";
 import { Backoff } from "./backoff";
 import type { Nodes } from "./nodes";
 
+const RETRY_MARGIN_MS = 500;
+
+/** The time that a retry needs after a refusal. With less, it could time out and leave the outcome unknown. */
+export function retryMargin(timeout: number, refusedInMs: number): number {
+  return Math.min(Math.max(Math.min(RETRY_MARGIN_MS, timeout / 4), 2 * refusedInMs), timeout / 2);
+}
+
+/** True if a node answered that it did not apply the request. */
+export function isRefusal({ reason, outcomeUnknown }: WharfError): boolean {
+  return !outcomeUnknown && !["UNREACHABLE", "TLS_FAILED", "DEADLINE"].includes(reason);
+}
+
 /** Decides whether and when to try again after consecutive failures. */
 export class Retry extends Backoff {
   readonly #tlsFailures = new Set<string>();

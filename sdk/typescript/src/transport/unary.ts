@@ -1,5 +1,6 @@
 /** One unary call with its retries and deadline. */
 
+import { clearTimeout, performance, setTimeout } from "../clock";
 import { positive } from "../config";
 import { clientError, deadlineError, withOutcome, type WharfError } from "../errors";
 import { RPCS, type Rpcs, type UnaryRpcs } from "../generated/proto";
@@ -7,7 +8,7 @@ import { BATCH_BYTES, MAX_MESSAGE_BYTES, MAX_TIMER_MS } from "../limits";
 import { encode, type Write } from "../wire/fields";
 import type { Call, CallListener, Connection } from "./connection";
 import type { Nodes } from "./nodes";
-import { Retry } from "./retry";
+import { isRefusal, Retry, retryMargin } from "./retry";
 
 export interface CallOptions {
   /** Milliseconds for the call and its retries. Default: the client's `timeout`, or no limit for calls that wait. */
@@ -21,6 +22,8 @@ export interface Policy {
   effect: "read" | "idempotent" | "once";
   /** The server may take any time to respond. */
   waits?: boolean;
+  /** Returns true to retry after an error that is otherwise final. */
+  recover?: (error: WharfError) => boolean;
 }
 
 export const READ: Policy = { effect: "read" };
@@ -44,7 +47,7 @@ export function unary<M extends keyof UnaryRpcs>(
   nodes: Nodes,
   method: M,
   request: Rpcs[M]["request"],
-  { effect, waits }: Policy,
+  { effect, waits, recover }: Policy,
   { timeout, signal }: CallOptions & { timeout: number },
 ): Promise<Rpcs[M]["response"]> {
   return new Promise((resolve, reject: (error: Error) => void) => {
@@ -55,7 +58,10 @@ export function unary<M extends keyof UnaryRpcs>(
     let call: Call | undefined;
     let pause: NodeJS.Timeout | undefined;
     let lastError: WharfError | undefined;
+    /** It stays the cause of the failure while only other nodes are unreachable. */
+    let refusal: { error: WharfError; addr: string; margin: number } | undefined;
     let unknown = false;
+    const expiresAt = performance.now() + timeout;
 
     const deadline = positive(timeout, "timeout") <= MAX_TIMER_MS ? setTimeout(expire, timeout) : undefined;
     signal?.addEventListener("abort", abort);
@@ -81,10 +87,12 @@ export function unary<M extends keyof UnaryRpcs>(
     function expire(): void {
       const sent = call !== undefined && connection?.ready === true;
       const late = deadlineError(`${method} did not finish within ${timeout} ms`, sent);
-      fail(sent && waits ? late : withOutcome(lastError ?? late, sent));
+      fail(sent && waits ? late : withOutcome(refusal?.error ?? lastError ?? late, sent));
     }
 
     function attempt(): void {
+      const startedAt = performance.now();
+      if (refusal && expiresAt - startedAt < refusal.margin) return fail(refusal.error);
       let response: Rpcs[M]["response"] | undefined;
       try {
         connection = nodes.pick();
@@ -102,7 +110,13 @@ export function unary<M extends keyof UnaryRpcs>(
           }
           lastError = error ?? withOutcome(clientError(`${addr} sent no response`, "INTERNAL"), true);
           unknown ||= lastError.outcomeUnknown;
-          if (!retry.allows(lastError, addr) || (effect === "once" && unknown)) return fail(lastError);
+          const retryable = retry.allows(lastError, addr) || recover?.(lastError);
+          if (!retryable || (effect === "once" && unknown)) return fail(lastError);
+          if (isRefusal(lastError)) {
+            refusal = { error: lastError, addr, margin: retryMargin(timeout, performance.now() - startedAt) };
+          } else if (refusal?.addr === addr) {
+            refusal = undefined;
+          }
           pause = setTimeout(attempt, retry.after(lastError));
         },
       };

@@ -1,7 +1,8 @@
 /** Converts gRPC statuses to errors. */
 
-import type { StatusObject } from "@grpc/grpc-js";
-import { CODES, createError, type ErrorFields, type WharfError } from "../errors";
+import type { IncomingHttpHeaders } from "node:http2";
+import { unescape } from "node:querystring";
+import { CODES, createError, type Code, type ErrorFields, type WharfError } from "../errors";
 import { readRpcBadRequest, readRpcErrorInfo, readRpcRetryInfo, readRpcStatus } from "../generated/proto";
 import type { RpcStatus } from "../generated/proto";
 import { decode } from "./fields";
@@ -9,26 +10,42 @@ import { decode } from "./fields";
 const UNCERTAIN_CODES = new Set(["DEADLINE_EXCEEDED", "CANCELLED", "UNKNOWN", "INTERNAL", "DATA_LOSS"]);
 const NOT_APPLIED = new Set(["NO_LEADER", "OVERLOADED", "SHUTTING_DOWN", "VERSION_TOO_LOW", "WRONG_CLUSTER"]);
 
-/** What grpc-js reports when an HTTP/2 stream or its connection breaks. */
-const BROKEN_STREAM = /^(Received RST_STREAM|Call cancelled|Bandwidth exhausted|Write error|No status information)/;
+/** gRPC's mapping for a response without a gRPC status, such as a proxy's error page. */
+const BY_HTTP_STATUS: Record<string, Code> = {
+  400: "INTERNAL",
+  401: "UNAUTHENTICATED",
+  403: "PERMISSION_DENIED",
+  404: "UNIMPLEMENTED",
+  429: "UNAVAILABLE",
+  502: "UNAVAILABLE",
+  503: "UNAVAILABLE",
+  504: "UNAVAILABLE",
+};
+
+/** The headers or trailers of a call. */
+export type Metadata = IncomingHttpHeaders;
 
 /** Converts the status of one item in a response. Returns undefined for success. */
 export function itemError(status: RpcStatus | undefined): WharfError | undefined {
   return status && status.code !== 0 ? createError(fieldsOf(status)) : undefined;
 }
 
-/** Converts the status that ended a call. */
-export function callError({ code, details, metadata }: StatusObject, addr: string): WharfError {
-  const [encoded] = metadata.get("grpc-status-details-bin");
-  if (Buffer.isBuffer(encoded)) {
+/** Converts the status that ended a call. Returns undefined for success. */
+export function callError(trailers: Metadata, addr: string): WharfError | undefined {
+  const { "grpc-status": status, "grpc-message": text = "", "grpc-status-details-bin": encoded } = trailers;
+  const http = String(trailers[":status"] ?? 200);
+  const code = status ? Number(status) : CODES.indexOf(BY_HTTP_STATUS[http] ?? "UNKNOWN");
+  if (code === 0) return undefined;
+  const message = status ? unescape(String(text)) : `HTTP status ${http} without a gRPC status`;
+  if (typeof encoded === "string") {
     try {
-      return createError(fieldsOf({ code, message: details, details: decode(readRpcStatus, encoded).details }));
+      const { details } = decode(readRpcStatus, Buffer.from(encoded, "base64"));
+      return createError(fieldsOf({ code, message, details }));
     } catch {
       // The details are malformed. The code and message still apply.
     }
   }
-  const fields = fieldsOf({ code, message: `${addr}: ${details}`, details: [] });
-  return createError(BROKEN_STREAM.test(details) ? { ...fields, code: "UNAVAILABLE", outcomeUnknown: true } : fields);
+  return createError(fieldsOf({ code, message: `${addr}: ${message}`, details: [] }));
 }
 
 function fieldsOf(status: RpcStatus): ErrorFields {

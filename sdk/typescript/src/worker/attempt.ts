@@ -1,14 +1,16 @@
 /** One call of a handler, from its start to its settlement. */
 
+import { AsyncResource } from "node:async_hooks";
+import { clearTimeout, performance, setTimeout } from "../clock";
 import { encodeContent, toBytes } from "../content";
-import { clientError, deadlineError, RetryAfterError } from "../errors";
+import { clientError, deadlineError, leaseLostError, RetryAfterError } from "../errors";
 import type * as proto from "../generated/proto";
 import { MAX_CHECKPOINT_BYTES, MAX_TIMER_MS } from "../limits";
 import { encodePackage, type PackageOptions } from "../package";
 import { isolate, type Level, type Settlement } from "../session/protocol";
 import { traceAttempt, type Trace } from "../tracing";
 import { Delivery, type DeliveryOwner } from "./delivery";
-import type { Registration } from "./handlers";
+import type { Handler, Registration } from "./handlers";
 import { completed, failed, thrown } from "./settlement";
 
 /** An aborted handler that has not returned after this long no longer counts against the concurrency. */
@@ -31,6 +33,10 @@ export class Attempt implements DeliveryOwner {
   readonly delivery: Delivery;
   /** Why the attempt was aborted. Its handler's outcome is then ignored. */
   abortReason: Error | undefined;
+  /** What the handler threw. */
+  exception: unknown;
+  /** A copy of the creator's async context, so that `enterWith` in the handler affects nothing else. */
+  readonly #scope = new AsyncResource("WharfAttempt");
   readonly #trace: Trace;
   readonly #startedAt = performance.now();
   #blockedMs = 0;
@@ -38,6 +44,7 @@ export class Attempt implements DeliveryOwner {
   #children: Uint8Array[] | undefined;
   #timer: NodeJS.Timeout | undefined;
   #returned = false;
+  #cutOff = false;
 
   constructor(
     pkg: proto.Package,
@@ -53,10 +60,10 @@ export class Attempt implements DeliveryOwner {
       this.#timer = setTimeout(() => this.#timedOut(timeout), timeout);
     let value: unknown;
     try {
-      value = this.#trace.run(() => handler(this.delivery));
+      value = this.#scope.runInAsyncScope(() => this.#trace.run(() => this.#call(handler)));
       this.#blockedMs = performance.now() - this.#startedAt;
-      if (typeof (value as Partial<Promise<unknown>> | undefined)?.then === "function") {
-        Promise.resolve(value).then(
+      if (value instanceof Promise) {
+        value.then(
           (result) => this.#return(result),
           (error: unknown) => this.#throw(error),
         );
@@ -80,11 +87,21 @@ export class Attempt implements DeliveryOwner {
       this.owner.vacate(this);
     }, ABORT_GRACE_MS).unref();
     this.owner.aborted();
-    this.#controller?.abort(reason);
+    this.#scope.runInAsyncScope(() => this.#controller?.abort(reason));
+  }
+
+  /**
+   * While the worker is cut off, the package may be running elsewhere, so a handler that watches for cancellation is
+   * aborted. Any other would run on regardless, so its result is kept in case the lease has survived.
+   */
+  setCutOff(cutOff: boolean): void {
+    this.#cutOff = cutOff;
+    if (this.#controller) this.#abortIfCutOff();
   }
 
   get signal(): AbortSignal {
     if (!this.#controller) {
+      this.#abortIfCutOff();
       this.#controller = new AbortController();
       if (this.abortReason) this.#controller.abort(this.abortReason);
     }
@@ -93,6 +110,7 @@ export class Attempt implements DeliveryOwner {
 
   isCancelled(): boolean {
     this.owner.poll();
+    this.#abortIfCutOff();
     return this.abortReason !== undefined;
   }
 
@@ -118,6 +136,18 @@ export class Attempt implements DeliveryOwner {
     return `package ${this.delivery.queue}/${this.delivery.id}`;
   }
 
+  /** A lazy thenable, such as an ORM's query, must start in the handler's async context. */
+  #call(handler: Handler): unknown {
+    const value = handler(this.delivery);
+    return typeof (value as Partial<Promise<unknown>> | undefined)?.then === "function"
+      ? Promise.resolve(value)
+      : value;
+  }
+
+  #abortIfCutOff(): void {
+    if (this.#cutOff) this.abort(leaseLostError("the worker has lost contact with the cluster"), { kind: "release" });
+  }
+
   #checkRunning(method: string): void {
     if (this.#returned) throw clientError(`${method} was called after the handler returned`, "FAILED_PRECONDITION");
   }
@@ -132,6 +162,7 @@ export class Attempt implements DeliveryOwner {
   }
 
   #throw(error: unknown): void {
+    this.exception = error;
     this.#finish(thrown(error), error instanceof RetryAfterError ? "warn" : "error");
   }
 

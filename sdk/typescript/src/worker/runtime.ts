@@ -1,11 +1,14 @@
 /** One run of a worker on the application's thread: it starts the connection thread and schedules the handlers. */
 
+import { AsyncResource } from "node:async_hooks";
 import { MessageChannel, receiveMessageOnPort, Worker as Thread, type MessagePort } from "node:worker_threads";
+import { clearTimeout, performance, setImmediate, setInterval, setTimeout } from "../clock";
 import type { Config } from "../config";
 import { clientError, createError, leaseLostError, type ErrorFields } from "../errors";
 import { readWorkResponse, type Delivery } from "../generated/proto";
 import { MAX_TIMER_MS } from "../limits";
 import type { Command, Level, Notice, Settings, Settlement, ThreadData } from "../session/protocol";
+import { splitByKinds, splitBySize } from "../session/subscriptions";
 import { Tickets } from "../session/tickets";
 import { decode } from "../wire/fields";
 import { Attempt, type AttemptOwner } from "./attempt";
@@ -38,6 +41,8 @@ export class Runtime implements AttemptOwner {
   /** Settles when the run has ended. */
   readonly done: Promise<void>;
   readonly concurrency: number;
+  /** The async context of `run`. Without it, a handler would inherit that of the one whose end freed its slot. */
+  readonly #scope = new AsyncResource("WharfWorker");
   readonly #port: MessagePort;
   readonly #thread: Thread;
   readonly #tickets: Tickets;
@@ -59,8 +64,8 @@ export class Runtime implements AttemptOwner {
     private readonly options: RuntimeOptions,
   ) {
     const { config, settings } = options;
-    const subscriptions = handlers.subscriptions();
-    const tickets = Tickets.allocate(subscriptions.length);
+    const subscriptions = splitBySize(handlers.subscription());
+    const tickets = Tickets.allocate(subscriptions.flatMap(splitByKinds).length);
     const { port1, port2: port } = new MessageChannel();
     const workerData: ThreadData = { port, config, settings, subscriptions, tickets, heartbeat: this.#heartbeat };
     this.concurrency = settings.concurrency;
@@ -93,6 +98,7 @@ export class Runtime implements AttemptOwner {
 
   /** Aborts the running handlers and gives their packages back too. */
   abort(): void {
+    if (this.#finished) return;
     this.drain();
     for (const attempt of this.#running) attempt.abort(stoppedError(), { kind: "release" });
     this.#timers.push(setTimeout(() => this.#finish(), STOP_MS).unref());
@@ -100,8 +106,9 @@ export class Runtime implements AttemptOwner {
 
   poll(): void {
     for (let next; (next = receiveMessageOnPort(this.#port));) {
-      this.#handle(next.message as Notice);
-      queueMicrotask(() => this.#startHandlers());
+      const notice = next.message as Notice;
+      this.#scope.runInAsyncScope(() => this.#handle(notice));
+      void Promise.resolve().then(() => this.#startHandlers());
     }
   }
 
@@ -145,6 +152,13 @@ export class Runtime implements AttemptOwner {
         return;
       case "revoke":
         return this.#revoke(notice.fence, notice.reason);
+      case "contact":
+        for (const attempt of this.#running) {
+          if (notice.fences.includes(attempt.delivery.fence)) attempt.setCutOff(notice.cutOff);
+        }
+        return;
+      case "wake":
+        return;
       case "checkpointed":
         return this.#checkpointed(notice.fence, notice.serial, notice.error);
       case "log":
@@ -157,11 +171,18 @@ export class Runtime implements AttemptOwner {
   #startHandlers(): void {
     if (this.#starting) return;
     this.#starting = true;
-    while (!this.#draining && this.#running.size < this.concurrency && this.#prefetched.length > 0 && this.#inSlice()) {
+    while (this.#canStart() && this.#inSlice()) {
       const { message, ticket } = this.#prefetched.shift()!;
-      if (this.#tickets.claim(ticket)) this.#start(message);
+      if (this.#tickets.claim(ticket)) this.#scope.runInAsyncScope(() => this.#start(message));
     }
     this.#starting = false;
+  }
+
+  #canStart(): boolean {
+    if (this.#draining || this.#running.size >= this.concurrency || this.#prefetched.length === 0) return false;
+    if (this.#tickets.valid) return true;
+    this.#send({ type: "confirm" });
+    return false;
   }
 
   /** False if the event loop must turn first. Otherwise a SIGTERM would wait behind every prefetched package. */

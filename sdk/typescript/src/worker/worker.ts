@@ -2,12 +2,14 @@ import { hostname } from "node:os";
 import { positive, resolveConfig, type ConnectionOptions } from "../config";
 import { clientError } from "../errors";
 import { MAX_CREDIT } from "../limits";
-import { Handlers, type Handler, type HandlerOptions } from "./handlers";
+import { canonicalName, type NewPackage } from "../package";
+import type { Task, TaskHandler } from "../task";
+import { tlsSource } from "../transport/credentials";
+import { Handlers, type Handler, type HandlerMiddleware, type HandlerOptions } from "./handlers";
+import { invoke, type Invocation, type InvokeOptions } from "./invoke";
 import { Runtime, type Logger, type RuntimeOptions } from "./runtime";
+import { handleSignals } from "./signals";
 
-const SIGNALS = ["SIGTERM", "SIGINT"] as const;
-/** Signals this close together count as one: under `npm start`, Ctrl-C arrives from both the terminal and npm. */
-const REPEATED_SIGNAL_MS = 500;
 const MIN_SILENCE_MS = 1_000;
 const DEFAULT_LOGGER: Logger = { info() {}, warn: (text) => console.warn(text), error: (text) => console.error(text) };
 
@@ -34,6 +36,8 @@ export interface WorkerOptions extends ConnectionOptions {
   handleSignals?: boolean;
   /** Default: warnings and errors go to the console. */
   logger?: Logger;
+  /** Wraps every handler. The first is the outermost. */
+  middleware?: readonly HandlerMiddleware[];
 }
 
 /**
@@ -46,7 +50,7 @@ export interface WorkerOptions extends ConnectionOptions {
  * await worker.run();
  */
 export class Worker {
-  readonly #handlers = new Handlers();
+  readonly #handlers: Handlers;
   readonly #options: RuntimeOptions;
   readonly #handleSignals: boolean;
   #runtime: Runtime | undefined;
@@ -58,6 +62,7 @@ export class Worker {
     checkRange("maxInFlightBytes", maxInFlightBytes, 1, Number.MAX_SAFE_INTEGER);
     if (!(maxSilence >= MIN_SILENCE_MS))
       throw clientError(`maxSilence must be at least ${MIN_SILENCE_MS} ms, not ${maxSilence}`);
+    this.#handlers = new Handlers([...(options.middleware ?? [])]);
     this.#handleSignals = options.handleSignals ?? true;
     this.#options = {
       config: resolveConfig(options),
@@ -72,6 +77,7 @@ export class Worker {
         maxSilence,
         connectTimeout: positive(options.connectTimeout ?? Infinity, "connectTimeout"),
         exitWhenEnded: options.exitWhenEnded ?? true,
+        taskQueues: [],
       },
     };
   }
@@ -94,26 +100,43 @@ export class Worker {
     return this;
   }
 
+  /** Registers the handler of a task. `run` creates its queue if that is missing and the worker has the permission. */
+  task<Args extends object | void, Result, Received, Returned extends Result>(
+    task: Task<Args, Result, Received>,
+    handler: TaskHandler<Received, Returned>,
+    { timeout }: Omit<HandlerOptions, "kind"> = {},
+  ): this {
+    if (typeof handler !== "function") throw clientError("use task(definition, function, options)");
+    this.handler(task.queue, { kind: task.name, timeout }, (pkg) => handler(task.arguments(pkg), pkg));
+    this.#options.settings.taskQueues.push(canonicalName(task.queue));
+    return this;
+  }
+
+  /**
+   * For tests: runs the middleware and the matching handler once, without a cluster. Rejects with what they throw.
+   *
+   * @example
+   * const { result, children } = await worker.invoke({ queue: "thumbnails", payload: { n: 21 } });
+   */
+  async invoke<Result = unknown>(pkg: NewPackage, options: InvokeOptions = {}): Promise<Invocation<Result>> {
+    return (await invoke(this.#handlers, pkg, options)) as Invocation<Result>;
+  }
+
   /**
    * Works until the worker is stopped or drained, or its queues have ended. It waits for a cluster that is not up yet,
    * and rejects only with an error that retrying cannot fix, such as an `UnauthenticatedError`.
    */
   async run(): Promise<void> {
     if (this.#runtime) throw clientError("the worker is already running", "FAILED_PRECONDITION");
-    if (this.#handlers.subscriptions().length === 0)
+    if (this.#handlers.subscription().length === 0)
       throw clientError("the worker has no handlers; call handler() first");
+    tlsSource(this.#options.config); // an error from the connection thread would lose its class
     const runtime = (this.#runtime = new Runtime(this.#handlers, this.#options));
-    let firstSignalAt: number | undefined;
-    const onSignal = (): void => {
-      firstSignalAt ??= performance.now();
-      if (performance.now() - firstSignalAt < REPEATED_SIGNAL_MS) runtime.drain();
-      else runtime.abort();
-    };
-    if (this.#handleSignals) for (const signal of SIGNALS) process.on(signal, onSignal);
+    const releaseSignals = this.#handleSignals ? handleSignals(runtime) : undefined;
     try {
       await runtime.done;
     } finally {
-      for (const signal of SIGNALS) process.off(signal, onSignal);
+      releaseSignals?.();
       this.#runtime = undefined;
     }
   }

@@ -43,6 +43,12 @@ test("the guide's first two programs type-check and run", async () => {
   assert.equal(await child.exited, 0);
 });
 
+test("tasks are type-checked", async () => {
+  cpSync(join(sdk, "test/support/types.mts"), join(project, "types.mts"));
+  const flags = "--strict --noEmit --module node16 --target es2022 --types node types.mts".split(" ");
+  assert.equal(await run(join(sdk, "node_modules/.bin/tsc"), flags), "");
+});
+
 test("CommonJS works, and children inherit trace context without OpenTelemetry", async () => {
   assert.equal(existsSync(join(project, "node_modules/@opentelemetry/api")), false);
   const [queue, next] = [await node.queue(), await node.queue()];

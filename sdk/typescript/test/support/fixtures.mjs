@@ -56,9 +56,13 @@ export class Fixture {
 
   /** Runs worker.mjs as a process. `events` holds the lines that its handler has printed. */
   process(t, queue, options = {}) {
-    const script = fileURLToPath(new URL("worker.mjs", import.meta.url));
-    const env = { ...process.env, WHARF_ADDR: this.addr };
-    const child = launch(process.execPath, [script, queue, JSON.stringify(options)], { env });
+    return this.spawn(t, fileURLToPath(new URL("worker.mjs", import.meta.url)), queue, JSON.stringify(options));
+  }
+
+  /** Runs Node.js with these arguments, connected to the cluster. */
+  spawn(t, ...args) {
+    const env = { ...process.env, WHARF_ADDR: this.addr, NODE_TEST_CONTEXT: undefined };
+    const child = launch(process.execPath, args, { env, cwd: new URL("..", import.meta.url) });
     child.events = [];
     child.logs = "";
     createInterface(child.stdout).on("line", (line) => child.events.push(line));

@@ -1,0 +1,13 @@
+/** The real timers and clock, captured at load time so that a test's fake timers do not stop the SDK. */
+
+import { performance as nodePerformance } from "node:perf_hooks";
+import * as timers from "node:timers";
+
+export const { setTimeout, clearTimeout, setInterval, clearInterval, setImmediate } = timers;
+
+export const performance = { now: nodePerformance.now.bind(nodePerformance), timeOrigin: nodePerformance.timeOrigin };
+
+/** Does not keep the process alive. */
+export function sleep(ms: number): Promise<void> {
+  return new Promise((resolve) => setTimeout(resolve, ms).unref());
+}

@@ -1,0 +1,54 @@
+/**
+ * Shares one concurrency limit among several sessions. A worker has several only on a cluster without
+ * `Hello.subscriptions`, or if it has more queues and kinds than one session can take.
+ *
+ * The cluster runs the timers of each session's oldest leases, so it would charge attempts to a package that only waits
+ * for a slot. When one waits, all sessions release their unstarted packages and pause. Once a slot is free, the session
+ * that has waited longest resumes before the others.
+ */
+
+import type { Session } from "./session";
+
+/** Longer than the prefetch of fast handlers, which therefore never pause. */
+const MAX_WAIT_MS = 250;
+const HEAD_START_MS = 250;
+
+export class Turns {
+  /** In order of waiting. */
+  readonly #waiting = new Set<Session>();
+  #full = false;
+  #turn: { session: Session; fence: number; until: number } | undefined;
+
+  constructor(
+    private readonly sessions: readonly Session[],
+    private readonly concurrency: number,
+  ) {}
+
+  allows(session: Session): boolean {
+    return !this.#full && (this.#turn?.session ?? session) === session;
+  }
+
+  /** Looks for packages that wait although the cluster treats them as running. */
+  tick(now: number): void {
+    if (this.sessions.length === 1 || this.#hasFreeSlot()) return;
+    for (const session of this.sessions) {
+      if (session.leases.longestWait(this.concurrency, now) < MAX_WAIT_MS) continue;
+      this.#waiting.add(session);
+      this.#full = true;
+    }
+  }
+
+  advance(now: number): void {
+    const turn = this.#turn;
+    if (turn && (now >= turn.until || turn.session.receivedFence > turn.fence)) this.#turn = undefined;
+    const [session] = this.#waiting;
+    if (!this.#full || !session || !this.#hasFreeSlot()) return;
+    this.#full = false;
+    this.#waiting.delete(session);
+    this.#turn = { session, fence: session.receivedFence, until: now + HEAD_START_MS };
+  }
+
+  #hasFreeSlot(): boolean {
+    return this.sessions.reduce((sum, { leases }) => sum + leases.running().length, 0) < this.concurrency;
+  }
+}

@@ -1,0 +1,112 @@
+/** Typed tasks. As in the Python SDK, the package's kind is the task's name, and its payload is a JSON object. */
+
+import type { Client } from "./client/client";
+import type { Submitted } from "./client/submitted";
+import type { SubmitOptions } from "./client/types";
+import { clientError } from "./errors";
+import type { NewPackage, PackageOptions } from "./package";
+import type { Delivery } from "./worker/delivery";
+
+/** The type of a value after a round trip through JSON. For example, a `Date` becomes a string. */
+export type Jsonified<T> = 0 extends 1 & T
+  ? T // any
+  : T extends { toJSON(): infer Json }
+    ? Json
+    : T extends string | number | boolean
+      ? T // keeps brands
+      : T extends object
+        ? { [Key in keyof T]: Jsonified<T[Key]> }
+        : T;
+
+/** A task's result as its caller receives it. */
+export type TaskResult<T> = T extends ArrayBufferView | ArrayBuffer ? Buffer : Jsonified<T>;
+
+/** Receives the task's arguments and its package. */
+export type TaskHandler<Args, Result> = (args: Args, pkg: Delivery) => Result | PromiseLike<Result>;
+
+type Own<Options> = Omit<Options, "kind" | "contentType">;
+
+/** The name and queue of a task, and default options for its packages. */
+export interface TaskOptions extends Pick<PackageOptions, "priority" | "maxAttempts" | "ttl" | "labels"> {
+  /** Unique within the queue. It is the `kind` of the task's packages. */
+  name: string;
+  /** Default: `default`. */
+  queue?: string;
+}
+
+/** A task's definition, which producers and workers share. `Received` is the type of the arguments in the handler. */
+export class Task<Args extends object | void, Result = void, Received = Jsonified<Args>> {
+  readonly name: string;
+  readonly queue: string;
+  readonly #defaults: PackageOptions;
+  readonly #parse: ((json: unknown) => Received) | undefined;
+
+  /** @internal */
+  constructor({ name, queue = "default", parse, ...defaults }: TaskOptions & { parse?: (json: unknown) => Received }) {
+    if (typeof name !== "string" || !name) throw clientError("a task needs a name");
+    this.name = name;
+    this.queue = queue;
+    this.#defaults = defaults;
+    this.#parse = parse;
+  }
+
+  /** Like `Client.submit`. It creates the queue if that is missing and the client has the permission. */
+  async submit(client: Client, args: Args, options?: Own<SubmitOptions>): Promise<Submitted<TaskResult<Result>>> {
+    const { queue, payload, ...fields } = this.package(args, options);
+    return client.submit(queue, payload, { createQueue: true, ...fields });
+  }
+
+  /** Like `Client.call`, and creates the queue as `submit` does. */
+  async call(client: Client, args: Args, options?: Own<SubmitOptions>): Promise<TaskResult<Result>> {
+    const { queue, payload, ...fields } = this.package(args, options);
+    return client.call(queue, payload, { createQueue: true, ...fields });
+  }
+
+  /** Submits the task atomically with the completion of `parent`. The queue must exist. */
+  addChild(parent: Delivery, args: Args, options?: Own<PackageOptions>): void {
+    const { queue, payload, ...fields } = this.package(args, options);
+    parent.addChild(queue, payload, fields);
+  }
+
+  /** Returns a package for `submitMany`, a schedule, a batch's callback or `Worker.invoke`. */
+  package(args: Args, options?: Own<PackageOptions>): NewPackage {
+    const payload = args === undefined ? {} : args;
+    if (!isRecord(payload)) throw new TypeError(`the arguments of task ${this.name} must be an object`);
+    const labels = { ...this.#defaults.labels, ...options?.labels };
+    return { ...this.#defaults, ...options, labels, queue: this.queue, kind: this.name, payload };
+  }
+
+  /** Decodes the arguments of one of the task's packages. A failure is retried, because a newer worker may succeed. */
+  arguments(pkg: Delivery): Received {
+    try {
+      const json = pkg.payload.length > 0 ? pkg.json<unknown>() : {};
+      if (!isRecord(json)) throw new TypeError("the payload is not a JSON object");
+      return this.#parse ? this.#parse(json) : (json as Received);
+    } catch (cause) {
+      throw Object.assign(new TypeError(`invalid arguments for task ${this.name}`, { cause }), {
+        code: "BadArguments",
+      });
+    }
+  }
+}
+
+/**
+ * Defines a task. In the worker, `parse` validates the arguments and restores types such as `Date`. Without it, the
+ * handler receives them as plain JSON.
+ *
+ * @example
+ * const welcome = defineTask<{ userId: number }, string>({ name: "welcome", queue: "mail" });
+ * worker.task(welcome, ({ userId }) => `sent to ${userId}`);
+ * console.log(await welcome.call(client, { userId: 7 }));
+ */
+export function defineTask<Args extends object, Result = void>(
+  options: TaskOptions & { parse: (json: unknown) => Args },
+): Task<Args, Result, Args>;
+export function defineTask<Args extends object | void = void, Result = void>(options: TaskOptions): Task<Args, Result>;
+export function defineTask(options: TaskOptions): unknown {
+  return new Task(options);
+}
+
+function isRecord(value: unknown): boolean {
+  return typeof value === "object" && value !== null && !(Symbol.iterator in value);
+}

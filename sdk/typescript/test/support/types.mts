@@ -1,0 +1,35 @@
+// Compiled, but not run, by slow/install.test.mjs.
+
+import { Client, defineTask, Worker, type Submitted } from "wharf";
+
+declare const client: Client;
+declare const worker: Worker;
+interface Welcome {
+  userId: number;
+  at: Date;
+}
+const at = new Date();
+const plain = defineTask<Welcome, { sent: Date }>({ name: "plain" });
+const parsed = defineTask<Welcome, number>({ name: "parsed", parse: () => ({ userId: 1, at }) });
+const bare = defineTask({ name: "bare" });
+
+worker.task(plain, async (args) => ({ sent: new Date(args.at satisfies string) }));
+worker.task(parsed, (args) => args.at.getTime());
+worker.task(bare, async () => {});
+await bare.submit(client);
+(await plain.call(client, { userId: 7, at })).sent satisfies string;
+const submitted = await parsed.submit(client, { userId: 7, at }, { delay: 1 });
+(await submitted.result()).toFixed();
+submitted satisfies Submitted;
+(await (await client.submit("untyped")).result<number>()).toFixed();
+
+// @ts-expect-error: wrong argument type
+await plain.submit(client, { userId: "7", at });
+// @ts-expect-error: missing argument
+plain.package({ userId: 7 });
+// @ts-expect-error: wrong result type in the handler
+worker.task(parsed, () => "text");
+// @ts-expect-error: wrong result type in the caller
+export const text: string = await submitted.result();
+// @ts-expect-error: the task sets the kind
+await bare.submit(client, undefined, { kind: "other" });
