@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import wharf
-from support import SOON
+from support import GRPCIO, SOON
 from wharf.testing import Cluster
 
 
@@ -87,6 +87,15 @@ def test_an_unusable_file_is_named(issue, tmp_path):
         (tmp_path / "bad").write_text(content)
         with pytest.raises(wharf.UsageError, match=f"WHARF_{setting.upper()}.*bad.*{message}"):
             wharf.Client(**{**options, setting: tmp_path / "bad"})
+
+
+@pytest.mark.skipif(GRPCIO < (1, 86), reason="old versions of grpcio do not report why a handshake failed")
+def test_a_refused_certificate_is_a_tls_error(secure, tmp_path):
+    for command in (["init", "127.0.0.1"], ["issue", "--client", "app"]):
+        subprocess.run([secure.binary, "tls", *command], cwd=tmp_path, check=True)
+    files = tmp_path / "tls" / "client-app"
+    with pytest.raises(wharf.TlsError, match="WHARF_CERT"):
+        wharf.Client(secure.addr, ca=secure.ca, cert=files / "tls.crt", key=files / "tls.key").list_queues()
 
 
 def test_bundles_that_the_command_line_accepts(secure, queue, issue, tmp_path):

@@ -7,7 +7,7 @@ APPLICATION = """
 
     def patch():
         if os.environ["PATCH"] == "clock":
-            time.monotonic = lambda: 2e9
+            time.monotonic = time.time = lambda: 1e9
         else:
             from gevent import monkey
             monkey.patch_all()

@@ -18,7 +18,7 @@ import grpc
 from google.protobuf.message import Message
 
 from .. import proto
-from .._clock import monotonic
+from .._clock import monotonic, wall_clock_lag
 from .._config import Config
 from ..errors import Error, Unavailable, UsageError
 from . import status
@@ -107,6 +107,8 @@ class Nodes:
 
     def start(self, node: Node, method: str, request: bytes, timeout: float | None, with_token: bool = True) -> Any:
         """Starts one attempt of a unary call, and returns its gRPC future."""
+        if timeout is not None:
+            timeout += wall_clock_lag()  # grpcio adds it to `time.time()`, and compares that with the system's clock.
         try:
             call: Any = node.channel.unary_unary(method)
             return call.future(request, timeout=timeout, metadata=self.metadata(node, with_token))

@@ -23,6 +23,12 @@ _NOT_CONNECTED = re.compile(r"failed to connect to all addresses|DNS resolution 
 _TLS_FAILURE = re.compile(
     r"CERTIFICATE_VERIFY_FAILED|WRONG_VERSION_NUMBER|Peer name|verification (check )?failed", re.I
 )
+_TLS_REFUSALS = {
+    "NO_COMMON_SIGNATURE_ALGORITHMS": "grpcio cannot use this type of key (WHARF_KEY); use RSA or ECDSA, not Ed25519",
+    "ALERT_HANDSHAKE_FAILURE": "no algorithm in common; grpcio needs a node with an RSA or ECDSA key, not Ed25519",
+    # In TLS 1.3, the node's alert arrives after the client's side of the handshake, and grpcio does not decode it.
+    "TSI_DATA_CORRUPTED": "the node probably refused the client certificate (WHARF_CERT); check its CA and expiry",
+}
 _HTTP_STATUS = re.compile(r"http2 header with status: (\d+)")
 _KEEPALIVE = re.compile(r"(ping|keepalive|watchdog) timeout")
 _STREAM_RESET = re.compile(r"RST_STREAM|GOAWAY|Stream removed|too_many_pings")
@@ -74,6 +80,9 @@ def from_call(call: Any, address: str) -> Error:
     elif code == "UNAVAILABLE" and _TLS_FAILURE.search(text):
         return errors.TlsError(f"TLS handshake with {address} failed: {text}")
     elif code == "UNAVAILABLE" and _NOT_CONNECTED.search(text):
+        for symptom, problem in _TLS_REFUSALS.items():
+            if symptom in text:
+                return errors.TlsError(f"TLS handshake with {address} failed: {problem} ({symptom})")
         return errors.Unreachable(f"cannot connect to {address}: {text.rpartition('last error: ')[2]}")
     elif _STREAM_RESET.search(text):
         code = "UNAVAILABLE"
