@@ -72,10 +72,13 @@ def check_failover(cluster: Cluster) -> None:
     outcomes = [(each["state"], each["attempts"]) for each in query(cluster, "list fast --limit 0")]
     assert outcomes == [("COMPLETED", 1)] * (PACKAGES + 1), outcomes
 
-    revision = query(cluster, "get slow held")["revision"]
-    eventually(lambda: query(cluster, "get slow held")["revision"] == revision)
-    held = query(cluster, "get slow held")
-    assert (held["state"], held["fence"]) == ("LEASED", fence), f"the lease was not extended: {held}"
+    def held_revision() -> Any:
+        held = query(cluster, "get slow held")
+        assert (held["state"], held.get("fence")) == ("LEASED", fence), f"the lease was not extended: {held}"
+        return held["revision"]
+
+    before_extension = held_revision()
+    eventually(lambda: held_revision() == before_extension)
     # The worker takes the next package only if the cancellation stops its handler.
     cluster.wharf("cancel slow held")
     assert cluster.wharf(f"call slow --payload 1ms --timeout {WAIT_SECONDS}s").strip() == "slept 1ms"
