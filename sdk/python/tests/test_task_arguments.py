@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 from uuid import UUID
 
 import pytest
@@ -53,6 +54,7 @@ def echo(hint):
         (Path, Path("a/b")),
         (dict[int, tuple[date, set[str]]], {1: (NOW.date(), {"a"})}),
         (Part, Part(Decimal("1.50"), [Part(Decimal(2), [], NOW.date())])),
+        (Iterable[date], [NOW.date()]),
         (Any, {"a": [1, None]}),
     ],
 )
@@ -110,6 +112,15 @@ def test_a_foreign_payload(payload):
 def test_an_unserializable_result_is_not_retried():
     with pytest.raises(wharf.PermanentFailure):
         run_task(wharf.App().task(lambda: object()))
+
+
+def test_a_task_that_never_returns():
+    @wharf.App().task
+    def fail() -> NoReturn:
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        run_task(fail)
 
 
 def test_mistakes_in_definitions():

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import inspect
 import json
-from collections.abc import Callable, Mapping, Sequence
+import typing
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import PurePath
 from types import GenericAlias
-from typing import Any, get_type_hints
+from typing import Any, NoReturn, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -27,6 +28,8 @@ class Signature:
         parameters = self._signature.parameters
         try:
             hints = get_type_hints(function, include_extras=True)
+            if hints.get("return") in (NoReturn, getattr(typing, "Never", NoReturn)):
+                del hints["return"]
             msgspec.inspect.multi_type_info(list(hints.values()))
         except NameError as error:
             raise UsageError(f"task {task}: {error}; import it at module level, outside TYPE_CHECKING") from None
@@ -115,12 +118,14 @@ def _dump_other(value: Any) -> object:
         with suppress(ValueError):
             if _load_other(cls, plain).model_dump() == value.model_dump():
                 return plain
-    raise TypeError(f"{cls.__name__} changes when it is converted to JSON and back; check its secrets and validators")
+    raise TypeError(f"{cls.__name__} changes on its way through JSON; check its secrets, validators and Any fields")
 
 
 def _load_other(cls: Any, value: Any) -> Any:
     if _is_model(cls):
         return cls.model_validate_json(json.dumps(value))  # Strict models parse dates only from JSON text.
-    if isinstance(cls, type) and issubclass(cls, PurePath):
+    if get_origin(cls) is None and isinstance(cls, type) and issubclass(cls, PurePath):
         return cls(value)
+    if get_origin(cls) is Iterable and get_args(cls):
+        return _load(value, GenericAlias(list, get_args(cls)))
     return value  # msgspec rejects it unless it is an instance of the class.
