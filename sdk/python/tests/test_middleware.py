@@ -74,7 +74,7 @@ async def coroutine(package):
     return blocking(package)
 
 
-@pytest.mark.parametrize("pool", ["thread", "process"])
+@pytest.mark.parametrize("pool", ["thread", pytest.param("process", marks=pytest.mark.full)])
 @pytest.mark.parametrize("handler", [blocking, coroutine])
 def test_middleware_runs_with_the_handler_in_a_fresh_context(node, client, queue, pool, handler):
     worker = wharf.Worker(node.addr, pool=pool, middleware=[outer, inner])

@@ -150,7 +150,8 @@ def test_programs_end_with_their_attempt(node, client, new_queue, program, endin
     until(lambda: not is_running(pid), "the program to end")
 
 
-@pytest.mark.parametrize("pool", [pytest.param("thread", marks=pytest.mark.full), "process"])
+@pytest.mark.full
+@pytest.mark.parametrize("pool", ["thread", "process"])
 def test_a_handler_can_fork(node, client, new_queue, program, pool):
     queue = new_queue(max_attempts=1)
     program(SPAWNING, node.addr, QUEUE=queue, OPTIONS=json.dumps({"pool": pool}))
@@ -178,7 +179,7 @@ def test_a_failed_respawn_is_retried_and_holds_no_package(node, client, queue, p
     child = client.call(queue, 0)
     (tmp_path / "broken").touch()
     os.kill(child, signal.SIGKILL)
-    until(lambda: not is_running(child))
+    until(lambda: not is_running(child) and len(os.listdir(f"/proc/{child}/task")) == 1, "all its threads to exit")
     waiting = client.submit(queue, 0)
     worker.expect("cannot replace a pool process", count=2)
     until(lambda: waiting.get().state == "READY", "the release")
