@@ -11,9 +11,10 @@ DONE = 2  # fence; count: children; value: handler seconds; body: a Completion w
 FAIL = 3  # fence; value: handler seconds; body: a Failed without queue, id and fence
 RELEASE = 4  # fence
 CHECKPOINT = 5  # fence; body: the checkpoint
-ALIVE = 6  # count: 1 if every slot is occupied by a handler that ignores its cancellation
+ALIVE = 6  # count: slots that cannot start a package; body: JSON, the long-running packages by session index
 DRAIN = 7
 ABORT = 8
+GROUP = 16  # value: the process group of a pool child; count: 1 when it starts, 0 when it has ended
 
 # From the connection process.
 DELIVER = 9  # fence: session index; body: a WorkResponse

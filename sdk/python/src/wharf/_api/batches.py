@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Sized
 from typing import TYPE_CHECKING
 
 from .. import _tracing, proto
 from .._convert import Duration, to_dict
+from .._middleware import submitting
 from .._transport.call import Context, Repeat, invoke
 from .._transport.operation import Operation
 from ..errors import Error, UsageError
@@ -34,13 +35,15 @@ def open_batch(
     package has joined it for `expire_after_idle` (default 24 hours).
     """
     request = build(proto.OpenBatchRequest, name=name or new_id(), expire_after_idle=expire_after_idle)
-    # A named batch must have the same definition when it is opened again, possibly in another trace.
-    fill_package(request.callback, queue, payload, options, {} if name else _tracing.current_labels())
-    try:
-        return _to_batch((yield from invoke(context, request, proto.OpenBatchResponse, Repeat.IDEMPOTENT)).batch)
-    except Error as error:
-        error.metadata.setdefault("name", request.name)
-        raise
+    with submitting(context.middleware, [NewPackage(queue, payload, **options)]) as (callback,):
+        # A named batch must have the same definition when it is opened again, possibly in another trace.
+        trace = {} if name else _tracing.current_labels()
+        fill_package(request.callback, callback.queue, callback.payload, callback.options, trace)
+        try:
+            return _to_batch((yield from invoke(context, request, proto.OpenBatchResponse, Repeat.IDEMPOTENT)).batch)
+        except Error as error:
+            error.metadata.setdefault("name", request.name)
+            raise
 
 
 def seal_batch(context: Context, name: str) -> Operation[Batch]:
@@ -73,9 +76,10 @@ def member_options(name: str, options: PackageOptions) -> PackageOptions:
     return {**options, "batch": name}
 
 
-def members(name: str, packages: Iterable[NewPackage]) -> Iterator[NewPackage]:
-    """Lazily copies packages into the batch `name`."""
-    return (NewPackage(each.queue, each.payload, **member_options(name, each.options)) for each in packages)
+def members(name: str, packages: Iterable[NewPackage]) -> Iterable[NewPackage]:
+    """Copies packages into the batch `name`, lazily if they come from an iterator."""
+    copies = (NewPackage(each.queue, each.payload, **member_options(name, each.options)) for each in packages)
+    return list(copies) if isinstance(packages, Sized) else copies
 
 
 def _to_batch(message: proto.Batch) -> Batch:

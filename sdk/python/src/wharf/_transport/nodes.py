@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 import weakref
 from typing import Any
 
@@ -19,10 +18,12 @@ import grpc
 from google.protobuf.message import Message
 
 from .. import proto
+from .._clock import monotonic, wall_clock_lag
 from .._config import Config
-from ..errors import Error, UsageError
+from ..errors import Error, Unavailable, UsageError
 from . import status
-from .node import Lane, Node, Token
+from .credentials import CredentialFiles
+from .node import Lane, Node
 
 PROBE_AFTER = 1.0
 """Seconds of silence after which a caller asks whether the node is alive."""
@@ -51,7 +52,7 @@ class Nodes:
 
     def __init__(self, config: Config) -> None:
         self.config = config
-        self._token = Token(config)
+        self._credentials = CredentialFiles(config)
         self._cursor = 0
         self._cluster: str | None = None
         self._leader: str | None = None
@@ -82,8 +83,9 @@ class Nodes:
         with self._lock:
             if self._closed:
                 raise UsageError("the client is closed")
-            if (node := self._open.get((address, lane))) is None:
-                node = self._open[address, lane] = Node(self.config, address, lane)
+            credentials = self._credentials.get()
+            if (node := self._open.get((address, lane))) is None or node.credentials is not credentials:
+                node = self._open[address, lane] = Node(self.config, credentials, address, lane)
                 self._all.add(node)
             return node
 
@@ -97,7 +99,7 @@ class Nodes:
 
     def metadata(self, node: Node, with_token: bool = True) -> tuple[tuple[str, str], ...]:
         pairs = []
-        if with_token and (token := self._token.get()):
+        if with_token and (token := node.credentials.token):
             pairs.append(("authorization", f"Bearer {token}"))
         if self._cluster and node.address not in self.config.addresses:
             pairs.append(("wharf-cluster", self._cluster))
@@ -105,6 +107,8 @@ class Nodes:
 
     def start(self, node: Node, method: str, request: bytes, timeout: float | None, with_token: bool = True) -> Any:
         """Starts one attempt of a unary call, and returns its gRPC future."""
+        if timeout is not None:
+            timeout += wall_clock_lag()  # grpcio adds it to `time.time()`, and compares that with the system's clock.
         try:
             call: Any = node.channel.unary_unary(method)
             return call.future(request, timeout=timeout, metadata=self.metadata(node, with_token))
@@ -123,7 +127,16 @@ class Nodes:
         self.report(node, error)
         if not status.is_transport(error):
             self._learn(node, dict(call.trailing_metadata() or ()))
-        return error
+        return self.unless_renewed(node, error)
+
+    def unless_renewed(self, node: Node, error: Error) -> Error:
+        """Makes a refusal of credentials transient if their files have changed since the connection was opened."""
+        with self._lock:
+            if error.code != "UNAUTHENTICATED" or node.credentials is self._credentials.get():
+                return error
+        renewed = Unavailable(f"reconnecting with the renewed credentials: {error.message}")
+        renewed.reason = error.reason
+        return renewed
 
     def report(self, node: Node, error: Error) -> None:
         with self._lock:
@@ -171,7 +184,7 @@ class Nodes:
         Silence alone proves nothing: the response may be large and the link slow, or the call may be a long wait.
         With `response_due`, even the only node is probed, so that `timed_out` knows whether its connection works.
         """
-        now = time.monotonic()
+        now = monotonic()
         others = [address for address in self.config.addresses if address != node.address]
         if now - silent_since < PROBE_AFTER or not (others or response_due):
             return False
@@ -228,14 +241,14 @@ class Nodes:
             self._cursor = next((turn for turn in turns if not self._is_avoided(seeds[turn])), turns[0])
 
     def _is_avoided(self, address: str) -> bool:
-        return time.monotonic() < self._avoided_until.get(address, 0)
+        return monotonic() < self._avoided_until.get(address, 0)
 
     def _is_connecting(self, address: str) -> bool:
         nodes = (self._open.get((address, lane)) for lane in (Lane.CALLS, Lane.UPLOADS))
         return any(node and node.is_connecting() for node in nodes)
 
     def _avoid(self, address: str, briefly: bool) -> None:
-        now = time.monotonic()
+        now = monotonic()
         self._avoided_until = {other: until for other, until in self._avoided_until.items() if until > now}
         self._avoided_until[address] = now + (AVOID_SEED if briefly else AVOID_HINT)
 
@@ -248,7 +261,7 @@ class _Probe:
     """Asks a silent node for its status on the silent connection itself, which usually settles the question."""
 
     def __init__(self, nodes: Nodes, node: Node, timeout: float, was_usable: bool) -> None:
-        self.started = time.monotonic()
+        self.started = monotonic()
         self._was_usable = was_usable
         self._connecting = node.is_connecting()
         # Leaving a node during the handshake wastes nothing, so that timeout does not grow.
@@ -261,7 +274,7 @@ class _Probe:
         if self._others or _answered(self._calls[0]):
             return
         if not self._connecting:
-            left = max(self.started + self._timeout - time.monotonic(), PROBE_TIMEOUT / 2)
+            left = max(self.started + self._timeout - monotonic(), PROBE_TIMEOUT / 2)
             self._calls.append(nodes.start(nodes.node(address, Lane.PROBES), _GET_STATUS, b"", left))
         # The others get less time, so that a congested link cannot pass for a dead node.
         self._others = [nodes.start(nodes.node(other), _GET_STATUS, b"", PROBE_TIMEOUT / 3) for other in others]

@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import queue
 import threading
-import time
 from collections import deque
 from typing import Any
 
 import grpc
 
+from .._clock import monotonic
 from ..errors import Error
 from . import status
 from .node import Node
@@ -44,8 +44,9 @@ class Stream:
     def __init__(self, nodes: Nodes, node: Node, method: str, signal: Signal) -> None:
         self.node = node
         self.signal = signal
-        self.last_heard = time.monotonic()
+        self.last_heard = monotonic()
         self._nodes = nodes
+        self._established = False
         self._requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._responses: deque[bytes | Error] = deque()
         self._space = threading.Semaphore(MAX_BUFFERED)
@@ -72,6 +73,10 @@ class Stream:
         self._space.release()
         return response
 
+    def is_established(self) -> bool:
+        """Whether the server had accepted the stream, so that it may have applied requests without answering them."""
+        return self._established
+
     def timed_out(self) -> Error:
         """Moves on to another node, and returns the error to raise."""
         self._nodes.timed_out(self.node, self.last_heard)
@@ -88,13 +93,15 @@ class Stream:
         try:
             for number, response in enumerate(self._call):
                 if number == 0:
+                    self._established = True
                     self._nodes.succeeded(self.node, self._call)
-                self.last_heard = time.monotonic()
+                self.last_heard = monotonic()
                 self._responses.append(response)
                 self.signal.set()
                 self._space.acquire()
         except grpc.RpcError:
             if not self._reader.closed:
+                self._established |= bool(self._call.initial_metadata())
                 end = self._nodes.failed(self.node, self._call)
         finally:
             self._responses.append(end)

@@ -9,14 +9,14 @@ import socket
 import subprocess
 import sys
 import threading
-from collections import deque
-from collections.abc import Callable
+from collections import Counter, deque
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
-from time import monotonic
 
 from .. import _frames, proto
+from .._clock import monotonic
 from .._config import Config
 from .._connection.session import Settings
 from .._transport import status
@@ -28,6 +28,8 @@ from .handlers import Handler, Handlers
 CANCEL_GRACE_SECONDS = 5.0
 """How long a cancelled handler has to return."""
 EXIT_SECONDS = 5.0
+OCCUPIED_SECONDS = 0.5
+"""After this long, a slot no longer counts as about to be free."""
 
 _BOOTSTRAP = "import sys; sys.path[:] = sys.argv[2:]; from wharf._connection.main import main; main(int(sys.argv[1]))"
 log = logging.getLogger("wharf")
@@ -44,9 +46,10 @@ class Shutdown:
 class Attempt:
     """A package that occupies one of the worker's slots."""
 
-    __slots__ = ("cancelled_at", "delivery", "fence", "handler", "started")
+    __slots__ = ("cancelled_at", "delivery", "fence", "handler", "session", "started")
 
-    def __init__(self, handler: Handler, delivery: BaseDelivery, fence: int, started: float) -> None:
+    def __init__(self, handler: Handler, delivery: BaseDelivery, session: int, fence: int, started: float) -> None:
+        self.session = session
         self.handler, self.delivery, self.fence, self.started = handler, delivery, fence, started
         self.cancelled_at = math.inf
 
@@ -67,6 +70,9 @@ class Runtime:
         self._prefetched: deque[tuple[int, proto.Delivery]] = deque()
         self._running: dict[int, Attempt] = {}
         self._checkpoints: dict[int, deque[Future[None]]] = {}
+        self._groups: set[int] = set()
+        self._unavailable_since: list[float] = []
+        self._configured = False
         self._may_start_until = 0.0
         self._abort_at: float | None = None
         self._aborted = False
@@ -81,9 +87,11 @@ class Runtime:
             self._process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, pass_fds=[theirs.fileno()], start_new_session=True
             )
-        subscriptions = self._handlers.subscriptions()
-        values = {"config": asdict(config), "settings": asdict(self._settings), "subscriptions": subscriptions}
+        values = {"config": asdict(config), "settings": asdict(self._settings), "kinds": self._handlers.kinds()}
         self._send(_frames.pack(_frames.CONFIGURE, body=json.dumps(values).encode()))
+        self._configured = True
+        for group in list(self._groups):
+            self.track_group(group, True)
         threading.Thread(target=self._read, name="wharf-connection", daemon=True).start()
 
     def close(self) -> None:
@@ -103,6 +111,25 @@ class Runtime:
         self.error = self.error or error
         self._shutdown.abort = True
 
+    @property
+    def stopping(self) -> bool:
+        return self._shutdown.drain or self.done.is_set()
+
+    def track_group(self, group: int, exists: bool) -> None:
+        """Records a process group, which the connection process kills if this process dies."""
+        (self._groups.add if exists else self._groups.discard)(group)
+        if self._configured:
+            self._send(_frames.pack(_frames.GROUP, count=exists, value=group))
+
+    @contextmanager
+    def slot_unavailable(self) -> Iterator[None]:
+        """Marks a slot that has no package, but cannot start one either."""
+        self._unavailable_since.append(since := monotonic())
+        try:
+            yield
+        finally:
+            self._unavailable_since.remove(since)
+
     def take(self, wait: bool) -> Attempt | None:
         """Starts the oldest prefetched package. With `wait`, returns None only once the run is over."""
         with self._lock:
@@ -111,11 +138,11 @@ class Runtime:
                 if not wait or self.done.is_set():
                     return None
                 self._available.wait()
-            _, message = self._prefetched.popleft()
+            session, message = self._prefetched.popleft()
             package, fence = message.package, message.fence
             handler = self._handlers.find(package.queue, package.kind)
             delivery = (AsyncDelivery if handler.is_async else Delivery)(message, self.save_checkpoint)
-            started = self._running[fence] = Attempt(handler, delivery, fence, now)
+            started = self._running[fence] = Attempt(handler, delivery, session, fence, now)
             return started
 
     def finish(self, running: Attempt, settlement: attempt.Settlement) -> None:
@@ -130,7 +157,7 @@ class Runtime:
             self._fail_checkpoints(running.fence, "the handler has returned")
 
     def release_unstarted(self, running: Attempt) -> None:
-        """Returns a package whose task was cancelled before the handler began. Does nothing after `finish`."""
+        """Returns a package whose handler was never called. Does nothing after `finish`."""
         if running.fence in self._running:
             self.finish(running, (_frames.RELEASE, 0, b""))
 
@@ -238,18 +265,23 @@ class Runtime:
         return running
 
     def _check_attempts(self) -> None:
-        now, stuck = monotonic(), 0
+        now = monotonic()
+        unavailable = sum(now - since > OCCUPIED_SECONDS for since in list(self._unavailable_since))
+        long_running: Counter[int] = Counter()
         with self._lock:
             attempts = list(self._running.values())
         for running in attempts:
-            stuck += now - running.cancelled_at > CANCEL_GRACE_SECONDS
+            if now - running.cancelled_at > OCCUPIED_SECONDS:
+                unavailable += 1
+            elif now - running.started > OCCUPIED_SECONDS:
+                long_running[running.session] += 1
             timeout = running.handler.timeout
             if timeout is not None and now - running.started > timeout and self._cancel(running.fence, "timeout"):
                 kind, _, body = attempt.failure(
                     running.delivery, "timeout", f"the handler timed out after {timeout:g}s"
                 )
                 self._send(_frames.pack(kind, running.fence, 0, timeout, body))
-        self._send(_frames.pack(_frames.ALIVE, count=stuck >= self._settings.concurrency))
+        self._send(_frames.pack(_frames.ALIVE, count=unavailable, body=json.dumps(list(long_running.items())).encode()))
 
     def _check_shutdown(self) -> None:
         shutdown = self._shutdown
