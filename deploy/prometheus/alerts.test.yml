@@ -385,3 +385,19 @@ tests:
             exp_annotations:
               summary: The metrics of wharf omit 4 queues
               runbook_url: docs/operations/runbook.md#wharfqueuesnotmonitored
+
+  - name: only a quota that stays exhausted fires
+    interval: 1m
+    input_series:
+      - {series: 'wharf_quota_exhausted{job="wharf", instance="a", quota="shop/*"}', values: 1x10}
+      - {series: 'wharf_quota_exhausted{job="wharf", instance="b", quota="shop/*"}', values: 1x10}
+      - {series: 'wharf_quota_exhausted{job="wharf", instance="a", quota="burst/*"}', values: 1x2 0x7}
+    alert_rule_test:
+      - {alertname: WharfQuotaExhausted, eval_time: 2m, exp_alerts: []}
+      - alertname: WharfQuotaExhausted
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: wharf, quota: shop/*}
+            exp_annotations:
+              summary: Quota shop/* is refusing submits
+              runbook_url: docs/operations/runbook.md#wharfquotaexhausted

@@ -182,3 +182,11 @@ groups:
         annotations:
           summary: "The metrics of {{ $labels.job }} omit {{ $value }} queues"
           runbook_url: docs/operations/runbook.md#wharfqueuesnotmonitored
+
+      - alert: WharfQuotaExhausted
+        expr: max by (job, quota) (wharf_quota_exhausted) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Quota {{ $labels.quota }} is refusing submits"
+          runbook_url: docs/operations/runbook.md#wharfquotaexhausted
