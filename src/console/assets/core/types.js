@@ -52,6 +52,9 @@
  * @typedef {{ name: string, packageDied?: Trigger, queueDepth?: Trigger, queueAge?: Trigger, workerLost?: Trigger,
  *   submitRefused?: Trigger, nodeAlarm?: Trigger, queue: string, webhook: string, raised: boolean, fired: string,
  *   lastFireTime?: string }} Alert
+ * @typedef {{ pattern: string, maxPackages?: string, maxBytes?: string, maxQueues?: string,
+ *   usage: { packages: string, bytes: string, queues: string, exhausted: string } }} Quota
+ * @typedef {{ type: string, name: string, owner: string, suspended: boolean, ownerExpired: boolean }} Reference
  * @typedef {{ enabled: boolean, principal: string, allow: string[] }} Auth
  * @typedef {{ revision: string }} Changed
  */
@@ -59,6 +62,7 @@
 /**
  * The response of each RPC.
  * @typedef {{
+ *   "AccessService/ListReferences": { references: Reference[], nextPageToken: string },
  *   "AlertService/ListAlerts": { alerts: Alert[], nextPageToken: string },
  *   "AuthService/GetAuth": Auth,
  *   "BatchService/DeleteBatch": Changed,
@@ -88,6 +92,7 @@
  *   "QueueService/PauseQueue": Changed,
  *   "QueueService/ResumeQueue": Changed,
  *   "QueueService/UpdateQueue": Changed,
+ *   "QuotaService/ListQuotas": { quotas: Quota[] },
  *   "RouteService/ListRoutes": { routes: Route[], nextPageToken: string },
  *   "ScheduleService/CreateSchedule": Changed & { schedule: Schedule },
  *   "ScheduleService/DeleteSchedule": Changed,

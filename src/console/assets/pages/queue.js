@@ -4,20 +4,33 @@ import { editSettings, pauseButton, submitPackage } from "../actions/queue.js";
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { bytes, clock, plural, words } from "../core/format.js";
-import { poll } from "../core/resource.js";
+import { SLOW, poll } from "../core/resource.js";
 import { href, hrefWith, param } from "../core/router.js";
 import { can } from "../core/session.js";
 import { SETTING_GROUPS, settingText } from "../core/settings.js";
 import { activityCharts, statTiles } from "../ui/activity.js";
 import { packageTable, queueBadges, workerTable } from "../ui/lists.js";
-import { tableFooter, tokenLinks } from "../ui/table.js";
-import { button, card, codeBlock, empty, facts, loaded, muted, pageHeader, queueLink } from "../ui/widgets.js";
+import { table, tableFooter, tokenLinks } from "../ui/table.js";
+import {
+  badge,
+  button,
+  card,
+  clipped,
+  codeBlock,
+  empty,
+  facts,
+  loaded,
+  muted,
+  pageHeader,
+  queueLink,
+} from "../ui/widgets.js";
 import { noWorkers } from "./workers.js";
 
-/** @import { Page, Responses, Settings } from "../core/types.js" */
+/** @import { Page, Reference, Responses, Settings } from "../core/types.js" */
 
 const PAGE_SIZE = 20;
 const WORKERS_SHOWN = 10;
+const REFERENCES_SHOWN = 50;
 const UNFINISHED = ["READY", "LEASED", "SCHEDULED"];
 const STATES = [...UNFINISHED, "DEAD", "COMPLETED", "CANCELLED", "EXPIRED"];
 
@@ -31,6 +44,11 @@ export function queuePage(name) {
   );
   const workers = poll((signal) =>
     call("QueueService/ListWorkers", { queue: name, pageSize: WORKERS_SHOWN, staleOk: true }, { signal }),
+  );
+  const references = poll(
+    (signal) =>
+      call("AccessService/ListReferences", { queue: name, pageSize: REFERENCES_SHOWN, staleOk: true }, { signal }),
+    { every: SLOW, optional: true },
   );
   const packages = packagesCard(name);
   const charts = activityCharts(name);
@@ -62,6 +80,7 @@ export function queuePage(name) {
           loaded(workers, (list) => (list.workers.length > 0 ? workerTable(list.workers) : noWorkers(name))),
           workers.data?.nextPageToken && h("a", { href: href("/workers", { queue: name }) }, "All workers"),
         ),
+        Boolean(references.data?.references.length) && card("Referenced by", loaded(references, referenceTable)),
         card(
           "Settings",
           settingsList(settings),
@@ -112,6 +131,29 @@ function packagesCard(queue) {
       button("Refresh", () => list.refresh()),
     );
   };
+}
+
+/** @param {Responses["AccessService/ListReferences"]} page */
+function referenceTable({ references, nextPageToken }) {
+  /** @param {Reference} reference */
+  function status({ suspended, ownerExpired }) {
+    if (suspended) return badge("Suspended", "bad");
+    return ownerExpired ? badge("Owner expired", "warn") : badge("OK", "good");
+  }
+  return [
+    table({
+      label: "References",
+      rows: references,
+      key: ({ type, name }) => `${type} ${name}`,
+      columns: [
+        { label: "Name", cell: ({ name }) => clipped(name) },
+        { label: "Type", cell: ({ type }) => (type === "QUEUE" ? "Queue (dead letters)" : words(type)) },
+        { label: "Owner", cell: ({ owner }) => clipped(owner) },
+        { label: "Status", cell: status },
+      ],
+    }),
+    nextPageToken && tableFooter(`Only the first ${references.length} are shown`, null),
+  ];
 }
 
 /** @param {Settings} settings */

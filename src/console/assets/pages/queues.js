@@ -2,14 +2,14 @@
 
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { count, plural } from "../core/format.js";
-import { poll } from "../core/resource.js";
+import { bytes, count, plural } from "../core/format.js";
+import { SLOW, poll } from "../core/resource.js";
 import { hrefWith, param } from "../core/router.js";
 import { QUEUE_COLUMNS, depth, queueTable } from "../ui/lists.js";
-import { sorting, tableFooter } from "../ui/table.js";
-import { empty, filterField, linkButton, loaded, pageHeader } from "../ui/widgets.js";
+import { sorting, table, tableFooter } from "../ui/table.js";
+import { badge, card, clipped, empty, filterField, linkButton, loaded, muted, pageHeader } from "../ui/widgets.js";
 
-/** @import { Page, Responses } from "../core/types.js" */
+/** @import { Page, Quota, Responses } from "../core/types.js" */
 
 const PAGE_SIZE = 50;
 
@@ -34,6 +34,10 @@ export function queuesPage() {
   const result = poll((signal) => call("InspectService/SearchQueues", request(), { signal }), {
     key: () => JSON.stringify(request()),
   });
+  const quotas = poll(async (signal) => (await call("QuotaService/ListQuotas", { staleOk: true }, { signal })).quotas, {
+    every: SLOW,
+    optional: true,
+  });
 
   /** @param {Responses["InspectService/SearchQueues"]} data */
   function list({ queues, count: total }) {
@@ -55,7 +59,29 @@ export function queuesPage() {
     return [
       pageHeader("Queues", { summary, actions: filterField("q", "Filter by name") }),
       h("div.card", null, loaded(result, list)),
+      Boolean(quotas.data?.length) && card("Quotas", loaded(quotas, quotaTable)),
     ];
   }
   return { title: "Queues", view };
+}
+
+/** @param {Quota[]} quotas */
+function quotaTable(quotas) {
+  /** @type {(value: string, limit: string | undefined, format: typeof count) => import("../core/dom.js").Child} */
+  const used = (value, limit, format) => [format(value), muted(` / ${limit ? format(limit) : "no limit"}`)];
+  return table({
+    label: "Quotas",
+    rows: quotas,
+    key: (quota) => quota.pattern,
+    columns: [
+      { label: "Pattern", cell: (quota) => clipped(quota.pattern) },
+      {
+        label: "Status",
+        cell: ({ usage }) => (usage.exhausted ? badge(`Exhausted: ${usage.exhausted}`, "bad") : badge("OK", "good")),
+      },
+      { label: "Packages", kind: "number", cell: (quota) => used(quota.usage.packages, quota.maxPackages, count) },
+      { label: "Size", kind: "number", cell: (quota) => used(quota.usage.bytes, quota.maxBytes, bytes) },
+      { label: "Queues", kind: "number", cell: (quota) => used(quota.usage.queues, quota.maxQueues, count) },
+    ],
+  });
 }
