@@ -92,6 +92,7 @@ class Cluster:
         """Creates a queue with a worker and a queue without one, and takes a backup."""
         self.wharf("queue create jobs --max-attempts 1")
         self.wharf("queue create abandoned")
+        self.wharf("quota set jobs --packages 1000000")
         self.wharf("submit abandoned hello")
         self.start([self.binary, "work", "jobs", "--exec", "grep -q good"], "worker")
         self.wharf("backup create wharf.backup")

@@ -7,6 +7,9 @@ pub mod env;
 /// Text files, durations, sizes, times and addresses as users write them.
 #[cfg(feature = "input")]
 pub mod input;
+/// Portable fallbacks for Linux-only system calls.
+#[doc(hidden)]
+pub mod platform;
 /// Generated messages and services.
 pub mod proto;
 /// Certificate files and TLS error messages.

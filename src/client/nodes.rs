@@ -149,8 +149,16 @@ impl Nodes {
         }
     }
 
+    /// A connection keeps the certificate of its handshake, so new calls need new connections after a renewal.
+    fn close_outdated(&self) {
+        if self.credentials.take_renewal() {
+            self.book.lock().open.clear();
+        }
+    }
+
     /// The node to ask now, connected.
     pub async fn pick(self: &Arc<Self>) -> Result<Node, Error> {
+        self.close_outdated();
         if let Some(node) = self.book.lock().preferred().1 {
             return Ok(node);
         }
@@ -195,6 +203,7 @@ impl Nodes {
 
     /// A certain node, whether it leads or not.
     pub async fn node(self: &Arc<Self>, addr: &str) -> Result<Node, Error> {
+        self.close_outdated();
         if let Some(node) = self.book.lock().open.get(addr) {
             return Ok(node.clone());
         }

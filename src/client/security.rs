@@ -116,6 +116,11 @@ impl Security {
         Ok(Some(Arc::new(config).into()))
     }
 
+    fn certificate_file(&self) -> Result<Arc<[u8]>, String> {
+        let contents = self.cert.as_ref().map(std::fs::read).transpose().map_err(|error| error.to_string())?;
+        Ok(contents.unwrap_or_default().into())
+    }
+
     fn authorization(&self) -> Result<Option<HeaderValue>, String> {
         let from_file = self.token_file.as_deref().map(tls::token_file).transpose()?;
         let Some(token) = from_file.as_deref().or(self.token.as_deref()) else { return Ok(None) };
@@ -187,13 +192,24 @@ pub(super) struct Credentials {
     pub security: Security,
     connector: Reloaded<Option<TlsConnector>>,
     authorization: Reloaded<Option<HeaderValue>>,
+    /// The contents of the certificate file.
+    certificate: Reloaded<Arc<[u8]>>,
+    /// What the file contained when the open connections were made.
+    certificate_in_use: Mutex<Arc<[u8]>>,
 }
 
 impl Credentials {
     pub fn load(security: Security) -> Result<Self, Error> {
         let invalid = |why| Error::refused(Code::InvalidArgument, why);
+        let certificate = security.certificate_file().unwrap_or_default();
         let connector = Reloaded::new(security.connector().map_err(invalid)?);
-        Ok(Self { connector, authorization: Reloaded::new(security.authorization().map_err(invalid)?), security })
+        Ok(Self {
+            connector,
+            certificate: Reloaded::new(certificate.clone()),
+            certificate_in_use: Mutex::new(certificate),
+            authorization: Reloaded::new(security.authorization().map_err(invalid)?),
+            security,
+        })
     }
 
     /// The same connection settings with another token.
@@ -214,9 +230,26 @@ impl Credentials {
         Ok(())
     }
 
-    /// Makes the next call read the token file, because the server has said that the token is out of date.
+    /// Makes the next call read the files, because the server has said that the credential is out of date.
     pub fn expire_token(&self) {
         self.authorization.0.lock().1 = None;
+        self.certificate.0.lock().1 = None;
+    }
+
+    /// Returns true once after the client certificate and its key have been replaced by a usable pair.
+    pub fn take_renewal(&self) -> bool {
+        if self.security.cert.is_none() {
+            return false;
+        }
+        let mut in_use = self.certificate_in_use.lock();
+        let current = self.certificate.get(true, || {
+            let found = self.security.certificate_file()?;
+            if found != *in_use {
+                self.connector.0.lock().0 = self.security.connector()?;
+            }
+            Ok(found)
+        });
+        std::mem::replace(&mut *in_use, current) != *in_use
     }
 
     pub async fn secure(&self, addr: &str, stream: BoxStream) -> io::Result<BoxStream> {

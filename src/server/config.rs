@@ -53,6 +53,7 @@ pub const KEYS: &[&str] = &[
     "tls.key",
     "tls.client_ca",
     "tls.peer_names",
+    "tls.client_names",
     "tls.admin",
     "auth.admin_token_file",
     "auth.recovery_token_file",

@@ -5,6 +5,7 @@
 //! Directories are 0700 and files 0600; wider ones are refused, not repaired.
 
 pub mod failing;
+mod linux;
 mod pending;
 mod read_only;
 mod real;

@@ -48,6 +48,7 @@ mod scheduling;
 mod secured;
 mod shell;
 mod signals;
+mod teams;
 mod tls;
 mod tunnel;
 mod watch;

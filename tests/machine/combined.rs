@@ -1,4 +1,4 @@
-//! Scheduling with few keys, so that features collide, together with restores, redrives between queues, tight limits and an
+//! Scheduling with few keys, so that features collide, together with restores, redrives between queues, quotas, limits and an
 //! upgrade from the previous machine version. The stage checks the invariants after each entry and replays the log from snapshots.
 //! At the end, following the advice of `explain` must finish every package.
 
@@ -75,7 +75,7 @@ impl Run {
 
     fn op(&mut self) -> Option<Op> {
         let (queue, other) = self.pick(&[("a", "b"), ("b", "a")]);
-        Some(match self.rng.random_range(0..24) {
+        Some(match self.rng.random_range(0..27) {
             0..6 => Op::Submit(Submit { packages: vec![self.package(), self.package()], atomic: self.rng.random() }),
             6..10 => {
                 let (queue, id, fence) = self.any(|state| state == State::Leased)?;
@@ -129,6 +129,23 @@ impl Run {
                     ..QueueSettings::default()
                 };
                 Op::UpdateQueue(UpdateQueue { name: queue.into(), settings: Some(settings), if_revision: None })
+            }
+            23.. if self.stage.machine.version() < version::ISOLATION => hello(self.pick(&[None, Some("x")])),
+            23 | 24 => {
+                let (max_packages, max_bytes) =
+                    (self.pick(&[None, Some(3), Some(15)]), self.pick(&[None, Some(4_000)]));
+                let quota =
+                    Quota { pattern: self.pick(&[queue, "*"]).into(), max_packages, max_bytes, ..Quota::default() };
+                Op::ChangeQuota(ChangeQuota { quota: Some(quota), delete: self.rng.random_bool(0.4) })
+            }
+            25 => {
+                let Op::OpenSession(open) = hello(None) else { return None };
+                let queue_kinds = QUEUES
+                    .map(|_| Names {
+                        names: self.pick(&[None, Some("x"), Some("y")]).map(Into::into).into_iter().collect(),
+                    })
+                    .into();
+                Op::OpenSession(OpenSession { queue_kinds, ..open })
             }
             _ => hello(self.pick(&[None, Some("x"), Some("y")])),
         })

@@ -472,6 +472,38 @@ fn scheduling_samples() -> Vec<(&'static str, Op)> {
     ]
 }
 
+/// Owners and quotas.
+fn isolation_samples() -> Vec<(&'static str, Op)> {
+    let command =
+        Some(Box::new(Command { op: Some(Op::CreateQueue(CreateQueue { name: "a/q".into(), settings: None })) }));
+    let quota = internal::Quota {
+        pattern: "a/*".into(),
+        max_packages: Some(0),
+        max_bytes: Some(1 << 40),
+        max_queues: Some(3),
+        ..Default::default()
+    };
+    let authority = internal::Authority {
+        submitter: 1 << 60,
+        no_cancel: true,
+        no_queue: true,
+        no_subject: true,
+        forged_labels: true,
+    };
+    let mut stamped = package();
+    stamped.authority.get_or_insert_default().merge(authority.encode_to_vec().as_slice()).unwrap();
+    let submit = Op::Submit(Submit { packages: vec![stamped, package()], atomic: false });
+    let queue_kinds = vec![Names { names: vec!["letter".into()] }, Names::default()];
+    vec![
+        ("", Op::OnBehalf(Box::new(internal::OnBehalf { principal: "a".into(), is_admin: true, command }))),
+        ("", Op::ChangeQuota(internal::ChangeQuota { quota: Some(quota), delete: true })),
+        ("", Op::Adopt(internal::Adopt { from: "a".into(), to: "admin".into() })),
+        (".authority", in_rows(submit.clone())),
+        (".authority", submit),
+        (".queue_kinds", Op::OpenSession(OpenSession { queue_kinds, ..OpenSession::default() })),
+    ]
+}
+
 /// A command as the leader logs it.
 pub fn in_rows(op: Op) -> Op {
     let framed = rows::frame(&Command { op: Some(op) }, version::ROWS).bytes;
@@ -497,7 +529,10 @@ fn stored_batches_decode_for_ever() {
     let mut names = BTreeSet::new();
     let first = samples().into_iter().chain(row_samples()).map(|op| (name(&op).to_owned(), op));
     let later = later_samples().into_iter().map(|(version, op)| (format!("{}.{version}", name(&op)), op));
-    let scheduling = scheduling_samples().into_iter().map(|(suffix, op)| (format!("{}{suffix}", name(&op)), op));
+    let scheduling = scheduling_samples()
+        .into_iter()
+        .chain(isolation_samples())
+        .map(|(suffix, op)| (format!("{}{suffix}", name(&op)), op));
     for (name, op) in first.chain(later).chain(scheduling) {
         names.insert(format!("{name}.hex"));
         let path = folder().join(format!("{name}.hex"));

@@ -6,6 +6,7 @@
 //! - `random`: random operations against a reference model that scans everything.
 //! - `scheduling`: the scheduling features combined at random, against a model of their own.
 //! - `combined`: the same with restores, full queues and an upgrade; the advice of `explain` unblocks everything.
+//! - `teams`: quotas against the shared budgets, and owners through snapshots.
 //! - `alerts`: their limits, and that every event is told.
 //! - `fairness`: equal workers end equal.
 //! - `memory`: the memory budget covers what packages allocate.
@@ -32,3 +33,4 @@ mod render;
 mod scheduling;
 mod scripts;
 mod stage;
+mod teams;

@@ -20,6 +20,8 @@ use crate::types::limits;
 pub const TOO_MANY: &str = "the message has too many items";
 /// The same for one that is longer than any may be, in the words of tonic.
 pub const TOO_LONG: &str = "decoded message length too large";
+/// How the error for an undecodable message begins, in the words of prost.
+pub const MALFORMED: &str = "failed to decode Protobuf message";
 
 /// What generated clients and services speak (`build.rs`).
 pub struct Codec<T, U>(PhantomData<fn(T) -> U>);
@@ -168,7 +170,7 @@ impl Shape {
             let len = decode_varint(&mut message).map_err(malformed)?;
             // One that ends behind its message would be read all the same, and only then refused.
             let Some((inner, rest)) = message.split_at_checked(usize::try_from(len).unwrap_or(usize::MAX)) else {
-                return Err(Status::internal("a field is longer than its message"));
+                return Err(Status::internal(format!("{MALFORMED}: a field is longer than its message")));
             };
             if !shape.0.is_empty() {
                 shape.count(inner, room)?;

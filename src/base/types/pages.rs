@@ -9,7 +9,7 @@
 use std::alloc::{Layout, handle_alloc_error};
 use std::ops::{Deref, DerefMut};
 
-use memmap2::{Advice, MmapMut};
+use memmap2::MmapMut;
 
 /// No more than this takes no huge page.
 const SMALL_BYTES: usize = 64 << 10;
@@ -51,7 +51,10 @@ impl Pages {
         // One more, to begin where one does. What is never touched takes no memory.
         let map = map(bytes.next_multiple_of(HUGE_PAGE_BYTES) + HUGE_PAGE_BYTES);
         // A system without huge pages gives ordinary ones.
-        let _ = map.advise(Advice::HugePage);
+        #[cfg(target_os = "linux")]
+        if !crate::platform::is_portable() {
+            let _ = map.advise(memmap2::Advice::HugePage);
+        }
         Self { begin: map.as_ptr().align_offset(HUGE_PAGE_BYTES), map, len: 0 }
     }
 

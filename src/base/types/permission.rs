@@ -145,11 +145,11 @@ impl Permissions {
         })
     }
 
-    /// The pattern that best describes the principal's own queues.
-    pub fn home(&self) -> Option<&str> {
-        let mut patterns =
+    /// The patterns that describe the principal's own queues, best first.
+    pub fn homes(&self) -> impl Iterator<Item = &str> {
+        let patterns =
             [Action::Manage, Action::Work, Action::Submit].into_iter().flat_map(|action| self.patterns(action));
-        patterns.find(|pattern| !pattern.starts_with(PRIVATE))
+        patterns.filter(|pattern| *pattern != "*" && !pattern.starts_with(PRIVATE))
     }
 
     /// Only the permission `read`, on the same names.

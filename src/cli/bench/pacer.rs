@@ -4,22 +4,23 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::time::Duration;
 
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
-};
 use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
-/// A timer of the kernel, for one task.
-pub struct Pacer(AsyncFd<OwnedFd>);
+/// A timer for one task. Without timerfd, it falls back to the runtime's.
+pub struct Pacer(#[cfg_attr(not(target_os = "linux"), allow(dead_code))] Option<AsyncFd<OwnedFd>>);
 
 impl Pacer {
-    #[expect(deprecated, reason = "what is unsafe for any type holds for an `OwnedFd`, and nothing here is unsafe")]
+    #[allow(deprecated, reason = "`AsyncFd::new` is sound for an `OwnedFd`")]
     pub fn new() -> io::Result<Self> {
-        let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-        Ok(Self(AsyncFd::new(timer)?))
+        #[cfg(target_os = "linux")]
+        if !wharf_base::platform::is_portable() {
+            use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
+            let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
+            return Ok(Self(Some(AsyncFd::new(timer)?)));
+        }
+        Ok(Self(None))
     }
 
     /// Returns no earlier than at `due`, and at once if that is past.
@@ -29,20 +30,27 @@ impl Pacer {
             if left.is_zero() {
                 return Ok(());
             }
-            let once = Itimerspec { it_interval: timespec(Duration::ZERO), it_value: timespec(left) };
-            timerfd_settime(self.0.get_ref(), TimerfdTimerFlags::empty(), &once)?;
-            // Setting it anew forgets that it has expired: there is nothing to read.
-            self.0.readable().await?.clear_ready();
+            #[cfg(target_os = "linux")]
+            if let Some(timer) = &self.0 {
+                use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
+                let once = Itimerspec {
+                    it_interval: Timespec::default(),
+                    it_value: left.try_into().map_err(io::Error::other)?,
+                };
+                timerfd_settime(timer.get_ref(), TimerfdTimerFlags::empty(), &once)?;
+                // Setting the timer resets its expiry count, so there is nothing to read.
+                timer.readable().await?.clear_ready();
+                continue;
+            }
+            tokio::time::sleep(left).await;
         }
     }
 }
 
-fn timespec(duration: Duration) -> Timespec {
-    Timespec { tv_sec: duration.as_secs() as i64, tv_nsec: i64::from(duration.subsec_nanos()) }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use futures::FutureExt;
 
     use super::*;

@@ -7,8 +7,9 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
-use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, getppid, kill_process};
 use tokio::process::{Child, Command};
+use wharf_base::platform::is_portable;
 use wharf_server::config;
 
 /// A running child. Killed when dropped.
@@ -119,10 +120,26 @@ pub struct Usage {
 impl Usage {
     /// What this process has used.
     pub fn own() -> std::io::Result<Self> {
-        Self::read("self")
+        Self::read(&std::process::id().to_string())
+    }
+
+    /// `ps` does not report anonymous memory, so all resident memory counts as such.
+    fn from_ps(pid: &str) -> std::io::Result<Self> {
+        let output = std::process::Command::new("ps").args(["-o", "rss=", "-o", "time=", "-p", pid]).output()?.stdout;
+        let parse = |text: &str| {
+            let (kib, time) = text.trim().split_once(' ')?;
+            let seconds =
+                time.trim().split(':').try_fold(0.0, |sum, part| Some(sum * 60.0 + part.parse::<f64>().ok()?))?;
+            let memory_bytes = kib.parse::<u64>().ok()? << 10;
+            Some(Self { cpu: Duration::try_from_secs_f64(seconds).ok()?, memory_bytes, anonymous_bytes: memory_bytes })
+        };
+        parse(&String::from_utf8_lossy(&output)).ok_or_else(|| std::io::Error::other("cannot parse the output of ps"))
     }
 
     fn read(pid: &str) -> std::io::Result<Self> {
+        if is_portable() {
+            return Self::from_ps(pid);
+        }
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
         // The name, in parentheses, may hold anything; after it each field is one word.
         let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, fields)| fields).split_whitespace().collect();
@@ -141,12 +158,22 @@ impl Usage {
     }
 }
 
-/// The kernel ends this process with its parent, however that dies. For the child to call.
+/// Kills this process when its parent exits. The portable fallback does not survive `exec`.
+#[expect(clippy::disallowed_methods, reason = "there is no portable notification of a parent's exit")]
 pub fn die_with(parent: i32) -> anyhow::Result<()> {
-    set_parent_process_death_signal(Some(Signal::KILL))?;
-    // It may have died before the line above.
-    let alive = getppid().is_some_and(|pid| pid.as_raw_nonzero().get() == parent);
-    anyhow::ensure!(alive, "parent process {parent} has exited");
+    let is_alive = move || getppid().is_some_and(|pid| pid.as_raw_nonzero().get() == parent);
+    if is_portable() {
+        std::thread::Builder::new().name("parent".to_owned()).spawn(move || {
+            while is_alive() {
+                std::thread::sleep(Duration::from_millis(100));
+            }
+            kill_process(rustix::process::getpid(), Signal::KILL)
+        })?;
+    } else {
+        #[cfg(target_os = "linux")]
+        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+    }
+    anyhow::ensure!(is_alive(), "parent process {parent} has exited");
     Ok(())
 }
 

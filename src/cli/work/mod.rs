@@ -264,8 +264,7 @@ impl Become {
 
 /// A command that ends with this process, however that ends.
 fn bound(words: &[OsString]) -> Command {
-    // This very program, though its file may have been replaced.
-    let mut command = Command::new("/proc/self/exe");
+    let mut command = Command::new(tree::own_path());
     command.arg0("wharf").args(["become", "--die-with", &std::process::id().to_string(), "--"]).args(words);
     command
 }

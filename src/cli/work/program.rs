@@ -282,6 +282,10 @@ impl Group {
     fn runs(&self) -> bool {
         let pid = self.0.and_then(|pid| rustix::process::Pid::from_raw(pid as i32));
         let Some(pid) = pid.filter(|pid| rustix::process::test_kill_process_group(*pid).is_ok()) else { return false };
+        // Without /proc, a zombie counts as running until it is reaped.
+        if wharf_base::platform::is_portable() {
+            return true;
+        }
         let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         let mut stats = processes.filter_map(|process| std::fs::read(process.path().join("stat")).ok());
         stats.any(|stat| runs_in(&String::from_utf8_lossy(&stat), pid.as_raw_pid()))

@@ -6,21 +6,28 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{ChildStdin, Command, Stdio};
 use std::sync::OnceLock;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group, wait};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::signal::unix::{SignalKind, signal};
+use wharf_base::platform::is_portable;
 
 use crate::exit::Exit;
 
 /// The watchdog's standard input. A line `ID` adds a process group, and `-ID` removes it.
 static WATCHDOG: OnceLock<ChildStdin> = OnceLock::new();
 
+/// The path of this binary. On Linux it stays valid when the file is replaced.
+pub fn own_path() -> PathBuf {
+    if is_portable() { std::env::current_exe().unwrap_or_else(|_| "wharf".into()) } else { "/proc/self/exe".into() }
+}
+
 /// This binary, in its own process group so that Ctrl-C does not reach it.
 fn this_binary() -> Command {
-    let mut command = Command::new("/proc/self/exe");
+    let mut command = Command::new(own_path());
     command.arg0("wharf").process_group(0);
     command
 }

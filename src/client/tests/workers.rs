@@ -256,3 +256,39 @@ async fn a_worker_that_nobody_will_ever_take_says_so() {
     assert_eq!(error.code(), Code::Unavailable);
     assert!(!error.is_unknown());
 }
+
+#[tokio::test]
+async fn a_cut_off_worker_cancels_its_handler_and_starts_nothing_until_it_reconnects() {
+    let mut fake = Fake::start().await;
+    let (events, mut seen) = mpsc::channel(8);
+    let worker = fake.client().worker(["jobs"]).concurrency(1).max_in_flight(4).build();
+    tokio::spawn(worker.run(move |delivery: worker::Delivery| {
+        let events = events.clone();
+        async move {
+            events.send(("started", delivery.fence)).await.unwrap();
+            delivery.cancelled().cancelled().await;
+            events.send(("cancelled", delivery.fence)).await.unwrap();
+            Err::<(), _>(Failure::release())
+        }
+    }));
+    let mut stream = fake.stream().await;
+    let hello = stream.hello().await;
+    stream.welcome(&hello, &[]).await;
+    stream.deliver(&[1, 2]).await;
+    assert_eq!(seen.recv().await, Some(("started", 1)));
+    stream.cut().await;
+    let event = async {
+        loop {
+            fake.stream().await.cut().await;
+            if let Ok(event) = seen.try_recv() {
+                break event;
+            }
+        }
+    };
+    assert_eq!(tokio::time::timeout(Duration::from_secs(60), event).await, Ok(("cancelled", 1)));
+    let mut stream = fake.stream().await;
+    let hello = stream.hello().await;
+    assert!(seen.is_empty());
+    stream.welcome(&hello, &[verdict::Kind::Keep; 2]).await;
+    assert_eq!(seen.recv().await, Some(("started", 2)));
+}

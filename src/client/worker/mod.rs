@@ -16,6 +16,7 @@ mod builder;
 mod by_fence;
 mod delivery;
 mod event;
+mod handler;
 mod ledger;
 mod link;
 mod prefetch;

@@ -1,17 +1,14 @@
 //! The worker's loop.
 
-use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use wharf_base::proto::durations::duration;
 use wharf_base::proto::v1::work_request::Request;
@@ -22,6 +19,7 @@ use wharf_base::types::limits;
 use super::builder::{Options, Worker};
 use super::delivery::{Ask, Completion, Delivery, Failure};
 use super::event::{Event, Kind, Summary};
+use super::handler::{panicked, work_on};
 use super::ledger::{Change, Ledger, Wish};
 use super::link::{Greeting, Link, News, Up};
 use super::prefetch::Prefetch;
@@ -66,6 +64,8 @@ pub(super) struct Runner {
     give_up_at: Option<Instant>,
     /// When it was attached last.
     attached_at: Option<Instant>,
+    /// When the cluster last responded.
+    contact: Instant,
     /// The stream had no room for the next message.
     blocked: bool,
     /// Nothing more will come: return.
@@ -117,6 +117,7 @@ impl Runner {
             next_ping: now,
             give_up_at: Some(now + options.attach_timeout),
             attached_at: None,
+            contact: now,
             blocked: false,
             over: false,
             summary: Summary::default(),
@@ -149,7 +150,14 @@ impl Runner {
                 self.asked(ask);
             }
             self.ledger.tick(now);
-            self.start_handlers(now);
+            self.contact = self.link.up().map_or(self.contact, |up| up.heard);
+            match now.saturating_duration_since(self.contact) {
+                silence if silence < self.spread.start_within() => self.start_handlers(now),
+                silence if silence >= self.spread.cancel_after() && self.link.up().is_none() => {
+                    self.ledger.cancel_all()
+                }
+                _ => {}
+            }
             self.watch_silence(now);
             self.end_or_go_on(now);
             if self.over {
@@ -585,36 +593,4 @@ fn greeting(options: &Options, prefetch: Option<&Prefetch>, ledger: &Ledger) -> 
         max_silence: options.max_silence.map(duration),
     };
     Greeting { hello, received_fence: ledger.received_fence(), batch: options.batch }
-}
-
-/// Runs a handler; drops it some time after its lease was lost.
-async fn work_on(
-    work: impl Future<Output = Result<Completion, Failure>>,
-    cancelled: CancellationToken,
-    grace: Duration,
-) -> Result<Completion, Failure> {
-    let too_late = async {
-        cancelled.cancelled().await;
-        tokio::time::sleep(grace).await;
-    };
-    tokio::select! {
-        // In this order, so that a simulation repeats: what is finished counts.
-        biased;
-        result = AssertUnwindSafe(work).catch_unwind() => result.unwrap_or_else(|panic| Err(panicked(&*panic))),
-        () = too_late => Err(Failure::release()),
-    }
-}
-
-fn panicked(panic: &(dyn std::any::Any + Send)) -> Failure {
-    let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    Failure::new(format!("the handler panicked: {}", text.unwrap_or("no message"))).with_code("PANIC")
-}
-
-/// The server names queues in their canonical form.
-fn same_queue(one: &str, other: &str) -> bool {
-    canonical(one) == canonical(other)
-}
-
-fn canonical(name: &str) -> &str {
-    name.strip_prefix("default/").unwrap_or(name)
 }

@@ -1,5 +1,6 @@
 //! `OnBehalf` and `Adopt`, which assign owners, and the suspension of what an owner is no longer permitted to do.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -94,8 +95,12 @@ impl Machine {
         if self.index.queue_by_name.contains_key(&name) {
             return Ok(());
         }
-        let home =
-            self.stored_permissions(&by.principal).home().filter(|home| *home != "*").unwrap_or(name.as_str()).into();
+        let permissions = self.stored_permissions(&by.principal);
+        let home = permissions
+            .homes()
+            .min_by_key(|home| Reverse(self.state.quotas_for(home).len()))
+            .unwrap_or(name.as_str())
+            .into();
         let owners = &mut Arc::make_mut(&mut self.state.private_queues).0;
         // An administrator's permanent queue is an ordinary one that happens to be in this namespace.
         if by.is_admin && queue.settings.as_ref().and_then(|settings| settings.expire_after_idle_ms).unwrap_or(0) == 0 {

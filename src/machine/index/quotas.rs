@@ -7,7 +7,7 @@ use crate::model::QueueNo;
 use crate::model::state::State;
 
 /// What a remembered id counts against a quota. Part of the machine version.
-const TOMBSTONE_BYTES: u64 = 64;
+pub(crate) const TOMBSTONE_BYTES: u64 = 64;
 
 /// What queues hold, or what a request adds to them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use crate::index::quotas::Usage;
+use crate::index::quotas::{TOMBSTONE_BYTES, Usage};
 use crate::machine::Machine;
 use crate::model::command::Quota;
 use crate::model::package::{OVERHEAD_BYTES, Package};
@@ -45,11 +45,19 @@ pub struct QuotaView {
 impl Machine {
     /// All quotas, by pattern.
     pub fn quotas(&self) -> impl ExactSizeIterator<Item = QuotaView> {
-        let smallest =
-            Usage { packages: 1, bytes: OVERHEAD_BYTES as u64, memory: OVERHEAD_BYTES as u64, ..Usage::default() };
         self.state.quotas.iter().enumerate().map(move |(at, quota)| {
-            let Usage { queues, packages, bytes, memory: _, finished_bytes, tombstones } = self.index.quotas[at].usage;
-            let exhausted = self.exceeded_limit(at, smallest, Margin::None).map(|(unit, _)| unit);
+            let Usage { queues, packages, bytes, memory, finished_bytes, tombstones } = self.index.quotas[at].usage;
+            let size = bytes
+                .saturating_sub(tombstones * TOMBSTONE_BYTES)
+                .checked_div(packages)
+                .unwrap_or(OVERHEAD_BYTES as u64);
+            let average = Usage {
+                packages: 1,
+                bytes: size,
+                memory: size.min(memory / packages.max(1)).max(1),
+                ..Usage::default()
+            };
+            let exhausted = self.exceeded_limit(at, average, Margin::None).map(|(unit, _)| unit);
             QuotaView {
                 quota: quota.clone(),
                 packages,

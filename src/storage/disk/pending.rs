@@ -1,14 +1,13 @@
 //! A file that gets its name only when it is complete, so that an interrupted command leaves no partial copy behind.
 
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use rustix::fs::{AtFlags, CWD, OFlags, linkat};
+use rustix::fs::{AtFlags, CWD, linkat};
 
 use super::real::{at, inherit_owner, options};
-use super::{Disk, RealDisk};
+use super::{Disk, RealDisk, linux};
 
 /// Where `O_TMPFILE` is unavailable, it has a temporary name instead, and is removed when dropped.
 pub struct PendingFile {
@@ -21,8 +20,7 @@ impl PendingFile {
     /// `temporary` must be in the final directory. A file with that name is replaced.
     pub fn create(temporary: PathBuf) -> io::Result<Self> {
         let _ = fs::remove_file(&temporary);
-        let unnamed = options().custom_flags(OFlags::TMPFILE.bits() as i32).open(directory(&temporary));
-        let unnamed = unnamed.ok().filter(|file| descriptor_path(file).exists());
+        let unnamed = linux::create_unnamed(directory(&temporary)).filter(|file| descriptor_path(file).exists());
         let is_named = unnamed.is_none();
         let file = unnamed
             .map_or_else(|| options().create_new(true).open(&temporary), Ok)

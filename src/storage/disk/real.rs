@@ -6,10 +6,10 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, Per
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags, fadvise, fallocate, flock, statvfs};
-use rustix::io::{Errno, retry_on_intr};
+use rustix::fs::{FlockOperation, flock, statvfs};
+use rustix::io::Errno;
 
-use super::{Disk, File, PAGE_BYTES, Space};
+use super::{Disk, File, PAGE_BYTES, Space, linux};
 
 /// So many zeros are written at once, where they have to be.
 const ZERO_PIECE_BYTES: usize = 256 << 10;
@@ -85,8 +85,7 @@ impl RealFile {
 
     /// The same past the system's cache, where that is possible.
     fn go_direct(&mut self) {
-        let direct = OFlags::DIRECT.bits() as i32;
-        self.direct = OpenOptions::new().write(true).custom_flags(direct).open(&self.path).ok();
+        self.direct = linux::open_direct(&self.path);
     }
 
     fn read_halves(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -106,8 +105,7 @@ impl RealFile {
 
     /// Takes room for `len` zeros, which are written only where a file system has no other way to promise it.
     fn reserve(&self, len: u64) -> io::Result<()> {
-        let reserved = retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), 0, len));
-        match reserved {
+        match linux::allocate(&self.file, len) {
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => self.fill(len),
             reserved => reserved.map_err(|error| at("allocate space for", &self.path)(error.into())),
         }
@@ -232,12 +230,11 @@ impl File for RealFile {
     }
 
     fn read_ahead(&self, offset: u64, len: u64) {
-        // Only a hint.
-        let _ = fadvise(&self.file, offset, std::num::NonZero::new(len), Advice::WillNeed);
+        linux::advise(&self.file, offset, len, true);
     }
 
     fn uncache(&self, offset: u64, len: u64) {
-        let _ = fadvise(&self.file, offset, std::num::NonZero::new(len), Advice::DontNeed);
+        linux::advise(&self.file, offset, len, false);
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -18,7 +18,7 @@ fn access(args: &mut Args) -> Result<ChangeAccess> {
     use wharf_base::proto::internal::change_access::{Change, Create, Disable, Enable, Permit, Revoke, Rotate};
     let (verb, name) = (args.word("change")?, args.word("principal")?);
     let hash = Bytes::from(args.text("hash").unwrap_or_default());
-    let allow = args.text("allow").into_iter().collect();
+    let allow = args.text("allow").unwrap_or_default().split_whitespace().map(str::to_owned).collect();
     let lifetime_ms = args.millis("expires")?;
     let change = match verb.as_str() {
         "enable" => Change::Enable(Enable { hash, only_first: args.flag("only_first")? }),
@@ -76,6 +76,7 @@ impl Runner {
 
     /// The command of a line, and the names of its parts; `None`: the line is no command.
     pub(super) fn command(&mut self, name: &str, args: &mut Args) -> Result<Option<Pending>> {
+        let principal = args.text("on_behalf");
         let mut ids = Vec::new();
         let op = match name {
             "submit" => self.submit(args, &mut ids)?,
@@ -223,6 +224,16 @@ impl Runner {
             "rewind" => Op::RewindClock(RewindClock {}),
             "check_state" => Op::CheckState(CheckState {}),
             "access" => Op::ChangeAccess(access(args)?),
+            "adopt" => Op::Adopt(Adopt { from: args.word("owner")?, to: "admin".into() }),
+            "quota" => {
+                let quota = Quota {
+                    pattern: args.word("pattern")?,
+                    max_packages: args.number("packages")?,
+                    max_queues: args.number("queues")?,
+                    ..Quota::default()
+                };
+                Op::ChangeQuota(ChangeQuota { quota: Some(quota), delete: args.flag("delete")? })
+            }
             "restore" => match self.submit(args, &mut ids)? {
                 Op::Submit(submit) => Op::Restore(Restore { packages: submit.packages, details: Vec::new() }),
                 other => other,
@@ -249,6 +260,14 @@ impl Runner {
             "advance" => Op::Advance(Advance {}),
             "fingerprint" => Op::Fingerprint(Fingerprint {}),
             _ => return Ok(None),
+        };
+        let op = match principal {
+            Some(principal) => Op::OnBehalf(Box::new(OnBehalf {
+                principal,
+                is_admin: false,
+                command: Some(Box::new(Command { op: Some(op) })),
+            })),
+            None => op,
         };
         Ok(Some(Pending { op, ids }))
     }

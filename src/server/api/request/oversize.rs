@@ -34,6 +34,9 @@ pub fn named(routes: Routes) -> Routes {
 fn name(response: Response) -> Response {
     match Status::from_header_map(response.headers()) {
         Some(status) if is_oversize(&status) => Status::from(Refusal::Oversize).into_http(),
+        Some(status) if status.message().starts_with(codec::MALFORMED) => {
+            unreadable(&status).map_or(response, |refusal| Status::from(refusal).into_http())
+        }
         _ => response,
     }
 }

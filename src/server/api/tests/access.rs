@@ -74,7 +74,7 @@ impl Secured {
         Ok(results.iter().map(|result| result.error.as_ref().map_or(Code::Ok, |error| error.code.into())).collect())
     }
 
-    async fn worker(&self, token: &str, hello: v1::Hello) -> Worker {
+    pub(super) async fn worker(&self, token: &str, hello: v1::Hello) -> Worker {
         let (requests, outbound) = mpsc::channel(64);
         let mut client = WorkerServiceClient::new(self.follower().channel.clone());
         let answers =

@@ -15,6 +15,7 @@ mod refusals;
 mod rules;
 mod sizes;
 mod streams;
+mod teams;
 mod telling;
 mod watching;
 mod work;

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use futures::future::{BoxFuture, pending};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use wharf_client::{CallLease, Completion, Error, Failure, NewPackage, QueueSettings, State};
+use wharf_client::{CallLease, Completion, Error, Failure, NewPackage, QueueSettings, Quota, State};
 
 use super::advice::Operator;
 use super::trial::{CHECKPOINT, Trial};
@@ -17,7 +17,7 @@ use crate::checkers::scheduling::{
 /// A name, which its queues also have, and a script.
 pub type Scenario = (&'static str, fn(&mut Trial) -> BoxFuture<'_, Result<()>>);
 
-pub const ALL: [Scenario; 18] = [
+pub const ALL: [Scenario; 19] = [
     ("redrive-in-place", |trial| Box::pin(trial.redrive(false))),
     ("redrive-dead-letters", |trial| Box::pin(trial.redrive(true))),
     ("restore", |trial| Box::pin(trial.restore())),
@@ -36,6 +36,7 @@ pub const ALL: [Scenario; 18] = [
     ("overlap-in-place", |trial| Box::pin(trial.overlap(false))),
     ("overlap-dead-letter", |trial| Box::pin(trial.overlap(true))),
     ("bulk-when-full", |trial| Box::pin(trial.bulk_when_full())),
+    ("quota", |trial| Box::pin(trial.quota())),
 ];
 
 /// How many successful calls a scenario makes while it waits for something. Time without a leader does not count.
@@ -251,6 +252,23 @@ impl Trial {
         self.expect_submit("submit after a completion", b, "accepted").await?;
         self.fail_next(permanent()).await?;
         self.expect_submit("submit behind a DEAD package", c, "QUEUE_FULL").await
+    }
+
+    /// A full quota refuses submits to its own queues only, and lets accepted work finish.
+    async fn quota(&mut self) -> Result<()> {
+        self.create(QueueSettings::default()).await?;
+        self.client
+            .set_quota(Quota { pattern: self.queue.clone(), max_packages: Some(2), ..Default::default() })
+            .await?;
+        self.submit([self.job("a"), self.job("b")]).await?;
+        for (queue, expected) in [(self.queue.clone(), "QUOTA_EXCEEDED"), (self.other.clone(), "accepted")] {
+            let submitted = outcome(self.client.submit(job(&queue, "c")).await, "QUOTA_EXCEEDED")?;
+            self.expect(LIMITS, "submit at the quota", submitted, expected);
+        }
+        self.expect_deliveries(LIMITS, &["a", "b"]).await?;
+        let submitted = outcome(self.client.submit(self.job("d")).await, "QUOTA_EXCEEDED")?;
+        self.expect(LIMITS, "submit after draining", submitted, "accepted");
+        Ok(())
     }
 
     /// A debounced replacement fits in a full queue.

@@ -135,6 +135,7 @@ impl Rpc for v1::PublishRequest {
         let answer = publish(self, core, call).await;
         let refusal = match answer {
             Err(refusal) if !self.validate_only => core.report_unpublished(refusal).await,
+            Err(refusal) => refusal,
             answer => return answer,
         };
         Err(match refusal {

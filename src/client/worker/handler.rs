@@ -1,0 +1,43 @@
+//! Runs one handler, and turns its panic into a failure.
+
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+
+use futures::FutureExt;
+use tokio_util::sync::CancellationToken;
+
+use super::delivery::{Completion, Failure};
+
+/// Runs a handler; drops it some time after its lease was lost.
+pub(super) async fn work_on(
+    work: impl Future<Output = Result<Completion, Failure>>,
+    cancelled: CancellationToken,
+    grace: Duration,
+) -> Result<Completion, Failure> {
+    let too_late = async {
+        cancelled.cancelled().await;
+        tokio::time::sleep(grace).await;
+    };
+    let result = tokio::select! {
+        // In this order, so that a simulation repeats: what is finished counts.
+        biased;
+        result = AssertUnwindSafe(work).catch_unwind() => result.unwrap_or_else(|panic| Err(panicked(&*panic))),
+        () = too_late => Err(Failure::release()),
+    };
+    // The lease may have outlived an outage. A failure that the cancellation caused must not cost an attempt.
+    result.map_err(|failure| if cancelled.is_cancelled() { Failure::release() } else { failure })
+}
+
+pub(super) fn panicked(panic: &(dyn std::any::Any + Send)) -> Failure {
+    let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    Failure::new(format!("the handler panicked: {}", text.unwrap_or("no message"))).with_code("PANIC")
+}
+
+/// The server names queues in their canonical form.
+fn same_queue(one: &str, other: &str) -> bool {
+    canonical(one) == canonical(other)
+}
+
+fn canonical(name: &str) -> &str {
+    name.strip_prefix("default/").unwrap_or(name)
+}

@@ -1,0 +1,56 @@
+//! What one principal cannot do to another, and sessions with kinds per queue.
+
+use tonic::Code;
+use wharf_base::proto::Unary;
+use wharf_base::proto::codec::Raw;
+
+use super::access::{ADMIN, Secured};
+use super::*;
+use crate::api::errors;
+
+#[tokio::test]
+async fn repeated_rotations_keep_each_overlap_until_one_has_none() {
+    let cluster = Secured::start(1).await;
+    let deployed = cluster.token("shop", &["read:*"]).await;
+    for (overlap, is_valid) in [(60_000, true), (60_000, true), (0, false)] {
+        let overlap = Some(crate::api::convert::duration(overlap));
+        cluster
+            .call(ADMIN, v1::RotateTokenRequest { name: "shop".into(), overlap, ..Default::default() })
+            .await
+            .unwrap();
+        assert_eq!(cluster.call(&deployed, v1::GetAuthRequest {}).await.is_ok(), is_valid);
+    }
+}
+
+#[tokio::test]
+async fn a_session_receives_each_queues_own_kinds() {
+    let cluster = Secured::start(1).await;
+    cluster.queues(&["a", "b"]).await;
+    let packages = [("a", "y"), ("b", "x"), ("a", "x"), ("b", "y")]
+        .map(|(queue, kind)| v1::NewPackage { kind: kind.into(), ..package(queue, kind) });
+    cluster.submit(ADMIN, packages.into()).await.unwrap();
+    let subscriptions = [("a", "x"), ("b", "y")]
+        .map(|(queue, kind)| v1::QueueKinds { queue: queue.into(), kinds: vec![kind.into()] })
+        .into();
+    let hello = v1::Hello { queues: vec![], subscriptions, ..hello("s", "") };
+    let partial = cluster.token("partial", &["work:a"]).await;
+    assert_eq!(cluster.worker(&partial, hello.clone()).await.refused().await.code(), Code::PermissionDenied);
+
+    let (mut worker, mut received) = (cluster.worker(ADMIN, hello).await, Vec::new());
+    while received.len() < 2 {
+        received
+            .extend(worker.delivered().await.into_iter().filter_map(|one| one.package).map(|one| one.queue + &one.id));
+    }
+    received.sort();
+    assert_eq!(received, ["ax", "by"]);
+}
+
+#[tokio::test]
+async fn invalid_utf8_in_a_unary_request_is_a_bad_field() {
+    let node = single().await;
+    let mut grpc = tonic::client::Grpc::new(node.channel.clone());
+    grpc.ready().await.unwrap();
+    let request = Request::new(Bytes::from_static(b"\x0a\x01\xff"));
+    let status = grpc.unary(request, v1::GetQueueRequest::PATH.parse().unwrap(), Raw).await.unwrap_err();
+    assert_eq!((status.code(), errors::reason(&status).as_deref()), (Code::InvalidArgument, Some("BAD_FIELD")));
+}

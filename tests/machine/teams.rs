@@ -1,0 +1,155 @@
+//! Quotas against the shared budgets, and owners through snapshots.
+
+use wharf_base::proto::internal::change_access::{Change, Create, Enable, Permit, Revoke};
+use wharf_base::proto::internal::route::Pattern;
+use wharf_base::types::{State, limits};
+use wharf_machine::access::Referrer;
+use wharf_machine::command::*;
+use wharf_machine::{Reject, Wanted, version};
+
+use crate::stage::Stage;
+
+fn apply(stage: &mut Stage, op: Op) -> Result<Reply, Reject> {
+    stage.ticks += 100;
+    stage.apply(vec![op]).unwrap_or_else(|why| panic!("{why}")).outcomes.remove(0).result
+}
+
+fn create(name: &str) -> Op {
+    let settings = QueueSettings { keep_finished_count: Some(20), ..Default::default() };
+    Op::CreateQueue(CreateQueue { name: name.into(), settings: Some(settings) })
+}
+
+/// Three queues, a worker on `a/in`, and a quota on `a/*`.
+fn staged(settings: ClusterSettings, quota: Quota) -> Stage {
+    let mut stage = Stage::new();
+    for op in [
+        Op::RaiseVersion(RaiseVersion { version: version::CURRENT }),
+        Op::SetCluster(SetCluster { settings: Some(settings) }),
+        create("a/in"),
+        create("a/out"),
+        create("b/in"),
+        Op::ChangeQuota(ChangeQuota { quota: Some(Quota { pattern: "a/*".into(), ..quota }), delete: false }),
+        Op::OpenSession(OpenSession { session: "w".into(), queues: vec!["a/in".into()], ..Default::default() }),
+    ] {
+        apply(&mut stage, op).unwrap();
+    }
+    stage
+}
+
+fn package(stage: &Stage, queue: &str) -> NewPackage {
+    NewPackage { queue: queue.into(), id: format!("p{}", stage.steps()), ..Default::default() }
+}
+
+fn submit(stage: &mut Stage, package: NewPackage) -> bool {
+    let (queue, id) = (package.queue.clone(), package.id.clone());
+    let reply = format!("{:?}", apply(stage, Op::Submit(Submit { packages: vec![package], atomic: true })));
+    let is_stored = stage.machine.explain(&queue, &id).is_ok();
+    assert!(is_stored || reply.contains("QuotaExceeded"), "{reply}");
+    is_stored
+}
+
+fn complete(stage: &mut Stage, result: usize, children: Vec<NewPackage>) {
+    let listed = stage.machine.list("a/in", &Wanted::default(), 0, u64::MAX, usize::MAX, usize::MAX).unwrap().packages;
+    let leased = listed.iter().find(|view| view.state == State::Leased).unwrap();
+    let completion = Completion {
+        queue: "a/in".into(),
+        id: leased.id.to_string(),
+        fence: leased.fence.0,
+        result: vec![1; result].into(),
+        children,
+        ..Default::default()
+    };
+    let reply = format!("{:?}", apply(stage, Op::Complete(Complete { speaker: None, completions: vec![completion] })));
+    assert!(!reply.contains("Err"), "{reply}");
+}
+
+#[test]
+fn whatever_a_team_accumulates_its_quota_stops_it_before_others() {
+    let packages = Quota { max_packages: Some(5), ..Default::default() };
+    let bytes = Quota { max_bytes: Some(20_000), ..Default::default() };
+    for (unit, quota, reply_to, has_child) in [
+        ("packages", packages.clone(), "a/out", false),
+        ("packages", packages, "", true),
+        ("bytes", bytes, "a/out", false),
+        ("ids", Quota::default(), "", false),
+    ] {
+        let mut stage = staged(ClusterSettings { dedup_budget: Some(100), ..Default::default() }, quota);
+        loop {
+            let request = NewPackage { reply_to: reply_to.into(), ..package(&stage, "a/in") };
+            if !submit(&mut stage, request) {
+                break;
+            }
+            assert!(stage.steps() < 300, "{unit} are not limited");
+            let child = has_child.then(|| package(&stage, "a/out"));
+            complete(&mut stage, 3_000, child.into_iter().collect());
+        }
+        assert_eq!(stage.machine.quotas().next().unwrap().exhausted, Some(unit));
+        let other = package(&stage, "b/in");
+        assert!(submit(&mut stage, other));
+        stage.prove_replay().unwrap();
+    }
+}
+
+#[test]
+fn results_are_evicted_instead_of_blocking_submits() {
+    let mut stage = staged(ClusterSettings::default(), Quota { max_bytes: Some(20_000), ..Default::default() });
+    for _ in 0..20 {
+        let request = package(&stage, "a/in");
+        assert!(submit(&mut stage, request));
+        complete(&mut stage, 6_000, Vec::new());
+        assert!((6_000..=20_000).contains(&stage.machine.quotas().next().unwrap().finished_bytes));
+    }
+    stage.prove_replay().unwrap();
+}
+
+#[test]
+fn a_route_follows_its_owners_permissions() {
+    let mut stage = staged(ClusterSettings::default(), Quota::default());
+    let access = |name: &str, change| Op::ChangeAccess(ChangeAccess { name: name.into(), change: Some(change) });
+    let by_a = |op| {
+        Op::OnBehalf(Box::new(OnBehalf {
+            principal: "a".into(),
+            is_admin: false,
+            command: Some(Box::new(Command { op: Some(op) })),
+        }))
+    };
+    let allow = ["manage:a/*", "manage:private/*", "subscribe:news"].map(String::from).to_vec();
+    let route = Route {
+        name: "a/feed".into(),
+        queue: "a/in".into(),
+        pattern: Some(Pattern::Exact("news".into())),
+        ..Default::default()
+    };
+    for (op, suspended) in [
+        (access("admin", Change::Enable(Enable { hash: vec![1; 32].into(), only_first: false })), None),
+        (access("a", Change::Create(Create { allow: allow.clone(), hash: vec![2; 32].into(), lifetime_ms: 0 })), None),
+        (by_a(create("private/inbox")), None),
+        (by_a(Op::CreateRoute(CreateRoute { route: Some(route) })), Some(false)),
+        (access("a", Change::Permit(Permit { allow: allow[..2].into() })), Some(true)),
+        (access("a", Change::Permit(Permit { allow })), Some(false)),
+        (access("a", Change::Revoke(Revoke {})), Some(true)),
+        (Op::Adopt(Adopt { from: "a".into(), to: "admin".into() }), Some(false)),
+    ] {
+        apply(&mut stage, op).unwrap();
+        assert_eq!(
+            stage.machine.reference(Referrer::Route, "a/feed").map(|found| found.owner.unwrap().suspended),
+            suspended
+        );
+    }
+    assert_eq!(stage.machine.quotas().next().unwrap().queues, 3, "the private queue counts for its owner");
+    stage.prove_replay_every(1).unwrap();
+}
+
+#[test]
+fn the_number_of_quotas_is_limited() {
+    let mut stage = staged(ClusterSettings::default(), Quota::default());
+    let set = |n: usize| {
+        Op::ChangeQuota(ChangeQuota {
+            quota: Some(Quota { pattern: format!("t{n}/*"), ..Default::default() }),
+            delete: false,
+        })
+    };
+    stage.apply((1..limits::MAX_QUOTAS).map(set).collect()).unwrap();
+    assert!(matches!(apply(&mut stage, set(0)), Err(Reject::BadField { .. })));
+    assert!(apply(&mut stage, set(1)).is_ok());
+}
