@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use wharf_base::proto::internal::report::{Event, NodeAlarm, SubmitsRefused};
 use wharf_machine::command::{
-    Advance, ApplyTopology, Attribute, Cancel, ChangeAccess, CheckState, CloseSession, Complete, Completion,
-    CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession,
-    DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted, Lease, NewPackage, NoteBackup,
-    Op, OpenSession, PauseQueue, Publish, Purge, RaiseVersion, Reclaim, Redrive, Release, Report, ResolveDead, Restore,
-    Retry, RewindClock, SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, Tick,
-    UpdateQueue,
+    Adopt, Advance, ApplyTopology, Attribute, Cancel, ChangeAccess, ChangeQuota, CheckState, CloseSession, Command,
+    Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
+    DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted,
+    Lease, NewPackage, NoteBackup, OnBehalf, Op, OpenSession, PauseQueue, Publish, Purge, Quota, RaiseVersion, Reclaim,
+    Redrive, Release, Report, ResolveDead, Restore, Retry, RewindClock, SealQueue, SetAttribute, SetCluster, SetCredit,
+    SetNodeMemory, Speaker, Submit, Tick, UpdateQueue,
 };
 
 use super::{Pending, Result, Runner};
