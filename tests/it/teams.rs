@@ -3,8 +3,12 @@
 use std::sync::Arc;
 
 use serde_json::Value;
+use tonic::transport::Channel;
+use wharf::proto::v1::GetPackageRequest;
+use wharf::proto::v1::package_service_client::PackageServiceClient;
+use wharf_testkit::cluster::Options;
 
-use super::harness::Scene;
+use super::harness::{Scene, binary};
 use super::secured::{self, client_at, until};
 
 async fn teams() -> Scene {
@@ -112,4 +116,24 @@ async fn certificates_name_only_the_configured_principals_and_are_reloaded() {
     assert_eq!(client.list_quotas().await.unwrap_err().reason(), "UNAUTHENTICATED");
     scene.sh("cp tls/client-app/tls.* tls/client-admin/").await.ok();
     until("a connection with the new certificate", || async { client.list_quotas().await.ok() }).await;
+}
+
+#[tokio::test]
+async fn a_joining_node_serves_no_payload_before_it_knows_the_permissions() {
+    let mut scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
+    let script = "wharf queue create q; wharf submit q secret --id x
+        seq -f %02000g 10000 | wharf submit q --lines; wharf auth enable > admin.token";
+    scene.sh(script).await.ok();
+    scene.cluster.join(2).await.unwrap();
+    let (first, second, peer) =
+        (scene.cluster.addr(1).unwrap(), scene.cluster.addr(2).unwrap(), scene.cluster.peer_addr(2).unwrap());
+    let add = format!("WHARF_ADDR={first} WHARF_TOKEN=$(cat admin.token) wharf cluster add-node 2 --peer {peer}");
+    let read = until("the new node to ask for a token", || async {
+        let request = GetPackageRequest { queue: "q".into(), id: "x".into(), with_payload: true, stale_ok: true };
+        let channel = Channel::from_shared(format!("http://{second}")).unwrap().connect_lazy();
+        let status =
+            PackageServiceClient::new(channel).get_package(request).await.expect_err("a payload without a token");
+        (status.code() == tonic::Code::Unauthenticated).then_some(())
+    });
+    tokio::join!(scene.sh(&add), read).0.ok();
 }

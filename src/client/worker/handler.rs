@@ -32,12 +32,3 @@ pub(super) fn panicked(panic: &(dyn std::any::Any + Send)) -> Failure {
     let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     Failure::new(format!("the handler panicked: {}", text.unwrap_or("no message"))).with_code("PANIC")
 }
-
-/// The server names queues in their canonical form.
-fn same_queue(one: &str, other: &str) -> bool {
-    canonical(one) == canonical(other)
-}
-
-fn canonical(name: &str) -> &str {
-    name.strip_prefix("default/").unwrap_or(name)
-}

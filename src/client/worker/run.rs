@@ -594,3 +594,12 @@ fn greeting(options: &Options, prefetch: Option<&Prefetch>, ledger: &Ledger) -> 
     };
     Greeting { hello, received_fence: ledger.received_fence(), batch: options.batch }
 }
+
+/// The server names queues in their canonical form.
+fn same_queue(one: &str, other: &str) -> bool {
+    canonical(one) == canonical(other)
+}
+
+fn canonical(name: &str) -> &str {
+    name.strip_prefix("default/").unwrap_or(name)
+}

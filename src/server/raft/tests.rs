@@ -337,6 +337,24 @@ async fn a_single_node_is_a_cluster_and_recovers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn reading_the_status_does_not_block_a_leader_change() {
+    let cluster = Cluster::started(3).await;
+    let (handles, running) = (cluster.running().map(|node| node.handle.clone()).collect::<Vec<_>>(), Arc::new(()));
+    let test = Arc::downgrade(&running);
+    let reader = tokio::task::spawn_blocking(move || {
+        while test.strong_count() > 0 {
+            handles.iter().for_each(|handle| drop(handle.status()));
+        }
+    });
+    for _ in 0..10 {
+        // A transfer may time out on a busy machine, but a leader must follow.
+        let _ = cluster.leader().await.transfer_leadership(None, WAIT).await;
+    }
+    drop(running);
+    tokio::time::timeout(WAIT, reader).await.expect("no deadlock").unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_follower_refuses_and_names_the_leader() {
     let cluster = Cluster::started(3).await;
     let leader = cluster.leader().await.node();
