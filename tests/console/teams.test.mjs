@@ -1,0 +1,69 @@
+// Quotas and references. The tests share one node and run in order.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { after, afterEach, before, test } from "node:test";
+import { launchChromium } from "./support/chromium.mjs";
+import { TestCluster } from "./support/cluster.mjs";
+import { Tab } from "./support/console.mjs";
+
+let cluster, browser, tab, page;
+
+before(async () => {
+  [cluster, browser] = await Promise.all([TestCluster.start(1), launchChromium()]);
+  tab = await Tab.open(browser, cluster.url);
+  page = tab.page;
+  await cluster.createQueue("a/jobs");
+});
+afterEach(() => tab.assertNoProblems());
+after(() => Promise.all([browser?.close(), cluster?.nodes.close()]));
+
+async function assertNoCards() {
+  for (const [path, method, card] of [
+    ["/queues", "ListQuotas", "Quotas"],
+    ["/queues/a%2Fjobs", "ListReferences", "Referenced by"],
+  ]) {
+    await Promise.all([page.waitForResponse(`**/${method}`), tab.go(path)]);
+    await tab.see("a/jobs");
+    assert.equal(await tab.card(card).count(), 0);
+  }
+}
+
+test("quotas and references are hidden if there are none, or the node lacks the RPCs", async () => {
+  await assertNoCards();
+  await page.route(/List(Quotas|References)$/, (route) => route.fulfill({ status: 404, json: {} }));
+  await assertNoCards();
+  await page.unrouteAll();
+});
+
+test("the queues page shows each quota's usage", async () => {
+  await cluster.change("QuotaService/SetQuota", { quota: { pattern: "a/*", maxPackages: 2 } });
+  await cluster.change("QuotaService/SetQuota", { quota: { pattern: "b/*", maxBytes: 2 ** 20, maxQueues: 0 } });
+  await cluster.submit("a/jobs", ["first", "second"]);
+  await tab.go("/queues");
+  await tab.column("Quotas", "Status", ["Exhausted: packages", "OK"]);
+  await tab.column("Quotas", "Packages", ["2 / 2", "0 / no limit"]);
+  await tab.column("Quotas", "Queues", ["1 / no limit", "0 / 0"]);
+  await tab.see("0 B / 1 MiB", tab.row("Quotas", "b/*"));
+  await tab.assertPresentable();
+});
+
+test("a queue's page shows its references, their owners and whether they are suspended", async () => {
+  const admin = (cluster.token = randomUUID());
+  await cluster.change("AuthService/EnableAuth", { token: admin });
+  await cluster.createQueue("source", { deadLetterQueue: "a/jobs" });
+  const allow = ["manage,submit:a/*", "subscribe:a.>"];
+  cluster.token = (await cluster.change("AuthService/CreateToken", { name: "team-a", allow })).token;
+  await cluster.change("RouteService/CreateRoute", { route: { name: "a/route", glob: "a.>", queue: "a/jobs" } });
+  cluster.token = admin;
+  await cluster.change("AuthService/RevokeToken", { name: "team-a" });
+
+  await page.goto(`${tab.url}#/sign-in`);
+  await page.getByLabel("Token").fill(admin);
+  await Promise.all([page.waitForEvent("load"), tab.button("Sign in").click()]);
+  await tab.go("/queues/a%2Fjobs");
+  await tab.column("References", "Name", ["a/route", "source"]);
+  await tab.column("References", "Owner", ["team-a", "admin"]);
+  await tab.column("References", "Status", ["Suspended", "OK"]);
+  await tab.assertPresentable();
+});
