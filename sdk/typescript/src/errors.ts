@@ -99,6 +99,8 @@ export class AlreadyFinishedError extends FailedPreconditionError {}
 export class LeaseLostError extends FailedPreconditionError {}
 export class ResourceExhaustedError extends WharfError {}
 export class QueueFullError extends ResourceExhaustedError {}
+/** The queues that share a quota are at its limit. `metadata` has `quota`, `unit` and `limit`. */
+export class QuotaExceededError extends ResourceExhaustedError {}
 /** The object is not at `ifRevision`. */
 export class RevisionMismatchError extends WharfError {}
 /** No node has changes that old. Read the current state and watch from its revision. */
@@ -152,6 +154,7 @@ const BY_REASON: Record<string, typeof WharfError | undefined> = {
   ALREADY_FINISHED: AlreadyFinishedError,
   LEASE_LOST: LeaseLostError,
   QUEUE_FULL: QueueFullError,
+  QUOTA_EXCEEDED: QuotaExceededError,
   REVISION_MISMATCH: RevisionMismatchError,
   REVISION_COMPACTED: RevisionCompactedError,
   RESULT_EVICTED: ResultEvictedError,

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from google.protobuf.message import Message
 
-from ._api import attributes, batches, bulk, failures, packages, queues, routes, schedules
+from ._api import attributes, batches, bulk, failures, packages, queues, routes, schedules, teams
 from ._api.feed import Feed
 from ._api.method import describe
 from ._config import ConnectOptions, resolve
@@ -232,6 +232,9 @@ class AsyncClient:
     list_failures = _method(failures.list_failures)
     retry_failures = _method(failures.retry_failures)
     purge_failures = _method(failures.purge_failures)
+    list_quotas = _method(teams.list_quotas)
+    list_references = _method(teams.list_references)
+    remove_reference = _method(teams.remove_reference)
 
     async def rpc(
         self, request: Message, response: type[R], *, idempotent: bool = False, timeout: Duration | None = None

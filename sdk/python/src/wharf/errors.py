@@ -278,6 +278,12 @@ class QueueFull(ResourceExhausted):
     reason = "QUEUE_FULL"
 
 
+class QuotaExceeded(ResourceExhausted):
+    """The queues that share a quota are at its limit. `metadata` has `quota`, `unit` and `limit`."""
+
+    reason = "QUOTA_EXCEEDED"
+
+
 class TooManySchedules(ResourceExhausted):
     """The cluster has its maximum number of schedules."""
 

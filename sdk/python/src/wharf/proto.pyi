@@ -7,6 +7,66 @@ from google.protobuf.message import Message as _Message
 
 METHODS: dict[str, str]
 
+class Reference(_Message):
+    TYPE_UNSPECIFIED: _b.int
+    ROUTE: _b.int
+    ALERT: _b.int
+    SCHEDULE: _b.int
+    QUEUE: _b.int
+    BATCH: _b.int
+    type: _b.int
+    name: _b.str
+    queue: _b.str
+    owner: _b.str
+    suspended: _b.bool
+    owner_expired: _b.bool
+    def __init__(self, *, type: _t.Any = ..., name: _t.Any = ..., queue: _t.Any = ..., owner: _t.Any = ..., suspended: _t.Any = ..., owner_expired: _t.Any = ...) -> None: ...
+
+class ListReferencesRequest(_Message):
+    queue: _b.str
+    owner: _b.str
+    orphaned: _b.bool
+    page_size: _b.int
+    page_token: _b.str
+    stale_ok: _b.bool
+    def __init__(self, *, queue: _t.Any = ..., owner: _t.Any = ..., orphaned: _t.Any = ..., page_size: _t.Any = ..., page_token: _t.Any = ..., stale_ok: _t.Any = ...) -> None: ...
+
+class ListReferencesResponse(_Message):
+    references: _c.RepeatedCompositeFieldContainer[Reference]
+    next_page_token: _b.str
+    revision: _b.int
+    def __init__(self, *, references: _t.Any = ..., next_page_token: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class RemoveReferenceRequest(_Message):
+    queue: _b.str
+    type: _b.int
+    name: _b.str
+    def __init__(self, *, queue: _t.Any = ..., type: _t.Any = ..., name: _t.Any = ...) -> None: ...
+
+class RemoveReferenceResponse(_Message):
+    removed: _b.bool
+    revision: _b.int
+    def __init__(self, *, removed: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class AdoptReferencesRequest(_Message):
+    owner: _b.str
+    def __init__(self, *, owner: _t.Any = ...) -> None: ...
+
+class AdoptReferencesResponse(_Message):
+    adopted: _b.int
+    revision: _b.int
+    def __init__(self, *, adopted: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class GetCertificatePolicyRequest(_Message):
+    def __init__(self) -> None: ...
+
+class GetCertificatePolicyResponse(_Message):
+    restricted: _b.bool
+    external_ca: _b.bool
+    admins: _c.RepeatedScalarFieldContainer[_b.str]
+    revision: _b.int
+    def __init__(self, *, restricted: _t.Any = ..., external_ca: _t.Any = ..., admins: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
 class Alert(_Message):
     class PackageDied(_Message):
         queue: _b.str
@@ -1218,6 +1278,50 @@ class GetWorkerResponse(_Message):
     packages: _c.RepeatedCompositeFieldContainer[Package]
     revision: _b.int
     def __init__(self, *, worker: _t.Any = ..., packages: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class Quota(_Message):
+    pattern: _b.str
+    max_packages: _b.int
+    max_bytes: _b.int
+    max_queues: _b.int
+    usage: QuotaUsage
+    def __init__(self, *, pattern: _t.Any = ..., max_packages: _t.Any = ..., max_bytes: _t.Any = ..., max_queues: _t.Any = ..., usage: _t.Any = ...) -> None: ...
+
+class QuotaUsage(_Message):
+    packages: _b.int
+    bytes: _b.int
+    queues: _b.int
+    finished_bytes: _b.int
+    remembered_ids: _b.int
+    exhausted: _b.str
+    def __init__(self, *, packages: _t.Any = ..., bytes: _t.Any = ..., queues: _t.Any = ..., finished_bytes: _t.Any = ..., remembered_ids: _t.Any = ..., exhausted: _t.Any = ...) -> None: ...
+
+class SetQuotaRequest(_Message):
+    quota: Quota
+    def __init__(self, *, quota: _t.Any = ...) -> None: ...
+
+class SetQuotaResponse(_Message):
+    quota: Quota
+    revision: _b.int
+    def __init__(self, *, quota: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class DeleteQuotaRequest(_Message):
+    pattern: _b.str
+    def __init__(self, *, pattern: _t.Any = ...) -> None: ...
+
+class DeleteQuotaResponse(_Message):
+    deleted: _b.bool
+    revision: _b.int
+    def __init__(self, *, deleted: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ListQuotasRequest(_Message):
+    stale_ok: _b.bool
+    def __init__(self, *, stale_ok: _t.Any = ...) -> None: ...
+
+class ListQuotasResponse(_Message):
+    quotas: _c.RepeatedCompositeFieldContainer[Quota]
+    revision: _b.int
+    def __init__(self, *, quotas: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
 class Route(_Message):
     name: _b.str

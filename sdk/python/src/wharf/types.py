@@ -376,6 +376,41 @@ class Route:
 
 
 @dataclass(frozen=True)
+class QuotaUsage:
+    """What the queues of a quota hold. `exhausted` names the limit that refuses new packages, or is empty."""
+
+    packages: int
+    bytes: int
+    queues: int
+    finished_bytes: int
+    remembered_ids: int
+    exhausted: str
+
+
+@dataclass(frozen=True)
+class Quota:
+    """Limits on all queues whose names match a pattern. None means no limit."""
+
+    pattern: str
+    max_packages: int | None
+    max_bytes: int | None
+    max_queues: int | None
+    usage: QuotaUsage
+
+
+@dataclass(frozen=True)
+class Reference:
+    """An object that sends packages to `queue`. `type` is ROUTE, ALERT, SCHEDULE, QUEUE or BATCH."""
+
+    type: str
+    name: str
+    queue: str
+    owner: str
+    suspended: bool
+    owner_expired: bool
+
+
+@dataclass(frozen=True)
 class Attribute:
     """A named value in the cluster's key-value store."""
 

@@ -114,6 +114,18 @@ def test_a_full_or_sealed_queue_delays_only_its_own_rows_and_their_dependents(ou
     assert (ids(wharf_client), outbox.sql(ROWS)) == (ordered, [])
 
 
+def test_a_quota_delays_only_its_own_rows(outbox):
+    with Cluster() as cluster:
+        relay = outbox.relay(wharf.App(cluster.addr))
+        cluster.run("quota", "set", "a/*", "--packages", "1")
+        cluster.run("quota", "set", "b/*", "--queues", "0")
+        _, *waiting, _ = commit(outbox, *map(NewPackage, ["a/q", "a/q", "b/q", "other"]))
+        assert (relay.flush(), outbox.sql(ROWS), outbox.sql(REJECTED)) == (2, waiting, [])
+        for pattern in ("a/*", "b/*"):
+            cluster.run("quota", "delete", pattern)
+        assert relay.flush() == 2
+
+
 @postgresql_only
 def test_a_running_relay_resumes_a_full_queue(outbox, start_relay, wharf_client):
     wharf_client.create_queue("q", max_packages=1)

@@ -425,6 +425,29 @@ export class Client {
     return new ReconnectingFeed(this.#nodes, { method, request, convert }, signal).open(timeout);
   }
 
+  // Quotas and references
+
+  /** Returns the quotas that the caller may read, with their usage, in pattern order. */
+  async listQuotas(options?: Options<proto.ListQuotasRequestInit>): Promise<proto.Quota[]> {
+    return (await this.#call("QuotaService/ListQuotas", { ...options }, READ)).quotas;
+  }
+
+  /** Lists the objects that send to `queue`, or to any queue, with their owners. */
+  async *listReferences(options: Options<proto.ListReferencesRequestInit> = {}): AsyncGenerator<proto.Reference> {
+    for await (const page of this.#pages("AccessService/ListReferences", options)) yield* page.references;
+  }
+
+  /**
+   * Deletes the route, alert, schedule or batch that sends to `queue`, or clears another queue's `deadLetterQueue`.
+   * Requires `manage` on `queue`. Does nothing if no such object sends to it.
+   */
+  async removeReference(
+    { queue, type, name }: Pick<proto.Reference, "queue" | "type" | "name">,
+    options?: CallOptions,
+  ): Promise<void> {
+    await this.#call("AccessService/RemoveReference", { ...options, queue, type, name }, IDEMPOTENT);
+  }
+
   // Cluster
 
   /** Returns the status of one node: the leader if it is known. */
