@@ -27,6 +27,7 @@ ROLES = {
     r"\.(prefix|contains)$": "prefix",
     r"\.owner$|(Token|Permissions)Request\.name$": "principal",
     r"Reference\w*\.name$": "reference",
+    r"Quota\w*\.pattern$": "quota",
     r"key$": "key",
     r"attempts$": "number",
     **{rf"\.{role}$": role for role in ("session", "glob", "regex", "cron", "page_token")},
@@ -41,6 +42,8 @@ PRESENCE = {
     r"\.(name|queue|id|from|session|subject|fence|packages?|payload|settings|update_mask|above|by|retry_delay)$": 1,
     r"Request\.(route|alert|schedule|callback|topology|selector|completion|failed|extension|held|quota|type)$": 1,
     r"^(Hello|LeasePackagesRequest)\.(queues|max|max_in_flight)$|^(Done|Fail|Extend|Release|RateLimit|Debounce)\.": 1,
+    r"Quota\w*\.pattern$|^AdoptReferencesRequest\.": 1,
+    r"^Quota\.max_|^ListReferencesRequest\.owner$": 0.4,
     r"^NewPackage\.labels$|\.permanent$": 0.7,
     r"\.(dead_letter_queue|reply_to|forward_to|prune|children|stale_ok)$": 0.2,
     r"^LeasePackagesRequest\.wait$": 0,
@@ -55,10 +58,11 @@ OWN = {
     "prefix": ["a/", "a/", "b/", "private/", "p"],
     "cron": ["0 0 29 2 *"],
     "number": ["1", "2"],
+    "quota": ["a/*", "a/q2", "*"],
     "principal": ["team-a"],
 }
 # Names that identify an object in the whole cluster, unlike ids and keys.
-GLOBAL = ("queue", "subject", "route", "alert", "schedule", "batch", "attribute", "session", "principal")
+GLOBAL = ("queue", "subject", "route", "alert", "schedule", "batch", "attribute", "session", "principal", "quota")
 # These prevent the deletion of a queue, so they mostly name the same one.
 PINNING = ("Route.queue", "Alert.queue", ".dead_letter_queue")
 # These often name one more queue, so that it disappears while packages refer to it.
@@ -160,6 +164,9 @@ class Generator:
             del fields["package"]["id"]
         elif message == "Alert" and "webhook" in fields:
             del fields["queue"]
+        elif message == "RemoveReferenceRequest":
+            role = self.random.choice(UNIONS["reference"])
+            fields |= {"type": role.upper(), "name": self.string(f".{role}", 0.5)}
         elif message == "UpdateQueueRequest":
             paths = list(fields["queue"]["settings"]) or ["dead_letter_queue"]
             fields["update_mask"] = {"paths": [f"settings.{path}" for path in paths]}

@@ -32,9 +32,15 @@ WEIGHTS = {
     "CreateRoute": 3,
     "CreateAlert": 3,
     "CreateSchedule": 3,
+    "ListReferences": 2,
+    "RemoveReference": 3,
     "Work": 2,
 }
 MUST_SUCCEED = ("CreateQueue", "Submit", "LeasePackages", "FailPackage", "RedriveQueue", "CompletePackage", "Publish")
+MUST_SUCCEED += ("ListQuotas", "ListReferences", "RemoveReference")
+MUST_FAIL = ("SetQuota", "DeleteQuota", "AdoptReferences", "GetCertificatePolicy")
+# A reaches only the second.
+QUOTAS = {"a/*": 100_000, "a/q2": 3}
 BLOCKING = ("Wait", "Call")
 # Seconds after which A goes on without the response to a call that may block.
 PATIENCE = 0.02
@@ -46,6 +52,8 @@ class TeamA:
     def __init__(self, node: Node, b: TeamB, trace: TextIO) -> None:
         self.node = node
         self.client = node.team("team-a", "a")
+        for pattern, limit in QUOTAS.items():
+            node.admin.require("SetQuota", quota={"pattern": pattern, "max_packages": limit})
         self.secrets = b.secrets
         self.trace = trace
         self.generator = Generator(b.names(BEFORE[0]), b.names(AFTER[0]), b.held[BEFORE[0]], node.mock.address)
@@ -67,6 +75,12 @@ class TeamA:
         for method in MUST_SUCCEED:
             if not self.successes[method]:
                 self.report("An RPC never succeeded", method, "adjust the tables in generator.py")
+        for method in MUST_FAIL:
+            if self.successes[method]:
+                self.report("An RPC for administrators succeeded", method, "see A's calls")
+        quotas = self.client.require("ListQuotas")
+        if {quota.pattern: quota.max_packages for quota in quotas.quotas} != QUOTAS:
+            self.report("A's quotas have changed", "ListQuotas", show(quotas))
 
     def finish(self) -> None:
         """Checks what A can see after B's later calls."""

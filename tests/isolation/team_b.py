@@ -43,7 +43,7 @@ class TeamB:
         self.do("CreateQueue", name=CATCH_ALL)
         self.node.admin.require("CreateRoute", route={"name": CATCH_ALL, "glob": ">", "queue": CATCH_ALL})
         for pattern in ("b/old*", f"b/{BEFORE[1]}*"):
-            self.node.admin.call("SetQuota", quota={"pattern": pattern, "max_queues": 99})
+            self.node.admin.require("SetQuota", quota={"pattern": pattern, "max_queues": 99})
         for tag in BEFORE:
             self.create(tag)
         self.do("CreateQueue", name=f"b/{SECRET}-end")
@@ -73,6 +73,7 @@ class TeamB:
             "queue": [f"b/{tag}-{name}" for name in ("jobs", "events", "paused", "sealed")],
             "id": [f"b-{name}" for name in IDS],
             "subject": [f"b.{tag}.paid"],
+            "quota": [f"b/{tag}*"],
             "key": ["b-key"],
             **{role: [f"b/{tag}-{role}"] for role in ("route", "alert", "schedule", "batch", "attribute")},
         }
