@@ -474,6 +474,7 @@ fn scheduling_samples() -> Vec<(&'static str, Op)> {
 
 /// Owners and quotas.
 fn isolation_samples() -> Vec<(&'static str, Op)> {
+    use wharf_base::proto::internal;
     let command =
         Some(Box::new(Command { op: Some(Op::CreateQueue(CreateQueue { name: "a/q".into(), settings: None })) }));
     let quota = internal::Quota {

@@ -12,7 +12,7 @@ use wharf_base::proto::DESCRIPTOR_SET;
 use crate::raft::Handle;
 
 /// The node as a whole, and each service by name.
-const SERVICES: [&str; 15] = [
+const SERVICES: [&str; 17] = [
     "",
     "wharf.v1.PackageService",
     "wharf.v1.WorkerService",
@@ -28,6 +28,8 @@ const SERVICES: [&str; 15] = [
     "wharf.v1.ClusterService",
     "wharf.v1.AuthService",
     "wharf.v1.BackupService",
+    "wharf.v1.QuotaService",
+    "wharf.v1.AccessService",
 ];
 
 /// Adds health and reflection (v1 and v1alpha). They need no credentials, so their requests must be small.
