@@ -9,22 +9,34 @@ export interface Content {
   contentType: string;
 }
 
+/** Receives the reason why a part of a value cannot be stored. If it returns, that part is omitted. */
+export type OnLoss = (problem: string) => void;
+
+export function rejectLoss(problem: string): never {
+  throw new TypeError(problem);
+}
+
 /** Bytes stay as they are, a string becomes text, `undefined` becomes empty, and any other value becomes JSON. */
 export function encodeContent(value: unknown): Content {
+  return encodeLossy(value, rejectLoss);
+}
+
+export function encodeLossy(value: unknown, onLoss: OnLoss): Content {
   if (value === undefined) return { data: EMPTY, contentType: "" };
   if (typeof value === "string") return { data: value, contentType: "text/plain; charset=utf-8" };
   if (isAnyArrayBuffer(value)) return { data: new Uint8Array(value), contentType: "" };
   if (ArrayBuffer.isView(value)) {
     return { data: new Uint8Array(value.buffer, value.byteOffset, value.byteLength), contentType: "" };
   }
-  const json = JSON.stringify(value) as string | undefined;
+  let json = JSON.stringify(value) as string | undefined;
   if (json === undefined) throw new TypeError(`a value of type ${typeof value} cannot be converted to JSON`);
-  if (json.includes("{}")) JSON.stringify(value, rejectHiddenContent); // a replacer is slow
-  return { data: json, contentType: "application/json" };
+  // A replacer is slow.
+  if (json.includes("{}")) json = JSON.stringify(value, (key, part) => omitHiddenContent(key, part, onLoss));
+  return json === undefined ? encodeContent(undefined) : { data: json, contentType: "application/json" };
 }
 
 /** `JSON.stringify` writes promises, collections and binary objects as `{}`. */
-function rejectHiddenContent(key: string, value: unknown): unknown {
+function omitHiddenContent(key: string, value: unknown, onLoss: OnLoss): unknown {
   if (typeof value !== "object" || value === null || Array.isArray(value) || isBoxedPrimitive(value)) return value;
   const isPromise = typeof (value as Partial<Promise<unknown>>).then === "function";
   const isContainer =
@@ -32,7 +44,8 @@ function rejectHiddenContent(key: string, value: unknown): unknown {
   if (!(isPromise || isContainer) || Object.keys(value).length > 0) return value;
   const type = Object.prototype.toString.call(value).slice(8, -1);
   const remedy = isPromise ? "await it" : "convert it to an array, a plain object or a string";
-  throw new TypeError(`the ${type}${key && ` in \`${key}\``} cannot be converted to JSON; ${remedy}`);
+  onLoss(`the ${type}${key && ` in \`${key}\``} cannot be converted to JSON; ${remedy}`);
+  return undefined;
 }
 
 export function toBytes(data: string | Uint8Array): Buffer {

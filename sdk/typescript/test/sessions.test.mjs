@@ -14,13 +14,14 @@ const start = async (t, register, options) =>
 const sessions = async (queue) => (await collect(node.client.listWorkers({ queue }))).map(({ session }) => session);
 
 /** A node that records each accepted `Hello`, and answers one that has `subscriptions` with the refusal, if any. */
-async function recordHellos(t, code, reason) {
+async function recordHellos(t, code, reason, refusals = reason ? Infinity : 0) {
   const hellos = [];
   const handle = (call) =>
     call.on("data", ({ hello, drain }) => {
       if (drain) return call.end();
       if (!hello) return call.write({ pong: {} });
-      if (!reason || hello.subscriptions.length === 0) return call.write({ welcome: { epoch: hellos.push(hello) } });
+      if (hello.subscriptions.length === 0 || refusals-- <= 0)
+        return call.write({ welcome: { epoch: hellos.push(hello) } });
       const details = [{ type_url: "/google.rpc.ErrorInfo", value: encode(proto.writeRpcErrorInfo, { reason }) }];
       const metadata = new grpc.Metadata();
       metadata.set("grpc-status-details-bin", encode(proto.writeRpcStatus, { code, details }));
@@ -39,7 +40,7 @@ async function recordHellos(t, code, reason) {
   const register = (worker) => worker.handler("a", { kind: "k" }, () => {}).handler("b", () => {});
   node.worker(t, register, { addr: `127.0.0.1:${port}`, ca: undefined });
   t.after(() => server.forceShutdown());
-  await until(() => hellos.length >= (reason ? 2 : 1));
+  await until(() => hellos.length >= (refusals === Infinity ? 2 : 1));
   return hellos.map(({ queues, kinds, subscriptions }) => [queues, kinds, subscriptions]).sort();
 }
 
@@ -71,6 +72,10 @@ describe("sessions", { concurrency: 4 }, () => {
     ];
     assert.deepEqual(await recordHellos(t, grpc.status.INVALID_ARGUMENT, "BAD_FIELD"), separate);
     assert.deepEqual(await recordHellos(t, grpc.status.UNAVAILABLE, "VERSION_TOO_LOW"), separate);
+  });
+
+  test("a new cluster's brief refusal does not split the session", async (t) => {
+    assert.deepEqual(await recordHellos(t, grpc.status.UNAVAILABLE, "VERSION_TOO_LOW", 2), await recordHellos(t));
   });
 
   // 70 kinds need several sessions on any cluster.

@@ -119,14 +119,29 @@ test("invoke runs the middleware and handler without a server", async () => {
 test("invoke rejects with whatever would fail the attempt", async () => {
   const worker = new Worker()
     .handler("throws", () => Promise.reject(new RetryAfterError(5)))
-    .handler("map", () => new Map())
+    .task(defineTask({ name: "map", queue: "map" }), () => new Map())
     .handler("waits", { timeout: 1 }, (pkg) => once(pkg.signal, "abort"));
   await assert.rejects(worker.invoke({ queue: "throws" }), RetryAfterError);
-  await assert.rejects(worker.invoke({ queue: "map" }), /Map cannot be converted/);
+  await assert.rejects(worker.invoke({ queue: "map", kind: "map" }), /Map cannot be converted/);
   await assert.rejects(worker.invoke({ queue: "other" }), /no handler/);
   await assert.rejects(worker.invoke({ queue: "waits" }), DeadlineError);
   const controller = new AbortController();
   const cancelled = worker.invoke({ queue: "waits" }, { signal: controller.signal });
   controller.abort();
   await assert.rejects(cancelled, { name: "AbortError" });
+});
+
+test("a handler that happens to return a collection completes with a warning, but a task fails", async (t) => {
+  const [queue, seen] = [await node.queue({ maxAttempts: 1 }), new Set()];
+  const task = defineTask({ name: "task", queue });
+  const register = (worker) =>
+    worker
+      .handler(queue, (pkg) => seen.add(pkg.id))
+      .handler(queue, { kind: "nested" }, () => ({ seen, empty: {} }))
+      .task(task, () => seen);
+  const { logs } = node.worker(t, register, node.cluster.admin);
+  assert.equal(await node.client.call(queue), undefined);
+  assert.deepEqual(await node.client.call(queue, 0, { kind: "nested" }), { empty: {} });
+  assert.match(logs.join(), /Set in `seen` cannot be converted/);
+  await assert.rejects(task.call(node.client), /Set cannot be converted/);
 });

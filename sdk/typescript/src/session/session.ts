@@ -34,6 +34,8 @@ const SLOW_LINK_SILENCE_MS = 180_000;
 const FRESH_MS = 750;
 /** How an older cluster refuses `Hello.subscriptions`. */
 const UNSUPPORTED = new Set(["BAD_FIELD", "VERSION_TOO_LOW"]);
+/** A new cluster reports `VERSION_TOO_LOW` only briefly, and the fallback to several sessions is permanent. */
+const VERSION_WAIT_MS = 3_000;
 const FATAL = new Set(["INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED", "UNIMPLEMENTED"]);
 
 /** What the sessions of one worker share. */
@@ -83,6 +85,7 @@ export class Session {
   #contactAt = 0;
   #progressAt = 0;
   #warnAt = 0;
+  #refusedAt: number | undefined;
 
   constructor(
     private subscription: Subscription,
@@ -306,7 +309,8 @@ export class Session {
       this.#log("info", `disconnected: ${error.message}`);
       if (performance.now() - this.#heardAt > LINK_SILENCE_MS / 2) this.#linkSilence = SLOW_LINK_SILENCE_MS;
     } else if (!attached && UNSUPPORTED.has(error.reason) && helloFields(this.#subscribed).subscriptions) {
-      return this.#split();
+      this.#refusedAt ??= performance.now();
+      if (error.reason === "BAD_FIELD" || performance.now() - this.#refusedAt >= VERSION_WAIT_MS) return this.#split();
     } else if (
       error.reason === "QUEUE_NOT_FOUND" &&
       this.#subscribed.some(({ queue }) => queue === error.metadata.queue)

@@ -2,7 +2,7 @@
 
 import { AsyncResource } from "node:async_hooks";
 import { clearTimeout, performance, setTimeout } from "../clock";
-import { encodeContent, toBytes } from "../content";
+import { encodeContent, rejectLoss, toBytes } from "../content";
 import { clientError, deadlineError, leaseLostError, RetryAfterError } from "../errors";
 import type * as proto from "../generated/proto";
 import { MAX_CHECKPOINT_BYTES, MAX_TIMER_MS } from "../limits";
@@ -55,7 +55,7 @@ export class Attempt implements DeliveryOwner {
     this.#trace = traceAttempt(pkg, message.attempt);
   }
 
-  start({ handler, timeout }: Registration): void {
+  start({ handler, timeout, isTask }: Registration): void {
     if (timeout !== undefined && timeout <= MAX_TIMER_MS)
       this.#timer = setTimeout(() => this.#timedOut(timeout), timeout);
     let value: unknown;
@@ -64,7 +64,7 @@ export class Attempt implements DeliveryOwner {
       this.#blockedMs = performance.now() - this.#startedAt;
       if (value instanceof Promise) {
         value.then(
-          (result) => this.#return(result),
+          (result) => this.#return(result, isTask),
           (error: unknown) => this.#throw(error),
         );
         return;
@@ -72,7 +72,7 @@ export class Attempt implements DeliveryOwner {
     } catch (error) {
       return this.#throw(error);
     }
-    this.#return(value);
+    this.#return(value, isTask);
   }
 
   /** Ends the attempt without waiting for its handler. `settlement` is unset if the lease has already ended. */
@@ -157,8 +157,11 @@ export class Attempt implements DeliveryOwner {
     this.abort(deadlineError(message, false), failed("TIMEOUT", message));
   }
 
-  #return(value: unknown): void {
-    this.#finish(completed(value, this.#children), "error");
+  #return(value: unknown, isTask: boolean): void {
+    let loss: string | undefined;
+    const settlement = completed(value, this.#children, isTask ? rejectLoss : (problem) => (loss ??= problem));
+    if (loss) this.owner.log("warn", `a value was omitted from the result of ${this.#name}: ${loss}`);
+    this.#finish(settlement, "error");
   }
 
   #throw(error: unknown): void {

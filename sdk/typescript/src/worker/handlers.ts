@@ -25,6 +25,8 @@ export interface HandlerOptions {
 
 export interface Registration extends HandlerOptions {
   handler: Handler;
+  /** A task declares its result. A plain handler, such as `(pkg) => seen.add(pkg.id)`, can return one by accident. */
+  isTask: boolean;
 }
 
 export class Handlers {

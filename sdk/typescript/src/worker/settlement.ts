@@ -1,7 +1,7 @@
 /** Turns a handler's return value or exception into a settlement that fits the protocol's limits. */
 
 import { inspect } from "node:util";
-import { encodeContent, type Content } from "../content";
+import { encodeLossy, type Content, type OnLoss } from "../content";
 import { PermanentError, RetryAfterError } from "../errors";
 import {
   MAX_BATCH_ITEMS,
@@ -17,10 +17,10 @@ const MAX_COMPLETION_BYTES = MAX_MESSAGE_BYTES - (16 << 10);
 const MAX_SUMMARY_BYTES = 1_024;
 const MAX_RETRY_DELAY_MS = 3_650 * 86_400_000;
 
-export function completed(value: unknown, children: Uint8Array[] | undefined): Settlement {
+export function completed(value: unknown, children: Uint8Array[] | undefined, onLoss: OnLoss): Settlement {
   let result: Content;
   try {
-    result = encodeContent(value);
+    result = encodeLossy(value, onLoss);
   } catch (error) {
     return failed("RESULT_NOT_SERIALIZABLE", `the result is not bytes, text or JSON: ${describe(error)}`);
   }

@@ -5,7 +5,7 @@ import { MAX_CREDIT } from "../limits";
 import { canonicalName, type NewPackage } from "../package";
 import type { Task, TaskHandler } from "../task";
 import { tlsSource } from "../transport/credentials";
-import { Handlers, type Handler, type HandlerMiddleware, type HandlerOptions } from "./handlers";
+import { Handlers, type Handler, type HandlerMiddleware, type HandlerOptions, type Registration } from "./handlers";
 import { invoke, type Invocation, type InvokeOptions } from "./invoke";
 import { Runtime, type Logger, type RuntimeOptions } from "./runtime";
 import { handleSignals } from "./signals";
@@ -91,10 +91,13 @@ export class Worker {
     if (typeof queue !== "string" || typeof handler !== "function" || (handler === second && third !== undefined)) {
       throw clientError("use handler(queue, function) or handler(queue, options, function)");
     }
+    return this.#add(queue, { handler, kind, timeout, isTask: false });
+  }
+
+  #add(queue: string, { timeout, ...registration }: Registration): this {
     if (this.#runtime) throw clientError("handlers cannot be added while the worker is running", "FAILED_PRECONDITION");
     this.#handlers.add(queue, {
-      handler,
-      kind,
+      ...registration,
       timeout: timeout === undefined ? undefined : positive(timeout, "timeout"),
     });
     return this;
@@ -107,7 +110,8 @@ export class Worker {
     { timeout }: Omit<HandlerOptions, "kind"> = {},
   ): this {
     if (typeof handler !== "function") throw clientError("use task(definition, function, options)");
-    this.handler(task.queue, { kind: task.name, timeout }, (pkg) => handler(task.arguments(pkg), pkg));
+    const run: Handler = (pkg) => handler(task.arguments(pkg), pkg);
+    this.#add(task.queue, { handler: run, kind: task.name, timeout, isTask: true });
     this.#options.settings.taskQueues.push(canonicalName(task.queue));
     return this;
   }
