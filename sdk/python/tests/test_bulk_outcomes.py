@@ -17,17 +17,32 @@ def stored(client, queue):
     return [package.id for package in client.list_packages(queue)]
 
 
-@pytest.mark.parametrize("position", [0, 9, 20])
+@pytest.mark.parametrize(
+    ("position", "fault", "error"),
+    [
+        (1, {"labels": {"n": 1}}, wharf.UsageError),
+        (1, {"payload": {1}}, TypeError),
+        (9, {"payload": {1}}, TypeError),
+        (9, {"payload": float("nan")}, ValueError),
+    ],
+)
+def test_encoding_errors_stop_the_call_as_in_release_0_1(client, queue, position, fault, error):
+    with pytest.raises(error) as caught:
+        client.submit_many([NewPackage(queue)] * position + [NewPackage(queue, **fault), NewPackage(queue)])
+    assert [each.id for each in caught.value.wharf_results] == stored(client, queue)
+    assert len(stored(client, queue)) == position - 1
+
+
+@pytest.mark.parametrize("position", [2, 9, 20])
 def test_invalid_packages_fail_alone(client, queue, position):
-    faults = [{"labels": {"n": 1}}, {"payload": {1}}, {"payload": float("nan")}, {"payload": bytes(17 << 20)}]
-    faults += [{"unknown": 1}, {"priority": 10}]
+    faults = [{"labels": {"n": 1}}, {"payload": bytes(17 << 20)}, {"priority": 10}]
     rows = [NewPackage(queue)] * 20
     rows[position:position] = [NewPackage(queue, id=f"bad-{n}", **fault) for n, fault in enumerate(faults)]
     with pytest.raises(wharf.BatchError) as caught:
         client.submit_many(rows)
     errors, results = caught.value.errors, caught.value.results
-    assert {at: error.metadata["id"] for at, error in errors.items()} == {position + n: f"bad-{n}" for n in range(6)}
-    assert (len(results), caught.value.outcome_unknown) == (26, False)
+    assert {at: error.metadata["id"] for at, error in errors.items()} == {position + n: f"bad-{n}" for n in range(3)}
+    assert (len(results), caught.value.outcome_unknown) == (23, False)
     assert [each.id for at, each in enumerate(results) if at not in errors] == stored(client, queue)
 
 

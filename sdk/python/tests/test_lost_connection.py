@@ -89,3 +89,45 @@ def test_a_cut_off_worker_cancels_its_handlers_and_starts_nothing(node, client, 
         link.cut = False
         client.call(queue, id="later")
     assert sorted(started) == ["later", "long", "short"]
+
+
+OUTAGE = """
+    import asyncio, os, time, wharf
+    worker = wharf.Worker(pool=os.environ["POOL"], concurrency=4)
+
+    @worker.handler("jobs")
+    def blocking(package):
+        print("started")
+        if not os.path.exists(package.text()) and package.kind == "waits":
+            package.wait_cancelled()
+        while not os.path.exists(package.text()):
+            if package.kind != "ignores" and package.cancelled:
+                return print("gave up")
+            time.sleep(0.05)
+        return "finished"
+
+    @worker.handler("jobs", kind="async")
+    async def asynchronous(package):
+        print("started")
+        while not os.path.exists(package.text()):
+            await asyncio.sleep(0.05)
+        return "finished"
+
+    if __name__ == "__main__":
+        worker.run()
+"""
+
+
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_an_outage_repeats_only_the_handlers_that_gave_up(wharf_node, wharf_client, program, tmp_path, pool):
+    wharf_client.create_queue("jobs", max_attempts=1)
+    gate, worker = tmp_path / "gate", program(OUTAGE, wharf_node.addr, POOL=pool)
+    jobs = [wharf_client.submit("jobs", str(gate), kind=kind) for kind in ("ignores", "async", "polls", "waits")]
+    worker.expect("started", count=4)
+    wharf_node.kill(1)
+    worker.expect("gave up", count=2)
+    gate.touch()
+    wharf_node.start(1)
+    assert [job.result(SOON) for job in jobs] == ["finished"] * 4
+    worker.expect("started", count=6)
+    assert worker.output.count("started") == 6

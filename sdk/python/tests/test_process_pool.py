@@ -104,7 +104,8 @@ SPAWNING = """
         print("program", package.id, subprocess.Popen(["sleep", "100"]).pid, "started")
         if package.id == "crash":
             os._exit(1)
-        package.wait_cancelled()
+        if package.id != "returns":
+            package.wait_cancelled()
 
     def sleep(started):
         started.set()
@@ -148,6 +149,16 @@ def test_programs_end_with_their_attempt(node, client, new_queue, program, endin
     elif ending == "kill":
         worker.process.kill()
     until(lambda: not is_running(pid), "the program to end")
+
+
+@pytest.mark.full
+def test_the_program_of_a_completed_attempt_keeps_running(node, client, queue, program):
+    worker = program(SPAWNING, node.addr, QUEUE=queue, OPTIONS=json.dumps({"max_packages_per_child": 1}))
+    client.call(queue, id="returns", kind="program")
+    pid = int(until(lambda: re.search(r"(\d+) started", worker.output))[1])
+    client.call(queue, 0)
+    assert is_running(pid)
+    os.kill(pid, signal.SIGKILL)
 
 
 @pytest.mark.full

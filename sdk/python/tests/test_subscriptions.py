@@ -1,8 +1,9 @@
 """One concurrency limit over several queues, and queues that are deleted under a worker."""
 
+import math
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from itertools import chain
+from itertools import chain, count
 
 import grpc
 import pytest
@@ -21,9 +22,11 @@ def old_node(node, stack):
     """Starts a proxy that refuses `Hello.subscriptions`, and returns its address."""
     upstream = stack.enter_context(grpc.insecure_channel(node.addr))
 
-    def start(reason):
+    def start(reason, times=math.inf):
+        refusals = count()
+
         def work(requests, context):
-            if proto.WorkRequest.FromString(first := next(requests)).hello.subscriptions:
+            if proto.WorkRequest.FromString(first := next(requests)).hello.subscriptions and next(refusals) < times:
                 details = status.to_status(errors._create(REFUSALS[reason], reason, "refused"))
                 context.set_trailing_metadata([("grpc-status-details-bin", details.SerializeToString())])
                 context.abort(grpc.StatusCode[REFUSALS[reason]], "refused")
@@ -40,8 +43,9 @@ def old_node(node, stack):
     return start
 
 
-def test_kinds_per_queue_use_one_session(node, client, new_queue):
-    first, second, worker = new_queue(), new_queue(), wharf.Worker(node.addr)
+@pytest.mark.parametrize("refusals", [0, 2])
+def test_kinds_per_queue_use_one_session(old_node, client, new_queue, refusals):
+    first, second, worker = new_queue(), new_queue(), wharf.Worker(old_node("VERSION_TOO_LOW", refusals))
     worker.handler(first, kind="a")(lambda _: "a")
     worker.handler(second, kind="b")(lambda _: "b")
     unhandled = [client.submit(first, kind="b"), client.submit(second, kind="a")]
@@ -131,3 +135,14 @@ def test_a_sealed_queue_causes_one_reconnect(node, client, new_queue, caplog):
         until(lambda: "(epoch 2)" in caplog.text)
         client.call(other, delay=2)
     assert "(epoch 3)" not in caplog.text
+
+
+def test_a_queue_that_does_not_exist_yet_does_not_hold_up_the_others(node, client, queue):
+    later, worker = f"{queue}-later", wharf.Worker(node.addr)
+    for name in (later, queue):
+        worker.handler(name)(lambda _: "ok")
+    waiting = client.submit(queue)
+    client.seal_queue(queue)  # The missing queue has not ended, so the worker must stay.
+    with worker.background():
+        assert waiting.result(SOON) == "ok"
+        assert client.call(client.create_queue(later).name) == "ok"

@@ -71,6 +71,9 @@ def test_values_are_restored(hint, value):
         (date, NOW),
         (Part, object()),
         (complex, 1),
+        (str, b"abc"),
+        (bytes, "abcd"),
+        (dict[str, Any], {"a": [b"abc"]}),
         (str, "\ud800"),
     ],
 )

@@ -115,3 +115,25 @@ def test_a_worker_that_starts_before_the_cluster(wharf_node, wharf_client, caplo
         wharf_node.start(1)
         until(lambda: [(queue.name, queue.stats.workers) for queue in wharf_client.list_queues()] == [("mail", 1)])
     assert "cannot create" not in caplog.text
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_middleware_runs_once_when_the_queue_is_created(node, client, missing, is_async):
+    @contextmanager
+    def rewrite(packages):
+        packages[0].payload["n"] += 1
+        packages[0].queue += "-tenant"
+        yield
+
+    task = wharf.App(node.addr, submit_middleware=[rewrite]).task(queue=missing)(lambda n: n)
+    job = asyncio.run(task.delay_async(0)) if is_async else task.delay(0)
+    assert client.get(f"{missing}-tenant", job.id).json() == {"n": 1}
+
+
+@pytest.mark.full
+def test_a_dead_letter_queue_that_another_team_manages():
+    with Cluster(secure=True) as cluster:
+        cluster.run("queue", "create", "dead")
+        token = cluster.run("token", "create", "app", "--allow", "submit,manage:mail", "--allow", "submit:dead")
+        app = wharf.App(cluster.addr, ca=cluster.ca, token=token, queues={"mail": {"dead_letter_queue": "dead"}})
+        assert app.task(queue="mail")(lambda: 1).delay().queue == "mail"

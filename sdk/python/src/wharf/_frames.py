@@ -24,6 +24,7 @@ CHECKPOINTED = 12  # fence; body: a Status
 TICK = 13  # value: the monotonic time until which prefetched packages may be started
 LOG = 14  # count: level; body: the message
 EXIT = 15  # body: a Status
+CUT_OFF = 17  # fence; count: 1 once the package may have been reassigned, 0 when the cluster confirms the lease
 
 Frame = tuple[int, int, int, float, bytes]
 """Kind, fence, count, value and body."""

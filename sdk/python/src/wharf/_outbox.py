@@ -9,9 +9,10 @@ Relays wait for each other's locks instead of skipping them, which keeps the pac
 from __future__ import annotations
 
 import logging
+import re
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 
@@ -35,6 +36,7 @@ TABLE = "wharf_outbox"
 MAX_QUEUE_LENGTH = 401
 MAX_ID_LENGTH = 256
 BATCH_ROWS = 100
+BATCH_BYTES = 4 << 20
 POLL_SECONDS = 0.2
 SUBMIT_SECONDS = 10.0
 RETRY_SECONDS = 1.0
@@ -50,6 +52,7 @@ _REJECTIONS = (
     errors.NotFound,
     errors.FailedPrecondition,
 )
+_PERMISSION = re.compile(r"needs the permission `([\w-]+):([^`]+)`")
 log = logging.getLogger("wharf")
 
 
@@ -65,6 +68,17 @@ def to_row(package: NewPackage) -> tuple[str, dict[str, object]]:
         "package_id": message.id,
         "package": message.SerializeToString(),
     }
+
+
+def first_batch(sizes: Iterable[Sequence[int]]) -> list[int]:
+    """Takes rows as (id, bytes), and returns the ids of those to read into memory: at least one, if there are any."""
+    ids: list[int] = []
+    total = 0
+    for id, size in sizes:
+        total += size
+        if total <= BATCH_BYTES or not ids:
+            ids.append(id)
+    return ids
 
 
 @dataclass
@@ -148,7 +162,8 @@ class BaseRelay(ABC):
             outage = None
             with self._claim(list(self._blocked)) as claim:
                 try:
-                    self._submit(claim, list(self._parse(claim)))
+                    for rows in _requests(self._parse(claim)):
+                        self._submit(claim, rows)
                 except errors.Error as error:
                     outage = error  # The rows that were confirmed before it must still be deleted.
             if outage is not None:
@@ -202,7 +217,7 @@ class BaseRelay(ABC):
         """Sets a row aside if the package is at fault. Otherwise its queue is blocked for a while."""
         queue_at_fault = isinstance(error, (errors.QueueNotFound, errors.QueueSealed)) and _about_own_queue(row, error)
         input_waits = any(short_name(each.queue or row.queue) in self._blocked for each in row.package.after)
-        if isinstance(error, _REJECTIONS) and not queue_at_fault and not input_waits:
+        if (isinstance(error, _REJECTIONS) and not queue_at_fault and not input_waits) or _only_this_row(row, error):
             self._reject(claim, row.id, error)
         else:
             self._blocked.setdefault(row.queue, error)
@@ -210,6 +225,27 @@ class BaseRelay(ABC):
     def _reject(self, claim: Claim, id: int, error: Exception) -> None:
         claim.rejected[id] = str(error).replace("\0", "")
         log.error("row %d of %s was rejected; set its error to NULL to retry it: %s", id, TABLE, error)
+
+
+def _requests(rows: Iterable[_Row]) -> Iterator[list[_Row]]:
+    """The cluster lets a group continue past a package whose input is missing, but the relay may retry that package."""
+    request: list[_Row] = []
+    for row in rows:
+        request.append(row)
+        if row.package.after and (row.package.group_key or row.package.unique_key):
+            yield request
+            request = []
+    yield request
+
+
+def _only_this_row(row: _Row, error: errors.Error) -> bool:
+    """Whether an error that usually concerns the whole queue is caused by this package."""
+    if isinstance(error, errors.QueueFull) and error.metadata.get("unit") == "bytes":
+        return len(row.package.payload) > float(error.metadata.get("limit", "inf"))
+    # Only the message names the permission. It can be one for `reply_to`, `forward_to`, `after` or `batch`.
+    if isinstance(error, errors.PermissionDenied) and (needed := _PERMISSION.search(error.message)):
+        return (needed[1], short_name(needed[2])) != ("submit", row.queue)
+    return False
 
 
 def _about_own_queue(row: _Row, error: errors.Error) -> bool:

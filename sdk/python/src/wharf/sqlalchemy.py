@@ -70,7 +70,7 @@ class Relay(_outbox.BaseRelay):
     def _claim(self, skipped_queues: list[str]) -> Iterator[_outbox.Claim]:
         table, columns = self._table, self._table.c
         oldest = (
-            sa.select(columns.id, columns.queue, columns.package)
+            sa.select(columns.id, sa.func.length(columns.package))
             .where(columns.error.is_(None), columns.queue.not_in(skipped_queues))
             .order_by(columns.id)
             .limit(_outbox.BATCH_ROWS)
@@ -79,7 +79,9 @@ class Relay(_outbox.BaseRelay):
         with self._engine.begin() as connection:
             if connection.dialect.name == "postgresql":
                 connection.exec_driver_sql(_outbox.POSTGRESQL_LOCK_LIMIT)
-            claim = _outbox.Claim([(row.id, row.queue, row.package) for row in connection.execute(oldest)])
+            ids = _outbox.first_batch(connection.execute(oldest))
+            rows = connection.execute(table.select().where(columns.id.in_(ids)).order_by(columns.id)) if ids else ()
+            claim = _outbox.Claim([(row.id, row.queue, row.package) for row in rows])
             yield claim
             if claim.sent:
                 connection.execute(table.delete().where(columns.id.in_(claim.sent)))

@@ -150,3 +150,18 @@ def test_command_errors(tasks):
 def test_the_migration_matches_the_model(tasks, capsys):
     call_command("makemigrations", "wharf", "--dry-run")
     assert "No changes detected" in capsys.readouterr().out
+
+
+def test_a_discarded_result_is_not_signalled_as_a_success(tasks, monkeypatch):
+    seen = []
+
+    def record(task_result, **_):
+        seen.append(task_result.status)
+
+    signals.task_finished.connect(record)
+    with default_task_backend.worker().background():
+        assert finished(tasks.parse.enqueue("NaN")).attempts == 1
+    monkeypatch.setitem(default_task_backend.options, "task_timeout", 0.1)
+    with default_task_backend.worker().background():
+        assert finished(tasks.overrun.enqueue()).status == "FAILED"
+    assert seen == ["FAILED", "FAILED"]

@@ -210,3 +210,27 @@ def test_an_asyncio_session(outboxes):
 
     asyncio.run(enqueue())
     assert blocking.sql(ROWS) == ["commit"]
+
+
+@postgresql_only
+def test_rows_that_can_never_be_accepted_do_not_block_their_queue(outbox):
+    with Cluster(secure=True) as cluster:
+        token = cluster.run("token", "create", "relay", "--allow", "submit:q")
+        cluster.run("queue", "create", "q", "--max-bytes", "10000")
+        bad = commit(outbox, *[NewPackage("q", reply_to="denied"), NewPackage("q", bytes(20_000))] * (BATCH_ROWS // 2))
+        bad += commit(outbox, NewPackage("q", bytes(20_000), group="g"))
+        commit(outbox, NewPackage("q", group="g"), NewPackage("default/denied", reply_to="q"))
+        relay = outbox.relay(wharf.App(cluster.addr, ca=cluster.ca, token=token))
+        assert (relay.flush() + relay.flush(), outbox.sql(REJECTED)) == (1, bad)
+
+
+def test_a_group_stays_behind_a_row_that_waits_for_its_input(outbox, wharf_client):
+    wharf_client.create_queue("q")
+    commit(outbox, NewPackage("missing", id="input"))
+    ordered = commit(outbox, NewPackage("q", group="g", after=[("missing", "input")]), NewPackage("q", group="g"))
+    assert (outbox.relay().flush(), ids(wharf_client)) == (3, ordered)
+
+
+def test_large_rows_are_read_a_few_at_a_time(outbox):
+    commit(outbox, *[NewPackage("q", bytes(1 << 20))] * 6)
+    assert list(outbox.relay()._pass()) == [3, 3]

@@ -34,10 +34,12 @@ def submit_many(
 ) -> Operation[list[Receipt]]:
     """Submits any number of packages in pipelined batches, and returns their handles in input order.
 
-    An iterator is consumed lazily, unless the client has middleware. If some packages are invalid or rejected, the
-    others are still submitted, and `BatchError` reports the outcome and id of each. The timeout limits the time without
-    progress. An exception of the input is raised once the packages already sent have an outcome. Its attribute
-    `wharf_results` lists those outcomes.
+    An iterator is consumed lazily, unless the client has middleware. If some packages are rejected, the others are
+    still submitted, and `BatchError` reports the outcome and id of each. The timeout limits the time without progress.
+
+    An exception of the input or of a payload's encoding is raised once the packages already sent have an outcome. Its
+    attribute `wharf_results` lists those outcomes. An invalid option raises `UsageError` if nothing has been sent yet,
+    and otherwise counts as a rejection.
 
     If a package fails for a retryable reason, such as a full queue, later ones fail too if they share its queue and its
     group or unique key, or name it in `after`. Repeating the call with the same ids therefore keeps their order.
@@ -117,14 +119,17 @@ class _Batch:
 
 
 def _batches(packages: Iterable[NewPackage], trace: Mapping[str, str]) -> Iterator[_Batch]:
-    batch, size = _Batch(), 0
+    batch, size, sent = _Batch(), 0, False
     for position, package in enumerate(packages):
         try:
             size += _fill(batch.request.packages.add(), package, trace)
-        except (TypeError, ValueError, RecursionError) as error:
+        except UsageError as error:
+            # Programs written for release 0.1 catch this error, and rely on nothing having been submitted.
+            if not sent and batch.request.packages[-1].ByteSize() <= MAX_PACKAGE_BYTES:
+                raise
             del batch.request.packages[-1]
             id = str(package.options.get("id") or new_id())
-            batch.invalid[position] = _about(UsageError(str(error)), str(package.queue), id)
+            batch.invalid[position] = _about(error, str(package.queue), id)
             continue
         batch.positions.append(position)
         if package.options and not order.OPTIONS.isdisjoint(package.options):
@@ -132,7 +137,7 @@ def _batches(packages: Iterable[NewPackage], trace: Mapping[str, str]) -> Iterat
             batch.has_dependencies |= "after" in package.options
         if len(batch.positions) == BATCH_PACKAGES or size >= BATCH_BYTES:
             yield batch
-            batch, size = _Batch(), 0
+            batch, size, sent = _Batch(), 0, True
     yield batch
 
 

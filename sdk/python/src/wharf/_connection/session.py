@@ -32,6 +32,8 @@ WELCOME_SECONDS = 5.0
 SLOW_WELCOME_SECONDS = 12.0
 """Replaces `WELCOME_SECONDS` while the node answers probes. It doubles whenever it is exceeded."""
 MAX_WELCOME_SECONDS = 48.0
+VERSION_WAIT_SECONDS = 3.0
+"""A new cluster reports `VERSION_TOO_LOW` only briefly, and the fallback to several sessions is permanent."""
 STALL_SECONDS = 0.25
 WARN_AFTER_SECONDS = 2.0
 WARN_EVERY_SECONDS = 30.0
@@ -100,10 +102,11 @@ class Session:
         self._link_silence = LINK_SILENCE_SECONDS
         self._slow_welcome = SLOW_WELCOME_SECONDS
         self._tls_failures = 0
-        self._draining = self._large_deliveries = False
+        self._draining = self._large_deliveries = self._cut_off = False
         self._welcomed_at = self._attached_until = self._probe_at = self._upload_progress_at = 0.0
         self._sent_at = self._progress_at = self._warn_at = 0.0
         self._detached_at: float | None = None
+        self._refused_at: float | None = None
 
     @property
     def ended(self) -> bool:
@@ -164,11 +167,16 @@ class Session:
             self._sent_at = now
 
     def _check_cut_off(self, now: float) -> None:
-        """Cancels the handlers once the cluster may have closed the session. Results still wait for their verdict."""
+        """Notifies the handlers once the cluster may have closed the session. If it is down, the leases survive."""
         noticed_at = max(self.heard_at + LINK_SILENCE_SECONDS, self._attached_until)
         if now > noticed_at + self._session_grace + self._fleet_allowance():
-            for lease in [lease for lease in self.leases.by_fence.values() if not lease.settlement]:
-                self.leases.revoke(lease.fence, f"no contact with the cluster for {now - self.heard_at:.0f}s")
+            self._set_cut_off(True)
+
+    def _set_cut_off(self, cut_off: bool) -> None:
+        if cut_off != self._cut_off:
+            self._cut_off = cut_off
+            for fence in self.leases.by_fence:
+                self._link.send(_frames.CUT_OFF, fence, cut_off)
 
     def _fleet_allowance(self) -> float:
         return LARGE_FLEET_SECONDS if self._workers > LARGE_FLEET else 0
@@ -278,6 +286,7 @@ class Session:
         queues = ", ".join(self._subscription.queues())
         self._link.log(logging.INFO, f"connected to {stream.node.address} for {queues} (epoch {welcome.epoch})")
         self.leases.resume(welcome.verdicts, now)
+        self._set_cut_off(False)
         if self._draining:
             self._send(proto.WorkRequest(drain={}))
         elif self._wanted_credit() != self._hello_credit:
@@ -350,6 +359,10 @@ class Session:
                 self._link_silence = SLOW_LINK_SILENCE_SECONDS  # A large delivery may have been in transit.
         self.disconnect()
         if refused and self._subscription.per_queue:
+            self._refused_at = self._refused_at or now
+            if error.reason == "VERSION_TOO_LOW" and now - self._refused_at < VERSION_WAIT_SECONDS:
+                self.wake_at = now + self._backoff.pause(None)
+                return
             for fence in list(self.leases.by_fence):
                 self.leases.revoke(fence, error.message)
             raise KindsRefused(error.message)
@@ -359,15 +372,25 @@ class Session:
         queue = error.metadata.get("queue", "")
         if isinstance(error, StreamEnded):
             self._draining = True
-        elif isinstance(error, QueueNotFound) and self._epoch and queue in self._subscription.kinds:
-            if queue in self._subscription.missing:
-                self._report_waiting(error, now)
-            else:
-                self._link.log(logging.WARNING, f"queue {queue} was deleted; waiting for it to be created again")
-            self._subscription.not_found(queue)
+        elif isinstance(error, QueueNotFound) and queue in self._subscription.kinds:
+            self._queue_not_found(queue, error, now)
         else:
             self._report_waiting(error, now)
         self.wake_at = now + max(self._backoff.pause(error.retry_after), fleet_pause)
+
+    def _queue_not_found(self, queue: str, error: Error, now: float) -> None:
+        """Continues with the other queues, unless `connect_timeout` demands all of them at the start."""
+        if not self._epoch and self._settings.connect_timeout is not None:
+            self._report_waiting(error, now)
+            return
+        if queue in self._subscription.missing:
+            self._report_waiting(error, now)
+        elif queue in self._subscription.seen:
+            self._link.log(logging.WARNING, f"queue {queue} was deleted; waiting for it to be created again")
+        else:
+            self._detached_at = None  # Each missing queue is reported.
+            self._report_waiting(error, now)
+        self._subscription.not_found(queue)
 
     def _report_waiting(self, error: Error, now: float) -> None:
         if self._detached_at is None:

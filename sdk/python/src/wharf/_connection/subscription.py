@@ -44,6 +44,8 @@ class Subscription:
         self.per_queue = len(set(map(tuple, kinds.values()))) > 1
         self.ended: set[str] = set()
         self.missing: list[str] = []
+        self.seen: set[str] = set()
+        """Queues that have existed. Only these count as ended while they are missing."""
         self.repeats: set[str] = set()
         """Queues whose end the server reports again, directly after a `Welcome`, if they are still sealed."""
         self.outdated = False
@@ -65,7 +67,8 @@ class Subscription:
         queues = self.queues()
         self.repeats = self.ended.difference(self.missing)
         self.missing = [queue for queue in self.missing if queue not in queues]
-        self.ended, self.outdated = set(self.missing), False
+        self.seen.update(queues)
+        self.ended, self.outdated = self.seen.intersection(self.missing), False
 
     def end(self, queue: str) -> None:
         self.outdated |= queue not in self.repeats
@@ -74,7 +77,8 @@ class Subscription:
 
     def not_found(self, queue: str) -> None:
         self.missing = [*(other for other in self.missing if other != queue), queue]
-        self.ended.add(queue)
+        if queue in self.seen:
+            self.ended.add(queue)
 
     def found(self, queue: str) -> None:
         if queue in self.missing:

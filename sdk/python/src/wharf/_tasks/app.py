@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from contextlib import suppress
-from functools import cached_property
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from .. import proto
+from .._api import packages
 from .._api.messages import build, new_id
 from .._async_client import AsyncClient
 from .._client import Client
 from .._config import ConnectOptions
 from .._convert import Duration
+from .._middleware import submitting
+from .._transport.call import Context
+from .._transport.operation import Operation, run, run_async
 from .._worker.worker import Worker
 from ..errors import PermissionDenied, QueueExists, QueueNotFound, UsageError
 from ..types import NewPackage, PackageOptions, QueueSettings, Receipt
@@ -141,20 +145,30 @@ class App:
         return AppWorker(self, queues, {}, options)
 
     def _submit(self, package: NewPackage) -> Receipt:
-        options = _with_id(package.options)
-        try:
-            return self.client.submit(package.queue, package.payload, **options)
-        except QueueNotFound as error:
-            self._create_missing(package.queue, error)
-        return self.client.submit(package.queue, package.payload, **options)
+        with self._submitting(self.client._context, package) as (queue, submit):
+            try:
+                return run(submit())
+            except QueueNotFound as error:
+                self._create_missing(queue, error)
+            return run(submit())
 
     async def _submit_async(self, package: NewPackage) -> Receipt:
-        options = _with_id(package.options)
-        try:
-            return await self.async_client.submit(package.queue, package.payload, **options)
-        except QueueNotFound as error:
-            await asyncio.to_thread(self._create_missing, package.queue, error)
-        return await self.async_client.submit(package.queue, package.payload, **options)
+        with self._submitting(self.async_client._context, package) as (queue, submit):
+            try:
+                return await run_async(submit())
+            except QueueNotFound as error:
+                await asyncio.to_thread(self._create_missing, queue, error)
+            return await run_async(submit())
+
+    @contextmanager
+    def _submitting(
+        self, context: Context, package: NewPackage
+    ) -> Iterator[tuple[str, Callable[[], Operation[Receipt]]]]:
+        """Runs the middleware once, and yields the final queue and a submit that can be repeated."""
+        identified = NewPackage(package.queue, package.payload, **_with_id(package.options))
+        with submitting(context.middleware, [identified]) as (final,):
+            plain = Context(context.nodes, context.timeout)
+            yield final.queue, partial(packages.submit, plain, final.queue, final.payload, **final.options)
 
     def _create_missing(self, queue: str, error: QueueNotFound) -> None:
         """Creates the queue that a submit did not find, or raises `QueueNotFound`."""
@@ -174,9 +188,12 @@ class App:
         while (queue := short_name(queue)) and queue not in chain:
             chain[queue] = self._queues.get(queue, {})
             queue = chain[queue].get("dead_letter_queue") or ""
-        for name, settings in reversed(chain.items()):
-            with suppress(QueueExists):
-                client.create_queue(name, **settings)
+        own, *dead_letter_queues = chain
+        for name in reversed(dead_letter_queues):
+            with suppress(QueueExists, PermissionDenied):  # Another team may manage it.
+                client.create_queue(name, **chain[name])
+        with suppress(QueueExists):
+            client.create_queue(own, **chain[own])
 
 
 def _with_id(options: PackageOptions) -> PackageOptions:

@@ -19,6 +19,8 @@ import msgspec
 from .. import _encoding
 from ..errors import UsageError
 
+_BINARY = (bytes, bytearray, memoryview)
+
 
 class Signature:
     """The methods raise TypeError or ValueError for values that do not fit."""
@@ -42,9 +44,7 @@ class Signature:
         self._by_keyword = sum(each.kind is not each.POSITIONAL_ONLY for each in named) == len(parameters)
 
     def dump_arguments(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, Any]:
-        payload = self._convert(self._signature.bind(*args, **kwargs).arguments, _dump)
-        self._convert(payload, _load)  # A mistake should fail in the caller, not later in a worker.
-        return payload
+        return self._convert(self._signature.bind(*args, **kwargs).arguments, _dump_checked)
 
     def load_arguments(self, payload: object) -> tuple[Sequence[Any], Mapping[str, Any]]:
         if not isinstance(payload, dict):
@@ -91,6 +91,25 @@ def _dump(value: object, hint: Any) -> object:
     # Without an annotation, a datetime would arrive as a string, so only plain JSON is accepted.
     plain = value if hint is Any else msgspec.to_builtins(value, str_keys=True, enc_hook=_dump_other)
     return json.loads(_encoding.encode([plain])[0])[0]
+
+
+def _dump_checked(value: object, hint: Any) -> object:
+    """A mistake should fail in the caller, not later in a worker."""
+    plain = _dump(value, hint)
+    _check_bytes(value, _load(plain, hint))
+    return plain
+
+
+def _check_bytes(sent: object, received: object) -> None:
+    """Bytes travel as base64 text, so a wrong annotation would silently encode or decode them."""
+    if isinstance(sent, dict) and isinstance(received, dict):
+        for key in sent.keys() & received.keys():
+            _check_bytes(sent[key], received[key])
+    elif isinstance(sent, (list, tuple)) and isinstance(received, (list, tuple)):
+        for pair in zip(sent, received, strict=False):
+            _check_bytes(*pair)
+    elif isinstance(sent, _BINARY) != isinstance(received, _BINARY):
+        raise TypeError(f"{type(sent).__name__} would arrive as {type(received).__name__}; check the annotation")
 
 
 def _load(value: object, hint: Any) -> Any:

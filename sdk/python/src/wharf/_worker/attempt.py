@@ -12,9 +12,9 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, NoReturn
 
 from .. import _encoding, _tracing, proto
-from .._frames import DONE, FAIL
+from .._frames import DONE, FAIL, RELEASE
 from .._transport.node import MAX_MESSAGE_BYTES
-from .delivery import BaseDelivery, PermanentFailure, RetryAfter
+from .delivery import CUT_OFF, BaseDelivery, PermanentFailure, RetryAfter
 from .handlers import Handler
 
 if TYPE_CHECKING:
@@ -91,9 +91,16 @@ def _exit_fork(error: BaseException) -> NoReturn:
         os._exit(status)
 
 
+def _released(delivery: BaseDelivery) -> Settlement:
+    log.warning("the handler of package %s/%s was cancelled: %s", delivery.queue, delivery.id, CUT_OFF)
+    return RELEASE, 0, b""
+
+
 def _completed(delivery: BaseDelivery, value: object, pid: int) -> Settlement:
     if os.getpid() != pid:
         _exit_fork(SystemExit())
+    if delivery._cancel_reason == CUT_OFF:
+        return _released(delivery)
     if value is None and delivery._children is None:
         return _NO_RESULT
     try:
@@ -119,6 +126,8 @@ def _completed(delivery: BaseDelivery, value: object, pid: int) -> Settlement:
 def _raised(delivery: BaseDelivery, error: BaseException, pid: int) -> Settlement:
     if os.getpid() != pid:
         _exit_fork(error)
+    if delivery._cancel_reason == CUT_OFF:
+        return _released(delivery)
     if isinstance(error, _BadResult):
         return failure(delivery, error.code, str(error))
     code, summary, trace = type(error).__name__, type(error).__name__, ""
@@ -137,7 +146,7 @@ def _raised(delivery: BaseDelivery, error: BaseException, pid: int) -> Settlemen
         summary += " (its message cannot be formatted)"
     failed.code = _shorten(code, 256)
     failed.message = f"{summary}\n{_shorten(trace, MAX_FAILURE_BYTES - len(summary.encode()) - 1)}".rstrip()
-    if not delivery.cancelled:
+    if delivery._cancel_reason is None:
         level = logging.WARNING if isinstance(error, RetryAfter) else logging.ERROR
         details = (delivery.queue, delivery.id, delivery.attempt, summary)
         log.log(

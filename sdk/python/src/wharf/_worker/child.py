@@ -117,6 +117,8 @@ class Child:
                     self._deliveries.put(delivery)
                 elif kind == "cancel" and delivery is not None:
                     delivery._cancel(value)
+                elif kind == "cut off" and delivery is not None:
+                    delivery._set_cut_off(value)
                 elif kind == "checkpointed" and value is None:
                     self._checkpoints.get().set_result(None)
                 elif kind == "checkpointed":

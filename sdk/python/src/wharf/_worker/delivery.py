@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 MAX_CHECKPOINT_BYTES = 64 << 10
+CUT_OFF = "the worker has lost contact with the cluster"
 
 SaveCheckpoint = Callable[[int, bytes], "Future[None]"]
 
@@ -44,7 +45,7 @@ class RetryAfter(Exception):
 class BaseDelivery:
     """One attempt at a package: the members that `Delivery` and `AsyncDelivery` share."""
 
-    __slots__ = ("_cancel_reason", "_children", "_event", "_message", "_on_cancel", "_package", "_save")
+    __slots__ = ("_cancel_reason", "_children", "_cut_off", "_event", "_message", "_on_cancel", "_package", "_save")
 
     def __init__(self, message: proto.Delivery, save: SaveCheckpoint) -> None:
         self._message = message
@@ -52,6 +53,7 @@ class BaseDelivery:
         self._save = save
         self._children: list[proto.NewPackage] | None = None
         self._cancel_reason: str | None = None
+        self._cut_off = False
         self._on_cancel: Callable[[], object] | None = None
         self._event: threading.Event | None = None
 
@@ -141,6 +143,8 @@ class BaseDelivery:
     @property
     def cancelled(self) -> bool:
         """True once the result is no longer wanted: the package was cancelled or timed out, or the lease was lost."""
+        if self._cut_off and self._cancel_reason is None:
+            self._cancel(CUT_OFF)
         return self._cancel_reason is not None
 
     def text(self) -> str:
@@ -167,6 +171,15 @@ class BaseDelivery:
         if not 0 < len(data) <= MAX_CHECKPOINT_BYTES:
             raise UsageError(f"a checkpoint must have 1 to {MAX_CHECKPOINT_BYTES:,} bytes, not {len(data):,}")
         return self._save(self.fence, data)
+
+    def _set_cut_off(self, cut_off: bool) -> None:
+        """The package may be running elsewhere, so a handler that watches for cancellation is cancelled.
+
+        Any other runs on, and its result counts if the lease has survived, as it does while the whole cluster is down.
+        """
+        self._cut_off = cut_off
+        if cut_off and self._event is not None and self._cancel_reason is None:
+            self._cancel(CUT_OFF)
 
     def _cancel(self, reason: str) -> None:
         self._cancel_reason = reason

@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from .._clock import monotonic
+from .._frames import RELEASE
 from ..errors import Error, UsageError
 from . import attempt, child
 from .handlers import Handlers
@@ -65,17 +66,19 @@ class Slot:
             self.started.set()
         try:
             while (running := self._runtime.take(wait=True)) is not None:
+                cancelled = False
                 if self._process.is_alive():
-                    self._runtime.finish(running, self._run(running))
+                    self._runtime.finish(running, settlement := self._run(running))
+                    cancelled = settlement[0] == RELEASE or running.delivery._cancel_reason is not None
                 else:  # It died while idle, which is not this package's fault.
                     self._runtime.release_unstarted(running)
                 # A cancelled handler may have left programs running.
-                if not self._packages_left or running.delivery.cancelled or not self._process.is_alive():
+                if not self._packages_left or cancelled or not self._process.is_alive():
                     with self._runtime.slot_unavailable():
-                        self._retire()
+                        self._retire(keep_programs=not cancelled)
                         self._respawn()
         finally:
-            self._retire()
+            self._retire(keep_programs=True)
 
     def _spawn(self) -> None:
         self._pipe, theirs = _context.Pipe()
@@ -111,13 +114,13 @@ class Slot:
             self._runtime.done.wait(pause)
             pause = min(2 * pause, MAX_RESPAWN_PAUSE)
 
-    def _retire(self) -> None:
+    def _retire(self, keep_programs: bool) -> None:
         with suppress(OSError):
             self._pipe.send(("exit", None))
-        self._reap(CANCEL_GRACE_SECONDS)
+        self._reap(CANCEL_GRACE_SECONDS, keep_programs)
 
-    def _reap(self, patience: float) -> int:
-        """Ends the child and the programs that it has started, and returns its exit status."""
+    def _reap(self, patience: float, keep_programs: bool = False) -> int:
+        """Ends the child and returns its exit status. Its programs can be kept only if it exits normally."""
         if self._group is not None:
             # A process that the child has forked can keep open the pipe that `join` waits for.
             deadline = monotonic() + patience
@@ -129,14 +132,15 @@ class Slot:
                 try:
                     os.kill(self._group, 0)  # If a process has this id, the group ended and its id was reused.
                 except ProcessLookupError:
-                    os.killpg(self._group, signal.SIGKILL)
+                    if not keep_programs or self._process.exitcode:
+                        os.killpg(self._group, signal.SIGKILL)
             self._runtime.track_group(self._group, False)
             self._group = None
         self._pipe.close()
         return self._process.exitcode or 0
 
     def _run(self, running: Attempt) -> attempt.Settlement:
-        delivery, notified = running.delivery, False
+        delivery, notified, cut_off = running.delivery, False, False
         with suppress(EOFError, OSError):
             self._pipe.send(("run", delivery._message.SerializeToString()))
             while True:
@@ -150,6 +154,8 @@ class Slot:
                     self._pipe.send(("checkpointed", self._runtime.save_checkpoint(*value).exception()))
                 elif not self._process.is_alive():
                     break
+                if cut_off != delivery._cut_off:
+                    self._pipe.send(("cut off", cut_off := not cut_off))
                 if reason := delivery._cancel_reason:
                     if reason == "timeout" or monotonic() - running.cancelled_at > CANCEL_GRACE_SECONDS:
                         self._reap(0)

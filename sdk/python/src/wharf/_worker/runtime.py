@@ -219,6 +219,9 @@ class Runtime:
                 self._release(count, session=fence)
             elif kind == _frames.CHECKPOINTED:
                 self._checkpointed(fence, proto.Status.FromString(body))
+            elif kind == _frames.CUT_OFF:
+                if running := self._running.get(fence):
+                    running.delivery._set_cut_off(bool(count))
             elif kind == _frames.LOG:
                 log.log(count, "%s", body.decode())
             elif kind == _frames.EXIT:

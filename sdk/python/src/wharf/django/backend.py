@@ -22,7 +22,7 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 
-from .. import proto
+from .. import _encoding, proto
 from .._api.messages import new_id
 from .._tasks.app import App
 from .._tasks.task import AppPackage, P, R, running
@@ -134,13 +134,16 @@ class WharfBackend(BaseTaskBackend):
         try:
             context: list[object] = [TaskContext(task_result=result)] if task.takes_context else []
             value = _normalize_result(task.call(*context, *result.args, **result.kwargs))
+            if delivery._cancel_reason == "timeout":
+                raise TimeoutError("the task exceeded task_timeout")
         except BaseException as error:
-            if isinstance(error, PermanentFailure) or delivery.attempt >= delivery.max_attempts:
+            if _is_final(delivery, error):
                 path = f"{type(error).__module__}.{type(error).__qualname__}"
                 result.errors.append(TaskError(exception_class_path=path, traceback=traceback.format_exc()))
                 self._finish(result, TaskResultStatus.FAILED, None)
             raise
-        self._finish(result, TaskResultStatus.SUCCESSFUL, value)
+        if delivery._cancel_reason is None:  # Otherwise the result is discarded.
+            self._finish(result, TaskResultStatus.SUCCESSFUL, value)
         return {**kept, "value": value, "started_at": started.isoformat(), "worker": worker}
 
     def _finish(self, result: AnyResult, status: TaskResultStatus, value: object) -> None:
@@ -154,9 +157,18 @@ def _handle(alias: str, queue: str, delivery: Delivery) -> object:
     return backend._run(queue, delivery)
 
 
+def _is_final(delivery: Delivery, error: BaseException) -> bool:
+    last = delivery.attempt >= delivery.max_attempts
+    if delivery._cancel_reason is not None:
+        return last and delivery._cancel_reason == "timeout"
+    return last or isinstance(error, PermanentFailure)
+
+
 def _normalize_result(value: object) -> object:
     try:
-        return normalize_json(value)
+        plain = normalize_json(value)
+        _encoding.encode(plain)  # Django accepts NaN and lone surrogates.
+        return plain
     except (TypeError, ValueError) as error:
         raise PermanentFailure(f"the result is not JSON: {error}", code="RESULT_NOT_SERIALIZABLE") from None
 

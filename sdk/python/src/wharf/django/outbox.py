@@ -9,6 +9,7 @@ from typing import Any
 from django import db
 from django.apps import apps
 from django.db import transaction
+from django.db.models.functions import Length
 
 from .. import _outbox
 from .._tasks.app import App
@@ -51,7 +52,8 @@ class Relay(_outbox.BaseRelay):
                     with connection.cursor() as cursor:
                         cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
                         cursor.execute(_outbox.POSTGRESQL_LOCK_LIMIT)
-                claim = _outbox.Claim(list(oldest.values_list("id", "queue", "package")[: _outbox.BATCH_ROWS]))
+                ids = _outbox.first_batch(oldest.values_list("id", Length("package"))[: _outbox.BATCH_ROWS])
+                claim = _outbox.Claim(list(oldest.filter(id__in=ids).values_list("id", "queue", "package")))
                 yield claim
                 if claim.sent:
                     table.filter(id__in=claim.sent).delete()

@@ -2,6 +2,7 @@ import json
 
 from django.tasks import task
 
+import wharf
 from wharf.django.models import OutboxRow
 
 from .queues import app
@@ -15,6 +16,11 @@ def add(a, b):
 @task
 def parse(text):
     return json.loads(text)
+
+
+@task
+def overrun():
+    wharf.current_delivery().wait_cancelled()
 
 
 @task(takes_context=True)
