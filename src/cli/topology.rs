@@ -7,6 +7,7 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use wharf_base::input;
+use wharf_base::types::permission::matches_queue;
 use wharf_base::types::permission::{self, Permissions};
 use wharf_base::types::{QueueName, Webhook};
 use wharf_client::{ApplyOptions, Client, DeclaredQueue, Difference, DifferenceOf, QueueSettings, Topology};
@@ -115,6 +116,13 @@ impl Apply {
         }
         let prefix = manifest.prefix.clone();
         let options = ApplyOptions { prune: self.prune, prefix, dry_run: self.dry_run, only_first: false };
+        for (pattern, limit) in manifest.quotas.iter().filter_map(|(pattern, limits)| Some((pattern, limits.queues?))) {
+            let declared = manifest.queues.keys().filter(|name| matches_queue(pattern, name)).count();
+            anyhow::ensure!(
+                declared as u64 <= limit,
+                "the file declares {declared} queues for quota `{pattern}`, which allows {limit}"
+            );
+        }
         let quotas = manifest.changed_quotas(client).await?;
         let apply = async |dry_run| match client
             .apply_topology(manifest.topology(), ApplyOptions { dry_run, ..options.clone() })
@@ -139,7 +147,12 @@ impl Apply {
         let of_quotas = quotas.iter().map(|(pattern, before, after)| {
             Row::new("quota", (*pattern).to_owned(), before.as_ref().map(fields), Some(fields(after)))
         });
-        let rows: Vec<Row> = of_quotas.chain(apply(self.dry_run).await?.into_iter().filter_map(Row::of)).collect();
+        let differences = apply(self.dry_run).await.inspect_err(|_| {
+            if !quotas.is_empty() && !self.dry_run {
+                output::note("the file's quotas were set before this error");
+            }
+        })?;
+        let rows: Vec<Row> = of_quotas.chain(differences.into_iter().filter_map(Row::of)).collect();
         for row in &rows {
             match self.output.output {
                 Format::Table => output::line(row.line())?,

@@ -102,6 +102,10 @@ class TeamA:
         if method in ("LeasePackages", "Work") and name == request.get("hello", request).get("session"):
             self.call(method, request)
             return
+        # Private queues have random names, and only one that exists has an owner.
+        if name.startswith("private/"):
+            self.call(method, request)
+            return
         absent = f"{name[:-4]}{self.generator.step:04x}"
         requests = {"existing": request, "absent": replace(request, name, absent)}
 
@@ -114,8 +118,7 @@ class TeamA:
         # The repetition rules out a concurrent change, such as the end of a queue's deletion.
         if one and other is not None and one != other and error(first) == one:
             detail = f"{request}\n{first} {name}: {one}\n{second}: {other or 'OK'}"
-            what = "private queue" if "private/" in one + other else name.role
-            self.report(f"A can tell whether B's {what} exists", method, detail)
+            self.report(f"A can tell whether B's {name.role} exists", method, detail)
 
     def call(self, method: str, request: Fields) -> Any:
         """Returns the first response, or None if the call is still waiting."""

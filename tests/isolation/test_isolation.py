@@ -6,12 +6,13 @@ Team A makes random calls to every RPC, with team B's names in string fields and
 2. Nothing that A receives contains B's content, or a name that A was not given.
 3. The error for an existing name of B equals the error for an absent name.
 
-The teams share three things by design:
+The teams share four things by design:
 
 - The administrator's catch-all route copies what A publishes under `a.>` to a queue of B. Both teams then choose ids in
   that queue, so B publishes with ids that A does not know.
 - Both teams may manage routes, alerts, schedules and attributes named `private/*`. Only queues are private.
 - Session ids are unique in the cluster, so opening a session shows whether its id is in use.
+- A team that knows the random name of another team's private queue can tell whether it still exists.
 """
 
 import shlex

@@ -70,7 +70,12 @@ async fn a_route_is_suspended_with_its_owners_permission_until_it_is_adopted() {
         scene.sh_as("admin", "wharf token update a --allow 'manage:a/*' 2>&1; wharf publish news.x x || true").await;
     assert!(update.ok().contains("a/feed"));
     assert_eq!(count(&scene, "a/q").await, 0);
-    scene.sh_as("admin", "wharf token adopt a; wharf publish news.x x").await.ok();
+    scene
+        .sh_as("admin", "wharf token adopt a; wharf token update a --allow 'manage:a/*' --allow 'subscribe:news.>'")
+        .await
+        .ok();
+    scene.sh_as("a", "wharf route create a/feed --glob 'news.>' --queue a/q").await.ok();
+    scene.sh_as("admin", "wharf token revoke a; wharf publish news.x x").await.ok();
     assert_eq!(count(&scene, "a/q").await, 1);
 
     scene.sh_as("admin", "wharf route create other --exact x --queue b/q").await.ok();

@@ -153,3 +153,62 @@ fn the_number_of_quotas_is_limited() {
     assert!(matches!(apply(&mut stage, set(0)), Err(Reject::BadField { .. })));
     assert!(apply(&mut stage, set(1)).is_ok());
 }
+
+#[test]
+fn a_pipeline_beyond_its_margin_still_feeds_an_idle_stage() {
+    let mut stage = staged(ClusterSettings::default(), Quota { max_packages: Some(2), ..Default::default() });
+    apply(&mut stage, create("a/last")).unwrap();
+    for _ in 0..2 {
+        let request = package(&stage, "a/in");
+        assert!(submit(&mut stage, request));
+    }
+    for queue in ["a/out", "a/last"] {
+        let children = (0..10).map(|n| NewPackage { id: n.to_string(), ..package(&stage, queue) }).collect();
+        complete(&mut stage, 0, children);
+    }
+    assert_eq!(stage.machine.quotas().next().unwrap().packages, 20);
+}
+
+#[test]
+fn a_subscribers_quota_refuses_submits_but_not_completions() {
+    let mut stage = staged(ClusterSettings::default(), Quota::default());
+    let quota = Some(Quota { pattern: "b/*".into(), max_packages: Some(1), ..Default::default() });
+    let route = Route {
+        name: "r".into(),
+        queue: "b/in".into(),
+        pattern: Some(Pattern::Exact("a.done".into())),
+        ..Default::default()
+    };
+    stage
+        .apply(vec![
+            Op::ChangeQuota(ChangeQuota { quota, delete: false }),
+            Op::CreateRoute(CreateRoute { route: Some(route) }),
+        ])
+        .unwrap();
+    let forwarded = |stage: &mut Stage| {
+        let request = NewPackage { forward_to: "a.done".into(), ..package(stage, "a/in") };
+        submit(stage, request)
+    };
+    assert!((0..5).all(|_| forwarded(&mut stage)));
+    (0..5).for_each(|_| complete(&mut stage, 1, Vec::new()));
+    assert!(!forwarded(&mut stage));
+}
+
+#[test]
+fn the_results_of_dependencies_leave_memory_for_others() {
+    let mut stage =
+        staged(ClusterSettings { memory_budget_bytes: Some(256 << 10), ..Default::default() }, Quota::default());
+    for _ in 0..30 {
+        let input = package(&stage, "a/in");
+        let after = vec![PackageRef { queue: input.queue.clone(), id: input.id.clone(), completed: None }];
+        let join =
+            NewPackage { flow: Some(Box::new(Flow { after, ..Default::default() })), ..package(&stage, "a/out") };
+        assert!(submit(&mut stage, input) && submit(&mut stage, join));
+    }
+    (0..30).for_each(|n| complete(&mut stage, 10_000 + n, Vec::new()));
+    for _ in 0..60 {
+        let other = package(&stage, "b/in");
+        assert!(submit(&mut stage, other));
+    }
+    stage.prove_replay().unwrap();
+}

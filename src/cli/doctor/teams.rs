@@ -35,10 +35,15 @@ pub async fn all(client: &Client, target: &Target, addrs: &[String], within: Dur
     for quota in client.list_quotas().await.unwrap_or_default() {
         if let Some(usage) = quota.usage.filter(|usage| !usage.exhausted.is_empty()) {
             let message = format!("quota {} refuses submits, because it is out of {}", quota.pattern, usage.exhausted);
+            let limit = match &*usage.exhausted {
+                "memory" => "`wharf cluster set --memory-budget-bytes`",
+                "ids" => "`wharf cluster set --dedup-budget`",
+                _ => "`wharf quota set`",
+            };
             findings.push(warning(
                 "quotas",
                 message,
-                format!("drain its queues, or raise it; see `wharf quota show {}`", quoted(&quota.pattern)),
+                format!("drain its queues, or use {limit}; see `wharf quota show {}`", quoted(&quota.pattern)),
             ));
         }
     }

@@ -57,6 +57,9 @@ impl Delivery {
 
     /// A token that is cancelled when the lease is lost. The handler's result is then ignored, and its future is
     /// dropped a few seconds later.
+    ///
+    /// It is also cancelled when the worker has been cut off for 10 seconds beyond `session_grace`. A handler that
+    /// continues then keeps its result, unless the lease turns out to be lost.
     pub fn cancelled(&self) -> &CancellationToken {
         self.cancelled.get_or_init(CancellationToken::new)
     }

@@ -18,14 +18,12 @@ pub(super) async fn work_on(
         cancelled.cancelled().await;
         tokio::time::sleep(grace).await;
     };
-    let result = tokio::select! {
+    tokio::select! {
         // In this order, so that a simulation repeats: what is finished counts.
         biased;
         result = AssertUnwindSafe(work).catch_unwind() => result.unwrap_or_else(|panic| Err(panicked(&*panic))),
         () = too_late => Err(Failure::release()),
-    };
-    // The lease may have outlived an outage. A failure that the cancellation caused must not cost an attempt.
-    result.map_err(|failure| if cancelled.is_cancelled() { Failure::release() } else { failure })
+    }
 }
 
 pub(super) fn panicked(panic: &(dyn std::any::Any + Send)) -> Failure {

@@ -1,5 +1,6 @@
 //! The worker's loop.
 
+use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,6 +10,7 @@ use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use wharf_base::proto::durations::duration;
 use wharf_base::proto::v1::work_request::Request;
@@ -51,6 +53,8 @@ pub(super) struct Runner {
     /// The cluster has not been sent the current credit.
     credit_changed: bool,
     tasks: JoinSet<Finished>,
+    /// What the running handlers see as their cancellation, by fence.
+    signals: BTreeMap<u64, CancellationToken>,
     link: Link,
     backoff: Backoff,
     spread: Spread,
@@ -108,6 +112,7 @@ impl Runner {
             handle,
             ledger,
             tasks: JoinSet::new(),
+            signals: BTreeMap::new(),
             backoff,
             spread: Spread::new(client.nodes.env().random.clone()),
             asks: mpsc::channel(capacity.max(1)),
@@ -154,7 +159,7 @@ impl Runner {
             match now.saturating_duration_since(self.contact) {
                 silence if silence < self.spread.start_within() => self.start_handlers(now),
                 silence if silence >= self.spread.cancel_after() && self.link.up().is_none() => {
-                    self.ledger.cancel_all()
+                    self.signals.values().for_each(CancellationToken::cancel);
                 }
                 _ => {}
             }
@@ -418,7 +423,10 @@ impl Runner {
         match finished {
             // The result of a lost lease goes nowhere.
             Ok((fence, result, took)) => {
-                self.ledger.finish(fence, result);
+                // The lease may have outlived an outage. A failure that the cancellation caused must not cost an attempt.
+                let is_cancelled = self.signals.remove(&fence).is_some_and(|signal| signal.is_cancelled());
+                self.ledger
+                    .finish(fence, result.map_err(|failure| if is_cancelled { Failure::release() } else { failure }));
                 // A draining worker takes no more packages, so its credit is irrelevant.
                 if let Some(prefetch) = self.prefetch.as_mut().filter(|_| self.leaving.is_none()) {
                     self.credit_changed |= prefetch.finished(took, Instant::now());
@@ -456,7 +464,9 @@ impl Runner {
             }
             let fence = delivery.fence;
             let asks = Some(self.asks.0.clone());
-            let work = handle(Delivery::new(delivery, cancelled.clone().into(), asks));
+            let signal = cancelled.child_token();
+            self.signals.insert(fence, signal.clone());
+            let work = handle(Delivery::new(delivery, signal.into(), asks));
             let grace = self.options.cancel_grace;
             self.tasks.spawn(async move { (fence, work_on(work, cancelled, grace).await, now.elapsed()) });
         }

@@ -65,7 +65,7 @@ impl Machine {
             _ => &[],
         };
         // A private queue gets its owner first, because that selects its quotas.
-        let before = self.state.private_queues.clone();
+        let (before, revision) = (self.state.private_queues.clone(), self.state.revision);
         self.pending.publisher = (!by.is_admin).then(|| by.principal.clone());
         let result =
             queues.iter().try_for_each(|queue| self.claim_private_queue(by, queue)).and_then(|()| self.run(meta, op));
@@ -77,9 +77,12 @@ impl Machine {
         if !Arc::ptr_eq(&before, &self.state.private_queues) {
             Arc::make_mut(&mut self.state.private_queues).forget_deleted();
         }
+        // What an administrator defined stays theirs until someone changes it.
         let names = defined(op)
             .into_iter()
-            .filter_map(|(referrer, name)| Some((referrer, self.reference(referrer, name)?.name.into())));
+            .filter_map(|(referrer, name)| self.reference(referrer, name))
+            .filter(|found| found.revision > revision || !found.owner.is_some_and(|owner| owner.is_admin))
+            .map(|found| (found.referrer, found.name.into()));
         self.set_owner(names.collect(), &by.principal, by.is_admin);
         result
     }

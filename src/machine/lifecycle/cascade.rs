@@ -62,8 +62,12 @@ impl Machine {
             self.note_cancellation(slot, DEPENDENCY_FAILED, failure);
             return self.finish(slot, Phase::Cancelled);
         }
-        let (before, mut space) =
-            (package.bytes(), self.input_space(package.each_input().map(|input| input.result.len()).sum()));
+        self.update_quota_usage();
+        let package = self.state.packages.at(slot);
+        let (before, mut space) = (
+            package.bytes(),
+            self.input_space(package.queue, package.each_input().map(|input| input.result.len()).sum()),
+        );
         self.index.count_results(package, false);
         let queue = package.queue;
         let mut inputs = self.state.packages.at_mut(slot).carried_mut().inputs.take();

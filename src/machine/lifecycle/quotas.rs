@@ -11,10 +11,11 @@ use crate::lifecycle::forward::Forwarding;
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::machine::quotas::{Added, Margin};
+use crate::model::command::{NewPackage, Publish};
 use crate::model::entry::{WrittenCompletion, WrittenPackage};
 use crate::model::labels::{result_of, under};
 use crate::model::package::{OVERHEAD_BYTES, Package};
-use crate::model::reject::Result;
+use crate::model::reject::{Reject, Result};
 use crate::model::{QueueNo, Slot, version};
 
 /// A result is kept this long for its caller, unless results alone exceed the quota. Part of the machine version.
@@ -72,7 +73,31 @@ impl Machine {
                 }
             })?;
         }
-        self.check_destination_quotas(new, &own)
+        self.check_destination_quotas(new, &own)?;
+        self.check_subscriber_quotas(new, &own)
+    }
+
+    /// Another team's quota must not stop this team's workers, so it refuses the request instead of its published result.
+    fn check_subscriber_quotas(&self, new: &WrittenPackage<'_>, own: &[usize]) -> Result<()> {
+        let subject = &new.more.forward_to;
+        if subject.is_empty() || self.index.queue(subject).is_some() {
+            return Ok(());
+        }
+        let publish = Publish {
+            subject: subject.clone(),
+            package: Some(under(subject, result_of(&new.bare()))),
+            ..Publish::default()
+        };
+        for copy in self.copies(&publish).unwrap_or_default() {
+            for at in self.quotas_of(&copy.queue).iter().filter(|at| !own.contains(at)) {
+                if let Err(Reject::QuotaExceeded { unit, .. }) =
+                    self.check_quota(*at, Size { packages: 1, bytes: 1, memory: 1 }.into(), Margin::Derived)
+                {
+                    return Err(Reject::QuotaExceeded { quota: String::new(), limit: 0, unit });
+                }
+            }
+        }
+        Ok(())
     }
 
     /// A reply is never refused for another quota than that of its request, so the request is refused instead.
@@ -130,31 +155,46 @@ impl Machine {
         self.update_quota_usage();
         let parent = self.state.packages.at(slot);
         let own = &self.index.of_queue(parent.queue).charge.quotas;
-        let copies = |published: bool| {
-            forwarding
-                .filter(|forwarding| forwarding.published.is_some() == published)
-                .into_iter()
-                .flat_map(|forwarding| &forwarding.copies)
-        };
+        let copies = forwarding.map_or(&[][..], |forwarding| &forwarding.copies);
+        let results =
+            || parent.body.reply_to().map(QueueName::as_str).into_iter().chain(copies.iter().map(|copy| &*copy.queue));
         let mut added = Added::new();
-        let result = Size { packages: 1, bytes: (OVERHEAD_BYTES + op.result.len()) as u64, memory: 0 };
-        for queue in
-            parent.body.reply_to().map(QueueName::as_str).into_iter().chain(copies(false).map(|copy| &*copy.queue))
-        {
-            self.add_usage(&mut added, queue, result.into());
+        if let Some(queue) = parent.body.reply_to() {
+            let reply = Size { packages: 1, bytes: (OVERHEAD_BYTES + op.result.len()) as u64, memory: 0 };
+            self.add_usage(&mut added, queue.as_str(), reply.into());
+        }
+        for copy in copies {
+            self.add_usage(&mut added, &copy.queue, self.size_of(&copy.into()).into());
         }
         added.retain(|at, _| own.contains(at));
-        let (session, mut margin) = (self.state.sessions.at(parent.session), Margin::Derived);
-        for new in op.children.iter().chain(copies(true)) {
-            let queue = self.index.queue(&new.queue);
-            if queue.is_some_and(|queue| session.subscribes(queue, &new.kind)) {
-                margin = Margin::OwnChildren;
-            }
-            if queue != Some(parent.queue) || op.children.len() > 1 {
-                self.check_overflow(&new.queue).map_err(|_| self.over_budget())?;
-            }
+        for new in op.children.iter() {
             self.add_usage(&mut added, &new.queue, Usage { tombstones: 1, ..self.size_of(&new.into()).into() });
         }
+        let is_continuation = |new: &&NewPackage| self.index.queue(&new.queue) == Some(parent.queue);
+        let published = if forwarding.is_some_and(|forwarding| forwarding.published.is_some()) { copies } else { &[] };
+        for new in op.children.iter().chain(published).filter(|new| !is_continuation(new) || op.children.len() > 1) {
+            self.check_overflow(&new.queue).map_err(|_| self.over_budget())?;
+        }
+        let is_idle = |queue: &str, can_wait: bool| {
+            let index = self.index.queue(queue).map(|queue| self.index.of_queue(queue));
+            index.is_none_or(|index| index.ready + index.leased == 0 && (!can_wait || index.scheduled == 0))
+        };
+        let session = self.state.sessions.at(parent.session);
+        let is_own =
+            |new: &NewPackage| self.index.queue(&new.queue).is_some_and(|queue| session.subscribes(queue, &new.kind));
+        let continuations = op.children.iter().filter(is_continuation).count();
+        // Without the last condition, every package of a queue could grow by replacing itself.
+        let feeds_idle_stages = results().all(|queue| is_idle(queue, false))
+            && op
+                .children
+                .iter()
+                .all(|new| is_continuation(&new) || is_idle(&new.queue, new.schedule.is_some() || new.flow.is_some()))
+            && (continuations == 0 || (continuations == 1 && op.children.len() > 1));
+        let margin = match op.children.iter().chain(copies).any(is_own) {
+            _ if feeds_idle_stages => Margin::IdleStage,
+            true => Margin::OwnChildren,
+            false => Margin::Derived,
+        };
         added.into_iter().try_for_each(|(at, added)| {
             self.check_quota(at, if own.contains(&at) { added.minus(self.usage_by(parent)) } else { added }, margin)
         })

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::index::quotas::{TOMBSTONE_BYTES, Usage};
 use crate::machine::Machine;
+use crate::model::QueueNo;
 use crate::model::command::Quota;
 use crate::model::package::{OVERHEAD_BYTES, Package};
 use crate::model::reject::{Reject, Result};
@@ -21,10 +22,13 @@ pub(crate) enum Margin {
     Derived = 2,
     /// The worker that creates the packages also runs them, so it cannot wait for them to drain.
     OwnChildren = 8,
+    /// The next stage of a pipeline has no work, so waiting would free nothing. Only the shares of the budgets apply.
+    IdleStage,
 }
 
 /// With a margin, a quota's share of a budget is this multiple of what is free.
 const SHARE_WITH_MARGIN: u64 = 3;
+const SHARE_FOR_IDLE_STAGE: u64 = 7;
 
 /// What a request adds, by the position of the quota.
 pub(crate) type Added = BTreeMap<usize, Usage>;
@@ -118,6 +122,16 @@ impl Machine {
         self.memory_budget().saturating_sub(self.memory_needed())
     }
 
+    /// The part of the free memory that a queue's quotas allow derived data to use.
+    pub(crate) fn free_memory_for(&self, queue: QueueNo) -> u64 {
+        let (free, quotas) = (self.free_memory(), &self.index.of_queue(queue).charge.quotas);
+        let used = quotas
+            .iter()
+            .filter(|at| self.state.quotas[**at].pattern != "*")
+            .map(|at| self.index.quotas[*at].usage.memory);
+        used.max().map_or(free, |used| free.saturating_sub(used.saturating_add(free) / (SHARE_WITH_MARGIN + 1)))
+    }
+
     fn exceeded_limit(&self, at: usize, added: Usage, margin: Margin) -> Option<(&'static str, u64)> {
         let (quota, used) = (&self.state.quotas[at], self.index.quotas[at].usage);
         for (unit, limit, initial, used, added) in [
@@ -127,6 +141,7 @@ impl Machine {
         ] {
             let is_exceeded = |limit: &u64| match margin {
                 Margin::None => used + added > *limit,
+                Margin::IdleStage => false,
                 _ => used >= initial.max(*limit).saturating_mul(margin as u64),
             };
             if let Some(limit) = limit.filter(|_| added > 0).filter(is_exceeded) {
@@ -141,6 +156,7 @@ impl Machine {
         // Each waiting package will become a tombstone.
         let (share, coming_memory, coming_ids) = match margin {
             Margin::None => (1, added.memory, used.packages + added.packages),
+            Margin::IdleStage => (SHARE_FOR_IDLE_STAGE, 0, 0),
             _ => (SHARE_WITH_MARGIN, 0, 0),
         };
         let shares = [

@@ -72,8 +72,8 @@ impl Input {
 
 impl Machine {
     /// How many more bytes of results a package can take that has `taken` so far.
-    pub(crate) fn input_space(&self, taken: usize) -> InputSpace {
-        let memory = usize::try_from(self.memory_budget().saturating_sub(self.memory_needed())).unwrap_or(usize::MAX);
+    pub(crate) fn input_space(&self, queue: QueueNo, taken: usize) -> InputSpace {
+        let memory = usize::try_from(self.free_memory_for(queue)).unwrap_or(usize::MAX);
         InputSpace { package: limits::MAX_INPUT_BYTES.saturating_sub(taken), memory }
     }
 
@@ -114,7 +114,7 @@ impl Machine {
     /// The inputs of the package that is inserted next, and why it must be cancelled if a dependency has failed
     /// already.
     pub(crate) fn inputs_for(&self, target: QueueNo, after: &[PackageRef]) -> (Vec<Input>, Option<Arc<str>>) {
-        let (mut space, mut failure) = (self.input_space(0), None);
+        let (mut space, mut failure) = (self.input_space(target, 0), None);
         let inputs = after.iter().filter(|_| !mutant::is(Mutant::IgnoreDependencies)).filter_map(|after| {
             let PackageRef { queue, id, completed } = after;
             let (name, named) = (QueueName::parse(queue).ok()?, self.resolve_dependency(after));

@@ -38,14 +38,13 @@ pub struct Grant {
     permissions: Permissions,
     is_admin: bool,
     is_enforced: bool,
-    by_token: bool,
     pub(super) private_queues: Option<watch::Receiver<Arc<PrivateQueues>>>,
     why: OnceLock<Failure>,
     ended: CancellationToken,
 }
 
 impl Grant {
-    fn new(name: &str, permissions: Permissions, is_enforced: bool, by_token: bool) -> Self {
+    fn new(name: &str, permissions: Permissions, is_enforced: bool) -> Self {
         let permissions = if is_enforced { permissions } else { Permissions::admin() };
         let (name, is_admin) = (name.to_owned(), permissions.allows_some(Action::Admin));
         Self {
@@ -53,7 +52,6 @@ impl Grant {
             permissions,
             is_admin,
             is_enforced,
-            by_token,
             private_queues: None,
             why: OnceLock::new(),
             ended: CancellationToken::new(),
@@ -62,7 +60,7 @@ impl Grant {
 
     /// The grant of every caller while authentication is disabled.
     pub fn unrestricted() -> Self {
-        Self::new(ANONYMOUS, Permissions::admin(), false, false)
+        Self::new(ANONYMOUS, Permissions::admin(), false)
     }
 
     pub fn name(&self) -> &str {
@@ -103,7 +101,7 @@ impl Grant {
     /// A grant for one call that shows no payloads, results or attributes.
     pub fn metadata_only(&self) -> Self {
         let private_queues = self.private_queues.clone().filter(|_| !self.is_admin);
-        Self { private_queues, ..Self::new(&self.name, self.permissions.metadata_only(), true, self.by_token) }
+        Self { private_queues, ..Self::new(&self.name, self.permissions.metadata_only(), true) }
     }
 
     /// Fails once the grant has ended.
@@ -126,9 +124,9 @@ impl Grant {
         (&self.name, &self.permissions, self.is_enforced) == (&other.name, &other.permissions, other.is_enforced)
     }
 
-    /// Whether its principal is still valid, with another token.
-    pub(super) fn outlives_token(&self, access: &Access, now: Wall) -> bool {
-        self.by_token && access.principals.get(&self.name).is_some_and(|principal| now < time(principal.expire))
+    /// Whether its principal is still valid, with another token or a renewed certificate.
+    pub(super) fn outlives_credential(&self, access: &Access, now: Wall) -> bool {
+        access.principals.get(&self.name).is_some_and(|principal| now < time(principal.expire))
     }
 }
 
@@ -144,8 +142,8 @@ pub(super) fn resolve(
     credential: &Credential,
     now: Wall,
 ) -> Result<(Grant, Wall), Failure> {
-    let (is_enforced, by_token) = (local.is_enforced(access), matches!(credential, Credential::Token(_)));
-    let grant = |name: &str, permissions| Grant::new(name, permissions, is_enforced, by_token);
+    let is_enforced = local.is_enforced(access);
+    let grant = |name: &str, permissions| Grant::new(name, permissions, is_enforced);
     let of = |principal: &Principal| grant(&principal.name, Permissions::stored(&principal.allow));
     let found = match credential {
         Credential::None => Err(Failure::Missing),

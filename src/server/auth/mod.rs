@@ -71,8 +71,8 @@ impl Grants {
                     *until = later;
                     return Arc::strong_count(grant) > 1;
                 }
-                // The client may have another token by now, so it is asked to reconnect.
-                Err(failure) if grant.is_enforced() && !grant.outlives_token(&access, now) => failure,
+                // The client may have another credential by now, so it is asked to reconnect.
+                Err(failure) if grant.is_enforced() && !grant.outlives_credential(&access, now) => failure,
                 _ => Failure::Changed,
             };
             grant.end(why);

@@ -20,11 +20,15 @@ pub(super) fn of_mismatch(subject: &str, expected: Revision, actual: Revision) -
 }
 
 fn of_quota(quota: &str, limit: u64, unit: &str) -> Parts {
+    if quota.is_empty() {
+        let message = "a subscriber of the `forward_to` subject has exceeded its quota. Retry later".to_owned();
+        return Parts::new(Code::ResourceExhausted, "QUOTA_EXCEEDED", message).meta("unit", unit).retry_ms(1_000);
+    }
     let (what, remedy) = match unit {
-        "queues" => ("queues", "Delete queues"),
+        "queues" => ("queues", "Use fewer queues"),
         "memory" => ("bytes of the cluster's memory budget now", "Retry when workers have caught up"),
         "ids" => ("ids of the cluster's deduplication budget now", "Retry later, or shorten `dedup_window`"),
-        _ => (unit, "Retry when workers have caught up, or purge packages"),
+        _ => (unit, "This request and all unfinished and DEAD packages count. Let workers catch up, or purge packages"),
     };
     let message = format!("quota `{quota}` allows only {limit} {what}. {remedy}. See `wharf quota list`");
     let parts = Parts::new(Code::ResourceExhausted, "QUOTA_EXCEEDED", message).quota(format!("quota:{quota}"));
@@ -325,7 +329,8 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             "UNROUTABLE",
             format!(
                 "no route or subscriber matches subject `{subject}`. Create a route with `wharf route create` (an \
-                 `alternate` route catches unmatched subjects), name the destination queues, or set `unrouted_ok`"
+                 `alternate` route catches unmatched subjects), name the destination queues, or set `unrouted_ok`. \
+                 Suspended routes do not match; see `wharf token objects --orphaned`"
             ),
         )
         .meta("subject", subject),
