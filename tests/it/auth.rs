@@ -196,9 +196,7 @@ async fn a_worker_follows_its_token_file_and_stops_when_it_is_revoked() {
     scene.client.submit(NewPackage::new(QUEUE, "x").with_id("a")).await.unwrap();
     until("the handler", || async { scene.path("started").exists().then_some(()) }).await;
 
-    scene.sh_as("admin", "wharf token rotate worker > next && mv next worker.token").await.ok();
-    // The token in the file becomes the previous one, and the worker's first token stops working.
-    scene.sh_as("admin", "wharf token rotate worker").await.ok();
+    scene.sh_as("admin", "wharf token rotate worker --overlap 3s > next && mv next worker.token").await.ok();
     while !timeout(SOON, notes.next_line()).await.unwrap().unwrap().expect("it keeps running").contains("reconnected") {
     }
     scene.sh("touch finish").await.ok();

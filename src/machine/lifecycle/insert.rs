@@ -11,7 +11,7 @@ use crate::machine::Machine;
 use crate::model::body::{PackageBody, Profile};
 use crate::model::command::{Authority, Flow, Submitted};
 use crate::model::entry::WrittenPackage;
-use crate::model::labels::{SCHEDULE, is_dead_letter_label};
+use crate::model::labels::{SCHEDULE, is_destination_label};
 use crate::model::options::{has_options, is_profile_of, options_of};
 use crate::model::package::{Carried, Extra, Package, Settlement};
 use crate::model::scheduling::{Input, key};
@@ -103,7 +103,7 @@ impl Machine {
         let (labels, mut authority) = (&new.more.labels, new.more.authority);
         if !labels.is_empty()
             && origin.rules().inherits == Inherits::Nothing
-            && labels.keys().any(|key| is_dead_letter_label(key))
+            && labels.keys().any(|key| is_destination_label(key))
         {
             authority.get_or_insert_default().forged_labels = true;
         }

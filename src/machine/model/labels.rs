@@ -66,6 +66,15 @@ pub(crate) fn dead_letter_origin(package: &Package) -> Option<QueueName> {
     QueueName::parse(label(&package.body, ORIGIN_QUEUE)?).ok()
 }
 
+/// The queue to which a redrive would return a package with these labels.
+pub(crate) fn claimed_origin(labels: &Labels) -> Option<&String> {
+    labels.get(ATTEMPTS).and_then(|_| labels.get(ORIGIN_QUEUE))
+}
+
+pub(crate) fn is_destination_label(key: &str) -> bool {
+    key == REPLY_TO || key == FORWARD_TO
+}
+
 pub(crate) fn is_dead_letter_label(key: &str) -> bool {
     DEAD_LETTER_ONLY.contains(&key)
 }

@@ -7,6 +7,7 @@ use wharf_base::types::QueueName;
 use wharf_base::types::permission::{Action, Permissions};
 
 use crate::model::command::{Authority, NewPackage};
+use crate::model::labels::claimed_origin;
 use crate::model::reject::Reject;
 use crate::tables::ids::hash_of;
 
@@ -132,5 +133,8 @@ pub fn authority(
         authority.no_queue = !allows(Action::Submit, &package.forward_to);
         authority.no_subject = !allows(Action::Publish, &package.forward_to);
     }
+    // A queue's manager may import its dead letters, for example from an archive.
+    authority.forged_labels = claimed_origin(&package.labels)
+        .is_some_and(|origin| !(allows(Action::Manage, origin) && allows(Action::Submit, origin)));
     (authority != Authority::default()).then_some(authority)
 }

@@ -15,7 +15,6 @@ mod json;
 mod openapi;
 mod submit;
 
-pub(crate) use self::json::POOL;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;

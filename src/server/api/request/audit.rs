@@ -1,14 +1,14 @@
 //! The audit record of an administrative call, with the settings of each changed object before and after it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 
 use parking_lot::Mutex;
 use prost::Message;
-use prost_reflect::DynamicMessage;
+use prost_reflect::{DescriptorPool, DynamicMessage};
 use serde_json::{Value, json};
 use tokio::sync::OwnedMutexGuard;
-use wharf_base::proto::v1;
+use wharf_base::proto::{DESCRIPTOR_SET, v1};
 use wharf_base::types::{QueueName, Webhook};
 use wharf_machine::Machine;
 use wharf_machine::access::Referrer;
@@ -148,7 +148,9 @@ impl Kind {
 
 /// An encoded `wharf.v1` message as ProtoJSON.
 pub fn to_json(message: &str, encoded: &[u8]) -> Value {
-    let descriptor = crate::gateway::POOL.get_message_by_name(&format!("wharf.v1.{message}"));
+    static POOL: LazyLock<DescriptorPool> =
+        LazyLock::new(|| DescriptorPool::decode(DESCRIPTOR_SET).expect("the build made valid descriptors"));
+    let descriptor = POOL.get_message_by_name(&format!("wharf.v1.{message}"));
     json!(descriptor.and_then(|descriptor| DynamicMessage::decode(descriptor, encoded).ok()))
 }
 

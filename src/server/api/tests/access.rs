@@ -149,7 +149,7 @@ async fn a_manager_cannot_configure_a_way_to_other_queues_or_payloads() {
     let redrive = |to: &str| v1::RedriveQueueRequest { from: "a/dead".into(), to: to.into(), max: 0 };
     cluster.call(token, redrive("")).await.unwrap();
     cluster.call(ADMIN, create("b", "a/dead")).await.unwrap();
-    assert_denied(cluster.call(token, redrive("")).await, "submit:b");
+    assert_denied(cluster.call(token, redrive("")).await, "every queue that uses this dead-letter queue");
     assert_denied(cluster.call(token, redrive("a/mine")).await, "read-payload:a/dead");
 
     use v1::route::Pattern::{Glob, Regex};

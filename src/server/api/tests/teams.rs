@@ -54,3 +54,22 @@ async fn invalid_utf8_in_a_unary_request_is_a_bad_field() {
     let status = grpc.unary(request, v1::GetQueueRequest::PATH.parse().unwrap(), Raw).await.unwrap_err();
     assert_eq!((status.code(), errors::reason(&status).as_deref()), (Code::InvalidArgument, Some("BAD_FIELD")));
 }
+
+#[tokio::test]
+async fn only_a_manager_can_submit_a_queues_dead_letters() {
+    let cluster = Secured::start(1).await;
+    cluster.queues(&["dead"]).await;
+    let settings = Some(v1::QueueSettings { dead_letter_queue: "dead".into(), ..Default::default() });
+    cluster.call(ADMIN, v1::CreateQueueRequest { name: "jobs".into(), settings }).await.unwrap();
+    let other = cluster.token("other", &["submit:dead"]).await;
+    for (token, id, is_redriven) in [(&*other, "forged", false), (ADMIN, "imported", true)] {
+        let labels = [("wharf.attempts", "1"), ("wharf.origin-queue", "jobs")]
+            .map(|(key, value)| (key.into(), value.into()))
+            .into();
+        cluster.submit(token, vec![v1::NewPackage { labels, ..package("dead", id) }]).await.unwrap();
+        cluster.call(ADMIN, v1::RedriveQueueRequest { from: "dead".into(), ..Default::default() }).await.unwrap();
+        let listed =
+            cluster.call(ADMIN, v1::ListPackagesRequest { queue: "jobs".into(), ..Default::default() }).await.unwrap();
+        assert_eq!(listed.packages.len(), usize::from(is_redriven));
+    }
+}
