@@ -23,7 +23,7 @@ async fn teams() -> Scene {
 }
 
 async fn refused(scene: &Scene, team: &str, command: &str, reason: &str) {
-    let ran = scene.sh_as(team, &format!("wharf --json {command}")).await;
+    let ran = scene.sh_as(team, &format!("wharf {command}")).await;
     assert!(
         ran.exit() != 0 && (ran.err.contains(reason) || ran.out.contains(reason)),
         "{command}: {}{}",
@@ -33,13 +33,13 @@ async fn refused(scene: &Scene, team: &str, command: &str, reason: &str) {
 }
 
 async fn count(scene: &Scene, queue: &str) -> usize {
-    scene.sh_as("admin", &format!("wharf list {queue} --json")).await.json().as_array().unwrap().len()
+    scene.sh_as("admin", &format!("wharf list {queue} -o json")).await.json().as_array().unwrap().len()
 }
 
 #[tokio::test]
 async fn a_team_cannot_take_what_belongs_to_another() {
     let scene = teams().await;
-    let inbox = scene.sh_as("b", "wharf queue create --private --json").await.json();
+    let inbox = scene.sh_as("b", "wharf queue create --private -o json").await.json();
     let inbox = inbox["name"].as_str().unwrap();
     refused(&scene, "a", &format!("work {inbox} --exec cat"), "DENIED").await;
     assert!(!scene.sh_as("a", "wharf queue list").await.ok().contains(inbox));
