@@ -116,7 +116,11 @@ impl Apply {
         }
         let prefix = manifest.prefix.clone();
         let options = ApplyOptions { prune: self.prune, prefix, dry_run: self.dry_run, only_first: false };
-        for (pattern, limit) in manifest.quotas.iter().filter_map(|(pattern, limits)| Some((pattern, limits.queues?))) {
+        for (pattern, limit) in manifest
+            .quotas
+            .iter()
+            .filter_map(|(pattern, limits)| Some((pattern, limits.for_pattern(pattern).max_queues?)))
+        {
             let declared = manifest.queues.keys().filter(|name| matches_queue(pattern, name)).count();
             anyhow::ensure!(
                 declared as u64 <= limit,

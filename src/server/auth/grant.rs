@@ -126,7 +126,8 @@ impl Grant {
 
     /// Whether its principal is still valid, with another token or a renewed certificate.
     pub(super) fn outlives_credential(&self, access: &Access, now: Wall) -> bool {
-        access.principals.get(&self.name).is_some_and(|principal| now < time(principal.expire))
+        self.name != ANONYMOUS
+            && access.principals.get(&self.name).is_some_and(|principal| now < time(principal.expire))
     }
 }
 
