@@ -2,6 +2,7 @@
 
 import json
 import threading
+import time
 import uuid
 
 import pytest
@@ -144,9 +145,8 @@ def test_streams_survive_new_permissions_and_a_rotated_token(secure, client, que
         running = client.submit(queue)
         assert events.next(SOON).package.state == "LEASED"
         secure.run("token", "update", name, "--allow", f"work,read-payload:{queue}")
-        file.write_text(secure.run("token", "rotate", name))
-        # A second rotation ends the first token at once.
-        secure.run("token", "rotate", name)
+        file.write_text(secure.run("token", "rotate", name, "--overlap", "3s"))
+        time.sleep(3.1)
         gate.set()
         assert events.next(SOON).package.state == "COMPLETED"
     assert (runs, running.get().attempts) == ([running.id], 1)

@@ -105,9 +105,8 @@ test("streams survive new permissions and a rotated token", async (t) => {
   await client.submit(queue, 0, { id: "a" });
   await started.opened;
   await node.cluster.run("token", "update", name, "--allow", `submit,work,read-payload:${queue}`);
-  writeFileSync(tokenFile, await node.cluster.run("token", "rotate", name));
-  // A second rotation ends the first token at once.
-  await node.cluster.run("token", "rotate", name);
+  writeFileSync(tokenFile, await node.cluster.run("token", "rotate", name, "--overlap", "3s"));
+  await new Promise((resolve) => setTimeout(resolve, 3100));
   finish.open();
   await client.submit(queue, 0, { id: "b" });
   const attempts = (await collect(feed, 2)).map((event) => event.package.attempts);
