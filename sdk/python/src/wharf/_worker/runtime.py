@@ -83,9 +83,11 @@ class Runtime:
         self._channel.settimeout(None)
         with theirs:
             theirs.settimeout(None)
-            command = [sys.executable, "-c", _BOOTSTRAP, str(theirs.fileno()), *map(str, sys.path)]
+            command = [sys.executable, "-c", _BOOTSTRAP, "0", *map(str, sys.path)]
+            # gevent's Popen forks, which restarts gRPC's threads in the child. They abort if their descriptors close.
+            close_fds = "gevent.monkey" not in sys.modules
             self._process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, pass_fds=[theirs.fileno()], start_new_session=True
+                command, stdin=theirs.fileno(), close_fds=close_fds, start_new_session=True
             )
         values = {"config": asdict(config), "settings": asdict(self._settings), "kinds": self._handlers.kinds()}
         self._send(_frames.pack(_frames.CONFIGURE, body=json.dumps(values).encode()))
