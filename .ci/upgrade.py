@@ -383,6 +383,8 @@ def scenario(cluster: Cluster) -> None:
     mixed_elections(cluster, load, 2, old)
     replace(cluster, load, 2, new)
     mixed_elections(cluster, load, 2, new)
+    # A leader of the first release has no such command.
+    cluster.run("cluster", "transfer", "--to", "2")
     early = cluster.attempt("cluster", "finalize", binary=new)
     assert early.returncode == 3 and "node 3" in early.stderr, f"finalize did not wait for node 3: {early}"
     replace(cluster, load, 3, old, snapshot_from=1)
