@@ -80,7 +80,7 @@ async fn a_route_is_suspended_with_its_owners_permission_until_it_is_adopted() {
 
     scene.sh_as("admin", "wharf route create other --exact x --queue b/q").await.ok();
     assert!(scene.sh_as("b", "wharf queue references b/q").await.ok().contains("other"));
-    scene.sh_as("b", "wharf queue references b/q --remove route:other; wharf queue delete b/q").await.ok();
+    scene.sh_as("b", "wharf queue references b/q --remove route:other; wharf queue delete b/q --yes").await.ok();
 }
 
 #[tokio::test]
