@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use rustix::process::{Pid, Signal, getppid, kill_process};
+use rustix::time::{ClockId, clock_gettime};
 use tokio::process::{Child, Command};
 use wharf_base::platform::is_portable;
 use wharf_server::config;
@@ -120,7 +121,10 @@ pub struct Usage {
 impl Usage {
     /// What this process has used.
     pub fn own() -> std::io::Result<Self> {
-        Self::read(&std::process::id().to_string())
+        let mut usage = Self::read(&if is_portable() { std::process::id().to_string() } else { "self".to_owned() })?;
+        // `ps` may count only whole seconds.
+        usage.cpu = clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or(usage.cpu);
+        Ok(usage)
     }
 
     /// `ps` does not report anonymous memory, so all resident memory counts as such.
