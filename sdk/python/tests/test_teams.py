@@ -32,6 +32,7 @@ def test_a_completion_waits_for_its_childrens_quota(
 ) -> None:
     children = client.create_queue(f"{queue}-children").name
     node.run("quota", "set", children, "--packages", "0")
+    client.submit(queue)  # Its completion is accepted, because the children's queue is idle.
     parent = client.submit(queue)
     worker = wharf.Worker(node.addr)
 
@@ -46,7 +47,7 @@ def test_a_completion_waits_for_its_childrens_quota(
     node.run("quota", "delete", children)
     finished = parent.wait()
     assert (finished.state, finished.attempts) == ("COMPLETED", 1)
-    assert client.get_queue(children).stats.ready == 10
+    assert client.get_queue(children).stats.ready == 20
 
 
 def test_references_are_listed_and_removed(client: wharf.Client, queue: str) -> None:

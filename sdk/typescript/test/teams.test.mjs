@@ -24,6 +24,8 @@ test("a quota refuses submits", async () => {
 test("a completion waits for its children's quota", async (t) => {
   const [queue, children] = [await node.queue(), await node.queue()];
   await node.cluster.run("quota", "set", children, "--packages", "0");
+  // The first completion is accepted, because the children's queue is idle.
+  const first = await node.client.submit(queue);
   const parent = await node.client.submit(queue);
   const fanOut = (pkg) => {
     for (let n = 0; n < 10; n++) pkg.addChild(children, n);
@@ -31,9 +33,10 @@ test("a completion waits for its children's quota", async (t) => {
   const { logs } = node.worker(t, (worker) => worker.handler(queue, fanOut));
   await until(() => logs.some((line) => line.includes("QUOTA_EXCEEDED")));
   await node.cluster.run("quota", "delete", children);
+  await first.wait();
   const { state, attempts } = await parent.wait();
   assert.deepEqual([state, attempts], ["COMPLETED", 1]);
-  assert.equal((await node.client.getQueue(children)).stats.ready, 10);
+  assert.equal((await node.client.getQueue(children)).stats.ready, 20);
 });
 
 test("references are listed and removed", async () => {
