@@ -3,7 +3,7 @@
 # Prints an interpreter that can run Django 6.
 django_python() {
   local python
-  for python in ${WHARF_DJANGO_PYTHON:-python3 python3.1{2,3,4} "${PYENV_ROOT:-$HOME/.pyenv}"/versions/3.1[2-9]*/bin/python}; do
+  for python in ${WHARF_DJANGO_PYTHON:-python3 python3.12 python3.13 python3.14 "${PYENV_ROOT:-$HOME/.pyenv}"/versions/3.1[2-9]*/bin/python}; do
     if "$python" -c 'import sys; sys.exit(sys.version_info < (3, 12))' 2>/dev/null; then
       echo "$python"
       return
