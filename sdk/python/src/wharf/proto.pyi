@@ -205,7 +205,40 @@ class Package(_Message):
     unique_key: _b.str
     batch: _b.str
     inputs: _c.RepeatedCompositeFieldContainer[Input]
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., kind: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., priority: _t.Any = ..., group_key: _t.Any = ..., not_before: _t.Any = ..., expire_time: _t.Any = ..., max_attempts: _t.Any = ..., reply_to: _t.Any = ..., forward_to: _t.Any = ..., state: _t.Any = ..., attempts: _t.Any = ..., fence: _t.Any = ..., worker: _t.Any = ..., session: _t.Any = ..., lease_expire_time: _t.Any = ..., create_time: _t.Any = ..., finish_time: _t.Any = ..., checkpoint: _t.Any = ..., result: _t.Any = ..., result_content_type: _t.Any = ..., result_evicted: _t.Any = ..., moved_to: _t.Any = ..., last_failure: _t.Any = ..., create_revision: _t.Any = ..., revision: _t.Any = ..., redacted: _t.Any = ..., unique_key: _t.Any = ..., batch: _t.Any = ..., inputs: _t.Any = ...) -> None: ...
+    progress: Progress
+    suspended: _b.bool
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., kind: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., priority: _t.Any = ..., group_key: _t.Any = ..., not_before: _t.Any = ..., expire_time: _t.Any = ..., max_attempts: _t.Any = ..., reply_to: _t.Any = ..., forward_to: _t.Any = ..., state: _t.Any = ..., attempts: _t.Any = ..., fence: _t.Any = ..., worker: _t.Any = ..., session: _t.Any = ..., lease_expire_time: _t.Any = ..., create_time: _t.Any = ..., finish_time: _t.Any = ..., checkpoint: _t.Any = ..., result: _t.Any = ..., result_content_type: _t.Any = ..., result_evicted: _t.Any = ..., moved_to: _t.Any = ..., last_failure: _t.Any = ..., create_revision: _t.Any = ..., revision: _t.Any = ..., redacted: _t.Any = ..., unique_key: _t.Any = ..., batch: _t.Any = ..., inputs: _t.Any = ..., progress: _t.Any = ..., suspended: _t.Any = ...) -> None: ...
+
+class Progress(_Message):
+    fraction: _b.float
+    message: _b.str
+    time: _t.Any
+    def __init__(self, *, fraction: _t.Any = ..., message: _t.Any = ..., time: _t.Any = ...) -> None: ...
+
+class Step(_Message):
+    TYPE_UNSPECIFIED: _b.int
+    RUN: _b.int
+    SLEEP: _b.int
+    WAIT: _b.int
+    CALL: _b.int
+    SIGNAL: _b.int
+    STATUS_UNSPECIFIED: _b.int
+    PENDING: _b.int
+    COMPLETED: _b.int
+    FAILED: _b.int
+    name: _b.str
+    type: _b.int
+    status: _b.int
+    value: _b.bytes
+    content_type: _b.str
+    error: _b.str
+    error_code: _b.str
+    create_time: _t.Any
+    finish_time: _t.Any
+    due_time: _t.Any
+    signal: _b.str
+    child: PackageRef
+    def __init__(self, *, name: _t.Any = ..., type: _t.Any = ..., status: _t.Any = ..., value: _t.Any = ..., content_type: _t.Any = ..., error: _t.Any = ..., error_code: _t.Any = ..., create_time: _t.Any = ..., finish_time: _t.Any = ..., due_time: _t.Any = ..., signal: _t.Any = ..., child: _t.Any = ...) -> None: ...
 
 class PackageRef(_Message):
     queue: _b.str
@@ -460,6 +493,7 @@ class Reason(_Message):
     RATE_LIMITED: _b.int
     DEPENDENCY: _b.int
     UNIQUE_KEY_BUSY: _b.int
+    SUSPENDED: _b.int
     code: _b.int
     why: _b.str
     remedy: _b.str
@@ -655,7 +689,9 @@ class RestoredPackage(_Message):
     conditional: _b.bool
     follows_holder: _b.bool
     former_batch: _b.int
-    def __init__(self, *, package: _t.Any = ..., content_hash: _t.Any = ..., inputs: _t.Any = ..., checkpoint: _t.Any = ..., sequence: _t.Any = ..., batch_revision: _t.Any = ..., conditional: _t.Any = ..., follows_holder: _t.Any = ..., former_batch: _t.Any = ...) -> None: ...
+    run: _b.bytes
+    create_millis: _b.int
+    def __init__(self, *, package: _t.Any = ..., content_hash: _t.Any = ..., inputs: _t.Any = ..., checkpoint: _t.Any = ..., sequence: _t.Any = ..., batch_revision: _t.Any = ..., conditional: _t.Any = ..., follows_holder: _t.Any = ..., former_batch: _t.Any = ..., run: _t.Any = ..., create_millis: _t.Any = ...) -> None: ...
 
 class RestorePackagesRequest(_Message):
     packages: _c.RepeatedCompositeFieldContainer[RestoredPackage]
@@ -1018,7 +1054,9 @@ class QueueStats(_Message):
     time_to_drain: _t.Any
     groups: _b.int
     throttled: _b.bool
-    def __init__(self, *, scheduled: _t.Any = ..., ready: _t.Any = ..., leased: _t.Any = ..., completed: _t.Any = ..., dead: _t.Any = ..., cancelled: _t.Any = ..., expired: _t.Any = ..., bytes: _t.Any = ..., oldest_ready_age: _t.Any = ..., workers: _t.Any = ..., submit_rate: _t.Any = ..., complete_rate: _t.Any = ..., fail_rate: _t.Any = ..., time_to_drain: _t.Any = ..., groups: _t.Any = ..., throttled: _t.Any = ...) -> None: ...
+    retrying: _b.int
+    suspended: _b.int
+    def __init__(self, *, scheduled: _t.Any = ..., ready: _t.Any = ..., leased: _t.Any = ..., completed: _t.Any = ..., dead: _t.Any = ..., cancelled: _t.Any = ..., expired: _t.Any = ..., bytes: _t.Any = ..., oldest_ready_age: _t.Any = ..., workers: _t.Any = ..., submit_rate: _t.Any = ..., complete_rate: _t.Any = ..., fail_rate: _t.Any = ..., time_to_drain: _t.Any = ..., groups: _t.Any = ..., throttled: _t.Any = ..., retrying: _t.Any = ..., suspended: _t.Any = ...) -> None: ...
 
 class Queue(_Message):
     name: _b.str
@@ -1506,65 +1544,107 @@ class TriggerScheduleResponse(_Message):
     revision: _b.int
     def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
-class DeclaredQueue(_Message):
-    name: _b.str
-    settings: QueueSettings
-    def __init__(self, *, name: _t.Any = ..., settings: _t.Any = ...) -> None: ...
+class PackageFilter(_Message):
+    CONDITION_UNSPECIFIED: _b.int
+    DEAD: _b.int
+    RETRYING: _b.int
+    SUSPENDED: _b.int
+    queue: _b.str
+    origin_queue: _b.str
+    all_queues: _b.bool
+    ids: _c.RepeatedScalarFieldContainer[_b.str]
+    states: _c.RepeatedScalarFieldContainer[_b.int]
+    conditions: _c.RepeatedScalarFieldContainer[_b.int]
+    kind: _b.str
+    labels: _t.MutableMapping[_b.str, _b.str]
+    group_key: _b.str
+    batch: _b.str
+    schedule: _b.str
+    error_contains: _b.str
+    error_pattern: _b.str
+    since: _t.Any
+    until: _t.Any
+    failed_since: _t.Any
+    failed_until: _t.Any
+    max_revision: _b.int
+    def __init__(self, *, queue: _t.Any = ..., origin_queue: _t.Any = ..., all_queues: _t.Any = ..., ids: _t.Any = ..., states: _t.Any = ..., conditions: _t.Any = ..., kind: _t.Any = ..., labels: _t.Any = ..., group_key: _t.Any = ..., batch: _t.Any = ..., schedule: _t.Any = ..., error_contains: _t.Any = ..., error_pattern: _t.Any = ..., since: _t.Any = ..., until: _t.Any = ..., failed_since: _t.Any = ..., failed_until: _t.Any = ..., max_revision: _t.Any = ...) -> None: ...
 
-class Topology(_Message):
-    queues: _c.RepeatedCompositeFieldContainer[DeclaredQueue]
-    routes: _c.RepeatedCompositeFieldContainer[Route]
-    alerts: _c.RepeatedCompositeFieldContainer[Alert]
-    schedules: _c.RepeatedCompositeFieldContainer[Schedule]
-    def __init__(self, *, queues: _t.Any = ..., routes: _t.Any = ..., alerts: _t.Any = ..., schedules: _t.Any = ...) -> None: ...
+class SearchPackagesRequest(_Message):
+    filter: PackageFilter
+    newest_first: _b.bool
+    preview_bytes: _b.int
+    page_size: _b.int
+    page_token: _b.str
+    stale_ok: _b.bool
+    def __init__(self, *, filter: _t.Any = ..., newest_first: _t.Any = ..., preview_bytes: _t.Any = ..., page_size: _t.Any = ..., page_token: _t.Any = ..., stale_ok: _t.Any = ...) -> None: ...
 
-class ApplyTopologyRequest(_Message):
-    topology: Topology
-    prune: _b.bool
-    prefix: _b.str
-    validate_only: _b.bool
-    only_first: _b.bool
-    max_response_bytes: _b.int
-    prune_schedules: _b.bool
-    def __init__(self, *, topology: _t.Any = ..., prune: _t.Any = ..., prefix: _t.Any = ..., validate_only: _t.Any = ..., only_first: _t.Any = ..., max_response_bytes: _t.Any = ..., prune_schedules: _t.Any = ...) -> None: ...
+class FoundPackage(_Message):
+    package: Package
+    preview: _b.bytes
+    payload_bytes: _b.int
+    condition: _b.int
+    origin_queue: _b.str
+    error: _b.str
+    def __init__(self, *, package: _t.Any = ..., preview: _t.Any = ..., payload_bytes: _t.Any = ..., condition: _t.Any = ..., origin_queue: _t.Any = ..., error: _t.Any = ...) -> None: ...
 
-class QueueDifference(_Message):
-    name: _b.str
-    before: QueueSettings
-    after: QueueSettings
-    def __init__(self, *, name: _t.Any = ..., before: _t.Any = ..., after: _t.Any = ...) -> None: ...
-
-class RouteDifference(_Message):
-    name: _b.str
-    before: Route
-    after: Route
-    def __init__(self, *, name: _t.Any = ..., before: _t.Any = ..., after: _t.Any = ...) -> None: ...
-
-class AlertDifference(_Message):
-    name: _b.str
-    before: Alert
-    after: Alert
-    def __init__(self, *, name: _t.Any = ..., before: _t.Any = ..., after: _t.Any = ...) -> None: ...
-
-class ScheduleDifference(_Message):
-    name: _b.str
-    before: Schedule
-    after: Schedule
-    def __init__(self, *, name: _t.Any = ..., before: _t.Any = ..., after: _t.Any = ...) -> None: ...
-
-class Difference(_Message):
-    queue: QueueDifference
-    route: RouteDifference
-    alert: AlertDifference
-    schedule: ScheduleDifference
-    def __init__(self, *, queue: _t.Any = ..., route: _t.Any = ..., alert: _t.Any = ..., schedule: _t.Any = ...) -> None: ...
-
-class ApplyTopologyResponse(_Message):
-    differences: _c.RepeatedCompositeFieldContainer[Difference]
+class SearchPackagesResponse(_Message):
+    packages: _c.RepeatedCompositeFieldContainer[FoundPackage]
+    next_page_token: _b.str
     revision: _b.int
-    abridged_differences: _b.int
-    omitted_differences: _b.int
-    def __init__(self, *, differences: _t.Any = ..., revision: _t.Any = ..., abridged_differences: _t.Any = ..., omitted_differences: _t.Any = ...) -> None: ...
+    def __init__(self, *, packages: _t.Any = ..., next_page_token: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class CountPackagesRequest(_Message):
+    filter: PackageFilter
+    stale_ok: _b.bool
+    def __init__(self, *, filter: _t.Any = ..., stale_ok: _t.Any = ...) -> None: ...
+
+class CountPackagesResponse(_Message):
+    count: _b.int
+    revision: _b.int
+    def __init__(self, *, count: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class GroupFailuresRequest(_Message):
+    filter: PackageFilter
+    def __init__(self, *, filter: _t.Any = ...) -> None: ...
+
+class SelectedFailures(_Message):
+    group: FailureGroup
+    filter: PackageFilter
+    next_attempt_time: _t.Any
+    def __init__(self, *, group: _t.Any = ..., filter: _t.Any = ..., next_attempt_time: _t.Any = ...) -> None: ...
+
+class GroupFailuresResponse(_Message):
+    groups: _c.RepeatedCompositeFieldContainer[SelectedFailures]
+    partial: _b.bool
+    revision: _b.int
+    def __init__(self, *, groups: _t.Any = ..., partial: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ChangePackagesRequest(_Message):
+    ACTION_UNSPECIFIED: _b.int
+    RETRY: _b.int
+    RUN_NOW: _b.int
+    CANCEL: _b.int
+    PURGE: _b.int
+    filter: PackageFilter
+    action: _b.int
+    validate_only: _b.bool
+    reason: _b.str
+    page_token: _b.str
+    def __init__(self, *, filter: _t.Any = ..., action: _t.Any = ..., validate_only: _t.Any = ..., reason: _t.Any = ..., page_token: _t.Any = ...) -> None: ...
+
+class SkippedPackage(_Message):
+    queue: _b.str
+    id: _b.str
+    error: Status
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., error: _t.Any = ...) -> None: ...
+
+class ChangePackagesResponse(_Message):
+    count: _b.int
+    skipped: _b.int
+    skipped_packages: _c.RepeatedCompositeFieldContainer[SkippedPackage]
+    next_page_token: _b.str
+    revision: _b.int
+    def __init__(self, *, count: _t.Any = ..., skipped: _t.Any = ..., skipped_packages: _t.Any = ..., next_page_token: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
 class WorkRequest(_Message):
     received_fence: _b.int
@@ -1694,7 +1774,10 @@ class Delivery(_Message):
     lease: _t.Any
     attempt: _b.int
     checkpoint: _b.bytes
-    def __init__(self, *, package: _t.Any = ..., fence: _t.Any = ..., lease: _t.Any = ..., attempt: _t.Any = ..., checkpoint: _t.Any = ...) -> None: ...
+    redeliveries: _b.int
+    steps: _c.RepeatedCompositeFieldContainer[Step]
+    run_id: _b.str
+    def __init__(self, *, package: _t.Any = ..., fence: _t.Any = ..., lease: _t.Any = ..., attempt: _t.Any = ..., checkpoint: _t.Any = ..., redeliveries: _t.Any = ..., steps: _t.Any = ..., run_id: _t.Any = ...) -> None: ...
 
 class Deliver(_Message):
     deliveries: _c.RepeatedCompositeFieldContainer[Delivery]
@@ -1782,6 +1865,140 @@ class ReleasePackageRequest(_Message):
 class ReleasePackageResponse(_Message):
     revision: _b.int
     def __init__(self, *, revision: _t.Any = ...) -> None: ...
+
+class StepRecord(_Message):
+    held: Held
+    name: _b.str
+    status: _b.int
+    value: _b.bytes
+    content_type: _b.str
+    error: _b.str
+    error_code: _b.str
+    def __init__(self, *, held: _t.Any = ..., name: _t.Any = ..., status: _t.Any = ..., value: _t.Any = ..., content_type: _t.Any = ..., error: _t.Any = ..., error_code: _t.Any = ...) -> None: ...
+
+class RecordStepsRequest(_Message):
+    records: _c.RepeatedCompositeFieldContainer[StepRecord]
+    def __init__(self, *, records: _t.Any = ...) -> None: ...
+
+class RecordStepsResponse(_Message):
+    outcomes: _c.RepeatedCompositeFieldContainer[Outcome]
+    revision: _b.int
+    def __init__(self, *, outcomes: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class Wait(_Message):
+    name: _b.str
+    sleep: _t.Any
+    sleep_until: _t.Any
+    signal: _b.str
+    child: NewPackage
+    timeout: _t.Any
+    def __init__(self, *, name: _t.Any = ..., sleep: _t.Any = ..., sleep_until: _t.Any = ..., signal: _t.Any = ..., child: _t.Any = ..., timeout: _t.Any = ...) -> None: ...
+
+class SuspendPackageRequest(_Message):
+    held: Held
+    waits: _c.RepeatedCompositeFieldContainer[Wait]
+    snooze: _t.Any
+    def __init__(self, *, held: _t.Any = ..., waits: _t.Any = ..., snooze: _t.Any = ...) -> None: ...
+
+class SuspendPackageResponse(_Message):
+    revision: _b.int
+    def __init__(self, *, revision: _t.Any = ...) -> None: ...
+
+class SignalPackageRequest(_Message):
+    queue: _b.str
+    id: _b.str
+    name: _b.str
+    value: _b.bytes
+    content_type: _b.str
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., name: _t.Any = ..., value: _t.Any = ..., content_type: _t.Any = ...) -> None: ...
+
+class SignalPackageResponse(_Message):
+    duplicate: _b.bool
+    revision: _b.int
+    def __init__(self, *, duplicate: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ListStepsRequest(_Message):
+    queue: _b.str
+    id: _b.str
+    with_values: _b.bool
+    stale_ok: _b.bool
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., with_values: _t.Any = ..., stale_ok: _t.Any = ...) -> None: ...
+
+class ListStepsResponse(_Message):
+    steps: _c.RepeatedCompositeFieldContainer[Step]
+    redacted: _b.bool
+    revision: _b.int
+    def __init__(self, *, steps: _t.Any = ..., redacted: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ReportProgressRequest(_Message):
+    held: Held
+    fraction: _b.float
+    message: _b.str
+    def __init__(self, *, held: _t.Any = ..., fraction: _t.Any = ..., message: _t.Any = ...) -> None: ...
+
+class ReportProgressResponse(_Message):
+    revision: _b.int
+    def __init__(self, *, revision: _t.Any = ...) -> None: ...
+
+class DeclaredQueue(_Message):
+    name: _b.str
+    settings: QueueSettings
+    def __init__(self, *, name: _t.Any = ..., settings: _t.Any = ...) -> None: ...
+
+class Topology(_Message):
+    queues: _c.RepeatedCompositeFieldContainer[DeclaredQueue]
+    routes: _c.RepeatedCompositeFieldContainer[Route]
+    alerts: _c.RepeatedCompositeFieldContainer[Alert]
+    schedules: _c.RepeatedCompositeFieldContainer[Schedule]
+    def __init__(self, *, queues: _t.Any = ..., routes: _t.Any = ..., alerts: _t.Any = ..., schedules: _t.Any = ...) -> None: ...
+
+class ApplyTopologyRequest(_Message):
+    topology: Topology
+    prune: _b.bool
+    prefix: _b.str
+    validate_only: _b.bool
+    only_first: _b.bool
+    max_response_bytes: _b.int
+    prune_schedules: _b.bool
+    def __init__(self, *, topology: _t.Any = ..., prune: _t.Any = ..., prefix: _t.Any = ..., validate_only: _t.Any = ..., only_first: _t.Any = ..., max_response_bytes: _t.Any = ..., prune_schedules: _t.Any = ...) -> None: ...
+
+class QueueDifference(_Message):
+    name: _b.str
+    before: QueueSettings
+    after: QueueSettings
+    def __init__(self, *, name: _t.Any = ..., before: _t.Any = ..., after: _t.Any = ...) -> None: ...
+
+class RouteDifference(_Message):
+    name: _b.str
+    before: Route
+    after: Route
+    def __init__(self, *, name: _t.Any = ..., before: _t.Any = ..., after: _t.Any = ...) -> None: ...
+
+class AlertDifference(_Message):
+    name: _b.str
+    before: Alert
+    after: Alert
+    def __init__(self, *, name: _t.Any = ..., before: _t.Any = ..., after: _t.Any = ...) -> None: ...
+
+class ScheduleDifference(_Message):
+    name: _b.str
+    before: Schedule
+    after: Schedule
+    def __init__(self, *, name: _t.Any = ..., before: _t.Any = ..., after: _t.Any = ...) -> None: ...
+
+class Difference(_Message):
+    queue: QueueDifference
+    route: RouteDifference
+    alert: AlertDifference
+    schedule: ScheduleDifference
+    def __init__(self, *, queue: _t.Any = ..., route: _t.Any = ..., alert: _t.Any = ..., schedule: _t.Any = ...) -> None: ...
+
+class ApplyTopologyResponse(_Message):
+    differences: _c.RepeatedCompositeFieldContainer[Difference]
+    revision: _b.int
+    abridged_differences: _b.int
+    omitted_differences: _b.int
+    def __init__(self, *, differences: _t.Any = ..., revision: _t.Any = ..., abridged_differences: _t.Any = ..., omitted_differences: _t.Any = ...) -> None: ...
 
 class ErrorInfo(_Message):
     reason: _b.str
