@@ -1,4 +1,5 @@
-// Measures the web console against a running cluster: how long its pages take, and what open consoles cost.
+// Measures the web console against a running cluster: how long its pages take, how filters affect the latency of
+// submits, and what open consoles cost.
 //
 //   tests/console/check --install
 //   node benches/console/run.mjs --addr HOST:PORT --url http://HOST:ADMIN_PORT/
@@ -14,23 +15,25 @@ import { parseArgs, promisify } from "node:util";
 import { launchChromium, rendered } from "../../tests/console/support/chromium.mjs";
 
 const BINARY = process.env.WHARF_BIN ?? fileURLToPath(new URL("../../target/release/wharf", import.meta.url));
+const SUBMIT_INTERVAL_MS = 5;
 const FAST_MS = 2000;
 const SLOW_MS = 10_000;
 /** The console polls these every 10 seconds, and the rest every 2 seconds. The flow page polls only slowly. */
-const SLOW_CALLS = /GetAuth|GetActivity|ListFailures/;
+const SLOW_CALLS = /GetAuth|GetActivity|GroupFailures/;
 
-const defaults = { queues: "1000", packages: "1000000", consoles: "10", runs: "5", duration: "20s" };
+const defaults = { queues: "1000", packages: "1000000", consoles: "10", runs: "5", duration: "20s", submits: "1000" };
 const { values: options } = parseArgs({
   options: {
     addr: { type: "string" },
     url: { type: "string" },
     "skip-fill": { type: "boolean" },
+    "only-filters": { type: "boolean" },
     ...Object.fromEntries(Object.entries(defaults).map(([name, value]) => [name, { type: "string", default: value }])),
   },
 });
 if (!options.addr || !options.url) {
   const optional = Object.entries(defaults).map(([name, value]) => `[--${name} ${value}]`);
-  console.error(`usage: run.mjs --addr HOST:PORT --url URL [--skip-fill] ${optional.join(" ")}`);
+  console.error(`usage: run.mjs --addr HOST:PORT --url URL [--skip-fill] [--only-filters] ${optional.join(" ")}`);
   process.exit(64);
 }
 const url = options.url.replace(/\/?$/, "/");
@@ -43,11 +46,22 @@ const PAGES = {
   queue: `/queues/${encodeURIComponent(queueName(1))}`,
   "queue, no match": `/queues/${encodeURIComponent(queueName(1))}?state=cancelled`,
   package: `/queues/${encodeURIComponent(queueName(1))}/packages/p-1`,
+  packages: "/packages",
+  "packages, by error": "/packages?state=all&q=ErrorC",
+  "packages, no match": "/packages?labels=tenant%3Dabsent",
   failures: "/failures",
+  "failures, by error": "/failures?q=ErrorC",
   workers: "/workers",
   worker: "/workers/console-bench",
   flow: "/flow",
   search: "/search?q=p-1",
+};
+
+/** @type {Record<string, object>} Each has to examine most or all of the packages. */
+const FILTERS = {
+  "error, all queues": { allQueues: true, errorContains: "ErrorC" },
+  "no match, all queues": { allQueues: true, labels: { tenant: "absent" } },
+  "no match, largest queue": { queue: queueName(1), kind: "absent" },
 };
 
 /** @type {(args: string[], input?: string) => Promise<string>} */
@@ -134,6 +148,8 @@ async function measurePages() {
     }
     const figures = [median(loads), Math.max(...loads), median(clicks), Math.max(...clicks)].map(Math.round);
     rows[name] = { "load ms": figures[0], "load max": figures[1], "link ms": figures[2], "link max": figures[3] };
+    // A list counts its matches once, after it has shown its rows.
+    await page.getByText("Counting…").waitFor({ state: "detached" });
     polling.push(await recordPolling(page, name === "flow"));
   }
   await browser.close();
@@ -180,7 +196,57 @@ async function throughput(calls) {
   return Math.round(report.cycle_per_s);
 }
 
+/** @type {(task: () => Promise<unknown>) => Promise<number>} Milliseconds. */
+async function timed(task) {
+  const start = performance.now();
+  await task();
+  return performance.now() - start;
+}
+
+/** @type {(filter: object) => Promise<void>} Makes the requests of the console's first page. */
+async function firstPage(filter) {
+  const request = { filter, newestFirst: true, previewBytes: 120, pageSize: 20, staleOk: true, pageToken: "" };
+  do {
+    const { packages, nextPageToken } = await post("wharf.v1.SelectionService/SearchPackages", JSON.stringify(request));
+    request.pageToken = packages.length > 0 ? "" : nextPageToken;
+  } while (request.pageToken);
+}
+
+/** Submits at a fixed rate without waiting for responses, so that a stall counts for every submit that it delays. */
+async function submitLatency() {
+  const body = JSON.stringify({ packages: [{ queue: queueName(0) }] });
+  const submits = [];
+  while (submits.length < Number(options.submits)) {
+    submits.push(timed(() => post("wharf.v1.PackageService/Submit", body)));
+    await sleep(SUBMIT_INTERVAL_MS);
+  }
+  const times = (await Promise.all(submits)).sort((a, b) => a - b);
+  const at = (/** @type {number} */ rank) => Number(times[Math.ceil(rank * times.length) - 1].toFixed(1));
+  return { "submit p50 ms": at(0.5), "submit p99": at(0.99), "submit max": at(1) };
+}
+
+/** Repeats each filter's page and count without a pause, and measures submits meanwhile. */
+async function measureFilters() {
+  const rows = { "no filter running": await submitLatency() };
+  for (const [name, filter] of Object.entries(FILTERS)) {
+    const [pages, counts] = [[], []];
+    let isSubmitting = true;
+    const latency = submitLatency().finally(() => (isSubmitting = false));
+    while (isSubmitting) {
+      pages.push(await timed(() => firstPage(filter)));
+      counts.push(
+        await timed(() => post("wharf.v1.SelectionService/CountPackages", JSON.stringify({ filter, staleOk: true }))),
+      );
+    }
+    const [page, max, count] = [median(pages), Math.max(...pages), median(counts)].map(Math.round);
+    rows[name] = { ...(await latency), "page ms": page, "page max": max, "count ms": count };
+  }
+  console.table(rows);
+}
+
 if (!options["skip-fill"]) await fill();
+await measureFilters();
+if (options["only-filters"]) process.exit(0);
 const polling = await measurePages();
 const calls = Array.from({ length: Number(options.consoles) }, (_, index) => polling[index % polling.length]).flat();
 const runs = [];

@@ -7,7 +7,7 @@ import { launchChromium, rendered } from "./support/chromium.mjs";
 import { TestCluster, base64, until } from "./support/cluster.mjs";
 import { TIMEOUT_MS, Tab } from "./support/console.mjs";
 
-const ACTIONS = /^(Pause|Resume|Edit settings|Submit|Retry|Purge|Cancel|Drain)/;
+const ACTIONS = /^(Pause|Resume|Edit settings|Submit|Retry|Purge|Cancel|Drain|Run|Send)/;
 
 let cluster, browser, tab, page, serving;
 
@@ -58,7 +58,7 @@ test("signing in rejects a bad token, keeps the deep link, and stores the token 
   await enter("not-a-token-of-this-cluster");
   await page.getByRole("alert").waitFor();
   await tab.assertAccessible();
-  await tab.assertFitsPhone();
+  await tab.assertFits();
   await signIn(token);
   await tab.heading("mail");
   assert.ok(!JSON.stringify([page.url(), await page.context().storageState()]).includes(token));
@@ -92,6 +92,7 @@ test("a read-only token sees every page, but no actions and no payloads, until i
     ["/queues/mail", "waiting"],
     ["/queues/mail/packages/dead", "broken"],
     ["/failures?queue=mail", "broken"],
+    ["/packages", "waiting"],
     ["/workers", "tester"],
     ["/workers/session%20of%20mail", "held"],
     ["/flow", "Nothing is connected yet"],
@@ -109,9 +110,15 @@ test("a token is offered actions only on the queues that its patterns match", as
   await signIn(await createToken("shop", "read:*", "manage:s*p/*s", "submit,read-payload:default/*"));
   assert.deepEqual(await actionsOn("/queues"), ["Pause shop/orders"]);
   assert.deepEqual(await actionsOn("/queues/mail"), ["Submit a package"]);
-  assert.deepEqual(await actionsOn("/queues/shop%2Forders"), ["Pause shop/orders", "Edit settings", "Drain tester"]);
-  assert.deepEqual(await actionsOn("/failures"), ["Retry", "Purge"]);
-  assert.deepEqual(await actionsOn("/queues/shop%2Forders/packages/waiting"), ["Cancel package"]);
+  assert.deepEqual(await actionsOn("/queues/shop%2Forders"), [
+    "Pause shop/orders",
+    "Edit settings",
+    "Cancel all",
+    "Purge all",
+    "Drain tester",
+  ]);
+  assert.deepEqual(await actionsOn("/failures"), ["Retry all dead", "Purge all dead", "Retry", "Purge"]);
+  assert.deepEqual(await actionsOn("/queues/shop%2Forders/packages/waiting"), ["Send signal", "Cancel package"]);
   await tab.see("lacks the permission read-payload");
   assert.deepEqual(await actionsOn("/queues/mail/packages/waiting"), []);
   await tab.see("private text");
@@ -162,7 +169,7 @@ test("without a quorum, pages say so and show the last known state", async () =>
   await tab.see("Unavailable");
   await tab.see(/NO_QUORUM.*Remedy: \w+/, tab.card("Alarms"));
   await tab.assertAccessible();
-  await tab.assertFitsPhone();
+  await tab.assertFits();
 });
 
 test("when its own node dies, the console keeps its data, links to the others and reconnects", async () => {

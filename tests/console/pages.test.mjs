@@ -34,7 +34,7 @@ test("a new cluster has empty states with commands to copy", async () => {
   assert.equal(await page.evaluate(() => navigator.clipboard.readText()), "wharf queue create jobs");
   await tab.assertPresentable();
   for (const [path, text] of [
-    ["/failures", "No dead packages"],
+    ["/failures", "No dead or retrying packages"],
     ["/workers", "wharf work QUEUE"],
     ["/flow", "wharf route create"],
     ["/search?q=absent", "Nothing found"],
@@ -230,9 +230,14 @@ test("a queue lists its packages by state, one page at a time", async () => {
   await cluster.createQueue("paged");
   await cluster.submit("paged", [...ids, { id: "later", delay: "3600s" }]);
   await tab.go("/queues/paged?state=ready");
+  await tab.column("Packages", "Id", ids.toReversed().slice(0, 20));
+  await tab.see("23 matching packages");
+  await tab.link("Reverse order").click();
   await tab.column("Packages", "Id", ids.slice(0, 20));
   await tab.link("Next page").click();
   await tab.column("Packages", "Id", ids.slice(20));
+  await tab.button("Cancel all").click();
+  await tab.confirm("Cancel 23 packages");
   await tab.link("Scheduled", tab.card("Packages")).click();
   await tab.column("Packages", "Id", ["later"]);
   await tab.assertPresentable();
@@ -246,17 +251,17 @@ test("a queue lists its packages by state, one page at a time", async () => {
 test("failures are grouped, and bulk actions apply to exactly the packages that they counted", async () => {
   await cluster.createQueue("dying");
   await cluster.submit("dying", ["a", "b", "c", "d", "late"]);
-  await cluster.fail("dying", ["status 500", "status 502", "status 503", TRACEBACK]);
+  await cluster.fail("dying", ["no row 17", "no row 18", "no row 19", TRACEBACK]);
   await tab.go("/failures?queue=dying");
   await tab.column("Failures", "Packages", ["3", "1"]);
   await tab.see("ValueError: no such user");
   await page.locator("summary", { hasText: "ValueError" }).click();
   await tab.assertPresentable();
 
-  await tab.button("Purge", tab.row("Failures", "status #")).click();
-  await tab.see("3 dead packages", tab.dialog);
+  await tab.button("Purge", tab.row("Failures", "no row #")).click();
+  await tab.see("3 packages", tab.dialog);
   await tab.assertAccessible();
-  await cluster.fail("dying", ["status 504"]);
+  await cluster.fail("dying", ["no row 20"]);
   await tab.confirm("Purge 3 packages");
   await tab.column("Failures", "Packages", ["1", "1"]);
   assert.equal((await cluster.package("dying", "late")).state, "DEAD");
@@ -264,9 +269,9 @@ test("failures are grouped, and bulk actions apply to exactly the packages that 
   await tab.button("Retry", tab.row("Failures", "ValueError")).click();
   await tab.confirm("Retry 1 package");
   assert.equal((await cluster.package("dying", "d")).state, "READY");
-  await tab.button("Purge all").click();
+  await tab.button("Purge all dead").click();
   await tab.confirm("Purge 1 package");
-  await tab.see("No dead packages");
+  await tab.see("No dead or retrying packages");
 });
 
 test("a dead letter links to its origin, and returns there", async () => {
@@ -281,9 +286,7 @@ test("a dead letter links to its origin, and returns there", async () => {
     .click();
   await tab.link("eu/7", tab.card("Details")).waitFor();
   await tab.see("out of stock", tab.card("Last error"));
-  await tab.link("Retry dead letters").click();
-  await tab.see("1 package in 1 group: 0 dead and 1 dead letter.");
-  await tab.button("Retry all").click();
+  await tab.button("Retry").click();
   await tab.confirm("Retry 1 package");
   assert.equal((await cluster.queue("shop/orders")).stats.ready, "1");
 });
@@ -346,7 +349,7 @@ test("markup and control characters stay text, and any id works in a link", asyn
     await tab.see(markup);
     assert.equal(await page.locator("body script, main img, dialog img").count(), 0);
     assert.doesNotMatch(await page.locator("main").textContent(), /(?![\t\n])[\p{Cc}\p{Bidi_Control}]/u);
-    await tab.assertFitsPhone();
+    await tab.assertFits();
   };
   await cluster.createQueue(queue);
   await cluster.submit(queue, [{ id, kind: markup, labels: { [markup]: markup }, payload: base64(markup) }, "held"]);
@@ -376,6 +379,7 @@ test("markup and control characters stay text, and any id works in a link", asyn
 test("the keyboard reaches pages, rows, search and dialogs", async () => {
   await tab.go("/");
   for (const [key, title] of Object.entries({
+    p: "Packages",
     f: "Failures",
     w: "Workers",
     s: "Schedules",
@@ -444,7 +448,7 @@ test("the overview shows health, nodes, lag and charts", async () => {
   const { width } = await plot.boundingBox();
   await plot.hover({ position: { x: width - 1, y: 10 } });
   await tab.see("Ready 777", tab.card("Backlog"));
-  await tab.see(/^at \d\d:\d\d:\d\d$/, tab.card("Backlog"));
+  await tab.see(/^at \d\d:\d\d:\d\d UTC/, tab.card("Backlog"));
 });
 
 test("everything works under a reverse proxy's sub-path", async () => {

@@ -58,6 +58,7 @@ test("a schedule can be created, triggered, paused and resumed", async () => {
 
   await tab.button("Trigger shop/report").click();
   await tab.confirm("Trigger");
+  await tab.column("Packages", "Id", [(await schedule("shop/report")).lastId]);
   await tab.card("Runs").getByRole("link").click();
   await tab.heading((await schedule("shop/report")).lastId);
   await tab.link("shop/report", tab.card("Details")).click();
@@ -95,6 +96,29 @@ test("schedules are listed with their counts and errors, appear in the diagram, 
   await assert.rejects(schedule("tick"), /SCHEDULE_NOT_FOUND/);
 });
 
+test("editing a schedule keeps what was not changed, and reports mistakes and other edits", async () => {
+  const item = { queue: "done", payload: base64([0, 255]), priority: 7, ttl: "60s", labels: { "a=b": " c " } };
+  await cluster.change("ScheduleService/CreateSchedule", {
+    schedule: { name: "edited", cron: FAR_CRON, package: item },
+  });
+  const original = await schedule("edited");
+  await tab.go("/schedules/edited");
+  await tab.button("Edit edited").click();
+  await tab.fill({ "Cron expression": "", "Interval, instead of cron": "1M" });
+  await tab.reject("Save", "minutes or months");
+  const cron = FAR_CRON.replace("0", "*/90");
+  await tab.fill({ "Cron expression": cron, "Interval, instead of cron": "", Kind: "monthly" });
+  await tab.confirm("Save");
+  await tab.see("*/90", page.locator("main .notice"));
+  const edited = await schedule("edited");
+  assert.deepEqual([edited.cron, edited.package], [cron, { ...original.package, kind: "monthly" }]);
+
+  await tab.button("Edit edited").click();
+  await cluster.change("ScheduleService/PauseSchedule", { name: "edited" });
+  await tab.reject("Save", "This changed after the dialog opened");
+  await tab.button("Back").click();
+});
+
 test("schedules are listed one page at a time, and filtered by prefix", async () => {
   const names = Array.from({ length: 51 }, (_, index) => `many/${100 + index}`);
   const schedules = names.map((name) => ({ name, cron: FAR_CRON, package: { queue: "reports" } }));
@@ -126,6 +150,7 @@ test("a batch shows its progress, and can be sealed and deleted", async () => {
   await tab.go("/queues/parts/packages/b");
   await tab.link(MARKUP, tab.card("Details")).click();
   await tab.see("3 of 3 finished");
+  await tab.column("Packages", "Id", ["b"]);
   await tab.assertPresentable();
   await tab.link(MARKUP, tab.card("Details")).click();
   await tab.see("wharf.batch-cancelled=1");
@@ -223,7 +248,11 @@ test("schedules and batches offer only what the token permits", async () => {
   const assertActions = async (path, text, expected) => {
     await tab.go(path);
     await tab.see(text);
-    assert.deepEqual(await page.locator("main button").allTextContents(), expected, path);
+    assert.deepEqual(
+      await page.locator("main button", { hasNotText: /^(More filters|Refresh)$/ }).allTextContents(),
+      expected,
+      path,
+    );
     assert.ok(!(await page.content()).includes("private text"), path);
   };
   const signIn = async (name, allow) => {

@@ -10,6 +10,7 @@ import { failuresPage } from "./pages/failures.js";
 import { flowPage } from "./pages/flow.js";
 import { overviewPage } from "./pages/overview.js";
 import { packagePage } from "./pages/package.js";
+import { packagesPage } from "./pages/packages.js";
 import { queuePage } from "./pages/queue.js";
 import { queuesPage } from "./pages/queues.js";
 import { schedulePage, schedulesPage } from "./pages/schedules.js";
@@ -29,6 +30,7 @@ const ROUTES = [
   [/^\/queues\/?$/, queuesPage],
   [/^\/queues\/(.+?)\/packages\/(.+)$/, packagePage],
   [/^\/queues\/(.+)$/, queuePage],
+  [/^\/packages\/?$/, packagesPage],
   [/^\/failures$/, failuresPage],
   [/^\/workers\/?$/, workersPage],
   [/^\/workers\/(.+)$/, workerPage],

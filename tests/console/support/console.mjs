@@ -1,11 +1,15 @@
 // Drives the console in a browser tab.
 
 import assert from "node:assert/strict";
+import { basename } from "node:path";
 import axe from "axe-core";
 import { rendered } from "./chromium.mjs";
 import { FROM_DISK, startProxy } from "./proxy.mjs";
 
 export const TIMEOUT_MS = 120_000;
+
+const SCREENSHOTS = process.env.CONSOLE_SCREENSHOTS;
+let layoutChecks = 0;
 
 export class Tab {
   /** Uncaught exceptions, CSP violations, script dialogs, and requests that leave the console's path. */
@@ -16,7 +20,7 @@ export class Tab {
     const tab = new Tab();
     tab.nodeUrl = url;
     tab.url = proxied ? await startProxy(url) : url;
-    const page = (tab.page = await browser.newPage({ viewport: { width: 1360, height: 900 }, ...options }));
+    const page = (tab.page = await browser.newPage({ viewport: { width: 1366, height: 900 }, ...options }));
     page.setDefaultTimeout(TIMEOUT_MS);
     page.on("pageerror", (error) => tab.problems.push(error.stack));
     page.on("dialog", (dialog) => tab.problems.push(`script dialog: ${dialog.message()}`) && dialog.dismiss());
@@ -115,18 +119,26 @@ export class Tab {
     }
   }
 
-  /** Checks that a phone shows the page without scrolling sideways. */
-  async assertFitsPhone() {
-    const size = this.page.viewportSize();
-    await this.page.setViewportSize({ width: 390, height: 800 });
-    const overflow = await this.page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
-    await this.page.setViewportSize(size);
-    assert.ok(overflow <= 0, `${this.page.url()} is ${overflow} px too wide`);
+  /** Checks that a phone and a laptop show the page, and the actions of its rows, without scrolling sideways. */
+  async assertFits() {
+    const name = `${basename(process.argv[1], ".test.mjs")}-${++layoutChecks}`;
+    for (const width of [390, 1366]) {
+      await this.page.setViewportSize({ width, height: 900 });
+      if (SCREENSHOTS) await this.page.screenshot({ path: `${SCREENSHOTS}/${name}-${width}.png`, fullPage: true });
+      const overflow = await this.page.evaluate(() =>
+        Math.max(
+          ...[...document.querySelectorAll("html, .scroll:has(.actions, .check)")].map(
+            (box) => box.scrollWidth - box.clientWidth,
+          ),
+        ),
+      );
+      assert.ok(overflow <= 0, `${this.page.url()} is ${overflow} px too wide at ${width} px`);
+    }
   }
 
   async assertPresentable() {
     await this.assertAccessible();
-    await this.assertFitsPhone();
+    await this.assertFits();
   }
 
   assertNoProblems() {

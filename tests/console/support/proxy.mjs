@@ -14,9 +14,15 @@ const TYPES = { ".html": "text/html", ".js": "text/javascript", ".css": "text/cs
 /** Whether the static files come from src/console instead of the node. */
 export const FROM_DISK = process.env.CONSOLE_FROM_DISK === "1";
 
-export async function startProxy(target) {
+/** With `credentials`, the proxy requires basic authentication. */
+export async function startProxy(target, credentials) {
   const policy = (await fetch(target)).headers.get("content-security-policy");
   const server = createServer(async (incoming, outgoing) => {
+    if (
+      credentials &&
+      incoming.headers.authorization !== `Basic ${btoa(`${credentials.username}:${credentials.password}`)}`
+    )
+      return outgoing.writeHead(401, { "WWW-Authenticate": 'Basic realm="proxy"' }).end("Authorization Required");
     if (!incoming.url.startsWith(`${PREFIX}/`)) return outgoing.writeHead(404).end();
     const path = incoming.url.slice(PREFIX.length);
     const file =

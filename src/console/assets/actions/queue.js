@@ -5,7 +5,8 @@ import { h } from "../core/dom.js";
 import { words } from "../core/format.js";
 import { packageHref } from "../core/router.js";
 import { can, showChange } from "../core/session.js";
-import { RATE_HINT, SETTING_GROUPS, changedSettings, settingText } from "../core/settings.js";
+import { SETTING_GROUPS, changedSettings, settingText } from "../core/settings.js";
+import { RATE_HINT } from "../core/values.js";
 import { field, fieldset, openDialog, runAction } from "../ui/dialog.js";
 import { enteredPackage, packageFields } from "../ui/package-form.js";
 import { toast } from "../ui/toast.js";
@@ -83,7 +84,7 @@ export function submitPackage(queue) {
   const id = `test-${crypto.getRandomValues(new BigUint64Array(1))[0]?.toString(36)}`;
   openDialog(`Submit to ${queue}`, {
     isWide: true,
-    body: packageFields(id),
+    body: packageFields({ id }),
     confirm: "Submit",
     async action(entered) {
       const response = await call("PackageService/Submit", { packages: [{ queue, ...enteredPackage(entered) }] });

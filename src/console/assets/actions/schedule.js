@@ -1,16 +1,23 @@
-// Actions on a schedule: create, pause, resume, trigger and delete.
+// Actions on a schedule: create, edit, pause, resume, trigger and delete.
 
-import { call } from "../core/api.js";
+import { ApiError, call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { scheduleHref } from "../core/router.js";
 import { can, showChange } from "../core/session.js";
-import { parseDuration } from "../core/settings.js";
+import { durationText } from "../core/settings.js";
+import { parseDuration } from "../core/values.js";
 import { field, fieldset, openDialog, runAction } from "../ui/dialog.js";
 import { enteredPackage, packageFields } from "../ui/package-form.js";
 import { toast } from "../ui/toast.js";
 import { button } from "../ui/widgets.js";
 
 /** @import { Schedule } from "../core/types.js" */
+
+/** @type {{ revision: string, warnings?: string[] } | undefined} From the last save in this tab. */
+let saved;
+
+/** @type {(schedule: Schedule) => string[]} The server's warnings about a definition that the user has just saved. */
+export const warningsAbout = ({ revision }) => (saved?.revision === revision && saved.warnings) || [];
 
 /**
  * @param {Schedule} schedule
@@ -24,6 +31,9 @@ export function scheduleButtons(schedule, onDeleted) {
     ["Trigger", () => trigger(schedule)],
     ["Delete", () => remove(schedule, onDeleted)],
   ];
+  // Saving replaces the whole definition, so it would erase a payload that was withheld.
+  if (can("read-payload", schedule.package.queue) && !schedule.redacted)
+    actions.unshift(["Edit", () => edit(schedule)]);
   return can("manage", name) && actions.map(([label, run]) => button(label, run, { "aria-label": `${label} ${name}` }));
 }
 
@@ -79,9 +89,12 @@ function remove({ name, revision }, onDeleted) {
   });
 }
 
-export function createSchedule() {
+export const createSchedule = () => edit(undefined);
+
+/** @param {Schedule | undefined} before */
+function edit(before) {
   const overlaps = [h("option", { value: "SKIP" }, "Skip this run"), h("option", { value: "ALLOW" }, "Run anyway")];
-  openDialog("Create schedule", {
+  openDialog(before ? "Edit schedule" : "Create schedule", {
     isWide: true,
     body: [
       fieldset(
@@ -89,17 +102,25 @@ export function createSchedule() {
         h(
           "div.fields.thirds",
           null,
-          field("Name", "input", { name: "name", required: true }),
-          field("Queue", "input", { name: "queue", required: true }),
-          field("If the previous run is unfinished", "select", { name: "overlap" }, overlaps),
-          field("Cron expression", "input", { name: "cron", placeholder: "such as 0 9 * * MON-FRI" }),
-          field("Time zone", "input", { name: "timeZone", placeholder: "UTC" }),
-          field("Interval, instead of cron", "input", { name: "every", placeholder: "such as 15m" }),
+          field("Name", "input", { name: "name", required: true, value: before?.name, readonly: Boolean(before) }),
+          field("Queue", "input", { name: "queue", required: true, value: before?.package.queue }),
+          field("If the previous run is unfinished", "select", { name: "overlap", value: before?.overlap }, overlaps),
+          field("Cron expression", "input", {
+            name: "cron",
+            value: before?.cron,
+            placeholder: "such as 0 9 * * MON-FRI",
+          }),
+          field("Time zone", "input", { name: "timeZone", value: before?.timeZone, placeholder: "UTC" }),
+          field("Interval, instead of cron", "input", {
+            name: "every",
+            value: before?.every && durationText(before.every),
+            placeholder: "such as 15m",
+          }),
         ),
       ),
-      fieldset("Package", packageFields()),
+      fieldset("Package", packageFields({ before: before?.package })),
     ],
-    confirm: "Create",
+    confirm: before ? "Save" : "Create",
     async action(entered) {
       const [name, queue, cron, timeZone, every] = ["name", "queue", "cron", "timeZone", "every"].map((key) =>
         entered(key).trim(),
@@ -108,13 +129,16 @@ export function createSchedule() {
       const schedule = {
         name,
         ...(every ? { every: parseDuration(every, "Interval") } : { cron }),
-        timeZone,
+        timeZone: every && timeZone === before?.timeZone ? "" : timeZone,
         overlap: entered("overlap"),
-        package: { queue, ...enteredPackage(entered) },
+        package: { ...enteredPackage(entered, before?.package), queue },
       };
-      const response = await call("ScheduleService/CreateSchedule", { schedule });
+      if (before && (await call("ScheduleService/GetSchedule", { name })).schedule.revision !== before.revision)
+        throw new ApiError(409, "REVISION_MISMATCH", "The schedule has changed.");
+      const response = await call("ScheduleService/CreateSchedule", { schedule, replace: Boolean(before) });
+      saved = { revision: response.schedule.revision, warnings: response.warnings };
       await showChange(response);
-      toast("Created the schedule.");
+      toast(before ? "Saved the schedule." : "Created the schedule.");
       location.hash = scheduleHref(response.schedule.name);
     },
   });

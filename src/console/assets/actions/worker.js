@@ -8,8 +8,9 @@ import { toast } from "../ui/toast.js";
 import { button } from "../ui/widgets.js";
 
 /** @param {import("../core/types.js").Worker} worker */
-export function drainButton({ worker, session, status, queues }) {
-  if (status === "DRAINING" || !can("manage") || !queues.every((queue) => can("manage", queue))) return undefined;
+export function drainButton({ worker, session, status, queues, otherQueues }) {
+  const managesAll = can("manage") && !otherQueues && queues.every((queue) => can("manage", queue));
+  if (status === "DRAINING" || !managesAll) return undefined;
   const name = worker || session;
   const effect = " gets no more packages. Its session closes once it has finished the ones that it holds.";
   const confirm = () =>

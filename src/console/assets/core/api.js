@@ -45,7 +45,8 @@ export function storeToken(token) {
  */
 export async function call(method, request, { signal, timeout = TIMEOUT_SECONDS, token = storedToken() } = {}) {
   const headers = new Headers({ "Content-Type": "application/json", "Request-Timeout": `${timeout}s` });
-  if (token) headers.set("Authorization", `Bearer ${token}`);
+  // `Authorization` is left to the browser, which needs it for a reverse proxy's basic authentication.
+  if (token) headers.set("Wharf-Token", token);
   const deadline = AbortSignal.timeout((timeout + GRACE_SECONDS) * 1000);
   let response, body;
   try {
@@ -57,6 +58,10 @@ export async function call(method, request, { signal, timeout = TIMEOUT_SECONDS,
     });
     body = await response.json();
   } catch {
+    if (response && [401, 403].includes(response.status)) {
+      const refusal = `A proxy in front of the node refused the request (HTTP ${response.status}).`;
+      throw new ApiError(502, "PROXY_REFUSED", `${refusal} Reload the page to sign in to the proxy.`);
+    }
     // A reverse proxy reports a dead node with an error page of its own.
     const detail = response?.ok === false ? ` (HTTP ${response.status})` : "";
     throw new ApiError(0, "UNREACHABLE", `The node did not answer${detail}.`);

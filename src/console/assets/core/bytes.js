@@ -33,10 +33,11 @@ export function preview(base64, maxBytes = TEXT_PREVIEW_BYTES) {
 }
 
 /**
+ * Returns undefined for binary data.
  * @param {Uint8Array} data
  * @param {boolean} isTruncated Whether the data can end within a character.
  */
-function decodeText(data, isTruncated) {
+export function decodeText(data, isTruncated) {
   try {
     return data.includes(0)
       ? undefined

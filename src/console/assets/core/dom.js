@@ -3,7 +3,8 @@
 // Strings always become text nodes, never markup.
 
 /**
- * Attributes, except for `key` (identity among siblings), `on...` (listeners), `style` (an object) and `value`.
+ * Attributes, except for `key` (identity among siblings), `on...` (listeners), `style` (an object), `value` and
+ * `checked`.
  * @typedef {Record<string, unknown>} Props
  * @typedef {{ tag: string, props: Props, children: Child[] }} View
  * @typedef {View | string | number | false | null | undefined | Children} Child
@@ -101,7 +102,7 @@ function update(parent, old, view) {
  * @param {unknown} value
  */
 function setProp(element, name, value) {
-  if (name.startsWith("on") || name === "value") {
+  if (name.startsWith("on") || name === "value" || name === "checked") {
     if (Reflect.get(element, name) !== value) Reflect.set(element, name, value ?? null);
   } else if (name === "style") Object.assign(/** @type {HTMLElement} */ (element).style, value);
   else if (value == null || value === false) element.removeAttribute(name);

@@ -68,13 +68,38 @@ export function span(total) {
 export const clock = (time) => new Date(time).toTimeString().slice(0, 8);
 
 /**
- * The local date and time, such as `2030-01-31 14:05:09`.
+ * The offset of the browser's time zone at a time, such as `UTC` or `UTC+5:30`.
  * @param {number} time
  */
-export function dateTime(time) {
-  const local = new Date(time - new Date(time).getTimezoneOffset() * 60_000);
-  return `${local.toISOString().slice(0, 10)} ${clock(time)}`;
+export function zone(time) {
+  const offset = -new Date(time).getTimezoneOffset();
+  const [hours, minutes] = [Math.floor(Math.abs(offset) / 60), Math.abs(offset) % 60];
+  return offset
+    ? `UTC${offset > 0 ? "+" : "-"}${hours}${minutes ? `:${String(minutes).padStart(2, "0")}` : ""}`
+    : "UTC";
 }
+
+/** @type {(time: number) => string} Such as `14:05:09 UTC+1`. */
+export const zonedClock = (time) => `${clock(time)} ${zone(time)}`;
+
+/** @type {(time: number) => string} The local date and time, such as `2030-01-31T14:05:09`. */
+export function localTime(time) {
+  const date = new Date(time);
+  const [month, day] = [date.getMonth() + 1, date.getDate()].map((part) => String(part).padStart(2, "0"));
+  return `${String(date.getFullYear()).padStart(4, "0")}-${month}-${day}T${clock(time)}`;
+}
+
+/** @type {(time: number) => string} Such as `2030-01-31 14:05:09 UTC+1`. */
+export const dateTime = (time) => `${localTime(time).replace("T", " ")} ${zone(time)}`;
+
+/** @type {(text: string) => string} Converts the UTC times in a message of the server, except in quoted names. */
+export const withLocalTimes = (text) =>
+  text.replace(/`[^`]*`|(?<= )\d{4}-\d\d-\d\dT[\d:.]+Z/g, (found) =>
+    found.startsWith("`") || Number.isNaN(Date.parse(found)) ? found : dateTime(Date.parse(found)),
+  );
+
+/** @type {(fraction: number) => string} Shows 100% only for finished work. */
+export const percent = (fraction) => `${Math.min(Math.round(100 * fraction), fraction < 1 ? 99 : 100)}%`;
 
 /** @type {(name: string) => string} Turns `WORKER_LOST` into `Worker lost`. */
 export const words = (name) => name.charAt(0) + name.slice(1).toLowerCase().replaceAll("_", " ");

@@ -1,7 +1,10 @@
 // Matches permissions on queues as src/base/types/permission.rs does. The server enforces them; the console uses them
 // only to leave out what would be denied.
 
-/** @typedef {"submit" | "read" | "read-payload" | "manage"} Action */
+/** @typedef {"submit" | "read" | "read-payload" | "signal" | "manage"} Action */
+
+/** @type {Record<string, Action[]>} */
+const INCLUDED = { manage: ["read", "signal"], "read-payload": ["read"] };
 
 /**
  * @param {string[]} permissions Canonical entries, such as `admin` or `read:orders/*`.
@@ -10,9 +13,8 @@
  */
 export function allows(permissions, action, queue) {
   return permissions.some((permission) => {
-    const [granted, pattern = "*"] = permission.split(":");
-    const includesRead = granted === "manage" || granted === "read-payload";
-    const includes = granted === action || granted === "admin" || (action === "read" && includesRead);
+    const [granted = "", pattern = "*"] = permission.split(":");
+    const includes = granted === action || granted === "admin" || INCLUDED[granted]?.includes(action);
     return includes && (queue === undefined || matchesQueue(pattern, queue));
   });
 }

@@ -1,6 +1,7 @@
 // The settings of a queue, and their conversion to and from the text of a form field.
 
 import { SIZE_UNITS, TIME_UNITS, seconds } from "./format.js";
+import { parseDuration, parseNumber, parseRate, parseSize } from "./values.js";
 
 /** @import { RateLimit, Settings } from "./types.js" */
 
@@ -13,10 +14,10 @@ import { SIZE_UNITS, TIME_UNITS, seconds } from "./format.js";
  * @property {boolean} [isZeroUnset] If true, the API writes the empty value as 0.
  */
 
-export const RATE_HINT = "a count and a period, with an optional burst, such as `100/s`, `500/2h` or `10/m burst 5`";
-
-/** @type {Record<string, string>} Other names of the units of time. */
-const UNIT_NAMES = { sec: "s", second: "s", min: "m", minute: "m", hour: "h", day: "d" };
+/** @type {[string, number][]} Largest first, with the decimal units, so that `2MB` is shown as it was typed. */
+const EXACT_SIZE_UNITS = [...SIZE_UNITS, ...Object.entries({ TB: 1e12, GB: 1e9, MB: 1e6, KB: 1e3 })].sort(
+  (a, b) => b[1] - a[1],
+);
 
 /** @type {Record<string, Setting[]>} */
 export const SETTING_GROUPS = {
@@ -72,7 +73,7 @@ export function settingText(settings, { path, type, isZeroUnset }) {
   if (value === undefined || (isZeroUnset && value === 0)) return "";
   if (type === "duration") return durationText(String(value));
   if (type === "rate") return rateText(/** @type {RateLimit} */ (value));
-  if (type === "size") return withUnit(Number(value), SIZE_UNITS, "B");
+  if (type === "size") return withUnit(Number(value), EXACT_SIZE_UNITS, "B");
   if (type !== "names") return String(value);
   return /** @type {{ names: string[] }} */ (value).names.map((name) => name || '""').join(", ");
 }
@@ -114,57 +115,18 @@ function parse(text, { label, type }) {
     case "duration":
       return parseDuration(text, label);
     case "size":
-      return Math.round(amount(text, [...SIZE_UNITS, ["", 1]], `${label}: enter a size such as 512KiB or 4MiB.`));
+      return parseSize(text, label);
     case "number":
-      return amount(text, [["", 1]], `${label}: enter a number.`);
+      return parseNumber(text, label);
     case "flag":
       return text === "YES";
     case "rate":
-      return parseRate(text, `${label}: enter ${RATE_HINT}.`);
+      return parseRate(text, label);
     case "names":
       return { names: text.split(",").flatMap((name) => (name.trim() === '""' ? "" : name.trim() || [])) };
     default:
       return text;
   }
-}
-
-/**
- * Converts text such as `5m` to a ProtoJSON duration.
- * @param {string} text
- * @param {string} label Of the form field.
- */
-export function parseDuration(text, label) {
-  return `${amount(text, TIME_UNITS, `${label}: enter a duration such as 500ms, 30s, 5m, 2h or 7d.`).toFixed(3)}s`;
-}
-
-/**
- * @param {string} text
- * @param {string} problem The error message for invalid text.
- * @returns {RateLimit}
- */
-function parseRate(text, problem) {
-  const [, count, length, unit = "", burst = 0] =
-    /^(\d+)\s*\/\s*([\d.]*)\s*([a-z]+)(?:[\s,]+burst\s*(\d+))?$/i.exec(text) ?? [];
-  const period = amount(
-    `${length || 1}${UNIT_NAMES[unit.toLowerCase().replace(/s$/, "")] ?? unit}`,
-    TIME_UNITS,
-    problem,
-  );
-  if (Number(count) === 0 || period === 0) throw new Error(problem);
-  return { count: Number(count), period: `${period.toFixed(3)}s`, burst: Number(burst) };
-}
-
-/**
- * Reads a number with one of the units.
- * @param {string} text
- * @param {[string, number][]} units
- * @param {string} problem The error message for invalid text.
- */
-function amount(text, units, problem) {
-  const [, digits, unit] = /^(\d+(?:\.\d+)?)\s*([a-z]*)$/i.exec(text) ?? [];
-  const size = units.find(([name]) => name.toLowerCase() === unit?.toLowerCase())?.[1];
-  if (size === undefined) throw new Error(problem);
-  return Number(digits) * size;
 }
 
 /**

@@ -5,7 +5,7 @@
  * @typedef {{ scheduled: string, ready: string, leased: string, completed: string, dead: string, cancelled: string,
  *   expired: string, bytes: string, oldestReadyAge?: string, workers: string, submitRate: number,
  *   completeRate: number, failRate: number, timeToDrain?: string, groups: string,
- *   throttled: boolean }} Stats
+ *   throttled: boolean, retrying: string, suspended: string }} Stats
  * @typedef {{ deadLetterQueue: string, [setting: string]: unknown }} Settings
  * @typedef {{ name: string, settings: Settings, paused: boolean, sealed: boolean, ended: boolean, stats: Stats,
  *   revision: string }} Queue
@@ -16,7 +16,17 @@
  *   session: string, leaseExpireTime?: string, createTime?: string, finishTime?: string, checkpoint: string,
  *   result: string, resultContentType: string, resultEvicted: boolean, movedTo: string, lastFailure?: Failure,
  *   createRevision: string, revision: string, redacted: boolean, groupKey: string, uniqueKey: string, batch: string,
- *   inputs: Input[] }} Package
+ *   inputs: Input[], progress?: { fraction: number, message: string, time?: string }, suspended: boolean }} Package
+ * @typedef {{ name: string, type: string, status: string, value: string, contentType: string, error: string,
+ *   errorCode: string, createTime?: string, finishTime?: string, dueTime?: string, signal: string,
+ *   child?: { queue: string, id: string } }} Step
+ * @typedef {Partial<{ queue: string, originQueue: string, allQueues: boolean, ids: string[], states: string[],
+ *   conditions: string[], kind: string, labels: Record<string, string>, groupKey: string, batch: string,
+ *   schedule: string, errorContains: string, errorPattern: string, since: string, until: string, failedSince: string,
+ *   failedUntil: string }>} Filter
+ * @typedef {{ package: Package, preview?: string, payloadBytes?: string, condition?: string, originQueue?: string,
+ *   error?: string }} FoundPackage
+ * @typedef {{ queue: string, id: string, error: { message: string } }} Skipped
  * @typedef {{ queue: string, id: string, completed: boolean, result: string, resultContentType: string,
  *   resultOmitted: boolean }} Input
  * @typedef {{ queue: string, kind: string, payload: string, contentType: string, labels: Record<string, string>,
@@ -33,7 +43,7 @@
  *   charged: boolean, failure?: Failure }} Attempt
  * @typedef {{ worker: string, session: string, status: string, queues: string[], kinds: string[],
  *   labels: Record<string, string>, maxInFlight: number, concurrency: number, leased: number, leasedBytes: string,
- *   openTime?: string }} Worker
+ *   openTime?: string, otherQueues: boolean }} Worker
  * @typedef {{ node: string, clientAddr: string, adminAddr: string, voter: boolean, reachable: boolean,
  *   lag?: string }} Member
  * @typedef {{ name: string, message: string, since?: string, remedy: string }} Alarm
@@ -70,9 +80,6 @@
  *   "BatchService/ListBatches": { batches: Batch[], nextPageToken: string },
  *   "BatchService/SealBatch": Changed,
  *   "ClusterService/GetStatus": Status,
- *   "FailureService/ListFailures": { groups: FailureGroup[], partial: boolean },
- *   "FailureService/PurgeFailures": Changed & { count: string },
- *   "FailureService/RetryFailures": Changed & { count: string },
  *   "InspectService/FindPackages": { packages: Package[] },
  *   "InspectService/GetActivity": { samples: Sample[] },
  *   "InspectService/GetWorker": { worker: Worker, packages: Package[] },
@@ -83,7 +90,6 @@
  *   "PackageService/ExplainPackage": { state: string, reasons: { code: string, why: string, remedy: string }[] },
  *   "PackageService/GetPackage": { package: Package },
  *   "PackageService/ListHistory": { entries: { package: Package, attempts: Attempt[] }[] },
- *   "PackageService/ListPackages": { packages: Package[], nextPageToken: string },
  *   "PackageService/RetryPackage": Changed,
  *   "PackageService/Submit": Changed & { results: { id: string, duplicate: boolean, error?: { message: string } }[] },
  *   "QueueService/DrainWorker": Changed,
@@ -94,13 +100,21 @@
  *   "QueueService/UpdateQueue": Changed,
  *   "QuotaService/ListQuotas": { quotas: Quota[] },
  *   "RouteService/ListRoutes": { routes: Route[], nextPageToken: string },
- *   "ScheduleService/CreateSchedule": Changed & { schedule: Schedule },
+ *   "ScheduleService/CreateSchedule": Changed & { schedule: Schedule, warnings?: string[] },
  *   "ScheduleService/DeleteSchedule": Changed,
  *   "ScheduleService/GetSchedule": { schedule: Schedule },
  *   "ScheduleService/ListSchedules": { schedules: Schedule[], nextPageToken: string },
  *   "ScheduleService/PauseSchedule": Changed,
  *   "ScheduleService/ResumeSchedule": Changed,
  *   "ScheduleService/TriggerSchedule": Changed,
+ *   "SelectionService/ChangePackages": Changed & { count: string, skipped: string, skippedPackages: Skipped[],
+ *     nextPageToken: string },
+ *   "SelectionService/CountPackages": { count: string, revision: string },
+ *   "SelectionService/GroupFailures": { groups: { group: FailureGroup, filter: Filter, nextAttemptTime?: string }[],
+ *     partial: boolean, revision: string },
+ *   "SelectionService/SearchPackages": { packages: FoundPackage[], nextPageToken: string, revision: string },
+ *   "StepService/ListSteps": { steps: Step[] },
+ *   "StepService/SignalPackage": Changed & { duplicate: boolean },
  * }} Responses
  */
 

@@ -9,6 +9,7 @@ import { href, packageHref } from "../core/router.js";
 import { can } from "../core/session.js";
 import { dimZero } from "../ui/lists.js";
 import { namedListPage } from "../ui/named-list.js";
+import { packageList } from "../ui/package-list.js";
 import * as ui from "../ui/widgets.js";
 
 /**
@@ -115,6 +116,7 @@ export function batchPage(name) {
     async (signal) => (await call("BatchService/GetBatch", { name, staleOk: true }, { signal })).batch,
     { every: (batch) => interval(batch ? [batch] : []) },
   );
+  const members = packageList({ batch: name }, "dead");
   const gone = "It was deleted, or it has ended. A batch is kept for up to an hour after it ends.";
 
   function view() {
@@ -129,6 +131,7 @@ export function batchPage(name) {
       result.error?.reason === "BATCH_NOT_FOUND"
         ? h("div.card", null, ui.empty("This batch does not exist", gone))
         : ui.loaded(result, content),
+      ui.card("Members", members()),
     ];
   }
   return { title: name, view };

@@ -1,123 +1,202 @@
-// What is failing? Dead packages, grouped by queue and error.
+// What is failing? Dead and retrying packages, grouped by queue, origin queue and error.
 
-import { confirmBulk } from "../actions/failures.js";
+import { actionLabel, confirmAction, isPermitted } from "../actions/selection.js";
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
+import { filterParams, pageFilter } from "../core/filter.js";
 import { count, plural } from "../core/format.js";
 import { SLOW, poll } from "../core/resource.js";
-import { href, param } from "../core/router.js";
+import { href, hrefWith } from "../core/router.js";
 import { can } from "../core/session.js";
+import { filterForm } from "../ui/filter-form.js";
+import { originNote } from "../ui/package-table.js";
 import { sorted, sorting, table, tableFooter } from "../ui/table.js";
 import * as ui from "../ui/widgets.js";
 
 /**
+ * @import { Action, Selection } from "../actions/selection.js"
  * @import { Child } from "../core/dom.js"
- * @import { FailureGroup, Page, Responses } from "../core/types.js"
+ * @import { FailureGroup, Filter, Page } from "../core/types.js"
+ * @typedef {FailureGroup & { condition: string, filter: Selection["filters"][number], nextAttemptTime?: string }} Row
+ * @typedef {{ rows: Row[], partial: boolean, filters: Selection["filters"] }} Failures
  */
 
-/** @type {Record<string, (group: FailureGroup) => string | number>} */
+/** @type {[condition: string, action: Action][]} */
+const OFFERED = [
+  ["RETRYING", "RUN_NOW"],
+  ["RETRYING", "CANCEL"],
+  ["DEAD", "RETRY"],
+  ["DEAD", "PURGE"],
+];
+
+/** @type {Record<string, (row: Row) => string | number>} */
 const SORT_KEYS = {
-  count: (group) => Number(group.count),
-  error: (group) => group.pattern,
-  queue: (group) => group.queue,
-  first: (group) => Date.parse(group.firstTime ?? ""),
-  last: (group) => Date.parse(group.lastTime ?? ""),
+  count: (row) => Number(row.count),
+  state: (row) => row.condition,
+  error: (row) => row.pattern,
+  queue: (row) => row.queue,
+  first: (row) => Date.parse(row.firstTime ?? ""),
+  last: (row) => Date.parse(row.lastTime ?? ""),
 };
 
 /** @returns {Page} */
 export function failuresPage() {
-  const result = poll((signal) => call("FailureService/ListFailures", { queue: param("queue") }, { signal }), {
+  const form = filterForm();
+  const result = poll((signal) => form.debounce().then(() => loadFailures(pageFilter(), signal)), {
     every: SLOW,
-    key: () => param("queue"),
+    key: () => JSON.stringify(filterParams()),
   });
-
-  function view() {
-    const [queue, groups] = [param("queue"), result.data?.groups ?? []];
-    const canActOnAll = queue && groups.length > 0 && can("manage", queue);
-    return [
-      ui.pageHeader("Failures", {
-        summary: ui.queueScope("/failures") || "Dead packages and dead letters, grouped by error",
-        actions: [
-          ui.filterField("q", "Filter by error or queue"),
-          canActOnAll && groups.every(canRetry) && ui.button("Retry all", () => confirmBulk("Retry", { queue })),
-          canActOnAll && ui.button("Purge all", () => confirmBulk("Purge", { queue })),
-        ],
-      }),
-      h("div.card", null, ui.loaded(result, groupTable)),
-    ];
-  }
+  const view = () => [
+    ui.pageHeader("Failures", {
+      summary: ui.queueScope("/failures") || "Dead and retrying packages, grouped by error",
+      actions: result.data && pageActions(result.data, result.isLoading),
+    }),
+    h(
+      "div.card",
+      null,
+      form.view(),
+      ui.loaded(result, (data) => groupTable(data, result.isLoading)),
+    ),
+  ];
   return { title: "Failures", view };
 }
 
-/** @type {(group: FailureGroup) => boolean} Dead letters return to their original queue, which must allow that. */
-const canRetry = ({ originQueue }) => !originQueue || can("manage", originQueue) || can("submit", originQueue);
+/**
+ * A queue's failures are those that it stores, and its dead letters in other queues.
+ * @type {(filter: Filter, signal: AbortSignal) => Promise<Failures>}
+ */
+async function loadFailures(filter, signal) {
+  if (!filter.queue || filter.originQueue) return loadGroups(filter, signal);
+  const [stored, originated] = await Promise.all([
+    loadGroups(filter, signal),
+    loadGroups({ ...filter, queue: "", originQueue: filter.queue }, signal),
+  ]);
+  const moved = originated.rows.filter((row) => row.originQueue && row.originQueue !== row.queue);
+  const queues = [...new Set(moved.map((row) => row.queue))];
+  return {
+    rows: [...stored.rows, ...moved],
+    partial: stored.partial || originated.partial,
+    filters: [...stored.filters, ...originated.filters.flatMap((each) => queues.map((queue) => ({ ...each, queue })))],
+  };
+}
 
-/** @param {Responses["FailureService/ListFailures"]} data */
-function groupTable({ groups, partial }) {
-  if (groups.length === 0 && !partial) {
-    return ui.empty("No dead packages", "A package appears here when it has no attempts left or fails permanently.");
-  }
-  const text = param("q").toLowerCase();
-  const rows = groups.filter((group) =>
-    `${group.pattern} ${group.queue} ${group.originQueue}`.toLowerCase().includes(text),
+/** @type {(filter: Filter, signal: AbortSignal) => Promise<Failures>} */
+async function loadGroups(filter, signal) {
+  const { groups, partial, revision } = await call("SelectionService/GroupFailures", { filter }, { signal });
+  const rows = groups.map((each) => ({
+    ...each.group,
+    condition: each.filter.conditions?.[0] ?? "",
+    filter: { ...each.filter, maxRevision: revision },
+    nextAttemptTime: each.nextAttemptTime,
+  }));
+  return { rows, partial, filters: [{ ...filter, maxRevision: revision }] };
+}
+
+/** @type {(rows: Row[]) => number} */
+const sum = (rows) => rows.reduce((total, row) => total + Number(row.count), 0);
+
+/** @type {(data: Failures, disabled: boolean) => Child} Disabled while the rows belong to the previous filter. */
+const pageActions = ({ rows, filters }, disabled) =>
+  OFFERED.map(([condition, action]) => {
+    const matching = rows.filter((row) => row.condition === condition);
+    if (!matching.some((row) => isPermitted(action, row.queue, row.originQueue))) return undefined;
+    const selection = {
+      filters: filters
+        .filter(({ queue }) => !queue || can("manage", queue))
+        .map((filter) => ({ ...filter, conditions: [condition] })),
+      shown: sum(matching),
+    };
+    const label = actionLabel(action, `all ${condition.toLowerCase()}`);
+    return ui.button(label, () => confirmAction(action, selection), { disabled });
+  });
+
+/** @type {(row: Row, disabled: boolean) => Child} */
+function rowActions(row, disabled) {
+  const selection = { filters: [row.filter], shown: Number(row.count) };
+  const offered = OFFERED.filter(
+    ([condition, action]) => condition === row.condition && isPermitted(action, row.queue, row.originQueue),
   );
+  return ui.inline(
+    offered.map(([, action]) => ui.button(actionLabel(action), () => confirmAction(action, selection), { disabled })),
+  );
+}
+
+/** @type {(data: Failures, isLoading: boolean) => Child} */
+function groupTable({ rows, partial }, isLoading) {
+  if (rows.length === 0 && !partial) {
+    return Object.values({ ...filterParams(), queue: "" }).some(Boolean)
+      ? ui.empty("No failures match the filter")
+      : ui.empty("No dead or retrying packages", "A package appears here after a failed attempt.");
+  }
   const order = sorting("-count", Object.keys(SORT_KEYS));
-  /** @type {(some: FailureGroup[]) => number} */
-  const sum = (some) => some.reduce((total, group) => total + Number(group.count), 0);
-  const [total, letters] = [sum(rows), sum(rows.filter((group) => group.originQueue))];
-  const kinds = letters > 0 ? `: ${count(total - letters)} dead and ${plural(letters, "dead letter")}` : "";
+  const dead = sum(rows.filter((row) => row.condition === "DEAD"));
   return [
     table({
       label: "Failures",
       rows: sorted(rows, order, SORT_KEYS),
       order,
-      key: ({ queue, pattern }) => `${queue} ${pattern}`,
+      key: ({ condition, queue, originQueue, pattern }) => `${condition} ${queue} ${originQueue} ${pattern}`,
       columns: [
-        {
-          label: "Packages",
-          sort: "count",
-          kind: "number",
-          cell: (group) => h("strong.bad", null, count(group.count), group.partial && "+"),
-        },
+        { label: "Packages", sort: "count", kind: "number", cell: countCell },
+        { label: "State", sort: "state", cell: stateCell },
         { label: "Error", sort: "error", kind: "wide", cell: errorCell },
         { label: "Queue", sort: "queue", cell: queueCell },
-        { label: "First", sort: "first", kind: "number", cell: (group) => ui.ago(group.firstTime) },
-        { label: "Latest", sort: "last", kind: "number", cell: (group) => ui.ago(group.lastTime) },
-        can("manage") && { label: "Actions", kind: "actions", cell: groupActions },
+        { label: "First", sort: "first", kind: "number", cell: (row) => ui.ago(row.firstTime) },
+        { label: "Latest", sort: "last", kind: "number", cell: (row) => ui.ago(row.lastTime) },
+        can("manage") && { label: "Actions", kind: "actions", cell: (row) => rowActions(row, isLoading) },
       ],
     }),
     tableFooter(
       [
-        `${plural(total, "package")} in ${plural(rows.length, "group")}${kinds}.`,
-        partial && " There are more than this list can examine. Retry and purge count and include all of a group.",
+        `${plural(sum(rows), "package")} in ${plural(rows.length, "group")}: `,
+        `${count(dead)} dead and ${count(sum(rows) - dead)} retrying.`,
+        partial && " More match than this list can show. An action counts all of them before you confirm it.",
       ],
       undefined,
     ),
   ];
 }
 
-/** @type {(group: FailureGroup) => Child} */
-const errorCell = ({ queue, pattern, message, ids }) =>
+/** @type {(row: Row) => string} */
+const listHref = ({ condition, queue, originQueue, pattern }) =>
+  href("/packages", {
+    ...filterParams(),
+    state: condition.toLowerCase(),
+    queue,
+    origin: originQueue || queue,
+    pattern,
+  });
+
+/** @type {(row: Row) => Child} */
+const countCell = (row) =>
+  h(
+    "a",
+    { href: listHref(row), title: "List these packages" },
+    h("strong", null, count(row.count), row.partial && "+"),
+  );
+
+/** @type {(row: Row) => Child} */
+const stateCell = ({ condition, nextAttemptTime }) => [
+  ui.stateBadge(condition),
+  nextAttemptTime && h("div.muted", null, "next ", ui.ago(nextAttemptTime)),
+];
+
+/** @type {(row: Row) => Child} */
+const errorCell = (row) =>
   h(
     "details",
     null,
-    h("summary.mono", null, pattern || "(no message)"),
-    message && ui.codeBlock(message),
-    ui.inline([ui.muted("Examples:"), ids.map((id) => ui.packageLink(queue, id))]),
+    h("summary.mono", null, row.pattern || "(no message)"),
+    row.message && ui.codeBlock(row.message),
+    ui.inline([
+      ui.muted("Examples:"),
+      row.ids.map((id) => ui.packageLink(row.queue, id)),
+      ui.linkButton("List all", listHref(row)),
+    ]),
   );
 
-/** @type {(group: FailureGroup) => Child} */
+/** @type {(row: Row) => Child} */
 const queueCell = ({ queue, originQueue }) => [
-  h("a.clip", { href: href("/failures", { queue }), title: `Show only the failures in ${queue}` }, queue),
-  originQueue && h("div.muted", null, ui.clipped(`from ${originQueue}`)),
+  h("a.clip", { href: hrefWith({ queue }), title: `Show only the failures in ${queue}` }, queue),
+  originNote(originQueue),
 ];
-
-/** @param {FailureGroup} group */
-function groupActions(group) {
-  const selector = { queue: group.queue, pattern: group.pattern };
-  if (!can("manage", group.queue)) return undefined;
-  return ui.inline([
-    canRetry(group) && ui.button("Retry", () => confirmBulk("Retry", selector)),
-    ui.button("Purge", () => confirmBulk("Purge", selector)),
-  ]);
-}

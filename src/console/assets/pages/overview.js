@@ -2,7 +2,7 @@
 
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { NONE, bytes, capitalized, count, plural, seconds, span } from "../core/format.js";
+import { NONE, bytes, capitalized, count, plural, seconds, span, withLocalTimes } from "../core/format.js";
 import { poll } from "../core/resource.js";
 import { href } from "../core/router.js";
 import { quorum, status } from "../core/session.js";
@@ -79,7 +79,10 @@ function problemsOf(reports) {
     const alarm = group[0]?.alarm;
     const where = ` on ${group.length > 1 ? "nodes" : "node"} ${group.map(({ node }) => node).join(", ")}, raised `;
     const remedy = alarm?.remedy && ["Remedy: ", withCode(alarm.remedy)];
-    return alarm && notice("bad", [alarm.name, where, ago(alarm.since)], withCode(capitalized(alarm.message)), remedy);
+    return (
+      alarm &&
+      notice("bad", [alarm.name, where, ago(alarm.since)], withCode(capitalized(withLocalTimes(alarm.message))), remedy)
+    );
   });
   const remedy = "Remedy: start the node or repair its network. If its data is lost, use `wharf cluster replace`.";
   const silent = reports.filter((report) => !report.status);

@@ -1,14 +1,16 @@
-// Why is this job stuck? One package with its explanation, attempts, payload and result.
+// Why is this job stuck? One package with its explanation, progress, attempts, steps, payload and result.
 
-import { cancelPackage, retryPackage } from "../actions/package.js";
+import { packageButtons } from "../actions/package.js";
 import { ApiError, call } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { capitalized, words } from "../core/format.js";
+import { capitalized, percent, withLocalTimes, words } from "../core/format.js";
 import { FAST, SLOW, poll } from "../core/resource.js";
 import { href, packageHref, queueHref } from "../core/router.js";
 import { can } from "../core/session.js";
 import { inputsCard } from "../ui/inputs.js";
+import { UNFINISHED } from "../ui/package-list.js";
 import { REDACTED, bytesCard } from "../ui/payload.js";
+import { pollSteps } from "../ui/steps.js";
 import { timeline } from "../ui/timeline.js";
 import * as ui from "../ui/widgets.js";
 
@@ -19,7 +21,6 @@ import * as ui from "../ui/widgets.js";
  */
 
 const EXPLAIN_TIMEOUT_SECONDS = 2;
-const UNFINISHED = ["SCHEDULED", "READY", "LEASED"];
 /** @type {Record<string, RegExp>} Finds the id of the blocking package in the text of an explanation's reason. */
 const BLOCKERS = {
   GROUP_BLOCKED: /its earlier package `(.+)` is \w+$/,
@@ -30,6 +31,7 @@ const CANCELLATIONS = {
   CANCELLED: "Reason for cancelling",
   REPLACED: "Replaced by a later package with its unique key",
   DEPENDENCY_FAILED: "Cancelled because a dependency failed",
+  PARENT_FINISHED: "Cancelled because its parent has finished",
 };
 
 /**
@@ -43,6 +45,7 @@ export function packagePage(queue, id) {
     every: (data) => (data?.item.state === "COMPLETED" ? SLOW : FAST),
   });
   const attempts = poll((signal) => call("InspectService/ListAttempts", { queue, id }, { signal }));
+  const steps = pollSteps(queue, id);
   const explanation = poll(
     (signal) => call("PackageService/ExplainPackage", { queue, id }, { signal, timeout: EXPLAIN_TIMEOUT_SECONDS }),
     { optional: true },
@@ -77,7 +80,7 @@ export function packagePage(queue, id) {
       return h(
         "li",
         null,
-        h("strong", null, ui.withCode(capitalized(why))),
+        h("strong", null, ui.withCode(capitalized(withLocalTimes(why)))),
         remedy && h("p.muted", null, remedyText(remedy)),
         blocker && h("p", null, h("a", { href: packageHref(queue, blocker) }, "Open the package that blocks it")),
       );
@@ -103,7 +106,8 @@ export function packagePage(queue, id) {
   /** @param {Found} data */
   function content({ item, recorded, isRemoved }) {
     const noResult = item.redacted ? REDACTED : item.resultEvicted || isRemoved ? "No longer stored." : "Empty.";
-    const noAttempts = !recorded && attempts.error && h("p.card-body.muted", null, ui.withCode(attempts.error.message));
+    const error = (!recorded && attempts.error) || (!isRemoved && steps.error);
+    const incomplete = error && h("p.card-body.muted", null, ui.withCode(error.message));
     return [
       isRemoved
         ? ui.notice(
@@ -112,6 +116,7 @@ export function packagePage(queue, id) {
             recorded && "This is its entry in the node's history.",
           )
         : ui.card("Explanation", diagnosis(item)),
+      progressCard(item),
       inputsCard(item, payload.data?.inputs, whyNoInputResult(item)),
       h(
         "div.columns",
@@ -120,7 +125,10 @@ export function packagePage(queue, id) {
           "div.stack",
           null,
           failureCard(item),
-          ui.card("Timeline", [timeline(item, recorded ?? attempts.data?.attempts ?? []), noAttempts]),
+          ui.card("Timeline", [
+            timeline(item, recorded ?? attempts.data?.attempts ?? [], steps.data ?? []),
+            incomplete,
+          ]),
         ),
         h(
           "div.stack",
@@ -140,8 +148,8 @@ export function packagePage(queue, id) {
         ["Queues", href("/queues")],
         [queue, queueHref(queue)],
       ],
-      badges: found.data && ui.stateBadge(found.data.item.state),
-      actions: found.data && !found.data.isRemoved && can("manage", queue) && actions(found.data.item),
+      badges: found.data && ui.stateBadge(found.data.item.suspended ? "SUSPENDED" : found.data.item.state),
+      actions: found.data && !found.data.isRemoved && packageButtons(found.data.item, steps.data ?? []),
     }),
     ui.loaded(found, content),
   ];
@@ -171,14 +179,13 @@ async function findPackage(queue, id, signal) {
 }
 
 /** @type {(item: Package) => Child} */
-const actions = (item) => [
-  item.state === "DEAD" && !item.movedTo && ui.button("Retry", () => retryPackage(item), { class: "primary" }),
-  isDeadLetter(item) && ui.linkButton("Retry dead letters", href("/failures", { queue: item.queue })),
-  UNFINISHED.includes(item.state) && ui.button("Cancel package", () => cancelPackage(item)),
-];
-
-/** @type {(item: Package) => boolean} */
-const isDeadLetter = (item) => item.state === "READY" && "wharf.attempts" in item.labels;
+const progressCard = ({ progress, state }) =>
+  progress &&
+  ui.card(
+    state === "LEASED" ? "Progress" : "Progress of the last run",
+    h("div.card-body", null, ui.meter(progress.fraction), progress.message && h("p", null, progress.message)),
+    [h("strong", null, percent(progress.fraction)), ui.muted(["reported ", ui.ago(progress.time)])],
+  );
 
 /**
  * Shows the command that ends a remedy, such as `start one: wharf work ...`, as code.
@@ -231,13 +238,10 @@ function details(item) {
     ["Reply to", item.replyTo && ui.queueLink(item.replyTo)],
     ["Forward to", item.forwardTo],
     ["Moved to", item.movedTo && movedLink(item)],
-    ["Origin", originQueue && originId && placeLink(originQueue, originId)],
+    ["Origin", originQueue && originId && ui.placeLink(originQueue, originId)],
     ["Labels", ui.labelList(labels)],
   ]);
 }
-
-/** @type {(queue: string, id: string) => Child} */
-const placeLink = (queue, id) => ui.inline([ui.packageLink(queue, id), ui.muted("in"), ui.queueLink(queue)]);
 
 /**
  * `movedTo` is `queue/id`, and both parts can contain slashes. The copy's id begins like the original's.
@@ -246,5 +250,5 @@ const placeLink = (queue, id) => ui.inline([ui.packageLink(queue, id), ui.muted(
 function movedLink({ id, movedTo }) {
   const parts = movedTo.split("/");
   const split = [2, 1].find((length) => parts.slice(length).join("/").startsWith(id.slice(0, 50)));
-  return split ? placeLink(parts.slice(0, split).join("/"), parts.slice(split).join("/")) : movedTo;
+  return split ? ui.placeLink(parts.slice(0, split).join("/"), parts.slice(split).join("/")) : movedTo;
 }

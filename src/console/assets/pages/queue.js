@@ -3,14 +3,15 @@
 import { editSettings, pauseButton, submitPackage } from "../actions/queue.js";
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { bytes, clock, plural, words } from "../core/format.js";
+import { bytes, plural, words } from "../core/format.js";
 import { SLOW, poll } from "../core/resource.js";
-import { href, hrefWith, param } from "../core/router.js";
+import { href } from "../core/router.js";
 import { can } from "../core/session.js";
 import { SETTING_GROUPS, settingText } from "../core/settings.js";
 import { activityCharts, statTiles } from "../ui/activity.js";
-import { packageTable, queueBadges, workerTable } from "../ui/lists.js";
-import { table, tableFooter, tokenLinks } from "../ui/table.js";
+import { queueBadges, workerTable } from "../ui/lists.js";
+import { packageList } from "../ui/package-list.js";
+import { table, tableFooter } from "../ui/table.js";
 import {
   badge,
   button,
@@ -28,11 +29,8 @@ import { noWorkers } from "./workers.js";
 
 /** @import { Page, Reference, Responses, Settings } from "../core/types.js" */
 
-const PAGE_SIZE = 20;
 const WORKERS_SHOWN = 10;
 const REFERENCES_SHOWN = 50;
-const UNFINISHED = ["READY", "LEASED", "SCHEDULED"];
-const STATES = [...UNFINISHED, "DEAD", "COMPLETED", "CANCELLED", "EXPIRED"];
 
 /**
  * @param {string} name
@@ -50,7 +48,8 @@ export function queuePage(name) {
       call("AccessService/ListReferences", { queue: name, pageSize: REFERENCES_SHOWN, staleOk: true }, { signal }),
     { every: SLOW, optional: true },
   );
-  const packages = packagesCard(name);
+  const none = empty("No unfinished packages", "Submit one from the command line:", `wharf submit ${name} 'hello'`);
+  const packages = packageList({ queue: name }, "unfinished", none);
   const charts = activityCharts(name);
 
   function view() {
@@ -74,7 +73,7 @@ export function queuePage(name) {
       loaded(queue, ({ stats, settings }) => [
         statTiles(stats, name),
         charts(),
-        packages(),
+        card("Packages", packages()),
         card(
           "Workers",
           loaded(workers, (list) => (list.workers.length > 0 ? workerTable(list.workers) : noWorkers(name))),
@@ -90,47 +89,6 @@ export function queuePage(name) {
     ];
   }
   return { title: name, view };
-}
-
-/**
- * Listing can examine many packages, so the list loads only when the user asks for it.
- * @param {string} queue
- */
-function packagesCard(queue) {
-  const state = () => STATES.find((name) => name === param("state").toUpperCase());
-  const request = () => ({ queue, states: state() ? [state()] : UNFINISHED, pageToken: param("page") });
-  const list = poll(
-    (signal) => call("PackageService/ListPackages", { ...request(), pageSize: PAGE_SIZE, staleOk: true }, { signal }),
-    { every: Infinity, key: () => JSON.stringify(request()) },
-  );
-
-  /** @param {Responses["PackageService/ListPackages"]} page */
-  function content({ packages, nextPageToken }) {
-    if (packages.length > 0) return packageTable(packages);
-    if (nextPageToken) return empty("No matches in this part of the queue", "Go to the next page to search further.");
-    if (state() || param("page"))
-      return empty(`No ${param("page") && "more "}${state()?.toLowerCase() ?? "unfinished"} packages`);
-    return empty("No unfinished packages", "Submit one from the command line:", `wharf submit ${queue} 'hello'`);
-  }
-
-  return () => {
-    const tabs = [undefined, ...STATES].map((name) => {
-      const props = {
-        href: hrefWith({ state: name?.toLowerCase(), page: "" }),
-        "aria-current": name === state() && "true",
-      };
-      return h("a", props, words(name ?? "UNFINISHED"));
-    });
-    const body = loaded(list, (page) => [
-      content(page),
-      tableFooter(`Oldest first, as of ${clock(list.time)}`, tokenLinks(page.nextPageToken)),
-    ]);
-    return card(
-      "Packages",
-      [h("nav.tabs", { "aria-label": "Package state" }, tabs), body],
-      button("Refresh", () => list.refresh()),
-    );
-  };
 }
 
 /** @param {Responses["AccessService/ListReferences"]} page */

@@ -1,6 +1,6 @@
 // What runs when? The list of schedules, and the page of one schedule.
 
-import { createSchedule, scheduleButtons } from "../actions/schedule.js";
+import { createSchedule, scheduleButtons, warningsAbout } from "../actions/schedule.js";
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { count, seconds, span } from "../core/format.js";
@@ -10,6 +10,7 @@ import { can, now } from "../core/session.js";
 import { recurrence } from "../core/topology.js";
 import { dimZero } from "../ui/lists.js";
 import { namedListPage } from "../ui/named-list.js";
+import { packageList } from "../ui/package-list.js";
 import { REDACTED, bytesCard } from "../ui/payload.js";
 import * as ui from "../ui/widgets.js";
 
@@ -94,11 +95,14 @@ export function schedulePage(name) {
     every: (data) => untilNextRun(data ? [data.schedule] : []),
   });
   const payloadCard = bytesCard("Payload");
+  const none = ui.empty("No stored runs", "Finished packages are removed after their queue's retention time.");
+  const packages = packageList({ schedule: name }, "all", none);
 
   /** @param {{ schedule: Schedule }} data */
   function content({ schedule }) {
     const { lastError, redacted, package: item } = schedule;
     return [
+      warningsAbout(schedule).map((text) => ui.notice("warn", "Saved, but this may be a mistake", ui.withCode(text))),
       lastError && ui.notice("bad", "The package of the latest run was rejected", h("code", null, lastError)),
       h(
         "div.columns",
@@ -111,6 +115,7 @@ export function schedulePage(name) {
           payloadCard(item.payload, item.contentType, redacted ? REDACTED : "Empty."),
         ),
       ),
+      ui.card("Recent runs", packages()),
     ];
   }
 

@@ -3,10 +3,11 @@
 import { drainButton } from "../actions/worker.js";
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { bytes, count } from "../core/format.js";
+import { bytes, plural } from "../core/format.js";
 import { poll } from "../core/resource.js";
 import { href } from "../core/router.js";
-import { packageTable, workerName } from "../ui/lists.js";
+import { workerLoad, workerName } from "../ui/lists.js";
+import { packageTable } from "../ui/package-table.js";
 import * as ui from "../ui/widgets.js";
 
 /** @import { Page, Responses } from "../core/types.js" */
@@ -41,7 +42,9 @@ function content({ worker, packages }) {
     ["Connected", ui.fullTime(worker.openTime)],
     ["Queues", ui.inline(worker.queues.map(ui.queueLink))],
     ["Kinds", worker.kinds.join(", ") || "All"],
-    ["Holding", `${count(worker.leased)} of at most ${count(worker.maxInFlight)} (${bytes(worker.leasedBytes)})`],
+    ["Running", workerLoad(worker)],
+    ["Holding", `${plural(worker.leased, "package")} (${bytes(worker.leasedBytes)})`],
+    ["Max in flight", worker.maxInFlight],
     ["Concurrency", worker.concurrency || "Runs everything that it holds"],
     ["Labels", ui.labelList(worker.labels)],
   ]);
@@ -50,7 +53,10 @@ function content({ worker, packages }) {
     ui.card(
       "Leased packages",
       packages.length > 0
-        ? packageTable(packages, { withQueue: true, withLease: true })
+        ? packageTable(
+            packages.map((item) => ({ package: item })),
+            { withQueue: true, withLease: true },
+          )
         : ui.empty("This worker is idle"),
       packages.length < worker.leased && ui.muted(`The oldest ${packages.length}`),
     ),

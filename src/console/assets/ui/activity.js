@@ -79,21 +79,31 @@ export function timeToDrain(stats) {
 export function statTiles(stats, queue) {
   /** @type {(state: string, sort?: string) => string} */
   const list = (state, sort = state) => (queue ? queueHref(queue, { state }) : href("/queues", { sort: `-${sort}` }));
+  /** @type {(state: string) => string} */
+  const packages = (state) => (queue ? queueHref(queue, { state }) : href("/packages", { state }));
+  const isRetrying = Number(stats.retrying) > 0;
+  const idle = isRetrying
+    ? `${count(stats.retrying)} waiting to retry`
+    : Number(stats.scheduled) > 0
+      ? "none is due yet"
+      : "no backlog";
   const failures = href("/failures", { queue });
   const drain = stats.timeToDrain === undefined ? "not draining" : `drains in ${timeToDrain(stats)}`;
   return h(
     "div.tiles",
     null,
-    tile("Ready", count(stats.ready), Number(stats.ready) > 0 ? drain : "no backlog", list("ready")),
+    tile("Ready", count(stats.ready), Number(stats.ready) > 0 ? drain : idle, list("ready")),
     tile("Oldest ready", oldestAge(stats), "time in queue", list("ready", "oldest_ready_age")),
     tile("Leased", count(stats.leased), "held by workers", href("/workers", { queue })),
-    tile("Scheduled", count(stats.scheduled), "delayed or waiting", list("scheduled")),
     tile(
       "Completed",
       `${rate(stats.completeRate)}/s`,
       `${count(stats.completed)} in total`,
       list("completed", "complete_rate"),
     ),
+    tile("Scheduled", count(stats.scheduled), "delayed, retrying or waiting", list("scheduled")),
+    tile("Suspended", count(stats.suspended), "by their handlers", packages("suspended")),
+    tile("Retrying", count(stats.retrying), "after a failed attempt", packages("retrying"), isRetrying),
     tile("Dead", count(stats.dead), "excluding dead letters", failures, Number(stats.dead) > 0),
   );
 }

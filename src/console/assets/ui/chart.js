@@ -1,7 +1,7 @@
 // A time series chart with axes, and values under the pointer or the arrow keys.
 
 import { h, redraw } from "../core/dom.js";
-import { clock, compact } from "../core/format.js";
+import { clock, compact, zone, zonedClock } from "../core/format.js";
 import { card } from "./widgets.js";
 
 /**
@@ -62,7 +62,7 @@ export function chart(title, series, format) {
       "aria-valuemax": samples.length - 1,
       "aria-valuenow": samples.indexOf(shown),
       "aria-valuetext": [
-        clock(Date.parse(shown.time)),
+        zonedClock(Date.parse(shown.time)),
         ...series.map(({ label, value }) => `${label} ${format(value(shown))}`),
       ].join(", "),
       onpointermove(/** @type {PointerEvent & { currentTarget: Element }} */ event) {
@@ -99,7 +99,7 @@ export function chart(title, series, format) {
           dots,
         ),
       ),
-      h("span.muted", null, selected ? `at ${clock(Date.parse(selected.time))}` : ""),
+      h("span.muted", null, selected ? `at ${zonedClock(Date.parse(selected.time))}` : zone(end)),
     );
   };
 }

@@ -5,6 +5,7 @@ import { h } from "../core/dom.js";
 const PATHS = {
   overview: "M1.5 8.5h3l2-5.5 3 10 2-4.5h3",
   queue: "M2.5 2.5h11v3h-11zM2.5 9h11M2.5 12.5h11",
+  package: "M8 1.5l6 3v7l-6 3-6-3v-7zM2 4.5l6 3 6-3M8 7.5v7",
   warning: "M8 2l6.5 11.5h-13zM8 6.5v3M8 11.5v.1",
   worker: "M4 4h8v8h-8zM6.5 1.5v2.5M9.5 1.5v2.5M6.5 12v2.5M9.5 12v2.5M1.5 6.5h2.5M1.5 9.5h2.5M12 6.5h2.5M12 9.5h2.5",
   flow: "M1.5 6h4v4h-4zM10.5 1.5h4v4h-4zM10.5 10.5h4v4h-4zM5.5 8h2.5M10.5 3.5h-2.5v9h2.5",

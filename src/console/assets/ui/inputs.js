@@ -1,16 +1,11 @@
 // The inputs of a package: the packages that it waits for, and their results.
 
-import { preview } from "../core/bytes.js";
-import { h } from "../core/dom.js";
-import { bytes, count } from "../core/format.js";
-import { openDialog } from "./dialog.js";
-import { bytesCard } from "./payload.js";
+import { count } from "../core/format.js";
+import { excerpt } from "./payload.js";
 import { table } from "./table.js";
-import { badge, button, card, inline, muted, packageLink, queueLink, stateBadge } from "./widgets.js";
+import { badge, card, muted, packageLink, queueLink, stateBadge } from "./widgets.js";
 
 /** @import { Input, Package } from "../core/types.js" */
-
-const EXCERPT_BYTES = 60;
 
 /**
  * @param {Package} item
@@ -42,11 +37,5 @@ export function inputsCard({ inputs, state }, withResults, whyEmpty) {
  */
 function resultCell({ id, result, resultContentType, resultOmitted }, whyEmpty) {
   if (!result) return muted(resultOmitted ? "Omitted: no longer stored, or too large" : whyEmpty);
-  const { text, format, size, shown } = preview(result, EXCERPT_BYTES);
-  const show = () =>
-    openDialog(`Input ${id}`, { isWide: true, body: bytesCard("Result")(result, resultContentType, "") });
-  return inline([
-    format === "binary" ? muted(`binary · ${bytes(size)}`) : h("span.clip.mono", null, text, shown < size && "…"),
-    button("Show", show, { "aria-label": `Show the result of ${id}` }),
-  ]);
+  return excerpt("Result", id, result, resultContentType);
 }

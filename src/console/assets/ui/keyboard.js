@@ -9,6 +9,7 @@ import { facts, inline } from "./widgets.js";
 export const SECTIONS = [
   { label: "Overview", path: "/", key: "o", icon: "overview" },
   { label: "Queues", path: "/queues", key: "q", icon: "queue" },
+  { label: "Packages", path: "/packages", key: "p", icon: "package" },
   { label: "Failures", path: "/failures", key: "f", icon: "warning" },
   { label: "Workers", path: "/workers", key: "w", icon: "worker" },
   { label: "Schedules", path: "/schedules", key: "s", icon: "schedule" },
@@ -21,7 +22,7 @@ let previousKey = "";
 /** @param {KeyboardEvent} event */
 export function onShortcut(event) {
   const { key, target } = event;
-  const isTyping = target instanceof Element && target.matches("input, textarea, select");
+  const isTyping = target instanceof Element && target.matches("input:not([type=checkbox]), textarea, select");
   if (isTyping || event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog")) return;
   const section = previousKey === "g" && SECTIONS.find((section) => section.key === key);
   previousKey = key;
@@ -29,6 +30,7 @@ export function onShortcut(event) {
   else if (key === "/") document.getElementById("search")?.focus();
   else if (key === "?") showShortcuts();
   else if (key === "j" || key === "k") focusRow(key === "j" ? 1 : -1);
+  else if (key === "x") document.querySelector("main tbody tr:focus-within")?.querySelector("input")?.click();
   else return;
   event.preventDefault();
 }
@@ -45,6 +47,7 @@ export function showShortcuts() {
     ["Search", "/"],
     ...SECTIONS.map(({ label, key }) => [`Go to ${label}`, "g", key]),
     ["Next or previous row", "j", "k"],
+    ["Select the row", "x"],
     ["Move through a chart", "←", "→"],
     ["Close a dialog", "Esc"],
     ["Show this list", "?"],

@@ -1,18 +1,18 @@
-// The tables of queues, packages and workers, which several pages show.
+// The tables of queues and workers, which several pages show.
 
 import { pauseButton } from "../actions/queue.js";
 import { drainButton } from "../actions/worker.js";
 import { h } from "../core/dom.js";
-import { NONE, count, firstLine, rate } from "../core/format.js";
-import { href, workerHref } from "../core/router.js";
+import { NONE, count, rate } from "../core/format.js";
+import { href, queueHref, workerHref } from "../core/router.js";
 import { can } from "../core/session.js";
 import { oldestAge, timeToDrain } from "./activity.js";
 import { table } from "./table.js";
-import { ago, badge, clipped, inline, muted, packageLink, queueLink, stateBadge } from "./widgets.js";
+import { ago, badge, clipped, inline, meter, muted, queueLink, stateBadge } from "./widgets.js";
 
 /**
  * @import { Child } from "../core/dom.js"
- * @import { Package, Queue, Stats, Worker } from "../core/types.js"
+ * @import { Queue, Stats, Worker } from "../core/types.js"
  * @import { Column, Sorting } from "./table.js"
  */
 
@@ -29,7 +29,11 @@ const statColumn = (label, sort, text) => ({ label, sort, kind: "number", cell: 
 
 /** @type {Column<Queue>[]} Each `sort` is a `SearchQueuesRequest.Order` in lower case. */
 export const QUEUE_COLUMNS = [
-  { label: "Queue", sort: "name", cell: (queue) => inline([queueLink(queue.name), queueBadges(queue)]) },
+  {
+    label: "Queue",
+    sort: "name",
+    cell: (queue) => h("span.inline.wrap", null, queueLink(queue.name), queueBadges(queue)),
+  },
   statColumn("Depth", "depth", (stats) => count(depth(stats))),
   statColumn("Ready", "ready", (stats) => count(stats.ready)),
   statColumn("Scheduled", "scheduled", (stats) => count(stats.scheduled)),
@@ -50,9 +54,11 @@ export const QUEUE_COLUMNS = [
 ];
 
 /** @type {(queue: Queue) => Child} */
-export const queueBadges = ({ paused, sealed, ended, stats }) => [
+export const queueBadges = ({ name, paused, sealed, ended, stats }) => [
   paused && badge("Paused", "warn"),
   stats.throttled && badge("Rate limited", "violet"),
+  Number(stats.retrying) > 0 &&
+    h("a.badge.warn", { href: queueHref(name, { state: "retrying" }) }, `${count(stats.retrying)} retrying`),
   sealed && badge(ended ? "Ended" : "Sealed"),
 ];
 
@@ -67,50 +73,27 @@ export function queueTable(rows, order) {
   return table({ label: "Queues", columns, rows, order, key: (queue) => queue.name });
 }
 
-/**
- * @param {Package[]} rows
- * @param {{ withQueue?: boolean, withLease?: boolean }} [options]
- */
-export function packageTable(rows, { withQueue = false, withLease = false } = {}) {
-  return table({
-    label: "Packages",
-    rows,
-    key: ({ queue, id }) => `${queue} ${id}`,
-    columns: [
-      { label: "Id", cell: ({ queue, id }) => packageLink(queue, id) },
-      withQueue && { label: "Queue", cell: ({ queue }) => queueLink(queue) },
-      { label: "State", cell: (row) => (withLease ? leaseBadge(row) : stateBadge(row.state)) },
-      { label: "Kind", cell: ({ kind }) => clipped(kind) },
-      rows.some((row) => row.groupKey) && { label: "Group", cell: ({ groupKey }) => clipped(groupKey) },
-      {
-        label: "Last error",
-        cell: (row) => clipped(firstLine(row.lastFailure?.message ?? row.labels["wharf.error"] ?? "")),
-      },
-      { label: "Attempts", kind: "number", cell: (row) => row.createTime && `${row.attempts} of ${row.maxAttempts}` },
-      { label: "Submitted", kind: "number", cell: ({ createTime }) => ago(createTime) },
-      withLease && { label: "Lease expires", kind: "number", cell: ({ leaseExpireTime }) => ago(leaseExpireTime) },
-    ],
-  });
-}
-
-/** @type {(leased: Package) => Child} */
-const leaseBadge = ({ leaseExpireTime }) => (leaseExpireTime ? badge("Running", "warn") : badge("Prefetched"));
-
 /** @type {(worker: Worker) => string} */
 export const workerName = ({ worker, session }) => worker || session;
 
 /** @type {(worker: Worker) => Child} */
-const workerQueues = ({ queues }) =>
+const workerQueues = ({ queues, otherQueues }) =>
   inline([
     queues.slice(0, MAX_QUEUES_PER_WORKER).map(queueLink),
     queues.length > MAX_QUEUES_PER_WORKER && muted(`+${queues.length - MAX_QUEUES_PER_WORKER}`),
+    otherQueues && muted("and others"),
   ]);
 
-/** @type {(worker: Worker) => Child} */
-const workerLoad = ({ leased, maxInFlight }) => [
-  `${count(leased)} of ${count(maxInFlight)}`,
-  h("span.meter", null, h("span", { style: { width: `${Math.min(100, (100 * leased) / (maxInFlight || 1))}%` } })),
-];
+/** @type {(worker: Worker) => Child} What a worker holds beyond its concurrency is prefetched. */
+export function workerLoad({ leased, concurrency, maxInFlight }) {
+  const slots = concurrency || Math.max(maxInFlight, leased);
+  const running = Math.min(leased, slots);
+  return [
+    `${count(running)} of ${count(slots)}`,
+    leased > running && muted(` + ${count(leased - running)} prefetched`),
+    meter(running / (slots || 1)),
+  ];
+}
 
 /**
  * @param {Worker[]} rows
@@ -131,7 +114,7 @@ export function workerTable(rows, order) {
       { label: "Status", sort: "status", cell: ({ status }) => stateBadge(status) },
       { label: "Queues", cell: workerQueues },
       { label: "Kinds", cell: ({ kinds }) => (kinds.length > 0 ? clipped(kinds.join(", ")) : muted("All")) },
-      { label: "Holding", sort: "holding", kind: "number", cell: workerLoad },
+      { label: "Running", sort: "holding", kind: "number", cell: workerLoad },
       { label: "Connected", sort: "connected", kind: "number", cell: ({ openTime }) => ago(openTime) },
       can("manage") && { label: "Actions", kind: "actions", cell: drainButton },
     ],

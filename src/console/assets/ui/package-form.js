@@ -1,33 +1,63 @@
 // The form fields of a new package, for a test package and for a schedule.
 
-import { encodeText } from "../core/bytes.js";
+import { decodeBytes, decodeText, encodeText } from "../core/bytes.js";
 import { h } from "../core/dom.js";
 import { field } from "./dialog.js";
 
-/** @param {string} [id] The initial id. Without it, the form has no field for an id. */
-export function packageFields(id) {
+/** @import { NewPackage } from "../core/types.js" */
+
+/**
+ * The text of each field, as the browser returns it if the user changes nothing.
+ * @param {NewPackage} item
+ * @returns {Record<string, string>}
+ */
+function fieldTexts({ payload, labels, kind, contentType, groupKey, uniqueKey }) {
+  /** @type {(text: string) => string} */
+  const normalized = (text) => text.replace(/\r\n?/g, "\n");
+  const pairs = Object.entries(labels).map((pair) => pair.join("="));
+  const text = decodeText(decodeBytes(payload), false) ?? "";
+  return {
+    payload: normalized(text),
+    labels: normalized(pairs.sort().join("\n")),
+    kind,
+    contentType,
+    groupKey,
+    uniqueKey,
+  };
+}
+
+/** @param {{ id?: string, before?: NewPackage }} initial Without an id, the form has no field for one. */
+export function packageFields({ id, before }) {
+  /** @type {Record<string, string>} */
+  const texts = before ? fieldTexts(before) : { payload: "{}", contentType: "application/json" };
+  /** @type {(name: string) => import("../core/dom.js").Props} */
+  const props = (name) => ({ name, value: texts[name] });
+  const placeholder = !texts.payload && before?.payload && "Binary data, which is kept unless you enter a payload";
   return h(
     "div.fields",
     { class: id && "thirds" },
-    field("Payload", "textarea", { name: "payload", rows: id ? 7 : 4, value: "{}" }),
+    field("Payload", "textarea", { ...props("payload"), rows: id ? 7 : 4, placeholder }),
     id && field("Id", "input", { name: "id", value: id }),
-    field("Kind", "input", { name: "kind" }),
-    field("Content type", "input", { name: "contentType", value: "application/json" }),
-    field("Group", "input", { name: "groupKey" }),
-    field("Unique key", "input", { name: "uniqueKey" }),
-    field("Labels", "textarea", { name: "labels", rows: 2, placeholder: "key=value, one per line" }),
+    field("Kind", "input", props("kind")),
+    field("Content type", "input", props("contentType")),
+    field("Group", "input", props("groupKey")),
+    field("Unique key", "input", props("uniqueKey")),
+    field("Labels", "textarea", { ...props("labels"), rows: 2, placeholder: "key=value, one per line" }),
   );
 }
 
 /**
- * Reads the form as a `NewPackage` without its queue.
+ * Reads the form as a `NewPackage`. The caller sets its queue.
  * @param {(name: string) => string} entered
+ * @param {NewPackage} [before] The package that is being edited. What the user did not change keeps its exact value.
  */
-export function enteredPackage(entered) {
+export function enteredPackage(entered, before) {
+  const texts = before && fieldTexts(before);
   return {
+    ...before,
     ...Object.fromEntries(["id", "kind", "contentType", "groupKey", "uniqueKey"].map((name) => [name, entered(name)])),
-    payload: encodeText(entered("payload")),
-    labels: parseLabels(entered("labels")),
+    ...(entered("payload") !== texts?.payload && { payload: encodeText(entered("payload")) }),
+    ...(entered("labels") !== texts?.labels && { labels: parseLabels(entered("labels")) }),
   };
 }
 

@@ -3,9 +3,11 @@
 import { decodeBytes, preview } from "../core/bytes.js";
 import { h } from "../core/dom.js";
 import { bytes } from "../core/format.js";
-import { button, card, codeBlock, muted } from "./widgets.js";
+import { openDialog } from "./dialog.js";
+import { button, card, codeBlock, inline, muted } from "./widgets.js";
 
 const DOWNLOAD_LIFETIME_MS = 60_000;
+const EXCERPT_BYTES = 60;
 
 export const REDACTED = "Hidden, because your token lacks the permission read-payload for this queue.";
 
@@ -30,6 +32,22 @@ export function bytesCard(title) {
       button("Download", () => download(base64, `${title.toLowerCase()}.${format === "JSON" ? "json" : "bin"}`)),
     ]);
   };
+}
+
+/**
+ * The start of a value, with a button that shows all of it.
+ * @param {string} title What the value is, such as `Result`.
+ * @param {string} owner The package or step that it belongs to.
+ * @param {string} base64
+ * @param {string} contentType
+ */
+export function excerpt(title, owner, base64, contentType) {
+  const { text, format, size, shown } = preview(base64, EXCERPT_BYTES);
+  const show = () => openDialog(owner, { isWide: true, body: bytesCard(title)(base64, contentType, "") });
+  return inline([
+    format === "binary" ? muted(`binary · ${bytes(size)}`) : h("span.clip.mono", null, text, shown < size && "…"),
+    button("Show", show, { "aria-label": `Show the ${title.toLowerCase()} of ${owner}` }),
+  ]);
 }
 
 /**

@@ -2,7 +2,7 @@
 
 import { storedToken } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { clock } from "../core/format.js";
+import { zonedClock } from "../core/format.js";
 import { href, route } from "../core/router.js";
 import { auth, quorum, status, useToken } from "../core/session.js";
 import { icon } from "./icons.js";
@@ -102,6 +102,8 @@ function account() {
 
 function banner() {
   const node = status.data;
+  if (status.error?.reason === "PROXY_REFUSED")
+    return notice("bad", "Not signed in to the proxy", status.error.message);
   if (status.error && !node) return notice("bad", "The node is not available", withCode(status.error.message));
   if (!node) return undefined;
   if (status.error) {
@@ -112,7 +114,7 @@ function banner() {
     return notice(
       "bad",
       `Node ${node.node} is not answering`,
-      `This page shows what it reported at ${clock(status.time)}. The console keeps trying to reconnect.`,
+      `This page shows what it reported at ${zonedClock(status.time)}. The console keeps trying to reconnect.`,
       links.length > 0 && inline(["Open this page on", links]),
     );
   }

@@ -11,7 +11,8 @@ import { linkButton, muted } from "./widgets.js";
  * @typedef {object} Column
  * @property {string} label
  * @property {(row: T) => Child} cell
- * @property {"number" | "actions" | "wide"} [kind] Numbers and actions align right, and a wide column wraps.
+ * @property {"number" | "actions" | "wide" | "check"} [kind] Numbers and actions align right, and a wide column wraps.
+ * @property {Child} [control] Shown in the heading, in place of the label.
  * @property {string} [sort] Value of the `sort` parameter, if the column can be sorted.
  */
 
@@ -46,7 +47,8 @@ export function sorted(rows, { by, descending }, keys) {
 export function table({ label, columns, rows, key, order }) {
   const shown = columns.filter((column) => column !== false);
   /** @type {(row: T) => Child} */
-  const cells = (row) => shown.map((column) => h("td", { class: column.kind }, column.cell(row)));
+  const cells = (row) =>
+    shown.map((column) => h("td", { class: column.kind, "data-label": column.label }, column.cell(row)));
   return h(
     "div.scroll",
     { tabindex: 0, role: "group", "aria-label": label },
@@ -75,9 +77,10 @@ export function table({ label, columns, rows, key, order }) {
  * @param {Omit<Column<never>, "cell">} column
  * @param {Sorting} [order]
  */
-function heading({ label, kind, sort }, order) {
+function heading({ label, kind, sort, control }, order) {
   const props = { scope: "col", class: kind };
-  if (!sort || !order) return h("th", props, kind === "actions" ? h("span.hidden-label", null, label) : label);
+  if (control || kind === "actions") return h("th", props, h("span.hidden-label", null, label), control);
+  if (!sort || !order) return h("th", props, label);
   const isCurrent = order.by === sort;
   const nextDescending = isCurrent ? !order.descending : kind === "number";
   return h(

@@ -1,7 +1,7 @@
 // Small building blocks that all pages use.
 
 import { h } from "../core/dom.js";
-import { NONE, dateTime, span, words } from "../core/format.js";
+import { NONE, dateTime, firstLine, span, words } from "../core/format.js";
 import { batchHref, href, packageHref, param, queueHref, scheduleHref, setParams } from "../core/router.js";
 import { now } from "../core/session.js";
 import { icon } from "./icons.js";
@@ -16,6 +16,8 @@ import { toast } from "./toast.js";
 /** @type {Record<string, Tone>} Package states and worker statuses. */
 const TONES = {
   SCHEDULED: "violet",
+  SUSPENDED: "violet",
+  RETRYING: "warn",
   READY: "info",
   LEASED: "warn",
   COMPLETED: "good",
@@ -24,6 +26,9 @@ const TONES = {
   DRAINING: "warn",
   SILENT: "bad",
 };
+
+/** @type {Record<number, string>} */
+const ERROR_TITLES = { 400: "Not valid", 403: "Permission denied", 404: "Not found" };
 
 /** @type {(text: string, tone?: Tone) => Child} */
 export const badge = (text, tone = "neutral") => h("span.badge", { class: tone }, text);
@@ -43,6 +48,9 @@ export const queueLink = (name) => h("a.clip", { href: queueHref(name), title: n
 /** @type {(queue: string, id: string) => Child} */
 export const packageLink = (queue, id) => h("a.clip.mono", { href: packageHref(queue, id), title: id }, id);
 
+/** @type {(queue: string, id: string) => Child} */
+export const placeLink = (queue, id) => inline([packageLink(queue, id), muted("in"), queueLink(queue)]);
+
 /** @type {(name: string) => Child} */
 export const scheduleLink = (name) => h("a.clip", { href: scheduleHref(name), title: name }, name);
 
@@ -60,6 +68,17 @@ export const withCode = (text) => text.split("`").map((part, index) => (index % 
 
 /** @type {(text: string) => Child} */
 export const codeBlock = (text) => h("pre", { tabindex: 0 }, text);
+
+/** @type {(message: string) => Child} The first line of an error, which expands to the rest. */
+export function errorMessage(message) {
+  const summary = firstLine(message);
+  return summary === message.trim()
+    ? summary && h("p.mono", null, summary)
+    : h("details", null, h("summary.mono", null, summary), codeBlock(message));
+}
+
+/** @type {(fraction: number) => Child} A bar. The same figure is always next to it. */
+export const meter = (fraction) => h("span.meter", null, h("span", { style: { width: `${100 * fraction}%` } }));
 
 /** @type {(items: Child[]) => Child} */
 export const inline = (items) => h("span.inline", null, items);
@@ -195,8 +214,7 @@ export const queueScope = (path) =>
 export function loaded({ data, error }, view) {
   if (data === undefined) {
     if (!error) return h("div.loading", null, "Loading…");
-    const title = error.status === 403 ? "Permission denied" : error.status === 404 ? "Not found" : "Not available";
-    return empty(title, withCode(error.message));
+    return empty(ERROR_TITLES[error.status] ?? "Not available", withCode(error.message));
   }
   // The banner reports a node that does not answer.
   return [
