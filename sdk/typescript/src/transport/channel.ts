@@ -11,6 +11,7 @@ import * as tls from "node:tls";
 import { performance } from "../clock";
 import { hostOf } from "../config";
 import { createError, unreachable, type WharfError } from "../errors";
+import { rotatingLookup, tryLast } from "./lookup";
 
 const WINDOW_BYTES = 8 << 20;
 /** In megabytes. The callers bound what they send, and the window bounds what arrives. */
@@ -33,6 +34,7 @@ export class Channel {
   /** Set once the TLS and HTTP/2 handshakes have finished. */
   session: http2.ClientHttp2Session | undefined;
   readonly #socket: net.Socket;
+  #ip: string | undefined;
   #closed = false;
   #pinging = false;
 
@@ -44,11 +46,20 @@ export class Channel {
     const port = Number(addr.slice(addr.lastIndexOf(":") + 1));
     // The timer of the calls in progress keeps the process alive. The socket does not.
     this.#socket = net
-      .connect({ host: hostOf(addr), port, noDelay: true, autoSelectFamilyAttemptTimeout: ADDRESS_ATTEMPT_MS })
+      .connect({
+        host: hostOf(addr),
+        port,
+        noDelay: true,
+        lookup: rotatingLookup(addr),
+        autoSelectFamily: true,
+        autoSelectFamilyAttemptTimeout: ADDRESS_ATTEMPT_MS,
+      })
       .unref()
       .on("error", (error: SocketError) => this.#lost((error.errors?.at(-1) ?? error).message))
       .on("close", () => this.#lost("the connection was closed"))
       .on("connect", () => {
+        this.#socket.unref(); // each further address of a host name gets a new handle
+        this.#ip = this.#socket.remoteAddress;
         this.connectedAt = performance.now();
         if (secureContext) this.#startTls();
         else this.#startHttp2(this.#socket);
@@ -72,6 +83,7 @@ export class Channel {
   }
 
   close(): void {
+    if (!this.#closed && this.#ip) tryLast(this.addr, this.#ip);
     this.#closed = true;
     this.session?.destroy();
     this.#socket.destroy();

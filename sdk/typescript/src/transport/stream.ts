@@ -33,7 +33,8 @@ export class Stream {
   ) {}
 
   start(session: ClientHttp2Session): void {
-    const http = (this.#http = session.request({ ...HEADERS, ...this.headers }));
+    // The default authority lacks the brackets of an IPv6 address, and servers reject that.
+    const http = (this.#http = session.request({ ...HEADERS, ":authority": this.addr, ...this.headers }));
     let trailers: Metadata | undefined;
     let cause = "the stream ended without a status";
     const end = (): void => {
