@@ -1,4 +1,4 @@
-# Sourced by the SDK's scripts. Sets $sdk and $root, and defines `environment`.
+# Sourced by the SDK's scripts. Sets $sdk and $root, and defines `environment` and `unpack_debian`.
 sdk=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 root=$(cd "$sdk/../.." && pwd)
 
@@ -19,4 +19,20 @@ environment() {
   fi
   exec 9>&-
   bin=$venv/bin
+}
+
+# unpack_debian DIR PACKAGE...: unpacks packages and their missing libraries. Installing a server would start a system service.
+unpack_debian() {
+  (
+    cd "$1"
+    chmod a+rx . # A server may not run as root.
+    libraries=$(apt-get install --simulate --no-install-recommends "${@:2}" | awk '/^Inst (lib|erlang)/ { print $2 }')
+    # shellcheck disable=SC2086
+    apt-get -qq -o Acquire::Retries=10 download "${@:2}" $libraries
+    for package in *.deb; do
+      dpkg-deb --extract "$package" .
+    done
+  )
+  LD_LIBRARY_PATH=$(echo "$1"/usr/lib/*-linux-gnu)${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}
+  export LD_LIBRARY_PATH
 }

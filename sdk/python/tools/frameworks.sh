@@ -13,29 +13,15 @@ django_python() {
   return 1
 }
 
-# unpack_postgresql DIR: unpacks Debian's server and its missing libraries. Installing it would start a system service.
-unpack_postgresql() (
-  cd "$1"
-  chmod a+rx . # The server does not run as root.
-  server=$(apt-cache depends postgresql | awk '/Depends: postgresql-[0-9]/ { print $2 }') || true
-  [ -n "$server" ] || { echo "cannot find PostgreSQL; run apt-get update, or set POSTGRES_BIN" >&2; exit 1; }
-  libraries=$(apt-get install --simulate --no-install-recommends "$server" | awk '/^Inst lib/ { print $2 }')
-  # shellcheck disable=SC2086
-  apt-get -qq -o Acquire::Retries=10 download "$server" $libraries
-  for package in *.deb; do
-    dpkg-deb --extract "$package" .
-  done
-)
-
 # find_postgresql DIR: exports POSTGRES_BIN, after unpacking the server in DIR if none is installed.
 find_postgresql() {
   [ -z "${POSTGRES_BIN:-}" ] || return 0
-  local found=(/usr/lib/postgresql/*/bin/initdb)
+  local server found=(/usr/lib/postgresql/*/bin/initdb)
   if [ ! -x "${found[0]}" ]; then
-    unpack_postgresql "$1"
+    server=$(apt-cache depends postgresql | awk '/Depends: postgresql-[0-9]/ { print $2 }') || true
+    [ -n "$server" ] || { echo "cannot find PostgreSQL; run apt-get update, or set POSTGRES_BIN" >&2; exit 1; }
+    unpack_debian "$1" "$server"
     found=("$1"/usr/lib/postgresql/*/bin/initdb)
-    LD_LIBRARY_PATH=$(echo "$1"/usr/lib/*-linux-gnu)${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}
-    export LD_LIBRARY_PATH
   fi
   export POSTGRES_BIN=${found[0]%/initdb}
 }

@@ -26,7 +26,8 @@ class Link:
     The sessions' credit bounds both queues.
     """
 
-    def __init__(self, channel: socket.socket, signal: Signal) -> None:
+    def __init__(self, channel: socket.socket, signal: Signal, batch_seconds: float = BATCH_SECONDS) -> None:
+        self._batch_seconds = batch_seconds
         self.inbox: deque[_frames.Frame] = deque()
         self.last_heard = monotonic()
         self._ended = False
@@ -72,7 +73,7 @@ class Link:
             self.inbox.extend(frames)
             self._signal.set()
             if len(frames) > 2:
-                time.sleep(BATCH_SECONDS)
+                time.sleep(self._batch_seconds)
         self._ended = True
         self._signal.set()
 

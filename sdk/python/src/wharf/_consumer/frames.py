@@ -1,0 +1,19 @@
+"""The frames that the consumers' connection process uses in addition to those of `wharf._frames`."""
+
+# What a new socket is for.
+FOR_CONSUMER = b"c"
+FOR_CALLS = b"r"
+
+# From the application's process.
+SUBSCRIBE = 100  # fence: generation; body: JSON, the queues and the fences that the application has taken
+PREFETCH = 101  # count
+CLOSE = 102
+CALL = 103  # fence: monotonic time; count: a Repeat; value: timeout; body: the request's type, a space, the request
+POST = 104  # like CALL, without a reply
+
+# From the connection process.
+READY = 110
+OFFER = 111  # fence: generation; body: a Delivery. A SUBSCRIBE withdraws the offers that have not been taken.
+MISSING = 112  # body: the Status for a queue that does not exist
+RESPONSE = 113  # body: the response
+ERROR = 114  # count: 1 if the outcome is unknown; body: a Status

@@ -1,0 +1,47 @@
+"""A consumer's session, whose queues and credit can change."""
+
+from __future__ import annotations
+
+from .._connection.session import Session
+from .._connection.subscription import Subscription
+from .._transport import status
+from ..errors import Error
+from . import frames
+
+
+class ConsumerSession(Session):
+    """Its concurrency is 0, so the cluster counts every lease as running and recalls none. `limit` is its credit."""
+
+    problem: Error | None = None
+    """Why the last attempt to connect failed."""
+
+    @property
+    def queues(self) -> list[str]:
+        return list(self._subscription.kinds)
+
+    def subscribe(self, queues: list[str]) -> None:
+        """Says `Hello` again, which keeps the leases. Does nothing while a `Hello` awaits its response."""
+        if queues != self.queues and not self._draining and (self.attached or self._stream is None):
+            self._subscription = Subscription({queue: [] for queue in queues})
+            self.disconnect()
+            self.wake_at = 0
+
+    def step(self, now: float) -> None:
+        super().step(now)
+        if self.attached and self.leases.credit_withheld and self.limit:
+            self._set_credit()
+
+    def _wanted_credit(self) -> int:
+        return self.limit or 0
+
+    def _recall_surplus(self) -> None:
+        """The supplier releases what the application has no capacity for."""
+
+    def _queue_not_found(self, queue: str, error: Error, now: float) -> None:
+        if queue not in self._subscription.missing:
+            self._link.send(frames.MISSING, body=status.to_status(error).SerializeToString())
+        self._subscription.not_found(queue)
+
+    def _report_waiting(self, error: Error, now: float) -> None:
+        self.problem = error
+        super()._report_waiting(error, now)

@@ -1,0 +1,34 @@
+"""Makes Wharf a Celery broker. Importing this module registers the URL schemes `wharf://` and `wharfs://`.
+
+    import wharf.celery
+    app = Celery("shop", broker="wharf://node1:7411")
+
+See docs/guides/celery.md.
+"""
+
+from __future__ import annotations
+
+try:
+    from celery.signals import worker_init
+    from kombu.transport import TRANSPORT_ALIASES
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError("wharf.celery needs Celery; install the extra `celery`", name=error.name) from error
+
+from typing import Any
+
+from ._broker import Disconnected, Refused
+from ._transport import Transport
+
+__all__ = ["Disconnected", "Refused", "Transport"]
+
+
+def _on_worker_init(sender: Any, **_: object) -> None:
+    with sender.app.connection_for_read() as connection:
+        if isinstance(connection.transport, Transport):
+            from . import _worker  # A producer does not need Celery's worker modules.
+
+            _worker.install(sender.hostname)
+
+
+TRANSPORT_ALIASES.update(wharf="wharf.celery:Transport", wharfs="wharf.celery:Transport")
+worker_init.connect(_on_worker_init)

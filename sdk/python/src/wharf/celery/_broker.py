@@ -1,0 +1,80 @@
+"""Calls to the cluster, and their translation to the errors that kombu and Celery handle."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from google.protobuf.message import Message
+from kombu.exceptions import OperationalError
+
+from .. import proto
+from .._api.messages import MAX_PAGE
+from .._config import resolve
+from .._consumer import calls
+from .._transport import status
+from .._transport.call import R, Repeat
+from ..errors import Error
+from . import _names
+from ._settings import Settings
+
+_STATE: Any = proto.Package.DESCRIPTOR.fields_by_name["state"].enum_type
+SCHEDULED, READY, LEASED, CANCELLED = (
+    _STATE.values_by_name[name].number for name in ("SCHEDULED", "READY", "LEASED", "CANCELLED")
+)
+
+
+class Disconnected(OperationalError):
+    """The cluster is unavailable. Celery retries according to its settings."""
+
+
+class Refused(OperationalError):
+    """The cluster rejected a request, for example because a queue is full. `__cause__` is the `wharf.Error`."""
+
+    code = reply_code = 406
+    """AMQP's code, which programs check after a passive declaration: 404 if the queue does not exist."""
+
+
+@contextmanager
+def translating() -> Iterator[None]:
+    try:
+        yield
+    except Error as error:
+        if status.is_transient(error):
+            raise Disconnected(str(error)) from error
+        refused = Refused(str(error))
+        refused.code = refused.reply_code = {"NOT_FOUND": 404, "PERMISSION_DENIED": 403}.get(error.code, 406)
+        raise refused from error
+
+
+class Broker:
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self.calls = calls.shared(resolve(settings.addresses, settings.connect))
+
+    def queue(self, name: str) -> str:
+        return _names.queue(self.settings.namespace, name)
+
+    def read(self, request: Message, response: type[R], timeout: float | None = None) -> R:
+        return self.calls.call(request, response, Repeat.READ, timeout or self.settings.timeout)
+
+    def write(self, request: Message, response: type[R], timeout: float | None = None) -> R:
+        return self.calls.call(request, response, Repeat.IDEMPOTENT, timeout or self.settings.timeout)
+
+    def pages(self, request: Any, response: type[R]) -> Iterator[R]:
+        request.page_size = request.page_size or MAX_PAGE
+        while True:
+            page: Any = self.read(request, response)
+            yield page
+            if not page.next_page_token:
+                return
+            request.page_token = page.next_page_token
+
+    def packages(self, queue: str, **filters: Any) -> Iterator[proto.Package]:
+        for page in self.pages(proto.ListPackagesRequest(queue=queue, **filters), proto.ListPackagesResponse):
+            yield from page.packages
+
+    def with_payload(self, package: proto.Package) -> proto.Package:
+        request = proto.GetPackageRequest(queue=package.queue, id=package.id, with_payload=True)
+        return self.read(request, proto.GetPackageResponse).package

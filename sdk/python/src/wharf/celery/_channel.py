@@ -1,0 +1,257 @@
+"""The AMQP channel methods that kombu calls."""
+
+from __future__ import annotations
+
+import logging
+import uuid
+from collections import defaultdict
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from amqp.protocol import queue_declare_ok_t
+from kombu.transport.base import StdChannel, to_rabbitmq_queue_arguments
+
+from .. import proto
+from .._connection.credit import MAX_CREDIT
+from .._transport.call import Repeat
+from ..errors import Error, IdConflict, LeaseLost, QueueNotFound, Unroutable
+from . import _names, _revoke
+from ._broker import READY, SCHEDULED, Refused, translating
+from ._message import TASK_ID, Message, Outgoing
+
+if TYPE_CHECKING:
+    from ._connection import Connection
+
+PURGE_SECONDS = 300
+_TRANSIENT = 1
+
+log = logging.getLogger("wharf")
+
+
+class Channel(StdChannel):
+    def __init__(self, connection: Connection, channel_id: int) -> None:
+        self.connection, self.channel_id = connection, channel_id
+        self.prefetch = MAX_CREDIT
+        self.unacknowledged: dict[int, Message] = {}
+        self.events: defaultdict[str, set[Callable[..., object]]] = defaultdict(set)
+        self._broker, self._topology = connection.broker, connection.topology
+        self._session = str(uuid.uuid4())
+        self._received_fence = 0
+
+    @translating()
+    def exchange_declare(self, exchange: str, type: str | None = None, passive: bool = False, **_: Any) -> None:
+        if not passive:
+            self._topology.declare_exchange(exchange, type or "direct")
+
+    @translating()
+    def exchange_delete(self, exchange: str, **_: Any) -> None:
+        self._topology.delete_exchange(exchange)
+
+    def exchange_bind(self, *_: Any, **__: Any) -> None:
+        raise Refused("Wharf cannot bind an exchange to another exchange; bind the queue to both")
+
+    exchange_unbind = exchange_bind
+
+    def prepare_queue_arguments(self, arguments: dict[str, Any], **options: Any) -> Any:
+        return to_rabbitmq_queue_arguments(arguments, **options)
+
+    @translating()
+    def queue_declare(self, queue: str = "", passive: bool = False, **options: Any) -> Any:
+        queue = queue or f"amq.gen-{uuid.uuid4()}"
+        name, exclusive = self._broker.queue(queue), options.get("exclusive", False)
+        if passive:
+            stats = self._topology.stats(name)
+        else:
+            temporary = exclusive or options.get("auto_delete", False)
+            stats = self._topology.declare(name, temporary, options.get("arguments") or {})
+            if exclusive:
+                self.connection.temporary_queues.add(name)
+        return queue_declare_ok_t(queue, stats.ready, stats.workers)
+
+    @translating()
+    def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
+        if exchange:
+            self._topology.bind(self._broker.queue(queue), exchange, routing_key or "")
+
+    @translating()
+    def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
+        self._topology.unbind(self._broker.queue(queue), exchange, routing_key or "")
+
+    @translating()
+    def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> int:
+        return self._topology.delete(self._broker.queue(queue), if_unused, if_empty)
+
+    @translating()
+    def queue_purge(self, queue: str, **_: Any) -> int:
+        request = proto.PurgePackagesRequest(queue=self._broker.queue(queue), states=[SCHEDULED, READY])
+        try:
+            return self._broker.calls.call(request, proto.PurgePackagesResponse, Repeat.NEVER, PURGE_SECONDS).purged
+        except QueueNotFound:
+            return 0
+
+    def prepare_message(
+        self,
+        body: str | bytes,
+        priority: int | None = None,
+        content_type: str | None = None,
+        content_encoding: str | None = None,
+        headers: dict[str, Any] | None = None,
+        properties: dict[str, Any] | None = None,
+    ) -> Outgoing:
+        return Outgoing(body, int(priority or 0), content_type, content_encoding, headers or {}, properties or {})
+
+    @translating()
+    def basic_publish(
+        self, message: Outgoing, exchange: str = "", routing_key: str = "", mandatory: bool = False, **options: Any
+    ) -> None:
+        exchange, routing_key, package = exchange or "", routing_key or "", proto.NewPackage()
+        message.fill(package, exchange, routing_key, self._broker.settings.reverse_priority)
+        if exchange and not mandatory and _is_event(message):
+            self._broker.calls.post(self._publication(package, exchange, routing_key))
+            return
+        timeout = options.get("confirm_timeout") or options.get("timeout")
+        try:
+            routed = self._send(package, exchange, routing_key, timeout)
+        except IdConflict:  # Celery can use a task id again, for example for a replaced task.
+            package.id += f".{message.nonce}"
+            routed = self._send(package, exchange, routing_key, timeout)
+        if exchange.endswith(".pidbox") and "ticket" not in message.headers:
+            _revoke.apply(self._broker, message.decoded())
+        if routed:
+            return
+        error = Unroutable(f"no queue is bound to exchange {exchange!r} for the routing key {routing_key!r}")
+        if mandatory and not self.events["basic_return"]:
+            raise error
+        if mandatory:
+            for callback in self.events["basic_return"]:
+                callback(error, exchange, routing_key, message)
+        elif TASK_ID in package.labels:
+            log.warning("task %s[%s] was dropped: %s", package.kind, package.labels[TASK_ID], error.message)
+
+    def _publication(self, package: proto.NewPackage, exchange: str, routing_key: str) -> proto.PublishRequest:
+        subject = _names.subject(self._broker.settings.namespace, exchange, routing_key)
+        return proto.PublishRequest(subject=subject, package=package, unrouted_ok=True)
+
+    def _send(self, package: proto.NewPackage, exchange: str, routing_key: str, timeout: float | None) -> bool:
+        """Returns whether a queue has received the package."""
+        if exchange:
+            publication = self._publication(package, exchange, routing_key)
+            return bool(self._broker.write(publication, proto.PublishResponse, timeout).results)
+        package.queue = self._broker.queue(routing_key)
+        declared = self._topology.queues.get(package.queue)
+        if declared and declared.message_ttl and not package.HasField("ttl") and not package.HasField("not_before"):
+            package.ttl.FromMilliseconds(round(1000 * declared.message_ttl))
+        request = proto.SubmitRequest(packages=[package])
+        try:
+            self._broker.write(request, proto.SubmitResponse, timeout)
+        except QueueNotFound:
+            if not declared and TASK_ID not in package.labels:  # For example, the result for a client that has exited.
+                return False
+            self._topology.restore(package.queue)
+            self._broker.write(request, proto.SubmitResponse, timeout)
+        return True
+
+    @translating()
+    def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, *_: Any, **__: Any) -> None:
+        self.prefetch = min(prefetch_count or MAX_CREDIT, MAX_CREDIT)
+        self.connection.update_prefetch(self)
+
+    @translating()
+    def basic_consume(
+        self, queue: str, no_ack: bool, callback: Callable[[Message], object], consumer_tag: str = "", **_: Any
+    ) -> str:
+        consumer_tag = consumer_tag or str(uuid.uuid4())
+        self.connection.subscribe(self, bool(no_ack), self._broker.queue(queue), consumer_tag, callback)
+        return consumer_tag
+
+    @translating()
+    def basic_cancel(self, consumer_tag: str, **_: Any) -> None:
+        self.connection.unsubscribe(self, consumer_tag)
+
+    @translating()
+    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Message | None:
+        name = self._broker.queue(queue)
+        received = self.connection.take_unread(name)
+        if (delivery := received._delivery if received else self._poll(name)) is None:
+            return None
+        self.unacknowledged[delivery.fence] = message = Message(self, delivery)
+        message.received = received
+        if no_ack:
+            self.basic_ack(delivery.fence)
+        return message
+
+    def _poll(self, queue: str) -> proto.Delivery | None:
+        request = proto.LeasePackagesRequest(
+            session=self._session, queues=[queue], max=1, received_fence=self._received_fence
+        )
+        if not (deliveries := self._broker.write(request, proto.LeasePackagesResponse).deliveries):
+            return None
+        self._received_fence = deliveries[0].fence
+        return deliveries[0]
+
+    def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
+        for tag in [tag for tag in list(self.unacknowledged) if tag <= delivery_tag] if multiple else [delivery_tag]:
+            self._settle(tag, requeue=False)
+
+    def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
+        if (message := self.unacknowledged.get(delivery_tag)) and not message.failure:
+            message.failure = "rejected", "the consumer rejected the message; see its log"
+        self._settle(delivery_tag, requeue)
+
+    def basic_recover(self, requeue: bool = False) -> None:
+        for tag in list(self.unacknowledged):
+            self._settle(tag, requeue=True)
+
+    @translating()
+    def _settle(self, tag: int, requeue: bool) -> None:
+        if (message := self.unacknowledged.pop(tag, None)) is None:
+            return
+        if (received := message.received) is None:
+            self._settle_polled(message, requeue)
+            return
+        try:
+            if requeue or self._cancel(message):
+                received.release()
+            elif message.failure:
+                received.fail(message.failure[1], code=message.failure[0], permanent=True)
+            else:
+                received.ack()
+        except LeaseLost as error:
+            log.warning("%s", error.message)
+
+    def _cancel(self, message: Message) -> bool:
+        """Cancels the package of a revoked task, if the token allows it."""
+        if message.revocation and not message.is_notice:
+            held = message.held
+            with suppress(Error):
+                request = proto.CancelPackageRequest(queue=held.queue, id=held.id, reason=message.revocation)
+                self._broker.write(request, proto.CancelPackageResponse)
+                return True
+        return False
+
+    def _settle_polled(self, message: Message, requeue: bool) -> None:
+        lease: dict[str, Any] = {"queue": message.held.queue, "id": message.held.id, "fence": message.held.fence}
+        if requeue:
+            self._broker.write(proto.ReleasePackageRequest(held=lease), proto.ReleasePackageResponse)
+        elif message.failure:
+            failed = proto.Failed(**lease, code=message.failure[0], message=message.failure[1], permanent=True)
+            self._broker.write(proto.FailPackageRequest(failed=failed), proto.FailPackageResponse)
+        else:
+            self._broker.write(proto.CompletePackageRequest(completion=lease), proto.CompletePackageResponse)
+
+    def close(self) -> None:
+        """Returns the unacknowledged messages to their queues."""
+        if self.connection.remove(self):
+            messages, self.unacknowledged = self.unacknowledged, {}
+            with suppress(Error):  # Their leases expire.
+                for message in messages.values():
+                    if message.received is None:
+                        self._settle_polled(message, requeue=True)
+                    elif not message.received.cancelled:  # It is from another channel's consumer.
+                        message.received.release()
+
+
+def _is_event(message: Outgoing) -> bool:
+    """A worker sends monitoring events from its event loop, which should not wait for their commit."""
+    return message.headers.keys() == {"hostname"} and message.properties.get("delivery_mode") == _TRANSIENT

@@ -1,0 +1,268 @@
+"""A kombu connection: its channels, their consumers, and the dispatch of messages with or without an event loop."""
+
+from __future__ import annotations
+
+import atexit
+import itertools
+import logging
+import math
+import os
+import socket
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Any, ClassVar
+
+from .._clock import monotonic
+from .._connection.credit import MAX_CREDIT
+from .._consumer import Consumer, Received, process
+from ..errors import Error, FailedPrecondition, QueueNotFound
+from ._broker import Broker, Disconnected, translating
+from ._channel import Channel
+from ._message import Message
+from ._topology import Topology
+
+Callback = Callable[[Message], object]
+
+log = logging.getLogger("wharf")
+_consuming: weakref.WeakSet[Connection] = weakref.WeakSet()
+
+
+@dataclass
+class _Feed:
+    """The subscriptions of a channel that have the same acknowledgement mode. They share one session."""
+
+    channel: Channel
+    no_ack: bool
+    consumer: Consumer
+    callbacks: dict[str, dict[str, Callback]] = field(default_factory=dict)
+    """By queue and consumer tag."""
+
+
+class _Flag:
+    """A flag that an event loop can wait for."""
+
+    def __init__(self) -> None:
+        self._reader, self._writer = socket.socketpair()
+        self._reader.setblocking(False)
+        self._is_set = False
+
+    def fileno(self) -> int:
+        return self._reader.fileno()
+
+    def set(self) -> None:
+        if not self._is_set:
+            self._is_set = True
+            self._writer.send(b"x")
+
+    def clear(self) -> None:
+        with suppress(BlockingIOError):
+            self._reader.recv(64)
+        self._is_set = False
+
+    def close(self) -> None:
+        self._reader.close()
+        self._writer.close()
+
+
+class Connection:
+    worker_name: ClassVar[str | None] = None
+    on_drained: ClassVar[Callable[[], object] | None] = None
+
+    def __init__(self, client: Any, broker: Broker) -> None:
+        self.client, self.broker = client, broker
+        self.topology = Topology(broker)
+        self.temporary_queues: set[str] = set()
+        self._channels: list[Channel] = []
+        self._feeds: list[_Feed] = []
+        self._ids = itertools.count(1)
+        self._hub: Any = None
+        self._pid: int | None = os.getpid()
+        self._broken = False
+
+    @cached_property
+    def _pending(self) -> _Flag:
+        """Set while a consumer may have messages that it has already read from its socket."""
+        return _Flag()
+
+    @property
+    def _is_open(self) -> bool:
+        """A forked child must not affect the consumers, queues or event loop of its parent."""
+        return self._pid == os.getpid()
+
+    @property
+    def connected(self) -> bool:
+        return self._is_open and not self._broken
+
+    def channel(self) -> Channel:
+        self._channels.append(channel := Channel(self, next(self._ids)))
+        return channel
+
+    def subscribe(self, channel: Channel, no_ack: bool, queue: str, tag: str, callback: Callback) -> None:
+        if not self._is_open:
+            raise Disconnected("the connection is closed")
+        if feed := next((feed for feed in self._feeds if feed.channel is channel and feed.no_ack == no_ack), None):
+            feed.consumer.set_queues([*feed.callbacks, queue])
+        else:
+            feed = self._open_feed(channel, no_ack, queue)
+        feed.callbacks.setdefault(queue, {})[tag] = callback
+        if (declared := self.topology.queues.get(queue)) and declared.temporary:
+            self.temporary_queues.add(queue)
+        self._pending.set()
+
+    def _open_feed(self, channel: Channel, no_ack: bool, queue: str) -> _Feed:
+        settings = self.broker.settings
+        try:
+            consumer = Consumer(
+                queue,
+                settings.addresses,
+                prefetch=MAX_CREDIT if no_ack else channel.prefetch,
+                read_ahead=settings.read_ahead,
+                name=self.worker_name,
+                connect_timeout=settings.timeout,
+                **settings.connect,
+            )
+        except QueueNotFound:
+            if queue not in self.topology.queues:
+                raise
+            self.topology.restore(queue)
+            raise Disconnected(f"queue {queue} was deleted after it was declared") from None
+        self._feeds = [*self._feeds, feed := _Feed(channel, no_ack, consumer)]
+        _consuming.add(self)
+        if self._hub is not None:
+            self._hub.add_reader(consumer.fileno(), self._pending.set)
+        return feed
+
+    def unsubscribe(self, channel: Channel, tag: str) -> None:
+        for feed in self._feeds if self._is_open else ():
+            for queue, callbacks in list(feed.callbacks.items()):
+                if feed.channel is channel and callbacks.pop(tag, None) is not None and not callbacks:
+                    del feed.callbacks[queue]
+                    feed.consumer.set_queues(list(feed.callbacks))
+
+    def update_prefetch(self, channel: Channel) -> None:
+        for feed in self._feeds:
+            if feed.channel is channel and not feed.no_ack:
+                feed.consumer.set_prefetch(channel.prefetch)
+
+    def take_unread(self, queue: str) -> Received | None:
+        """Takes a message from any consumer of this process. `rpc://` polls a queue while it has an idle consumer."""
+        for other in list(_consuming):
+            for feed in other._feeds if other._is_open and other.broker.calls is self.broker.calls else ():
+                if feed.no_ack and feed.callbacks.keys() == {queue} and (received := other._next(feed)):
+                    other._pending.set()
+                    return received
+        return None
+
+    def drain_events(self, timeout: float | None = None) -> None:
+        deadline = math.inf if timeout is None else monotonic() + timeout
+        while not self._dispatch():
+            if (left := deadline - monotonic()) <= 0:
+                raise TimeoutError("timed out")
+            process.readable([self._pending.fileno(), *(feed.consumer.fileno() for feed in self._feeds)], left)
+
+    def register(self, hub: Any) -> None:
+        """Each turn of the loop gets one message, so that the solo pool acknowledges a task before the next."""
+        self._hub = hub
+        hub.add_reader(self._pending.fileno(), self._dispatch)
+        for feed in self._feeds:
+            hub.add_reader(feed.consumer.fileno(), self._pending.set)
+
+    def unregister(self) -> None:
+        hub, self._hub = self._hub, None
+        if hub is not None and self._is_open:
+            for descriptor in (self._pending.fileno(), *(feed.consumer.fileno() for feed in self._feeds)):
+                hub.remove(descriptor)
+
+    def _dispatch(self) -> bool:
+        """Delivers one message, if there is any. Control commands go first, so that a revocation overtakes tasks."""
+        if not self._is_open:
+            raise Disconnected("the connection is closed")
+        self._pending.clear()
+        for feed in sorted(self._feeds, key=lambda feed: not feed.no_ack):
+            if received := self._next(feed):
+                self._pending.set()
+                self._feeds = sorted(self._feeds, key=lambda other: other is feed)  # The channels take turns.
+                self._deliver(feed, received)
+                return True
+        return False
+
+    def _next(self, feed: _Feed) -> Received | None:
+        try:
+            try:
+                received = feed.consumer.get(0)
+            except QueueNotFound as error:  # For example, a control queue has expired during a network outage.
+                if (queue := error.metadata.get("queue", "")) in feed.callbacks and queue in self.topology.queues:
+                    log.warning("queue %s has expired or was deleted; declaring it again", queue)
+                    self.topology.restore(queue)
+                self._pending.set()
+                return None
+        except Error:
+            self._broken = True
+            with translating():
+                raise
+        if feed.consumer.closed and feed in self._feeds:
+            self._close_feed(feed)
+            if Connection.on_drained is None:
+                raise Disconnected("an operator has drained the consumer")
+            Connection.on_drained()
+        return received
+
+    def _deliver(self, feed: _Feed, received: Received) -> None:
+        callbacks = feed.callbacks.get(received.queue)
+        if not callbacks or feed.no_ack:
+            with translating():
+                (received.ack if callbacks else received.release)()
+        if not callbacks:
+            return
+        tag = next(iter(callbacks))
+        callbacks[tag] = callback = callbacks.pop(tag)  # The consumers of a queue take turns.
+        message = Message(feed.channel, received._delivery, tag)
+        if not feed.no_ack:
+            message.received = received
+            feed.channel.unacknowledged[received.fence] = message
+        callback(message)
+
+    def _close_feed(self, feed: _Feed) -> None:
+        self._feeds = [other for other in self._feeds if other is not feed]
+        if self._hub is not None:
+            self._hub.remove(feed.consumer.fileno())
+        self._pending.set()
+        try:
+            feed.consumer.close()
+        except Error as error:
+            self._broken = True
+            log.warning("acknowledged messages may be delivered again: %s", error)
+
+    def remove(self, channel: Channel) -> bool:
+        """Closes a channel's consumers. Returns False if the channel is not open in this process."""
+        if not self._is_open or channel not in self._channels:
+            return False
+        self._channels.remove(channel)
+        for feed in self._feeds:
+            if feed.channel is channel:
+                self._close_feed(feed)
+        return True
+
+    def close(self) -> None:
+        if not self._is_open:
+            return
+        self.unregister()
+        for channel in list(self._channels):
+            channel.close()
+        self._pid = None
+        if "_pending" in vars(self):
+            self._pending.close()
+        with suppress(Error):  # The queues also expire.
+            while self.temporary_queues and not self._broken:
+                with suppress(FailedPrecondition):
+                    self.topology.delete(self.temporary_queues.pop(), if_unused=True, if_empty=False)
+
+
+@atexit.register
+def _close_all() -> None:
+    """Celery never closes the connections of its pool and of `rpc://`, whose reply queues would stay for a day."""
+    for connection in list(_consuming):
+        connection.close()

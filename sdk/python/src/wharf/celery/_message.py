@@ -1,0 +1,156 @@
+"""Converts kombu's messages to packages and back. A payload is a JSON envelope: the body, headers and properties."""
+
+from __future__ import annotations
+
+import base64
+import os
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+import kombu
+from celery.utils.time import maybe_iso8601, maybe_make_aware
+from kombu.exceptions import KombuError
+from kombu.utils import json
+
+from .. import proto
+from .._consumer import Received
+from .._convert import fill
+from . import _names
+
+CONTENT_TYPE = "application/vnd.kombu+json"
+TASK_ID = "celery.id"
+REVOKED = "celery.revoked"
+"""As a package's kind or checkpoint, it makes the worker report the task as revoked instead of running it."""
+MAX_PRIORITY = 9
+MAX_STAMP_LABELS = 48
+_NONCE = "wharf_nonce"
+_PLAIN_ID = re.compile(r"[ -~]{1,200}")
+
+
+@dataclass
+class Outgoing:
+    body: str | bytes
+    priority: int
+    content_type: str | None
+    content_encoding: str | None
+    headers: dict[str, Any]
+    properties: dict[str, Any]
+
+    def __post_init__(self) -> None:
+        # kombu passes the same properties again when it retries a publish, which makes the retry a duplicate.
+        self.nonce: str = self.properties.setdefault(_NONCE, os.urandom(12).hex())
+
+    def decoded(self) -> Mapping[str, Any]:
+        """The body, if it is a mapping."""
+        message = kombu.Message(self.body, None, self.content_type, self.content_encoding, headers=self.headers)
+        message.accept = {self.content_type}
+        with suppress(KombuError):
+            if isinstance(body := message.decode(), dict):
+                return body
+        return {}
+
+    def task(self) -> Mapping[str, Any]:
+        """A task's name, id and options, which protocol 1 has in the body. Empty for other messages."""
+        fields = self.decoded() if "task" not in self.headers and "reply_to" in self.properties else self.headers
+        return fields if fields.get("task") and fields.get("id") else {}
+
+    def fill(self, package: proto.NewPackage, exchange: str, routing_key: str, reverse_priority: bool) -> None:
+        body, binary = self.body, not isinstance(self.body, str)
+        envelope = {
+            "body": body if isinstance(body, str) else base64.b64encode(body).decode(),
+            "base64": binary,
+            "content_type": self.content_type,
+            "content_encoding": self.content_encoding,
+            "headers": self.headers,
+            "properties": {**self.properties, "priority": self.priority},
+            "delivery_info": {"exchange": exchange, "routing_key": routing_key},
+        }
+        package.payload, package.content_type = json.dumps(envelope, separators=(",", ":")).encode(), CONTENT_TYPE
+        priority = max(0, min(self.priority, MAX_PRIORITY))
+        package.id, package.priority = self.nonce, MAX_PRIORITY - priority if reverse_priority else priority
+        if task := self.task():
+            self._fill_task(package, task)
+        elif (expiration := self.properties.get("expiration")) is not None:
+            package.ttl.FromMilliseconds(max(1, int(expiration)))
+
+    def _fill_task(self, package: proto.NewPackage, task: Mapping[str, Any]) -> None:
+        """An expired task is still delivered, because the worker has to report it to the result backend."""
+        package.kind = str(task["task"]).encode()[:256].decode(errors="ignore")
+        package.id = package.labels[TASK_ID] = id_label(task["id"])
+        if task.get("retries"):
+            package.id += f".{self.nonce}"
+        for label in stamp_labels(task.get("stamps") or {})[:MAX_STAMP_LABELS]:
+            package.labels[label] = "true"
+        if task.get("utc", True) and (eta := _time(task.get("eta"))):
+            start = min(eta, _time(task.get("expires")) or eta)
+            if start.timestamp() > 0:
+                fill(package, {"not_before": start})
+
+
+class Message(kombu.Message):
+    received: Received | None = None
+    """None unless the message came from a consumer."""
+    failure: tuple[str, str] | None = None
+    """A code and a message. Celery also acknowledges a task that has failed, which must not complete its package."""
+    revocation: str | None = None
+    """Why Celery has discarded or terminated the task."""
+
+    def __init__(self, channel: Any, delivery: proto.Delivery, consumer_tag: str | None = None) -> None:
+        package = delivery.package
+        self.held = proto.Held(queue=package.queue, id=package.id, fence=delivery.fence)
+        self.is_notice = package.kind == REVOKED
+        self.is_revoked = self.is_notice or delivery.checkpoint == REVOKED.encode()
+        fields = _open(package)
+        redelivered = delivery.redeliveries > 0 or delivery.attempt > 1
+        fields["delivery_info"].update(redelivered=redelivered, consumer_tag=consumer_tag)
+        super().__init__(channel=channel, delivery_tag=delivery.fence, **fields)
+
+    def decode(self) -> Any:
+        try:
+            return super().decode()
+        except KombuError as error:
+            self.failure = type(error).__name__, f"{type(error).__name__}: {error}"
+            raise
+
+
+def id_label(task_id: object) -> str:
+    return str(task_id) if _PLAIN_ID.fullmatch(str(task_id)) else _names.digest(str(task_id))
+
+
+def stamp_labels(stamps: Mapping[str, Any]) -> list[str]:
+    """One label for each value of each stamped header."""
+    return [
+        f"celery.stamp.{_names.digest(header, json.dumps(value))}"
+        for header, values in stamps.items()
+        for value in (values if isinstance(values, list | tuple) else [values])
+        if value is not None
+    ]
+
+
+def _time(value: object) -> datetime | None:
+    """The worker reports an invalid time."""
+    with suppress(AttributeError, TypeError, ValueError):
+        return maybe_make_aware(maybe_iso8601(value)) if value else None
+    return None
+
+
+def _open(package: proto.Package) -> dict[str, Any]:
+    """A package without a valid envelope becomes a message with its payload as the body."""
+    if package.content_type == CONTENT_TYPE:
+        with suppress(AttributeError, LookupError, TypeError, ValueError):
+            envelope = json.loads(package.payload)
+            fields: dict[str, Any] = {name: dict(envelope[name]) for name in ("headers", "properties", "delivery_info")}
+            fields["properties"].pop(_NONCE, None)
+            fields["body"] = base64.b64decode(envelope["body"]) if envelope["base64"] else envelope["body"]
+            return fields | {name: envelope[name] for name in ("content_type", "content_encoding")}
+    content_type = package.content_type.partition(";")[0]
+    return {
+        "body": package.payload,
+        "content_type": content_type,
+        "content_encoding": "utf-8" if content_type.startswith(("text/", "application/json")) else "binary",
+        "delivery_info": {"exchange": "", "routing_key": package.queue.rpartition("/")[2]},
+    }

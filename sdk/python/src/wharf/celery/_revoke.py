@@ -1,0 +1,114 @@
+"""Applies Celery's revoke commands to the stored packages. Workers remember a revocation only until they restart.
+
+A waiting package is cancelled. A notice with the same payload takes its place, so that a worker still stores the state
+REVOKED, sends the signal and the event, and ends the task's chord. A leased package may be running, so it only gets a
+checkpoint that revokes its later deliveries.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any
+
+from kombu.utils.functional import maybe_list
+
+from .. import proto
+from ..errors import AlreadyFinished, LeaseLost, NotFound, PermissionDenied, RevisionMismatch
+from ._broker import CANCELLED, LEASED, READY, SCHEDULED, Broker
+from ._message import MAX_PRIORITY, REVOKED, TASK_ID, id_label, stamp_labels
+
+MAX_SEARCHES = 20
+"""For more labels, it is faster to read the whole queue once."""
+MAX_RACES = 10
+_UNFINISHED = [SCHEDULED, READY, LEASED]
+
+log = logging.getLogger("wharf")
+
+
+def apply(broker: Broker, command: Mapping[str, Any]) -> None:
+    """Takes any remote control command."""
+    if not (labels := _labels(command.get("method"), command.get("arguments") or {})):
+        return
+    try:
+        for package in find(broker, _queues(broker), labels, _UNFINISHED):
+            _revoke(broker, package)
+    except PermissionDenied as error:
+        log.warning("the revocation lasts only until the workers restart, because no package was cancelled: %s", error)
+
+
+def find(
+    broker: Broker, queues: Iterable[str], labels: set[tuple[str, str]], states: list[Any]
+) -> Iterator[proto.Package]:
+    """Yields the packages that have any of the labels."""
+    searches = [dict([label]) for label in labels] if len(labels) <= MAX_SEARCHES else [{}]
+    for queue in queues:
+        with suppress(NotFound):
+            for search in searches:
+                found = broker.packages(queue, labels=search, states=states)
+                yield from (package for package in found if not labels.isdisjoint(package.labels.items()))
+
+
+def id_labels(ids: object) -> set[tuple[str, str]]:
+    return {(TASK_ID, id_label(id)) for id in maybe_list(ids) or ()}
+
+
+def mark(broker: Broker, held: proto.Held | proto.Package) -> None:
+    extension = proto.Extension(queue=held.queue, id=held.id, fence=held.fence, checkpoint=REVOKED.encode())
+    broker.write(proto.ExtendPackageRequest(extension=extension), proto.ExtendPackageResponse)
+
+
+def _labels(method: object, arguments: Mapping[str, Any]) -> set[tuple[str, str]]:
+    if method in ("revoke", "terminate"):
+        return id_labels(arguments.get("task_id"))
+    if method != "revoke_by_stamped_headers":
+        return set()
+    headers = arguments.get("headers") or {}
+    if not isinstance(headers, dict):  # From the command line.
+        headers = dict(header.partition("=")[::2] for header in headers)
+    return {(label, "true") for label in stamp_labels(headers)}
+
+
+def _queues(broker: Broker) -> list[str]:
+    namespace = broker.settings.namespace
+    pages = broker.pages(proto.ListQueuesRequest(prefix=namespace and f"{namespace}/"), proto.ListQueuesResponse)
+    queues = [queue for page in pages for queue in page.queues if queue.name.rpartition("/")[0] == namespace]
+    if not queues:
+        raise PermissionDenied("there is no queue that the token may read")
+    return [queue.name for queue in queues if queue.stats.scheduled or queue.stats.ready or queue.stats.leased]
+
+
+def _revoke(broker: Broker, package: proto.Package) -> None:
+    with suppress(NotFound):
+        for _ in range(MAX_RACES):
+            package = broker.with_payload(package)
+            with suppress(AlreadyFinished, LeaseLost, RevisionMismatch):
+                if package.state == LEASED:
+                    with suppress(PermissionDenied):  # The lease is another principal's, whose worker marks it.
+                        mark(broker, package)
+                elif package.state in _UNFINISHED:
+                    _cancel(broker, package)
+                return
+
+
+def _cancel(broker: Broker, package: proto.Package) -> None:
+    if package.redacted:
+        raise PermissionDenied(f"the token lacks the permission read-payload on {package.queue}")
+    cancel = proto.CancelPackageRequest(
+        queue=package.queue, id=package.id, reason="revoked", if_revision=package.revision
+    )
+    try:
+        broker.write(cancel, proto.CancelPackageResponse)
+    except RevisionMismatch as error:
+        if not error.outcome_unknown or broker.with_payload(package).state != CANCELLED:
+            raise
+    notice = proto.NewPackage(
+        queue=package.queue,
+        id=f"{package.id}.revoked",
+        kind=REVOKED,
+        payload=package.payload,
+        content_type=package.content_type,
+        priority=MAX_PRIORITY,
+    )
+    broker.write(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)

@@ -1,0 +1,136 @@
+"""Declares and deletes queues and bindings, and remembers them so that a queue that has expired can be restored."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from .. import proto
+from .._api.messages import build
+from ..errors import FailedPrecondition, NotFound, PermissionDenied, QueueExists, RouteExists, UsageError
+from . import _names
+from ._broker import Broker
+
+EXCHANGE_TYPES = frozenset(("direct", "topic", "fanout"))
+MAX_PAYLOAD = 8 << 20
+TEMPORARY_SECONDS = 60
+"""How long an exclusive or auto-delete queue without `x-expires` outlives a consumer that has crashed."""
+
+
+@dataclass
+class Declaration:
+    settings: proto.QueueSettings
+    message_ttl: float | None
+    temporary: bool
+    denied: bool = False
+    bindings: set[tuple[str, str]] = field(default_factory=set)
+
+
+class Topology:
+    """Queues have their Wharf names here."""
+
+    def __init__(self, broker: Broker) -> None:
+        self.queues: dict[str, Declaration] = {}
+        self._exchanges: dict[str, str] = {}
+        self._broker = broker
+
+    def declare_exchange(self, name: str, type: str) -> None:
+        if type not in EXCHANGE_TYPES:
+            raise UsageError(f"exchange {name} has the type {type!r}; Wharf supports direct, topic and fanout")
+        self._exchanges[name] = type
+
+    def delete_exchange(self, name: str) -> None:
+        namespace = self._broker.settings.namespace
+        subjects = _names.subject(namespace, name, "") + "."
+        self._delete([r for r in self._routes(namespace and f"{namespace}/") if f"{r.glob}.".startswith(subjects)])
+        for declared in self.queues.values():
+            declared.bindings = {binding for binding in declared.bindings if binding[0] != name}
+
+    def declare(self, queue: str, temporary: bool, arguments: Mapping[str, Any]) -> proto.QueueStats:
+        """An existing queue keeps its settings."""
+        expires, ttl = arguments.get("x-expires"), arguments.get("x-message-ttl")
+        settings = build(
+            proto.QueueSettings,
+            max_payload=MAX_PAYLOAD,
+            max_packages=arguments.get("x-max-length"),
+            max_bytes=arguments.get("x-max-length-bytes"),
+            expire_after_idle=expires / 1000 if expires else TEMPORARY_SECONDS if temporary else None,
+            **({"keep_finished_count": 0, "history": "NONE"} if temporary else {}),
+        )
+        declared = Declaration(settings, None if ttl is None else max(ttl, 1) / 1000, temporary)
+        declared.bindings = self.queues.get(queue, declared).bindings
+        self.queues[queue] = declared
+        try:
+            return self._create(queue)
+        except PermissionDenied:
+            if temporary:
+                raise
+        # A token that can only submit or work is enough if the queue exists. Otherwise `restore` reports the denial.
+        declared.denied = True
+        with suppress(PermissionDenied, NotFound):
+            return self.stats(queue)
+        return proto.QueueStats()
+
+    def restore(self, queue: str) -> None:
+        if queue not in self.queues:
+            self.declare(queue, False, {})
+        self._create(queue)
+        for exchange, key in list(self.queues[queue].bindings):
+            self.bind(queue, exchange, key)
+
+    def stats(self, queue: str) -> proto.QueueStats:
+        return self._broker.read(proto.GetQueueRequest(name=queue), proto.GetQueueResponse).queue.stats
+
+    def bind(self, queue: str, exchange: str, key: str) -> None:
+        declared = self.queues.get(queue)
+        # An exchange that the application does not declare has no known type.
+        type = self._exchanges.get(exchange) or ("topic" if key and exchange != "amq.fanout" else "fanout")
+        for glob in _names.globs(self._broker.settings.namespace, exchange, type, key):
+            name = _names.binding_prefix(queue, exchange, key) + _names.digest(glob)[:8]
+            route = build(proto.Route, name=name, queue=queue, glob=glob, ttl=declared and declared.message_ttl)
+            try:
+                with suppress(RouteExists):
+                    self._broker.write(proto.CreateRouteRequest(route=route), proto.CreateRouteResponse)
+            except PermissionDenied:
+                # Celery binds each queue to a direct exchange, but submits to the queue itself.
+                if not (declared and (declared.denied or (type == "direct" and exchange == key))):
+                    raise
+        if declared:
+            declared.bindings.add((exchange, key))
+
+    def unbind(self, queue: str, exchange: str, key: str) -> None:
+        self._delete(self._routes(_names.binding_prefix(queue, exchange, key)))
+        if declared := self.queues.get(queue):
+            declared.bindings.discard((exchange, key))
+
+    def delete(self, queue: str, if_unused: bool, if_empty: bool) -> int:
+        """Returns the number of messages that the queue had."""
+        with suppress(NotFound):
+            stats = self.stats(queue)
+            if if_unused and stats.workers:
+                raise FailedPrecondition(f"queue {queue} has consumers")
+            if if_empty and stats.ready + stats.scheduled + stats.leased + stats.dead:
+                raise FailedPrecondition(f"queue {queue} is not empty")
+            self.queues.pop(queue, None)
+            self._delete([route for route in self._routes(_names.route_prefix(queue)) if route.queue == queue])
+            self._broker.write(proto.DeleteQueueRequest(name=queue, force=not if_empty), proto.DeleteQueueResponse)
+            return stats.ready + stats.scheduled
+        return 0
+
+    def _create(self, queue: str) -> proto.QueueStats:
+        request = proto.CreateQueueRequest(name=queue, settings=self.queues[queue].settings)
+        try:
+            return self._broker.write(request, proto.CreateQueueResponse).queue.stats
+        except QueueExists:
+            return self.stats(queue)
+
+    def _routes(self, prefix: str) -> list[proto.Route]:
+        pages = self._broker.pages(proto.ListRoutesRequest(prefix=prefix), proto.ListRoutesResponse)
+        return [route for page in pages for route in page.routes]
+
+    def _delete(self, routes: list[proto.Route]) -> None:
+        for route in routes:
+            with suppress(NotFound):
+                self._broker.write(proto.DeleteRouteRequest(name=route.name), proto.DeleteRouteResponse)

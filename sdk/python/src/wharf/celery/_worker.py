@@ -1,0 +1,175 @@
+"""Extends Celery's worker where a transport alone is not told enough. Other brokers' messages are not affected.
+
+Celery acknowledges a task in the same way whether it has succeeded, failed or been revoked, and sends the signal for a
+failure in the pool's child process. The methods that know the outcome are therefore wrapped.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import cache, wraps
+from itertools import islice
+from typing import Any
+
+from celery.exceptions import Ignore, InvalidTaskError, Retry
+from celery.worker import state
+from celery.worker.consumer import Consumer, Mingle
+from celery.worker.control import Panel
+from celery.worker.request import Request
+from kombu.exceptions import KombuError
+from kombu.utils.encoding import safe_str
+from kombu.utils.functional import maybe_list
+
+from .. import proto
+from .._consumer.calls import Calls
+from ..errors import Error, NotFound, Redacted
+from . import _revoke
+from ._broker import SCHEDULED, Broker
+from ._channel import Channel
+from ._connection import Connection
+from ._message import Message
+
+MAX_SCHEDULED = 200
+"""Each task takes one call, and `inspect` waits for one second."""
+_ETA_PRIORITY = 6  # Of the entries in Celery's timer.
+
+log = logging.getLogger("wharf")
+
+
+def install(hostname: str) -> None:
+    Calls.relaying_pid = os.getpid()
+    Connection.worker_name, Connection.on_drained = hostname, _stop
+    _patch()
+
+
+@cache
+def _patch() -> None:
+    Mingle.compatible_transports = {*Mingle.compatible_transports, "wharf"}
+    Request.__init__ = _wrap(Request.__init__, _init)
+    Request.revoked = _wrap(Request.revoked, _revoked)
+    Request.on_failure = _wrap(Request.on_failure, _on_failure)
+    Request.on_timeout = _wrap(Request.on_timeout, _on_timeout)
+    Request._announce_revoked = _wrap(Request._announce_revoked, _announce_revoked)
+    Consumer.on_unknown_task = _wrap(Consumer.on_unknown_task, _on_unknown_task)
+    commands: dict[str, Callable[..., Any]] = {
+        "scheduled": _scheduled,
+        "dump_schedule": _scheduled,
+        "query_task": _query_task,
+        "revoke": _revoke_held,
+    }
+    for name, wrapper in commands.items():
+        Panel.data[name] = _wrap(Panel.data[name], wrapper)
+
+
+def _wrap(original: Any, wrapper: Callable[..., Any]) -> Any:
+    return wraps(original)(lambda *args, **kwargs: wrapper(original, *args, **kwargs))
+
+
+def _stop() -> None:
+    log.warning("an operator has drained this worker; shutting down")
+    state.should_stop = os.EX_OK
+
+
+def _init(original: Any, request: Any, *args: Any, **kwargs: Any) -> None:
+    original(request, *args, **kwargs)
+    if isinstance(request.message, Message) and request.message.is_revoked:
+        state.revoked.add(request.id)
+
+
+def _revoked(original: Any, request: Any) -> Any:
+    """Celery asks this before it starts a task. One whose lease has ended was cancelled, or runs elsewhere."""
+    message = request.message
+    if isinstance(message, Message) and message.received and message.received._lost is not None:
+        state.task_ready(request)
+        request.acknowledge()  # It only logs the reason.
+        return True
+    return original(request)
+
+
+def _on_failure(original: Any, request: Any, exc_info: Any, *args: Any, **kwargs: Any) -> Any:
+    error = exc_info.exception
+    if type(error).__name__ == "ExceptionWithTraceback":
+        error = error.exc
+    if request.task.acks_late and not isinstance(error, Retry | Ignore):
+        _record(request.message, type(error).__name__, safe_str(error), exc_info.traceback or "")
+    return original(request, exc_info, *args, **kwargs)
+
+
+def _on_timeout(original: Any, request: Any, soft: bool, timeout: float) -> Any:
+    if request.task.acks_late and not soft:
+        _record(request.message, "TimeLimitExceeded", f"the task ran for more than {timeout}s")
+    return original(request, soft, timeout)
+
+
+def _on_unknown_task(original: Any, consumer: Any, body: Any, message: Any, exc: Exception) -> Any:
+    _record(message, "NotRegistered", f"the worker has no task {exc}")
+    return original(consumer, body, message, exc)
+
+
+def _record(message: Any, code: str, text: str, traceback: str = "") -> None:
+    if isinstance(message, Message) and message.failure is None:
+        message.failure = code, f"{code}: {text[:1000]}\n{traceback}".rstrip()
+
+
+def _announce_revoked(original: Any, request: Any, reason: str, *args: Any, **kwargs: Any) -> Any:
+    if isinstance(request.message, Message):
+        request.message.revocation = reason
+    return original(request, reason, *args, **kwargs)
+
+
+def _revoke_held(original: Any, panel: Any, task_id: Any, **kwargs: Any) -> Any:
+    """Keeps the prefetched tasks revoked if this worker stops before their turn."""
+    for id in maybe_list(task_id) or ():
+        if (request := state.requests.get(id)) and isinstance(request.message, Message) and not request.acknowledged:
+            with suppress(Error):
+                _revoke.mark(request.message.channel.connection.broker, request.message.held)
+    return original(panel, task_id, **kwargs)
+
+
+def _scheduled(original: Any, panel: Any, **kwargs: Any) -> Any:
+    entries = original(panel, **kwargs)
+    for broker, queue in _reported_queues(panel):
+        limit = max(0, MAX_SCHEDULED - len(entries))
+        packages = list(islice(broker.packages(queue, states=[SCHEDULED], page_size=limit + 1), limit + 1))
+        if len(packages) > limit:
+            log.warning("`inspect scheduled` shows only %d tasks; `wharf list %s` shows all", MAX_SCHEDULED, queue)
+        for request in _requests(panel, broker, packages[:limit]):
+            eta = request.eta and request.eta.isoformat()
+            entries.append({"eta": eta, "priority": _ETA_PRIORITY, "request": request.info()})
+    return entries
+
+
+def _query_task(original: Any, panel: Any, ids: Any, **kwargs: Any) -> Any:
+    found = original(panel, ids, **kwargs)
+    if labels := _revoke.id_labels([id for id in maybe_list(ids) if id not in found]):
+        for broker, queue in _reported_queues(panel):
+            for request in _requests(panel, broker, _revoke.find(broker, [queue], labels, [SCHEDULED])):
+                found[request.id] = "scheduled", request.info()
+    return found
+
+
+def _reported_queues(panel: Any) -> Iterator[tuple[Broker, str]]:
+    """Of the workers of a queue, only the first by name reports its scheduled tasks, so that each appears once."""
+    consumer = panel.consumer.task_consumer
+    if consumer is None or not isinstance(consumer.channel, Channel):
+        return
+    broker = consumer.channel.connection.broker
+    for queue in (broker.queue(queue.name) for queue in consumer.queues):
+        pages = broker.pages(proto.ListWorkersRequest(queue=queue), proto.ListWorkersResponse)
+        workers = [worker for page in pages for worker in page.workers if worker.status == proto.Worker.ATTACHED]
+        if not any("@" in other.worker and other.max_in_flight and other.worker < panel.hostname for other in workers):
+            yield broker, queue
+
+
+def _requests(panel: Any, broker: Broker, packages: Iterable[proto.Package]) -> Iterator[Any]:
+    for listed in packages:
+        with suppress(NotFound, KeyError, KombuError, InvalidTaskError):  # It has gone, or is not a known task.
+            if (package := broker.with_payload(listed)).redacted:
+                raise Redacted(f"the worker's token lacks the permission read-payload on {package.queue}")
+            message = Message(None, proto.Delivery(package=package))
+            message.accept = panel.consumer.task_consumer.accept
+            if "task" in message.headers:
+                yield Request(message, app=panel.app, hostname=panel.hostname)

@@ -1,0 +1,67 @@
+import json
+import uuid
+from pathlib import Path
+
+import pytest
+from celery import Celery
+
+import wharf.celery  # noqa: F401
+
+
+@pytest.fixture
+def namespace():
+    return f"n{uuid.uuid4().hex[:12]}"
+
+
+@pytest.fixture
+def url(node, namespace):
+    return f"wharf://{node.addr}/{namespace}"
+
+
+@pytest.fixture
+def tasks(namespace):
+    """The default queue."""
+    return f"{namespace}/celery"
+
+
+@pytest.fixture
+def new_app(url, stack):
+    def create(**settings):
+        app = Celery("shop")
+        app.settings = {"broker_url": url, "result_backend": "rpc://", "task_acks_late": True, **settings}
+        app.conf.update(app.settings)
+        stack.callback(close, app)
+        return app
+
+    def close(app):
+        if connection := getattr(app.backend.result_consumer, "_connection", None):
+            connection.close()
+        app.pool.force_close_all()
+
+    return create
+
+
+@pytest.fixture
+def app(new_app):
+    return new_app()
+
+
+@pytest.fixture
+def celery(program, node):
+    """Starts Celery's command line."""
+
+    def start(app, *args):
+        source = f"import sys, celery.__main__; sys.argv[1:] = {['-A', 'shop', *args]}; celery.__main__.main()"
+        return program(source, node.addr, SHOP_SETTINGS=json.dumps(app.settings), PYTHONPATH=Path(__file__).parent)
+
+    return start
+
+
+@pytest.fixture
+def worker(celery):
+    def start(app, *args, pool="solo", name="w@test", concurrency=1):
+        started = celery(app, "worker", "-P", pool, "-n", name, "-c", str(concurrency), "--without-mingle", *args)
+        started.expect("<ready>")
+        return started
+
+    return start

@@ -1,0 +1,79 @@
+"""The application of the tests' workers. Its settings are in the environment."""
+
+import ctypes
+import json
+import os
+import time
+from pathlib import Path
+
+from celery import Celery, signals
+from celery.exceptions import Reject
+
+import wharf.celery  # noqa: F401
+
+app = Celery("shop")
+app.conf.update(json.loads(os.environ["SHOP_SETTINGS"]))
+
+
+def note(text):
+    os.write(1, f"<{text}>\n".encode())
+
+
+@signals.worker_ready.connect
+def on_ready(**_):
+    note("ready")
+
+
+@signals.task_revoked.connect
+def on_revoked(request, **_):
+    note(f"revoked {request.id}")
+
+
+@app.task(name="echo")
+def echo(value):
+    note(f"echo {value}")
+    return value
+
+
+@app.task(name="total")
+def total(values):
+    note("total")
+    return sum(values)
+
+
+@app.task(name="divide")
+def divide(a, b):
+    return a / b
+
+
+@app.task(name="flaky", bind=True)
+def flaky(self):
+    if self.request.retries < 2:
+        raise self.retry(countdown=0.05)
+    return self.request.retries
+
+
+@app.task(name="requeue_once", bind=True)
+def requeue_once(self):
+    if not self.request.delivery_info["redelivered"]:
+        raise Reject(requeue=True)
+    return "redelivered"
+
+
+@app.task(name="gated")
+def gated(gate, value):
+    note(f"start {value}")
+    while not Path(gate).exists():
+        time.sleep(0.02)
+    return value
+
+
+@app.task(name="hold_gil")
+def hold_gil(seconds):
+    note("hold")
+    ctypes.PyDLL(None).sleep(seconds)
+
+
+@app.task(name="crash")
+def crash():
+    os._exit(1)

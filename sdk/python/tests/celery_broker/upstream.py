@@ -1,0 +1,66 @@
+"""Runs Celery's integration suites with Wharf as the broker: upstream.py CELERY-SOURCE [PYTEST ARGS].
+
+The tests mostly wait, so they are divided among processes that each have their own Wharf and Redis. This file is also
+the pytest plugin of those processes. `CELERY_SUITES_BROKER=redis` runs the same tests on Redis, for comparison.
+"""
+
+import os
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from redis_server import redis_server
+
+import wharf.celery
+import wharf.testing
+
+SUITES = [f"t/integration/test_{name}.py" for name in ("canvas", "tasks", "inspect")]
+SHARDS = 4
+DIFFERENCES = {}
+"""The tests that pass on Redis and must fail on Wharf, as `class::test`, with the reason. The guide must list each."""
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items):
+    items[:] = items[int(os.environ["SHARD"]) :: SHARDS]
+    for item in items:
+        if (reason := DIFFERENCES.get(item.nodeid.partition("::")[2])) and "wharf:" in os.environ["TEST_BROKER"]:
+            item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
+
+
+def start(stack, shard, source, args):
+    port, node = stack.enter_context(redis_server()), stack.enter_context(wharf.testing.Cluster())
+    redis = f"redis://127.0.0.1:{port}"
+    env = {name: value for name, value in os.environ.items() if not name.startswith(("WHARF_", "CELERY_"))}
+    env.update(
+        TEST_BROKER=redis if os.environ.get("CELERY_SUITES_BROKER") == "redis" else f"wharf://{node.addr}",
+        TEST_BACKEND=redis,
+        REDIS_HOST="127.0.0.1",
+        REDIS_PORT=str(port),
+        WHARF_ADDR=node.addr,
+        SHARD=str(shard),
+        PYTHONPATH=str(Path(__file__).resolve().parent),
+    )
+    log = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "output"
+    command = [sys.executable, "-m", "pytest", "-p", "upstream", "-p", "celery.contrib.pytest"]
+    command += ["-q", "-rfER", "--tb=short", "--timeout=300", *SUITES, *args]
+    with log.open("wb") as output:
+        process = subprocess.Popen(command, cwd=source, env=env, stdout=output, stderr=output)
+    stack.callback(process.kill)
+    return process, log
+
+
+def main(source, *args):
+    statuses = set()
+    with ExitStack() as stack:
+        for process, log in [start(stack, shard, source, args) for shard in range(SHARDS)]:
+            statuses.add(process.wait())
+            print(log.read_text(errors="replace"), flush=True)
+    sys.exit(statuses - {pytest.ExitCode.NO_TESTS_COLLECTED} != {0})
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
