@@ -4,12 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use wharf_base::env::Env;
 use wharf_base::input::{self, TextFile};
 use wharf_base::types::permission::{self, Permissions};
 use wharf_base::types::{QueueName, limits};
 use wharf_client::{Builder, Client, Error, State};
 
-use super::output::Format;
+use super::output::{self, Format};
 use super::security;
 
 const HTTPS: &str = "https://";
@@ -50,7 +51,10 @@ impl Target {
     }
 
     pub fn builder(&self) -> Builder {
-        Client::builder(&self.addr.join(",")).timeout(self.timeout).security(self.security.security())
+        Client::builder(&self.addr.join(","))
+            .timeout(self.timeout)
+            .security(self.security.security())
+            .on_warning(output::warning)
     }
 
     /// The same settings for these addresses. Drops empty ones, and turns `https://` into the TLS flag.
@@ -197,6 +201,19 @@ pub fn timestamp(text: &str) -> Result<prost_types::Timestamp, String> {
     Ok(prost_types::Timestamp { seconds: at.as_second(), nanos: at.subsec_nanosecond() })
 }
 
+/// A time, or a duration before now.
+pub fn time_or_ago(text: &str) -> Result<prost_types::Timestamp, String> {
+    let at = timestamp(text);
+    // Only a date has a separator after its first character.
+    let is_date = text.trim().chars().skip(1).any(|c| matches!(c, '-' | '/'));
+    if at.is_ok() || is_date {
+        return at;
+    }
+    let ago = duration(text.trim().trim_end_matches("ago"));
+    let ago = ago.map_err(|problem| format!("{problem}; or give a time such as 2030-01-31T08:00:00Z"))?;
+    Ok((std::time::UNIX_EPOCH + Duration::from_millis(Env::real().clock.wall().0).saturating_sub(ago)).into())
+}
+
 /// A duration as the API takes it.
 pub fn proto_duration(duration: Duration) -> prost_types::Duration {
     prost_types::Duration {
@@ -255,6 +272,27 @@ mod tests {
         assert_eq!((id("a"), program("wc -c")), (Ok("a".into()), Ok("wc -c".into())));
         assert_eq!([addr, peer_addr, admin_addr].map(|parse| parse("a").unwrap()), ["a:7411", "a:7412", "a:7413"]);
         assert_eq!(timestamp("1970-01-01T00:00:01.5Z").unwrap().nanos, 500_000_000);
+    }
+
+    #[test]
+    fn typed_values_match_the_shared_table() {
+        use serde_json::{Value, json};
+
+        let table: Value = serde_json::from_str(include_str!("../../tests/fixtures/typed-values.json")).unwrap();
+        let check = |kind: &str, parse: fn(&str) -> Result<Value, String>| {
+            for row in table[kind].as_array().unwrap() {
+                match (parse(row["text"].as_str().unwrap()), row["refused"].as_str()) {
+                    (Err(message), Some(expected)) => assert!(message.contains(expected), "{row}: {message}"),
+                    (parsed, _) => assert_eq!(parsed.as_ref(), Ok(row)),
+                }
+            }
+        };
+        check("durations", |text| Ok(json!({"text": text, "ms": duration(text)?.as_millis()})));
+        check("sizes", |text| Ok(json!({"text": text, "bytes": size(text)?})));
+        check("rates", |text| {
+            input::rate(text)
+                .map(|(count, period)| json!({"text": text, "count": count, "period_ms": period.as_millis()}))
+        });
     }
 
     #[test]

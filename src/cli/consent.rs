@@ -12,7 +12,7 @@ use super::exit::{Exit, Failure};
 pub struct Consent {
     /// Do not ask for confirmation.
     #[arg(long)]
-    yes: bool,
+    pub yes: bool,
     /// Show what would be affected without changing anything.
     #[arg(long, conflicts_with = "yes")]
     pub dry_run: bool,

@@ -1,7 +1,6 @@
 //! `wharf history`.
 
 use clap::Args;
-use wharf_base::env::Env;
 use wharf_client::{Client, History, HistoryGap, HistoryQuery};
 
 use super::args::{self, Output, Target};
@@ -27,11 +26,11 @@ pub struct HistoryVerb {
     #[arg(long, default_value = "", hide_default_value = true)]
     id: String,
     /// Only packages that finished since this time, or this long ago.
-    #[arg(long, value_name = "TIME|DURATION", value_parser = time_or_ago)]
-    since: Option<When>,
+    #[arg(long, value_name = "TIME|DURATION", value_parser = args::time_or_ago)]
+    since: Option<prost_types::Timestamp>,
     /// Only packages that finished before this time, or this long ago.
-    #[arg(long, value_name = "TIME|DURATION", value_parser = time_or_ago)]
-    until: Option<When>,
+    #[arg(long, value_name = "TIME|DURATION", value_parser = args::time_or_ago)]
+    until: Option<prost_types::Timestamp>,
     /// Maximum number of packages, or 0 for all.
     #[arg(long, default_value_t = 100, value_name = "N")]
     limit: usize,
@@ -40,35 +39,6 @@ pub struct HistoryVerb {
     at: Option<String>,
     #[command(flatten)]
     output: Output,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum When {
-    At(prost_types::Timestamp),
-    Ago(std::time::Duration),
-}
-
-fn time_or_ago(text: &str) -> Result<When, String> {
-    let at = args::timestamp(text).map(When::At);
-    // Only a date has a separator after its first character.
-    let is_date = text.trim().chars().skip(1).any(|c| matches!(c, '-' | '/'));
-    if at.is_ok() || is_date {
-        return at;
-    }
-    let ago = args::duration(text.trim().trim_end_matches("ago")).map(When::Ago);
-    ago.map_err(|problem| format!("{problem}; or give a time such as 2030-01-31T08:00:00Z"))
-}
-
-impl When {
-    fn time(self) -> prost_types::Timestamp {
-        match self {
-            Self::At(time) => time,
-            Self::Ago(ago) => {
-                let ms = Env::real().clock.wall().0.saturating_sub(ago.as_millis() as u64);
-                prost_types::Timestamp { seconds: (ms / 1000) as i64, nanos: (ms % 1000) as i32 * 1_000_000 }
-            }
-        }
-    }
 }
 
 impl HistoryVerb {
@@ -82,8 +52,8 @@ impl HistoryVerb {
         let mut query = HistoryQuery {
             queue: self.queue.clone(),
             id: self.id.clone(),
-            since: self.since.map(When::time),
-            until: self.until.map(When::time),
+            since: self.since,
+            until: self.until,
             ..HistoryQuery::default()
         };
         let mut entries = Vec::new();

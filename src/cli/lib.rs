@@ -23,11 +23,9 @@ mod dev;
 mod doctor;
 pub mod exit;
 mod explain;
-mod failures;
 mod fields;
 mod health;
 mod history;
-mod list;
 pub mod local;
 mod manifest;
 mod members;
@@ -48,8 +46,10 @@ mod rule;
 mod runtime;
 mod schedules;
 mod security;
+mod selection;
 mod serve;
 mod settings;
+mod steps;
 mod submit;
 mod subscribe;
 pub mod tls;
@@ -113,13 +113,16 @@ enum Verb {
     Submit(submit::Submit),
     Call(call::Call),
     Get(packages::Get),
-    List(list::List),
+    List(selection::list::List),
+    Count(selection::list::Count),
     Wait(packages::Wait),
-    Cancel(packages::Cancel),
-    Retry(packages::Retry),
+    Cancel(selection::cancel::Cancel),
+    Retry(selection::retry::Retry),
     Explain(explain::Explain),
-    Purge(packages::Purge),
-    Failures(failures::FailuresVerb),
+    Steps(steps::Steps),
+    Signal(steps::Signal),
+    Purge(selection::purge::Purge),
+    Failures(selection::failures::FailuresVerb),
     History(history::HistoryVerb),
     Watch(watch::WatchVerb),
     Work(work::Work),
@@ -350,6 +353,9 @@ async fn dispatch(verb: Verb, target: &Target, told: Told) -> anyhow::Result<Exi
         Verb::Call(verb) => verb.run(&client()?).await,
         Verb::Get(verb) => verb.run(&client()?).await,
         Verb::List(verb) => verb.run(&client()?).await,
+        Verb::Count(verb) => verb.run(&client()?).await,
+        Verb::Steps(verb) => verb.run(&client()?).await,
+        Verb::Signal(verb) => verb.run(&client()?).await,
         Verb::Wait(verb) => verb.run(&client()?).await,
         Verb::Cancel(verb) => verb.run(&client()?).await,
         Verb::Retry(verb) => verb.run(&client()?).await,

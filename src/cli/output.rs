@@ -1,7 +1,9 @@
 //! What goes to standard output: tables for people, JSON for programs. The format never changes
 //! because the output is a pipe. Verbs print through here alone: whatever is lost is an error.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -97,6 +99,14 @@ fn printed(written: io::Result<()>) -> io::Result<()> {
 pub fn note(text: impl std::fmt::Display) {
     // Standard error may be closed; there is nobody left to tell.
     let _ = writeln!(anstream::stderr().lock(), "{}", escape(&text.to_string()));
+}
+
+/// Prints a warning once, even if a command validates a request before it sends it.
+pub fn warning(text: &str) {
+    static SHOWN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if SHOWN.lock().is_ok_and(|mut shown| shown.insert(text.to_owned())) {
+        note(format_args!("warning: {text}"));
+    }
 }
 
 /// Prints a message whose line breaks are ours, not a user's.

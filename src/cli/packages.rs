@@ -1,24 +1,25 @@
-//! `wharf get | wait | cancel | retry | purge`.
+//! `wharf get | wait`.
 
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use wharf_client::{self as client, Client, State};
 
 use super::args::{self, Output};
-use super::consent::{self, Consent};
 use super::exit::{self, Exit, Failure};
 use super::output::Format;
 use super::{output, rows};
 
+const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+
 /// Names one package.
 #[derive(Args, Debug)]
-struct Named {
+pub struct Named {
     /// Queue name, as `name` or `namespace/name`.
     #[arg(value_parser = args::queue)]
-    queue: String,
+    pub queue: String,
     /// Package id.
-    id: String,
+    pub id: String,
 }
 
 /// Show a package.
@@ -52,6 +53,8 @@ struct Raw {
 /// Wait for a package to finish. Exits with 1 if it does not complete.
 #[derive(Args, Debug)]
 #[command(after_help = "\
+The handler's progress reports are printed on standard error.
+
 Examples:
   wharf wait jobs 0190a… --within 5m
   wharf wait jobs \"$(wharf submit jobs --payload hi)\" --result")]
@@ -68,84 +71,6 @@ pub struct Wait {
     output: Output,
 }
 
-/// Cancel unfinished packages. A worker that is running one is told to stop.
-#[derive(Args, Debug)]
-#[command(after_help = "\
-Cancelling more than one package asks for confirmation unless you pass --yes.
-
-Examples:
-  wharf cancel jobs 0190a… --reason 'ordered twice'
-  wharf cancel jobs 0190a… 0190b… --dry-run
-  wharf list jobs --kind mail --limit 0 -o jsonl | jq -r .id | xargs wharf cancel jobs --yes")]
-pub struct Cancel {
-    /// Queue name, as `name` or `namespace/name`.
-    #[arg(value_parser = args::queue)]
-    queue: String,
-    /// Package ids.
-    #[arg(required = true, value_name = "ID")]
-    ids: Vec<String>,
-    /// Reason to record with the package.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    reason: String,
-    /// Fail unless the package is at this revision.
-    #[arg(long, value_name = "REVISION")]
-    if_revision: Option<u64>,
-    #[command(flatten)]
-    consent: Consent,
-    #[command(flatten)]
-    output: Output,
-}
-
-/// Make a DEAD package READY again and reset its attempts.
-#[derive(Args, Debug)]
-#[command(after_help = "\
-To retry all DEAD packages of a queue, use `wharf queue redrive`.
-
-Examples:
-  wharf retry jobs 0190a…
-  wharf list jobs --state dead -o jsonl | jq -r .id | xargs -n 1 wharf retry jobs")]
-pub struct Retry {
-    #[command(flatten)]
-    named: Named,
-    /// Fail unless the package is at this revision.
-    #[arg(long, value_name = "REVISION")]
-    if_revision: Option<u64>,
-    #[command(flatten)]
-    output: Output,
-}
-
-/// Delete the packages of a queue by state. Leased packages are never purged.
-#[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  wharf purge jobs --state dead --dry-run      count them only
-  wharf purge jobs --state dead --state completed
-  wharf purge jobs --all --yes")]
-pub struct Purge {
-    /// Queue name, as `name` or `namespace/name`.
-    #[arg(value_parser = args::queue)]
-    queue: String,
-    /// State to purge. Can be repeated.
-    #[arg(long = "state", value_enum, value_name = "STATE", value_delimiter = ',', required_unless_present = "all")]
-    states: Vec<Purgeable>,
-    /// Purge every state except leased.
-    #[arg(long, conflicts_with = "states")]
-    all: bool,
-    #[command(flatten)]
-    consent: Consent,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Purgeable {
-    Scheduled,
-    Ready,
-    Completed,
-    Dead,
-    #[value(alias = "canceled")]
-    Cancelled,
-    Expired,
-}
-
 impl Get {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let package = client.get_package(&self.named.queue, &self.named.id).await?;
@@ -157,7 +82,7 @@ impl Get {
 impl Wait {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let Named { queue, id } = &self.named;
-        let package = client.wait_package(queue, id, self.within).await.map_err(not_yet)?;
+        let package = wait(client, queue, id, self.within).await.map_err(not_yet)?;
         if let Some(failure) = not_completed(&package) {
             if !self.result {
                 output::one(self.output.output, &rows::Package::from(package))?;
@@ -169,6 +94,30 @@ impl Wait {
             false => output::one(self.output.output, &rows::Package::from(package))?,
         }
         Ok(Exit::Ok)
+    }
+}
+
+/// Waits for a package to finish, and prints its progress whenever that changes.
+pub async fn wait(client: &Client, queue: &str, id: &str, within: Duration) -> Result<client::Package, client::Error> {
+    let report = async {
+        let mut shown = None;
+        loop {
+            tokio::time::sleep(PROGRESS_EVERY).await;
+            let package = match client.get_package_stale(queue, id).await {
+                Ok(package) => package,
+                Err(error) if exit::of_client(&error) == Exit::Denied => return,
+                Err(_) => continue,
+            };
+            let progress = package.progress.map(|progress| rows::Progress::from(*progress).to_string());
+            if let Some(text) = progress.filter(|text| Some(text) != shown.as_ref()) {
+                output::note(format_args!("progress: {}", shown.insert(text)));
+            }
+        }
+    };
+    let mut finished = std::pin::pin!(client.wait_package(queue, id, within));
+    tokio::select! {
+        result = &mut finished => result,
+        () = report => finished.await,
     }
 }
 
@@ -236,92 +185,6 @@ fn result(package: &client::Package) -> Result<&[u8], Failure> {
 
 fn name(package: &client::Package) -> String {
     format!("{}/{}", package.queue, package.id)
-}
-
-impl Cancel {
-    pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
-        if self.consent.dry_run {
-            return self.show(client).await;
-        }
-        let [id] = self.ids.as_slice() else { return self.many(client).await };
-        let package = client.cancel_package(&self.queue, id, &self.reason, self.if_revision).await?;
-        output::one(self.output.output, &rows::Package::from(package))?;
-        Ok(Exit::Ok)
-    }
-
-    /// What would be cancelled, as it is now.
-    async fn show(&self, client: &Client) -> anyhow::Result<Exit> {
-        let mut found = Vec::new();
-        for id in &self.ids {
-            let package = client.get_package(&self.queue, id).await?;
-            match package.state() {
-                State::Scheduled | State::Ready | State::Leased => found.push(rows::Package::from(package)),
-                state => output::note(format_args!("{id} is already {}", rows::state(state))),
-            }
-        }
-        output::list(self.output.output, &found)?;
-        output::note(format_args!("{} would be cancelled", consent::packages(found.len() as u64)));
-        Ok(Exit::Ok)
-    }
-
-    /// One that cannot be cancelled does not keep the others.
-    async fn many(&self, client: &Client) -> anyhow::Result<Exit> {
-        self.consent.ask(&format!("cancel {} in queue {}", consent::packages(self.ids.len() as u64), self.queue))?;
-        let mut cancelled = Vec::new();
-        let mut refused = None;
-        for id in &self.ids {
-            match client.cancel_package(&self.queue, id, &self.reason, self.if_revision).await {
-                Ok(package) => cancelled.push(rows::Package::from(package)),
-                Err(error) => {
-                    output::note(format_args!("{id}: {error}"));
-                    refused.get_or_insert(error);
-                }
-            }
-        }
-        output::list(self.output.output, &cancelled)?;
-        let Some(first) = refused else { return Ok(Exit::Ok) };
-        let message = format!("{} of {} packages were not cancelled", self.ids.len() - cancelled.len(), self.ids.len());
-        Err(Failure::new(exit::of_client(&first), message).next(format!("wharf list {}", self.queue)).into())
-    }
-}
-
-impl Retry {
-    pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
-        let package = client.retry_package(&self.named.queue, &self.named.id, self.if_revision).await?;
-        output::one(self.output.output, &rows::Package::from(package))?;
-        Ok(Exit::Ok)
-    }
-}
-
-impl Purge {
-    pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
-        let states: Vec<State> = self.states.into_iter().map(Purgeable::state).collect();
-        let count = client.purge_packages(&self.queue, &states, true).await?;
-        if self.consent.dry_run {
-            output::line(count)?;
-            output::note("packages would be purged");
-            return Ok(Exit::Ok);
-        }
-        if count > 0 {
-            self.consent.ask(&format!("permanently delete {} from queue {}", consent::packages(count), self.queue))?;
-        }
-        output::line(crate::args::for_sweep(client, count).purge_packages(&self.queue, &states, false).await?)?;
-        output::note("packages purged");
-        Ok(Exit::Ok)
-    }
-}
-
-impl Purgeable {
-    fn state(self) -> State {
-        match self {
-            Self::Scheduled => State::Scheduled,
-            Self::Ready => State::Ready,
-            Self::Completed => State::Completed,
-            Self::Dead => State::Dead,
-            Self::Cancelled => State::Cancelled,
-            Self::Expired => State::Expired,
-        }
-    }
 }
 
 impl Raw {

@@ -48,7 +48,7 @@ Examples:
     Delete(Delete),
     Redrive(Redrive),
     References(crate::owners::References),
-    Purge(packages::Purge),
+    Purge(crate::selection::purge::Purge),
 }
 
 #[derive(Args, Debug)]
@@ -292,7 +292,7 @@ impl QueueVerb {
             }
             Verbs::Update(verb) => return verb.run(client).await,
             Verbs::List(verb) => verb.print::<rows::Queue>(client.list_queues(&verb.prefix).await?)?,
-            Verbs::Show(verb) => show(verb.output, client.get_queue(&verb.name).await?)?,
+            Verbs::Show(verb) => show_named(client, verb).await?,
             Verbs::Seal(verb) => show(verb.output, client.seal_queue(&verb.name, verb.if_revision).await?)?,
             Verbs::Unseal(verb) => show(verb.output, client.unseal_queue(&verb.name, verb.if_revision).await?)?,
             Verbs::Pause(verb) => show(verb.output, client.pause_queue(&verb.name, verb.if_revision).await?)?,
@@ -489,4 +489,28 @@ fn listed(given: &[String], none: bool) -> Option<Names> {
 
 fn show(output: Output, queue: client::Queue) -> std::io::Result<()> {
     output::one(output.output, &rows::Queue::from(queue))
+}
+
+/// Also reports a dead-letter setting that is suspended.
+async fn show_named(client: &Client, resource::Show { name, output }: resource::Show) -> anyhow::Result<()> {
+    let queue = client.get_queue(&name).await?;
+    let target = queue.settings.as_ref().map(|settings| settings.dead_letter_queue.clone()).unwrap_or_default();
+    let query = client::ReferenceQuery { queue: target, orphaned: true, ..Default::default() };
+    // Older servers have no references.
+    let found =
+        if query.queue.is_empty() { Vec::new() } else { client.list_references(&query).await.unwrap_or_default() };
+    let suspended = found
+        .iter()
+        .find(|found| found.suspended && found.r#type() == client::ReferenceType::Queue && found.name == name);
+    let mut row = rows::Queue::from(queue);
+    row.dead_letter_suspended = suspended.is_some();
+    output::one(output.output, &row)?;
+    if let Some(found) = suspended {
+        output::note(format_args!(
+            "{}; to resume it: wharf token adopt {}",
+            crate::owners::describe(found),
+            found.owner
+        ));
+    }
+    Ok(())
 }

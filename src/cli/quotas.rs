@@ -1,13 +1,13 @@
 //! `wharf quota`, and quotas in topology files.
 
 use clap::{Args, Subcommand};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+use wharf_base::input;
 use wharf_base::types::permission::check_pattern;
 use wharf_client::{Client, Quota, QuotaUsage};
 
 use super::args::{self, Output};
 use super::exit::{Exit, Failure};
-use super::manifest::Size;
 use super::output::{self, Row};
 
 /// Manage quotas, which limit what a team's queues can hold together.
@@ -73,21 +73,32 @@ fn count(text: &str) -> Result<Limit, String> {
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
+    #[serde(deserialize_with = "count_in_file")]
     packages: Limit,
-    bytes: Option<Size>,
+    #[serde(deserialize_with = "size_in_file")]
+    bytes: Limit,
+    #[serde(deserialize_with = "count_in_file")]
     queues: Limit,
+}
+
+fn count_in_file<'de, D: Deserializer<'de>>(from: D) -> Result<Limit, D::Error> {
+    input::de::with(from, "a whole number, or \"none\"", count)
+}
+
+fn size_in_file<'de, D: Deserializer<'de>>(from: D) -> Result<Limit, D::Error> {
+    input::de::with(from, "a size such as \"256MiB\", or \"none\"", |text| limit(text, input::size))
 }
 
 impl Limits {
     pub fn of(quota: &Quota) -> Self {
-        Self { packages: quota.max_packages, bytes: quota.max_bytes.map(Size), queues: quota.max_queues }
+        Self { packages: quota.max_packages, bytes: quota.max_bytes, queues: quota.max_queues }
     }
 
     pub fn for_pattern(self, pattern: &str) -> Quota {
         Quota {
             pattern: pattern.to_owned(),
             max_packages: self.packages,
-            max_bytes: self.bytes.map(|size| size.0),
+            max_bytes: self.bytes,
             max_queues: self.queues,
             usage: None,
         }

@@ -10,6 +10,7 @@ pub use history::Ended;
 pub use queue::Queue;
 use serde::Serialize;
 use wharf_base::input;
+use wharf_base::proto::v1;
 use wharf_client::{self as client, Cause, NodeStatus, State, WorkerStatus};
 
 use super::output::{self, Period, Row};
@@ -75,8 +76,32 @@ pub struct Package {
     last_failure: Option<Failure>,
     #[serde(flatten)]
     checkpoint: Option<Checkpoint>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    progress: Option<Progress>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    suspended: bool,
     create_revision: u64,
     revision: u64,
+}
+
+/// A handler's last progress report.
+#[derive(Serialize)]
+pub struct Progress {
+    fraction: f64,
+    message: String,
+    time: Option<String>,
+}
+
+impl From<v1::Progress> for Progress {
+    fn from(v1::Progress { fraction, message, time }: v1::Progress) -> Self {
+        Self { fraction, message, time: time.and_then(output::time) }
+    }
+}
+
+impl std::fmt::Display for Progress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(format!("{:.0}% {}", self.fraction * 100.0, self.message).trim_end())
+    }
 }
 
 /// A package that another one depends on.
@@ -216,6 +241,8 @@ impl From<client::Package> for Package {
             last_failure,
             checkpoint: text_or_base64(&package.checkpoint)
                 .map(|either| either.map_or_else(Checkpoint::CheckpointBase64, Checkpoint::Checkpoint)),
+            progress: package.progress.map(|progress| Progress::from(*progress)),
+            suspended: package.suspended,
             create_revision: package.create_revision,
             revision: package.revision,
         }
@@ -256,7 +283,8 @@ impl Row for Package {
             ("queue", self.queue.clone()),
             ("id", self.id.clone()),
             ("kind", self.kind.clone()),
-            ("state", self.state.into()),
+            ("state", format!("{}{}", self.state, if self.suspended { " (suspended)" } else { "" })),
+            ("progress", self.progress.as_ref().map(Progress::to_string).unwrap_or_default()),
             ("priority", self.priority.to_string()),
             ("attempts", format!("{} of {}", self.attempts, self.max_attempts)),
             ("fence", if self.fence == 0 { String::new() } else { self.fence.to_string() }),

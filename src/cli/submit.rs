@@ -110,7 +110,7 @@ impl Submit {
 
     async fn await_result(&self, client: &Client, id: &str) -> anyhow::Result<Exit> {
         output::note(format_args!("submitted {id}"));
-        let package = client.wait_package(&self.queue, id, self.within).await.map_err(|error| {
+        let package = packages::wait(client, &self.queue, id, self.within).await.map_err(|error| {
             // The same command again would submit another package.
             let failure = Failure::new(exit::of_client(&error), error.to_string());
             failure.next(output::package_command("wait", &self.queue, id, &["--result"]))
@@ -177,20 +177,24 @@ pub async fn report_duplicate(client: &Client, queue: &str, id: &str) -> Option<
 
 /// Names the next command for what often goes wrong with a new package.
 pub fn explain(error: client::Error, queue: &str, id: &str) -> anyhow::Error {
+    match remedy(&error, queue, id).or_else(|| error.is_unknown().then(|| retry_with_id(id))) {
+        Some(next) => Failure::new(exit::of_client(&error), error.to_string()).next(next).into(),
+        None => error.into(),
+    }
+}
+
+fn remedy(error: &client::Error, queue: &str, id: &str) -> Option<String> {
     // Perhaps that of its reply.
     let queue = error.metadata().get("queue").map_or(queue, String::as_str);
-    let next = match error.reason() {
+    Some(match error.reason() {
         "QUEUE_NOT_FOUND" => format!("wharf queue create {queue}"),
         "PACKAGE_NOT_FOUND" => "--after ID for an earlier package of this queue, or --after QUEUE=ID".to_owned(),
         "QUEUE_SEALED" => format!("wharf queue unseal {queue}"),
         "QUOTA_EXCEEDED" => "wharf quota list".to_owned(),
         "QUEUE_FULL" => format!("wharf queue show {queue}"),
         "ID_CONFLICT" => output::package_command("get", queue, id, &[]),
-        _ if error.is_unknown() => retry_with_id(id),
-        _ => return error.into(),
-    };
-    let failure = Failure::new(exit::of_client(&error), error.to_string());
-    failure.next(next).into()
+        _ => return None,
+    })
 }
 
 /// The advice after an unknown outcome.
@@ -269,6 +273,8 @@ struct Tally {
     unknown: u64,
     /// The first error's exit code.
     exit: Option<Exit>,
+    /// The next command for the first rejection that has one.
+    remedy: Option<String>,
     /// By a signal: the rest of the lines is left out.
     interrupted: bool,
     /// Why nothing more is printed: who reads the ids may leave, as `head` does, and a disk may be full. The other lines
@@ -287,6 +293,9 @@ impl Tally {
                 rows::Submitted::from(taken)
             }
             Err(problem) => {
+                if let (None, Problem::Cluster(error)) = (&self.remedy, &problem) {
+                    self.remedy = remedy(error, &submit.queue, &id);
+                }
                 let (is_unknown, exit, message) = match problem {
                     Problem::Input(message) => (false, Exit::Failed, message),
                     Problem::Cluster(error) => (error.is_unknown(), exit::of_client(&error), describe_line(&error)),
@@ -328,11 +337,12 @@ impl Tally {
             Some(exit) => (exit, format!("{} of {lines} lines were not confirmed", refused + unknown)),
             None => return unprinted.map_or(Ok(Exit::Ok), |error| Err(error.into())),
         };
-        let next = match &submit.id_prefix {
-            Some(_) => "repeat the command; accepted lines are not enqueued again while the queue remembers their ids"
-                .to_owned(),
-            None if interrupted => format!("repeat the command with the input after line {last_line}"),
-            None => format!("wharf queue show {}", submit.queue),
+        let repeat = "repeat the command; accepted lines are not enqueued again while the queue remembers their ids";
+        let next = match (&submit.id_prefix, self.remedy) {
+            (Some(_), Some(remedy)) => format!("{remedy}, then {repeat}"),
+            (Some(_), None) => repeat.to_owned(),
+            (None, _) if interrupted => format!("repeat the command with the input after line {last_line}"),
+            (None, remedy) => remedy.unwrap_or_else(|| format!("wharf queue show {}", submit.queue)),
         };
         Err(Failure::new(exit, message).next(next).into())
     }

@@ -18,6 +18,7 @@ use super::owners;
 #[command(after_help = "\
 A permission is `admin`, or ACTION:PATTERN with one or more actions separated by commas:
   submit, work, read, read-payload, manage     queue, route and alert names; * matches any characters
+  signal                                       queue names; manage includes it
   publish, subscribe                           subjects; * matches one word, and a final > the rest
   read-attribute, write-attribute              attribute names; * matches any characters
 

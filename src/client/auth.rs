@@ -96,6 +96,7 @@ impl Client {
     /// Creates a principal, or fails with `PRINCIPAL_EXISTS`. After an unknown outcome, rotate its token.
     pub async fn create_token(&self, new: NewToken) -> Result<IssuedToken, Error> {
         let response = self.call(Repeat::IfNotApplied, new.0).await?;
+        self.warn(&response.warnings);
         Ok(IssuedToken { token: response.token, principal: present(response.principal)? })
     }
 
@@ -125,6 +126,8 @@ impl Client {
 
     /// Replaces the permissions of a principal, or of `anonymous`.
     pub async fn set_permissions(&self, name: &str, allow: Vec<String>) -> Result<Principal, Error> {
-        present(self.call(Repeat::Safe, SetPermissionsRequest { name: name.to_owned(), allow }).await?.principal)
+        let response = self.call(Repeat::Safe, SetPermissionsRequest { name: name.to_owned(), allow }).await?;
+        self.warn(&response.warnings);
+        present(response.principal)
     }
 }

@@ -20,7 +20,10 @@ use super::{Error, SubmitterBuilder, ids};
 pub struct Client {
     pub(super) nodes: Arc<Nodes>,
     pub(super) timeout: Duration,
+    on_warning: OnWarning,
 }
+
+type OnWarning = fn(&str);
 
 impl Client {
     /// A client of the cluster at `addrs`, `host:port[,host:port…]`. Connects when first used.
@@ -38,6 +41,7 @@ impl Client {
             follow_leader: true,
             keepalive: Keepalive::TO_NODES,
             security: Security::default(),
+            on_warning: |warning| tracing::warn!("{warning}"),
         }
     }
 
@@ -48,7 +52,7 @@ impl Client {
 
     /// The same client with another deadline for each call.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self { nodes: self.nodes.clone(), timeout: timeout.min(FOREVER) }
+        Self { timeout: timeout.min(FOREVER), ..self.clone() }
     }
 
     /// A client of the same cluster that sends another token, on connections of its own.
@@ -57,7 +61,7 @@ impl Client {
         for addr in self.addresses() {
             credentials.check_address(&addr).map_err(|why| Error::refused(Code::InvalidArgument, why))?;
         }
-        Ok(Self { nodes: Arc::new(self.nodes.with_credentials(credentials)), timeout: self.timeout })
+        Ok(Self { nodes: Arc::new(self.nodes.with_credentials(credentials)), ..self.clone() })
     }
 
     /// The TLS settings and credentials that the client was built with.
@@ -96,6 +100,10 @@ impl Client {
     pub fn addresses(&self) -> Vec<String> {
         self.nodes.seeds()
     }
+
+    pub(super) fn warn(&self, warnings: &[String]) {
+        warnings.iter().for_each(|warning| (self.on_warning)(warning));
+    }
 }
 
 /// Builds a [`Client`].
@@ -107,6 +115,7 @@ pub struct Builder {
     follow_leader: bool,
     keepalive: Keepalive,
     security: Security,
+    on_warning: OnWarning,
 }
 
 impl Builder {
@@ -144,6 +153,13 @@ impl Builder {
         self
     }
 
+    /// Sets the function that receives the server's warnings about schedules, patterns and permissions that are valid but
+    /// probably mistaken. By default they are logged with `tracing`.
+    pub fn on_warning(mut self, report: fn(&str)) -> Self {
+        self.on_warning = report;
+        self
+    }
+
     /// Validates the addresses and reads the credentials. The client connects when it is first used.
     pub fn build(mut self) -> Result<Client, Error> {
         let given = self.addrs.split(',').map(str::trim).filter(|addr| !addr.is_empty());
@@ -163,7 +179,7 @@ impl Builder {
         }
         let mut nodes = Nodes::new(self.env, addrs, self.follow_leader);
         (nodes.keepalive, nodes.credentials) = (self.keepalive, Arc::new(credentials));
-        Ok(Client { nodes: Arc::new(nodes), timeout: self.timeout })
+        Ok(Client { nodes: Arc::new(nodes), timeout: self.timeout, on_warning: self.on_warning })
     }
 }
 

@@ -137,6 +137,14 @@ impl Error {
         self
     }
 
+    /// Names the feature if the node does not have the RPC.
+    pub(super) fn needing(mut self, feature: &str) -> Self {
+        if self.0.code == Code::Unimplemented {
+            self.0.message = format!("the server's release does not support {feature}");
+        }
+        self
+    }
+
     /// The call changes nothing, whatever came of it.
     pub(super) fn certain(mut self) -> Self {
         self.0.unknown = false;

@@ -32,6 +32,11 @@ pub(super) trait Feed {
     /// What it tells the user; `first`: of this stream. It need not be anything.
     fn item(response: Self::Response, first: bool) -> Option<Self::Item>;
 
+    /// The server's warnings about the request.
+    fn warnings(_response: &Self::Response) -> &[String] {
+        &[]
+    }
+
     /// The next revision to be told. None: nothing is kept that could be told later.
     fn start(request: &mut Self::Request) -> Option<&mut u64>;
 }
@@ -93,6 +98,9 @@ impl<F: Feed> Follow<F> {
     }
 
     fn take(&mut self, response: F::Response) -> Option<F::Item> {
+        if !self.began {
+            self.client.warn(F::warnings(&response));
+        }
         self.broken = None;
         self.began = true;
         self.elsewhere = None;

@@ -7,6 +7,7 @@
 //! | [`Submitter`] | Pipelines submits for high throughput. |
 //! | [`CallWorker`] | Polls for packages without keeping a stream open. |
 //! | [`Watch`], [`AttributeWatch`] | Stream changes to packages and attributes. |
+//! | [`selection::Filter`] | Selects packages to list, count, retry, cancel or purge. |
 //! | [`Subscription`] | Streams published packages. |
 //!
 //! All of them need a Tokio runtime. They find the leader and follow leader changes automatically.
@@ -69,6 +70,7 @@ mod cluster;
 mod doubt;
 mod error;
 mod failures;
+mod filter;
 mod follow;
 mod ids;
 mod list;
@@ -80,6 +82,8 @@ mod quotas;
 mod routes;
 mod schedules;
 mod security;
+pub mod selection;
+mod signals;
 mod stream;
 mod submitter;
 mod subscribe;
@@ -118,6 +122,6 @@ pub use wharf_base::proto::v1::{
     batch::Status as BatchStatus, difference::Of as DifferenceOf, reference::Type as ReferenceType, route::Pattern,
     schedule, worker::Status as WorkerStatus,
 };
-pub use worker::{Completion, Delivery, Failure, Worker};
+pub use worker::{Completion, Delivery, Failure, StepValue, Worker};
 // Crates and modules whose types appear in this API.
 pub use {bytes, prost_types, tonic, wharf_base::env, wharf_base::proto, wharf_base::types};

@@ -31,7 +31,9 @@ impl Client {
     /// ```
     pub async fn create_route(&self, route: Route) -> Result<Route, Error> {
         let request = CreateRouteRequest { route: Some(route) };
-        self.call(Repeat::Safe, request).await?.route.ok_or_else(|| malformed("the route is missing"))
+        let response = self.call(Repeat::Safe, request).await?;
+        self.warn(&response.warnings);
+        response.route.ok_or_else(|| malformed("the route is missing"))
     }
 
     /// Returns a route, or fails with `ROUTE_NOT_FOUND`.

@@ -36,7 +36,9 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn create_schedule(&self, schedule: Schedule, replace: bool) -> Result<Schedule, Error> {
-        some(self.call(Repeat::Safe, CreateScheduleRequest { schedule: Some(schedule), replace }).await?.schedule)
+        let response = self.call(Repeat::Safe, CreateScheduleRequest { schedule: Some(schedule), replace }).await?;
+        self.warn(&response.warnings);
+        some(response.schedule)
     }
 
     /// Returns a schedule, or fails with `SCHEDULE_NOT_FOUND`.

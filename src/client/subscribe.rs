@@ -42,11 +42,15 @@ impl Feed for Publications {
     }
 
     fn item(response: SubscribeResponse, first: bool) -> Option<Heard> {
-        let SubscribeResponse { revision, subject, package } = response;
+        let SubscribeResponse { revision, subject, package, warnings: _ } = response;
         match package {
             Some(package) => Some(Heard::Package { revision, subject, package: Box::new(package) }),
             None => first.then_some(Heard::Listening { revision }),
         }
+    }
+
+    fn warnings(response: &SubscribeResponse) -> &[String] {
+        &response.warnings
     }
 
     fn start(_request: &mut SubscribeRequest) -> Option<&mut u64> {

@@ -72,6 +72,7 @@ impl Client {
             max_response_bytes: limits::MAX_CLIENT_MESSAGE_BYTES as u32,
         };
         let response = self.call(repeat, request).await?;
+        self.warn(&response.warnings);
         let (abridged, omitted) = (response.abridged_differences, response.omitted_differences);
         if abridged > 0 || omitted > 0 {
             tracing::warn!(abridged, omitted, "the list of topology changes exceeds 16 MiB and was shortened");

@@ -337,3 +337,65 @@ async fn the_console_demo_prints_its_address_and_keeps_working() {
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
     assert!(timeout(SOON, demo.wait()).await.unwrap().unwrap().success());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn json_errors_give_the_valid_form() {
+    let scene = start(1).await;
+    let curl = Curl::at(&scene, 1);
+    let purge = |filter| ("SelectionService/ChangePackages", json!({"action": "PURGE", "filter": filter}));
+    let create = |settings| ("QueueService/CreateQueue", json!({"name": "a", "settings": settings}));
+    for ((method, body), form) in [
+        (create(json!({"lease": "5m"})), r#""300s""#),
+        (create(json!({"history": "everything"})), "NONE, FAILURES, ALL"),
+        (create(json!({"max_bytes": "2MB"})), "whole number"),
+        (purge(json!({"queue": QUEUE, "errorContain": "x"})), "errorContains"),
+        (purge(json!({"queue": QUEUE, "states": ["dead"]})), "one of SCHEDULED"),
+        (purge(json!({"queue": QUEUE, "conditions": "DEAD"})), "a list"),
+        (purge(json!({"queue": QUEUE, "since": "1h"})), "RFC 3339"),
+    ] {
+        let error = curl.rpc(method, body, &[]).await.fails(400, "BAD_FIELD");
+        assert!(error["message"].as_str().unwrap().contains(form), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn submits_keep_valid_trace_headers() {
+    const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    let scene = start(1).await;
+    let curl = Curl::at(&scene, 1);
+    for (id, parent) in [("valid", PARENT), ("invalid", "00-0")] {
+        let headers = ["-H", &format!("traceparent: {parent}"), "-H", "tracestate: a=1", "-H", "tracestate: b=2"];
+        let raw = curl.send("/v1/queues/jobs/packages", &[&headers[..], &["-d", "x"]].concat()).await.json(201);
+        curl.rpc("PackageService/Submit", json!({"packages": [{"queue": QUEUE, "id": id}]}), &headers).await.json(200);
+        for id in [raw["id"].as_str().unwrap(), id] {
+            let context = scene.client.get_package(QUEUE, id).await.unwrap().trace_context();
+            let expected =
+                wharf::client::TraceContext { traceparent: PARENT.into(), tracestate: Some("a=1,b=2".into()) };
+            assert_eq!(context, (parent == PARENT).then_some(expected));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_signal_takes_the_body_and_a_token_beside_basic_credentials() {
+    let scene = secured::start(1).await;
+    scene.sh_as("admin", "wharf queue create a/packages; wharf submit a/packages x --id 'x/signals/#1'").await.ok();
+    scene.token("hook", "signal:a/*").await;
+    let curl = Curl::at(&scene, 1);
+    let token = format!("Wharf-Token: {}", scene.read("hook.token").trim());
+    let path = |queue: &str| format!("/v1/queues/{queue}/packages/x%2Fsignals%2F%231/signals/ok");
+    let send = async |queue, flag, value| curl.send(&path(queue), &["-u", "proxy:x", "-H", &token, flag, value]).await;
+    curl.send(&path("a/packages"), &["-u", "proxy:x", "-d", "yes"]).await.fails(401, "UNAUTHENTICATED");
+    send("a/packages", "--json", "yes").await.fails(400, "BAD_FIELD");
+    assert_eq!(send("a/packages", "-d", "yes").await.json(201)["duplicate"], false);
+    assert_eq!(send("a%2Fpackages", "-d", "yes").await.json(200)["duplicate"], true);
+    send("a/packages", "-d", "no").await.fails(409, "STEP_CONFLICT");
+    send(QUEUE, "-d", "yes").await.fails(403, "DENIED");
+    let signal = &scene.client.steps("a/packages", "x/signals/#1").await.unwrap().steps[0];
+    assert!(signal.name == "ok" && signal.value == "yes" && signal.content_type == "text/plain", "{signal:?}");
+
+    let paths = &curl.send("/openapi.json", &[]).await.json(200)["paths"];
+    for path in ["/v1/queues/{queue}/packages", "/v1/queues/{queue}/packages/{id}/signals/{name}"] {
+        assert!(paths[path]["post"]["requestBody"]["content"]["application/octet-stream"].is_object(), "{path}");
+    }
+}

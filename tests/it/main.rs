@@ -46,11 +46,14 @@ mod retries;
 mod scenarios;
 mod scheduling;
 mod secured;
+mod selection;
 mod shell;
 mod signals;
+mod steps;
 mod teams;
 mod tls;
 mod tunnel;
+mod warnings;
 mod watch;
 mod workers;
 

@@ -32,6 +32,15 @@ impl<T> Visitor<'_> for Parse<T> {
     }
 }
 
+/// Reads a string or a whole number with the parser of a flag.
+pub fn with<'de, D: Deserializer<'de>, T>(
+    from: D,
+    expected: &'static str,
+    parse: fn(&str) -> Result<T, String>,
+) -> Result<T, D::Error> {
+    from.deserialize_any(Parse { expected, parse })
+}
+
 /// See [`super::duration`].
 pub fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
     from.deserialize_any(Parse { expected: "a duration such as \"30s\" or \"7d\"", parse: super::duration })

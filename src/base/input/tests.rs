@@ -1,7 +1,8 @@
 //! Accepted spellings and their values, and refused input with its message.
+//!
+//! Durations, sizes and rates are in `tests/fixtures/typed-values.json`, which the CLI's tests run.
 
 use std::path::Path;
-use std::time::Duration;
 
 use super::*;
 
@@ -10,48 +11,6 @@ fn assert_refused<T: std::fmt::Debug>(parse: impl Fn(&str) -> Result<T, String>,
         let message = parse(text).expect_err(text);
         assert!(message.contains(expected), "{text}: {message}");
     }
-}
-
-#[test]
-fn durations() {
-    const DAY: u64 = 86_400_000;
-    for (text, ms) in [
-        ("500ms", 500),
-        ("1h 30m", 5_400_000),
-        ("1H30M", 5_400_000),
-        (" 30 Seconds ", 30_000),
-        ("PT5S", 5000),
-        ("0", 0),
-        ("7d", 7 * DAY),
-        ("1.5d", DAY * 3 / 2),
-        ("2 weeks", 14 * DAY),
-        ("1w2d12h", DAY * 19 / 2),
-        ("P1D", DAY),
-    ] {
-        assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
-    }
-    let refused = [
-        ("5", "unit is missing"),
-        ("-5s", "negative"),
-        ("-1d", "negative"),
-        ("1M", "minutes or months"),
-        ("1 month", "use days"),
-        ("99999999999999999999d", "out of range"),
-        ("soon", "a number and a unit"),
-        ("", "a number and a unit"),
-    ];
-    assert_refused(duration, &refused);
-}
-
-#[test]
-fn sizes() {
-    for (text, bytes) in
-        [("1024", 1024), ("64KiB", 65_536), (" 1.5 gb ", 1_500_000_000), ("1_000 bytes", 1000), ("2Mi", 2 << 20)]
-    {
-        assert_eq!(size(text), Ok(bytes), "{text}");
-    }
-    let expected = "expected a size such as 256MiB";
-    assert_refused(size, &[("256 megs", expected), ("1,5GB", expected), ("-1", expected), ("99EiB", "out of range")]);
 }
 
 #[test]

@@ -13,6 +13,9 @@ pub struct Queue {
     paused: bool,
     sealed: bool,
     ended: bool,
+    /// Only `queue show` looks it up.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dead_letter_suspended: bool,
     settings: Settings,
     stats: Stats,
     revision: u64,
@@ -86,6 +89,8 @@ struct Stats {
     fail_rate: f64,
     groups: u64,
     throttled: bool,
+    retrying: u64,
+    suspended: u64,
 }
 
 impl From<client::Queue> for Queue {
@@ -96,6 +101,7 @@ impl From<client::Queue> for Queue {
             paused: queue.paused,
             sealed: queue.sealed,
             ended: queue.ended,
+            dead_letter_suspended: false,
             settings: queue.settings.unwrap_or_default().into(),
             stats: Stats {
                 scheduled: stats.scheduled,
@@ -113,6 +119,8 @@ impl From<client::Queue> for Queue {
                 fail_rate: stats.fail_rate,
                 groups: stats.groups,
                 throttled: stats.throttled,
+                retrying: stats.retrying,
+                suspended: stats.suspended,
             },
             revision: queue.revision,
         }
@@ -177,11 +185,20 @@ impl Queue {
 
 impl Row for Queue {
     const HEAD: &'static [&'static str] =
-        &["QUEUE", "STATUS", "SCHEDULED", "READY", "LEASED", "COMPLETED", "DEAD", "WORKERS"];
+        &["QUEUE", "STATUS", "SCHEDULED", "READY", "LEASED", "COMPLETED", "DEAD", "WORKERS", "RETRYING", "SUSPENDED"];
 
     fn cells(&self) -> Vec<String> {
         let stats = &self.stats;
-        let counts = [stats.scheduled, stats.ready, stats.leased, stats.completed, stats.dead, stats.workers];
+        let counts = [
+            stats.scheduled,
+            stats.ready,
+            stats.leased,
+            stats.completed,
+            stats.dead,
+            stats.workers,
+            stats.retrying,
+            stats.suspended,
+        ];
         let mut cells = vec![self.name.clone(), self.marks()];
         cells.extend(counts.map(|count| count.to_string()));
         cells
@@ -195,6 +212,8 @@ impl Row for Queue {
             ("queue", self.name.clone()),
             ("status", self.marks()),
             ("scheduled", stats.scheduled.to_string()),
+            ("  retrying", count(stats.retrying)),
+            ("  suspended", count(stats.suspended)),
             ("ready", stats.ready.to_string()),
             ("leased", stats.leased.to_string()),
             ("completed", stats.completed.to_string()),
@@ -208,7 +227,10 @@ impl Row for Queue {
             ("max run", limit(settings.max_run)),
             ("max attempts", settings.max_attempts.to_string()),
             ("backoff", format!("{} x {} up to {}", backoff.initial, backoff.multiplier, backoff.max)),
-            ("dead-letter queue", settings.dead_letter_queue.clone()),
+            (
+                "dead-letter queue",
+                settings.dead_letter_queue.clone() + if self.dead_letter_suspended { " (suspended)" } else { "" },
+            ),
             ("max packages", limit(settings.max_packages)),
             ("max bytes", limit(settings.max_bytes.map(size_text))),
             ("max payload", size_text(settings.max_payload)),

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
@@ -171,13 +171,13 @@ fn router(node: Arc<Node>) -> Router {
 }
 
 async fn others(State(node): State<Arc<Node>>, request: Request) -> Response {
-    let why = match (node.ready)().and_then(|served| served.gateway) {
+    let Some(served) = (node.ready)() else { return crate::gateway::recovering(request) };
+    let why = match served.gateway {
         Some(gateway) => match gateway.disabled() {
             None => return gateway.serve(request).await,
             Some(why) => why,
         },
-        None if request.method() == Method::POST => return not_ready("recovering\n"),
-        None => "the node is recovering",
+        None => "this listener has no gateway",
     };
     let text = format!(
         "not found; the endpoints are /livez, /readyz, /metrics and /stats.json\n\
@@ -265,7 +265,9 @@ mod tests {
             ("/readyz", "503 Service Unavailable", "recovering"),
             ("/stats.json", "503 Service Unavailable", "recovering"),
             ("/metrics", "200 OK", "wharf_build_info"),
-            ("/", "404 Not Found", "/readyz"),
+            ("/", "503 Service Unavailable", "/readyz"),
+            ("/v1/queues/jobs/packages", "503 Service Unavailable", r#""code":"UNAVAILABLE""#),
+            ("/v1/watch?queue=jobs", "200 OK", "event: error"),
         ] {
             let mut stream = env.net.connect(&addr).await.unwrap();
             let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");

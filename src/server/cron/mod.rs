@@ -3,6 +3,7 @@
 //! Invariants: it reads the quorum's clock, which also stamps the log entry, and never this node's own.
 
 pub mod calendar;
+pub mod mistakes;
 
 use std::sync::Arc;
 use std::time::Duration;

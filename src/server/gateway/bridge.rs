@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -18,6 +18,7 @@ use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 use tonic::{Code, Streaming};
 use wharf_base::input;
+use wharf_base::proto::Unary;
 use wharf_base::proto::codec::Raw;
 use wharf_base::types::limits;
 
@@ -26,6 +27,8 @@ use crate::auth::Remote;
 
 /// The request header that sets a call's deadline.
 pub const TIMEOUT: &str = "Request-Timeout";
+/// The request header for a token where a proxy uses `Authorization` itself.
+const TOKEN: &str = "Wharf-Token";
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// A request fails if no part of its body arrives for this long.
 const BODY_IDLE: Duration = Duration::from_secs(30);
@@ -110,6 +113,16 @@ impl Call {
         failure.map_or_else(|| Ok(response?.into_inner()), Err)
     }
 
+    /// Like [`Self::unary`], with generated message types.
+    pub async fn typed<R: Unary>(
+        &self,
+        timeout: Option<Duration>,
+        request: impl Future<Output = Result<R, Error>> + Send + 'static,
+    ) -> Result<R::Response, Error> {
+        let message = async { Ok(Bytes::from(request.await?.encode_to_vec())) };
+        prost::Message::decode(self.unary(R::PATH, timeout, message).await?).map_err(super::json::internal)
+    }
+
     /// Calls an RPC that streams its responses.
     pub async fn stream(&self, path: &str, message: Bytes) -> Result<Streaming<Bytes>, Error> {
         let (mut grpc, path) = self.client(path).await?;
@@ -122,9 +135,19 @@ impl Call {
         Ok((grpc, path.parse().map_err(|_| Error::no_route())?))
     }
 
+    /// Basic credentials are meant for a proxy.
+    fn authorization(&self) -> Option<HeaderValue> {
+        let is_basic =
+            |value: &HeaderValue| value.as_bytes().get(..6).is_some_and(|start| start.eq_ignore_ascii_case(b"basic "));
+        match self.head.headers.get(TOKEN) {
+            Some(token) => HeaderValue::from_bytes(&[b"Bearer ", token.as_bytes()].concat()).ok(),
+            None => self.head.headers.get(header::AUTHORIZATION).filter(|value| !is_basic(value)).cloned(),
+        }
+    }
+
     /// Only the caller's credentials are passed on.
     fn request<T>(&self, message: T, timeout: Option<Duration>) -> tonic::Request<T> {
-        let token = self.head.headers.get(header::AUTHORIZATION).map(|token| (header::AUTHORIZATION, token.clone()));
+        let token = self.authorization().map(|token| (header::AUTHORIZATION, token));
         let metadata = MetadataMap::from_headers(HeaderMap::from_iter(token));
         let mut request = tonic::Request::from_parts(metadata, Default::default(), message);
         if let Some(remote) = self.head.extensions.get::<Remote>() {
@@ -142,7 +165,7 @@ pub struct Unread {
 }
 
 impl Unread {
-    fn new(body: Body) -> Self {
+    pub fn new(body: Body) -> Self {
         Self { announced: body.size_hint().lower(), chunks: (!body.is_end_stream()).then(|| body.into_data_stream()) }
     }
 

@@ -30,11 +30,19 @@ impl Error {
 
     pub fn bad_field(field: &str, problem: impl ToString) -> Self {
         let short = |text: &str, most| wharf_base::input::shorten(text, most).into_owned();
-        Status::from(Refusal::BadFields(vec![(short(field, 200), short(&problem.to_string(), 400))])).into()
+        Status::from(Refusal::BadFields(vec![(short(field, 200), short(&problem.to_string(), 600))])).into()
     }
 
     pub fn too_large(message: String) -> Self {
         Self::new(Code::InvalidArgument, "MESSAGE_TOO_LARGE", message)
+    }
+
+    pub fn recovering() -> Self {
+        let mut details = ErrorDetails::with_error_info("NO_LEADER", DOMAIN, []);
+        details.set_retry_info(Some(std::time::Duration::from_secs(1)));
+        let message =
+            "this node is recovering, and nothing was applied. Retry when /readyz succeeds, or use another node";
+        Status::with_error_details(Code::Unavailable, message, details).into()
     }
 
     pub fn no_route() -> Self {

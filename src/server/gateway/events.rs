@@ -6,7 +6,9 @@ use axum::extract::{Request, State};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use http::header;
 use prost::Message;
+use tonic::Code;
 use wharf_base::input::quote;
 use wharf_base::proto::v1;
 
@@ -25,6 +27,24 @@ pub const PARAMETERS: [(&str, &str); 4] = [
 ];
 
 pub async fn watch(State(bridge): State<Bridge>, request: Request) -> Result<Response, Error> {
+    let is_event_source = request.headers().get(header::ACCEPT).is_some_and(|accept| accept == "text/event-stream");
+    match open(bridge, request).await {
+        Err(error) if error.code() == Code::Unavailable => Ok(retry_later(&error)),
+        Err(error) if error.code() == Code::ResourceExhausted && is_event_source => Ok(retry_later(&error)),
+        result => result,
+    }
+}
+
+/// A stream with only an error event. After any status but 200, an `EventSource` would never reconnect.
+pub fn retry_later(error: &Error) -> Response {
+    Sse::new(futures::stream::iter([Ok::<_, Infallible>(error_event(error))])).into_response()
+}
+
+fn error_event(error: &Error) -> Event {
+    Event::default().event("error").data(error.to_json().to_string())
+}
+
+async fn open(bridge: Bridge, request: Request) -> Result<Response, Error> {
     let (call, _) = bridge.begin(request)?;
     let updates = call.stream("/wharf.v1.PackageService/Watch", describe(&call)?.encode_to_vec().into()).await?;
     // The stream owns the call, and with it a permit.
@@ -36,7 +56,7 @@ pub async fn watch(State(bridge): State<Bridge>, request: Request) -> Result<Res
         };
         Some(match event {
             Ok(event) => (Ok::<_, Infallible>(event), Some((updates, call))),
-            Err(error) => (Ok(Event::default().event("error").data(error.to_json().to_string())), None),
+            Err(error) => (Ok(error_event(&error)), None),
         })
     });
     // The header keeps nginx from buffering the stream.

@@ -48,11 +48,18 @@ pub async fn parse(descriptor: MessageDescriptor, body: Bytes) -> Result<Bytes, 
         }
         check_shape(text)?;
         let (mut json, mut track) = (serde_json::Deserializer::from_slice(text), serde_path_to_error::Track::new());
-        let message =
-            DynamicMessage::deserialize(descriptor, serde_path_to_error::Deserializer::new(&mut json, &mut track));
+        let message = DynamicMessage::deserialize(
+            descriptor.clone(),
+            serde_path_to_error::Deserializer::new(&mut json, &mut track),
+        );
         let message = message.and_then(|message| json.end().map(|()| message)).map_err(|error| {
-            let path = track.path().to_string();
-            Error::bad_field(if error.is_data() && path != "." { &path } else { "body" }, error)
+            if !error.is_data() {
+                return Error::bad_field("body", error);
+            }
+            let path = track.path();
+            let form = super::expected::form(descriptor, &path).map(|form| format!("; use {form}")).unwrap_or_default();
+            let path = path.to_string();
+            Error::bad_field(if path == "." { "body" } else { &path }, format!("{error}{form}"))
         })?;
         Ok(message.encode_to_vec().into())
     })

@@ -10,10 +10,13 @@ mod bridge;
 mod console;
 mod error;
 mod events;
+mod expected;
 mod guard;
 mod json;
 mod openapi;
+mod signal;
 mod submit;
+mod trace;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -61,7 +64,10 @@ impl Gateway {
             .route("/assets/{*file}", get(console::asset))
             .route("/openapi.json", get(openapi::document))
             .route("/v1/watch", get(events::watch))
-            .route("/v1/queues/{*rest}", post(submit::submit))
+            .route("/v1/queues/{queue}/packages", post(submit::submit))
+            .route("/v1/queues/{queue}/{in_namespace}/packages", post(submit::submit))
+            .route("/v1/queues/{queue}/packages/{id}/signals/{name}", post(signal::signal))
+            .route("/v1/queues/{queue}/{in_namespace}/packages/{id}/signals/{name}", post(signal::signal))
             .route("/{service}/{method}", post(unary))
             .fallback(async || Error::no_route())
             .method_not_allowed_fallback(async |request: Request| wrong_method(&request))
@@ -105,6 +111,31 @@ impl Gateway {
     }
 }
 
+/// The answer of a node that is still reading its log.
+pub fn recovering(request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    drop(bridge::Unread::new(body));
+    let error = Error::recovering();
+    if head.uri.path() == "/v1/watch" { events::retry_later(&error) } else { error.into_response() }
+}
+
+/// The parameters in a path below `/v1/queues`.
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct Names {
+    queue: String,
+    /// The second part of a queue name whose slash is not escaped.
+    in_namespace: Option<String>,
+    id: String,
+    name: String,
+}
+
+impl Names {
+    fn queue(&self) -> String {
+        self.in_namespace.as_ref().map_or_else(|| self.queue.clone(), |name| format!("{}/{name}", self.queue))
+    }
+}
+
 fn wrong_method(request: &Request) -> Error {
     let path = request.uri().path();
     if path.matches('/').count() == 2 && !path.starts_with("/v1/") && !path.starts_with("/wharf.v1.") {
@@ -128,8 +159,14 @@ async fn unary(
         return Err(Error::new(Code::Unimplemented, "STREAMING_RPC", message));
     }
     let (call, body) = bridge.begin(request)?;
-    let input = method.input();
-    let message = async move { json::parse(input, body.read(wharf_base::types::limits::MAX_JSON_BYTES).await?).await };
-    let response = call.unary(&format!("/{service}/{name}"), call.timeout, message).await?;
+    let (input, path, context) = (method.input(), format!("/{service}/{name}"), trace::context(&call.head));
+    let message = {
+        let path = path.clone();
+        async move {
+            let message = json::parse(input, body.read(wharf_base::types::limits::MAX_JSON_BYTES).await?).await?;
+            trace::attach(context, &path, message)
+        }
+    };
+    let response = call.unary(&path, call.timeout, message).await?;
     Ok(json::response(json::render(method.output(), response).await?))
 }

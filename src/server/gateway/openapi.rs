@@ -21,6 +21,7 @@ fn generate() -> Value {
         paths.insert(path, json!({"post": operation(&method, &mut schemas)}));
     }
     paths.insert("/v1/queues/{queue}/packages".into(), json!({"post": submit()}));
+    paths.insert("/v1/queues/{queue}/packages/{id}/signals/{name}".into(), json!({"post": signal()}));
     paths.insert("/v1/watch".into(), json!({"get": watch()}));
     let text = json!({"type": "string"});
     let error = json!({
@@ -54,6 +55,12 @@ fn content(description: &str, media_type: &str, schema: &Value) -> Value {
     json!({"description": description, "content": {media_type: {"schema": schema}}})
 }
 
+/// Code generators skip an operation that has only a wildcard media type.
+fn any_content(description: &str) -> Value {
+    let bytes = json!({"schema": {"type": "string", "format": "binary"}});
+    json!({"description": description, "content": {"application/octet-stream": bytes, "*/*": bytes}})
+}
+
 fn error() -> Value {
     content("An error.", "application/json", &json!({"$ref": "#/components/schemas/Error"}))
 }
@@ -84,6 +91,8 @@ fn submit() -> Value {
     let mut parameters = vec![
         parameter("path", ("queue", "Name of the queue.")),
         parameter("header", (submit::IDEMPOTENCY_KEY, "Package id. Default: a new UUID.")),
+        parameter("header", ("traceparent", "W3C trace context, which the handler receives.")),
+        parameter("header", ("tracestate", "W3C vendor data that accompanies `traceparent`.")),
         timeout(),
     ];
     parameters.extend(submit::PARAMETERS.map(|query| parameter("query", query)));
@@ -94,11 +103,30 @@ fn submit() -> Value {
         "tags": ["PackageService"],
         "description": "Submits the request body as the payload of one package.",
         "parameters": parameters,
-        "requestBody": content("The payload.", "*/*", &json!({"type": "string", "format": "binary"})),
+        "requestBody": any_content("The payload."),
         "responses": {
-            "200": content("With `wait`, the result. Otherwise as 201, for a duplicate.", "*/*", &json!({})),
+            "200": any_content("With `wait`, the result. Otherwise as 201, for a duplicate."),
             "201": content("The package was stored.", "application/json", &receipt),
             "202": content("The package was stored, but did not finish within `wait`.", "application/json", &receipt),
+            "default": error(),
+        },
+    })
+}
+
+fn signal() -> Value {
+    let names = [("queue", "Name of the queue."), ("id", "Package id."), ("name", "Name of the signal.")];
+    let parameters: Vec<_> = names.into_iter().map(|name| parameter("path", name)).chain([timeout()]).collect();
+    let receipt =
+        json!({"type": "object", "required": ["duplicate"], "properties": {"duplicate": {"type": "boolean"}}});
+    json!({
+        "operationId": "SignalRaw",
+        "tags": ["StepService"],
+        "description": "Sends a signal to a package, with the request body as its value.",
+        "parameters": parameters,
+        "requestBody": any_content("The value."),
+        "responses": {
+            "200": content("The package already had this signal.", "application/json", &receipt),
+            "201": content("The signal was stored.", "application/json", &receipt),
             "default": error(),
         },
     })

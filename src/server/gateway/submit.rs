@@ -6,19 +6,17 @@ use std::time::Duration;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
-use prost::Message;
 use serde_json::json;
 use tonic::Code;
 use wharf_base::input;
 use wharf_base::proto::v1::new_package::{Expiry, Schedule};
-use wharf_base::proto::{Unary, durations, v1};
+use wharf_base::proto::{durations, v1};
 use wharf_base::types::limits;
 
 use super::bridge::{self, Bridge, Call};
 use super::error::Error;
-use super::json;
+use super::{Names, json, trace};
 use crate::api::errors;
 
 pub const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
@@ -41,12 +39,12 @@ pub const PARAMETERS: [(&str, &str); 12] = [
 
 pub async fn submit(
     State(bridge): State<Bridge>,
-    path: Result<Path<String>, PathRejection>,
+    path: Result<Path<Names>, PathRejection>,
     request: Request,
 ) -> Result<Response, Error> {
     let (call, body) = bridge.begin(request)?;
     let Path(path) = path.map_err(|_| Error::bad_field("queue", "must be UTF-8"))?;
-    let (package, wait) = describe(&call, path.strip_suffix("/packages").ok_or_else(Error::no_route)?)?;
+    let (package, wait) = describe(&call, &path.queue())?;
     let whole = Arc::new(OnceLock::new());
     let read = {
         let whole = whole.clone();
@@ -61,7 +59,7 @@ pub async fn submit(
         return Ok(accepted(status, json!({"queue": result.queue, "id": result.id, "duplicate": result.duplicate})));
     };
     let request = async { Ok(v1::CallPackageRequest { package: Some(read.await?), goes_on: true }) };
-    match (typed(&call, Some(wait), request).await, whole.get().cloned()) {
+    match (call.typed(Some(wait), request).await, whole.get().cloned()) {
         (Ok(response), _) => outcome(response.package.unwrap_or_default()),
         // The deadline does not say whether a quorum has the package. Submitting it again does.
         (Err(error), Some(package)) if error.code() == Code::DeadlineExceeded => {
@@ -110,16 +108,10 @@ fn describe(call: &Call, queue: &str) -> Result<(v1::NewPackage, Option<Duration
             _ => return Err(bad(format!("is not a parameter; use {}", PARAMETERS.map(|(name, _)| name).join(", ")))),
         }
     }
+    if let Some(context) = trace::context(&call.head) {
+        context.pass_on(std::slice::from_mut(&mut package));
+    }
     Ok((package, wait))
-}
-
-async fn typed<R: Unary>(
-    call: &Call,
-    timeout: Option<Duration>,
-    request: impl Future<Output = Result<R, Error>> + Send + 'static,
-) -> Result<R::Response, Error> {
-    let message = async { Ok(Bytes::from(request.await?.encode_to_vec())) };
-    R::Response::decode(call.unary(R::PATH, timeout, message).await?).map_err(json::internal)
 }
 
 async fn enqueue(
@@ -127,7 +119,7 @@ async fn enqueue(
     package: impl Future<Output = Result<v1::NewPackage, Error>> + Send + 'static,
 ) -> Result<v1::SubmitResult, Error> {
     let request = async { Ok(v1::SubmitRequest { packages: vec![package.await?], atomic: false }) };
-    let result = typed(call, call.timeout, request).await?.results.pop();
+    let result = call.typed(call.timeout, request).await?.results.pop();
     let mut result = result.ok_or_else(|| json::internal("the submit has no result"))?;
     result.error.take().map_or(Ok(result), |error| Err(errors::of_message(error).into()))
 }

@@ -132,12 +132,13 @@ impl Rpc for v1::CreateTokenRequest {
             problems.bad(At::Top, "allow", "needs at least one permission, such as `submit:orders/*`");
         }
         let allow = permissions(&self.allow, &mut problems);
+        let warnings = super::warnings::of_permissions(&allow);
         let lifetime_ms = lifetime_ms(self.expires, &mut problems).unwrap_or(0);
         problems.check()?;
         let token = (!self.certificate_only).then(|| new_token(&*core.env.random));
         let create = Create { allow, hash: token.as_deref().map(hash).unwrap_or_default(), lifetime_ms };
         let (principal, revision) = change(core, call, &self.name, Change::Create(create)).await?;
-        Ok(v1::CreateTokenResponse { token: token.unwrap_or_default(), principal, revision })
+        Ok(v1::CreateTokenResponse { token: token.unwrap_or_default(), principal, revision, warnings })
     }
 }
 
@@ -184,8 +185,9 @@ impl Rpc for v1::SetPermissionsRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = checked_name(&self.name, false);
         let allow = permissions(&self.allow, &mut problems);
+        let warnings = super::warnings::of_permissions(&allow);
         problems.check()?;
         let (principal, revision) = change(core, call, &self.name, Change::Permit(Permit { allow })).await?;
-        Ok(v1::SetPermissionsResponse { principal, revision })
+        Ok(v1::SetPermissionsResponse { principal, revision, warnings })
     }
 }

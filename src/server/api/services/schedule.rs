@@ -182,10 +182,10 @@ impl Rpc for v1::CreateScheduleRequest {
         let schedule = stored(core, self.schedule.clone().unwrap_or_default(), at, &mut problems);
         problems.check()?;
         core.check_templates(schedule.package.as_slice(), &[], |_| "schedule.package.payload".to_owned()).await?;
-        let name = schedule.name.clone();
+        let (name, warnings) = (schedule.name.clone(), super::warnings::of_schedule(&schedule));
         let create = Change::Create(Create { schedule: Some(schedule), replace: self.replace });
         let (schedule, revision) = change(core, call, &name, None, create).await?;
-        Ok(v1::CreateScheduleResponse { schedule, revision })
+        Ok(v1::CreateScheduleResponse { schedule, revision, warnings })
     }
 }
 

@@ -8,7 +8,7 @@ use wharf_machine::Reply;
 use wharf_machine::command::{ApplyTopology, CreateQueue, Op};
 use wharf_machine::view::Difference;
 
-use super::{alert, route, schedule};
+use super::{alert, route, schedule, warnings};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 use crate::api::request::context::Call;
@@ -66,6 +66,7 @@ impl Rpc for v1::ApplyTopologyRequest {
             schedules: stored,
             prune_schedules: self.prune_schedules,
         };
+        let warnings = warnings::of_topology(&apply.routes, &apply.schedules);
         let (differences, revision) = if self.validate_only {
             let (compared, revision) = core.read(false, call, |machine| machine.compare_topology(&apply)).await?;
             (compared?, revision)
@@ -77,7 +78,8 @@ impl Rpc for v1::ApplyTopologyRequest {
         };
         let differences = differences.into_iter().map(shown).collect();
         let limit = (self.max_response_bytes as usize).clamp(DEFAULT_RESPONSE_BYTES, limits::MAX_CLIENT_MESSAGE_BYTES);
-        Ok(v1::ApplyTopologyResponse { revision: revision.0, ..bounded(differences, limit) })
+        let limit = limit - prost::encoding::string::encoded_len_repeated(1, &warnings);
+        Ok(v1::ApplyTopologyResponse { revision: revision.0, warnings, ..bounded(differences, limit) })
     }
 }
 
@@ -109,6 +111,7 @@ fn bounded(mut differences: Vec<v1::Difference>, limit: usize) -> v1::ApplyTopol
         revision: 0,
         abridged_differences: abridged - omitted,
         omitted_differences: omitted,
+        warnings: Vec::new(),
     }
 }
 

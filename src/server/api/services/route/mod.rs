@@ -80,10 +80,11 @@ impl Rpc for v1::CreateRouteRequest {
         let mut problems = Problems::default();
         let route = stored(self.route.clone().unwrap_or_default(), At::In("route"), &mut problems);
         problems.check()?;
+        let warnings = super::warnings::of_route(&route);
         match core.propose(Lane::Settle, Op::CreateRoute(CreateRoute { route: Some(route) }), call).await? {
             (Reply::Route(view), revision) => {
                 let route = Some(view.message(core));
-                Ok(v1::CreateRouteResponse { route, revision: revision.0 })
+                Ok(v1::CreateRouteResponse { route, revision: revision.0, warnings })
             }
             _ => Err(Refusal::Internal("unexpected state machine reply to a new route")),
         }

@@ -26,6 +26,7 @@ use wharf_machine::pattern::{self, Patterns};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 use crate::api::request::context::Call;
+use crate::api::services::warnings;
 use crate::api::{BoxStream, Core, convert};
 use crate::raft;
 use crate::raft::apply::ring::Entry;
@@ -212,9 +213,10 @@ pub fn serve(
     let (sender, heard) = mpsc::channel(limits::SUBSCRIPTION_QUEUE);
     let waiting = Arc::new(Waiting::default());
     let listener = Listener { kinds: request.kinds, labels: request.labels, heard: sender, waiting: waiting.clone() };
+    let warnings = Vec::from_iter(warnings::of_pattern(&pattern));
     let name = core.listeners.add(&core.raft, pattern, listener)?;
     let place = Place { core: core.clone(), name };
-    let subscription = Subscription { place, heard, waiting, next_heartbeat: Instant::now(), over: false };
+    let subscription = Subscription { place, heard, waiting, warnings, next_heartbeat: Instant::now(), over: false };
     Ok(Box::pin(stream::unfold(subscription, Subscription::next)))
 }
 
@@ -234,6 +236,8 @@ struct Subscription {
     place: Place,
     heard: mpsc::Receiver<Arc<Publication>>,
     waiting: Arc<Waiting>,
+    /// For the first heartbeat.
+    warnings: Vec<String>,
     next_heartbeat: Instant,
     over: bool,
 }
@@ -271,7 +275,7 @@ impl Subscription {
             return Err(ProposeError::NotLeader { leader: None }.into());
         }
         let revision = core.raft.view(|machine| machine.revision()).0;
-        Ok(v1::SubscribeResponse { revision, ..Default::default() })
+        Ok(v1::SubscribeResponse { revision, warnings: std::mem::take(&mut self.warnings), ..Default::default() })
     }
 }
 
@@ -289,7 +293,7 @@ fn told(publication: &Publication) -> v1::SubscribeResponse {
         create_time: Some(convert::timestamp(*time)),
         ..v1::Package::default()
     };
-    v1::SubscribeResponse { revision: revision.0, subject: subject.clone(), package: Some(told) }
+    v1::SubscribeResponse { revision: revision.0, subject: subject.clone(), package: Some(told), warnings: Vec::new() }
 }
 
 #[cfg(test)]

@@ -1,0 +1,364 @@
+//! Finds the line of a failure message that names the error, and masks the parts that vary between packages.
+//!
+//! A message can be a program's whole error output, with its start or its middle cut off.
+
+use std::sync::LazyLock;
+
+use regex::Regex;
+
+use crate::api::text::cut;
+
+pub const PATTERN_BYTES: usize = 200;
+
+const CAUSE_PREFIXES: [&str; 3] = ["Caused by: ", "[cause]: ", "Uncaught "];
+/// A short number after one of these words is a status.
+const STATUS_WORDS: &[&str] =
+    &["status", "statuscode", "status_code", "code", "exit", "exitcode", "exit_code", "exited", "signal", "curl"];
+/// A number from 400 to 599 after a word that contains one of these is a status.
+const HTTP_WORDS: &[&str] = &["http", "status", "api", "respon", "returned", "answered", "replied", "failed", "got"];
+/// A quoted or assigned value after one of these words is data. Others, such as the names of keys, tell errors apart.
+const DATA_WORDS: &[&str] = &[
+    "id",
+    "user",
+    "username",
+    "account",
+    "customer",
+    "tenant",
+    "order",
+    "file",
+    "directory",
+    "entry",
+    "value",
+    "data",
+    "string",
+    "float",
+    "parsing",
+    "base",
+];
+const FILE_TYPES: &[&str] = &["csv", "docx", "gif", "gz", "jpeg", "jpg", "mp4", "pdf", "png", "txt", "xlsx", "zip"];
+
+static ERROR_WORDS: LazyLock<Regex> = LazyLock::new(|| {
+    let words = "error|fatal|failed|cannot|could not|unable|denied|refused|invalid|not found|no such|timed out";
+    Regex::new(&format!(r"(?i-u)\b(?:{words}|(?:http|returned) [45]\d\d)\b|^curl: ")).expect("it is valid")
+});
+static NOISE: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"(?-u)\b(?:DEBUG|INFO|WARN|WARNING)\b|[Ww]arning:|^(?:\++ |exit status |Node\.js v|\(Use `node)")
+        .expect("it is valid")
+});
+
+/// The line that names the error.
+pub fn summary(error: &str) -> &str {
+    let error = error.trim();
+    if !error.contains('\n') {
+        return error;
+    }
+    let lines: Vec<&str> = error.lines().filter(|line| !line.trim_end().is_empty()).collect();
+    let line = python_exception(&lines).or_else(|| panic_message(&lines)).or_else(|| stack_header(&lines));
+    let line = line.or_else(|| log_line(&lines)).unwrap_or(lines[0]).trim();
+    // A progress meter redraws its line.
+    line.rsplit('\r').next().unwrap_or(line)
+}
+
+fn is_indented(line: &str) -> bool {
+    line.starts_with([' ', '\t'])
+}
+
+fn is_exception_type(word: &str) -> bool {
+    word.ends_with("Error") || word.ends_with("Exception")
+}
+
+fn starts_with_exception(line: &str) -> bool {
+    line.split([':', ' ']).next().is_some_and(is_exception_type)
+}
+
+/// The exception after the last frame of a traceback.
+fn python_exception<'a>(lines: &[&'a str]) -> Option<&'a str> {
+    if matches!(lines, [first, second, ..] if starts_with_exception(first) && second.starts_with("Traceback ")) {
+        return Some(lines[0]);
+    }
+    // The members of an exception group have a margin.
+    let inner = |line: &&'a str| line.trim_start().strip_prefix("| ").unwrap_or(line);
+    let frame = lines.iter().rposition(|line| inner(line).trim_start().starts_with("File \""))?;
+    lines[frame + 1..].iter().map(inner).find(|line| {
+        let name = line.split(':').next().unwrap_or_default();
+        name.contains(char::is_alphabetic) && name.chars().all(|c| c.is_alphanumeric() || "._<>".contains(c))
+    })
+}
+
+/// The first panic of a Go or Rust program.
+fn panic_message<'a>(lines: &[&'a str]) -> Option<&'a str> {
+    lines.iter().enumerate().find_map(|(at, line)| {
+        if line.starts_with("thread '") && line.contains(" panicked at ") {
+            return lines.get(at + usize::from(line.ends_with(':'))).copied();
+        }
+        (line.starts_with("panic: ") || line.starts_with("fatal error: ")).then_some(*line)
+    })
+}
+
+/// The exception above the last stack trace of Java or Node, which is the root cause.
+fn stack_header<'a>(lines: &[&'a str]) -> Option<&'a str> {
+    let header = |line: &&'a str| {
+        let cause = CAUSE_PREFIXES.iter().find_map(|prefix| line.trim_start().strip_prefix(prefix));
+        let uncaught = || Some(line.strip_prefix("Exception in thread \"")?.split_once("\" ")?.1);
+        cause.or_else(uncaught).or_else(|| starts_with_exception(line).then_some(*line))
+    };
+    let frame = lines.iter().rposition(|line| is_indented(line) && line.trim_start().starts_with("at "))?;
+    let mut above = lines[..frame].iter().rev();
+    above.clone().find_map(header).or_else(|| above.find(|line| is_sentence(line)).copied())
+}
+
+fn is_sentence(line: &str) -> bool {
+    !line.starts_with([' ', '\t', '<', '{']) && line.contains(char::is_alphabetic)
+}
+
+/// Without a stack trace: the first line that reads like an error, or else the last line.
+fn log_line<'a>(lines: &[&'a str]) -> Option<&'a str> {
+    let mut lines = lines.iter().copied().filter(|line| !is_indented(line) && !NOISE.is_match(line));
+    let error = lines.clone().find(|line| starts_with_exception(line) || ERROR_WORDS.is_match(line));
+    error.or_else(|| lines.rfind(|line| is_sentence(line)))
+}
+
+/// The summary, with `#` in place of ids, numbers, addresses and paths. Exception types and statuses remain.
+pub fn pattern(error: &str) -> String {
+    let mut rest = summary(error);
+    let mut pattern = String::with_capacity(rest.len().min(PATTERN_BYTES));
+    // The last word that can say what the next token is.
+    let mut context = "";
+    while let Some(first) = rest.chars().next().filter(|_| pattern.len() < PATTERN_BYTES) {
+        if let Some(colour) = rest.strip_prefix("\x1b[") {
+            rest = colour.split_once(|c: char| c.is_ascii_alphabetic()).unwrap_or_default().1;
+            continue;
+        }
+        let (token, after) = rest.split_at(token_len(rest));
+        if token.is_empty() {
+            let opens_data = is_quote(first) && pattern.ends_with([' ', '=', ':']) && introduces_data(context);
+            pattern.push(first);
+            rest = &rest[first.len_utf8()..];
+            if opens_data && let Some(end) = rest.find(first) {
+                pattern.push('#');
+                (rest, context) = (&rest[end..], "");
+            }
+            continue;
+        }
+        if is_status(context, token, after) || is_type_or_code(token, pattern.is_empty() && after.starts_with(':')) {
+            pattern.push_str(token);
+        } else if let Some((scheme, address)) = token.split_once("://") {
+            let host = address.split(['/', '?', '#']).next().and_then(|host| host.rsplit('@').next());
+            push_words(&mut pattern, scheme);
+            pattern.push_str("://");
+            push_words(&mut pattern, host.unwrap_or_default());
+            pattern.push_str("/#");
+        } else if is_address(token) || (pattern.ends_with('=') && introduces_data(context)) {
+            push_mask(&mut pattern);
+        } else {
+            push_words(&mut pattern, token);
+        }
+        // As in `exited with 3` and `with base 10: 'abc'`.
+        if token != "with" && (context, token) != ("base", "10") {
+            context = token;
+        }
+        rest = after;
+    }
+    cut(pattern, PATTERN_BYTES)
+}
+
+fn is_quote(c: char) -> bool {
+    matches!(c, '"' | '\'' | '`')
+}
+
+/// The length of the word, number, path or URL at the start, without final punctuation.
+fn token_len(text: &str) -> usize {
+    let is_end = |c: char| c.is_whitespace() || is_quote(c) || matches!(c, '<' | '>' | '(' | ')' | '\x1b');
+    let is_punctuation = |c: char| matches!(c, '.' | ':' | ',' | ';' | '!' | '?');
+    if text.starts_with(is_punctuation) {
+        return 0;
+    }
+    let end = text.find(|c| is_end(c) || matches!(c, '[' | ']' | '{' | '}' | ',' | ';' | '=')).unwrap_or(text.len());
+    let has_query = text[..end].contains('?') || text[..end].ends_with("://");
+    let end = if has_query { text.find(is_end).unwrap_or(text.len()) } else { end };
+    text[..end].trim_end_matches(is_punctuation).len()
+}
+
+fn is_one_of(word: &str, words: &[&str]) -> bool {
+    words.iter().any(|known| known.eq_ignore_ascii_case(word))
+}
+
+fn introduces_data(word: &str) -> bool {
+    is_one_of(word, DATA_WORDS) || word.ends_with("_id") || word.ends_with("Id")
+}
+
+/// Whether a token is an HTTP status, an exit status or an error number.
+fn is_status(context: &str, token: &str, after: &str) -> bool {
+    if !token.ends_with(|c: char| c.is_ascii_digit()) {
+        return false;
+    }
+    let (context, token) = token.rsplit_once([':', '_']).unwrap_or((context, token));
+    let Ok(number) = token.trim_start_matches('-').parse::<u16>() else { return false };
+    if is_one_of(context, &["errno", "sqlstate"]) || (number < 1000 && is_one_of(context, STATUS_WORDS)) {
+        return true;
+    }
+    let after = after.trim_start_matches([' ', ':', '(', '-']);
+    if ["ms", "bytes", "rows", "items", "records", "times", "of "].iter().any(|unit| after.starts_with(unit)) {
+        return false;
+    }
+    if number < 600 && is_one_of(context, &["http", "error"]) {
+        return true;
+    }
+    let reason = http::StatusCode::from_u16(number).ok().and_then(|status| status.canonical_reason());
+    reason.into_iter().chain(["Client Error", "Server Error"]).any(|reason| after.starts_with(reason))
+        || ((400..600).contains(&number) && {
+            let context = context.to_ascii_lowercase();
+            HTTP_WORDS.iter().any(|word| context.contains(word))
+        })
+}
+
+/// Names whose digits are significant, such as `S3Error`, `Http404`, `ORA-00942` or a leading `psycopg2.errors.DiskFull:`.
+fn is_type_or_code(token: &str, is_heading: bool) -> bool {
+    let name = token.rsplit('.').next().unwrap_or(token);
+    let is_class = || name.starts_with(char::is_uppercase) && name.chars().all(char::is_alphabetic);
+    let is_code = ["Http", "HTTP", "ORA-"].iter().any(|prefix| name.starts_with(prefix));
+    (is_code || is_exception_type(name) || (is_heading && is_class()))
+        && token.starts_with(char::is_alphabetic)
+        && !token.contains(['/', '@', ':'])
+}
+
+/// An e-mail address, a path, a file name, or an IPv6 or MAC address.
+fn is_address(token: &str) -> bool {
+    if token.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        return false;
+    }
+    let slashes = token.matches(['/', '\\']).count();
+    token.find('@').is_some_and(|at| at > 0)
+        || slashes > 1
+        || (slashes == 1 && token.len() > 1 && (token.starts_with('/') || token.contains('.')))
+        || token.rsplit_once('.').is_some_and(|(_, ending)| is_one_of(ending, FILE_TYPES))
+        || (token.matches(':').count() > 1 && token.chars().all(|c| c == ':' || c.is_ascii_hexdigit()))
+}
+
+/// A word with a digit, or a random id that happens to have none.
+fn is_id(word: &str) -> bool {
+    let is_random = |text: &str| {
+        text.len() >= 10 && text.contains(char::is_lowercase) && text.matches(char::is_uppercase).count() >= 3
+    };
+    word.bytes().any(|byte| byte.is_ascii_digit())
+        || (word.len() >= 7 && word.bytes().all(|byte| byte.is_ascii_hexdigit()))
+        || word.rsplit_once('_').is_some_and(|(_, suffix)| is_random(suffix))
+}
+
+fn push_words(pattern: &mut String, mut rest: &str) {
+    let in_word = |c: char| c.is_alphanumeric() || c == '-' || c == '_';
+    while !rest.is_empty() {
+        let is_word = rest.starts_with(in_word);
+        let (run, after) = rest.split_at(rest.find(|c| in_word(c) != is_word).unwrap_or(rest.len()));
+        if is_id(run) {
+            push_mask(pattern)
+        } else {
+            pattern.push_str(run)
+        }
+        rest = after;
+    }
+}
+
+/// A list gets one mask, so that its length does not matter.
+fn push_mask(pattern: &mut String) {
+    if pattern.ends_with("#, ") { pattern.truncate(pattern.len() - ", ".len()) } else { pattern.push('#') }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TRACEBACK: &str = "Traceback (most recent call last):\n  File \"job.py\", line 1, in <module>\n    run()\n";
+
+    /// Each case is the output before the line, the line, and the output after it.
+    #[test]
+    fn the_summary_names_the_error() {
+        let chained = format!("{TRACEBACK}KeyError: 1\n\nDuring handling, another exception occurred:\n\n{TRACEBACK}");
+        for (before, line, after) in [
+            ("", "", ""),
+            (TRACEBACK, "KeyError: 'customer'", "\n"),
+            (&chained, "shop.Declined: no funds", "\nDETAIL: error 7"),
+            (&format!("{TRACEBACK}…\nge(card)\n"), "shop.Declined", ""),
+            ("", "KeyError: 'email'", &format!("\n{chained}")),
+            ("  | ExceptionGroup: x\n    |   File \"a.py\", line 1\n    | ", "ValueError: bad", "\n    +-----"),
+            (
+                "/job.js:1\nthrow new Error(x)\n^\n\n",
+                "TypeError: no",
+                "\nmore\n    at f (/job.js:1:7)\n\nNode.js v22.1.0",
+            ),
+            (
+                "TypeError: fetch failed\n    at f (a:1) {\n  [cause]: ",
+                "Error: read ECONNRESET",
+                "\n      at g (b:1)\n}",
+            ),
+            ("starting\n", "Declined: no funds", "\n    at f (/job.js:1:7)"),
+            ("Exception in thread \"pool-1\" ", "java.lang.IllegalStateException: no", "\n\tat A.b(A.java:1)"),
+            (
+                "a.WrapperException\n\tat A.b(A.java:1)\nCaused by: ",
+                "java.io.IOException",
+                "\n\tat B.c(B.java:1)\n\t... 1 more",
+            ),
+            ("starting\n", "panic: nil map", "\n\ngoroutine 1 [running]:\nmain.main()\n\t/a.go:8 +0x1d\nexit status 2"),
+            ("thread 'main' (71) panicked at src/main.rs:2:5:\n", "no funds", "\nnote: run with `RUST_BACKTRACE=1`"),
+            ("", "Error: no config", "\n\nStack backtrace:\n   0: main\n      at ./src/main.rs:2"),
+            ("+ cp a b\n", "cp: cannot stat 'a'", "\nmake: *** [all] Error 1"),
+            ("WARNING cache failed\ncharging\n", "no funds", "\nexit status 1"),
+            ("  % Total\n\r  0  0\r", "curl: (52) Empty reply from server", ""),
+            ("", "HTTP 503", "\r\n<html>error</html>"),
+        ] {
+            assert_eq!(summary(&format!("{before}{line}{after}")), line);
+        }
+    }
+
+    #[test]
+    fn types_and_statuses_remain() {
+        for error in [
+            "KeyError: 'email'",
+            "S3Error: I/O on application/json",
+            "psycopg2.errors.DiskFull: no space",
+            "django.http.Http404",
+            "HTTP 402",
+            "partner returned 503",
+            "HTTPError: 402 Client Error: Payment Required",
+            "upstream: 503 Service Unavailable",
+            "Request failed with status code 429",
+            r#"{"status":402,"code":"card_declined"}"#,
+            "curl: (22) The requested URL returned error: 503",
+            "the command ended with exit status 3",
+            "convert exited with 137",
+            "exit:3",
+            "[Errno 111] the user's host isn't up",
+        ] {
+            assert_eq!(pattern(error), error);
+        }
+    }
+
+    #[test]
+    fn data_is_masked() {
+        for (error, expected) in [
+            ("\n order 4711 timed out after 2.5s \r\nmore", "order # timed out after #.#"),
+            ("order 404 not found, got 500 rows", "order # not found, got # rows"),
+            ("KeyError: 503", "KeyError: #"),
+            ("no user 01a2bf96-8432-73d8-916c-195e5b50a64c in é_b", "no user # in é_b"),
+            ("no mailbox <ann.lee+x@example.org>, bo@example.com.", "no mailbox <#>, #."),
+            ("GET https://u:p@example.org/users/ann?a=b,c: HTTP/1.1 503", "GET https://example.org/#: # 503"),
+            ("dial 10.0.0.7:5432 or fe80::abcd", "dial #.#.#.#:# or #"),
+            (r"open /srv/ann, C:\in\bo or cat.JPG", "open # or #"),
+            ("user 'ann lee' of tenant=acme is cus_NffrFeUfNVbHib at deadbeef", "user '#' of tenant=# is # at #"),
+            ("int() with base 10: 'abc'", "int() with base #: '#'"),
+            ("\x1b[31mmissing\x1b[0m [1, 22, 333]", "missing [#]"),
+        ] {
+            assert_eq!(pattern(error), expected);
+        }
+    }
+
+    #[test]
+    fn any_text_has_a_bounded_pattern() {
+        assert_eq!(pattern(&"é".repeat(4096)), "é".repeat(PATTERN_BYTES / 2));
+        let parts = ["é", "\n", "\r", "\u{a0}", "id '", "://", "?", "1.", "\x1b[", " at ", "File \"", "="];
+        for number in 0..parts.len().pow(3) {
+            let text = [0, 1, 2].map(|place| parts[number / parts.len().pow(place) % parts.len()]).concat().repeat(40);
+            assert!(pattern(&text).len() <= PATTERN_BYTES && !summary(&text).contains('\n'), "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! `POST /v1/queues/{queue}/packages/{id}/signals/{name}`: sends the request body as a signal's value.
+
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, Request, State};
+use axum::response::{IntoResponse, Response};
+use http::StatusCode;
+use serde_json::json;
+use wharf_base::proto::v1;
+use wharf_base::types::limits;
+
+use super::bridge::{self, Bridge};
+use super::error::Error;
+use super::{Names, json};
+
+pub async fn signal(
+    State(bridge): State<Bridge>,
+    path: Result<Path<Names>, PathRejection>,
+    request: Request,
+) -> Result<Response, Error> {
+    let (call, body) = bridge.begin(request)?;
+    let Path(path) = path.map_err(|_| Error::bad_field("path", "must be UTF-8"))?;
+    if let Some((name, _)) = call.query().next() {
+        return Err(Error::bad_field(&name, "is not a parameter; send the value as the request body"));
+    }
+    let declared = bridge::text(&call.head, "Content-Type")?.unwrap_or_default().to_owned();
+    let request = async move {
+        let value = body.read(limits::MAX_JSON_BYTES).await?;
+        let content_type = content_type(declared, &value)?;
+        Ok(v1::SignalPackageRequest { queue: path.queue(), id: path.id, name: path.name, value, content_type })
+    };
+    let duplicate = call.typed(call.timeout, request).await?.duplicate;
+    let status = if duplicate { StatusCode::OK } else { StatusCode::CREATED };
+    Ok((status, json::response(json!({"duplicate": duplicate}).to_string().into_bytes())).into_response())
+}
+
+/// A signal cannot be corrected later, so a value that its handler could not decode is refused.
+fn content_type(declared: String, value: &[u8]) -> Result<String, Error> {
+    match declared.split(';').next().unwrap_or_default().trim().to_ascii_lowercase().as_str() {
+        _ if value.is_empty() => Ok("text/plain".to_owned()),
+        // `curl -d yes` declares a form.
+        "" | "application/x-www-form-urlencoded" if str::from_utf8(value).is_ok() => Ok("text/plain".to_owned()),
+        "application/json" => serde_json::from_slice::<serde::de::IgnoredAny>(value)
+            .map(|_| declared)
+            .map_err(|error| Error::bad_field("body", format!("is not valid JSON: {error}"))),
+        _ => Ok(declared),
+    }
+}

@@ -1,0 +1,138 @@
+//! Filters, bulk actions, signals and progress, from the command line and the Rust client.
+
+use std::process::Stdio;
+
+use tokio::io::{AsyncBufReadExt, BufReader};
+use wharf::client::NewPackage;
+use wharf::client::selection::{Action, Filter};
+use wharf_testkit::cluster::Options;
+
+use super::harness::{SOON, Scene, binary};
+use super::secured::{fails, until};
+
+async fn start(script: &str) -> Scene {
+    let scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
+    scene.sh(script).await.ok();
+    scene
+}
+
+async fn ids(scene: &Scene, filter: &str) -> String {
+    let listed = scene.sh(&format!("wharf list {filter} -o json")).await.json();
+    listed.as_array().unwrap().iter().map(|row| row["id"].as_str().unwrap()).collect::<Vec<_>>().join(" ")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_letters_are_selected_by_origin_error_and_id() {
+    let scene = start(
+        r"wharf queue create dead
+        for queue in thumbs pay; do
+            wharf queue create $queue --max-attempts 1 --dead-letter-queue dead
+            printf 'HTTP %s\n' '503 for ann@a.org' '503 for bo@b.org' 402 402 | wharf submit $queue --lines --id-prefix $queue
+            wharf queue seal $queue
+            wharf work $queue --concurrency 1 --exec 'cat >&2; exit 1'
+        done",
+    ).await;
+    let groups = scene.sh("wharf failures list --dead -o json").await.json();
+    assert_eq!(groups.as_array().unwrap().iter().map(|group| &group["count"]).collect::<Vec<_>>(), [2; 4]);
+    let own = scene.sh("wharf failures list pay").await;
+    assert!(own.ok().contains("HTTP 503 for #") && !own.out.contains("thumbs"), "{}", own.out);
+    assert!(scene.sh("wharf retry pay --error 503 --yes").await.err.contains("2 packages in the dead-letter queue"));
+
+    fails(scene.sh("wharf retry --origin pay --error 503").await, 2, "retry 2 packages");
+    assert_eq!(scene.sh("wharf retry --origin pay --error 'http 503' --failed-since 1h --yes").await.ok(), "2");
+    assert_eq!(ids(&scene, "pay --state ready").await, "pay-1 pay-2");
+    assert_eq!(scene.sh("wharf failures purge dead --origin thumbs --pattern 'HTTP 402' --yes").await.ok(), "2");
+    assert_eq!(scene.sh("wharf purge --origin pay --dead --id pay-4 --yes").await.ok(), "1");
+
+    // By the original's id, by the dead letter's id, and after the original was removed.
+    let letter = ids(&scene, "dead --origin thumbs --id thumbs-1").await;
+    assert_eq!(scene.sh("wharf purge thumbs --id thumbs-2 --yes").await.ok(), "1");
+    for (named, id) in
+        [("pay pay-3", "pay-3"), (&format!("dead '{letter}'"), "thumbs-1"), ("thumbs thumbs-2", "thumbs-2")]
+    {
+        let package = scene.sh(&format!("wharf retry {named} -o json")).await.json();
+        assert!(package["id"] == id && package["state"] == "READY" && package["max_attempts"] == 1, "{package}");
+    }
+    assert_eq!(scene.sh("wharf count --all-queues --dead").await.ok(), "0");
+    fails(scene.sh("wharf retry pay pay-3").await, 1, "NOT_DEAD");
+    scene.sh("wharf retry pay nobody").await.fails(4);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_now_ends_backoffs_and_leaves_delays() {
+    let scene = start(
+        "wharf queue create jobs --backoff-initial 1h --backoff-max 1h
+        seq 3 | wharf submit jobs --lines --id-prefix p
+        wharf submit jobs x --id later --delay 1d
+        wharf work jobs --exec 'exit 1' &
+        until wharf queue show jobs | grep -q 'retrying  *3'; do :; done
+        kill $!; wait",
+    )
+    .await;
+    assert!(scene.sh("wharf failures list").await.ok().contains("RETRYING"));
+    assert_eq!(scene.sh("wharf failures list -o json").await.ok(), "[]");
+    fails(scene.sh("wharf retry jobs p-1").await, 1, "wharf retry jobs p-1 --now");
+    assert_eq!(scene.sh("wharf retry --now jobs p-1 -o json").await.json()["state"], "READY");
+    assert_eq!(scene.sh("wharf retry --now jobs --yes").await.ok(), "2");
+    assert_eq!(ids(&scene, "jobs --state ready --newest-first").await, "p-3 p-2 p-1");
+    assert_eq!(scene.sh("wharf retry --now jobs later -o json").await.json()["state"], "READY");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_action_never_affects_more_than_was_selected() {
+    let scene =
+        start("wharf queue create jobs; seq 3 | wharf submit jobs --lines --id-prefix p --kind k --group g").await;
+    for command in ["purge", "cancel", "retry"] {
+        for filter in [
+            "jobs",
+            "--origin jobs",
+            "--all-queues",
+            "--all",
+            "jobs --all --kind ''",
+            "jobs --id ''",
+            "jobs --error ''",
+            "jobs --label a=1 --label a=2",
+        ] {
+            scene.sh(&format!("wharf {command} {filter} --yes")).await.fails(2);
+        }
+    }
+    let jobs = || Filter::queue("jobs");
+    for filter in [jobs().ids([""; 0]), jobs().kind(""), jobs().states([]), jobs().origin_queue("")] {
+        let error = scene.client.change_packages(&filter, &Action::Purge).await.unwrap_err();
+        assert!(error.message().contains("must not be empty"), "{error}");
+    }
+    scene.sh("wharf purge jobs --id nobody --yes").await.fails(4);
+    assert_eq!(scene.sh("wharf cancel jobs p-3 --group g --reason twice --yes").await.ok(), "1");
+
+    let preview = scene.sh("wharf purge jobs --state ready --dry-run -o json").await.json();
+    let counted = scene.client.count_packages(&jobs()).await.unwrap();
+    scene.client.submit(NewPackage::new("jobs", "x").with_id("new")).await.unwrap();
+    let purge = format!("wharf purge jobs --state ready --max-revision {} --yes", preview["revision"]);
+    assert_eq!(scene.sh(&purge).await.ok(), "2");
+    assert_eq!(scene.client.change_packages(&counted.filter, &Action::Purge).await.unwrap().count, 1);
+    assert_eq!(ids(&scene, "jobs --kind ''").await, "new");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn signals_steps_and_progress_are_shown() {
+    let scene = start("wharf queue create jobs; wharf submit jobs x --id a; wharf signal jobs a approved yes").await;
+    assert_eq!(scene.sh("wharf signal jobs a approved yes -o json").await.json()["duplicate"], true);
+    fails(scene.sh("wharf signal jobs a approved no").await, 1, "STEP_CONFLICT");
+    fails(scene.sh("wharf signal jobs a paid --json yes").await, 2, "not valid JSON");
+    let steps = scene.sh("wharf signal jobs a paid --json -12; wharf steps jobs a -o json").await.json();
+    assert_eq!([&steps[0]["type"], &steps[0]["value"], &steps[0]["content_type"]], ["SIGNAL", "yes", "text/plain"]);
+    assert_eq!([&steps[1]["value"], &steps[1]["content_type"]], ["-12", "application/json"]);
+
+    let worker = tokio::spawn(scene.client.worker(["jobs"]).run(|delivery: wharf::client::Delivery| async move {
+        delivery.progress(0.25, "page 1");
+        std::future::pending::<Result<wharf::client::Completion, wharf::client::Failure>>().await
+    }));
+    until("the report", || async { scene.sh("wharf get jobs a").await.ok().contains("25% page 1").then_some(()) })
+        .await;
+    let mut wait = tokio::process::Command::new(binary());
+    wait.args(["wait", "jobs", "a", "--addr", &scene.cluster.addrs()]).stderr(Stdio::piped()).kill_on_drop(true);
+    let mut wait = wait.spawn().unwrap();
+    let mut notes = BufReader::new(wait.stderr.take().unwrap()).lines();
+    assert_eq!(tokio::time::timeout(SOON, notes.next_line()).await.unwrap().unwrap().unwrap(), "progress: 25% page 1");
+    worker.abort();
+}
