@@ -11,3 +11,8 @@ export const performance = { now: nodePerformance.now.bind(nodePerformance), tim
 export function sleep(ms: number): Promise<void> {
   return new Promise((resolve) => setTimeout(resolve, ms).unref());
 }
+
+/** Resolves after all promise callbacks that are due. */
+export function nextTurn(): Promise<void> {
+  return new Promise((resolve) => setImmediate(resolve));
+}

@@ -89,7 +89,13 @@ export class ScheduleExistsError extends AlreadyExistsError {}
 export class BatchExistsError extends AlreadyExistsError {}
 /** A DEAD package cannot be retried while an unfinished package has its unique key. */
 export class UniqueKeyHeldError extends AlreadyExistsError {}
+/** A signal or step with this name has other content. */
+export class StepConflictError extends AlreadyExistsError {}
 export class FailedPreconditionError extends WharfError {}
+/** The package has reached the limit on the number or size of its steps and signals. */
+export class StepLimitError extends FailedPreconditionError {}
+/** An awaited child could start only after its parent has finished. */
+export class WouldDeadlockError extends FailedPreconditionError {}
 export class BatchSealedError extends FailedPreconditionError {}
 /** The batch was left open for longer than its `expireAfterIdle`. */
 export class BatchExpiredError extends FailedPreconditionError {}
@@ -153,6 +159,9 @@ const BY_REASON: Record<string, typeof WharfError | undefined> = {
   QUEUE_SEALED: QueueSealedError,
   ALREADY_FINISHED: AlreadyFinishedError,
   LEASE_LOST: LeaseLostError,
+  STEP_CONFLICT: StepConflictError,
+  STEP_LIMIT: StepLimitError,
+  WOULD_DEADLOCK: WouldDeadlockError,
   QUEUE_FULL: QueueFullError,
   QUOTA_EXCEEDED: QuotaExceededError,
   REVISION_MISMATCH: RevisionMismatchError,
@@ -210,6 +219,11 @@ export function withId(error: WharfError, id: string): WharfError {
 /** True if the same request may succeed in a moment. */
 export function isTransient({ code, reason }: WharfError): boolean {
   return code === "UNAVAILABLE" || code === "DEADLINE_EXCEEDED" || reason === "OVERLOADED";
+}
+
+/** True if a worker's call failed because its lease is no longer valid. */
+export function isLeaseEnded({ reason }: WharfError): boolean {
+  return ["LEASE_LOST", "ALREADY_FINISHED", "QUEUE_NOT_FOUND", "PACKAGE_NOT_FOUND"].includes(reason);
 }
 
 export interface FailureOptions extends ErrorOptions {

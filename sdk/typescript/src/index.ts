@@ -5,6 +5,7 @@ export type { Packages } from "./client/bulk";
 export { Client } from "./client/client";
 export type { Feed } from "./client/feed";
 export type { OutgoingPackage, SubmitMiddleware } from "./client/middleware";
+export type { Changed, ChangeOptions, FailureGroups, Filter, FoundPackage, SelectedFailures } from "./client/selection";
 export type { QueueChanges, QueueSettings, RateLimit } from "./client/settings";
 export { BatchError, Submitted } from "./client/submitted";
 export type {
@@ -50,6 +51,8 @@ export {
   RevisionMismatchError,
   ScheduleExistsError,
   ScheduleNotFoundError,
+  StepConflictError,
+  StepLimitError,
   TlsError,
   TlsRequiredError,
   TokenExpiredError,
@@ -59,6 +62,7 @@ export {
   UnroutableError,
   ValidationError,
   WharfError,
+  WouldDeadlockError,
 } from "./errors";
 export type { Code, FailureOptions } from "./errors";
 export type {
@@ -68,6 +72,8 @@ export type {
   Failure,
   FailureGroup,
   GetStatusResponse as Status,
+  PackageFilterCondition as Condition,
+  Progress,
   QueueStats,
   Quota,
   QuotaUsage,
@@ -80,6 +86,9 @@ export type {
 } from "./generated/proto";
 export type { Input } from "./input";
 export type { BatchCounts, NewPackage, Package, PackageOptions, PackageRef, Payload } from "./package";
+export { ChildFailedError, SignalTimeoutError, Suspended } from "./steps/errors";
+export type { CallAllOptions, StepOptions, WaitSignalOptions } from "./steps/steps";
+export type { Step } from "./steps/values";
 export { defineTask, type Jsonified, type Task, type TaskHandler, type TaskOptions, type TaskResult } from "./task";
 export type { CallOptions } from "./transport/unary";
 export { Delivery } from "./worker/delivery";

@@ -5,6 +5,10 @@ export const MAX_PAYLOAD_BYTES = 8 << 20;
 export const MAX_CHECKPOINT_BYTES = 64 << 10;
 export const MAX_FAILURE_BYTES = 4_096;
 export const MAX_FAILURE_CODE_BYTES = 256;
+export const MAX_STEP_NAME_BYTES = 256;
+/** Steps and signals of one package, and the size of their names and values. */
+export const MAX_STEPS = 2_048;
+export const MAX_STEP_BYTES = 2 << 20;
 /** Packages, settlements or children in one message. */
 export const MAX_BATCH_ITEMS = 1_000;
 /** Packages that a session can hold. */

@@ -68,7 +68,13 @@ export class Task<Args extends object | void, Result = void, Received = Jsonifie
     parent.addChild(queue, payload, fields);
   }
 
-  /** Returns a package for `submitMany`, a schedule, a batch's callback or `Worker.invoke`. */
+  /** Like `Delivery.call`: runs the task as the step `name` of `parent`. The queue must exist. */
+  callChild(parent: Delivery, name: string, args: Args, options?: Own<PackageOptions>): Promise<TaskResult<Result>> {
+    const { queue, payload, ...fields } = this.package(args, options);
+    return parent.call(name, queue, payload, fields);
+  }
+
+  /** Returns a package for `submitMany`, `callAll`, a schedule, a batch's callback or `Worker.invoke`. */
   package(args: Args, options?: Own<PackageOptions>): NewPackage {
     const payload = args === undefined ? {} : args;
     if (!isRecord(payload)) throw new TypeError(`the arguments of task ${this.name} must be an object`);

@@ -1,12 +1,14 @@
 // Addresses and leader hints.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { constants, createServer as createHttp2Server } from "node:http2";
+import { createServer } from "node:net";
 import { test } from "node:test";
 import { Client } from "wharf";
 import { resolveConfig } from "../dist/config.js";
 import { ownCluster, sharedNode, until } from "./support/fixtures.mjs";
-import { listen } from "./support/proxy.mjs";
+import { forwardTo, listen } from "./support/proxy.mjs";
 
 const node = sharedNode();
 
@@ -96,4 +98,39 @@ test("responses are reassembled, and broken ones are errors", async (t) => {
   assert.equal(await client.purge("q"), 7);
   respond = (stream) => ((respond = seven), stream.close(constants.NGHTTP2_REFUSED_STREAM));
   assert.equal(await client.purge("q"), 7);
+});
+
+test("an IPv6 address keeps its brackets in the request", async (t) => {
+  let authority;
+  const ipv4 = await mock(t, (headers) => ((authority = headers[":authority"]), { "grpc-status": 5 }));
+  const addr = `[::ffff:7f00:1]:${ipv4.split(":")[1]}`;
+  await assert.rejects(new Client({ addr, timeout: 10_000 }).getQueue("q"), { code: "NOT_FOUND" });
+  assert.equal(authority, addr);
+});
+
+for (const first of ["refuses connections", "accepts connections but does not serve them"]) {
+  test(`a program connects and exits if the first address of a host name ${first}`, { timeout: 60_000 }, async (t) => {
+    const port = await listen(t, createServer(forwardTo(node.addr)));
+    const broken = createServer((socket) =>
+      socket
+        .on("error", () => {})
+        .resume()
+        .end(),
+    );
+    if (first.startsWith("accepts")) await once(broken.listen(port, "127.0.0.2"), "listening");
+    t.after(() => broken.close());
+    const script = `
+      const addresses = ["127.0.0.2", "127.0.0.1"].map((address) => ({ address, family: 4 }));
+      require("node:dns").lookup = (host, options, done) => setImmediate(done, null, addresses);
+      new (require("wharf").Client)({ addr: "localhost:${port}", followLeader: false, timeout: 10_000 }).status();`;
+    const child = node.spawn(t, "-e", script);
+    assert.equal(await child.exited, 0, child.logs);
+  });
+}
+
+test("a node without selections gets no other request", async (t) => {
+  const paths = [];
+  const addr = await mock(t, (headers) => (paths.push(headers[":path"]), { "grpc-status": 12 }));
+  await assert.rejects(new Client({ addr }).purgeMatching({ queue: "q", kind: "a" }), /upgrade all nodes/);
+  assert.deepEqual(paths, ["/wharf.v1.SelectionService/ChangePackages"]);
 });

@@ -179,3 +179,14 @@ test("dead packages are listed, retried and purged by error pattern", async (t) 
   const { stats } = await client.getQueue(queue);
   assert.deepEqual([stats.ready, stats.dead], [3, 0]);
 });
+
+test("the server's warnings become process warnings", async (t) => {
+  const [queue, { mock }] = [await node.queue(), t.mock.method(process, "emitWarning", () => {})];
+  await node.client.createSchedule({ name: queue, cron: "*/90 * * * *", package: { queue } });
+  await node.client.createRoute({ name: queue, queue, regex: "orders.>" });
+  (await node.client.subscribe({ regex: "orders.>" })).close();
+  assert.deepEqual(
+    mock.calls.map((call) => /90|orders/.exec(call.arguments[0].replaceAll(queue, ""))?.[0]),
+    ["90", "orders", "orders"],
+  );
+});

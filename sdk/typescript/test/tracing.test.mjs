@@ -56,3 +56,15 @@ test("a program under `wharf work --exec` continues the trace without a tracer p
   assert.match(labels["wharf.traceparent"], /^00-/);
   assert.deepEqual(child.labels, labels);
 });
+
+test("a suspension is not an error, and an awaited child continues the trace", async (t) => {
+  const [queue, next] = [await node.queue(), await node.queue()];
+  const traceId = () => trace.getActiveSpan().spanContext().traceId;
+  node.worker(t, (worker) => worker.handler(queue, (pkg) => pkg.call("child", next)).handler(next, traceId));
+  const expected = [SpanStatusCode.UNSET, await node.client.call(queue)];
+  const spans = exporter.getFinishedSpans().filter((span) => span.name === `process ${queue}`);
+  assert.deepEqual(
+    spans.map((span) => [span.status.code, span.spanContext().traceId]),
+    [expected, expected],
+  );
+});

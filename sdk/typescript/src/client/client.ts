@@ -1,9 +1,10 @@
 import { positive, resolveConfig } from "../config";
 import { encodeContent, toBytes } from "../content";
-import { clientError, NotFoundError } from "../errors";
+import { clientError, createError, NotFoundError } from "../errors";
 import type * as proto from "../generated/proto";
 import type { Rpcs, UnaryRpcs } from "../generated/proto";
 import { encodePackage, newId, required, toPackage, type Package } from "../package";
+import { encodeValue, toStep, type Step } from "../steps/values";
 import { Nodes } from "../transport/nodes";
 import {
   IDEMPOTENT,
@@ -15,13 +16,16 @@ import {
   type CallOptions,
   type Policy,
 } from "../transport/unary";
+import { checkFields } from "../wire/fields";
 import { Batch, type BatchCallback, type BatchOptions } from "./batch";
 import type { Packages } from "./bulk";
 import { ReconnectingFeed, type Feed } from "./feed";
 import { Producer } from "./producer";
+import { change, encodeFilter, toFailureGroups, toFound } from "./selection";
+import type { Changed, ChangeOptions, FailureGroups, Filter, FoundPackage } from "./selection";
 import { changedPaths, toSettings, type QueueChanges, type QueueSettings } from "./settings";
 import type { Submitted } from "./submitted";
-import { toAttribute, toBatch, toQueue, toSchedule } from "./types";
+import { emitWarnings, toAttribute, toBatch, toQueue, toSchedule } from "./types";
 import type {
   Attribute,
   AttributeEvent,
@@ -38,6 +42,7 @@ import type {
 } from "./types";
 
 const DEFAULT_TIMEOUT_MS = 30_000;
+const CHANGE_OPTIONS = new Set(["timeout", "signal", "validateOnly", "reason"]);
 
 type Conditional = CallOptions & { ifRevision?: number };
 type PagedRpc = {
@@ -158,6 +163,96 @@ export class Client {
     );
   }
 
+  // Durable steps
+
+  /**
+   * Stores a signal for a package's `waitSignal`, even before that is called. The value is encoded like a payload. A
+   * name is written once: the same value again is a `duplicate`, and another throws a `StepConflictError`.
+   */
+  async signal(
+    queue: string,
+    id: string,
+    name: string,
+    value?: unknown,
+    options: CallOptions & { contentType?: string } = {},
+  ): Promise<proto.SignalPackageResponse> {
+    const content = encodeValue(value);
+    const request = {
+      ...options,
+      queue,
+      id,
+      name,
+      ...content,
+      contentType: options.contentType ?? content.contentType,
+    };
+    return this.#call("StepService/SignalPackage", request, IDEMPOTENT);
+  }
+
+  /** Returns a package's steps and signals, oldest first, by default with their values. */
+  async steps(
+    queue: string,
+    id: string,
+    options?: Options<proto.ListStepsRequestInit, "queue" | "id">,
+  ): Promise<Step[]> {
+    const withValues = options?.withValues ?? true;
+    const { steps, redacted } = await this.#call("StepService/ListSteps", { ...options, withValues, queue, id }, READ);
+    const message = `the values of steps need the permission \`read-payload:${queue}\``;
+    const denied = redacted ? createError({ code: "PERMISSION_DENIED", reason: "REDACTED", message }) : undefined;
+    const unavailable = withValues ? denied : clientError("the steps were listed without their values");
+    return steps.map((step) => toStep(step, unavailable));
+  }
+
+  // Selections
+
+  /**
+   * Lists the matching packages in submission order, without payloads.
+   *
+   * @example
+   * for await (const pkg of client.search({ queue: "emails", conditions: ["RETRYING"] })) console.log(pkg.error);
+   */
+  async *search(
+    filter: Filter,
+    options?: Options<proto.SearchPackagesRequestInit, "filter">,
+  ): AsyncGenerator<FoundPackage> {
+    const request = { ...options, filter: encodeFilter(filter) };
+    for await (const page of this.#pages("SelectionService/SearchPackages", request)) yield* page.packages.map(toFound);
+  }
+
+  /** Counts the matching packages. To act on no others, pass the returned `revision` as the filter's `maxRevision`. */
+  async count(
+    filter: Filter,
+    options?: Options<proto.CountPackagesRequestInit, "filter">,
+  ): Promise<proto.CountPackagesResponse> {
+    const request = { ...options, filter: encodeFilter(filter), timeout: options?.timeout ?? this.#timeout };
+    return this.#call("SelectionService/CountPackages", request, WAIT);
+  }
+
+  /** Groups the matching dead and retrying packages by queue and error pattern. The answer may lag behind the leader. */
+  async groupFailures(filter: Filter, options?: CallOptions): Promise<FailureGroups> {
+    const request = { ...options, filter: encodeFilter(filter) };
+    return toFailureGroups(await this.#call("SelectionService/GroupFailures", request, READ));
+  }
+
+  /** Makes the matching DEAD packages READY, and returns dead letters to their origin queues. */
+  retryMatching(filter: Filter, options?: ChangeOptions): Promise<Changed> {
+    return this.#change("RETRY", filter, options);
+  }
+
+  /** Ends the backoff, delay or snooze of the matching packages. It does not skip a dependency or a durable step. */
+  runNow(filter: Filter, options?: ChangeOptions): Promise<Changed> {
+    return this.#change("RUN_NOW", filter, options);
+  }
+
+  /** Cancels the matching unfinished packages. */
+  cancelMatching(filter: Filter, options?: ChangeOptions & { reason?: string }): Promise<Changed> {
+    return this.#change("CANCEL", filter, options);
+  }
+
+  /** Removes the matching packages that are not LEASED. */
+  purgeMatching(filter: Filter, options?: ChangeOptions): Promise<Changed> {
+    return this.#change("PURGE", filter, options);
+  }
+
   // Failures
 
   /** Groups dead packages by queue and error pattern, the largest group first. The answer may lag behind the leader. */
@@ -234,7 +329,7 @@ export class Client {
   async createSchedule(schedule: NewSchedule, options?: CallOptions & { replace?: boolean }): Promise<proto.Schedule> {
     if (!schedule.package) throw new TypeError("a schedule needs a `package` with a queue");
     const request = { ...options, schedule: { ...schedule, package: encodePackage(schedule.package, undefined) } };
-    return toSchedule(await this.#call("ScheduleService/CreateSchedule", request, IDEMPOTENT));
+    return toSchedule(emitWarnings(await this.#call("ScheduleService/CreateSchedule", request, IDEMPOTENT)));
   }
 
   /** Returns a schedule with its next run times and counts. */
@@ -302,7 +397,8 @@ export class Client {
     route: proto.RouteInit & { name: string; queue: string },
     options?: CallOptions,
   ): Promise<proto.Route> {
-    return required((await this.#call("RouteService/CreateRoute", { ...options, route }, IDEMPOTENT)).route, "route");
+    const response = await this.#call("RouteService/CreateRoute", { ...options, route }, IDEMPOTENT);
+    return required(emitWarnings(response).route, "route");
   }
 
   async *listRoutes(options: Options<proto.ListRoutesRequestInit> = {}): AsyncGenerator<proto.Route> {
@@ -474,6 +570,19 @@ export class Client {
       yield page;
       pageToken = page.nextPageToken;
     } while (pageToken);
+  }
+
+  async #change(
+    action: proto.ChangePackagesRequestAction,
+    filter: Filter,
+    options: ChangeOptions = {},
+  ): Promise<Changed> {
+    checkFields(options, CHANGE_OPTIONS);
+    return change(filter, options.validateOnly, (page) => {
+      const request = { ...options, ...page, action, timeout: options.timeout ?? this.#timeout };
+      const policy = page.validateOnly ? WAIT : { ...IDEMPOTENT, waits: true };
+      return this.#call("SelectionService/ChangePackages", request, policy);
+    });
   }
 
   #resolveFailures(

@@ -8,6 +8,7 @@ import type { Call } from "../transport/connection";
 import type { Nodes } from "../transport/nodes";
 import { Retry } from "../transport/retry";
 import { encodeRequest } from "../transport/unary";
+import { emitWarnings } from "./types";
 
 /** The stream is paused while the application has this much left to read. */
 const BUFFER_ITEMS = 1_000;
@@ -144,6 +145,7 @@ export class ReconnectingFeed<M extends FeedRpc, T> implements Feed<T> {
   }
 
   #receive(response: Rpcs[M]["response"], bytes: number): void {
+    if (!this.#opened && "warnings" in response) emitWarnings(response);
     this.#opened = true;
     this.#retry.reset();
     this.#notify();

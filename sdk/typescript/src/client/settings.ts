@@ -1,9 +1,7 @@
 /** Queue settings as the application writes them. */
 
 import type * as proto from "../generated/proto";
-
-const UNIT_MS: Record<string, number> = { ms: 1, s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
-const RATE_FORMAT = /^(\d+)\/(\d*)(ms|s|m|h|d)$/;
+import { parseRate } from "./rate";
 
 /** A rate such as `"100/s"` or `"500/1h"` (units: ms, s, m, h, d), the same with a burst, or a count and a period. */
 export type RateLimit = string | { rate: string; burst?: number } | { count: number; period: number; burst?: number };
@@ -34,12 +32,6 @@ function toRateLimit(limit: RateLimit | null | undefined, field: string): proto.
   const { rate, ...others } = limit;
   if ("count" in others || "period" in others) throw new TypeError(`set either ${field}.rate, or its count and period`);
   return { ...others, ...parseRate(rate, field) };
-}
-
-function parseRate(rate: string, field: string): proto.RateLimitInit {
-  const [, count, units, unit] = RATE_FORMAT.exec(rate) ?? [];
-  if (!unit) throw new TypeError(`${field} must be a rate such as "100/s" or "500/1h", not ${JSON.stringify(rate)}`);
-  return { count: Number(count), period: Number(units || 1) * UNIT_MS[unit]! };
 }
 
 /** The update mask that names each given setting. */

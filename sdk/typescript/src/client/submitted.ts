@@ -1,6 +1,7 @@
 import { WharfError } from "../errors";
-import type { PublishResult } from "../generated/proto";
+import type { PublishResult, SignalPackageResponse } from "../generated/proto";
 import type { Package } from "../package";
+import type { Step } from "../steps/values";
 import type { CallOptions } from "../transport/unary";
 import type { Client } from "./client";
 
@@ -33,6 +34,15 @@ export class Submitted<Result = unknown> {
 
   get(options?: CallOptions): Promise<Package> {
     return this.#client.get(this.queue, this.id, options);
+  }
+
+  /** Sends a signal to the package's `waitSignal`. */
+  signal(name: string, value?: unknown, options?: CallOptions): Promise<SignalPackageResponse> {
+    return this.#client.signal(this.queue, this.id, name, value, options);
+  }
+
+  steps(options?: CallOptions): Promise<Step[]> {
+    return this.#client.steps(this.queue, this.id, options);
   }
 
   cancel(options?: CallOptions & { reason?: string }): Promise<Package> {

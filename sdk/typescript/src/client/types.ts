@@ -108,3 +108,9 @@ export function toBatch({ batch }: { batch?: proto.Batch }): proto.Batch {
 export function toSchedule({ schedule }: { schedule?: proto.Schedule }): proto.Schedule {
   return required(schedule, "schedule");
 }
+
+/** Reports the values that the server has accepted although they are probably mistakes. */
+export function emitWarnings<T extends { warnings: string[] }>(response: T): T {
+  for (const warning of response.warnings) process.emitWarning(warning, "WharfWarning");
+  return response;
+}

@@ -3,9 +3,10 @@
 import { toBytes } from "../content";
 import type { CompletionInit, WorkRequestInit } from "../generated/proto";
 import { BATCH_BYTES, MAX_BATCH_ITEMS } from "../limits";
+import type { ProgressSender } from "./progress";
 import type { Settlement } from "./protocol";
 
-export type RequestKind = Settlement["kind"] | "extend";
+export type RequestKind = Exclude<Settlement["kind"], "suspend"> | "extend";
 
 export interface Checkpoint {
   serial: number;
@@ -19,8 +20,9 @@ export class Lease {
   /** The newest checkpoint that is not yet committed, and the one that the outstanding extension carries. */
   checkpoint: Checkpoint | undefined;
   sentCheckpoint: Checkpoint | undefined;
-  /** The unary call that carries a large completion. */
+  /** The unary call that carries a large completion or a suspension. */
   upload: AbortController | undefined;
+  progress: ProgressSender | undefined;
   resendAt = 0;
   /** Since when the package has waited for a slot while the cluster treats it as running. */
   waitingSince: number | undefined;
@@ -34,6 +36,11 @@ export class Lease {
     readonly interval: number,
     public extendAt: number,
   ) {}
+
+  /** True while the cluster may already have ended the lease for a suspension. */
+  get suspending(): boolean {
+    return this.upload !== undefined && this.settlement?.kind === "suspend";
+  }
 
   /** Roughly the encoded size of a request for this lease. */
   size(kind: RequestKind): number {

@@ -1,11 +1,11 @@
 /** The leases of one session: what to send for each, and what to do with the outcome. */
 
 import { performance } from "../clock";
-import { isTransient, leaseLostError, type WharfError } from "../errors";
-import type { CompletionInit, Delivery, Verdict, WorkRequestInit } from "../generated/proto";
+import { isLeaseEnded, isTransient, leaseLostError, type WharfError } from "../errors";
+import type { Delivery, Verdict, WorkRequestInit } from "../generated/proto";
 import { BATCH_BYTES } from "../limits";
 import { batches, Lease, type Checkpoint, type RequestKind } from "./lease";
-import type { Notify, Settlement } from "./protocol";
+import { rejection, type Notify, type Settlement } from "./protocol";
 import type { Tickets } from "./tickets";
 
 const RESEND_MS = 50;
@@ -13,8 +13,8 @@ const WARN_EVERY_MS = 30_000;
 const TEMPORARY = new Set(["RESOURCE_EXHAUSTED", "ABORTED", "INTERNAL", "UNAUTHENTICATED"]);
 const REJECTED = new Set(["INVALID_ARGUMENT", "OUT_OF_RANGE", "PERMISSION_DENIED"]);
 
-/** Sends a large completion outside the stream, where it would hold up heartbeats and extensions. */
-export type Upload = (completion: CompletionInit, signal: AbortSignal) => Promise<unknown>;
+/** Settles outside the stream: a suspension, or a completion that would hold up heartbeats and extensions. */
+export type Upload = (lease: Lease, signal: AbortSignal) => Promise<unknown>;
 
 export class Leases {
   readonly byFence = new Map<number, Lease>();
@@ -61,6 +61,7 @@ export class Leases {
 
   settle(lease: Lease, settlement: Settlement): void {
     lease.settlement = settlement;
+    lease.progress?.close(settlement.kind === "fail" || settlement.kind === "suspend");
     this.#due.add(lease);
   }
 
@@ -118,6 +119,7 @@ export class Leases {
   resume(verdicts: Verdict[], now: number): void {
     for (const { fence, kind } of verdicts) {
       const lease = this.byFence.get(fence);
+      if (lease?.suspending) continue;
       if (lease && kind === "GONE") this.#lose(lease, "the lease ended while the worker was disconnected");
       else if (lease && kind === "SETTLED" && lease.settlement) this.#forget(lease);
       else if (lease && kind === "SETTLED") this.#lose(lease, "the package was settled by another client");
@@ -134,8 +136,9 @@ export class Leases {
     const ready = now >= lease.resendAt && !lease.upload;
     lease.sentCheckpoint = ready ? lease.checkpoint : undefined;
     if (lease.sentCheckpoint) return "extend";
-    if (ready && lease.settlement) {
-      if (lease.settlement.kind !== "done" || lease.size("done") <= BATCH_BYTES) return lease.settlement.kind;
+    if (ready && lease.settlement && !lease.progress?.pending) {
+      const { kind } = lease.settlement;
+      if (kind !== "suspend" && (kind !== "done" || lease.size("done") <= BATCH_BYTES)) return kind;
       void this.#startUpload(lease);
     }
     return now >= lease.extendAt ? "extend" : undefined;
@@ -143,12 +146,24 @@ export class Leases {
 
   async #startUpload(lease: Lease): Promise<void> {
     const { signal } = (lease.upload = new AbortController());
-    const error = await this.upload(lease.completion(), signal).then(
+    const error = await this.upload(lease, signal).then(
       () => undefined,
       (error: WharfError) => error,
     );
     lease.upload = undefined;
-    if (!signal.aborted) this.#conclude(lease, "done", error, performance.now());
+    if (signal.aborted) return;
+    if (lease.settlement?.kind === "suspend") this.#concludeSuspension(lease, error);
+    else this.#conclude(lease, "done", error, performance.now());
+  }
+
+  #concludeSuspension(lease: Lease, error: WharfError | undefined): void {
+    // After an unknown outcome, the suspension itself is what most likely ended the lease.
+    if (!error || (isLeaseEnded(error) && error.outcomeUnknown)) return this.#forget(lease);
+    if (isLeaseEnded(error)) return this.#lose(lease, error.message);
+    const settlement = rejection("the suspension was rejected", error);
+    const message = `package ${lease.queue}/${lease.id} failed: ${settlement.failure.message}`;
+    this.notify({ type: "log", level: "error", message });
+    this.settle(lease, settlement);
   }
 
   #conclude(lease: Lease, kind: RequestKind, error: WharfError | undefined, now: number): void {
@@ -199,6 +214,7 @@ export class Leases {
   #forget(lease: Lease): void {
     if (lease.checkpoint) this.#checkpointed(lease, lease.checkpoint, leaseLostError("the lease has ended"));
     lease.upload?.abort();
+    lease.progress?.close(false);
     this.byFence.delete(lease.fence);
     this.#due.delete(lease);
   }

@@ -7,7 +7,7 @@ import type { MessagePort } from "node:worker_threads";
 import type { Config } from "../config";
 import type { Content } from "../content";
 import type { ErrorFields } from "../errors";
-import type { FailedInit } from "../generated/proto";
+import type { FailedInit, StepRecordInit, WaitInit } from "../generated/proto";
 import type { Subscription } from "./subscriptions";
 
 /** The worker's options that concern the connection thread. */
@@ -38,7 +38,16 @@ export interface ThreadData {
 export type Settlement =
   | { kind: "done"; result: Content; children: Uint8Array[] | undefined }
   | { kind: "fail"; failure: Pick<FailedInit, "message" | "code" | "permanent" | "retryDelay"> }
+  | { kind: "suspend"; waits: WaitInit[]; snooze: number | undefined }
   | { kind: "release" };
+
+export type StepRecord = Omit<StepRecordInit, "held"> & { name: string };
+
+/** A handler's progress. */
+export interface Report {
+  fraction: number;
+  message: string;
+}
 
 export type Level = "info" | "warn" | "error";
 
@@ -47,6 +56,8 @@ export type Command =
   /** `busyMs` is how long the package occupied one of the `concurrency` slots. */
   | { type: "settle"; fence: number; settlement: Settlement; busyMs: number }
   | { type: "checkpoint"; fence: number; serial: number; data: Uint8Array }
+  | { type: "record"; fence: number; serial: number; record: StepRecord }
+  | { type: "progress"; fence: number; report: Report }
   /** While `paused`, no handler can start, so the sessions take no packages. */
   | { type: "pause"; paused: boolean }
   /** A slot is free, but the tickets have expired. */
@@ -64,6 +75,7 @@ export type Notice =
   | { type: "wake" }
   /** The outcome of the lease's checkpoints up to `serial`. */
   | { type: "checkpointed"; fence: number; serial: number; error?: ErrorFields }
+  | { type: "recorded"; serial: number; error?: ErrorFields }
   | { type: "log"; level: Level; message: string }
   | { type: "finished"; error?: ErrorFields };
 
@@ -72,4 +84,10 @@ export type Notify = (notice: Notice) => void;
 /** Copies bytes for a message. Posting a view would copy all of the memory behind it, such as Node's Buffer pool. */
 export function isolate(bytes: Uint8Array): Uint8Array {
   return new Uint8Array(bytes);
+}
+
+/** The failure of an attempt whose step or suspension the cluster has rejected. */
+export function rejection(what: string, { code, reason, message }: ErrorFields): Extract<Settlement, { kind: "fail" }> {
+  const permanent = ["STEP_LIMIT", "STEP_CONFLICT", "WOULD_DEADLOCK"].includes(reason);
+  return { kind: "fail", failure: { message: `${what}: ${message}`, code: reason || code, permanent } };
 }

@@ -172,8 +172,10 @@ export class Session {
       for (const request of this.leases.requests(now)) this.#request(request);
     } else if (!this.#stream) {
       this.finished = this.draining && this.leases.byFence.size === 0;
+      // The cluster can end a drained stream before it has answered the last suspension.
+      const leaving = this.draining && [...this.leases.byFence.values()].every((lease) => lease.suspending);
       if (this.finished) this.disconnect();
-      else if (!this.#reconnect && !this.#suspended) this.#connect();
+      else if (!this.#reconnect && !this.#suspended && !leaving) this.#connect();
     }
   }
 

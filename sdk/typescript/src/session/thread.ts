@@ -2,14 +2,16 @@
 
 import { workerData } from "node:worker_threads";
 import { clearInterval, performance, setImmediate, setInterval, setTimeout } from "../clock";
-import { leaseLostError, type WharfError } from "../errors";
-import type { CompletionInit } from "../generated/proto";
+import { isLeaseEnded, leaseLostError, type WharfError } from "../errors";
 import { TICK_MS } from "../limits";
 import { Nodes } from "../transport/nodes";
 import { IDEMPOTENT, unary } from "../transport/unary";
+import { held, type Lease } from "./lease";
 import { MissingQueues } from "./missing";
+import { ProgressSender } from "./progress";
 import type { Command, Notice, Settings, ThreadData } from "./protocol";
 import { Session, type SessionContext } from "./session";
+import { StepCalls } from "./steps";
 import type { Subscription } from "./subscriptions";
 import { Tickets } from "./tickets";
 import { Turns } from "./turns";
@@ -24,6 +26,7 @@ class ConnectionThread implements SessionContext {
   readonly missing: MissingQueues = new MissingQueues(this);
   /** Separate connections, so that an upload on a slow link does not delay the streams. */
   readonly #uploadNodes: Nodes;
+  readonly #steps: StepCalls;
   readonly #sessions: Session[] = [];
   readonly #turns: Turns;
   readonly #timer = setInterval(() => this.#tick(), TICK_MS);
@@ -39,6 +42,7 @@ class ConnectionThread implements SessionContext {
   constructor(private readonly data: ThreadData) {
     this.nodes = new Nodes(data.config);
     this.#uploadNodes = new Nodes(data.config);
+    this.#steps = new StepCalls(this.#uploadNodes, () => this.changed());
     this.settings = data.settings;
     this.tickets = new Tickets(data.tickets);
     this.#turns = new Turns(this.#sessions, data.settings.concurrency);
@@ -59,11 +63,16 @@ class ConnectionThread implements SessionContext {
 
   readonly notify = (notice: Notice): void => this.data.port.postMessage(notice);
 
-  readonly upload = (completion: CompletionInit, signal: AbortSignal): Promise<unknown> =>
-    unary(this.#uploadNodes, "WorkerService/CompletePackage", { completion }, IDEMPOTENT, {
+  readonly upload = (lease: Lease, signal: AbortSignal): Promise<unknown> => {
+    if (lease.settlement?.kind === "suspend") {
+      const { waits, snooze } = lease.settlement;
+      return this.#steps.suspend({ held: held(lease), waits, snooze }, signal);
+    }
+    return unary(this.#uploadNodes, "WorkerService/CompletePackage", { completion: lease.completion() }, IDEMPOTENT, {
       timeout: Infinity,
       signal,
     });
+  };
 
   changed(): void {
     if (this.#flushQueued) return;
@@ -92,17 +101,29 @@ class ConnectionThread implements SessionContext {
       const lease = session.leases.byFence.get(fence);
       if (!lease) continue;
       if (command.type === "checkpoint") return session.leases.checkpoint(lease, command);
+      if (command.type === "record") return this.#record(lease, command);
+      if (command.type === "progress") {
+        return (lease.progress ??= new ProgressSender(this.#uploadNodes, held(lease))).report(command.report);
+      }
       this.#settlements++;
       return session.settle(lease, command.settlement, command.busyMs);
     }
-    if (command.type === "checkpoint") {
-      this.notify({
-        type: "checkpointed",
-        fence,
-        serial: command.serial,
-        error: leaseLostError("the lease has ended").toJSON(),
-      });
+    if (command.type === "checkpoint" || command.type === "record") {
+      const answer = { serial: command.serial, error: leaseLostError("the lease has ended").toJSON() };
+      this.notify(
+        command.type === "record" ? { type: "recorded", ...answer } : { type: "checkpointed", fence, ...answer },
+      );
     }
+  }
+
+  #record(lease: Lease, { serial, record }: Extract<Command, { type: "record" }>): void {
+    this.#steps.record({ held: held(lease), ...record }).then(
+      () => this.notify({ type: "recorded", serial }),
+      (error: WharfError) => {
+        if (isLeaseEnded(error)) for (const { leases } of this.#sessions) leases.revoke(lease.fence, error.message);
+        this.notify({ type: "recorded", serial, error: error.toJSON() });
+      },
+    );
   }
 
   #tick(): void {
@@ -139,6 +160,7 @@ class ConnectionThread implements SessionContext {
     if (this.#settlements > 1) this.#settledAt = now;
     this.#settlements = 0;
     this.#drainTogether();
+    this.#steps.flush();
     this.#turns.advance(now);
     for (const session of sessions) {
       session.pause(this.#paused || !this.#turns.allows(session));

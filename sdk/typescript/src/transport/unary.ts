@@ -2,7 +2,7 @@
 
 import { clearTimeout, performance, setTimeout } from "../clock";
 import { positive } from "../config";
-import { clientError, deadlineError, withOutcome, type WharfError } from "../errors";
+import { clientError, createError, deadlineError, withOutcome, type WharfError } from "../errors";
 import { RPCS, type Rpcs, type UnaryRpcs } from "../generated/proto";
 import { BATCH_BYTES, MAX_MESSAGE_BYTES, MAX_TIMER_MS } from "../limits";
 import { encode, type Write } from "../wire/fields";
@@ -24,6 +24,8 @@ export interface Policy {
   waits?: boolean;
   /** Returns true to retry after an error that is otherwise final. */
   recover?: (error: WharfError) => boolean;
+  /** Returns true to stop after an error that is otherwise retried. */
+  giveUp?: (error: WharfError) => boolean;
 }
 
 export const READ: Policy = { effect: "read" };
@@ -43,11 +45,16 @@ export function encodeRequest<M extends keyof Rpcs>(method: M, request: Rpcs[M][
   throw clientError(`the request has ${bytes.length} bytes; the limit is ${MAX_MESSAGE_BYTES}`);
 }
 
+function unsupported(method: string, error: WharfError): WharfError {
+  const message = `the server does not support ${method}; upgrade all nodes (${error.message})`;
+  return error.reason ? error : createError({ ...error.toJSON(), message });
+}
+
 export function unary<M extends keyof UnaryRpcs>(
   nodes: Nodes,
   method: M,
   request: Rpcs[M]["request"],
-  { effect, waits, recover }: Policy,
+  { effect, waits, recover, giveUp }: Policy,
   { timeout, signal }: CallOptions & { timeout: number },
 ): Promise<Rpcs[M]["response"]> {
   return new Promise((resolve, reject: (error: Error) => void) => {
@@ -110,8 +117,9 @@ export function unary<M extends keyof UnaryRpcs>(
           }
           lastError = error ?? withOutcome(clientError(`${addr} sent no response`, "INTERNAL"), true);
           unknown ||= lastError.outcomeUnknown;
+          if (lastError.code === "UNIMPLEMENTED") return fail(unsupported(method, lastError));
           const retryable = retry.allows(lastError, addr) || recover?.(lastError);
-          if (!retryable || (effect === "once" && unknown)) return fail(lastError);
+          if (!retryable || giveUp?.(lastError) || (effect === "once" && unknown)) return fail(lastError);
           if (isRefusal(lastError)) {
             refusal = { error: lastError, addr, margin: retryMargin(timeout, performance.now() - startedAt) };
           } else if (refusal?.addr === addr) {

@@ -45,7 +45,7 @@ export function callError(trailers: Metadata, addr: string): WharfError | undefi
       // The details are malformed. The code and message still apply.
     }
   }
-  return createError(fieldsOf({ code, message: `${addr}: ${message}`, details: [] }));
+  return createError(fieldsOf({ code, message: `${addr}: ${message || CODES[code]}`, details: [] }));
 }
 
 function fieldsOf(status: RpcStatus): ErrorFields {

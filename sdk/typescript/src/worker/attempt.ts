@@ -6,11 +6,13 @@ import { encodeContent, rejectLoss, toBytes } from "../content";
 import { clientError, deadlineError, leaseLostError, RetryAfterError } from "../errors";
 import type * as proto from "../generated/proto";
 import { MAX_CHECKPOINT_BYTES, MAX_TIMER_MS } from "../limits";
-import { encodePackage, type PackageOptions } from "../package";
-import { isolate, type Level, type Settlement } from "../session/protocol";
+import { encodePackage, type NewPackage, type PackageOptions } from "../package";
+import { isolate, type Level, type Report, type Settlement, type StepRecord } from "../session/protocol";
+import { Steps, type StepsOwner } from "../steps/steps";
 import { traceAttempt, type Trace } from "../tracing";
 import { Delivery, type DeliveryOwner } from "./delivery";
 import type { Handler, Registration } from "./handlers";
+import { ProgressThrottle } from "./progress";
 import { completed, failed, thrown } from "./settlement";
 
 /** An aborted handler that has not returned after this long no longer counts against the concurrency. */
@@ -22,6 +24,8 @@ export interface AttemptOwner {
   poll(): void;
   settle(fence: number, settlement: Settlement, busyMs: number): void;
   checkpoint(fence: number, data: Uint8Array): Promise<void>;
+  record(fence: number, record: StepRecord): Promise<void>;
+  progress(fence: number, report: Report): void;
   /** The attempt was aborted, but its handler is still running. */
   aborted(): void;
   /** The attempt no longer needs its slot. */
@@ -29,12 +33,14 @@ export interface AttemptOwner {
   log(level: Level, message: string): void;
 }
 
-export class Attempt implements DeliveryOwner {
+export class Attempt implements DeliveryOwner, StepsOwner {
   readonly delivery: Delivery;
   /** Why the attempt was aborted. Its handler's outcome is then ignored. */
   abortReason: Error | undefined;
   /** What the handler threw. */
   exception: unknown;
+  /** Unset until the handler uses a step. */
+  startedSteps: Steps | undefined;
   /** A copy of the creator's async context, so that `enterWith` in the handler affects nothing else. */
   readonly #scope = new AsyncResource("WharfAttempt");
   readonly #trace: Trace;
@@ -43,12 +49,15 @@ export class Attempt implements DeliveryOwner {
   #controller: AbortController | undefined;
   #children: Uint8Array[] | undefined;
   #timer: NodeJS.Timeout | undefined;
+  #progress: ProgressThrottle | undefined;
   #returned = false;
+  /** The handler has returned, and so have its steps. */
+  #finished = false;
   #cutOff = false;
 
   constructor(
     pkg: proto.Package,
-    message: proto.Delivery,
+    private readonly message: proto.Delivery,
     private readonly owner: AttemptOwner,
   ) {
     this.delivery = new Delivery(pkg, message, this);
@@ -77,8 +86,9 @@ export class Attempt implements DeliveryOwner {
 
   /** Ends the attempt without waiting for its handler. `settlement` is unset if the lease has already ended. */
   abort(reason: Error, settlement?: Settlement): void {
-    if (this.abortReason || this.#returned) return;
+    if (this.abortReason || this.#finished) return;
     this.abortReason = reason;
+    this.startedSteps?.abort(reason);
     if (settlement) this.#settle(settlement, "error");
     this.#trace.end(reason.message);
     clearTimeout(this.#timer);
@@ -129,7 +139,39 @@ export class Attempt implements DeliveryOwner {
 
   addChild(queue: string, payload: unknown, options: PackageOptions | undefined): void {
     this.#checkRunning("addChild");
-    (this.#children ??= []).push(isolate(encodePackage({ ...options, queue, payload }, this.#trace.labels)));
+    this.startedSteps?.checkNotNested("addChild");
+    (this.#children ??= []).push(this.encodeChild({ ...options, queue, payload }));
+  }
+
+  encodeChild(child: NewPackage): Uint8Array {
+    return isolate(encodePackage(child, this.#trace.labels));
+  }
+
+  progress(fraction: number, message: string): void {
+    if (this.#finished || this.abortReason) return;
+    this.#progress ??= new ProgressThrottle((report) => this.owner.progress(this.delivery.fence, report));
+    this.#progress.report(fraction, message);
+  }
+
+  get steps(): Steps {
+    if (!this.startedSteps) {
+      this.#checkRunning("a step");
+      this.startedSteps = new Steps(this.message.steps, this);
+      if (this.abortReason) this.startedSteps.abort(this.abortReason);
+    }
+    return this.startedSteps;
+  }
+
+  record(record: StepRecord): Promise<void> {
+    return this.owner.record(this.delivery.fence, record);
+  }
+
+  warn(message: string): void {
+    this.owner.log("warn", `${this.#name}: ${message}`);
+  }
+
+  abandonHandler(error: Error): void {
+    this.#throw(error);
   }
 
   get #name(): string {
@@ -149,7 +191,7 @@ export class Attempt implements DeliveryOwner {
   }
 
   #checkRunning(method: string): void {
-    if (this.#returned) throw clientError(`${method} was called after the handler returned`, "FAILED_PRECONDITION");
+    if (this.#finished) throw clientError(`${method} was called after the handler returned`, "FAILED_PRECONDITION");
   }
 
   #timedOut(timeout: number): void {
@@ -161,16 +203,23 @@ export class Attempt implements DeliveryOwner {
     let loss: string | undefined;
     const settlement = completed(value, this.#children, isTask ? rejectLoss : (problem) => (loss ??= problem));
     if (loss) this.owner.log("warn", `a value was omitted from the result of ${this.#name}: ${loss}`);
-    this.#finish(settlement, "error");
+    this.#close(settlement, "error");
   }
 
   #throw(error: unknown): void {
-    this.exception = error;
-    this.#finish(thrown(error), error instanceof RetryAfterError ? "warn" : "error");
+    if (!this.#returned) this.exception = error;
+    this.#close(thrown(error), error instanceof RetryAfterError ? "warn" : "error");
+  }
+
+  #close(own: Settlement, level: Level): void {
+    if (this.#returned) return;
+    this.#returned = true;
+    if (!this.startedSteps) return this.#finish(own, level);
+    void this.startedSteps.close(own, this.exception).then((settlement) => this.#finish(settlement, level));
   }
 
   #finish(settlement: Settlement, level: Level): void {
-    this.#returned = true;
+    this.#finished = true;
     clearTimeout(this.#timer);
     if (!this.abortReason) {
       this.#settle(settlement, level);
@@ -180,6 +229,7 @@ export class Attempt implements DeliveryOwner {
   }
 
   #settle(settlement: Settlement, level: Level): void {
+    this.#progress?.flush();
     // Synchronous code occupies every slot, because nothing else runs meanwhile.
     const busyMs = performance.now() - this.#startedAt + this.#blockedMs * (this.owner.concurrency - 1);
     this.owner.settle(this.delivery.fence, settlement, busyMs);

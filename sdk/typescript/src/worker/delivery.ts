@@ -1,11 +1,18 @@
+import { createHash } from "node:crypto";
 import type * as proto from "../generated/proto";
 import { toInputs, type Input } from "../input";
-import { PayloadReader, toBatchCounts, type BatchCounts, type PackageOptions } from "../package";
+import { PayloadReader, toBatchCounts, type BatchCounts, type NewPackage, type PackageOptions } from "../package";
+import type { ChildFailedError } from "../steps/errors";
+import type { CallAllOptions, StepOptions, Steps, WaitSignalOptions } from "../steps/steps";
+import type { TaskResult } from "../task";
 
 /** What a delivery needs from the attempt that runs it. */
 export interface DeliveryOwner {
   readonly signal: AbortSignal;
+  readonly steps: Steps;
+  readonly startedSteps: Steps | undefined;
   isCancelled(): boolean;
+  progress(fraction: number, message: string): void;
   saveCheckpoint(value: unknown): Promise<void>;
   addChild(queue: string, payload: unknown, options: PackageOptions | undefined): void;
 }
@@ -30,17 +37,21 @@ export class Delivery extends PayloadReader {
   /** Attempt number, starting at 1. */
   readonly attempt: number;
   readonly maxAttempts: number;
+  /** Number of earlier deliveries, including those that did not count as an attempt. */
+  readonly redeliveries: number;
   /** Fencing token. A later lease of this package has a higher one, so other systems can reject stale writes. */
   readonly fence: number;
   /** The last checkpoint that an earlier lease saved. */
   readonly checkpoint: Buffer | undefined;
   readonly createTime: Date | undefined;
   readonly lastFailure: proto.Failure | undefined;
+  readonly #runId: string;
   readonly #owner: DeliveryOwner;
 
   /** @internal */
-  constructor(pkg: proto.Package, { attempt, fence, checkpoint }: proto.Delivery, owner: DeliveryOwner) {
+  constructor(pkg: proto.Package, message: proto.Delivery, owner: DeliveryOwner) {
     super();
+    const { attempt, fence, checkpoint } = message;
     this.queue = pkg.queue;
     this.id = pkg.id;
     this.kind = pkg.kind;
@@ -54,10 +65,12 @@ export class Delivery extends PayloadReader {
     this.inputs = toInputs(pkg);
     this.attempt = attempt;
     this.maxAttempts = pkg.maxAttempts;
+    this.redeliveries = message.redeliveries;
     this.fence = fence;
     this.checkpoint = checkpoint.length > 0 ? checkpoint : undefined;
     this.createTime = pkg.createTime;
     this.lastFailure = pkg.lastFailure;
+    this.#runId = message.runId;
     this.#owner = owner;
   }
 
@@ -90,5 +103,74 @@ export class Delivery extends PayloadReader {
    */
   addChild(queue: string, payload?: unknown, options?: PackageOptions): void {
     this.#owner.addChild(queue, payload, options);
+  }
+
+  /** Reports a fraction from 0 to 1 and a short message. It never waits or fails, and can be called at any rate. */
+  progress(fraction: number, message = ""): void {
+    this.#owner.progress(fraction, message);
+  }
+
+  /**
+   * Runs `body` and records its result. Later deliveries return that result without running it. The result is encoded
+   * like a payload, and decoded on the first run too. The name must be unique within the handler.
+   *
+   * @example
+   * const charge = await pkg.step("charge", () => chargeCard(pkg.json(), pkg.idempotencyKey("charge")));
+   */
+  step<T>(name: string, body: () => T, options?: StepOptions): Promise<TaskResult<Awaited<T>>> {
+    return this.#owner.steps.step(name, body, options) as Promise<TaskResult<Awaited<T>>>;
+  }
+
+  /** Suspends the package for `delay` milliseconds. That frees the worker, and does not count as an attempt. */
+  sleep(name: string, delay: number): Promise<void> {
+    return this.#owner.steps.sleep(name, { sleep: delay });
+  }
+
+  /** Suspends the package until `time`. */
+  sleepUntil(name: string, time: Date): Promise<void> {
+    return this.#owner.steps.sleep(name, { sleepUntil: time });
+  }
+
+  /** Returns the value of a signal from `Client.signal`, and suspends the package until it has arrived. */
+  waitSignal<T = unknown>(signal: string, options?: WaitSignalOptions): Promise<T> {
+    return this.#owner.steps.waitSignal(signal, options) as Promise<T>;
+  }
+
+  /** Submits a child, and suspends the package until it has its result. Throws a `ChildFailedError` if it fails. */
+  call<T = unknown>(name: string, queue: string, payload?: unknown, options?: PackageOptions): Promise<T> {
+    return this.#owner.steps.call(name, { ...options, queue, payload }) as Promise<T>;
+  }
+
+  /** Like `call` for several children, whose steps are `NAME/0`, `NAME/1` and so on. Returns the results in order. */
+  callAll<T = unknown>(name: string, children: Iterable<NewPackage>, options?: { returnErrors?: false }): Promise<T[]>;
+  callAll<T = unknown>(
+    name: string,
+    children: Iterable<NewPackage>,
+    options: CallAllOptions,
+  ): Promise<(T | ChildFailedError)[]>;
+  callAll(name: string, children: Iterable<NewPackage>, options?: CallAllOptions): Promise<unknown[]> {
+    return this.#owner.steps.callAll(name, children, options);
+  }
+
+  /** Ends the handler, and delivers the package again after `delay` milliseconds. It records no step and no attempt. */
+  snooze(delay: number): never {
+    return this.#owner.steps.snooze(delay);
+  }
+
+  /** A key for outside services. It is the same on every delivery, and differs between packages and between names. */
+  idempotencyKey(name: string): string {
+    if (typeof name !== "string") throw new TypeError("idempotencyKey needs the name of a step");
+    const runId = this.#runId || `${this.queue}/${this.id}@${this.createTime?.getTime() ?? 0}`;
+    return createHash("sha256").update(`${runId}\n${name}`).digest("hex").slice(0, 32);
+  }
+
+  /** True once a wait or `snooze` has thrown `Suspended`. */
+  get suspended(): boolean {
+    return this.#owner.startedSteps?.suspended ?? false;
+  }
+
+  /** @internal */
+  suspendsDespite(exception: unknown): boolean {
+    return this.#owner.startedSteps?.overrides(exception) ?? false;
   }
 }

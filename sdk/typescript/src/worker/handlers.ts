@@ -10,6 +10,7 @@ export type Handler = (delivery: Delivery) => unknown;
 
 /**
  * Wraps each attempt. `next` runs the handler. What the middleware returns or throws is the attempt's outcome.
+ * If the handler suspends its package, `next` resolves to `undefined`, and `delivery.suspended` is true.
  *
  * @example
  * const tenant: HandlerMiddleware = (pkg, next) => storage.run(pkg.labels.tenant, next);
@@ -41,7 +42,7 @@ export class Handlers {
     if (byKind.has(kind))
       throw clientError(`queue ${name} already has a handler${kind ? ` for the kind ${kind}` : ""}`);
     const handler = this.middleware.reduceRight<Handler>(
-      (inner, layer) => (delivery) => layer(delivery, async () => await inner(delivery)),
+      (inner, layer) => (delivery) => layer(delivery, () => next(inner, delivery)),
       registration.handler,
     );
     this.#byQueue.set(name, byKind.set(kind, { ...registration, handler }));
@@ -57,5 +58,14 @@ export class Handlers {
       queue,
       kinds: byKind.has(undefined) ? [] : ([...byKind.keys()] as string[]).sort(),
     }));
+  }
+}
+
+async function next(inner: Handler, delivery: Delivery): Promise<unknown> {
+  try {
+    return await inner(delivery);
+  } catch (error) {
+    if (!delivery.suspendsDespite(error)) throw error;
+    return undefined;
   }
 }

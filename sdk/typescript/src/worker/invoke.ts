@@ -4,15 +4,18 @@ import { decodeContent, encodeContent, toBytes } from "../content";
 import { clientError } from "../errors";
 import * as proto from "../generated/proto";
 import { canonicalName, encodePackage, newId, type NewPackage } from "../package";
+import type { Report, Settlement } from "../session/protocol";
+import { LocalSteps, type LocalStepOptions } from "../steps/local";
+import { toStep, type Step } from "../steps/values";
 import { decode, EMPTY } from "../wire/fields";
 import { Attempt } from "./attempt";
-import type { Handlers } from "./handlers";
+import type { Handlers, Registration } from "./handlers";
 
 /** The defaults of a queue. */
 const MAX_ATTEMPTS = 5;
 const PRIORITY = 4;
 
-export interface InvokeOptions {
+export interface InvokeOptions extends LocalStepOptions {
   /** Default: 1. */
   attempt?: number;
   /** What an earlier attempt passed to `saveCheckpoint`. */
@@ -30,16 +33,62 @@ export interface Invocation<Result = unknown> {
   /** The packages from `addChild`, with decoded payloads. */
   children: (Omit<proto.NewPackage, "payload"> & { payload: unknown })[];
   checkpoints: Buffer[];
+  /** The durable steps and signals, oldest first. */
+  steps: Step[];
+  progress: Report[];
+  /** If the handler called `snooze`, its delay. There is no result then. */
+  snoozed?: number;
+}
+
+/** What the deliveries of one invocation share. */
+interface Run extends Pick<Invocation, "checkpoints" | "progress"> {
+  pkg: proto.Package;
+  registration: Registration;
+  options: InvokeOptions;
+  steps: LocalSteps;
 }
 
 export function invoke(handlers: Handlers, input: NewPackage, options: InvokeOptions): Promise<Invocation> {
-  const { attempt: number = 1, checkpoint, inputs = [], signal } = options;
-  signal?.throwIfAborted();
-  const pkg = toLeased(input, inputs);
+  return complete(prepare(handlers, decode(proto.readNewPackage, encodePackage(input, undefined)), options));
+}
+
+function prepare(handlers: Handlers, sent: proto.NewPackage, options: InvokeOptions): Run {
+  const pkg = toLeased(sent, options.inputs ?? []);
   const registration = handlers.find(pkg.queue, pkg.kind);
   if (!registration) throw clientError(`queue ${pkg.queue} has no handler for the kind \`${pkg.kind}\``, "NOT_FOUND");
-  const message = { fence: 1, attempt: number, checkpoint: toBytes(encodeContent(checkpoint).data) };
-  const checkpoints: Buffer[] = [];
+  const steps = new LocalSteps(options, (child) =>
+    complete(prepare(handlers, child, { signal: options.signal })).then(({ result, snoozed }) => {
+      if (snoozed !== undefined) throw clientError("the child has snoozed; pass its result in the option calls");
+      return result;
+    }),
+  );
+  return { pkg, registration, options, steps, checkpoints: [], progress: [] };
+}
+
+async function complete(run: Run): Promise<Invocation> {
+  let outcome = await deliver(run, 0);
+  for (let redeliveries = 1; outcome.kind === "suspend" && outcome.snooze === undefined; redeliveries++) {
+    for (const wait of outcome.waits) await run.steps.finish(wait);
+    outcome = await deliver(run, redeliveries);
+  }
+  const sent = { checkpoints: run.checkpoints, progress: run.progress, steps: run.steps.all.map((one) => toStep(one)) };
+  if (outcome.kind === "suspend") return { result: undefined, children: [], ...sent, snoozed: outcome.snooze };
+  const result = decodeContent(toBytes(outcome.result.data), outcome.result.contentType);
+  return { result, children: (outcome.children ?? []).map(toChild), ...sent };
+}
+
+function deliver(run: Run, redeliveries: number): Promise<Extract<Settlement, { kind: "done" | "suspend" }>> {
+  const { pkg, registration, steps, checkpoints } = run;
+  const { attempt: number = 1, checkpoint, signal } = run.options;
+  signal?.throwIfAborted();
+  const message = {
+    fence: 1 + redeliveries,
+    attempt: number,
+    checkpoint: checkpoints.at(-1) ?? toBytes(encodeContent(checkpoint).data),
+    redeliveries: number - 1 + redeliveries,
+    steps: [...steps.all],
+    runId: "",
+  };
   return new Promise((resolve, reject) => {
     const abort = (): void => attempt.abort(signal?.reason as Error, { kind: "release" });
     const attempt: Attempt = new Attempt(pkg, message, {
@@ -52,13 +101,12 @@ export function invoke(handlers: Handlers, input: NewPackage, options: InvokeOpt
         checkpoints.push(toBytes(data));
         return Promise.resolve();
       },
+      record: (_, record) => Promise.resolve().then(() => steps.put("RUN", record)),
+      progress: (_, report) => run.progress.push(report),
       settle(_, settlement) {
-        if (settlement.kind !== "done") {
-          const message = (settlement.kind === "fail" && settlement.failure.message) || "the attempt failed";
-          return reject(attempt.abortReason ?? (attempt.exception as Error | undefined) ?? clientError(message));
-        }
-        const result = decodeContent(toBytes(settlement.result.data), settlement.result.contentType);
-        resolve({ result, children: (settlement.children ?? []).map(toChild), checkpoints });
+        if (settlement.kind === "done" || settlement.kind === "suspend") return resolve(settlement);
+        const message = (settlement.kind === "fail" && settlement.failure.message) || "the attempt failed";
+        reject(attempt.abortReason ?? (attempt.exception as Error | undefined) ?? clientError(message));
       },
     });
     signal?.addEventListener("abort", abort);
@@ -66,8 +114,7 @@ export function invoke(handlers: Handlers, input: NewPackage, options: InvokeOpt
   });
 }
 
-function toLeased(input: NewPackage, results: readonly unknown[]): proto.Package {
-  const sent = decode(proto.readNewPackage, encodePackage(input, undefined));
+function toLeased(sent: proto.NewPackage, results: readonly unknown[]): proto.Package {
   const queue = canonicalName(sent.queue);
   const inputs = results.map(encodeContent).map(({ data, contentType }, index) => ({
     ...decode(proto.readInput, EMPTY),

@@ -7,7 +7,7 @@ import type { Config } from "../config";
 import { clientError, createError, leaseLostError, type ErrorFields } from "../errors";
 import { readWorkResponse, type Delivery } from "../generated/proto";
 import { MAX_TIMER_MS } from "../limits";
-import type { Command, Level, Notice, Settings, Settlement, ThreadData } from "../session/protocol";
+import type { Command, Level, Notice, Report, Settings, Settlement, StepRecord, ThreadData } from "../session/protocol";
 import { splitByKinds, splitBySize } from "../session/subscriptions";
 import { Tickets } from "../session/tickets";
 import { decode } from "../wire/fields";
@@ -51,7 +51,8 @@ export class Runtime implements AttemptOwner {
   readonly #prefetched: { message: Delivery; ticket: number }[] = [];
   readonly #running = new Set<Attempt>();
   readonly #checkpoints = new Set<PendingCheckpoint>();
-  #checkpointSerial = 0;
+  readonly #records = new Map<number, (error: ErrorFields | undefined) => void>();
+  #serial = 0;
   #sliceEnd: number | undefined;
   #starting = false;
   #draining = false;
@@ -118,9 +119,21 @@ export class Runtime implements AttemptOwner {
   }
 
   checkpoint(fence: number, data: Uint8Array): Promise<void> {
-    const serial = ++this.#checkpointSerial;
+    const serial = ++this.#serial;
     this.#send({ type: "checkpoint", fence, serial, data });
     return new Promise((resolve, reject) => this.#checkpoints.add({ fence, serial, resolve, reject }));
+  }
+
+  record(fence: number, record: StepRecord): Promise<void> {
+    const serial = ++this.#serial;
+    this.#send({ type: "record", fence, serial, record });
+    return new Promise((resolve, reject) =>
+      this.#records.set(serial, (error) => (error ? reject(createError(error)) : resolve())),
+    );
+  }
+
+  progress(fence: number, report: Report): void {
+    this.#send({ type: "progress", fence, report });
   }
 
   aborted(): void {
@@ -161,6 +174,10 @@ export class Runtime implements AttemptOwner {
         return;
       case "checkpointed":
         return this.#checkpointed(notice.fence, notice.serial, notice.error);
+      case "recorded":
+        this.#records.get(notice.serial)?.(notice.error);
+        this.#records.delete(notice.serial);
+        return;
       case "log":
         return this.log(notice.level, notice.message);
       case "finished":

@@ -56,7 +56,7 @@ export function thrown(error: unknown): Settlement {
   return { kind: "fail", failure };
 }
 
-function codeOf(error: unknown): string {
+export function codeOf(error: unknown): string {
   try {
     const { code, name } = error as { code?: unknown; name?: unknown };
     return [code, name].find((text): text is string => typeof text === "string") ?? "Error";

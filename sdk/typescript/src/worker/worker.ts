@@ -117,7 +117,8 @@ export class Worker {
   }
 
   /**
-   * For tests: runs the middleware and the matching handler once, without a cluster. Rejects with what they throw.
+   * For tests: runs the middleware and the matching handler without a cluster. Rejects with what they throw.
+   * Sleeps and timeouts pass at once, and the handler runs again from the top after each.
    *
    * @example
    * const { result, children } = await worker.invoke({ queue: "thumbnails", payload: { n: 21 } });

@@ -33,3 +33,14 @@ worker.task(parsed, () => "text");
 export const text: string = await submitted.result();
 // @ts-expect-error: the task sets the kind
 await bare.submit(client, undefined, { kind: "other" });
+
+worker.task(parsed, async (args, pkg) => {
+  (await pkg.step("date", async () => ({ at }))).at satisfies string;
+  (await pkg.step("bytes", () => new Uint8Array())) satisfies Buffer;
+  (await pkg.callAll<number>("all", [parsed.package(args)])) satisfies number[];
+  // @ts-expect-error: a result can be an error
+  (await pkg.callAll<number>("some", [parsed.package(args)], { returnErrors: true })) satisfies number[];
+  return pkg.redeliveries > 0 ? parsed.callChild(pkg, "child", args) : pkg.snooze(1);
+});
+// @ts-expect-error: misspelled condition
+await client.purgeMatching({ queue: "q", id: "a" });

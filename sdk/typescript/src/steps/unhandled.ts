@@ -1,0 +1,29 @@
+/**
+ * Keeps the errors that unwind a handler from crashing the process.
+ *
+ * In `const a = f(), b = g(); await a; await b`, a suspension rejects both promises, and nothing ever awaits `b`. The SDK
+ * cannot reach that promise. An `unhandledRejection` listener would disable Node's default for all other errors, and
+ * would not stop the application's own listener from exiting, so the event is filtered instead.
+ */
+
+const expected = new WeakSet<object>();
+const ignored = new WeakSet<object>();
+let installed = false;
+
+export function ignoreIfUnhandled(error: unknown): void {
+  if (!(error instanceof Error)) return;
+  expected.add(error);
+  if (installed) return;
+  installed = true;
+  const emit = process.emit.bind(process) as (event: string, ...args: unknown[]) => boolean;
+  process.emit = ((event: string, ...args: unknown[]) => {
+    if (event === "rejectionHandled" && ignored.has(args[0] as object)) return true;
+    if (event !== "unhandledRejection" || !isExpected(args[0])) return emit(event, ...args);
+    ignored.add(args[1] as object);
+    return true;
+  }) as typeof process.emit;
+}
+
+function isExpected(reason: unknown): boolean {
+  return reason instanceof Error && (expected.has(reason) || expected.has(reason.cause as object));
+}

@@ -1,0 +1,71 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { PermanentError, UniqueKeyHeldError } from "wharf";
+import { change } from "../dist/client/selection.js";
+import { collect, sharedNode, until } from "./support/fixtures.mjs";
+
+const node = sharedNode();
+const ids = async (...args) => (await collect(node.client.search(...args))).map(({ id }) => id);
+
+test("an action affects only the packages that were counted", async () => {
+  const [{ client }, queue] = [node, await node.queue()];
+  await client.submitMany([..."abcd"].map((id) => ({ queue, id, payload: "text", group: id === "b" ? "other" : "g" })));
+  const filter = { queue, group: "g" };
+  assert.deepEqual(await ids(filter, { newestFirst: true, pageSize: 2 }), ["d", "c", "a"]);
+  const [found] = await collect(client.search(filter, { previewBytes: 2 }));
+  assert.deepEqual([String(found.preview), found.payloadBytes], ["te", 4]);
+  const { count, revision } = await client.count(filter);
+  await client.submit(queue, 1, { id: "later", group: "g" });
+  assert.equal((await client.purgeMatching(filter, { validateOnly: true })).count, 4);
+  assert.deepEqual([count, (await client.purgeMatching({ ...filter, maxRevision: revision })).count], [3, 3]);
+  assert.equal((await client.cancelMatching({ queue, ids: ["b"] }, { reason: "obsolete" })).count, 1);
+  assert.deepEqual(await ids({ queue, states: ["READY"] }), ["later"]);
+});
+
+test("a failure group's filter selects it, and skipped packages have reasons", async (t) => {
+  const [{ client }, queue] = [node, await node.queue({ backoff: { initial: 3_600_000, max: 3_600_000 } })];
+  const fail = ({ id }) => Promise.reject(id === "c" ? new Error("busy") : new PermanentError("gone"));
+  const { worker } = node.worker(t, (worker) => worker.handler(queue, fail));
+  await client.submitMany([..."abc"].map((id) => ({ queue, id, uniqueKey: id })));
+  await until(async () => (await client.count({ queue, conditions: ["DEAD", "RETRYING"] })).count === 3);
+  await worker.stop();
+  await client.submit(queue, 1, { id: "holder", uniqueKey: "b" });
+  const [dead, retrying] = (await client.groupFailures({ queue })).groups;
+  assert.deepEqual([dead.condition, dead.count, retrying.condition], ["DEAD", 2, "RETRYING"]);
+  const { count, skipped, skippedPackages } = await client.retryMatching(dead.filter);
+  const [{ id, error }] = skippedPackages;
+  assert.deepEqual([count, skipped, id, error.constructor], [1, 1, "b", UniqueKeyHeldError]);
+  assert.equal((await client.runNow(retrying.filter)).count, 1);
+  assert.deepEqual((await ids({ queue, states: ["READY"] })).sort(), ["a", "c", "holder"]);
+});
+
+test("an empty, misspelled or misplaced condition never widens a selection", async () => {
+  const [{ client }, queue] = [node, await node.queue()];
+  await client.submit(queue, 1, { id: "kept" });
+  const empty = { ids: [], kind: "", group: undefined, since: null, labels: {}, states: [], maxRevision: 0 };
+  for (const [key, value] of Object.entries(empty)) {
+    await assert.rejects(client.purgeMatching({ queue, [key]: value }), new RegExp(`${key}. is empty`));
+  }
+  for (const wrong of [
+    { id: "a" },
+    { groupKey: "a" },
+    { ids: "a" },
+    { labels: { a: undefined } },
+    { states: ["dead"] },
+  ]) {
+    await assert.rejects(client.purgeMatching({ queue, ...wrong }), TypeError);
+  }
+  await assert.rejects(client.purgeMatching({ queue }, { kind: "a" }), TypeError);
+  await assert.rejects(client.purgeMatching({ queue }, { filter: { kind: "a" } }), TypeError);
+  await assert.rejects(client.purgeMatching({}), { code: "INVALID_ARGUMENT" });
+  assert.deepEqual(await ids({ queue }), ["kept"]);
+});
+
+test("all pages of an action use the revision from before the first", async () => {
+  const requests = [];
+  const { count, skipped } = await change({ queue: "q" }, false, async ({ filter, validateOnly, pageToken }) => {
+    const revision = requests.push(validateOnly ? "validate" : `${filter.maxRevision}:${pageToken}`);
+    return { count: 2, skipped: 1, skippedPackages: [], revision, nextPageToken: revision === 2 ? "more" : "" };
+  });
+  assert.deepEqual([requests, count, skipped], [["validate", "1:", "1:more"], 4, 2]);
+});
