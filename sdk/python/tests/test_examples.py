@@ -30,6 +30,12 @@ def test_a_frozen_worker_cannot_credit_twice(run_example):
         assert output.endswith("balance: 500")
 
 
+def test_orders_that_are_not_shipped_are_refunded(run_example):
+    output = run_example("steps")
+    for line in ("order-1: shipped", "order-2: refunded after NotApproved", "order-3: refunded after ChildFailed"):
+        assert line in output
+
+
 def test_the_ledger_rejects_a_stale_fence_before_the_successor_writes():
     module = runpy.run_path(ROOT / "examples/exactly_once/ledger.py")
     ledger = module["Ledger"](":memory:")

@@ -9,11 +9,13 @@ from pkgutil import extend_path
 from ._async_client import AsyncClient, AsyncOpenBatch, AsyncStream, AsyncSubmitted
 from ._client import Client, OpenBatch, Stream, Submitted
 from ._config import ConnectOptions
+from ._consumer import Consumer, Received
 from ._middleware import HandlerMiddleware, SubmitMiddleware
 from ._tasks.app import App
 from ._tasks.task import AsyncJob, AsyncTask, BadArguments, Job, Task, current_delivery
 from ._version import __version__
 from ._worker.delivery import AsyncDelivery, Delivery, PermanentFailure, RetryAfter
+from ._worker.exceptions import ChildFailed, SignalTimeout, StepFailed, Suspended
 from ._worker.worker import Worker
 from .errors import (
     Aborted,
@@ -61,6 +63,8 @@ from .errors import (
     RouteNotFound,
     ScheduleExists,
     ScheduleNotFound,
+    StepConflict,
+    StepLimit,
     TlsError,
     TlsRequired,
     TokenExpired,
@@ -73,6 +77,7 @@ from .errors import (
     Unroutable,
     UsageError,
     ValidationFailed,
+    WouldDeadlock,
 )
 from .types import (
     Attribute,
@@ -80,14 +85,19 @@ from .types import (
     Backoff,
     Batch,
     BatchCounts,
+    Changed,
+    Count,
     Event,
     Failure,
     FailureGroup,
+    FoundPackage,
     Input,
     Message,
     NewPackage,
     Package,
+    PackageFilter,
     PackageOptions,
+    Progress,
     Queue,
     QueueSettings,
     QueueStats,
@@ -98,7 +108,10 @@ from .types import (
     Reference,
     Route,
     Schedule,
+    SelectedFailures,
+    SkippedPackage,
     State,
+    Step,
     WorkerInfo,
 )
 
@@ -130,8 +143,12 @@ __all__ = [
     "BatchExpired",
     "BatchNotFound",
     "BatchSealed",
+    "Changed",
+    "ChildFailed",
     "Client",
     "ConnectOptions",
+    "Consumer",
+    "Count",
     "DeadlineExceeded",
     "Delivery",
     "Error",
@@ -139,6 +156,7 @@ __all__ = [
     "FailedPrecondition",
     "Failure",
     "FailureGroup",
+    "FoundPackage",
     "HandlerMiddleware",
     "IdConflict",
     "Input",
@@ -159,10 +177,12 @@ __all__ = [
     "PackageCancelled",
     "PackageExpired",
     "PackageFailed",
+    "PackageFilter",
     "PackageNotFound",
     "PackageOptions",
     "PermanentFailure",
     "PermissionDenied",
+    "Progress",
     "Queue",
     "QueueExists",
     "QueueFull",
@@ -178,6 +198,7 @@ __all__ = [
     "QuotaUsage",
     "RateLimit",
     "Receipt",
+    "Received",
     "Redacted",
     "Reference",
     "ResourceExhausted",
@@ -191,10 +212,18 @@ __all__ = [
     "Schedule",
     "ScheduleExists",
     "ScheduleNotFound",
+    "SelectedFailures",
+    "SignalTimeout",
+    "SkippedPackage",
     "State",
+    "Step",
+    "StepConflict",
+    "StepFailed",
+    "StepLimit",
     "Stream",
     "SubmitMiddleware",
     "Submitted",
+    "Suspended",
     "Task",
     "TlsError",
     "TlsRequired",
@@ -210,6 +239,7 @@ __all__ = [
     "ValidationFailed",
     "Worker",
     "WorkerInfo",
+    "WouldDeadlock",
     "__version__",
     "current_delivery",
 ]

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from google.protobuf.message import Message
 
-from ._api import attributes, batches, bulk, failures, packages, queues, routes, schedules, teams
+from ._api import attributes, batches, bulk, failures, packages, queues, routes, schedules, selection, steps, teams
 from ._api.feed import Feed
 from ._api.method import describe
 from ._config import ConnectOptions, resolve
@@ -19,7 +19,7 @@ from ._transport.call import Context, R, Repeat, invoke
 from ._transport.nodes import Nodes
 from ._transport.operation import Operation, run_async
 from .errors import UsageError
-from .types import Batch, NewPackage, Package, PackageOptions, Receipt
+from .types import Batch, FoundPackage, NewPackage, Package, PackageFilter, PackageOptions, Receipt, Step
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -50,6 +50,14 @@ class AsyncSubmitted(Receipt):
     async def cancel(self, reason: str = "") -> Package:
         """Cancels the package."""
         return await self._client.cancel(self.queue, self.id, reason=reason)
+
+    async def signal(self, name: str, value: object = None) -> None:
+        """Sends a signal to the package. See `Client.signal`."""
+        await self._client.signal(self.queue, self.id, name, value)
+
+    async def steps(self) -> list[Step]:
+        """Returns the package's durable steps and signals."""
+        return await self._client.steps(self.queue, self.id)
 
 
 @dataclass
@@ -235,6 +243,26 @@ class AsyncClient:
     list_quotas = _method(teams.list_quotas)
     list_references = _method(teams.list_references)
     remove_reference = _method(teams.remove_reference)
+    count = _method(selection.count)
+    group_failures = _method(selection.group_failures)
+    retry_packages = _method(selection.retry_packages)
+    run_now = _method(selection.run_now)
+    cancel_packages = _method(selection.cancel_packages)
+    purge_packages = _method(selection.purge_packages)
+    signal = _method(steps.signal)
+    steps = _method(steps.steps)
+
+    async def search(
+        self, *, newest_first: bool = False, preview_bytes: int = 0, **filter: Unpack[PackageFilter]
+    ) -> AsyncIterator[FoundPackage]:
+        """Iterates over the packages that match a `PackageFilter`, in submission order. It reads pages as needed.
+
+        `preview_bytes` includes the start of each payload, up to 1,024 bytes.
+        """
+        search = selection.Search(filter, newest_first, preview_bytes)
+        while search.has_more:
+            for found in await run_async(search.next_page(self._context)):
+                yield found
 
     async def rpc(
         self, request: Message, response: type[R], *, idempotent: bool = False, timeout: Duration | None = None

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from ._outbox import POLL_SECONDS, BaseRelay
 from ._tasks.app import App
 from ._tasks.worker import AppWorker, Fallbacks
+from ._units import parse_size
 from .errors import Error, UsageError
 
 T = TypeVar("T")
@@ -172,6 +173,10 @@ def _count(text: str) -> int:
 
 
 def _size(text: str) -> int:
-    if not (match := re.fullmatch(r"(\d+(?:\.\d+)?) ?([KMG])(I?B)?", text.upper())):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a size such as 500MiB or 2GB")
-    return int(float(match[1]) * (1000 if match[3] == "B" else 1024) ** ("KMG".index(match[2]) + 1))
+    try:
+        size = parse_size(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    if size < 1_000_000:  # Celery's option of this name counts KiB.
+        raise argparse.ArgumentTypeError(f"{text!r} is only {size:,} bytes; use a size such as 500MiB or 2GB")
+    return size

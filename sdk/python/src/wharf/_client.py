@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from google.protobuf.message import Message
 
-from ._api import attributes, batches, bulk, failures, packages, queues, routes, schedules, teams
+from ._api import attributes, batches, bulk, failures, packages, queues, routes, schedules, selection, steps, teams
 from ._api.feed import Feed
 from ._api.method import describe
 from ._config import ConnectOptions, resolve
@@ -19,7 +19,7 @@ from ._transport.call import Context, R, Repeat, invoke
 from ._transport.nodes import Nodes
 from ._transport.operation import Operation, run
 from .errors import UsageError
-from .types import Batch, NewPackage, Package, PackageOptions, Receipt
+from .types import Batch, FoundPackage, NewPackage, Package, PackageFilter, PackageOptions, Receipt, Step
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -50,6 +50,14 @@ class Submitted(Receipt):
     def cancel(self, reason: str = "") -> Package:
         """Cancels the package."""
         return self._client.cancel(self.queue, self.id, reason=reason)
+
+    def signal(self, name: str, value: object = None) -> None:
+        """Sends a signal to the package. See `Client.signal`."""
+        self._client.signal(self.queue, self.id, name, value)
+
+    def steps(self) -> list[Step]:
+        """Returns the package's durable steps and signals."""
+        return self._client.steps(self.queue, self.id)
 
 
 @dataclass
@@ -235,6 +243,25 @@ class Client:
     list_quotas = _method(teams.list_quotas)
     list_references = _method(teams.list_references)
     remove_reference = _method(teams.remove_reference)
+    count = _method(selection.count)
+    group_failures = _method(selection.group_failures)
+    retry_packages = _method(selection.retry_packages)
+    run_now = _method(selection.run_now)
+    cancel_packages = _method(selection.cancel_packages)
+    purge_packages = _method(selection.purge_packages)
+    signal = _method(steps.signal)
+    steps = _method(steps.steps)
+
+    def search(
+        self, *, newest_first: bool = False, preview_bytes: int = 0, **filter: Unpack[PackageFilter]
+    ) -> Iterator[FoundPackage]:
+        """Iterates over the packages that match a `PackageFilter`, in submission order. It reads pages as needed.
+
+        `preview_bytes` includes the start of each payload, up to 1,024 bytes.
+        """
+        search = selection.Search(filter, newest_first, preview_bytes)
+        while search.has_more:
+            yield from run(search.next_page(self._context))
 
     def rpc(
         self, request: Message, response: type[R], *, idempotent: bool = False, timeout: Duration | None = None

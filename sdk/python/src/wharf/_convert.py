@@ -2,25 +2,17 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
+from ._units import parse_rate
 from .errors import UsageError
 
 Duration = float | timedelta
 """A number of seconds, or a timedelta."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
-_RATE = re.compile(r"\s*(\d+)\s*/\s*(\d+(?:\.\d+)?)?\s*([a-z]+)\s*")
-_UNIT_SECONDS = {
-    "ms": 0.001,
-    **dict.fromkeys(("s", "sec", "second", "seconds"), 1),
-    **dict.fromkeys(("m", "min", "minute", "minutes"), 60),
-    **dict.fromkeys(("h", "hour", "hours"), 3600),
-    **dict.fromkeys(("d", "day", "days"), 86400),
-}
 
 
 def seconds(duration: Duration) -> float:
@@ -65,16 +57,9 @@ def _set(message: Any, field: Any, value: Any) -> None:
             case "Names":
                 fill(target, {"names": value})
             case "RateLimit" if not isinstance(value, Mapping):
-                fill(target, _parse_rate(value))
+                fill(target, parse_rate(value))
             case _:
                 fill(target, value)
-
-
-def _parse_rate(text: object) -> dict[str, float]:
-    match = _RATE.fullmatch(text) if isinstance(text, str) else None
-    if match is None or match[3] not in _UNIT_SECONDS:
-        raise ValueError(f'{text!r} is not a rate such as "100/s" or "500/1h"; the units are ms, s, m, h and d')
-    return {"count": int(match[1]), "period": float(match[2] or 1) * _UNIT_SECONDS[match[3]]}
 
 
 def _enum_number(field: Any, name: str) -> int:

@@ -6,14 +6,16 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from . import _encoding, proto
+from . import _encoding, _frames, proto
 from ._api.messages import fill_package, new_id, to_package
+from ._offline_steps import OfflineSteps
 from ._tasks.task import AsyncTask, P, R, Task
 from ._worker.delivery import AsyncDelivery, BaseDelivery, Delivery
-from .errors import LeaseLost
+from ._worker.steps import call_handler, call_handler_async
+from .errors import LeaseLost, UsageError
 from .types import Package, PackageOptions
 
 if TYPE_CHECKING:
@@ -32,6 +34,13 @@ class AttemptOptions(PackageOptions, total=False):
     cancelled: bool
     inputs: Mapping[str, object]
     """The results of the packages that this one waited for, by id."""
+    redeliveries: int
+    steps: Mapping[str, object]
+    """The results of steps by name. Their functions are not called. An exception makes the step raise it."""
+    signals: Mapping[str, object]
+    """The signals that the package has received. A wait for any other times out, if it has a timeout."""
+    calls: Mapping[str, object]
+    """The results of children by step name, such as `label` or `parts/0`. An exception makes the child fail."""
 
 
 @dataclass(frozen=True)
@@ -41,14 +50,27 @@ class Outcome:
     result: Any
     children: list[Package]
     checkpoints: list[bytes]
+    steps: dict[str, Any] = field(default_factory=dict)
+    """The values of the completed steps, in order."""
+    waiting: list[str] = field(default_factory=list)
+    """The steps at which the handler is suspended, because their signal or result was not given."""
+    snoozed: float | None = None
+    """The seconds for which the handler has snoozed."""
+    progress: tuple[float, str] | None = None
+    """The last report."""
 
 
 def run_handler(handler: Callable[[Any], Any], payload: object = None, **options: Unpack[AttemptOptions]) -> Outcome:
-    """Runs one attempt in the calling thread, without middleware. The handler's exception is raised."""
+    """Runs one attempt in the calling thread, without middleware. The handler's exception is raised.
+
+    Sleeps end at once. As in a worker, the handler runs again from the top after each wait.
+    """
     if inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__):
         return asyncio.run(run_handler_async(handler, payload, **options))
     attempt = _Attempt(Delivery, payload, dict(options))
-    return attempt.outcome(handler(attempt.delivery))
+    while (outcome := attempt.outcome(call_handler(handler, attempt.delivery))) is None:
+        attempt.redeliver()
+    return outcome
 
 
 async def run_handler_async(
@@ -56,19 +78,28 @@ async def run_handler_async(
 ) -> Outcome:
     """Like `run_handler`, for an `async def` handler on the current event loop."""
     attempt = _Attempt(AsyncDelivery, payload, dict(options))
-    return attempt.outcome(await handler(attempt.delivery))
+    while (outcome := attempt.outcome(await call_handler_async(handler, attempt.delivery))) is None:
+        attempt.redeliver()
+    return outcome
 
 
 def run_task(task: Task[P, R] | AsyncTask[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
     """Calls a task as a worker would: the arguments and the result pass through JSON."""
     package = task.package(*args, **kwargs)
-    return task._load_result(run_handler(task.handle, package.payload, queue=task.queue, **package.options).result)
+    return _result(task, run_handler(task.handle, package.payload, queue=task.queue, **package.options))
 
 
 async def run_task_async(task: AsyncTask[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
     """Like `run_task`, on the current event loop."""
     package = task.package(*args, **kwargs)
     outcome = await run_handler_async(task.handle, package.payload, queue=task.queue, **package.options)
+    return _result(task, outcome)
+
+
+def _result(task: Task[P, R] | AsyncTask[P, R], outcome: Outcome) -> R:
+    if outcome.waiting or outcome.snoozed is not None:
+        state = f"waits at step {outcome.waiting[0]!r}" if outcome.waiting else "has snoozed"
+        raise UsageError(f"task {task.name} {state}; use run_handler(task.handle, arguments, signals=..., calls=...)")
     return task._load_result(outcome.result)
 
 
@@ -80,6 +111,8 @@ class _Attempt:
             options.pop("inputs", {}),
         )
         checkpoint, _ = _encoding.encode(options.pop("checkpoint", None))
+        redeliveries = options.pop("redeliveries", max(number - 1, 0))
+        self._steps = OfflineSteps(options.pop("steps", {}), options.pop("signals", {}), options.pop("calls", {}))
         new = proto.NewPackage()
         fill_package(new, options.pop("queue", "default"), payload, options, {})
         package = _accepted(new)
@@ -87,20 +120,47 @@ class _Attempt:
             result, content_type = _encoding.encode(value)
             package.inputs.add(queue=new.queue, id=id, completed=True, result=result, result_content_type=content_type)
         self._checkpoints: list[bytes] = []
-        self.delivery = cls(
-            proto.Delivery(package=package, attempt=number, fence=number, checkpoint=checkpoint), self._save
-        )
+        message = proto.Delivery(package=package, attempt=number, fence=number, checkpoint=checkpoint)
+        message.redeliveries = redeliveries
+        message.steps.extend(self._steps.entries())
+        self.delivery = cls(message, self._store)
         if cancelled:
             self.delivery._cancel("cancelled")
 
-    def outcome(self, value: object) -> Outcome:
-        children = [to_package(_accepted(child)) for child in self.delivery._children or ()]
-        return Outcome(_encoding.decode(*_encoding.encode(value)), children, self._checkpoints)
+    def redeliver(self) -> None:
+        message = self.delivery._message
+        message.fence += 1
+        message.redeliveries += 1
+        if self._checkpoints:
+            message.checkpoint = self._checkpoints[-1]
+        del message.steps[:]
+        message.steps.extend(self._steps.entries())
+        self.delivery = type(self.delivery)(message, self._store)
 
-    def _save(self, _fence: int, data: bytes) -> Future[None]:
+    def outcome(self, value: object) -> Outcome | None:
+        """Returns None if the handler has to run again."""
+        delivery, waiting, snoozed, progress = self.delivery, [], None, None
+        added = delivery._children or []
+        if delivery.suspended:
+            request, value, added = delivery._steps().suspension(), None, []
+            if request.HasField("snooze"):
+                snoozed = request.snooze.ToTimedelta().total_seconds()
+            elif not (waiting := self._steps.finish(request.waits)):
+                return None
+        if delivery._progress is not None:
+            report = proto.ReportProgressRequest.FromString(delivery._progress)
+            progress = report.fraction, report.message
+        children = [to_package(_accepted(child)) for child in self._steps.children + added]
+        result = _encoding.decode(*_encoding.encode(value))
+        return Outcome(result, children, self._checkpoints, self._steps.values(), waiting, snoozed, progress)
+
+    def _store(self, kind: int, _fence: int, data: bytes) -> Future[None]:
         if self.delivery.cancelled:
             raise LeaseLost("the lease has ended")
-        self._checkpoints.append(data)
+        if kind == _frames.CHECKPOINT:
+            self._checkpoints.append(data)
+        else:
+            self._steps.record(proto.StepRecord.FromString(data))
         saved: Future[None] = Future()
         saved.set_result(None)
         return saved

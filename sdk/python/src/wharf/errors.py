@@ -187,6 +187,12 @@ class UniqueKeyHeld(AlreadyExists):
     reason = "UNIQUE_KEY_HELD"
 
 
+class StepConflict(AlreadyExists):
+    """The signal or step is already recorded with different content."""
+
+    reason = "STEP_CONFLICT"
+
+
 class FailedPrecondition(Error):
     """The resource is not in the state that the request requires."""
 
@@ -245,6 +251,18 @@ class BatchExpired(FailedPrecondition):
     """The batch expired before it was sealed."""
 
     reason = "BATCH_EXPIRED"
+
+
+class StepLimit(FailedPrecondition):
+    """The package is at the limit for the number or size of its steps and signals."""
+
+    reason = "STEP_LIMIT"
+
+
+class WouldDeadlock(FailedPrecondition):
+    """A child could start only after the package that waits for it has finished."""
+
+    reason = "WOULD_DEADLOCK"
 
 
 class InputUnavailable(FailedPrecondition):

@@ -623,7 +623,8 @@ class CreateTokenResponse(_Message):
     token: _b.str
     principal: Principal
     revision: _b.int
-    def __init__(self, *, token: _t.Any = ..., principal: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+    warnings: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, token: _t.Any = ..., principal: _t.Any = ..., revision: _t.Any = ..., warnings: _t.Any = ...) -> None: ...
 
 class ListTokensRequest(_Message):
     def __init__(self) -> None: ...
@@ -661,7 +662,8 @@ class SetPermissionsRequest(_Message):
 class SetPermissionsResponse(_Message):
     principal: Principal
     revision: _b.int
-    def __init__(self, *, principal: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+    warnings: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, principal: _t.Any = ..., revision: _t.Any = ..., warnings: _t.Any = ...) -> None: ...
 
 class CreateBackupRequest(_Message):
     def __init__(self) -> None: ...
@@ -955,7 +957,8 @@ class FailureGroup(_Message):
     ids: _c.RepeatedScalarFieldContainer[_b.str]
     message: _b.str
     origin_queue: _b.str
-    def __init__(self, *, queue: _t.Any = ..., pattern: _t.Any = ..., count: _t.Any = ..., partial: _t.Any = ..., first_time: _t.Any = ..., last_time: _t.Any = ..., ids: _t.Any = ..., message: _t.Any = ..., origin_queue: _t.Any = ...) -> None: ...
+    origin_queues: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, queue: _t.Any = ..., pattern: _t.Any = ..., count: _t.Any = ..., partial: _t.Any = ..., first_time: _t.Any = ..., last_time: _t.Any = ..., ids: _t.Any = ..., message: _t.Any = ..., origin_queue: _t.Any = ..., origin_queues: _t.Any = ...) -> None: ...
 
 class ListFailuresRequest(_Message):
     queue: _b.str
@@ -1198,7 +1201,8 @@ class Worker(_Message):
     leased_bytes: _b.int
     epoch: _b.int
     open_time: _t.Any
-    def __init__(self, *, worker: _t.Any = ..., session: _t.Any = ..., status: _t.Any = ..., queues: _t.Any = ..., kinds: _t.Any = ..., labels: _t.Any = ..., max_in_flight: _t.Any = ..., concurrency: _t.Any = ..., leased: _t.Any = ..., leased_bytes: _t.Any = ..., epoch: _t.Any = ..., open_time: _t.Any = ...) -> None: ...
+    other_queues: _b.bool
+    def __init__(self, *, worker: _t.Any = ..., session: _t.Any = ..., status: _t.Any = ..., queues: _t.Any = ..., kinds: _t.Any = ..., labels: _t.Any = ..., max_in_flight: _t.Any = ..., concurrency: _t.Any = ..., leased: _t.Any = ..., leased_bytes: _t.Any = ..., epoch: _t.Any = ..., open_time: _t.Any = ..., other_queues: _t.Any = ...) -> None: ...
 
 class ListWorkersRequest(_Message):
     queue: _b.str
@@ -1382,7 +1386,8 @@ class CreateRouteRequest(_Message):
 class CreateRouteResponse(_Message):
     route: Route
     revision: _b.int
-    def __init__(self, *, route: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+    warnings: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, route: _t.Any = ..., revision: _t.Any = ..., warnings: _t.Any = ...) -> None: ...
 
 class GetRouteRequest(_Message):
     name: _b.str
@@ -1447,7 +1452,8 @@ class SubscribeResponse(_Message):
     revision: _b.int
     subject: _b.str
     package: Package
-    def __init__(self, *, revision: _t.Any = ..., subject: _t.Any = ..., package: _t.Any = ...) -> None: ...
+    warnings: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, revision: _t.Any = ..., subject: _t.Any = ..., package: _t.Any = ..., warnings: _t.Any = ...) -> None: ...
 
 class Schedule(_Message):
     OVERLAP_UNSPECIFIED: _b.int
@@ -1480,7 +1486,8 @@ class CreateScheduleRequest(_Message):
 class CreateScheduleResponse(_Message):
     schedule: Schedule
     revision: _b.int
-    def __init__(self, *, schedule: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+    warnings: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, schedule: _t.Any = ..., revision: _t.Any = ..., warnings: _t.Any = ...) -> None: ...
 
 class GetScheduleRequest(_Message):
     name: _b.str
@@ -1998,7 +2005,8 @@ class ApplyTopologyResponse(_Message):
     revision: _b.int
     abridged_differences: _b.int
     omitted_differences: _b.int
-    def __init__(self, *, differences: _t.Any = ..., revision: _t.Any = ..., abridged_differences: _t.Any = ..., omitted_differences: _t.Any = ...) -> None: ...
+    warnings: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, differences: _t.Any = ..., revision: _t.Any = ..., abridged_differences: _t.Any = ..., omitted_differences: _t.Any = ..., warnings: _t.Any = ...) -> None: ...
 
 class ErrorInfo(_Message):
     reason: _b.str

@@ -129,6 +129,13 @@ class NewPackage:
         self.payload = payload
         self.options = options
 
+    def _as_child(self) -> NewPackage:
+        """The package that a handler's `call` submits."""
+        return self
+
+    def _load_result(self, value: object) -> Any:
+        return value
+
 
 @dataclass
 class Receipt:
@@ -149,6 +156,43 @@ class Failure:
     code: str
     time: datetime | None
     worker: str
+
+
+@dataclass(frozen=True)
+class Progress:
+    """A handler's last report. `fraction` is from 0 to 1."""
+
+    fraction: float
+    message: str
+    time: datetime | None
+
+
+@dataclass(frozen=True)
+class Step:
+    """A durable step or a signal.
+
+    `type` is RUN, SLEEP, WAIT, CALL or SIGNAL. `status` is PENDING, COMPLETED or FAILED. `child` is a queue and an id.
+    """
+
+    name: str
+    type: str
+    status: str
+    value_bytes: bytes = field(repr=False)
+    content_type: str
+    error: str
+    error_code: str
+    create_time: datetime | None
+    finish_time: datetime | None
+    due_time: datetime | None
+    signal: str
+    child: tuple[str, str] | None
+    redacted: bool
+
+    def value(self) -> Any:
+        """Parsed JSON, text or bytes. None if the value is empty, or was discarded when the package finished."""
+        if self.redacted:
+            raise errors.Redacted(f"the value of step {self.name!r} needs the permission `read-payload`")
+        return _encoding.decode(self.value_bytes, self.content_type) if self.value_bytes else None
 
 
 @dataclass(frozen=True)
@@ -240,6 +284,8 @@ class Package:
     unique_key: str
     batch: str
     inputs: list[Input]
+    progress: Progress | None = None
+    suspended: bool = False
 
     @property
     def batch_counts(self) -> BatchCounts | None:
@@ -327,6 +373,8 @@ class QueueStats:
     time_to_drain: timedelta | None
     groups: int
     throttled: bool
+    retrying: int = 0
+    suspended: int = 0
 
 
 @dataclass(frozen=True)
@@ -499,6 +547,88 @@ class FailureGroup:
     ids: list[str]
     message: str
     origin_queue: str
+    origin_queues: list[str] = field(default_factory=list, kw_only=True)
+
+
+class PackageFilter(TypedDict, total=False):
+    """Selects the packages that meet all conditions. One of `queue`, `origin_queue` and `all_queues` is required.
+
+    A value that is None or empty raises `UsageError`, so that a missing value never selects more.
+    """
+
+    queue: str
+    origin_queue: str
+    """The packages of this queue, including those that are now in its dead-letter queue."""
+    all_queues: bool
+    ids: Sequence[str]
+    """At most 1,000."""
+    states: Sequence[State | str]
+    conditions: Sequence[str]
+    """Any of DEAD (which includes dead letters), RETRYING (in a backoff) and SUSPENDED."""
+    kind: str
+    labels: Mapping[str, str]
+    group: str
+    batch: str
+    schedule: str
+    error_contains: str
+    """Text in the last failure, ignoring case."""
+    error_pattern: str
+    """The `pattern` of a failure group."""
+    since: datetime
+    """With `until`, the range of creation times."""
+    until: datetime
+    failed_since: datetime
+    failed_until: datetime
+    max_revision: int
+    """Only packages whose state has not changed since the `revision` of a count or a dry run."""
+
+
+@dataclass(frozen=True)
+class FoundPackage:
+    """A result of `search`. `preview` is the start of the payload, and `error` a line of the last failure."""
+
+    package: Package
+    preview: bytes = field(repr=False)
+    payload_bytes: int
+    condition: str | None
+    origin_queue: str
+    error: str
+
+
+@dataclass(frozen=True)
+class Count:
+    """The number of matching packages. To act on only these, pass `revision` as the filter's `max_revision`."""
+
+    count: int
+    revision: int
+
+
+@dataclass(frozen=True)
+class SelectedFailures(FailureGroup):
+    """A group of packages whose `condition` is DEAD or RETRYING. `filter` selects them, without later failures."""
+
+    condition: str
+    filter: PackageFilter
+    next_attempt_time: datetime | None
+
+
+@dataclass(frozen=True)
+class SkippedPackage:
+    """A matching package to which an action could not be applied."""
+
+    queue: str
+    id: str
+    error: errors.Error
+
+
+@dataclass(frozen=True)
+class Changed:
+    """The outcome of an action. `skipped_packages` has the first 10 of the `skipped` ones."""
+
+    count: int
+    skipped: int
+    skipped_packages: list[SkippedPackage]
+    revision: int
 
 
 def _batch_counts(labels: Mapping[str, str]) -> BatchCounts | None:

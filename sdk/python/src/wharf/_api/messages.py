@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -14,7 +15,7 @@ from .._convert import fill, to_dict
 from .._transport.call import Context, R, Repeat, invoke
 from .._transport.operation import Operation
 from ..errors import NotFound, UsageError
-from ..types import Failure, Input, Package, Receipt, State, _build
+from ..types import Failure, Input, Package, Progress, Receipt, State, _build
 
 MAX_PAGE = 1000
 
@@ -23,6 +24,7 @@ _RENAMED = frozenset(("group", "debounce", "debounce_max_wait", "after"))
 
 M = TypeVar("M", bound=Message)
 T = TypeVar("T")
+log = logging.getLogger("wharf")
 
 
 def new_id() -> str:
@@ -35,6 +37,12 @@ def build(cls: type[M], **values: object) -> M:
     message = cls()
     fill(message, values)
     return message
+
+
+def log_warnings(warnings: Iterable[str]) -> None:
+    """Reports the values that the server has accepted, but considers mistaken."""
+    for warning in warnings:
+        log.warning("%s", warning)
 
 
 def fill_package(
@@ -83,7 +91,8 @@ def to_inputs(package: proto.Package) -> list[Input]:
 def to_package(message: proto.Package) -> Package:
     values = to_dict(message)
     failure = values["last_failure"] and _build(Failure, values["last_failure"])
-    values.update(group=message.group_key, inputs=to_inputs(message))
+    progress = values["progress"] and _build(Progress, values["progress"])
+    values.update(group=message.group_key, inputs=to_inputs(message), progress=progress)
     return _build(Package, values, state=State(values["state"]), result_bytes=message.result, last_failure=failure)
 
 

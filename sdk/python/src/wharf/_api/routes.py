@@ -13,7 +13,7 @@ from .._transport.operation import Operation
 from ..errors import Error, UsageError
 from ..types import Message, NewPackage, PackageOptions, Receipt, Route, _build
 from .feed import Feed
-from .messages import build, delete, fill_package, list_all, new_id
+from .messages import build, delete, fill_package, list_all, log_warnings, new_id
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -60,7 +60,15 @@ def subscribe(
     Delivery is at most once: the stream reconnects by itself, but misses what is published meanwhile.
     """
     request = build(proto.SubscribeRequest, kinds=kinds, labels=labels, **_pattern(glob, regex))
-    return Feed(context, request, proto.SubscribeResponse, _to_message).open()
+    reported: set[str] = set()
+
+    def convert(response: proto.SubscribeResponse) -> Message | None:
+        if response.warnings:  # Every reconnect repeats them.
+            log_warnings(warning for warning in response.warnings if warning not in reported)
+            reported.update(response.warnings)
+        return _to_message(response)
+
+    return Feed(context, request, proto.SubscribeResponse, convert).open()
 
 
 def create_route(
@@ -80,7 +88,9 @@ def create_route(
     filters = {"kinds": kinds, "labels": labels, **_pattern(glob, regex)}
     route = build(proto.Route, name=name, queue=queue, priority=priority, ttl=ttl, alternate=alternate, **filters)
     request = proto.CreateRouteRequest(route=route)
-    return _to_route((yield from invoke(context, request, proto.CreateRouteResponse, Repeat.IDEMPOTENT)).route)
+    response = yield from invoke(context, request, proto.CreateRouteResponse, Repeat.IDEMPOTENT)
+    log_warnings(response.warnings)
+    return _to_route(response.route)
 
 
 def list_routes(context: Context, prefix: str = "") -> Operation[list[Route]]:

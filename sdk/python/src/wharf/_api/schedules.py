@@ -10,7 +10,7 @@ from .._transport.call import Context, Repeat, invoke
 from .._transport.operation import Operation
 from ..errors import UsageError
 from ..types import PackageOptions, Receipt, Schedule, _build
-from .messages import build, delete, fill_package, list_all
+from .messages import build, delete, fill_package, list_all, log_warnings
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -40,7 +40,9 @@ def create_schedule(
     schedule = build(proto.Schedule, name=name, cron=cron, time_zone=tz, every=every, overlap=overlap)
     fill_package(schedule.package, queue, payload, options, {})
     request = proto.CreateScheduleRequest(schedule=schedule, replace=replace)
-    return _to_schedule((yield from invoke(context, request, proto.CreateScheduleResponse, Repeat.IDEMPOTENT)).schedule)
+    response = yield from invoke(context, request, proto.CreateScheduleResponse, Repeat.IDEMPOTENT)
+    log_warnings(response.warnings)
+    return _to_schedule(response.schedule)
 
 
 def get_schedule(context: Context, name: str) -> Operation[Schedule]:

@@ -21,6 +21,7 @@ from ..errors import Error
 from . import subscription
 from .link import Link
 from .session import KindsRefused, Session, Settings
+from .steps import StepCalls
 
 TICK_SECONDS = 0.1
 START_WINDOW_SECONDS = 0.75
@@ -58,6 +59,7 @@ class Connection:
         values = json.loads(configuration)
         self._link, self._wake = link, wake
         self._nodes = Nodes(Config(**values["config"]))
+        self._step_calls = StepCalls(self._nodes, link, wake)
         self._settings = Settings(**values["settings"])
         self._kinds: subscription.Kinds = values["kinds"]
         self._open_sessions(subscription.plan(self._kinds))
@@ -100,6 +102,7 @@ class Connection:
         ]
 
     def _step(self, now: float) -> None:
+        self._step_calls.step(now)
         try:
             for session in self._sessions:
                 session.step(now)
@@ -149,10 +152,17 @@ class Connection:
                 for session in self._sessions:
                     if (lease := session.leases.by_fence.get(fence)) is None:
                         continue
-                    if kind == _frames.CHECKPOINT:
+                    if kind == _frames.DONE:
+                        session.settle(lease, kind, count, value, body, now)
+                    elif kind == _frames.RECORD:
+                        self._step_calls.record(session, lease, value, body)
+                    elif kind == _frames.PROGRESS:
+                        self._step_calls.report(session, lease, body)
+                    elif kind == _frames.CHECKPOINT:
                         session.leases.checkpoint(lease, body)
                     else:
                         session.settle(lease, kind, count, value, body, now)
+                        self._step_calls.settled(session, lease)
             elif kind == _frames.GROUP:
                 (self._groups.add if count else self._groups.discard)(int(value))
             elif kind == _frames.ALIVE:

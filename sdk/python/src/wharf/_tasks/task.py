@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 from .._async_client import AsyncSubmitted
 from .._client import Submitted
 from .._convert import Duration
+from .._middleware import submitting
 from .._worker.delivery import AsyncDelivery, Delivery, PermanentFailure
 from ..errors import UsageError
 from ..types import NewPackage, PackageOptions
@@ -48,6 +49,14 @@ class AppPackage(NewPackage):
     def __init__(self, app: App, queue: str, payload: object, options: PackageOptions) -> None:
         super().__init__(queue, payload, **options)
         self.app = app
+
+    def _as_child(self) -> NewPackage:
+        with submitting(self.app._submit_middleware, [self]) as (package,):
+            return package
+
+    def _load_result(self, value: object) -> Any:
+        task = self.app.tasks.get(self.options.get("kind") or "")
+        return value if task is None else task._load_result(value)
 
 
 @dataclass

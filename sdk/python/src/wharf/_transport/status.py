@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import grpc
@@ -87,6 +88,22 @@ def from_call(call: Any, address: str) -> Error:
     elif _STREAM_RESET.search(text):
         code = "UNAVAILABLE"
     return errors._create(code, "", f"{address}: {text or code}", outcome_unknown=code in _MAYBE_APPLIED)
+
+
+def explain_unimplemented(error: Error, feature: str) -> Error:
+    if error.code == "UNIMPLEMENTED":
+        error.message = f"the server does not support {feature}; upgrade it ({error.message})"
+    return error
+
+
+@contextmanager
+def requiring(feature: str) -> Iterator[None]:
+    """Wraps a call that older servers do not have."""
+    try:
+        yield
+    except Error as error:
+        explain_unimplemented(error, feature)
+        raise
 
 
 def unresponsive(address: str) -> Error:

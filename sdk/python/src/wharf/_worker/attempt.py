@@ -12,10 +12,11 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, NoReturn
 
 from .. import _encoding, _tracing, proto
-from .._frames import DONE, FAIL, RELEASE
+from .._frames import DONE, FAIL, RELEASE, SUSPEND
 from .._transport.node import MAX_MESSAGE_BYTES
 from .delivery import CUT_OFF, BaseDelivery, PermanentFailure, RetryAfter
 from .handlers import Handler
+from .steps import call_handler, call_handler_async
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Tracer
@@ -52,9 +53,9 @@ def _run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Set
     pid = os.getpid()
     try:
         if tracer is None:
-            return _completed(delivery, handler.function(delivery), pid)
+            return _completed(delivery, call_handler(handler.function, delivery), pid)
         with _tracing.consuming(tracer, delivery._message):
-            return _completed(delivery, handler.function(delivery), pid)
+            return _completed(delivery, call_handler(handler.function, delivery), pid)
     except BaseException as error:
         return _raised(delivery, error, pid)
 
@@ -64,9 +65,9 @@ async def run_async(handler: Handler, delivery: BaseDelivery, tracer: Tracer | N
     pid = os.getpid()
     try:
         if tracer is None:
-            return _completed(delivery, await handler.function(delivery), pid)
+            return _completed(delivery, await call_handler_async(handler.function, delivery), pid)
         with _tracing.consuming(tracer, delivery._message):
-            return _completed(delivery, await handler.function(delivery), pid)
+            return _completed(delivery, await call_handler_async(handler.function, delivery), pid)
     except BaseException as error:
         return _raised(delivery, error, pid)
 
@@ -101,6 +102,8 @@ def _completed(delivery: BaseDelivery, value: object, pid: int) -> Settlement:
         _exit_fork(SystemExit())
     if delivery._cancel_reason == CUT_OFF:
         return _released(delivery)
+    if delivery._run is not None and delivery._run.suspended:
+        return SUSPEND, 0, delivery._run.suspension().SerializeToString()
     if value is None and delivery._children is None:
         return _NO_RESULT
     try:
@@ -135,10 +138,13 @@ def _raised(delivery: BaseDelivery, error: BaseException, pid: int) -> Settlemen
     try:
         if isinstance(error, (PermanentFailure, RetryAfter)):
             code = str(error.code or code)
-        if isinstance(error, RetryAfter):
+        if delivery._run is not None and (final_code := delivery._run.final_code(error)):
+            failed.permanent, code = True, final_code
+        elif isinstance(error, RetryAfter):
             failed.retry_delay.FromTimedelta(timedelta(seconds=min(error.delay, MAX_RETRY_DELAY.total_seconds())))
-        # The first frame is this module's. Each part is shortened, so that a huge message cannot displace the frames.
-        parts = traceback.format_exception(type(error), error, error.__traceback__ and error.__traceback__.tb_next)
+        frames = error.__traceback__ and error.__traceback__.tb_next
+        # The first two frames are the SDK's. Each part is shortened, so that a huge message cannot displace the rest.
+        parts = traceback.format_exception(type(error), error, frames and frames.tb_next)
         trace = "".join(_shorten(part, MAX_SUMMARY_BYTES) for part in parts)
         if text := str(error):
             summary = _shorten(f"{summary}: {text}", MAX_SUMMARY_BYTES)

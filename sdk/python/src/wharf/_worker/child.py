@@ -10,6 +10,7 @@ import queue
 import signal
 import sys
 import threading
+import time
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -21,6 +22,7 @@ from . import attempt
 from .delivery import AsyncDelivery, BaseDelivery, Delivery
 from .handlers import Handlers
 
+PROGRESS_SECONDS = 0.25
 _PR_SET_PDEATHSIG = 1
 
 
@@ -65,21 +67,25 @@ class Child:
         self._handlers = handlers
         self._send_lock = threading.Lock()
         self._deliveries: queue.SimpleQueue[BaseDelivery | None] = queue.SimpleQueue()
-        self._checkpoints: queue.SimpleQueue[Future[None]] = queue.SimpleQueue()
+        self._requests: queue.SimpleQueue[Future[None]] = queue.SimpleQueue()
+        self._current: BaseDelivery | None = None
         self._tracer = _tracing.tracer()
 
     def run(self) -> None:
         threading.Thread(target=self._read, name="wharf-parent", daemon=True).start()
+        threading.Thread(target=self._report, name="wharf-progress", daemon=True).start()
         loop = asyncio.new_event_loop()
         self._send("ready", None)
         for delivery in iter(self._deliveries.get, None):
+            self._current = delivery
             handler = self._handlers.find(delivery.queue, delivery.kind)
             if handler.is_async:
                 settlement = loop.run_until_complete(self._run_async(delivery))
             else:
                 settlement = attempt.run(handler, delivery, self._tracer)
             too_large = self._max_memory is not None and _resident_bytes() > self._max_memory
-            self._send("settle", (settlement, too_large))
+            self._current = None
+            self._send("settle", (settlement, too_large, delivery._progress))
         loop.close()
 
     async def _run_async(self, delivery: BaseDelivery) -> attempt.Settlement:
@@ -95,13 +101,21 @@ class Child:
         with self._send_lock:
             self._pipe.send((kind, value))
 
-    def _save_checkpoint(self, fence: int, data: bytes) -> Future[None]:
+    def _store(self, kind: int, fence: int, data: bytes) -> Future[None]:
         future: Future[None] = Future()
         future.set_running_or_notify_cancel()
         with self._send_lock:
-            self._checkpoints.put(future)
-            self._pipe.send(("checkpoint", (fence, data)))
+            self._requests.put(future)
+            self._pipe.send(("store", (kind, fence, data)))
         return future
+
+    def _report(self) -> None:
+        with suppress(OSError):
+            while True:
+                time.sleep(PROGRESS_SECONDS)
+                with self._send_lock:
+                    if (delivery := self._current) is not None and delivery._progress is not None:
+                        self._pipe.send(("progress", delivery._progress))
 
     def _read(self) -> None:
         delivery: BaseDelivery | None = None
@@ -113,16 +127,16 @@ class Child:
                 if kind == "run":
                     message = proto.Delivery.FromString(value)
                     handler = self._handlers.find(message.package.queue, message.package.kind)
-                    delivery = (AsyncDelivery if handler.is_async else Delivery)(message, self._save_checkpoint)
+                    delivery = (AsyncDelivery if handler.is_async else Delivery)(message, self._store)
                     self._deliveries.put(delivery)
                 elif kind == "cancel" and delivery is not None:
                     delivery._cancel(value)
                 elif kind == "cut off" and delivery is not None:
                     delivery._set_cut_off(value)
-                elif kind == "checkpointed" and value is None:
-                    self._checkpoints.get().set_result(None)
-                elif kind == "checkpointed":
-                    self._checkpoints.get().set_exception(value)
+                elif kind == "stored" and value is None:
+                    self._requests.get().set_result(None)
+                elif kind == "stored":
+                    self._requests.get().set_exception(value)
                 elif kind == "exit":
                     self._deliveries.put(None)
         os.killpg(os.getpid(), signal.SIGKILL)

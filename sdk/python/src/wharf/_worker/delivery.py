@@ -1,56 +1,65 @@
-"""What a handler receives, and the exceptions with which it chooses how to fail."""
+"""What a handler receives."""
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec
 
-from .. import _encoding, _tracing, proto
-from .._api.messages import fill_package, to_inputs
+from .. import _encoding, _frames, _tracing, proto
+from .._api.messages import build, fill_package, to_inputs
 from .._convert import Duration, seconds, to_dict
 from ..errors import UsageError
-from ..types import BatchCounts, Input, PackageOptions, _batch_counts
+from ..types import BatchCounts, Input, NewPackage, PackageOptions, _batch_counts
+from . import waits
+from .exceptions import PermanentFailure as PermanentFailure
+from .exceptions import RetryAfter as RetryAfter
+from .steps import Run
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 MAX_CHECKPOINT_BYTES = 64 << 10
+MAX_PROGRESS_CHARACTERS = 200
 CUT_OFF = "the worker has lost contact with the cluster"
 
-SaveCheckpoint = Callable[[int, bytes], "Future[None]"]
+Store = Callable[[int, int, bytes], "Future[None]"]
+"""Sends a checkpoint or a step record. It takes the kind of frame, the fence and the body."""
 
-
-class PermanentFailure(Exception):
-    """Raise it in a handler to make the package DEAD without further attempts."""
-
-    def __init__(self, message: str = "", *, code: str = "") -> None:
-        super().__init__(message)
-        self.code = code
-
-
-class RetryAfter(Exception):
-    """Raise it in a handler to fail the attempt and retry after `delay` instead of the queue's backoff."""
-
-    def __init__(self, delay: Duration, message: str = "", *, code: str = "") -> None:
-        self.delay = max(0.0, float(seconds(delay)))
-        self.code = code
-        super().__init__(message or f"retry in {self.delay:g}s")
+P = ParamSpec("P")
+_first_step = threading.Lock()
 
 
 class BaseDelivery:
     """One attempt at a package: the members that `Delivery` and `AsyncDelivery` share."""
 
-    __slots__ = ("_cancel_reason", "_children", "_cut_off", "_event", "_message", "_on_cancel", "_package", "_save")
+    __slots__ = (
+        "_cancel_reason",
+        "_children",
+        "_cut_off",
+        "_event",
+        "_message",
+        "_on_cancel",
+        "_package",
+        "_progress",
+        "_root",
+        "_run",
+        "_store",
+    )
 
-    def __init__(self, message: proto.Delivery, save: SaveCheckpoint) -> None:
+    def __init__(self, message: proto.Delivery, store: Store) -> None:
         self._message = message
         self._package = message.package
-        self._save = save
+        self._store = store
+        self._run: Run | None = None
+        self._root = 0
+        self._progress: bytes | None = None
         self._children: list[proto.NewPackage] | None = None
         self._cancel_reason: str | None = None
         self._cut_off = False
@@ -122,6 +131,16 @@ class BaseDelivery:
         return self._message.attempt
 
     @property
+    def redeliveries(self) -> int:
+        """Number of earlier deliveries, including those that did not count as an attempt."""
+        return self._message.redeliveries
+
+    @property
+    def suspended(self) -> bool:
+        """True once this run ends in a wait or a snooze. Middleware and `finally` blocks can check it."""
+        return self._run is not None and self._run.suspended
+
+    @property
     def max_attempts(self) -> int:
         return self._package.max_attempts
 
@@ -166,11 +185,32 @@ class BaseDelivery:
             self._children = []
         self._children.append(child)
 
+    def progress(self, fraction: float, message: str = "") -> None:
+        """Reports how much is done, from 0 to 1. It never blocks: the latest report is sent once per second."""
+        text = str(message)[:MAX_PROGRESS_CHARACTERS].encode(errors="replace").decode()
+        done = min(float(fraction), 1) if fraction > 0 else 0  # NaN becomes 0 too.
+        self._progress = proto.ReportProgressRequest(fraction=done, message=text).SerializeToString()
+
+    def snooze(self, duration: Duration) -> NoReturn:
+        """Ends this run, and delivers the package again after this long. It counts no attempt and records no step."""
+        self._steps().snooze(build(proto.SuspendPackageRequest, snooze=waits.length(duration)))
+
+    def idempotency_key(self, name: str) -> str:
+        """A key with which another service can deduplicate a step. It is the same in every run of this package."""
+        run_id = self._message.run_id or f"{self.queue}/{self.id}@{self._package.create_time.ToMilliseconds()}"
+        return hashlib.sha256(f"{run_id}\n{name}".encode()).hexdigest()[:32]
+
+    def _steps(self) -> Run:
+        if self._run is None:
+            with _first_step:
+                self._run = self._run or Run(self, is_async=isinstance(self, AsyncDelivery))
+        return self._run
+
     def _checkpoint(self, value: object) -> Future[None]:
         data, _ = _encoding.encode(value)
         if not 0 < len(data) <= MAX_CHECKPOINT_BYTES:
             raise UsageError(f"a checkpoint must have 1 to {MAX_CHECKPOINT_BYTES:,} bytes, not {len(data):,}")
-        return self._save(self.fence, data)
+        return self._store(_frames.CHECKPOINT, self.fence, data)
 
     def _set_cut_off(self, cut_off: bool) -> None:
         """The package may be running elsewhere, so a handler that watches for cancellation is cancelled.
@@ -204,6 +244,50 @@ class Delivery(BaseDelivery):
             self._event = threading.Event()
         return self.cancelled or self._event.wait(None if timeout is None else seconds(timeout))
 
+    def step(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Calls the function and records its result, or returns the result that an earlier run has recorded.
+
+        The result is encoded like a payload and decoded again, so a tuple is a list in every run. After a crash, the
+        function may run again: see `idempotency_key`.
+        """
+        return self._steps().step(name, _bind(function, *args, **kwargs))
+
+    def sleep(self, name: str, duration: Duration) -> None:
+        """Suspends the package for this long. That frees the worker and does not count as an attempt."""
+        self._wait(*waits.sleep(self._steps(), name, duration))
+
+    def sleep_until(self, name: str, time: datetime) -> None:
+        """Suspends the package until a time, which needs a time zone."""
+        self._wait(*waits.sleep_until(self._steps(), name, time))
+
+    def wait_signal(self, name: str, timeout: Duration | None = None, *, step: str | None = None) -> Any:
+        """Suspends the package until it has the signal, and returns its value. Raises `SignalTimeout`.
+
+        The step has the signal's name. To wait for the same signal again, name another `step`.
+        """
+        return self._wait(*waits.signal(self._steps(), name, timeout, step))
+
+    def call(
+        self, name: str, queue: str | NewPackage, payload: object = None, **options: Unpack[PackageOptions]
+    ) -> Any:
+        """Submits a child, waits for it while suspended, and returns its result or raises `ChildFailed`.
+
+        To call a task, pass `task.package(...)` in place of the queue.
+        """
+        return self._wait(*waits.call(self._steps(), name, queue, payload, options))
+
+    def call_all(self, name: str, packages: Iterable[NewPackage], *, return_exceptions: bool = False) -> list[Any]:
+        """Like `call` for several children, whose steps are `name/0`, `name/1` and so on. Returns the results in order.
+
+        It waits for all, and then raises the first `ChildFailed`. With `return_exceptions`, those are in the list.
+        """
+        return list(self._wait(*waits.call_all(self._steps(), name, packages, return_exceptions)))
+
+    def _wait(self, pending: list[proto.Wait], value: Any) -> Any:
+        if pending:
+            self._steps().suspend(pending)
+        return value
+
 
 class AsyncDelivery(BaseDelivery):
     """The argument of an `async def` handler. Cancellation also raises `CancelledError` in the handler."""
@@ -213,3 +297,42 @@ class AsyncDelivery(BaseDelivery):
     async def save_checkpoint(self, value: object) -> None:
         """Stores progress for later attempts, encoded like a payload. Raises `LeaseLost` if the lease has ended."""
         await asyncio.wrap_future(self._checkpoint(value))
+
+    async def step(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Like `Delivery.step`. The function is called on the event loop, and an awaitable result is awaited."""
+        return await self._steps().step_async(name, _bind(function, *args, **kwargs))
+
+    async def sleep(self, name: str, duration: Duration) -> None:
+        """See `Delivery.sleep`."""
+        await self._wait(*waits.sleep(self._steps(), name, duration))
+
+    async def sleep_until(self, name: str, time: datetime) -> None:
+        """See `Delivery.sleep_until`."""
+        await self._wait(*waits.sleep_until(self._steps(), name, time))
+
+    async def wait_signal(self, name: str, timeout: Duration | None = None, *, step: str | None = None) -> Any:
+        """See `Delivery.wait_signal`."""
+        return await self._wait(*waits.signal(self._steps(), name, timeout, step))
+
+    async def call(
+        self, name: str, queue: str | NewPackage, payload: object = None, **options: Unpack[PackageOptions]
+    ) -> Any:
+        """See `Delivery.call`."""
+        return await self._wait(*waits.call(self._steps(), name, queue, payload, options))
+
+    async def call_all(
+        self, name: str, packages: Iterable[NewPackage], *, return_exceptions: bool = False
+    ) -> list[Any]:
+        """See `Delivery.call_all`."""
+        return list(await self._wait(*waits.call_all(self._steps(), name, packages, return_exceptions)))
+
+    async def _wait(self, pending: list[proto.Wait], value: Any) -> Any:
+        if pending:
+            await self._steps().suspend_async(pending)
+        return value
+
+
+def _bind(function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Callable[[], object]:
+    if not callable(function):
+        raise UsageError(f"step takes a function, not {type(function).__name__}; write step(name, lambda: ...)")
+    return partial(function, *args, **kwargs)

@@ -10,6 +10,7 @@ from typing import Any
 
 from .. import _django_db, _middleware
 from ..errors import UsageError
+from .steps import call_handler, call_handler_async
 
 MAX_SUBSCRIPTION = 64
 """Limit of a session's pairs of a queue and a kind."""
@@ -33,6 +34,8 @@ class Handlers:
             raise UsageError(f"queue {queue} already has a handler" + ("" if kind is None else f" for kind {kind!r}"))
         is_async = inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
         if self._middleware:
+            # A suspension reaches the middleware as a normal return.
+            function = partial(call_handler_async if is_async else call_handler, function)
             function = partial(_middleware.handle_async if is_async else _middleware.handle, self._middleware, function)
         self.by_key[key] = Handler(function, is_async, timeout)
 

@@ -148,10 +148,13 @@ class Slot:
                     kind, value = self._pipe.recv()
                     if kind == "settle":
                         settlement: attempt.Settlement = value[0]
-                        too_large = value[1]
+                        too_large, delivery._progress = value[1:]
                         self._packages_left = 0 if too_large else self._packages_left - 1
                         return settlement
-                    self._pipe.send(("checkpointed", self._runtime.save_checkpoint(*value).exception()))
+                    if kind == "progress":
+                        delivery._progress = value
+                    else:
+                        self._pipe.send(("stored", self._runtime.store(*value).exception()))
                 elif not self._process.is_alive():
                     break
                 if cut_off != delivery._cut_off:

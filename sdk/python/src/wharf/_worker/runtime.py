@@ -70,6 +70,8 @@ class Runtime:
         self._prefetched: deque[tuple[int, proto.Delivery]] = deque()
         self._running: dict[int, Attempt] = {}
         self._checkpoints: dict[int, deque[Future[None]]] = {}
+        self._records: dict[int, dict[int, Future[None]]] = {}
+        self._record_number = 0
         self._groups: set[int] = set()
         self._unavailable_since: list[float] = []
         self._configured = False
@@ -143,7 +145,7 @@ class Runtime:
             session, message = self._prefetched.popleft()
             package, fence = message.package, message.fence
             handler = self._handlers.find(package.queue, package.kind)
-            delivery = (AsyncDelivery if handler.is_async else Delivery)(message, self.save_checkpoint)
+            delivery = (AsyncDelivery if handler.is_async else Delivery)(message, self.store)
             started = self._running[fence] = Attempt(handler, delivery, session, fence, now)
             return started
 
@@ -154,24 +156,31 @@ class Runtime:
                 return
         # Each settlement is written at once, because the next handler may hold the GIL.
         kind, count, body = settlement
+        if kind != _frames.DONE and (report := running.delivery._progress) is not None:
+            self._send(_frames.pack(_frames.PROGRESS, running.fence, body=report))
         self._send(_frames.pack(kind, running.fence, count, monotonic() - running.started, body))
-        if self._checkpoints:
-            self._fail_checkpoints(running.fence, "the handler has returned")
+        if self._checkpoints or self._records:
+            self._fail_requests(running.fence, "the handler has returned")
 
     def release_unstarted(self, running: Attempt) -> None:
         """Returns a package whose handler was never called. Does nothing after `finish`."""
         if running.fence in self._running:
             self.finish(running, (_frames.RELEASE, 0, b""))
 
-    def save_checkpoint(self, fence: int, data: bytes) -> Future[None]:
+    def store(self, kind: int, fence: int, data: bytes) -> Future[None]:
+        """Sends a checkpoint or a step record."""
         future: Future[None] = Future()
         future.set_running_or_notify_cancel()
         with self._lock:
             if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf:
                 future.set_exception(LeaseLost("the lease has ended"))
                 return future
-            self._checkpoints.setdefault(fence, deque()).append(future)
-        self._send(_frames.pack(_frames.CHECKPOINT, fence, body=data))
+            number = self._record_number = self._record_number + 1
+            if kind == _frames.CHECKPOINT:
+                self._checkpoints.setdefault(fence, deque()).append(future)
+            else:
+                self._records.setdefault(fence, {})[number] = future
+        self._send(_frames.pack(kind, fence, value=number, body=data))
         return future
 
     def _send(self, data: bytes) -> None:
@@ -221,6 +230,8 @@ class Runtime:
                 self._release(count, session=fence)
             elif kind == _frames.CHECKPOINTED:
                 self._checkpointed(fence, proto.Status.FromString(body))
+            elif kind == _frames.RECORDED:
+                self._recorded(fence, int(value), proto.Status.FromString(body))
             elif kind == _frames.CUT_OFF:
                 if running := self._running.get(fence):
                     running.delivery._set_cut_off(bool(count))
@@ -266,7 +277,7 @@ class Runtime:
                 return None
             running.cancelled_at = monotonic()
         running.delivery._cancel(reason)
-        self._fail_checkpoints(fence, reason)
+        self._fail_requests(fence, reason)
         return running
 
     def _check_attempts(self) -> None:
@@ -276,6 +287,8 @@ class Runtime:
         with self._lock:
             attempts = list(self._running.values())
         for running in attempts:
+            if (report := running.delivery._progress) is not None:
+                self._send(_frames.pack(_frames.PROGRESS, running.fence, body=report))
             if now - running.cancelled_at > OCCUPIED_SECONDS:
                 unavailable += 1
             elif now - running.started > OCCUPIED_SECONDS:
@@ -313,14 +326,17 @@ class Runtime:
             future = waiting.popleft()
             if not waiting:
                 del self._checkpoints[fence]
-        if outcome.code:
-            future.set_exception(status.from_status(outcome))
-        else:
-            future.set_result(None)
+        _resolve(future, outcome)
 
-    def _fail_checkpoints(self, fence: int, reason: str) -> None:
+    def _recorded(self, fence: int, number: int, outcome: proto.Status) -> None:
         with self._lock:
-            waiting = self._checkpoints.pop(fence, ())
+            if (future := self._records.get(fence, {}).pop(number, None)) is None:
+                return
+        _resolve(future, outcome)
+
+    def _fail_requests(self, fence: int, reason: str) -> None:
+        with self._lock:
+            waiting = [*self._checkpoints.pop(fence, ()), *self._records.pop(fence, {}).values()]
         for future in waiting:
             future.set_exception(LeaseLost(reason))
 
@@ -334,3 +350,10 @@ class Runtime:
             self._available.notify_all()
         if self.on_change:
             self.on_change()
+
+
+def _resolve(future: Future[None], outcome: proto.Status) -> None:
+    if outcome.code:
+        future.set_exception(status.from_status(outcome))
+    else:
+        future.set_result(None)

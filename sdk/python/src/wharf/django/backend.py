@@ -28,6 +28,7 @@ from .._tasks.app import App
 from .._tasks.task import AppPackage, P, R, running
 from .._tasks.worker import AppWorker, Fallbacks, reject_unknown, short_name
 from .._worker.delivery import Delivery, PermanentFailure
+from .._worker.steps import call_handler
 from .._worker.worker import Worker
 from ..errors import InvalidArgument, NotFound
 from ..types import PackageOptions
@@ -133,7 +134,10 @@ class WharfBackend(BaseTaskBackend):
         task_started.send_robust(type(self), task_result=result)
         try:
             context: list[object] = [TaskContext(task_result=result)] if task.takes_context else []
-            value = _normalize_result(task.call(*context, *result.args, **result.kwargs))
+            value = call_handler(lambda _: task.call(*context, *result.args, **result.kwargs), delivery)
+            if delivery.suspended:
+                return None
+            value = _normalize_result(value)
             if delivery._cancel_reason == "timeout":
                 raise TimeoutError("the task exceeded task_timeout")
         except BaseException as error:
@@ -161,7 +165,7 @@ def _is_final(delivery: Delivery, error: BaseException) -> bool:
     last = delivery.attempt >= delivery.max_attempts
     if delivery._cancel_reason is not None:
         return last and delivery._cancel_reason == "timeout"
-    return last or isinstance(error, PermanentFailure)
+    return last or isinstance(error, PermanentFailure) or bool(delivery._run and delivery._run.final_code(error))
 
 
 def _normalize_result(value: object) -> object:

@@ -1,0 +1,38 @@
+"""Three orders are charged and wait for approval while no worker runs. One is shipped, and two are refunded.
+
+sdk/python/run examples/steps
+"""
+
+import os
+import sys
+import time
+
+from worker import payments, worker
+
+import wharf
+from wharf.testing import Cluster
+
+ORDERS = [(500, "1 Quay Street", "yes"), (700, "2 Dock Road", "no"), (900, "", "yes")]
+
+if __name__ == "__main__":
+    with Cluster() as cluster, wharf.Client(cluster.addr) as client:
+        os.environ["WHARF_ADDR"] = cluster.addr
+        for queue in ("orders", "labels"):
+            client.create_queue(queue)
+        jobs = [
+            client.submit("orders", {"cents": cents, "address": address}, id=f"order-{number}")
+            for number, (cents, address, _) in enumerate(ORDERS, 1)
+        ]
+        with worker.background():
+            while not all(any(step.name == "approved" for step in job.steps()) for job in jobs):
+                time.sleep(0.05)
+        print(f"{client.get_queue('orders').stats.suspended} orders are waiting, and the worker has stopped")
+        for job, (_, _, answer) in zip(jobs, ORDERS, strict=True):
+            job.signal("approved", answer)
+        with worker.background():
+            for job in jobs:
+                print(f"{job.id}: {job.result(timeout=60)}")
+                for step in job.steps():
+                    print(f"  {step.name:12} {step.type:7} {step.status}")
+    if sorted(payments.values()) != [-900, -700, 500, 700, 900]:
+        sys.exit(f"FAILED: unexpected payments {payments}")

@@ -1,0 +1,43 @@
+"""An order in durable steps. If it is not approved or cannot be shipped, a compensating step refunds the charge."""
+
+import wharf
+
+worker = wharf.Worker()
+
+payments: dict[str, int] = {}
+"""Stands in for a payment service, which books each idempotency key once."""
+
+
+class NotApproved(Exception):
+    pass
+
+
+def book(cents: int, key: str) -> str:
+    payments.setdefault(key, cents)
+    return f"payment-{key[:8]}"
+
+
+@worker.handler("orders")
+def order(package: wharf.Delivery) -> str:
+    details = package.json()
+    charge = package.step("charge", book, details["cents"], package.idempotency_key("charge"))
+    package.sleep("cooling-off", 0.2)
+    try:
+        if package.wait_signal("approved", timeout=86400) != "yes":
+            raise NotApproved
+        label = package.call("label", "labels", {"charge": charge, "address": details["address"]})
+    except (NotApproved, wharf.SignalTimeout, wharf.ChildFailed) as error:
+        package.step("refund", book, -details["cents"], package.idempotency_key("refund"))
+        return f"refunded after {type(error).__name__}"
+    return f"shipped with {label}"
+
+
+@worker.handler("labels")
+def print_label(package: wharf.Delivery) -> str:
+    if not (address := package.json()["address"]):
+        raise wharf.PermanentFailure("the address is missing")
+    return f"a label for {address}"
+
+
+if __name__ == "__main__":
+    worker.run()

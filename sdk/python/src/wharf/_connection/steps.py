@@ -1,0 +1,246 @@
+"""The unary calls that belong to a lease: step records, suspensions and progress reports.
+
+They are sent while the lease's session is attached, and repeated for as long as the lease lives.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from dataclasses import dataclass
+from typing import Any
+
+import grpc
+from google.protobuf.message import Message
+
+from .. import _frames, errors, proto
+from .._transport import status
+from .._transport.backoff import Backoff
+from .._transport.node import BATCH_BYTES, SLOW_LINK_BYTES_PER_SECOND, Lane, Node
+from .._transport.nodes import Nodes, method_of
+from .._transport.operation import Signal
+from .._worker.exceptions import PERMANENT_REASONS
+from .leases import BATCH_ITEMS, Lease
+from .link import Link
+from .session import Session
+
+MAX_RECORD_CALLS = 2
+"""Further records wait for a response, and then share a request."""
+MAX_SINGLE_CALLS = 128
+"""Limit of the suspensions in flight, and of the reports."""
+FIRST_TIMEOUT_SECONDS = 10.0
+MAX_TIMEOUT_SECONDS = 160.0
+REFUSED_SECONDS = 60.0
+"""How long a call is repeated while the cluster has no capacity for it, or has not finalized its upgrade."""
+REPORT_SECONDS = 1.0
+_LEASE_ENDED = ("LEASE_LOST", "ALREADY_FINISHED", "PACKAGE_NOT_FOUND", "QUEUE_NOT_FOUND")
+
+
+@dataclass(slots=True)
+class _Item:
+    """A record, suspension or report. `body` is its message without the lease."""
+
+    session: Session
+    lease: Lease
+    body: bytes
+    number: float = 0
+    send_at: float = 0
+    timeout: float = FIRST_TIMEOUT_SECONDS
+    refused_at: float = math.inf
+    backoff: Backoff | None = None
+
+    def is_held(self) -> bool:
+        return self.lease.fence in self.session.leases.by_fence
+
+    def is_due(self, now: float) -> bool:
+        return self.session.attached and now >= self.send_at
+
+    def fill(self, message: Any) -> Any:
+        message.MergeFromString(self.body)
+        held, lease = message.held, self.lease
+        held.queue, held.id, held.fence = lease.queue, lease.id, lease.fence
+        return message
+
+
+@dataclass(slots=True)
+class _Report(_Item):
+    sent: bytes | None = None
+
+
+@dataclass(slots=True)
+class _Call:
+    items: list[_Item]
+    node: Node
+    future: Any
+    done: bool = False
+    interrupted: bool = False
+
+
+class StepCalls:
+    """Its owner calls `step` whenever the signal is set, and on every tick."""
+
+    def __init__(self, nodes: Nodes, link: Link, signal: Signal) -> None:
+        self._reports: dict[int, _Report] = {}
+        self._nodes, self._link, self._signal = nodes, link, signal
+        self._records: list[_Item] = []
+        self._suspensions: list[_Item] = []
+        self._recording: list[_Call] = []
+        self._suspending: list[_Call] = []
+        self._reporting: list[_Call] = []
+
+    def record(self, session: Session, lease: Lease, number: float, body: bytes) -> None:
+        self._records.append(_Item(session, lease, body, number))
+
+    def report(self, session: Session, lease: Lease, body: bytes) -> None:
+        """The worker repeats its latest report on every tick."""
+        if not lease.settlement:
+            self._reports.setdefault(lease.fence, _Report(session, lease, body)).body = body
+
+    def settled(self, session: Session, lease: Lease) -> None:
+        """Keeps a settlement off the stream if it is a suspension, or a failure that must follow the last report."""
+        if lease.settlement == _frames.SUSPEND:
+            lease.upload = self
+            self._suspensions.append(_Item(session, lease, lease.body))
+        elif lease.settlement == _frames.FAIL and lease.fence in self._reports:
+            lease.upload = self
+
+    def step(self, now: float) -> None:
+        if self._reports or self._reporting:
+            self._finish_reports(now)
+            self._send_reports(now)
+        if self._records or self._recording:
+            self._finish_records(now)
+            self._send_records(now)
+        if self._suspensions or self._suspending:
+            self._finish_suspensions(now)
+            self._send_suspensions(now)
+
+    def _send_records(self, now: float) -> None:
+        while self._records and len(self._recording) < MAX_RECORD_CALLS:
+            request, size = proto.RecordStepsRequest(), 0
+            batch: list[_Item] = []
+            waiting, self._records = self._records, []
+            for item in filter(_Item.is_held, waiting):
+                if item.is_due(now) and size < BATCH_BYTES and len(batch) < BATCH_ITEMS:
+                    item.fill(request.records.add())
+                    batch.append(item)
+                    size += len(item.body)
+                else:
+                    self._records.append(item)
+            if not batch:
+                return
+            self._recording.append(self._start(batch, request))
+
+    def _finish_records(self, now: float) -> None:
+        for call, failure in self._finished(self._recording):
+            results = [failure] * len(call.items)
+            if failure is None:
+                outcomes = proto.RecordStepsResponse.FromString(call.future.result()).outcomes
+                results = [status.from_status(each.status) if each.status.code else None for each in outcomes]
+            for item, error in zip(call.items, results, strict=True):
+                if error is not None and _plan_retry(item, error, now):
+                    self._records.append(item)
+                elif error is not None and error.reason in _LEASE_ENDED:
+                    if not item.lease.settlement:
+                        item.session.leases.revoke(item.lease.fence, str(error))
+                else:
+                    body = b"" if error is None else status.to_status(error).SerializeToString()
+                    self._link.send(_frames.RECORDED, item.lease.fence, value=item.number, body=body)
+
+    def _send_suspensions(self, now: float) -> None:
+        waiting, self._suspensions = self._suspensions, []
+        for index, item in enumerate(waiting):
+            if len(self._suspending) == MAX_SINGLE_CALLS:
+                self._suspensions += waiting[index:]
+                return
+            if not item.is_held():
+                continue
+            if item.is_due(now) and item.lease.fence not in self._reports:
+                self._suspending.append(self._start([item], item.fill(proto.SuspendPackageRequest())))
+            else:
+                self._suspensions.append(item)
+
+    def _finish_suspensions(self, now: float) -> None:
+        for call, error in self._finished(self._suspending):
+            (item,) = call.items
+            lease, leases = item.lease, item.session.leases
+            if error is None:
+                leases.conclude(lease, _frames.SUSPEND, None, now)
+            elif _plan_retry(item, error, now):
+                self._suspensions.append(item)
+            elif error.reason in _LEASE_ENDED:
+                leases.revoke(lease.fence, str(error))
+            elif item.is_held():
+                message = f"the package cannot be suspended: {error}"[:4096]
+                self._link.log(logging.ERROR, f"package {lease.queue}/{lease.id} failed: {message}")
+                permanent = error.reason in PERMANENT_REASONS
+                failed = proto.Failed(message=message, code=error.reason or error.code, permanent=permanent)
+                lease.upload = None
+                leases.settle(lease, _frames.FAIL, 0, failed.SerializeToString())
+
+    def _send_reports(self, now: float) -> None:
+        for fence, item in list(self._reports.items()):
+            lease, in_flight = item.lease, item.send_at == math.inf
+            if not item.is_held() or (lease.settlement and item.body == item.sent and not in_flight):
+                del self._reports[fence]
+                if lease.settlement == _frames.FAIL:
+                    lease.upload = None
+            elif item.body != item.sent and item.is_due(now) and len(self._reporting) < MAX_SINGLE_CALLS:
+                self._reporting.append(self._start([item], item.fill(proto.ReportProgressRequest())))
+                item.sent, item.send_at = item.body, math.inf
+
+    def _finish_reports(self, now: float) -> None:
+        for call, error in self._finished(self._reporting):
+            if (item := self._reports.get(call.items[0].lease.fence)) is not None:
+                item.send_at = now + REPORT_SECONDS
+                if error is not None and status.is_transient(error) and not item.lease.settlement:
+                    item.sent = None
+
+    def _start(self, items: list[_Item], request: Message) -> _Call:
+        data = request.SerializeToString()
+        node = self._nodes.pick(Lane.UPLOADS if len(data) > BATCH_BYTES else Lane.CALLS)
+        timeout = max(item.timeout for item in items) + len(data) / SLOW_LINK_BYTES_PER_SECOND
+        call = _Call(items, node, self._nodes.start(node, method_of(request), data, timeout))
+
+        def done(_future: object) -> None:
+            call.done = True
+            self._signal.set()
+
+        call.future.add_done_callback(done)
+        return call
+
+    def _finished(self, calls: list[_Call]) -> list[tuple[_Call, errors.Error | None]]:
+        """Removes the calls that have ended. One whose session has since reconnected is probably stuck, and ends."""
+        ended, running = [], []
+        for call in calls:
+            attached = call.items[0].session.attached
+            call.interrupted |= not attached
+            if call.done:
+                ended.append((call, self._error_of(call)))
+            elif call.interrupted and attached:
+                call.future.cancel()
+                ended.append((call, status.unresponsive(call.node.address)))
+            else:
+                running.append(call)
+        calls[:] = running
+        return ended
+
+    def _error_of(self, call: _Call) -> errors.Error | None:
+        if call.future.code() is grpc.StatusCode.OK:
+            return None
+        return status.explain_unimplemented(self._nodes.failed(call.node, call.future), "durable steps")
+
+
+def _plan_retry(item: _Item, error: errors.Error, now: float) -> bool:
+    """Returns whether the item is sent again. The session deals with expired credentials."""
+    if error.code in ("RESOURCE_EXHAUSTED", "INTERNAL") or error.reason == "VERSION_TOO_LOW":
+        item.refused_at = min(item.refused_at, now)
+        if now - item.refused_at > REFUSED_SECONDS:
+            return False
+    elif not (status.is_transient(error) or error.code in ("ABORTED", "UNAUTHENTICATED")):
+        return False
+    if error.outcome_unknown:
+        item.timeout = min(2 * item.timeout, MAX_TIMEOUT_SECONDS)
+    item.backoff = item.backoff or Backoff()
+    item.send_at = now + item.backoff.pause(error.retry_after)
+    return True

@@ -1,0 +1,276 @@
+"""Durable steps, signals and progress reports on a real cluster."""
+
+import asyncio
+import hashlib
+import threading
+from collections import Counter
+from contextlib import contextmanager, suppress
+from unittest.mock import Mock
+
+import pytest
+
+import wharf
+from support import SOON, until
+
+
+@pytest.fixture
+def serve(node, stack):
+    def start(handlers, addr=node.addr, **options):
+        worker = wharf.Worker(addr, **options)
+        for queue, handler in handlers.items():
+            worker.handler(queue)(handler)
+        stack.enter_context(worker.background())
+
+    return start
+
+
+def order(package):
+    charge = package.step("charge", lambda: package.redeliveries)
+    package.sleep("cooling-off", 0.01)
+    if package.redeliveries == 1:
+        package.progress(0.5, "waiting")
+    approval = package.wait_signal("approved", timeout=86400)
+    return package.call("label", package.text(), [charge, approval]), package.attempt, package.redeliveries
+
+
+async def order_async(package):
+    charge = await package.step("charge", asyncio.to_thread, lambda: package.redeliveries)
+    await package.sleep("cooling-off", 0.01)
+    if package.redeliveries == 1:
+        package.progress(0.5, "waiting")
+    approval = await package.wait_signal("approved", timeout=86400)
+    return await package.call("label", package.text(), [charge, approval]), package.attempt, package.redeliveries
+
+
+def echo(package):
+    return package.json()
+
+
+@pytest.mark.parametrize("pool", ["thread", "process"])
+@pytest.mark.parametrize("handler", [order, order_async])
+def test_an_order_with_one_slot_and_one_attempt(client, new_queue, serve, handler, pool):
+    orders, labels = new_queue(max_attempts=1), new_queue()
+    serve({orders: handler, labels: echo}, pool=pool)
+    job = client.submit(orders, labels)
+    until(lambda: len(job.steps()) == 3)
+    assert [(step.name, step.type, step.status, step.value()) for step in job.steps()] == [
+        ("charge", "RUN", "COMPLETED", 0),
+        ("cooling-off", "SLEEP", "COMPLETED", None),
+        ("approved", "WAIT", "PENDING", None),
+    ]
+    package, stats = job.get(), client.get_queue(orders).stats
+    assert (package.state, package.suspended, package.progress.message) == ("SCHEDULED", True, "waiting")
+    assert (stats.suspended, stats.leased) == (1, 0)
+    job.signal("approved", "yes")
+    assert job.result(SOON) == [[0, "yes"], 1, 3]
+
+
+def test_an_early_signal_is_kept_and_written_once(node, queue, serve):
+    async def main():
+        async with wharf.AsyncClient(node.addr) as client:
+            job = await client.submit(queue)
+            for _ in range(2):
+                await job.signal("go", {"n": 1})
+            with pytest.raises(wharf.StepConflict):
+                await job.signal("go", {"n": 2})
+            assert [step.value() for step in await job.steps()] == [{"n": 1}]
+            serve({queue: lambda package: (package.wait_signal("go"), package.redeliveries)})
+            assert await job.result(SOON) == [{"n": 1}, 0]
+
+    asyncio.run(main())
+
+
+def test_a_retry_resumes_at_the_failed_step_with_the_same_key(client, new_queue, serve):
+    queue = new_queue(max_attempts=1, dead_letter_queue=new_queue())
+    reserve, charge = Mock(return_value=1), Mock(side_effect=[OSError("down"), 2])
+    serve({queue: lambda p: p.step("reserve", reserve) + p.step("charge", charge, p.idempotency_key("charge"))})
+    job = client.submit(queue)
+    created = round(job.wait(SOON).create_time.timestamp() * 1000)
+    with client.watch(queue, states=["COMPLETED"]) as events:
+        assert client.retry_packages(origin_queue=queue).count == 1
+        assert client.wait(queue, events.next(SOON).package.id).result() == 3
+    key = hashlib.sha256(f"{queue}/{job.id}@{created}\ncharge".encode()).hexdigest()[:32]
+    assert (reserve.call_count, [call.args for call in charge.call_args_list]) == (1, [(key,)] * 2)
+
+
+def test_a_compensated_step_never_runs_again(client, queue, serve):
+    ship, refund = Mock(side_effect=[KeyError("address"), 1]), Mock(return_value=None)
+
+    def handler(package):
+        try:
+            package.step("ship", ship)
+        except KeyError:
+            package.step("refund", refund)
+            package.sleep("pause", 0)
+            raise
+
+    serve({queue: handler})
+    package = client.submit(queue).wait(SOON)
+    assert (package.state, package.attempts, package.last_failure.code) == ("DEAD", 1, "KeyError")
+    assert (ship.call_count, refund.call_count) == (1, 1)
+
+
+def test_a_timeout_can_be_handled_and_an_unhandled_one_retried(client, queue, serve):
+    def handler(package):
+        with suppress(wharf.SignalTimeout):
+            return package.wait_signal("go", timeout=0)
+        return "second", package.wait_signal("go", timeout=0.01, step="again")
+
+    serve({queue: handler})
+    job = client.submit(queue)
+    assert (job.wait(SOON).last_failure.code, job.get().attempts) == ("SIGNAL_TIMEOUT", 1)
+    job.signal("go", "late")
+    client.retry(queue, job.id)
+    assert job.result(SOON) == ["second", "late"]
+
+
+def test_children(client, new_queue, serve):
+    parents, children = new_queue(), new_queue(max_attempts=1)
+
+    def parent(package):
+        parts = [wharf.NewPackage(children, n, id=f"{package.id}-{n}") for n in (2, 0, 3)]
+        results = package.call_all("part", parts, return_exceptions=package.json())
+        return [each.id if isinstance(each, wharf.ChildFailed) else each for each in results]
+
+    serve({parents: parent, children: lambda package: 6 // package.json()})
+    assert client.call(parents, True, id="a") == [3, "a-0", 2]
+    failure = client.submit(parents, False).wait(SOON).last_failure
+    assert failure.code == "CHILD_FAILED"
+    assert "ZeroDivisionError" in failure.message
+
+
+def test_refusals_by_the_server(client, new_queue, serve):
+    queue = new_queue(max_attempts=2, backoff={"initial": 0.01})
+    mistakes = {
+        "WOULD_DEADLOCK": lambda package: package.call("child", queue, group=package.group),
+        "STEP_LIMIT": lambda package: [package.step(name, bytes, 1_500_000) for name in "ab"],
+        "CHILD_REJECTED": lambda package: package.call("child", "missing"),
+    }
+    serve({queue: lambda package: mistakes[package.id](package)})
+    for code in mistakes:
+        package = client.submit(queue, id=code, group=code).wait(SOON)
+        assert (package.last_failure.code, package.attempts) == (code, 2 if code == "CHILD_REJECTED" else 1)
+    assert [step.name for step in client.steps(queue, "STEP_LIMIT")] == ["a"]
+
+
+def test_a_thousand_concurrent_steps(client, queue, serve):
+    function = Mock(return_value=bytes(1100))
+
+    async def handler(package):
+        values = await asyncio.gather(*(package.step(f"s{n}", function) for n in range(1000)))
+        await asyncio.gather(package.sleep("a", 0), package.sleep("b", 0))
+        return sum(map(len, values)), package.redeliveries
+
+    serve({queue: handler})
+    assert (client.call(queue), function.call_count) == ([1_100_000, 1], 1000)
+
+
+def test_middleware_can_snooze_and_sees_no_error_in_a_suspension(client, new_queue, serve, caplog):
+    queue, ends = new_queue(max_attempts=1), []
+    limited = Mock(side_effect=[BlockingIOError(), "ok"])
+
+    @contextmanager
+    def middleware(package):
+        try:
+            yield
+            ends.append(package.suspended)
+        except BlockingIOError:
+            package.snooze(3600)
+
+    serve({queue: lambda package: [package.step("a", limited), package.sleep("b", 0)]}, middleware=[middleware])
+    job = client.submit(queue)
+    until(lambda: job.get().suspended)
+    assert client.run_now(queue=queue).count == 1
+    assert (job.result(SOON), ends, "failed" in caplog.text) == (["ok", None], [True, False], False)
+
+
+def report(package):
+    for n in range(1001):
+        package.progress(n / 2000, f"row {n}")
+    if package.payload:
+        raise wharf.PermanentFailure
+    package.wait_cancelled(SOON)
+
+
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_the_latest_progress_is_reported(client, queue, serve, pool):
+    serve({queue: report}, pool=pool)
+    assert client.submit(queue, "fail").wait(SOON).progress.message == "row 1000"
+    job = client.submit(queue)
+    until(lambda: (progress := job.get().progress) and progress.fraction == 0.5)
+    assert job.get().state == "LEASED"
+    job.cancel()
+
+
+def test_a_lost_lease_starts_no_compensation(client, queue, serve):
+    refund, errors = Mock(), []
+
+    def handler(package):
+        for name, function in (("a", lambda: client.cancel(queue, package.id).id), ("refund", refund)):
+            try:
+                package.step(name, function)
+            except Exception as error:
+                errors.append(type(error))
+
+    serve({queue: handler})
+    job = client.submit(queue)
+    until(lambda: len(errors) == 2)
+    assert (errors, refund.called, job.steps()) == ([wharf.LeaseLost] * 2, False, [])
+
+
+def test_a_draining_worker_suspends_its_package_and_exits(node, client, queue):
+    worker = wharf.Worker(node.addr)
+
+    @worker.handler(queue)
+    def handler(package):
+        worker.stop()
+        until(lambda: client.list_workers(queue)[0].status == "DRAINING")
+        package.sleep("long", 3600)
+
+    job = client.submit(queue)
+    worker.run(handle_signals=False)
+    assert (job.get().suspended, job.get().attempts) == (True, 0)
+
+
+KILLED = """
+import os, signal, wharf
+
+worker = wharf.Worker()
+
+@worker.handler(os.environ["QUEUE"])
+def handler(package):
+    package.step("first", lambda: "killed")
+    os.kill(os.getpid(), signal.SIGKILL)
+
+worker.run()
+"""
+
+
+def test_a_worker_is_killed_between_steps(node, client, new_queue, serve, program):
+    queue = new_queue(lease=2, backoff={"initial": 0.01})
+    job = client.submit(queue)
+    assert program(KILLED, node.addr, QUEUE=queue).wait() == -9
+    serve({queue: lambda package: [package.step(name, lambda: "new") for name in ("added", "first", "second")]})
+    assert job.result(SOON) == ["new", "killed", "new"]
+
+
+@pytest.mark.parametrize("fault", ["kill", pytest.param("freeze", marks=pytest.mark.full)])
+def test_the_leader_changes_before_a_step_and_before_a_suspension(cluster, serve, fault):
+    runs = []
+    between = threading.Barrier(2, action=lambda: getattr(cluster, fault)(cluster.leader()))
+
+    def handler(package):
+        package.step("first", runs.append, "first")
+        if not package.redeliveries:
+            between.wait(SOON)
+        if package.json():
+            package.sleep("pause", 0)
+        package.step("second", runs.append, "second")
+        return package.attempt
+
+    with wharf.Client(cluster.addr) as client:
+        client.create_queue("q")
+        jobs = [client.submit("q", sleeps) for sleeps in (True, False)]
+        serve({"q": handler}, cluster.addr, concurrency=2)
+        assert [job.result(SOON) for job in jobs] == [1, 1]
+    assert Counter(runs) == {"first": 2, "second": 2}

@@ -1,0 +1,241 @@
+"""The rules of durable steps that the SDK enforces, without a server."""
+
+import asyncio
+import gc
+import re
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from datetime import date, datetime, timezone
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+import wharf
+from support import ROOT
+from wharf.testing import run_handler, run_task
+
+
+class Declined(Exception):
+    def __init__(self, *, status):
+        self.status, self.response = status, Mock(text="no funds")
+
+    def __str__(self):
+        return self.response.text
+
+
+def test_a_value_has_the_same_type_in_every_run():
+    values, seen = [(1, 2), {1: "a"}, b"x", b"", "", "1", None, 1.0, False], []
+
+    def handler(package):
+        seen.append(repr([package.step(f"v{n}", lambda v: v, value) for n, value in enumerate(values)]))
+        package.sleep_until("later", datetime.now(timezone.utc))
+
+    run_handler(handler)
+    assert seen == [repr([[1, 2], {"1": "a"}, *values[2:]])] * 2
+
+
+def test_a_test_supplies_steps_signals_and_children():
+    def handler(package):
+        charge = package.step("charge", pytest.fail)
+        package.progress(7, "charged")
+        return package.wait_signal("approved", timeout=9), package.call("label", "labels", charge)
+
+    given = {"steps": {"charge": 5}, "signals": {"approved": "yes"}}
+    outcome = run_handler(handler, **given, calls={"label": "L"})
+    assert (outcome.result, outcome.steps) == (["yes", "L"], {"charge": 5, "label": "L"})
+    outcome = run_handler(handler, **given)
+    assert (outcome.waiting, outcome.children[0].json(), outcome.progress) == (["label"], 5, (1, "charged"))
+    with pytest.raises(wharf.ChildFailed, match=r"labels/.*jammed"):
+        run_handler(handler, **given, calls={"label": OSError("jammed")})
+    with pytest.raises(wharf.SignalTimeout):
+        run_handler(handler, steps={"charge": 5})
+
+
+@pytest.mark.parametrize("afterwards", [lambda p: "done", lambda p: 1 / 0, lambda p: p.call("undo", "q")])
+def test_a_suspension_cannot_be_caught(afterwards):
+    refund = Mock()
+
+    def handler(package):
+        try:
+            package.wait_signal("approved")
+        except BaseException:
+            with suppress(BaseException):
+                package.step("refund", refund)
+            return afterwards(package)
+
+    outcome = run_handler(handler)
+    assert (outcome.result, outcome.waiting, refund.called) == (None, ["approved"], False)
+
+
+@pytest.mark.parametrize(
+    ("code", "mistake"),
+    [
+        ("STEP_REPEATED", lambda p: [p.step("a", int), p.step("a", int)]),
+        ("STEP_NESTED", lambda p: p.step("a", lambda: p.sleep("b", 1))),
+        ("STEP_NOT_SERIALIZABLE", lambda p: p.step("a", object)),
+        ("STEP_NOT_SERIALIZABLE", lambda p: p.step("a", asyncio.sleep, 0)),
+        ("STEP_INVALID", lambda p: p.step("a\n", int)),
+        ("STEP_INVALID", lambda p: p.call("a", "q", object())),
+        ("STEP_CONFLICT", lambda p: p.sleep("old", 1)),
+        ("STEP_LIMIT", lambda p: p.step("a", bytes, 3 << 20)),
+        ("STEP_LIMIT", lambda p: p.call_all("a", [wharf.NewPackage("q")] * 3000)),
+    ],
+)
+def test_a_mistake_fails_the_package_even_if_it_is_caught(code, mistake):
+    refund = Mock()
+
+    def handler(package):
+        with suppress(Exception):
+            mistake(package)
+        with suppress(Exception):
+            package.step("refund", refund)
+
+    with pytest.raises(wharf.PermanentFailure) as raised:
+        run_handler(handler, steps={"old": 1})
+    assert (raised.value.code, refund.called) == (code, False)
+
+
+@pytest.mark.parametrize("error", [Declined(status=402), KeyError("k"), OSError(2, "gone", "f"), Exception("plain")])
+def test_a_handled_failure_is_raised_again_without_running_the_step(error):
+    charge, seen = Mock(side_effect=error), []
+
+    def handler(package):
+        for _ in range(2):
+            try:
+                return package.step("charge", charge)
+            except type(error) as caught:
+                seen.append((str(caught), getattr(caught, "status", None), getattr(caught, "errno", None)))
+        package.sleep("pause", 1)
+
+    run_handler(handler)
+    assert (charge.call_count, seen) == (2, [seen[0]] * 4)
+
+
+def test_a_failure_in_one_thread_is_not_made_final_by_its_next_step():
+    flaky = Mock(side_effect=[OSError(), 1])
+
+    def handler(package):
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(package.step, "a", flaky)
+            pool.submit(package.step, "b", int)
+        return package.step("a", flaky)
+
+    assert run_handler(handler).result == 1
+
+
+async def in_a_task_group(*coroutines):
+    async with asyncio.TaskGroup() as group:
+        for each in coroutines:
+            group.create_task(each)
+
+
+async def as_tasks(*coroutines):
+    for task in [asyncio.create_task(each) for each in coroutines]:
+        await task
+
+
+COMBINATORS = [asyncio.gather, as_tasks, *([in_a_task_group] if sys.version_info >= (3, 11) else [])]
+
+
+@pytest.mark.parametrize("together", COMBINATORS)
+def test_concurrent_waits_form_one_suspension_after_the_running_steps(together, caplog):
+    async def handler(package):
+        async def branch():
+            await package.call("child", "q", await package.step("ask", asyncio.to_thread, int))
+
+        try:
+            await together(package.wait_signal("answer"), branch())
+        finally:
+            await package.call("cleanup", "q")
+
+    outcome = run_handler(handler)
+    gc.collect()
+    assert (outcome.steps, outcome.waiting) == ({"ask": 0}, ["answer", "child"])
+    assert "Suspended" not in caplog.text
+
+
+@pytest.mark.parametrize("together", COMBINATORS)
+def test_a_wait_does_not_hide_the_failure_of_a_concurrent_step(together):
+    async def handler(package):
+        await together(package.wait_signal("answer"), package.step("ask", lambda: 1 / 0))
+
+    with pytest.raises(Exception) as raised:
+        run_handler(handler)
+    (error,) = raised.value.exceptions if together is in_a_task_group else [raised.value]
+    assert isinstance(error, ZeroDivisionError)
+
+
+def test_concurrent_steps_can_be_retried_together():
+    flaky = Mock(side_effect=[OSError(), OSError(), 1, 2])
+
+    async def handler(package):
+        for _ in range(2):
+            results = await asyncio.gather(*(package.step(name, flaky) for name in "ab"), return_exceptions=True)
+        return results
+
+    assert run_handler(handler).result == [1, 2]
+
+
+def test_a_failure_is_not_made_final_by_a_concurrent_task():
+    flaky = Mock(side_effect=[OSError(), 1])
+
+    async def handler(package):
+        await asyncio.gather(package.step("a", flaky), package.step("b", int), return_exceptions=True)
+        return await package.step("a", flaky)
+
+    assert run_handler(handler).result == 1
+
+
+def test_the_compensation_of_concurrent_steps_makes_their_failure_final():
+    book = Mock(side_effect=OSError())
+
+    async def handler(package):
+        try:
+            await asyncio.gather(package.step("hotel", book), package.step("flight", int))
+        except OSError:
+            await asyncio.gather(package.step("undo", int), package.sleep("pause", 1))
+            return "undone"
+
+    assert (run_handler(handler).result, book.call_count) == ("undone", 1)
+
+
+def test_more_children_than_one_request_takes():
+    calls = {f"part/{n}": n for n in range(1001)}
+    outcome = run_handler(lambda package: package.call_all("part", [wharf.NewPackage("q")] * 1001), calls=calls)
+    assert (outcome.result, len(outcome.children)) == (list(range(1001)), 1001)
+
+
+def test_tasks():
+    app = wharf.App()
+
+    @app.task
+    def due(days: int) -> date: ...
+
+    @app.task
+    def year() -> int:
+        return wharf.current_delivery().call("due", due.package(3)).year
+
+    outcome = run_handler(year.handle, calls={"due": "2031-01-02"})
+    assert (outcome.result, outcome.children[0].kind, outcome.children[0].json()) == (2031, due.name, {"days": 3})
+    with pytest.raises(wharf.UsageError, match="waits at step 'due'"):
+        run_task(year)
+
+
+def test_snooze_and_cancellation():
+    assert run_handler(lambda package: package.snooze(30)).snoozed == 30
+    with pytest.raises(wharf.LeaseLost):
+        run_handler(lambda package: package.step("a", pytest.fail), cancelled=True)
+
+
+class SoldOut(Exception):
+    pass
+
+
+def test_the_guide():
+    names = {name: Mock(return_value=1) for name in ("charge_card", "reserve_room", "refund", "send_reminder")}
+    names.update(SoldOut=SoldOut, send_contract=AsyncMock(return_value=None))
+    exec("".join(re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/steps.md").read_text(), re.S)), names)
+    assert (names["refund"].call_count, names["send_reminder"].call_count) == (1, 1)
+    assert run_handler(names["album"], [1, 2], calls={"resize/0": 3, "resize/1": 4}).result == [3, 4]
+    assert run_handler(names["contract"], signals={"buyer": 1}).waiting == ["seller"]
