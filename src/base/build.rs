@@ -22,6 +22,8 @@ const PUBLIC: &[&str] = &[
     "wharf/v1/batch.proto",
     "wharf/v1/quota.proto",
     "wharf/v1/access.proto",
+    "wharf/v1/selection.proto",
+    "wharf/v1/step.proto",
 ];
 const INTERNAL: &[&str] =
     &["wharf/internal/v1/stored.proto", "wharf/internal/v1/snapshot.proto", "wharf/internal/v1/peer.proto"];
@@ -46,7 +48,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".wharf.v1.Delivery.package")
         // Few packages have these.
         .boxed(".wharf.v1.NewPackage.debounce")
+.boxed(".wharf.v1.Package.progress")
+.boxed(".wharf.v1.Wait.target.child")
         .boxed(".wharf.internal.v1.NewPackage.flow")
+.boxed(".wharf.internal.v1.DurableStep.child")
+.boxed(".wharf.internal.v1.SnapshotRare.run")
         .extern_path(".google.rpc", "::tonic_types::pb")
         // `proto/lists.rs`
         .extern_path(".wharf.v1.Deliver", "crate::proto::v1::Deliver")

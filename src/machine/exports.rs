@@ -41,6 +41,14 @@ pub mod payloads {
     pub use crate::snapshot::payloads::{Found, Scan};
 }
 
+pub mod select {
+    pub use crate::queries::select::{Action, Condition, Filter, Scan, Selected};
+}
+
+pub mod steps {
+    pub use crate::model::run::{DurableStep, ERROR_BYTES, Kind, Run, Status};
+}
+
 pub mod view {
     pub use crate::machine::quotas::QuotaView;
     pub use crate::model::body::{BodyOptions, LABEL_BYTES, PackageBody, Profile};

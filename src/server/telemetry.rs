@@ -138,6 +138,8 @@ pub mod metric {
     pub const QUEUE_OLDEST_READY_SECONDS: &str = "queue_oldest_ready_seconds";
     pub const QUEUE_GROUPS: &str = "queue_groups";
     pub const QUEUE_THROTTLED: &str = "queue_throttled";
+    pub const QUEUE_RETRYING: &str = "queue_retrying";
+    pub const QUEUE_SUSPENDED: &str = "queue_suspended";
     pub const QUOTA_USED: &str = "quota_used";
     pub const QUOTA_LIMIT: &str = "quota_limit";
     pub const QUOTA_EXHAUSTED: &str = "quota_exhausted";

@@ -1,4 +1,4 @@
-//! Scheduling with few keys, so that features collide, together with restores, redrives between queues, quotas, limits and an
+//! Scheduling with few keys, so that features collide, together with steps, restores, redrives between queues, quotas, limits and an
 //! upgrade from the previous machine version. The stage checks the invariants after each entry and replays the log from snapshots.
 //! At the end, following the advice of `explain` must finish every package.
 
@@ -7,9 +7,13 @@ use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use wharf_base::proto::internal::change_batch::{Change, Open};
 use wharf_base::proto::internal::new_package::Expiry;
+use wharf_base::proto::internal::record_steps::Record;
+use wharf_base::proto::internal::suspend::Wait;
+use wharf_base::proto::internal::suspend::wait::Due;
 use wharf_base::types::State;
 use wharf_machine::command::*;
 use wharf_machine::explain::Why;
+use wharf_machine::steps::DurableStep;
 use wharf_machine::view::PackageView;
 use wharf_machine::{Machine, Wanted, version};
 
@@ -73,7 +77,52 @@ impl Run {
         }
     }
 
+    /// A command for durable steps, or an action on a selection.
+    fn durable_op(&mut self) -> Option<Op> {
+        let choice = self.rng.random_range(0..10);
+        let (queue, id, fence) =
+            if choice < 7 { self.any(|state| state == State::Leased) } else { self.any(|_| true) }?;
+        let lease = Some(Lease { queue: queue.clone(), id: id.clone(), fence });
+        Some(match choice {
+            0..5 => {
+                let named = |name: &str| Wait { name: name.into(), ..Wait::default() };
+                let mut waits = vec![
+                    Wait { due: Some(Due::DelayMs(300)), ..named("sleep") },
+                    Wait { signal: "go".into(), due: self.pick(&[None, Some(Due::DelayMs(200))]), ..named("wait") },
+                    Wait { child: Some(self.package()), ..named("first") },
+                    Wait { child: Some(self.package()), ..named("second") },
+                ];
+                waits.retain(|_| self.rng.random_bool(0.4));
+                Op::Suspend(Suspend { lease, waits, snooze_ms: self.pick(&[0, 200]), refusal: String::new() })
+            }
+            5 => {
+                let step = DurableStep {
+                    name: self.pick(&["s", "t"]).into(),
+                    status: self.pick(&[1, 2, 3]),
+                    value: "v".into(),
+                    ..DurableStep::default()
+                };
+                Op::RecordSteps(RecordSteps { records: vec![Record { lease, step: Some(step) }] })
+            }
+            6 => Op::ReportProgress(ReportProgress { lease, millionths: 1, message: "m".into() }),
+            7 => go(queue, id),
+            _ => {
+                let seqs = vec![self.stage.machine.package(&queue, &id).ok()?.seq];
+                Op::ChangePackages(ChangePackages {
+                    queue,
+                    seqs,
+                    max_revision: u64::MAX,
+                    action: self.rng.random_range(1..=4),
+                    ..ChangePackages::default()
+                })
+            }
+        })
+    }
+
     fn op(&mut self) -> Option<Op> {
+        if self.stage.machine.version() >= version::STEPS && self.rng.random_bool(0.3) {
+            return self.durable_op();
+        }
         let (queue, other) = self.pick(&[("a", "b"), ("b", "a")]);
         Some(match self.rng.random_range(0..27) {
             0..6 => Op::Submit(Submit { packages: vec![self.package(), self.package()], atomic: self.rng.random() }),
@@ -93,6 +142,7 @@ impl Run {
                     fence,
                     permanent: self.rng.random_bool(0.7),
                     retry_delay_ms: Some(200),
+                    code: self.pick(&["", "CHILD_FAILED"]).into(),
                     ..Failed::default()
                 };
                 Op::Fail(Fail { speaker: None, failed: vec![failed] })
@@ -164,6 +214,8 @@ impl Run {
             Why::GroupBlocked { by, state: State::Dead, .. } => {
                 Some(Op::Retry(Retry { queue: queue.clone(), id: by.to_string(), if_revision: None }))
             }
+            Why::Deadlocked { queue, id } => Some(Op::Cancel(Cancel { queue, id, ..Cancel::default() })),
+            Why::Suspended => Some(go(queue.clone(), id.clone())),
             Why::KindNotTaken { .. } => Some(hello(None)),
             _ => None,
         })
@@ -172,6 +224,10 @@ impl Run {
 
 fn complete(completion: Completion) -> Op {
     Op::Complete(Complete { speaker: None, completions: vec![completion] })
+}
+
+fn go(queue: String, id: String) -> Op {
+    Op::Signal(Signal { queue, id, name: "go".into(), ..Signal::default() })
 }
 
 fn hello(kind: Option<&str>) -> Op {

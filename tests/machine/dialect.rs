@@ -8,6 +8,7 @@ mod commands;
 mod drives;
 mod looks;
 mod scheduling;
+mod steps;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -165,6 +166,7 @@ impl goldenscript::Runner for Runner {
         }
         let out = match self.look(&line.name, &mut args)? {
             Some(out) => out,
+            None if line.name == "steps" => self.steps(&mut args)?,
             None => self.drive(&line.name, &mut args)?.ok_or_else(|| format!("what is `{}`?", line.name))?,
         };
         args.end()?;

@@ -14,14 +14,16 @@ use wharf_base::proto::internal::alert::When;
 use wharf_base::proto::internal::change_access::{Change, Create, Disable, Enable, Permit, Revoke, Rotate};
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::internal::route::Pattern;
+use wharf_base::proto::internal::{DurableStep, record_steps, suspend};
 use wharf_base::proto::internal::{alert, report};
 use wharf_machine::command::{
-    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, CheckState, CloseSession, ClusterSettings,
-    Command, Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
-    DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted,
-    Lease, Names, NewPackage, NoteBackup, Op, OpenSession, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion,
-    Reclaim, Redrive, Release, Report, ResolveDead, Restore, Retry, RewindClock, Route, SealQueue, SetAttribute,
-    SetCluster, SetCredit, SetNodeMemory, Speaker, Submit, Tick, UpdateQueue,
+    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, ChangePackages, CheckState, CloseSession,
+    ClusterSettings, Command, Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert,
+    DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed,
+    Fingerprint, Heard, LeaderStarted, Lease, Names, NewPackage, NoteBackup, Op, OpenSession, PauseQueue, Publish,
+    Purge, QueueSettings, RaiseVersion, Reclaim, RecordSteps, Redrive, Release, Report, ReportProgress, ResolveDead,
+    Restore, Retry, RewindClock, Route, SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory, Signal, Speaker,
+    Submit, Suspend, Tick, UpdateQueue,
 };
 use wharf_machine::{rows, version};
 
@@ -83,11 +85,16 @@ fn name(op: &Op) -> &'static str {
         Op::OnBehalf(_) => "on_behalf",
         Op::ChangeQuota(_) => "change_quota",
         Op::Adopt(_) => "adopt",
+        Op::ChangePackages(_) => "change_packages",
+        Op::RecordSteps(_) => "record_steps",
+        Op::Suspend(_) => "suspend",
+        Op::Signal(_) => "signal",
+        Op::ReportProgress(_) => "report_progress",
     }
 }
 
 /// How many commands there are: the tags of `Command.op` in stored.proto.
-const COMMANDS: usize = 51;
+const COMMANDS: usize = 56;
 
 fn access(change: Change) -> Op {
     Op::ChangeAccess(ChangeAccess { name: "ci".into(), change: Some(change) })
@@ -264,6 +271,47 @@ fn samples() -> Vec<Op> {
             packages: vec![NewPackage { queue: queue(), id: "p".into(), ..NewPackage::default() }],
         }),
         Op::NoteBackup(NoteBackup {}),
+        Op::ChangePackages(ChangePackages {
+            queue: queue(),
+            seqs: vec![3],
+            max_revision: 77,
+            action: 3,
+            reason: "why".into(),
+            stopped_groups: vec![9],
+        }),
+        Op::RecordSteps(RecordSteps {
+            records: vec![record_steps::Record {
+                lease: Some(lease()),
+                step: Some(DurableStep {
+                    name: "s".into(),
+                    status: 3,
+                    value: "v".into(),
+                    content_type: "t".into(),
+                    error: "e".into(),
+                    code: "c".into(),
+                    ..DurableStep::default()
+                }),
+            }],
+        }),
+        Op::Suspend(Suspend {
+            lease: Some(lease()),
+            waits: vec![suspend::Wait {
+                name: "w".into(),
+                due: Some(suspend::wait::Due::DelayMs(5)),
+                signal: "s".into(),
+                child: Some(package()),
+            }],
+            snooze_ms: 7,
+            refusal: "DISK_FULL".into(),
+        }),
+        Op::Signal(Signal {
+            queue: queue(),
+            id: "p".into(),
+            name: "s".into(),
+            value: "v".into(),
+            content_type: "t".into(),
+        }),
+        Op::ReportProgress(ReportProgress { lease: Some(lease()), millionths: 5, message: "m".into() }),
         Op::ResolveDead(ResolveDead { queue: queue(), seqs: vec![3, 1 << 33], max_revision: 77, purge: true }),
         access(Change::Create(Create { allow: vec!["submit:a/*".into()], hash: "h".into(), lifetime_ms: 1 << 33 })),
         Op::CreateRoute(CreateRoute {

@@ -4,10 +4,13 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+use wharf_base::proto::internal::suspend::Wait;
+use wharf_base::proto::internal::suspend::wait::Due;
 use wharf_base::proto::internal::{Flow, PayloadLocation};
 use wharf_base::types::stored::{PayloadFile, StoredPayload};
 use wharf_machine::command::{
-    Batch, Command, CreateQueue, Fail, Failed, NewPackage, Op, OpenSession, Publish, RaiseVersion, Submit,
+    Batch, Command, CreateQueue, Fail, Failed, Lease, NewPackage, Op, OpenSession, Publish, RaiseVersion, Submit,
+    Suspend,
 };
 use wharf_machine::{Applied, Effect, Machine, Meta, version};
 
@@ -134,6 +137,25 @@ fn a_package_is_charged_at_least_what_it_allocates() {
     let measured: Vec<_> = cases.map(|((name, shape), fails)| (name, fails, measure(*shape, fails))).collect();
     println!("{measured:?}");
     assert!(measured.iter().all(|(.., (allocated, charged))| (*allocated..2 * allocated).contains(charged)));
+}
+
+#[test]
+fn a_sleeping_package_is_charged_at_least_what_it_allocates() {
+    let mut machine = machine_with(&["q".into()]);
+    apply(
+        &mut machine,
+        Op::OpenSession(OpenSession { session: "s".into(), queues: vec!["q".into()], ..OpenSession::default() }),
+    );
+    let before = ALLOCATED.get();
+    for id in (0..COUNT / 4).map(|n| n.to_string()) {
+        let packages = vec![NewPackage { queue: "q".into(), id: id.clone(), ..NewPackage::default() }];
+        apply(&mut machine, Op::Submit(Submit { packages, atomic: true }));
+        let lease = Some(Lease { queue: "q".into(), fence: machine.package("q", &id).unwrap().fence.0, id });
+        let waits = vec![Wait { name: "nap".into(), due: Some(Due::DelayMs(60_000)), ..Wait::default() }];
+        apply(&mut machine, Op::Suspend(Suspend { lease, waits, ..Suspend::default() }));
+    }
+    let (allocated, charged) = ((ALLOCATED.get() - before) as u64, machine.summary().packages_bytes);
+    assert!((allocated..2 * allocated).contains(&charged), "{allocated} allocated, {charged} charged");
 }
 
 #[test]

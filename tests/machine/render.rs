@@ -136,6 +136,7 @@ pub fn outcome(outcome: &Outcome, ids: &[String]) -> String {
         }
         Ok(Reply::Session(view)) => session(view),
         Ok(Reply::Count(count)) => format!("{count} changed"),
+        Ok(Reply::Changed { count, skipped, .. }) => format!("{count} changed, skipped {skipped:?}"),
         Ok(Reply::Sweep(number)) => format!("sweep {number}"),
         Ok(Reply::Principal(one)) => {
             let after = |time: u64| time.saturating_sub(one.create);

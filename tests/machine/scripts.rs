@@ -49,7 +49,7 @@ scripts! { commands:
     pause_queue seal_queue set_cluster raise_version leader_started tick advance fingerprint
     create_route delete_route publish set_attribute delete_attribute apply_topology create_alert delete_alert report
     set_node_memory rewind_clock check_state change_access restore note_backup resolve_dead change_schedule fire_schedules change_batch
-    change_quota on_behalf adopt
+    change_quota on_behalf adopt change_packages record_steps suspend signal report_progress
 }
 
 scripts! { stories:
@@ -60,4 +60,5 @@ scripts! { stories:
     lease_calls lease_calls_drain lease_calls_failover lists purge_exact doors bounded_renewals bounded_losses completions_at_budget
     group_order group_turns rate_limits rate_and_prefetch unique_keys debounce batches dependencies cascades attribute_ttl declared_schedules
     redrive_whole undo_purge group_progress callback_queue net_limits schedules_fire_once sweep_turns
+    steps_deadlock steps_resume steps_at_quota
 }

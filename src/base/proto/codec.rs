@@ -125,6 +125,7 @@ pub fn counted<U: Message + Default + 'static>(whole: Bytes) -> Result<U, Status
     {
         shape.count(&whole, &mut room)?;
     }
+    super::filter::refuse_unknown_fields::<U>(&whole)?;
     read::message(&whole).map_or_else(|| U::decode(whole).map_err(malformed), Ok)
 }
 
@@ -153,6 +154,8 @@ impl Shape {
             (TypeId::of::<v1::WorkRequest>(), &WORK),
             (TypeId::of::<v1::CompletePackageRequest>(), &COMPLETE),
             (TypeId::of::<v1::ApplyTopologyRequest>(), &TOPOLOGY),
+            (TypeId::of::<v1::RecordStepsRequest>(), &SUBMIT),
+            (TypeId::of::<v1::SuspendPackageRequest>(), &SUBMIT_STREAM),
         ];
         known.into_iter().find(|(id, _)| *id == TypeId::of::<U>()).map(|(_, shape)| shape)
     }

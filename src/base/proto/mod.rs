@@ -9,6 +9,7 @@ pub mod direct;
 #[doc(hidden)]
 pub mod durations;
 #[doc(hidden)]
+mod filter;
 pub mod incoming;
 mod lists;
 #[doc(hidden)]

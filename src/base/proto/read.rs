@@ -238,6 +238,7 @@ impl<'a> Fields<'a> {
                 }
                 (4, Value::Number(attempt)) => delivery.attempt = attempt as u32,
                 (5, Value::Bytes(checkpoint)) => delivery.checkpoint = self.whole.slice_ref(checkpoint),
+                (6, Value::Number(count)) => delivery.redeliveries = count as u32,
                 _ => return None,
             }
         }
@@ -396,6 +397,8 @@ mod tests {
             lease: (place != 8).then_some(Duration { seconds, nanos: -1 }),
             attempt: place as u32,
             checkpoint: vec![1; place / 3].into(),
+            redeliveries: place as u32,
+            ..Default::default()
         }
     }
 

@@ -350,6 +350,17 @@ pub const ACTIVITY_QUEUES: usize = 1000;
 /// `ListFailures` examines this many packages, and returns this many groups.
 pub const MAX_FAILURES_EXAMINED: usize = 20_000;
 pub const MAX_FAILURE_GROUPS: usize = 200;
+/// The ids in a package filter.
+pub const MAX_FILTER_IDS: usize = 1000;
+/// The payload preview of a listed package.
+pub const MAX_PREVIEW_BYTES: usize = 1024;
+/// The steps and signals of a package, and the size of their names and values.
+pub const MAX_STEPS: usize = 2048;
+pub const MAX_STEP_BYTES: usize = 2 << 20;
+/// The value of a signal.
+pub const MAX_SIGNAL_BYTES: usize = 256 << 10;
+/// The message of a progress report.
+pub const MAX_PROGRESS_BYTES: usize = 200;
 /// A JSON request to the HTTP API: its size, which leaves room for base64, its nesting and its number of values.
 pub const MAX_JSON_BYTES: usize = 24 << 20;
 pub const MAX_JSON_DEPTH: usize = 32;

@@ -64,6 +64,8 @@ mutants! {
     IgnoreOverlap,
     IgnoreRateLimit,
     IgnoreUniqueKey,
+    ForgetStep,
+    LoseWakeUp,
 }
 
 /// The environment variable that selects the mutant of a process.

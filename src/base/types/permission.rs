@@ -25,9 +25,10 @@ pub enum Action {
     ReadAttribute,
     WriteAttribute,
     Admin,
+    Signal,
 }
 
-const NAMES: [(Action, &str); 10] = [
+const NAMES: [(Action, &str); 11] = [
     (Action::Submit, "submit"),
     (Action::Work, "work"),
     (Action::Read, "read"),
@@ -38,6 +39,7 @@ const NAMES: [(Action, &str); 10] = [
     (Action::ReadAttribute, "read-attribute"),
     (Action::WriteAttribute, "write-attribute"),
     (Action::Admin, ADMIN),
+    (Action::Signal, "signal"),
 ];
 
 impl Action {
@@ -52,6 +54,7 @@ impl Action {
                 (Self::Admin, _)
                     | (Self::ReadPayload | Self::Manage, Self::Read)
                     | (Self::WriteAttribute, Self::ReadAttribute)
+                    | (Self::Manage, Self::Signal)
             )
     }
 
@@ -61,7 +64,7 @@ impl Action {
 
     /// Whether its patterns are those of queue names.
     pub fn is_on_queues(self) -> bool {
-        self <= Self::Manage
+        self <= Self::Manage || self == Self::Signal
     }
 }
 

@@ -1,16 +1,20 @@
-//! `Cancel`, `Retry` and `ResolveDead`, which act on individual packages.
+//! `Cancel`, `Retry`, `ChangePackages` and its predecessor `ResolveDead`, which act on individual packages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use wharf_base::types::{Cause, State as Phase, limits};
+use wharf_base::types::{State as Phase, limits};
 
 use crate::commands::expect;
 use crate::machine::Machine;
-use crate::model::command::{Cancel, Reply, ResolveDead, Retry};
+use crate::model::body::Profile;
+use crate::model::command::{Cancel, ChangePackages, Reply, ResolveDead, Retry};
 use crate::model::reject::{Reject, Result};
-use crate::model::view::{FailureView, PackageView};
-use crate::model::{Slot, truncate, version};
+use crate::model::view::PackageView;
+use crate::model::{Slot, version};
+use crate::queries::select::Action;
+
+const CANCELLED: &str = "CANCELLED";
 
 impl Machine {
     pub(crate) fn on_cancel(&mut self, op: &Cancel) -> Result<Reply> {
@@ -21,18 +25,7 @@ impl Machine {
         match package.phase {
             Phase::Cancelled => {}
             phase if phase.is_finished() => return Err(Reject::AlreadyFinished { state: phase }),
-            Phase::Leased => {
-                let lease = self.lease_ref(slot);
-                let session = self.detach_lease(slot);
-                self.revoke(session, vec![lease], "the package was cancelled");
-                self.note_reason(slot, &op.reason);
-                self.finish(slot, Phase::Cancelled);
-                self.after_release(session);
-            }
-            _ => {
-                self.note_reason(slot, &op.reason);
-                self.finish(slot, Phase::Cancelled);
-            }
+            _ => self.cancel(slot, CANCELLED, &op.reason),
         }
         Ok(self.reply_package(slot, before))
     }
@@ -66,24 +59,53 @@ impl Machine {
             if op.purge {
                 self.end_and_remove(slot, true);
             }
-            count += u64::from(op.purge || self.redrive_one(slot, None, &mut stopped_groups));
+            count += u64::from(op.purge || self.redrive_one(slot, None, &mut stopped_groups).is_ok());
         }
         self.index.arm_queue(&self.state, queue);
         Ok(Reply::Count(count))
     }
 
-    fn note_reason(&mut self, slot: Slot, reason: &str) {
-        if reason.is_empty() {
-            return;
+    pub(crate) fn on_change_packages(&mut self, op: &ChangePackages) -> Result<Reply> {
+        let queue = self.queue_no(&op.queue)?;
+        let (mut count, mut skipped, mut stopped_groups) = (0, Vec::new(), op.stopped_groups.iter().copied().collect());
+        for seq in op.seqs.iter().take(limits::MAX_CHANGES_A_COMMAND) {
+            let Some(slot) = self.index.of_queue(queue).by_seq.get(*seq) else { continue };
+            let package = self.state.packages.at(slot);
+            let id = package.body.id().clone();
+            match package.check_unchanged(op.max_revision) {
+                Err(reject) => skipped.push((id, reject)),
+                Ok(()) if !package.is_subject_to(op.action()) => {}
+                Ok(()) => match self.change_package(slot, op, &mut stopped_groups) {
+                    Ok(()) => count += 1,
+                    Err(reject) => skipped.push((id, reject)),
+                },
+            }
         }
-        let failure = FailureView {
-            cause: Cause::Released,
-            message: truncate(reason, limits::MAX_MESSAGE_BYTES).into(),
-            code: "CANCELLED".into(),
-            time: self.state.wall,
-            worker: "".into(),
-        };
-        self.note_failure(slot, failure);
+        self.index.arm_queue(&self.state, queue);
+        Ok(Reply::Changed { count, skipped, stopped_groups: stopped_groups.into_iter().collect() })
+    }
+
+    fn change_package(&mut self, slot: Slot, op: &ChangePackages, stopped_groups: &mut BTreeSet<u64>) -> Result<()> {
+        match op.action() {
+            Action::Retry => return self.redrive_one(slot, None, stopped_groups).map(drop),
+            Action::RunNow => self.run_now(slot),
+            Action::Cancel => self.cancel(slot, CANCELLED, &op.reason),
+            Action::Purge => self.end_and_remove(slot, true),
+            Action::Unspecified => {}
+        }
+        Ok(())
+    }
+
+    fn run_now(&mut self, slot: Slot) {
+        let (now, package) = (self.state.wall, self.state.packages.at_mut(slot));
+        if package.body.not_before().is_some_and(|due| due > now) {
+            self.index.unlink(slot, package);
+            let mut profile = Profile::clone(package.body.profile());
+            profile.options.not_before = Some(now);
+            package.body = package.body.with_profile(profile);
+            self.index.link(slot, package);
+        }
+        self.make_ready(slot, None);
     }
 
     /// Replies with the package's current view. Falls back on `before` if retention has already removed it.
@@ -97,7 +119,7 @@ impl Machine {
         Reply::Package(Arc::new(view))
     }
 
-    fn package_slot(&self, queue: &str, id: &str) -> Result<Slot> {
+    pub(super) fn package_slot(&self, queue: &str, id: &str) -> Result<Slot> {
         let number = self.queue_no(queue)?;
         let named = id.into();
         if let Some(slot) = self.find(number, &named) {

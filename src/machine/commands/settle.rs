@@ -118,7 +118,8 @@ impl Machine {
         self.pending.parent = Some(parent);
         let parent_queue = self.state.packages.at(parent).queue;
         let origin = |index| Origin::Child { completion: position, index, parent_queue };
-        let result = self.check_children(parent, origin, &children).map(|decisions| {
+        let allowance = self.completion_allowance(self.state.packages.at(parent));
+        let result = self.check_children(allowance, origin, &children).map(|decisions| {
             remaining.children = left;
             for (index, (child, decision)) in children.iter().zip(decisions).enumerate() {
                 if !mutant::is(Mutant::ForgetChildren) {
@@ -133,12 +134,11 @@ impl Machine {
     /// Checks all children of a completion. On success, [`Machine::commit`] must follow before any other change.
     pub(crate) fn check_children(
         &mut self,
-        parent: Slot,
+        allowance: u64,
         origin: impl Fn(usize) -> Origin<'static>,
         children: &[WrittenPackage<'_>],
     ) -> Result<Vec<Decision>> {
-        let parent = self.state.packages.at(parent);
-        let mut plan = Plan { allowance: self.completion_allowance(parent), ..Plan::default() };
+        let mut plan = Plan { allowance, ..Plan::default() };
 
         let mut decisions = Vec::with_capacity(children.len());
         for (position, new) in children.iter().enumerate() {
@@ -266,7 +266,7 @@ impl Machine {
     }
 
     /// Finds a current lease, which must belong to `speaker` if there is one.
-    fn own_lease(&self, speaker: Option<SessionNo>, queue: &str, id: &str, fence: u64) -> Result<Slot> {
+    pub(super) fn own_lease(&self, speaker: Option<SessionNo>, queue: &str, id: &str, fence: u64) -> Result<Slot> {
         let own = |slot| speaker.is_none_or(|number| self.state.packages.at(slot).session == number);
         let current = match self.lease_status(speaker, queue, &id.into(), fence, Settlement::None)? {
             LeaseStatus::Current(slot) if own(slot) => return Ok(slot),
@@ -277,7 +277,7 @@ impl Machine {
     }
 }
 
-fn check_count(field: &str, count: usize) -> Result<()> {
+pub(super) fn check_count(field: &str, count: usize) -> Result<()> {
     if count <= limits::MAX_SETTLEMENTS_A_MESSAGE {
         return Ok(());
     }

@@ -213,7 +213,7 @@ impl Machine {
                 true
             }
             SweepKind::Redrive { to, left } => {
-                let moved = *left > 0 && self.redrive_one(slot, to.as_ref(), &mut sweep.stopped_groups);
+                let moved = *left > 0 && self.redrive_one(slot, to.as_ref(), &mut sweep.stopped_groups).is_ok();
                 *left -= u64::from(moved);
                 moved
             }

@@ -82,7 +82,7 @@ impl Machine {
 
     fn fire_alarm(&mut self, alarm: Alarm) {
         match alarm {
-            Alarm::Due(slot) => self.make_ready(slot, None),
+            Alarm::Due(slot) => self.wake(slot),
             Alarm::Expire(slot) => self.finish(slot, Phase::Expired),
             Alarm::Age(number) => self.age_due(number),
         }

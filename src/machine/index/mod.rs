@@ -116,7 +116,7 @@ pub enum Timer {
 /// Wall-clock timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Alarm {
-    /// `not_before` is reached.
+    /// `not_before`, or the next timer of a suspension, is reached.
     Due(Slot),
     /// `expire_time` is reached.
     Expire(Slot),
@@ -282,7 +282,12 @@ impl Index {
                 self.candidates.insert(package.queue);
             }
             Phase::Scheduled if package.ticks.0 != 0 => {
+                queue_index.retrying += 1;
                 self.timers.insert((package.ticks, Timer::Backoff(slot)));
+            }
+            Phase::Scheduled if package.suspension().is_some() => {
+                queue_index.suspended += 1;
+                rearm(&mut self.alarms, Alarm::Due(slot), None, package.due());
             }
             Phase::Scheduled if package.awaited().next().is_some() => {}
             Phase::Scheduled => {
@@ -330,7 +335,12 @@ impl Index {
         match phase {
             Phase::Ready => queue_index.leave_ready(package),
             Phase::Scheduled if package.ticks.0 != 0 => {
+                queue_index.retrying -= 1;
                 self.timers.remove(&(package.ticks, Timer::Backoff(slot)));
+            }
+            Phase::Scheduled if package.suspension().is_some() => {
+                queue_index.suspended -= 1;
+                rearm(&mut self.alarms, Alarm::Due(slot), package.due(), None);
             }
             Phase::Scheduled => {
                 self.alarms.remove(&(package.body.not_before().unwrap_or_default(), Alarm::Due(slot)));

@@ -64,6 +64,9 @@ pub struct QueueIndex {
     /// The number of retained finished packages, indexed by state.
     pub kept: [u64; 8],
     pub scheduled: u64,
+    /// The parts of `scheduled` that are in a backoff, and suspended.
+    pub retrying: u64,
+    pub suspended: u64,
     pub ready: u64,
     pub leased: u64,
     pub bytes: u64,

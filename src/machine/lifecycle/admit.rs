@@ -268,7 +268,7 @@ impl Machine {
     }
 
     /// Returns `wanted`, under which clients look for the package, or a suffixed id if that is taken.
-    fn free_id(&self, queue: QueueNo, wanted: &str, number: u64) -> PackageId {
+    pub(crate) fn free_id(&self, queue: QueueNo, wanted: &str, number: u64) -> PackageId {
         let taken = |id: &str| {
             let named = id.into();
             self.find(queue, &named).is_some() || self.find_tombstone(queue, &named).is_some()

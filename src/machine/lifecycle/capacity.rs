@@ -14,6 +14,7 @@ use crate::model::command::Flow;
 use crate::model::entry::WrittenPackage;
 use crate::model::options::cost;
 use crate::model::reject::{Reject, Result};
+use crate::model::run::{STEP_BYTES, data_bytes};
 use crate::model::scheduling::SharedResult;
 use crate::model::settings::Settings;
 use crate::model::{QueueNo, overhead, version};
@@ -165,6 +166,10 @@ impl Machine {
         {
             size = self.net_size(size, number, flow, planned);
             size.memory += number.map_or(0, |queue| self.restored_result_bytes(queue, flow));
+        }
+        if let Origin::Restore(_, details) = origin {
+            let steps = details.run.iter().flat_map(|run| &run.steps);
+            size.memory += steps.map(|step| (STEP_BYTES + data_bytes(step)) as u64).sum::<u64>();
         }
         if rule == Limits::All
             && let Some(number) = number

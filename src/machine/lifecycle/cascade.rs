@@ -41,6 +41,11 @@ impl Machine {
     pub(crate) fn run_cascades(&mut self) {
         for _ in 0..limits::MAX_CHANGES_A_COMMAND {
             let Some(cascade) = self.state.cascades.front().cloned() else { return };
+            if let Some(child) = &cascade.orphan {
+                self.state.cascades.pop_front();
+                self.cancel_orphan(child, cascade.failure.as_deref().unwrap_or_default());
+                continue;
+            }
             let waiting = (cascade.create_revision, 0)..=(cascade.create_revision, cascade.revision);
             let mut waiting = self.index.dependents.range(waiting).map(|(edge, slot)| (*edge, *slot));
             let (next, is_last) = (waiting.next(), waiting.next().is_none());
@@ -56,6 +61,9 @@ impl Machine {
 
     fn update_dependent(&mut self, slot: Slot, outcome: &Cascade) {
         let package = self.state.packages.at(slot);
+        if package.suspension().is_some() {
+            return self.child_finished(slot, outcome);
+        }
         let needs_it =
             package.each_input().any(|input| input.awaits == outcome.create_revision && !input.is_predecessor);
         if let Some(failure) = outcome.failure.as_ref().filter(|_| needs_it) {

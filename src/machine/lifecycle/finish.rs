@@ -10,6 +10,7 @@ use crate::model::change::LeaseEnd;
 use crate::model::effect::{Effect, SessionId};
 use crate::model::owners::Referrer;
 use crate::model::package::{Extra, Package};
+use crate::model::run::{CHILD_FAILED, SIGNAL_TIMEOUT, STEP_LIMIT};
 use crate::model::view::FailureView;
 use crate::model::{NONE, QueueNo, Slot, truncate};
 use crate::tables::ids::hash_of;
@@ -46,6 +47,9 @@ impl Machine {
         moved_to: Option<Arc<str>>,
         end: Option<LeaseEnd>,
     ) {
+        if self.state.packages.at(slot).suspension().is_some() {
+            self.abandon_children(slot, phase);
+        }
         let (ticks, wall) = (self.state.ticks, self.state.wall);
         let finish_seq = self.state.next_finish;
         self.state.next_finish += 1;
@@ -78,6 +82,9 @@ impl Machine {
             if package.is_removable() {
                 drop_payload(package);
             }
+            if package.run().is_some() {
+                package.finish_run();
+            }
         });
         let counts = self.state.queues.at_mut(queue);
         match phase {
@@ -93,6 +100,22 @@ impl Machine {
         if replies {
             let package = self.state.packages.at(slot).clone();
             if self.pending.is_replacing { self.pending.replies.push(package) } else { self.send_reply(&package) }
+        }
+    }
+
+    /// Cancels an unfinished package, and revokes its lease if it has one. An empty reason is not recorded.
+    pub(crate) fn cancel(&mut self, slot: Slot, code: &str, reason: &str) {
+        let session = (self.state.packages.at(slot).phase == Phase::Leased).then(|| {
+            let (lease, session) = (self.lease_ref(slot), self.detach_lease(slot));
+            self.revoke(session, vec![lease], "the package was cancelled");
+            session
+        });
+        if !reason.is_empty() {
+            self.note_cancellation(slot, code, reason);
+        }
+        self.finish(slot, Phase::Cancelled);
+        if let Some(session) = session {
+            self.after_release(session);
         }
     }
 
@@ -113,6 +136,10 @@ impl Machine {
         let settings = &self.state.queues.at(package.queue).settings;
         let max = package.body.max_attempts().unwrap_or(settings.max_attempts);
         if attempt.permanent || (package.attempts >= max && !mutant::is(Mutant::NeverDie)) {
+            if package.has_steps() {
+                let is_of_wait = [CHILD_FAILED, SIGNAL_TIMEOUT, STEP_LIMIT].contains(&attempt.code);
+                self.state.packages.at_mut(slot).edit_run(|run| run.died_of_wait = is_of_wait);
+            }
             self.die(slot, end);
             return;
         }

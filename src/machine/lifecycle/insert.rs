@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use wharf_base::types::mutant::Mutant;
-use wharf_base::types::{Blob, Fence, PackageId, State as Phase, Ticks, limits, mutant};
+use wharf_base::types::{Blob, Fence, PackageId, State as Phase, Ticks, Wall, limits, mutant};
 
 use crate::lifecycle::origin::{Id, Inherits, Order, Origin};
 use crate::lifecycle::transition::level;
@@ -14,6 +14,7 @@ use crate::model::entry::WrittenPackage;
 use crate::model::labels::{SCHEDULE, is_destination_label};
 use crate::model::options::{has_options, is_profile_of, options_of};
 use crate::model::package::{Carried, Extra, Package, Settlement};
+use crate::model::run::Run;
 use crate::model::scheduling::{Input, key};
 use crate::model::{NONE, QueueNo, Slot, version};
 
@@ -110,7 +111,7 @@ impl Machine {
         authority.filter(|_| self.state.has(version::ISOLATION))
     }
 
-    /// Adds what a `NewPackage` cannot express: a payload that may be on disk, received inputs, and a checkpoint.
+    /// Adds what a `NewPackage` cannot express: a payload that may be on disk, received inputs, a checkpoint and steps.
     fn inherit(
         &self,
         origin: Origin<'_>,
@@ -121,12 +122,16 @@ impl Machine {
         let mut carried = Carried { inputs: (!inputs.is_empty()).then(|| Arc::new(inputs)), ..Carried::default() };
         let (mut former_batch, mut from_schedule) = (0, matches!(origin, Origin::Schedule));
         let mut authority = self.authority_of(origin, new);
+        let (mut run, mut is_awaited) = (None, false);
         let body = match origin {
             Origin::DeadLetter(source) | Origin::Redrive(source) => {
                 let (source, is_dead_letter) =
                     (self.state.packages.at(source), matches!(origin, Origin::DeadLetter(_)));
                 carried.inputs = source.inputs();
                 from_schedule = source.is_from_schedule();
+                is_awaited = source.extra.as_ref().is_some_and(|extra| extra.is_awaited);
+                run = self.state.has(version::STEPS).then(|| source.continued_run());
+                run.iter_mut().filter(|_| !is_dead_letter).for_each(Run::reopen);
                 authority = source.authority().map(|authority| Authority { forged_labels: false, ..authority });
                 if self.state.has(version::LIFE_CYCLE) && !mutant::is(Mutant::DropCheckpoint) {
                     carried.checkpoint = source.checkpoint();
@@ -142,13 +147,29 @@ impl Machine {
             Origin::Restore(_, details) => {
                 carried.checkpoint = Blob::copied(&details.checkpoint);
                 (former_batch, from_schedule) = (details.former_batch, new.more.labels.contains_key(SCHEDULE));
-                self.body_of(new, profile)
+                run = details.run.clone().map(Run::from_stored);
+                run.iter_mut().for_each(Run::end_suspension);
+                // The idempotency keys of steps derive from the creation time.
+                let create =
+                    if details.create == 0 { self.state.wall } else { Wall(details.create).min(self.state.wall) };
+                self.body_of(new, profile.clone()).copy(profile, new.named.id.clone(), create)
             }
             _ => self.body_of(new, profile),
         };
         let carried = (carried != Carried::default()).then(|| Arc::new(carried));
         from_schedule &= self.state.has(version::LIFE_CYCLE);
-        (body, Extra { carried, former_batch, from_schedule, authority, ..Extra::default() })
+        (
+            body,
+            Extra {
+                carried,
+                run: run.map(Arc::new),
+                is_awaited,
+                former_batch,
+                from_schedule,
+                authority,
+                ..Extra::default()
+            },
+        )
     }
 
     /// Removes the package that a debounced one replaces, and returns its position. Sets the times in the new profile.

@@ -34,6 +34,10 @@ impl Machine {
         session.served = self.state.grants;
         self.index.unlink(slot, package);
         package.end_turn();
+        if package.fence.0 != 0 && self.state.version >= version::STEPS {
+            let extra = package.extra();
+            extra.redeliveries = extra.redeliveries.saturating_add(1);
+        }
         package.session = number;
         package.fence = Fence(revision.0);
         package.ticks = Ticks(0);
@@ -67,6 +71,8 @@ impl Machine {
             priority: u32::from(package.level),
             checkpoint: package.checkpoint(),
             inputs: package.inputs(),
+            redeliveries: package.extra.as_ref().map_or(0, |extra| extra.redeliveries),
+            run: package.run().cloned(),
         }
     }
 

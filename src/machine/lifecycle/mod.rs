@@ -19,5 +19,6 @@ pub mod redrive;
 pub mod retention;
 pub mod routing;
 pub mod session;
+pub mod suspension;
 pub mod transition;
 pub mod validate;

@@ -14,6 +14,7 @@ pub(crate) enum Origin<'a> {
     Publish,
     Schedule,
     Child { completion: usize, index: usize, parent_queue: QueueNo },
+    AwaitedChild { wait: usize, parent_queue: QueueNo },
     Restore(usize, &'a RestoreDetails),
     Alert,
     Callback,
@@ -104,7 +105,7 @@ pub(crate) enum Inherits {
     Nothing,
     /// The id, kind, priority and user labels.
     Metadata,
-    /// Also the payload, options, inputs and checkpoint.
+    /// Also the payload, options, inputs, checkpoint and steps.
     All,
 }
 
@@ -116,6 +117,7 @@ impl Origin<'_> {
             Self::Submit(_)      => (Limits::All,      Seal::Applies,   Validation::Full,    Id::Deduplicate, Key::Deduplicate, Order::Last,     Joins::Named,  Inherits::Nothing),
             Self::Publish        => (Limits::All,      Seal::Applies,   Validation::Full,    Id::Deduplicate, Key::Deduplicate, Order::Last,     Joins::None,   Inherits::Nothing),
             Self::Schedule       => (Limits::All,      Seal::Applies,   Validation::Full,    Id::Deduplicate, Key::Deduplicate, Order::Last,     Joins::None,   Inherits::Nothing),
+            Self::AwaitedChild { .. } |
             Self::Child { .. }   => (Limits::Budgets,  Seal::Elsewhere, Validation::Full,    Id::Deduplicate, Key::Deduplicate, Order::Last,     Joins::Parent, Inherits::Nothing),
             Self::Restore(..)    => (Limits::All,      Seal::Applies,   Validation::Relaxed, Id::Reuse,       Key::Deduplicate, Order::Original, Joins::Former, Inherits::All),
             Self::Alert          => (Limits::Reserved, Seal::Exempt,    Validation::Exempt,  Id::Rename,      Key::None,        Order::Last,     Joins::None,   Inherits::Nothing),
@@ -133,7 +135,9 @@ impl Origin<'_> {
     pub fn is_stopped_by_seal(self, queue: QueueNo) -> bool {
         match self.rules().seal {
             Seal::Applies => true,
-            Seal::Elsewhere => !matches!(self, Self::Child { parent_queue, .. } if parent_queue == queue),
+            Seal::Elsewhere => {
+                !matches!(self, Self::Child { parent_queue, .. } | Self::AwaitedChild { parent_queue, .. } if parent_queue == queue)
+            }
             Seal::Exempt => false,
         }
     }
@@ -145,6 +149,7 @@ impl fmt::Display for Origin<'_> {
         match self {
             Self::Submit(index) | Self::Restore(index, _) => write!(f, "packages[{index}]"),
             Self::Child { completion, index, .. } => write!(f, "completions[{completion}].children[{index}]"),
+            Self::AwaitedChild { wait, .. } => write!(f, "waits[{wait}].child"),
             _ => f.write_str("package"),
         }
     }

@@ -200,6 +200,28 @@ impl Machine {
         })
     }
 
+    /// Checks awaited children against their quotas, and returns by how much they may exceed the memory budget. Their parent frees
+    /// nothing until they have run, so queues that have no other work get more.
+    pub(crate) fn allowance_for_awaited(&self, children: &[NewPackage]) -> Result<u64> {
+        let is_idle = |new: &NewPackage| {
+            self.index.queue(&new.queue).is_none_or(|queue| {
+                let index = self.index.of_queue(queue);
+                index.ready == 0 && (new.schedule.is_none() || index.scheduled == index.suspended)
+            })
+        };
+        let (are_idle, mut added) = (children.iter().all(is_idle), Added::new());
+        for new in children {
+            if !are_idle {
+                self.check_overflow(&new.queue).map_err(|_| self.over_budget())?;
+            }
+            self.add_usage(&mut added, &new.queue, Usage { tombstones: 1, ..self.size_of(&new.into()).into() });
+        }
+        let margin = if are_idle { Margin::IdleStage } else { Margin::OwnChildren };
+        added.into_iter().try_for_each(|(at, added)| self.check_quota(at, added, margin))?;
+        let excess = if are_idle { self.memory_needed().saturating_sub(self.memory_budget()) } else { 0 };
+        Ok(excess + self.memory_budget() / limits::COMPLETION_HEADROOM_DIVISOR)
+    }
+
     /// Evicts the finished packages that their quotas have no space for. It runs at the end of each log entry.
     pub(crate) fn enforce_quotas(&mut self) {
         self.update_quota_usage();

@@ -3,44 +3,48 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use wharf_base::types::{QueueName, State as Phase, Ticks};
+use wharf_base::types::{PackageId, QueueName, State as Phase, Ticks, limits};
 
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::body::Profile;
 use crate::model::command::{Flow, NewPackage};
-use crate::model::labels::{as_submitted, dead_letter_origin, metadata_of};
-use crate::model::reject::Result;
+use crate::model::labels::{ORIGIN_ID, as_submitted, dead_letter_origin, label, metadata_of};
+use crate::model::reject::{Reject, Result};
+use crate::model::run::Run;
 use crate::model::scheduling::Input;
 use crate::model::{QueueNo, Slot, version};
 use crate::tables::ids::hash_of;
 
 impl Machine {
     /// Redrives a package to `to`. By default, a dead letter returns to its source queue and a DEAD package is retried
-    /// in place. Returns whether it was redriven.
+    /// in place. Returns its id there.
     pub(crate) fn redrive_one(
         &mut self,
         slot: Slot,
         to: Option<&QueueName>,
         stopped_groups: &mut BTreeSet<u64>,
-    ) -> bool {
+    ) -> Result<PackageId> {
+        let refused = |why| Err(Reject::NotRedriven { why });
         let package = self.state.packages.at(slot);
         // A dead letter can wait for dependencies after a restore. Its copy would never get their outcomes.
         if !package.is_dead() || package.awaited().next().is_some() {
-            return false;
+            return refused("it is not dead, or waits for other packages");
         }
         let origin = dead_letter_origin(package);
         // The caller's permissions were checked only for the queues that use this dead-letter queue now.
         let is_source = |origin: &QueueName| self.dead_letters_to(origin, package.body.queue().as_str());
         if to.is_none() && self.state.access.is_enabled() && origin.as_ref().is_some_and(|origin| !is_source(origin)) {
-            return false;
+            return refused("its origin queue no longer uses this dead-letter queue; redrive it with a destination");
         }
         let target = to.cloned().or(origin);
         let number = match &target {
             Some(target) => self.index.queue_by_name.get(target).copied().filter(|number| *number != package.queue),
             None => Some(package.queue),
         };
-        let Some(number) = number else { return false };
+        let Some(number) = number else {
+            return refused("its origin queue no longer exists; redrive it with a destination");
+        };
         let new = as_submitted(package, self.state.version);
         // The rest of an ordered group must not overtake a package that is skipped.
         let is_ordered =
@@ -51,17 +55,27 @@ impl Machine {
             .filter(|flow| is_ordered && !flow.group.is_empty())
             .map(|flow| hash_of(&flow.group) ^ u64::from(number));
         if group.is_some_and(|group| stopped_groups.contains(&group)) {
-            return false;
+            return refused("an earlier package of its ordered group was skipped");
         }
-        let is_redriven = if target.is_some() { self.move_to(slot, number, new) } else { self.retry(slot) }.is_ok();
-        stopped_groups.extend(group.filter(|_| !is_redriven));
-        is_redriven
+        let id = package.body.id().clone();
+        let result = if target.is_some() { self.move_to(slot, number, new) } else { self.retry(slot).map(|()| id) };
+        stopped_groups.extend(group.filter(|_| result.is_err()));
+        result
     }
 
     /// Admits a copy to another queue, and leaves a record that points to it.
-    fn move_to(&mut self, slot: Slot, number: QueueNo, mut new: NewPackage) -> Result<()> {
+    fn move_to(&mut self, slot: Slot, number: QueueNo, mut new: NewPackage) -> Result<PackageId> {
         let (package, target) = (self.state.packages.at(slot), self.state.queues.at(number).name.clone());
         let dead = package.phase == Phase::Dead;
+        // Signals and parents address a package by its id, so it gets that back unless another package has taken it.
+        let is_addressed = package.has_steps() || package.extra.as_ref().is_some_and(|extra| extra.is_awaited);
+        if let Some(id) = label(&package.body, ORIGIN_ID)
+            .filter(|_| is_addressed && dead_letter_origin(package).as_ref() == Some(&target))
+            && (1..=limits::MAX_ID_BYTES).contains(&id.len())
+            && self.find(number, &id.into()).is_none_or(|record| self.state.packages.at(record).moved())
+        {
+            id.clone_into(&mut new.id);
+        }
         let batch = self.batch_to_rejoin(package).map(|batch| batch.name.clone());
         if let Some(batch) = &batch {
             new.flow.get_or_insert_default().batch = batch.to_string();
@@ -72,7 +86,7 @@ impl Machine {
         }
         let phase = if dead { Phase::Dead } else { Phase::Cancelled };
         self.finish_as(slot, phase, Some(format!("{target}/{id}").into()), None);
-        Ok(())
+        Ok(id)
     }
 
     /// Retries a DEAD package in its own queue.
@@ -92,6 +106,9 @@ impl Machine {
         self.transition(slot, None, |package| {
             package.phase = Phase::Ready;
             package.attempts = 0;
+            if package.has_steps() {
+                package.edit_run(Run::reopen);
+            }
             package.clear_suspicion();
             package.ticks = Ticks(0);
             if package.extra.is_some() {

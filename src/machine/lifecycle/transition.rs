@@ -9,6 +9,7 @@ use crate::machine::Machine;
 use crate::model::body::PackageBody;
 use crate::model::change::LeaseEnd;
 use crate::model::package::Package;
+use crate::model::run::Run;
 use crate::model::settings::Settings;
 use crate::model::view::FailureView;
 use crate::model::{NONE, Slot};
@@ -56,6 +57,9 @@ impl Machine {
         self.transition(slot, end, |package| {
             package.phase = Phase::Ready;
             package.level = level;
+            if package.suspension().is_some() {
+                package.edit_run(Run::end_suspension);
+            }
             package.session = NONE;
             package.ticks = Ticks(0);
         });

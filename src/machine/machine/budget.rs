@@ -5,6 +5,7 @@ use wharf_base::types::{limits, mutant};
 
 use crate::index::queue::QueueIndex;
 use crate::machine::Machine;
+use crate::machine::quotas::Margin;
 use crate::model::package::Package;
 use crate::model::payload::PayloadBytes;
 use crate::model::reject::{Reject, Result};
@@ -19,6 +20,13 @@ const BYTES_PER_TOMBSTONE: u64 = 256;
 const SHORT_FAILURE_BYTES: usize = 100;
 /// A checkpoint of this size is always accepted.
 const SMALL_CHECKPOINT_BYTES: usize = 256;
+
+/// Up to this size, steps may exceed a quota's own limits, so that a team at its quota can drain.
+const SMALL_RUN_BYTES: usize = 4 << 10;
+
+fn is_small_run(package: &Package, added: usize) -> bool {
+    package.run().map_or(0, |run| run.bytes()) + added <= SMALL_RUN_BYTES
+}
 
 impl Machine {
     /// The smallest memory limit among the members, as the leader last recorded it. 0: none has a limit.
@@ -106,6 +114,26 @@ impl Machine {
         } else {
             self.check_growth(package)
         }
+    }
+
+    /// Checks that a package's steps may grow by `bytes`. Refusing a step repeats its work, so the limits are far above those of a
+    /// submit.
+    pub(crate) fn check_run_growth(&self, package: &Package, bytes: usize) -> Result<()> {
+        if self.memory_needed() > self.usable_memory() / 2 {
+            return Err(self.over_budget());
+        }
+        self.check_growth_within(
+            package,
+            if is_small_run(package, bytes) { Margin::IdleStage } else { Margin::OwnChildren },
+        )
+    }
+
+    /// Like [`Machine::check_run_growth`], for a signal that nothing waits for yet.
+    pub(crate) fn check_optional_growth(&self, package: &Package, bytes: usize) -> Result<()> {
+        if is_small_run(package, bytes) {
+            return self.check_run_growth(package, bytes);
+        }
+        if self.exceeds_headroom(self.memory_needed()) { Err(self.over_budget()) } else { self.check_growth(package) }
     }
 
     pub(crate) fn over_budget(&self) -> Reject {

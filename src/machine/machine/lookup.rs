@@ -32,6 +32,29 @@ impl Machine {
         }
     }
 
+    /// Like [`Machine::find`], by names.
+    pub(crate) fn locate(&self, queue: &str, id: &str) -> Option<Slot> {
+        self.find(self.index.queue(queue)?, &id.into())
+    }
+
+    /// The copy at a `QUEUE/ID`. Both parts can contain a slash.
+    pub(crate) fn locate_copy(&self, moved_to: &str, content_hash: u64) -> Option<Slot> {
+        let mut found =
+            moved_to.match_indices('/').take(2).filter_map(|(at, _)| self.locate(&moved_to[..at], &moved_to[at + 1..]));
+        found.find(|slot| self.state.packages.at(*slot).content_hash == content_hash)
+    }
+
+    /// The last stored package among this one, its dead letter and their redriven copies.
+    pub(crate) fn latest_copy(&self, slot: Slot) -> Slot {
+        const MAX_MOVES: usize = 32;
+        let next = |slot: &Slot| {
+            let package = self.state.packages.at(*slot);
+            let copy = self.locate_copy(package.carried()?.moved_to.as_ref()?, package.content_hash)?;
+            (self.state.packages.at(copy).run_id() == package.run_id()).then_some(copy)
+        };
+        std::iter::successors(Some(slot), next).take(MAX_MOVES).last().unwrap_or(slot)
+    }
+
     /// The latest unexpired tombstone for this id. A redrive can lead to several.
     pub(crate) fn find_tombstone(&self, queue: QueueNo, named: &HashedId) -> Option<Tombstone> {
         self.find_tombstone_until(queue, named, self.state.ticks.plus(1))

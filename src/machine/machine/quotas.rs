@@ -112,10 +112,12 @@ impl Machine {
 
     /// Checks that a stored package may grow, by a checkpoint or a failure message.
     pub(crate) fn check_growth(&self, package: &Package) -> Result<()> {
+        self.check_growth_within(package, Margin::Derived)
+    }
+
+    pub(crate) fn check_growth_within(&self, package: &Package, margin: Margin) -> Result<()> {
         let mut quotas = self.index.of_queue(package.queue).charge.quotas.iter();
-        quotas.try_for_each(|at| {
-            self.check_quota(*at, Usage { bytes: 1, memory: 1, ..Usage::default() }, Margin::Derived)
-        })
+        quotas.try_for_each(|at| self.check_quota(*at, Usage { bytes: 1, memory: 1, ..Usage::default() }, margin))
     }
 
     pub(crate) fn free_memory(&self) -> u64 {

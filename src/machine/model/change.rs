@@ -142,6 +142,7 @@ impl<'a> Change<'a> {
             moved_to: carried.moved_to,
             last_failure: carried.failure.as_deref().cloned(),
             inputs: carried.inputs,
+            run: None,
             seq: 0,
             create_revision: self.create_revision,
             revision: self.revision,
@@ -179,7 +180,7 @@ impl ChangeList {
         let last_worker = package.extra.as_ref().filter(|_| holder.is_none()).and_then(|extra| extra.worker.clone());
         let last_holder = last_worker.map(|worker| Arc::new(Holder { worker, session: None }));
         let until = match package.phase {
-            Phase::Scheduled if package.ticks.0 == 0 => body.not_before(),
+            Phase::Scheduled if package.ticks.0 == 0 => package.due(),
             Phase::Scheduled => Some(now.wall_of(package.ticks)),
             Phase::Leased => package.is_running().then(|| now.wall_of(package.ticks)),
             _ => None,

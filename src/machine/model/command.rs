@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 pub use wharf_base::proto::internal::command::Op;
 pub use wharf_base::proto::internal::{
-    Adopt, Advance, Alert, ApplyTopology, Attribute, Authority, Batch, Cancel, ChangeAccess, ChangeBatch, ChangeQuota,
-    ChangeSchedule, CheckState, CloseSession, ClusterSettings, Command, Complete, CompleteRows, Completion,
-    CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession,
-    DrainSession, Extend, Extension, Fail, Failed, Fingerprint, FireSchedules, Flow, Heard, LeaderStarted, Lease,
-    Names, NewPackage, NoteBackup, OnBehalf, OpenSession, PackageRef, PauseQueue, Principal, Publish, Purge,
-    QueueSettings, Quota, RaiseVersion, RateLimit, Reclaim, Redrive, Release, Report, ResolveDead, Restore,
-    RestoredResult, Retry, RewindClock, Route, Schedule, SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory,
-    Speaker, Submit, SubmitRows, Tick, UpdateQueue,
+    Adopt, Advance, Alert, ApplyTopology, Attribute, Authority, Batch, Cancel, ChangeAccess, ChangeBatch,
+    ChangePackages, ChangeQuota, ChangeSchedule, CheckState, CloseSession, ClusterSettings, Command, Complete,
+    CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
+    DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, FireSchedules, Flow, Heard,
+    LeaderStarted, Lease, Names, NewPackage, NoteBackup, OnBehalf, OpenSession, PackageRef, PauseQueue, Principal,
+    Publish, Purge, QueueSettings, Quota, RaiseVersion, RateLimit, Reclaim, RecordSteps, Redrive, Release, Report,
+    ReportProgress, ResolveDead, Restore, RestoredResult, Retry, RewindClock, Route, Schedule, SealQueue, SetAttribute,
+    SetCluster, SetCredit, SetNodeMemory, Signal, Speaker, Submit, SubmitRows, Suspend, Tick, UpdateQueue,
 };
 use wharf_base::types::{PackageId, Revision, State as Phase};
 
@@ -33,7 +33,7 @@ pub enum Reply {
     Done,
     /// `Submit`, one for each package. With `atomic`, one reject refuses the command as a whole.
     Submitted(Vec<Result<Submitted, Reject>>),
-    /// `Complete`, `Fail`, `Extend`, `Release`: one for each, in order.
+    /// `Complete`, `Fail`, `Extend`, `Release`, `RecordSteps`: one for each, in order.
     Settled(Vec<Result<(), Reject>>),
     /// `Cancel`, `Retry`.
     Package(Arc<PackageView>),
@@ -58,7 +58,7 @@ pub enum Reply {
     Cluster(Arc<ClusterSettings>),
     /// `ChangeAccess`, if the principal still exists.
     Principal(Arc<Principal>),
-    /// `ResolveDead`: how many packages it changed.
+    /// `ResolveDead`, `Signal`: how many packages it changed.
     Count(u64),
     /// `ChangeSchedule`, unless it deletes. After a trigger, `last_id` names the package.
     Schedule(Arc<ScheduleView>),
@@ -66,6 +66,12 @@ pub enum Reply {
     Batch(Arc<BatchView>),
     /// `Restore`, one for each package. `Ok(None)`: it was restored.
     Restored(Vec<Result<Option<Skipped>, Reject>>),
+    /// `ChangePackages`. `stopped_groups` is for the next command of the same action.
+    Changed {
+        count: u64,
+        skipped: Vec<(PackageId, Reject)>,
+        stopped_groups: Vec<u64>,
+    },
 }
 
 /// The result of a publish for one queue.

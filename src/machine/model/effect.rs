@@ -7,6 +7,7 @@ use wharf_base::types::{Blob, Epoch, Fence, PackageId, QueueName};
 
 use crate::model::body::PackageBody;
 use crate::model::reject::Reject;
+use crate::model::run::Run;
 use crate::model::scheduling::{Input, Inputs, Relations};
 
 /// Chosen by the client.
@@ -55,6 +56,8 @@ pub struct Delivery {
     pub priority: u32,
     pub checkpoint: Blob,
     pub inputs: Inputs,
+    pub redeliveries: u32,
+    pub run: Option<Arc<Run>>,
 }
 
 impl Delivery {
@@ -70,6 +73,7 @@ impl Delivery {
                 .inputs
                 .as_ref()
                 .map_or(0, |inputs| Input::bytes_of(&self.inputs) + inputs.iter().map(input).sum::<usize>());
+        let related = related + self.run.as_ref().map_or(0, |run| run.id.len() + run.bytes());
         FIELDS + body.payload_len() + body.id().len() + body.kind().len() + labels + self.checkpoint.len() + related
     }
 }

@@ -21,7 +21,7 @@ pub(crate) const SCHEDULE: &str = "wharf.schedule";
 /// On a reply or a forwarded result: the final state of the original.
 const STATE: &str = "wharf.state";
 const ORIGIN_QUEUE: &str = "wharf.origin-queue";
-const ORIGIN_ID: &str = "wharf.origin-id";
+pub(crate) const ORIGIN_ID: &str = "wharf.origin-id";
 pub(crate) const CAUSE: &str = "wharf.cause";
 pub(crate) const ERROR: &str = "wharf.error";
 /// Marks a dead letter.
@@ -139,6 +139,17 @@ fn add_origin(labels: &mut Labels, package: &Package, has_failed: bool) {
     }
 }
 
+/// Shortens an error in the middle, because a traceback names its exception at either end.
+fn head_and_tail(text: &str, max: usize) -> String {
+    const GAP: &str = "\n…\n";
+    if text.len() <= max {
+        return text.to_owned();
+    }
+    let head = truncate(text, max / 2);
+    let tail = (text.len() - (max - head.len() - GAP.len())..).find_map(|start| text.get(start..));
+    [head, GAP, tail.unwrap_or_default()].concat()
+}
+
 /// The labels that a package had before it became a dead letter.
 fn original_labels(package: &Package, in_force: u32) -> Labels {
     let body = &package.body;
@@ -163,7 +174,7 @@ fn move_label(labels: &mut Labels, from: &str, to: &str) {
 }
 
 /// The group key and the unique key that a package had before it became a dead letter.
-fn original_keys(package: &Package, in_force: u32) -> [Option<&str>; 2] {
+pub(crate) fn original_keys(package: &Package, in_force: u32) -> [Option<&str>; 2] {
     let body = &package.body;
     let is_valid = |key: &&str| in_force >= version::SCHEDULING && (1..=limits::MAX_KEY_BYTES).contains(&key.len());
     [(body.group(), GROUP_KEY), (body.unique_key(), UNIQUE_KEY)]
@@ -177,6 +188,11 @@ pub(crate) fn dead_letter_labels(package: &Package, in_force: u32) -> Labels {
         move_label(&mut labels, key, saved);
     }
     add_origin(&mut labels, package, true);
+    if let Some(failure) =
+        package.carried().and_then(|carried| carried.failure.as_ref()).filter(|_| in_force >= version::SELECTION)
+    {
+        labels.insert(ERROR.into(), head_and_tail(&failure.message, limits::MAX_LABEL_VALUE_BYTES));
+    }
     labels.insert(ATTEMPTS.into(), package.attempts.to_string());
     let (max_attempts, [group, unique]) =
         (body.max_attempts().map(|max| max.to_string()), original_keys(package, in_force));

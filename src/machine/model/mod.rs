@@ -15,6 +15,7 @@ pub mod payload;
 pub mod queue;
 pub mod reject;
 pub mod rows;
+pub mod run;
 pub mod scheduling;
 pub mod session;
 pub mod settings;

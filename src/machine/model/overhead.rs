@@ -8,6 +8,7 @@ use wharf_base::types::State as Phase;
 use crate::model::entry::WrittenPackage;
 use crate::model::options::has_options;
 use crate::model::package::Package;
+use crate::model::run::RUN_BYTES;
 
 /// A payload's location, and the rounding of the body and the id to allocator size classes.
 const BASE_BYTES: u64 = 64;
@@ -35,6 +36,8 @@ pub fn of(package: &Package) -> u64 {
         phase if phase.is_finished() => FINISH_BYTES,
         _ => 0,
     };
+    let history =
+        history + package.run().filter(|run| !run.id.is_empty()).map_or(0, |run| (RUN_BYTES + run.id.len()) as u64);
     let options = package.body.options();
     if options.is_empty() {
         return BASE_BYTES + history;

@@ -6,6 +6,7 @@ use wharf_base::types::{Blob, Fence, Revision, State as Phase, Ticks, Wall};
 
 use crate::model::body::PackageBody;
 use crate::model::command::Authority;
+use crate::model::run::Run;
 use crate::model::scheduling::{Input, Inputs, SharedResult};
 use crate::model::settings::Settings;
 use crate::model::view::FailureView;
@@ -32,7 +33,7 @@ pub struct Package {
     /// The last lease that its holder settled.
     pub settled: Fence,
     /// LEASED: when the lease ends, or 0 if it is only prefetched. SCHEDULED: when the backoff ends, or 0 if it waits
-    /// for `not_before`. Finished: when it finished.
+    /// for anything else. Finished: when it finished.
     pub ticks: Ticks,
     pub create_revision: Revision,
     pub revision: Revision,
@@ -47,6 +48,11 @@ pub struct Package {
 pub struct Extra {
     /// Shared with the package's change events.
     pub carried: Option<Arc<Carried>>,
+    pub run: Option<Arc<Run>>,
+    /// The number of leases before the current or last one.
+    pub redeliveries: u32,
+    /// A parent has waited for it, and finds it again by its id.
+    pub is_awaited: bool,
     pub result_evicted: bool,
     /// How often reconnecting has renewed the current lease since it was last extended.
     pub renewals: u8,
@@ -106,7 +112,8 @@ impl Package {
 
     /// Bytes that count against budgets.
     pub fn bytes(&self) -> u64 {
-        (self.body.bytes() + self.carried().map_or(0, |carried| carried.bytes()) + OVERHEAD_BYTES) as u64
+        let acquired = self.carried().map_or(0, |carried| carried.bytes()) + self.run().map_or(0, |run| run.bytes());
+        (self.body.bytes() + acquired + OVERHEAD_BYTES) as u64
     }
 
     #[inline(always)]
@@ -208,9 +215,10 @@ impl Package {
         self.carried().and_then(|carried| carried.inputs.as_deref()).into_iter().flatten()
     }
 
-    /// The creation revisions of the dependencies that it still waits for.
+    /// The creation revisions of the dependencies and children that it still waits for.
     pub fn awaited(&self) -> impl Iterator<Item = u64> {
-        self.each_input().map(|input| input.awaits).filter(|awaits| *awaits != 0)
+        let dependencies = self.each_input().map(|input| input.awaits).filter(|awaits| *awaits != 0);
+        dependencies.chain(self.awaited_children().map(|child| child.create_revision))
     }
 }
 

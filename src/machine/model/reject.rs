@@ -21,6 +21,30 @@ pub(crate) type Result<T> = std::result::Result<T, Reject>;
 /// Why a command, or a part of it, was rejected. The rejected part changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reject {
+    /// The package has changed its state since it was selected.
+    ChangedSince {
+        state: State,
+    },
+    /// The package cannot hold this step or signal. `unit` is `steps` or `bytes`.
+    StepLimit {
+        step: String,
+        limit: u64,
+        unit: &'static str,
+    },
+    /// The name has another type or another outcome.
+    StepConflict {
+        step: String,
+        is_signal: bool,
+    },
+    /// The child of this step could start only after its parent has finished, or the search for that has reached its limit.
+    WouldDeadlock {
+        step: String,
+        is_certain: bool,
+    },
+    /// A dead package or a dead letter cannot be requeued.
+    NotRedriven {
+        why: &'static str,
+    },
     /// A dead package cannot be retried while this unfinished one has its unique key.
     UniqueKeyHeld {
         holder: String,

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use wharf_base::proto::internal::TimeSpan;
+use wharf_base::proto::internal::{AwaitedChild, TimeSpan};
 use wharf_base::types::{Blob, QueueName, Revision, Ticks, Wall, limits};
 
 use crate::model::command::{Flow, NewPackage, Schedule};
@@ -186,6 +186,8 @@ pub struct Cascade {
     pub failure: Option<Arc<str>>,
     pub result: Blob,
     pub content_type: Option<Arc<str>>,
+    /// If set, no dependent is updated. This child is cancelled instead, with `failure` as the reason.
+    pub orphan: Option<Box<AwaitedChild>>,
 }
 
 /// The failure code of a package that was cancelled because a dependency did not complete.

@@ -47,6 +47,10 @@ pub const ISOLATION: u32 = 6;
 
 /// From this version on, a session can subscribe to different kinds in each queue.
 pub const QUEUE_KINDS: u32 = 6;
+/// From this version on there is the command `ChangePackages`, and a dead letter keeps the end of a long error.
+pub const SELECTION: u32 = 6;
+/// From this version on, packages have durable steps, signals, progress and a count of their deliveries.
+pub const STEPS: u32 = 6;
 
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
 /// command must not be proposed. New packages are checked one by one, for their `flow`.
@@ -78,6 +82,8 @@ pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
         Some(Op::ChangeAccess(_)) => Some(ACCESS),
         Some(Op::Restore(_) | Op::NoteBackup(_)) => Some(BACKUP),
         Some(Op::ResolveDead(_)) => Some(RESOLVE_DEAD),
+        Some(Op::ChangePackages(_)) => Some(SELECTION),
+        Some(Op::RecordSteps(_) | Op::Suspend(_) | Op::Signal(_) | Op::ReportProgress(_)) => Some(STEPS),
         Some(Op::OnBehalf(_) | Op::ChangeQuota(_) | Op::Adopt(_)) => Some(ISOLATION),
         Some(Op::OpenSession(op)) if !op.queue_kinds.is_empty() => Some(QUEUE_KINDS),
         Some(op) if uses_scheduling(op) => Some(SCHEDULING),

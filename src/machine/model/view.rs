@@ -6,6 +6,7 @@ use wharf_base::proto::internal::{Alert, Attribute, QueueSettings, Route, Schedu
 use wharf_base::types::{Blob, Cause, Epoch, Fence, PackageId, QueueName, Revision, State, Wall};
 
 use crate::model::body::PackageBody;
+use crate::model::run::Run;
 use crate::model::scheduling::Inputs;
 
 /// A package. For a tombstone, only `queue`, `id`, `state` and `fence` are set.
@@ -34,6 +35,8 @@ pub struct PackageView {
     pub moved_to: Option<Arc<str>>,
     pub last_failure: Option<FailureView>,
     pub inputs: Inputs,
+    /// None in a change.
+    pub run: Option<Arc<Run>>,
     /// Its permanent position in submit order. 0 for a tombstone and in a change.
     pub seq: u64,
     pub create_revision: Revision,
@@ -80,6 +83,9 @@ pub struct QueueView {
     pub groups: u64,
     /// Its rate limit allows no start now.
     pub throttled: bool,
+    /// The parts of `scheduled` that are in a backoff, and suspended.
+    pub retrying: u64,
+    pub suspended: u64,
 }
 
 #[derive(Clone, Debug)]

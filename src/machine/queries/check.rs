@@ -183,6 +183,8 @@ fn queue_indexes_equal(live: &QueueIndex, fresh: &QueueIndex) -> bool {
     let counts = |queue_index: &QueueIndex| {
         (
             queue_index.scheduled,
+            queue_index.retrying,
+            queue_index.suspended,
             queue_index.ready,
             queue_index.leased,
             queue_index.bytes,

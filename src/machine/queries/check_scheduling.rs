@@ -18,6 +18,14 @@ impl Machine {
             let is_offered = group.is_some_and(|group| group.offered == Some(slot));
             let has_turn = package.extra.as_ref().is_some_and(|extra| extra.turn != 0);
             expect(has_turn == is_offered, &|| format!("{}: its turn disagrees with its group", name()));
+            if let Some(run) = package.run() {
+                let has_active = run.steps().any(|step| step.active);
+                let is_sound = match &run.suspension {
+                    Some(suspension) => package.phase == Phase::Scheduled && (has_active || suspension.due != 0),
+                    None => !has_active,
+                };
+                expect(is_sound, &|| format!("{}: its suspension disagrees with its state or steps", name()));
+            }
             if package.phase.is_finished() {
                 continue;
             }

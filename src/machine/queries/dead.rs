@@ -1,22 +1,20 @@
-//! Lists DEAD packages and dead letters.
+//! Describes the failure of a package or a dead letter.
 
 use std::sync::Arc;
 
 use wharf_base::types::{PackageId, QueueName, Revision, State as Phase, Wall};
 
-use crate::machine::Machine;
 use crate::model::labels::{CAUSE, ERROR, dead_letter_origin, label};
 use crate::model::package::Package;
-use crate::model::reject::Result;
 
-/// A DEAD package that stays in its queue, or a dead letter that waits.
+/// A failed package or a dead letter.
 #[derive(Clone, Debug)]
 pub struct Dead {
     /// Its position in submission order.
     pub seq: u64,
     pub id: PackageId,
     pub revision: Revision,
-    /// When it died.
+    /// When it failed.
     pub time: Wall,
     /// The message of its last failure, or else the cause.
     pub error: Arc<str>,
@@ -24,34 +22,35 @@ pub struct Dead {
     pub origin: Option<QueueName>,
 }
 
-impl Package {
-    fn as_dead(&self) -> Dead {
-        let failure = self.carried().and_then(|carried| carried.failure.as_deref());
-        let label = |key| label(&self.body, key).filter(|text| !text.is_empty());
-        let (time, error) = match failure.filter(|_| self.phase == Phase::Dead) {
-            Some(failure) if failure.message.is_empty() => (failure.time, failure.cause.as_str().into()),
-            Some(failure) => (failure.time, failure.message.clone()),
-            None => (self.body.create(), label(ERROR).or(label(CAUSE)).unwrap_or_default().into()),
-        };
-        let origin = dead_letter_origin(self);
-        Dead { seq: self.seq, id: self.body.id().clone(), revision: self.revision, time, error, origin }
-    }
+/// The last failure of a package. For a dead letter that has not died again, it is the one in its origin queue.
+pub struct LastFailure<'a> {
+    pub time: Wall,
+    /// Its message, or else its cause.
+    pub error: &'a str,
+    pub code: &'a str,
 }
 
-impl Machine {
-    /// Examines at most `max_scanned` packages starting at `from`. Returns the dead ones and the next position, if
-    /// any. Without `dead_letters`, it examines only DEAD packages.
-    pub fn dead(
-        &self,
-        queue: &str,
-        dead_letters: bool,
-        from: u64,
-        max_scanned: usize,
-    ) -> Result<(Vec<Dead>, Option<u64>)> {
-        let queue_index = self.index.of_queue(self.queue_no(queue)?);
-        let mut rest = if dead_letters { &queue_index.by_seq } else { &queue_index.dead }.from(from);
-        let packages = rest.by_ref().take(max_scanned).map(|(_, slot)| self.state.packages.at(slot));
-        let found = packages.filter(|package| package.is_dead()).map(Package::as_dead).collect();
-        Ok((found, rest.next().map(|(seq, _)| seq)))
+impl Package {
+    pub(super) fn last_failure(&self) -> Option<LastFailure<'_>> {
+        if self.phase != Phase::Dead && self.is_dead() {
+            let error =
+                [ERROR, CAUSE].into_iter().filter_map(|key| label(&self.body, key)).find(|text| !text.is_empty());
+            return Some(LastFailure { time: self.body.create(), error: error.unwrap_or_default(), code: "" });
+        }
+        let failure = self.carried()?.failure.as_deref()?;
+        let error = if failure.message.is_empty() { failure.cause.as_str() } else { &failure.message };
+        Some(LastFailure { time: failure.time, error, code: &failure.code })
+    }
+
+    pub(super) fn as_dead(&self) -> Dead {
+        let (time, error) = self.last_failure().map(|failure| (failure.time, failure.error)).unwrap_or_default();
+        Dead {
+            seq: self.seq,
+            id: self.body.id().clone(),
+            revision: self.revision,
+            time,
+            error: error.into(),
+            origin: dead_letter_origin(self),
+        }
     }
 }

@@ -9,6 +9,7 @@ use crate::machine::Machine;
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::{QueueNo, SessionNo, Slot};
+use crate::scheduling::deadlock::Search;
 use crate::tables::ready::Head;
 
 impl Package {
@@ -129,6 +130,13 @@ pub enum Why {
     UniqueKeyBusy {
         id: Arc<str>,
     },
+    /// Its handler has suspended it. Its run has the details.
+    Suspended,
+    /// This awaited child cannot start before its parent finishes, because a setting or a restore has changed the order.
+    Deadlocked {
+        queue: String,
+        id: String,
+    },
     /// Nothing blocks it.
     Next,
 }
@@ -160,6 +168,9 @@ impl Machine {
         let until = self.state.wall.plus(package.ticks.since(self.state.ticks));
         let reasons = match package.phase {
             Phase::Ready => self.why_waiting(number, slot, package),
+            Phase::Scheduled if package.suspension().is_some() => {
+                self.why_deadlocked(slot).into_iter().chain([Why::Suspended]).collect()
+            }
             Phase::Scheduled if package.awaited().next().is_some() => package.why_awaiting(),
             Phase::Scheduled if package.ticks.0 == 0 => {
                 vec![Why::NotBefore { until: package.body.not_before().unwrap_or_default() }]
@@ -173,6 +184,15 @@ impl Machine {
             _ => vec![Why::Finished],
         };
         Ok(Explanation { state: package.phase, reasons })
+    }
+
+    fn why_deadlocked(&self, parent: Slot) -> Option<Why> {
+        let mut search = Search::new(self, parent);
+        let child = self.state.packages.at(parent).awaited_children().find(|child| {
+            let verdict = self.locate(&child.queue, &child.id).map(|slot| search.check_stored("", slot));
+            matches!(verdict, Some(Err(Reject::WouldDeadlock { is_certain: true, .. })))
+        })?;
+        Some(Why::Deadlocked { queue: child.queue.clone(), id: child.id.clone() })
     }
 
     fn why_leased(&self, package: &Package, until: Wall) -> Why {

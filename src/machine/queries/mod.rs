@@ -9,3 +9,4 @@ pub mod list;
 pub mod read;
 pub mod references;
 pub mod restore;
+pub mod select;

@@ -87,7 +87,7 @@ impl Machine {
             lease_expire: package.is_running().then(|| wall_of(package.ticks)),
             due: match package.ticks.0 {
                 _ if package.phase != Phase::Scheduled => None,
-                0 => body.not_before(),
+                0 => package.due(),
                 _ => Some(wall_of(package.ticks)),
             },
             finish: package.phase.is_finished().then(|| extra.map_or(Wall(0), |extra| extra.finish)),
@@ -98,6 +98,7 @@ impl Machine {
             moved_to: carried.moved_to,
             last_failure: carried.failure.as_deref().cloned(),
             inputs: carried.inputs,
+            run: package.run().cloned(),
             seq: package.seq,
             create_revision: package.create_revision,
             revision: package.revision,
@@ -127,6 +128,7 @@ impl Machine {
             moved_to: None,
             last_failure: None,
             inputs: None,
+            run: None,
             seq: 0,
             create_revision: Revision(0),
             revision: Revision(0),
@@ -179,6 +181,8 @@ impl Machine {
             lease_ends: queue.lease_ends,
             groups: queue_index.groups.len() as u64,
             throttled: queue_index.throttled,
+            retrying: queue_index.retrying,
+            suspended: queue_index.suspended,
         }
     }
 

@@ -37,7 +37,11 @@ impl Package {
             payload: if body.stored().is_some() { Bytes::new() } else { body.share_payload() },
             content_type: body.content_type().to_owned(),
             labels: labels_where(body, |key| !(self.has_forged_labels() && is_dead_letter_label(key))),
-            schedule: body.not_before().map(|wall| Schedule::NotBeforeWall(wall.0)),
+            // A package that waits for steps runs at once, and suspends itself again.
+            schedule: self
+                .due()
+                .filter(|_| self.active_steps().next().is_none())
+                .map(|wall| Schedule::NotBeforeWall(wall.0)),
             // As in a redrive, a DEAD package loses its expiry.
             expiry: body.expire().filter(|_| self.phase != Phase::Dead).map(|wall| Expiry::ExpireWall(wall.0)),
             max_attempts: body.max_attempts(),
@@ -91,6 +95,8 @@ impl Machine {
         let (mut elsewhere, mut visited) = (BTreeSet::new(), 0);
         while let Some(revision) = slots.get(visited).map(|slot| packages.at(*slot).create_revision.0) {
             let dependents = self.index.dependents.range((revision, 0)..=(revision, u64::MAX)).map(|(_, slot)| *slot);
+            // A parent is not cancelled together with its child.
+            let dependents = dependents.filter(|slot| packages.at(*slot).suspension().is_none());
             slots.extend(dependents.filter(|slot| packages.at(*slot).queue != queue && elsewhere.insert(*slot)));
             visited += 1;
         }
@@ -105,6 +111,14 @@ impl Machine {
             let details = RestoreDetails {
                 checkpoint: package.checkpoint().to_bytes(),
                 seq: Some(package.seq),
+                create: package.body.create().0,
+                run: package.run().map(|_| {
+                    let mut run = package.continued_run();
+                    if package.phase == Phase::Dead {
+                        run.reopen();
+                    }
+                    run.to_stored()
+                }),
                 batch: self.batch_of(package).map_or(0, |batch| batch.revision.0),
                 conditional: package.queue != queue,
                 follows_holder: package.each_input().any(|input| input.is_predecessor && input.awaits != 0),

@@ -25,7 +25,7 @@ pub(crate) struct InputSpace {
 }
 
 impl Cascade {
-    fn of(package: &Package) -> Self {
+    pub(crate) fn of(package: &Package) -> Self {
         let carried = package.carried();
         let failure =
             carried.and_then(|carried| carried.failure.as_ref()).filter(|failure| !failure.message.is_empty());
@@ -36,6 +36,7 @@ impl Cascade {
             failure: describe(package.body.queue(), &package.body.id().text(), package.phase, cause),
             result: carried.map(|carried| carried.result.clone()).unwrap_or_default(),
             content_type: carried.and_then(|carried| carried.result_content_type.clone()),
+            orphan: None,
         }
     }
 }
@@ -147,6 +148,11 @@ impl Machine {
             Some(input)
         });
         (inputs.collect(), failure)
+    }
+
+    /// Whether an earlier outcome of the package has yet to reach some of its dependents, or it is about to be cancelled.
+    pub(crate) fn is_cascading(&self, package: &Package) -> bool {
+        self.state.cascades.iter().any(|cascade| cascade.create_revision == package.create_revision.0)
     }
 
     /// Registers a new package with those that it waits for.

@@ -2,6 +2,7 @@
 //! `lifecycle`.
 
 pub mod batches;
+pub mod deadlock;
 pub mod dependencies;
 pub mod groups;
 pub mod rate;

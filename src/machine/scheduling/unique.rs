@@ -29,7 +29,11 @@ impl Machine {
     /// The waiting package that a debounced one replaces.
     pub(crate) fn replaced_by(&self, queue: QueueNo, flow: &Flow) -> Option<Slot> {
         let holder = self.holder_of(queue, key(&flow.unique).as_ref().filter(|_| flow.debounce_ms > 0));
-        holder.filter(|slot| self.state.packages.at(*slot).phase != Phase::Leased)
+        // A package with steps has started, like a leased one.
+        holder.filter(|slot| {
+            let holder = self.state.packages.at(*slot);
+            holder.phase != Phase::Leased && !holder.has_steps()
+        })
     }
 
     /// A replacement cancels a package. Without `manage`, that must be the submitter's own, or a debounced one without dependents.
@@ -61,11 +65,12 @@ impl Machine {
         let blocks = dead.body.group().is_some() && settings.dead_blocks_group && settings.group_concurrency == 1;
         let mut holders = self.holders_of(dead.queue, dead.body.unique_key()).map(|slot| self.state.packages.at(slot));
         // They would mistake the unfinished cascade of its death for the end of the retry.
-        let is_cascading = self.state.cascades.iter().any(|cascade| cascade.create_revision == dead.create_revision.0);
+        let is_cascading = self.is_cascading(dead);
         self.state.has(version::LIFE_CYCLE)
             && blocks
             && !is_cascading
-            && holders.all(|holder| holder.phase != Phase::Leased && holder.seq > dead.seq)
+            && holders
+                .all(|holder| holder.phase != Phase::Leased && holder.suspension().is_none() && holder.seq > dead.seq)
     }
 
     /// Records that a package was not created because `holder` has its key. Its dependents in this command wait for the

@@ -25,6 +25,7 @@ use crate::model::package::{Carried, Extra, Package, Settlement};
 use crate::model::payload::StoredRef;
 use crate::model::queue::{Queue, Route, Sweep, SweepKind};
 use crate::model::reject::Broken;
+use crate::model::run::Run;
 use crate::model::session::Session;
 use crate::model::settings::{Cluster, Settings};
 use crate::model::state::State;
@@ -396,6 +397,9 @@ fn load_extra(stored: SnapshotRare, results: &mut scheduling::Results) -> Result
         former_batch: stored.former_batch,
         from_schedule: stored.from_schedule,
         authority: stored.authority,
+        run: stored.run.map(|run| Run::from_stored(*run).into()),
+        redeliveries: stored.redeliveries,
+        is_awaited: stored.is_awaited,
         leased: stored.leased.map(Ticks),
         finish: Wall(stored.finish),
         worker: stored.worker.map(Into::into),

@@ -154,22 +154,32 @@ pub fn load_batch(record: SnapshotBatch, state: &mut State) -> Result<(), Broken
     Ok(())
 }
 
-fn store_cascade(Cascade { create_revision, revision, failure, result, content_type }: &Cascade) -> SnapshotCascade {
+fn store_cascade(
+    Cascade { create_revision, revision, failure, result, content_type, orphan }: &Cascade,
+) -> SnapshotCascade {
     SnapshotCascade {
         create_revision: *create_revision,
         revision: *revision,
         failure: text(failure),
         result: result.to_bytes(),
         content_type: text(content_type),
+        orphan: orphan.as_deref().cloned(),
     }
 }
 
 pub fn load_cascade(
-    SnapshotCascade { create_revision, revision, failure, result, content_type }: SnapshotCascade,
+    SnapshotCascade { create_revision, revision, failure, result, content_type, orphan }: SnapshotCascade,
     state: &mut State,
 ) {
     let (failure, result, content_type) = (key(&failure), Blob::copied(&result), key(&content_type));
-    state.cascades.push_back(Cascade { create_revision, revision, failure, result, content_type });
+    state.cascades.push_back(Cascade {
+        create_revision,
+        revision,
+        failure,
+        result,
+        content_type,
+        orphan: orphan.map(Box::new),
+    });
 }
 
 fn text(text: &Option<Arc<str>>) -> String {

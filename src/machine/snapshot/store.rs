@@ -191,6 +191,9 @@ fn store_extra(extra: &Extra, finish_seq: u64) -> SnapshotRare {
         former_batch: extra.former_batch,
         from_schedule: extra.from_schedule,
         authority: extra.authority,
+        run: extra.run.as_ref().map(|run| run.to_stored().into()),
+        redeliveries: extra.redeliveries,
+        is_awaited: extra.is_awaited,
         inputs: carried.inputs.iter().flat_map(|inputs| inputs.iter()).map(scheduling::store_input).collect(),
         worker: extra.worker.as_ref().map(|text| text.to_string()),
     }

@@ -185,6 +185,12 @@ impl Ordered {
         self.chunks.range(at..).flat_map(Chunk::iter).skip_while(move |(known, _)| *known < seq)
     }
 
+    /// Iterates over the entries at or below `seq`, highest first.
+    pub fn down_from(&self, seq: u64) -> impl Iterator<Item = (u64, u32)> {
+        let end = (self.chunk_of(seq) + 1).min(self.chunks.len());
+        self.chunks.range(..end).flat_map(Chunk::iter).rev().skip_while(move |(known, _)| *known > seq)
+    }
+
     /// The chunk that does or would contain `seq`. Searches exponentially from the front, where most removals happen.
     fn chunk_of(&self, seq: u64) -> usize {
         let reaches = |index: usize| self.chunks.get(index).is_some_and(|chunk| chunk.key <= seq);
@@ -344,6 +350,9 @@ mod tests {
         assert_eq!(ordered.is_empty(), model.is_empty());
         let places = model.keys().step_by(31).flat_map(|seq| [*seq, seq + 1]).chain([0, u64::MAX]);
         for seq in places {
+            assert!(
+                ordered.down_from(seq).take(9).eq(model.range(..=seq).rev().take(9).map(|(seq, slot)| (*seq, *slot)))
+            );
             assert!(ordered.from(seq).take(90).eq(model.range(seq..).take(90).map(|(seq, slot)| (*seq, *slot))));
         }
         assert_eq!(ordered.last(), model.last_key_value().map(|(seq, slot)| (*seq, *slot)));

@@ -99,6 +99,12 @@ impl Write<'_> {
         self.gauges(metric::QUEUE_BYTES, "Bytes of packages by queue", by_queue(|queue| queue.bytes))?;
         self.gauges(metric::QUEUE_WORKERS, "Worker sessions subscribed to the queue", by_queue(|queue| queue.workers))?;
         self.gauges(metric::QUEUE_GROUPS, "Groups with unfinished or dead packages", by_queue(|queue| queue.groups))?;
+        self.gauges(metric::QUEUE_RETRYING, "Scheduled packages in a retry backoff", by_queue(|queue| queue.retrying))?;
+        self.gauges(
+            metric::QUEUE_SUSPENDED,
+            "Scheduled packages that handlers have suspended",
+            by_queue(|queue| queue.suspended),
+        )?;
         self.gauges(
             metric::QUEUE_THROTTLED,
             "1 while the queue's rate limit allows no start",
@@ -378,6 +384,8 @@ mod tests {
             lease_ends: [0, 7, 1, 0, 0, 0, 0],
             groups: 0,
             throttled: false,
+            retrying: 0,
+            suspended: 0,
         }
     }
 

@@ -6,6 +6,7 @@
 
 mod flow;
 mod settings;
+mod steps;
 
 use prost_types::{Duration, Timestamp};
 use wharf_base::env::Env;
@@ -17,6 +18,7 @@ use wharf_machine::{command as stored, effect};
 
 pub use self::flow::{has_flow, public_package, restore_inputs, restored_inputs, template};
 pub use self::settings::{masked_settings, new_settings, settings};
+pub use self::steps::steps;
 use super::admission::content_hash;
 use super::admission::validate::{At, Problems};
 use super::services::queue::rates::Rate;
@@ -128,6 +130,7 @@ pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
         ref moved_to,
         ref last_failure,
         ref inputs,
+        ref run,
         seq: _,
         create_revision,
         revision,
@@ -153,7 +156,10 @@ pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
     package.content_type = body.content_type().to_owned();
     package.labels = body.labels().iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
     package.priority = priority;
+    package.suspended = run.as_ref().is_some_and(|run| run.suspension.is_some());
+    package.progress = steps::progress(run.as_deref(), fence);
     package.not_before = match state {
+        State::Scheduled if package.suspended => due,
         State::Scheduled => due.or(body.not_before()),
         _ => body.not_before(),
     }
@@ -191,7 +197,18 @@ fn failure(view: &FailureView) -> v1::Failure {
 
 /// A package for its worker. `deliver` writes the same to streams.
 pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
-    let effect::Delivery { body, fence, lease_ms, attempt, max_attempts, priority, checkpoint, inputs } = delivery;
+    let effect::Delivery {
+        body,
+        fence,
+        lease_ms,
+        attempt,
+        max_attempts,
+        priority,
+        checkpoint,
+        inputs,
+        redeliveries,
+        run,
+    } = delivery;
     let mut related = v1::Package::default();
     flow::show(&body, &inputs, true, &mut related);
     v1::Delivery {
@@ -218,6 +235,9 @@ pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
         lease: Some(duration(lease_ms)),
         attempt,
         checkpoint: checkpoint.to_bytes(),
+        redeliveries,
+        steps: steps(run.as_deref(), true),
+        run_id: run.map(|run| run.id.to_string()).unwrap_or_default(),
     }
 }
 
@@ -256,6 +276,8 @@ pub fn queue_stats(view: &QueueView, rate: Rate) -> v1::QueueStats {
         lease_ends: _,
         groups,
         throttled,
+        retrying,
+        suspended,
     } = *view;
     v1::QueueStats {
         scheduled,
@@ -274,6 +296,8 @@ pub fn queue_stats(view: &QueueView, rate: Rate) -> v1::QueueStats {
         time_to_drain: time_to_drain(rate, ready),
         groups,
         throttled,
+        retrying,
+        suspended,
     }
 }
 
@@ -319,6 +343,7 @@ pub fn worker(view: &SessionView) -> v1::Worker {
         leased_bytes,
         epoch: epoch.0,
         open_time: Some(timestamp(open)),
+        other_queues: false,
     }
 }
 

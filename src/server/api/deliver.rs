@@ -23,9 +23,9 @@ pub fn encoded(deliveries: &[Delivery]) -> v1::Deliver {
         if place == 0 || !is_alike(delivery, &deliveries[place - 1]) {
             common.write(delivery);
         }
-        match delivery.inputs {
-            None => common.encode(delivery, &mut all),
-            Some(_) => prost::encoding::message::encode(1, &super::convert::delivery(delivery.clone()), all.fields()),
+        match (&delivery.inputs, &delivery.run) {
+            (None, None) => common.encode(delivery, &mut all),
+            _ => prost::encoding::message::encode(1, &super::convert::delivery(delivery.clone()), all.fields()),
         }
     }
     v1::Deliver::written(all)
@@ -51,7 +51,18 @@ struct Common {
 /// They have all in [`Common`].
 fn is_alike(one: &Delivery, other: &Delivery) -> bool {
     let numbers = |delivery: &Delivery| {
-        let Delivery { body, fence: _, lease_ms, attempt, max_attempts, priority, checkpoint: _, inputs: _ } = delivery;
+        let Delivery {
+            body,
+            fence: _,
+            lease_ms,
+            attempt,
+            max_attempts,
+            priority,
+            checkpoint: _,
+            inputs: _,
+            redeliveries: _,
+            run: _,
+        } = delivery;
         (body.create(), *lease_ms, *attempt, *max_attempts, *priority)
     };
     Arc::ptr_eq(one.body.profile(), other.body.profile()) && numbers(one) == numbers(other)
@@ -89,7 +100,7 @@ impl Common {
     }
 
     /// Adds one to `all` that has these fields.
-    fn encode(&self, Delivery { body, fence, checkpoint, .. }: &Delivery, all: &mut Written) {
+    fn encode(&self, Delivery { body, fence, checkpoint, redeliveries, .. }: &Delivery, all: &mut Written) {
         let (id, payload) = (body.id().text(), body.payload());
         let id: &[u8] = id.as_ref();
         let shared = [&self.before_id, &self.before_payload, &self.behind_payload, &self.behind_fence];
@@ -97,7 +108,8 @@ impl Common {
         let own = bytes_len(id) + bytes_len(payload) + number_len(fence.0) + usize::from(fence.0 != 0);
         let package = shared.iter().map(|fields| fields.len()).sum::<usize>() + own;
         let to = all.fields();
-        head(1, message_len(package) + number_len(fence.0) + self.behind_own_fence.len() + bytes_len(checkpoint), to);
+        let rest = self.behind_own_fence.len() + bytes_len(checkpoint) + number_len((*redeliveries).into());
+        head(1, message_len(package) + number_len(fence.0) + rest, to);
         head(1, package, to);
         to.extend_from_slice(&self.before_id);
         bytes(2, id, to);
@@ -114,6 +126,7 @@ impl Common {
         number(2, fence.0, to);
         to.extend_from_slice(&self.behind_own_fence);
         bytes(5, checkpoint, to);
+        number(6, (*redeliveries).into(), to);
     }
 }
 
@@ -196,6 +209,8 @@ mod tests {
             attempt: set % 3,
             max_attempts: set % 300,
             priority: set % 10,
+            redeliveries: set % 4 * 100,
+            run: None,
             checkpoint: Blob::copied(&vec![1; set as usize % 7 * 50]),
             inputs: set.is_multiple_of(11).then(|| Arc::new(vec![input])),
         }

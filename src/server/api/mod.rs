@@ -63,6 +63,8 @@ use wharf_base::proto::v1::queue_service_server::QueueServiceServer;
 use wharf_base::proto::v1::quota_service_server::QuotaServiceServer;
 use wharf_base::proto::v1::route_service_server::RouteServiceServer;
 use wharf_base::proto::v1::schedule_service_server::ScheduleServiceServer;
+use wharf_base::proto::v1::selection_service_server::SelectionServiceServer;
+use wharf_base::proto::v1::step_service_server::StepServiceServer;
 use wharf_base::proto::v1::topology_service_server::TopologyServiceServer;
 use wharf_base::proto::v1::worker_service_server::WorkerServiceServer;
 use wharf_base::types::{Revision, limits};
@@ -178,6 +180,8 @@ impl Api {
             .add_service(limited!(AuthServiceServer))
             .add_service(limited!(AccessServiceServer))
             .add_service(limited!(QuotaServiceServer))
+            .add_service(limited!(SelectionServiceServer))
+            .add_service(limited!(StepServiceServer))
             .add_service(limited!(BackupServiceServer));
         let routes = request::caller::authenticated(request::oversize::named(routes), api.clone());
         match mode {

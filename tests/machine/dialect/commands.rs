@@ -47,7 +47,7 @@ impl Runner {
         words.iter().map(|word| self.lease(session, word)).collect()
     }
 
-    fn lease(&self, session: &str, word: &str) -> Result<Lease> {
+    pub(super) fn lease(&self, session: &str, word: &str) -> Result<Lease> {
         let (name, fence) = match word.split_once('@').filter(|(_, time)| !time.starts_with('T')) {
             Some((name, fence)) => (name, Some(fence.parse::<u64>()?)),
             None => (word, None),
@@ -253,6 +253,9 @@ impl Runner {
                 self.stage.machine.freeze().write(&mut self.backup)?;
                 Op::NoteBackup(NoteBackup {})
             }
+            "step" | "suspend" | "progress" => self.of_handler(name, args, &mut ids)?,
+            "signal" => self.signal(args)?,
+            "change" => self.change_packages(args)?,
             "schedule" => self.change_schedule(args)?,
             "fire" => self.fire_schedules(args)?,
             "batch" => self.change_batch(args)?,
@@ -351,7 +354,7 @@ impl Runner {
 
     /// `children=a,queue/b`, alike but for their names: `child_payload`, `child_ttl`,
     /// `child_reply`, `child_unique` and the rest of a flow.
-    fn children(&self, args: &mut Args) -> Result<Vec<NewPackage>> {
+    pub(super) fn children(&self, args: &mut Args) -> Result<Vec<NewPackage>> {
         use wharf_base::proto::internal::new_package::Expiry;
         let template = NewPackage {
             payload: Bytes::from(args.text("child_payload").unwrap_or_default()),
@@ -418,7 +421,7 @@ impl Runner {
         Ok(Op::OpenSession(op))
     }
 
-    fn package_name(&self, args: &mut Args) -> Result<(String, String)> {
+    pub(super) fn package_name(&self, args: &mut Args) -> Result<(String, String)> {
         Ok(self.split(&args.word("package")?))
     }
 }

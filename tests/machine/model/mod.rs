@@ -350,6 +350,11 @@ impl Model {
             Op::Advance(_) | Op::Fingerprint(_) | Op::CheckState(_) | Op::RaiseVersion(_) => Ok(()),
             Op::Redrive(_)
             | Op::ResolveDead(_)
+            | Op::ChangePackages(_)
+            | Op::RecordSteps(_)
+            | Op::Suspend(_)
+            | Op::Signal(_)
+            | Op::ReportProgress(_)
             | Op::ChangeSchedule(_)
             | Op::FireSchedules(_)
             | Op::ChangeBatch(_)

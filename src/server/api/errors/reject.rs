@@ -130,7 +130,7 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::AlreadyFinished { state } => Parts::new(
             FailedPrecondition,
             "ALREADY_FINISHED",
-            format!("the package is already {}. Stop working on it, or read it for the outcome", state.as_str()),
+            format!("the package is already {}. Read it for the outcome", state.as_str()),
         )
         .meta("state", state.as_str()),
         Reject::NotDead { state } => Parts::new(
@@ -141,6 +141,7 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
                     "the package was moved to a dead-letter queue (see `moved_to`). Redrive that queue instead"
                         .to_owned()
                 }
+                State::Scheduled => "only DEAD packages can be retried, but this package is SCHEDULED. To end its wait, use `wharf retry --now`".to_owned(),
                 _ => format!("only DEAD packages can be retried, but this package is {}", state.as_str()),
             },
         )
@@ -237,6 +238,41 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             format!("the unfinished package `{holder}` has the same unique key. Wait for it to finish, or cancel it"),
         )
         .meta("holder", holder),
+        Reject::StepLimit { step, limit, unit } => Parts::new(
+            FailedPrecondition,
+            "STEP_LIMIT",
+            format!(
+                "`{step}` exceeds the limit of {limit} {unit} for the steps and signals of one package. Store large values \
+                 elsewhere, or continue in a new package"
+            ),
+        )
+        .meta("limit", limit)
+        .meta("unit", unit),
+        Reject::StepConflict { step, is_signal } => Parts::new(
+            AlreadyExists,
+            "STEP_CONFLICT",
+            match is_signal {
+                true => format!("the package has already received signal `{step}` with another value. A signal cannot be changed"),
+                false => format!("step `{step}` already exists with another type or outcome. Give each step its own name"),
+            },
+        ),
+        Reject::WouldDeadlock { step, is_certain } => Parts::new(
+            FailedPrecondition,
+            "WOULD_DEADLOCK",
+            match is_certain {
+                true => format!(
+                    "the child of step `{step}` could start only after this package has finished. Change its group, unique key \
+                     or dependencies"
+                ),
+                false => format!("the child of step `{step}` is behind too many waiting packages to rule out a deadlock. Change its group"),
+            },
+        ),
+        Reject::NotRedriven { why } => Parts::new(FailedPrecondition, "NOT_REDRIVEN", format!("the package was not retried: {why}")),
+        Reject::ChangedSince { state } => Parts::new(
+            Aborted,
+            "REVISION_MISMATCH",
+            format!("the package has changed since the count, and is now {}. Repeat the action to include it", state.as_str()),
+        ),
         Reject::ScheduleNotFound { schedule } => {
             Parts::new(NotFound, "SCHEDULE_NOT_FOUND", format!("schedule `{schedule}` does not exist. See `wharf schedule list`"))
                 .meta("schedule", schedule)
@@ -476,7 +512,7 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             of_reject(cause).within(context).meta("index", index)
         }
         Reject::ChildRejected { index, cause } => {
-            let context = format!("child {index} was rejected, so the package was not completed and is still leased");
+            let context = format!("child {index} was rejected, so the package is still leased");
             let cause = of_reject(cause).within(context);
             Parts { code: FailedPrecondition, reason: "CHILD_REJECTED", ..cause }.meta("index", index)
         }

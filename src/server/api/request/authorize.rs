@@ -49,6 +49,12 @@ impl<'a> Check<'a> {
 
     fn lacks(self, action: Action, name: &str) -> Verdict {
         let name = cut(name.to_owned(), 2 * limits::MAX_NAME_BYTES);
+        if name.starts_with(PRIVATE) && self.grant().permissions().allows(action, &name) {
+            return self.deny(format!(
+                "to be the principal that created the private queue, or the permission `{}`",
+                Needed(action, &name)
+            ));
+        }
         self.deny(format!("the permission `{}`", Needed(action, &name)))
     }
 

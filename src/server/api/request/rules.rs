@@ -1,14 +1,14 @@
 //! The permissions that each RPC requires, what the audit log records of it, and what is removed from its response.
 //!
 //! An RPC without a rule does not compile. Lists filter their items themselves, so that pages stay full. `Submit`,
-//! `SubmitStream` and `Work` also check each item, so that one denied item does not fail the others.
+//! `SubmitStream`, `RecordSteps` and `Work` also check each item, so that one denied item does not fail the others.
 
 use prost::Message;
 use wharf_base::proto::{Unary, v1};
 use wharf_base::types::permission::Action::{self, *};
 use wharf_base::types::{QueueName, Webhook};
-use wharf_machine::Machine;
 use wharf_machine::access::Referrer;
+use wharf_machine::{Machine, Reject};
 
 use super::audit::{self, Kind, Object, named};
 use super::authorize::{Check, Verdict};
@@ -129,6 +129,19 @@ rules! { r, c, m;
     PurgeFailuresRequest: present(&r.selector, |selector| c.need(Manage, &selector.queue)),
         audit r.selector.as_ref().filter(|_| !r.validate_only).map(|selector| selector.queue.clone());
 
+    SearchPackagesRequest: selection(&r.filter, Read, c),
+        redact |response, grant| payloads(response.packages.iter_mut().flat_map(|found| &mut found.package), grant);
+    CountPackagesRequest: selection(&r.filter, Read, c);
+    GroupFailuresRequest: selection(&r.filter, Read, c);
+    ChangePackagesRequest: selection(&r.filter, Manage, c), audit r.filter.as_ref().filter(|_| !r.validate_only)
+        .map(|filter| format!("{} {}", r.action().as_str_name(), audit::to_json("PackageFilter", &filter.encode_to_vec())));
+
+    RecordStepsRequest: c.some(Work);
+    SuspendPackageRequest: suspension(r, c);
+    SignalPackageRequest: c.need(Signal, &r.queue), audit format!("{} {} {}", r.queue, r.id, r.name);
+    ListStepsRequest: c.need(Read, &r.queue);
+    ReportProgressRequest: present(&r.held, |lease| c.lease(&lease.queue, &lease.id, lease.fence));
+
     CreateScheduleRequest: present(&r.schedule, |schedule| c.schedule(schedule)),
         audit r.schedule.as_ref().map(|schedule| schedule.name.clone())
         => r.schedule.iter().flat_map(|schedule| named(Kind::Schedule, &schedule.name)).collect(),
@@ -241,6 +254,24 @@ rules!(stream r, c; SubscribeRequest: match &r.pattern {
 /// An absent field is checked as an empty one, which only a permission on `*` matches.
 fn present<T: Default>(field: &Option<T>, check: impl Fn(&T) -> Verdict) -> Verdict {
     field.as_ref().map_or_else(|| check(&T::default()), &check)
+}
+
+/// The queues that the filter does not name are left out unless the caller has the permission.
+fn selection(filter: &Option<v1::PackageFilter>, action: Action, check: Check<'_>) -> Verdict {
+    present(filter, |filter| {
+        check.one_or_some(action, if filter.queue.is_empty() { &filter.origin_queue } else { &filter.queue })
+    })
+}
+
+fn suspension(request: &v1::SuspendPackageRequest, check: Check<'_>) -> Verdict {
+    present(&request.held, |lease| check.lease(&lease.queue, &lease.id, lease.fence))?;
+    request.waits.iter().zip(0..).try_for_each(|(wait, index)| {
+        let Some(v1::wait::Target::Child(child)) = &wait.target else { return Ok(()) };
+        // The caller receives the child's result.
+        let reads = if check.call.grant().allows(Work, &child.queue) { Work } else { ReadPayload };
+        let verdict = check.package(child).and_then(|()| check.need(reads, &child.queue));
+        verdict.map_err(|cause| Reject::ChildRejected { index, cause: cause.into() })
+    })
 }
 
 fn publish(request: &v1::PublishRequest, check: Check<'_>) -> Verdict {

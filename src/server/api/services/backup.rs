@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use wharf_base::proto::internal::RestoreDetails;
+use wharf_base::proto::internal::{RestoreDetails, StoredRun};
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::backup_service_server::BackupService;
 use wharf_base::types::limits;
@@ -169,8 +170,13 @@ impl Rpc for v1::RestorePackagesRequest {
                 conditional,
                 follows_holder,
                 former_batch,
+                run,
+                create_millis: create,
                 ..
             } = restored;
+            let run = (!run.is_empty()).then(|| StoredRun::decode(run)).transpose();
+            let run =
+                run.inspect_err(|error| problems.bad(At::Item("packages", index), "run", error)).unwrap_or_default();
             if checkpoint.len() > limits::MAX_CHECKPOINT_BYTES {
                 problems.bad(
                     At::Item("packages", index),
@@ -181,13 +187,16 @@ impl Rpc for v1::RestorePackagesRequest {
             convert::restore_inputs(&mut package, restored.inputs, at, &mut problems);
             (
                 NewPackage { content_hash: restored.content_hash, ..package },
-                RestoreDetails { checkpoint, seq, batch, conditional, follows_holder, former_batch },
+                RestoreDetails { checkpoint, seq, batch, conditional, follows_holder, former_batch, run, create },
             )
         });
         let (mut packages, details): (Vec<_>, Vec<_>) = each.unzip();
         problems.check()?;
         let is_conditional = details.iter().any(|details| details.conditional);
         core.require_version(if is_conditional { version::LIFE_CYCLE } else { version::BACKUP })?;
+        if details.iter().any(|details| details.run.as_ref().is_some_and(|run| !run.steps.is_empty())) {
+            core.require_version(version::STEPS)?;
+        }
         core.vouch(&mut packages).await;
         let names: Vec<_> = packages.iter().map(|new| (new.queue.clone(), new.id.clone())).collect();
         tokio::time::timeout_at(call.ends(), core.raft.ready(Lane::Submit))
@@ -232,8 +241,16 @@ pub fn restored_package(found: Restorable<'_>, payloads: &mut Reader) -> io::Res
     if let Some(stored) = stored {
         package.payload = Bytes::copy_from_slice(payloads.read(stored)?);
     }
-    let RestoreDetails { checkpoint, seq: sequence, batch: batch_revision, conditional, follows_holder, former_batch } =
-        details;
+    let RestoreDetails {
+        checkpoint,
+        seq: sequence,
+        batch: batch_revision,
+        conditional,
+        follows_holder,
+        former_batch,
+        run,
+        create,
+    } = details;
     Ok(v1::RestoredPackage {
         content_hash: package.content_hash,
         inputs: convert::restored_inputs(&package),
@@ -244,5 +261,7 @@ pub fn restored_package(found: Restorable<'_>, payloads: &mut Reader) -> io::Res
         conditional,
         follows_holder,
         former_batch,
+        run: run.map(|run| run.encode_to_vec()).unwrap_or_default().into(),
+        create_millis: create,
     })
 }

@@ -16,5 +16,8 @@ pub mod quota;
 mod resource;
 pub mod route;
 pub mod schedule;
+mod selection;
+pub mod step;
 mod topology;
+mod warnings;
 pub mod worker;

@@ -6,7 +6,7 @@ use super::access::{ADMIN, Secured};
 use super::*;
 
 /// Submits a package for each error, and fails it for good.
-async fn kill(cluster: &Secured, queue: &str, prefix: &str, errors: &[&str]) {
+pub async fn kill(cluster: &Secured, queue: &str, prefix: &str, errors: &[&str]) {
     for (n, error) in errors.iter().enumerate() {
         let id = format!("{prefix}{n}");
         cluster.submit(ADMIN, vec![package(queue, &id)]).await.unwrap();
@@ -14,7 +14,7 @@ async fn kill(cluster: &Secured, queue: &str, prefix: &str, errors: &[&str]) {
     }
 }
 
-async fn lease(cluster: &Secured, queue: &str) -> v1::Package {
+pub async fn lease(cluster: &Secured, queue: &str) -> v1::Package {
     let request = v1::LeasePackagesRequest {
         session: format!("s-{queue}"),
         queues: vec![queue.into()],
@@ -24,7 +24,7 @@ async fn lease(cluster: &Secured, queue: &str) -> v1::Package {
     *cluster.call(ADMIN, request).await.unwrap().deliveries.remove(0).package.unwrap()
 }
 
-async fn fail(cluster: &Secured, queue: &str, message: &str, permanent: bool) {
+pub async fn fail(cluster: &Secured, queue: &str, message: &str, permanent: bool) {
     let v1::Package { queue, id, fence, .. } = lease(cluster, queue).await;
     let failed = Some(v1::Failed { queue, id, fence, message: message.into(), permanent, ..Default::default() });
     cluster.call(ADMIN, v1::FailPackageRequest { failed }).await.unwrap();
@@ -43,7 +43,7 @@ fn selector(queue: &str, pattern: Option<&str>, max_revision: u64) -> Option<v1:
     Some(v1::FailureSelector { queue: queue.into(), pattern: pattern.map(Into::into), max_revision })
 }
 
-async fn stats(cluster: &Secured, queue: &str) -> v1::QueueStats {
+pub async fn stats(cluster: &Secured, queue: &str) -> v1::QueueStats {
     let request = v1::GetQueueRequest { name: queue.into(), stale_ok: false };
     cluster.call(ADMIN, request).await.unwrap().queue.unwrap().stats.unwrap()
 }

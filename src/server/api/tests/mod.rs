@@ -13,7 +13,9 @@ mod muted;
 mod past;
 mod refusals;
 mod rules;
+mod selection;
 mod sizes;
+mod steps;
 mod streams;
 mod teams;
 mod telling;
@@ -414,5 +416,7 @@ pub fn of_queue(name: &str, submitted: u64, completed: u64) -> wharf_machine::vi
         lease_ends: [0; 7],
         groups: 0,
         throttled: false,
+        retrying: 0,
+        suspended: 0,
     }
 }

@@ -13,8 +13,18 @@ use super::access::{ADMIN, Secured, authorized};
 use super::*;
 use crate::api::errors;
 
-const ACTIONS: [&str; 9] =
-    ["submit", "work", "read", "read-payload", "manage", "publish", "subscribe", "read-attribute", "write-attribute"];
+const ACTIONS: [&str; 10] = [
+    "signal",
+    "submit",
+    "work",
+    "read",
+    "read-payload",
+    "manage",
+    "publish",
+    "subscribe",
+    "read-attribute",
+    "write-attribute",
+];
 
 /// An RPC, a request that names `q` and changes nothing, and the actions on `q` that it needs.
 struct Case {
@@ -105,6 +115,15 @@ fn cases() -> Vec<Case> {
         on_q(of!(ListAttemptsRequest, queue: q()), &["read"]),
         any(of!(GetWorkerRequest), &["read"]),
         on_q(of!(ListFailuresRequest, queue: q()), &["read"]),
+        on_q(of!(SearchPackagesRequest, filter: Some(of!(PackageFilter, queue: q()))), &["read"]),
+        on_q(of!(CountPackagesRequest, filter: Some(of!(PackageFilter, origin_queue: q()))), &["read"]),
+        on_q(of!(GroupFailuresRequest, filter: Some(of!(PackageFilter, queue: q()))), &["read"]),
+        on_q(of!(ChangePackagesRequest, filter: Some(of!(PackageFilter, queue: q()))), &["manage"]),
+        on_q(of!(RecordStepsRequest, records: vec![of!(StepRecord, held: Some(of!(Held, queue: q())))]), &["work"]),
+        on_q(of!(SuspendPackageRequest, held: Some(of!(Held, queue: q()))), &["work"]),
+        on_q(of!(ReportProgressRequest, held: Some(of!(Held, queue: q()))), &["work"]),
+        on_q(of!(SignalPackageRequest, queue: q()), &["signal"]),
+        on_q(of!(ListStepsRequest, queue: q()), &["read"]),
         on_q(of!(RetryFailuresRequest, selector: Some(of!(FailureSelector, queue: q()))), &["manage"]),
         on_q(of!(PurgeFailuresRequest, selector: Some(of!(FailureSelector, queue: q()))), &["manage"]),
         on_q(of!(CreateRouteRequest, route: Some(route)), &["manage", "subscribe"]),
@@ -207,6 +226,7 @@ async fn every_rpc_enforces_its_rule_on_every_port() {
         for needed in case.needs {
             let includes = |action: &&str| match *needed {
                 "read" => ["read", "read-payload", "manage"].contains(action),
+                "signal" => ["signal", "manage"].contains(action),
                 "read-attribute" => action.ends_with("-attribute"),
                 _ => action == needed,
             };

@@ -87,6 +87,9 @@ fn unapplied(log: &dyn Log, applied: u64) -> io::Result<Vec<(Key, Bytes)>> {
                 }
                 Step::Other(Op::Publish(publish)) => written(publish.package.as_slice()),
                 Step::Other(Op::Restore(restore)) => written(&restore.packages),
+                Step::Other(Op::Suspend(suspend)) => {
+                    suspend.waits.iter().flat_map(|wait| written(wait.child.as_slice())).collect()
+                }
                 Step::Other(_) => continue,
             };
             payloads.extend(packages.iter().filter(|new| new.payload.len() > limits::INLINE_PAYLOAD_BYTES).map(

@@ -17,7 +17,7 @@ use wharf_machine::view::PackageView;
 
 use self::activity::Scope;
 use super::package::history;
-use super::queue::is_visible;
+use super::queue::{is_visible, shown_worker};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 use crate::api::request::context::Call;
@@ -154,12 +154,12 @@ impl Rpc for v1::GetWorkerRequest {
         let (session, held) = core.raft.view(|machine| {
             (machine.session(&self.session), machine.held_packages(&self.session, limits::DEFAULT_LIST_PAGE))
         });
-        let mut session = session?;
-        if !is_visible(&mut session, call) {
+        let session = session?;
+        if !is_visible(&session, call) {
             return Err(Reject::SessionNotFound { session: self.session.clone() }.into());
         }
         let held = held.iter().filter(|view| call.grant().allows(Action::Read, view.queue.as_str()));
-        let (worker, packages) = (Some(convert::worker(&session)), held.map(outline).collect());
+        let (worker, packages) = (Some(shown_worker(&session, call)), held.map(outline).collect());
         Ok(v1::GetWorkerResponse { worker, packages, revision: core.revision() })
     }
 }

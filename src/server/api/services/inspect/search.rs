@@ -100,6 +100,14 @@ fn total(queues: &[(&QueueView, Rate)]) -> v1::QueueStats {
         submit_rate: rate.submit,
         complete_rate: rate.complete,
         fail_rate: rate.fail,
-        time_to_drain: convert::time_to_drain(rate, count(|view| view.ready)),
+        retrying: count(|view| view.retrying),
+        suspended: count(|view| view.suspended),
+        // The workers of one queue do not drain another, so the slowest queue decides.
+        time_to_drain: queues
+            .iter()
+            .map(|(view, rate)| convert::time_to_drain(*rate, view.ready))
+            .try_fold(convert::duration(0), |slowest, time| {
+                time.map(|time| if time.seconds > slowest.seconds { time } else { slowest })
+            }),
     }
 }

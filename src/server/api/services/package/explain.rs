@@ -3,8 +3,9 @@
 use wharf_base::proto::text::escape;
 use wharf_base::proto::v1::reason::Code;
 use wharf_base::proto::v1::{self};
-use wharf_base::types::State;
+use wharf_base::types::{State, Wall};
 use wharf_machine::explain::Why;
+use wharf_machine::steps::{DurableStep, Run};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
@@ -26,19 +27,74 @@ impl Rpc for v1::ExplainPackageRequest {
         let (explained, revision) = core.read(false, call, |machine| machine.explain(&queue, &self.id)).await?;
         let explained = explained?;
         let state = explained.state;
-        let leased =
-            core.raft.view(|machine| machine.package(&queue, &self.id)).ok().filter(|_| state == State::Leased);
-        let reasons = match leased.and_then(|package| core.refusals.explain(package.fence.0)) {
-            Some(refused) => vec![refused],
-            None => explained.reasons.iter().map(|why| in_words(&queue, &self.id, state, why)).collect(),
-        };
+        let package =
+            core.raft.view(|machine| machine.package(&queue, &self.id)).ok().filter(|package| package.state == state);
+        let specific = package.and_then(|package| match state {
+            State::Leased => core.refusals.explain(package.fence.0).map(|refused| vec![refused]),
+            _ => {
+                why_suspended(&queue, &self.id, package.run.as_ref().filter(|_| explained.reasons == [Why::Suspended])?)
+            }
+        });
+        let reasons = specific
+            .unwrap_or_else(|| explained.reasons.iter().map(|why| in_words(&queue, &self.id, state, why)).collect());
         Ok(v1::ExplainPackageResponse { state: state as i32, reasons, revision: revision.0 })
     }
 }
 
+/// A package as the arguments of a command. Queue names never need quoting, and an id must not be parsed as a flag.
+fn arguments(queue: &str, id: &str) -> String {
+    format!("{queue} {}{}", if id.starts_with('-') { "-- " } else { "" }, shell_quote(id))
+}
+
+fn why_suspended(queue: &str, id: &str, run: &Run) -> Option<Vec<v1::Reason>> {
+    const MAX_SHOWN: usize = 10;
+    let (suspension, package) = (run.suspension.as_ref()?, arguments(queue, id));
+    let of_step = |DurableStep { name, due, signal, child, .. }: &DurableStep| {
+        let until = if *due == 0 { String::new() } else { format!(" until {}", time(Wall(*due))) };
+        match child {
+            Some(child) => (
+                format!("step `{name}` waits for child `{}` of queue `{}`", child.id, child.queue),
+                format!("see why that one waits: wharf explain {}", arguments(&child.queue, &child.id)),
+            ),
+            None if signal.is_empty() => {
+                (format!("step `{name}` sleeps{until}"), "wait, or cancel the package".to_owned())
+            }
+            None => {
+                let separator = if signal.starts_with('-') && !id.starts_with('-') { "-- " } else { "" };
+                (
+                    format!("step `{name}` waits for signal `{signal}`{until}"),
+                    format!("wharf signal {package} {separator}{} VALUE", shell_quote(signal)),
+                )
+            }
+        }
+    };
+    let (mut reasons, until) =
+        (run.active().take(MAX_SHOWN).map(of_step).collect::<Vec<_>>(), time(Wall(suspension.due)));
+    reasons.extend(match (run.active().count(), &*suspension.refusal) {
+        (0, "") => Some((
+            format!("its handler has snoozed it until {until}"),
+            format!("wait, or run: wharf retry --now {package}"),
+        )),
+        (0, refusal) => Some((
+            format!("its next step was refused with {refusal}; it tries again at {until}"),
+            "let other packages finish, or raise the limit; see: wharf doctor".to_owned(),
+        )),
+        (..=MAX_SHOWN, _) => None,
+        (active, _) => Some((
+            format!("it also waits for {}", count(active - MAX_SHOWN, "other step")),
+            format!("wharf steps {package}"),
+        )),
+    });
+    let reason = |(why, remedy): (String, _)| v1::Reason {
+        code: Code::Suspended.into(),
+        why: escape(&why).into_owned(),
+        remedy,
+    };
+    Some(reasons.into_iter().map(reason).collect())
+}
+
 fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
-    // Queue names never need quoting. An id that starts with `-` must not be parsed as a flag.
-    let package = format!("{queue} {}{}", if id.starts_with('-') { "-- " } else { "" }, shell_quote(id));
+    let package = arguments(queue, id);
     let start_worker = format!("wharf work --queue {queue} --exec CMD");
     let (code, text, remedy) = match why {
         Why::Finished => {
@@ -59,7 +115,7 @@ fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
         Why::Moved { to } => (
             Code::Finished,
             format!("the package failed permanently and was moved to a dead-letter queue as `{to}`"),
-            "run `wharf queue redrive` on the dead-letter queue to resubmit its packages".to_owned(),
+            format!("run `wharf retry {package}`, or `wharf queue redrive` for the whole dead-letter queue"),
         ),
         Why::InHand { worker, until } => (
             Code::InHand,
@@ -76,18 +132,20 @@ fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
         Why::Backoff { until, attempts } => (
             Code::Backoff,
             format!("{} failed; the next starts after {}", count(*attempts as usize, "attempt"), time(*until)),
-            format!("wait, or shorten the queue's `backoff` for later failures; see the failure: wharf get {package}"),
+            format!("see the failure with `wharf get {package}`; to end the backoff, run: wharf retry --now {package}"),
         ),
         Why::NotBefore { until } => (
             Code::NotBefore,
             format!("the package is scheduled for {}", time(*until)),
-            "wait, or cancel it and submit another".to_owned(),
+            format!("wait, or run: wharf retry --now {package}"),
         ),
         Why::GroupBlocked { group, by, state } => {
-            let first =
-                format!("{queue} {}{}", if by.text().starts_with('-') { "-- " } else { "" }, shell_quote(&by.text()));
+            let first = arguments(queue, &by.text());
             let remedy = match state {
-                State::Dead => format!("fix the cause and run `wharf retry {first}`, or purge that package"),
+                State::Dead => format!(
+                    "fix the cause and run `wharf retry {first}`, or discard it: wharf purge {queue} --id={}",
+                    shell_quote(&by.text())
+                ),
                 _ => format!("see why that one waits: wharf explain {first}"),
             };
             (
@@ -192,6 +250,17 @@ fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
             format!("packages ahead of it: {higher} with higher priority and {older} older with the same priority"),
             "start more workers, or submit with a higher priority".to_owned(),
         ),
+        Why::Suspended => {
+            (Code::Suspended, "its handler has suspended it".to_owned(), format!("wharf steps {package}"))
+        }
+        Why::Deadlocked { queue: other, id } => (
+            Code::Suspended,
+            format!("it is deadlocked: its child `{id}` of queue `{other}` can start only after it has finished"),
+            format!(
+                "raise `group_concurrency` again if it was lowered to 1, or run: wharf cancel {}",
+                arguments(other, id)
+            ),
+        ),
         Why::Next => (Code::Next, "the package is next in line".to_owned(), "wait".to_owned()),
     };
     v1::Reason { code: code as i32, why: escape(&text).into_owned(), remedy }
@@ -206,7 +275,7 @@ fn eligible(workers: usize, state: &str) -> String {
     format!("{} {} {state}", count(workers, "eligible worker"), if workers == 1 { "is" } else { "are" })
 }
 
-fn time(at: wharf_base::types::Wall) -> String {
+fn time(at: Wall) -> String {
     convert::timestamp(at).to_string()
 }
 

@@ -360,7 +360,7 @@ impl Drop for Awaited {
 }
 
 /// A package's key, checked.
-fn key(queue: &str, id: &str) -> Result<QueueName, Refusal> {
+pub(super) fn key(queue: &str, id: &str) -> Result<QueueName, Refusal> {
     let mut problems = Problems::default();
     let name = QueueName::parse(queue);
     if let Err(error) = &name {

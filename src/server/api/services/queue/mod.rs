@@ -50,10 +50,16 @@ fn session_bytes(view: &SessionView) -> usize {
     FIELDS + view.session.len() + view.worker.len() + labels + queues + kinds
 }
 
-/// Removes the queues that the caller may not read, and returns whether the caller may see the session.
-pub fn is_visible(view: &mut SessionView, call: &Call) -> bool {
-    view.queues.retain(|queue| call.grant().allows(Action::Read, queue.as_str()));
-    !view.queues.is_empty() || call.grant().is_admin()
+/// Whether the caller may read any queue of a worker.
+pub fn is_visible(view: &SessionView, call: &Call) -> bool {
+    view.queues.iter().any(|queue| call.grant().allows(Action::Read, queue.as_str())) || call.grant().is_admin()
+}
+
+/// A worker without the queues that the caller may not read.
+pub fn shown_worker(view: &SessionView, call: &Call) -> v1::Worker {
+    let mut worker = convert::worker(view);
+    worker.queues.retain(|queue| call.grant().allows(Action::Read, queue));
+    v1::Worker { other_queues: worker.queues.len() < view.queues.len(), ..worker }
 }
 
 /// A queue's canonical name.
@@ -242,7 +248,7 @@ impl Rpc for v1::ListWorkersRequest {
             .await?;
         let mut views = found?;
         let next_page_token = page.cut(&mut views, |view| &view.session, session_bytes);
-        let workers = views.iter().map(convert::worker).collect();
+        let workers = views.iter().map(|view| shown_worker(view, call)).collect();
         Ok(v1::ListWorkersResponse { workers, revision: revision.0, next_page_token })
     }
 }

@@ -42,6 +42,12 @@ pub fn fits(core: &Core, completion: &Completion) -> bool {
     (adds <= frees || is_reply) && core.raft.admits_completion(adds, result.len() as u64, frees)
 }
 
+/// Whether the value of a step or a signal, or awaited children, fit on the disks. Jobs need them to finish, so they may use the
+/// reserve.
+pub fn fits_step(core: &Core, bytes: usize) -> bool {
+    bytes <= TINY_RESULT_BYTES || !core.raft.is_disk_full() || core.raft.admits_completion(bytes as u64, 0, 0)
+}
+
 /// The latest refusal for lack of capacity of each lease, by fence.
 #[derive(Default)]
 pub struct Refusals(Mutex<BTreeMap<u64, (Instant, &'static str, &'static str)>>);
@@ -77,7 +83,7 @@ impl Refusals {
 
     pub fn explain(&self, fence: u64) -> Option<v1::Reason> {
         let (_, cause, remedy) = self.0.lock().get(&fence).copied().filter(|(at, ..)| at.elapsed() < REFUSAL_KEPT)?;
-        let why = format!("the worker's completion or checkpoint was refused with {cause}");
+        let why = format!("the worker's completion, step or checkpoint was refused with {cause}");
         Some(v1::Reason { code: v1::reason::Code::InHand.into(), why, remedy: remedy.to_owned() })
     }
 }

@@ -11,7 +11,7 @@ mod lease;
 mod presence;
 mod reader;
 pub(crate) mod release_delay;
-mod settle;
+pub(super) mod settle;
 mod subscription;
 
 use std::collections::BTreeMap;

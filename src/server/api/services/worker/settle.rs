@@ -3,7 +3,7 @@
 
 use wharf_base::proto::v1;
 use wharf_base::types::limits;
-use wharf_machine::command::{Complete, Completion, Extend, Extension, Fail, Failed, Lease, Op, Release};
+use wharf_machine::command::{Complete, Completion, Extend, Extension, Fail, Failed, Lease, NewPackage, Op, Release};
 use wharf_machine::{Reject, Reply};
 
 use super::capacity;
@@ -51,16 +51,23 @@ pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &
 
 /// Payloads of children must satisfy the schemas of their queues, or the completion is refused as the machine does.
 pub async fn refused_child(check: Check<'_>, item: &mut Completion, at: At) -> Result<Option<Reject>, ProposeError> {
-    let core = check.core;
-    check.stamp(&mut item.children);
-    core.vouch(&mut item.children).await;
-    let cases = core.cases(&item.children, |index| format!("{}payload", at.child(index)));
-    let first = core.judge(cases).await?.into_iter().next();
+    let first = refused_children(check, &mut item.children, |index| format!("{}payload", at.child(index))).await?;
     Ok(first.map(|(index, cause)| Reject::ChildRejected { index: index as u32, cause: Box::new(cause) }))
 }
 
+/// Prepares children for a proposal, and returns the first one that violates its schema.
+pub async fn refused_children(
+    check: Check<'_>,
+    children: &mut [NewPackage],
+    field: impl Fn(usize) -> String,
+) -> Result<Option<(usize, Reject)>, ProposeError> {
+    check.stamp(children);
+    check.core.vouch(children).await;
+    Ok(check.core.judge(check.core.cases(children, field)).await?.into_iter().next())
+}
+
 /// The same for a repeat, and nobody else's: a fence is given once.
-fn child_id(parent: &str, fence: u64, index: usize) -> String {
+pub fn child_id(parent: &str, fence: u64, index: usize) -> String {
     let tail = format!("#{fence}.{index}");
     let stem = cut(parent.to_owned(), limits::MAX_ID_BYTES - tail.len());
     stem + &tail

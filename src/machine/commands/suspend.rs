@@ -1,0 +1,279 @@
+//! `Suspend`: starts sleeps, signal waits and children, all or none, and ends the lease.
+//!
+//! After a retry or a restore, a CALL step is PENDING and already names a child. The package then waits for that child again if it
+//! can, so that the child also resumes at its failed step.
+
+use std::collections::BTreeSet;
+
+use wharf_base::proto::internal::suspend::Wait;
+use wharf_base::proto::internal::suspend::wait::Due;
+use wharf_base::proto::internal::{AwaitedChild, Suspension};
+use wharf_base::types::State as Phase;
+
+use crate::commands::settle::check_count;
+use crate::lifecycle::admit::Decision;
+use crate::lifecycle::lease::LeaseStatus;
+use crate::lifecycle::origin::Origin;
+use crate::machine::Machine;
+use crate::model::Slot;
+use crate::model::command::{Lease, NewPackage, Reply, Suspend};
+use crate::model::entry::{WrittenPackage, written};
+use crate::model::labels::dead_letter_origin;
+use crate::model::package::Settlement;
+use crate::model::reject::{Reject, Result};
+use crate::model::run::{CHILD_FAILED, DurableStep, Kind, STEP_BYTES, Status, data_bytes, failed};
+use crate::model::scheduling::Cascade;
+use crate::scheduling::deadlock::Search;
+use crate::tables::ids::hash_of;
+
+/// The snooze of a package whose waits do not fit, and how often it doubles. Part of the machine version.
+const FIRST_SNOOZE_MS: u64 = 250;
+const MAX_DOUBLINGS: u32 = 10;
+
+/// A wait that has passed its checks.
+struct Planned {
+    /// Its position in the command.
+    index: usize,
+    step: DurableStep,
+    child: Option<Child>,
+}
+
+enum Child {
+    New(Box<NewPackage>),
+    /// It is unfinished, DEAD or a dead letter.
+    Stored(Slot),
+    Completed(Cascade),
+}
+
+impl Machine {
+    pub(crate) fn on_suspend(&mut self, op: &Suspend) -> Result<Reply> {
+        check_count("waits", op.waits.len())?;
+        let Lease { queue, id, fence } = op.lease.clone().unwrap_or_default();
+        let LeaseStatus::Current(slot) =
+            self.lease_status(None, &queue, &id.as_str().into(), fence, Settlement::Released)?
+        else {
+            return Ok(Reply::Done);
+        };
+        let refusal = match self.start_waits(slot, &op.waits) {
+            Ok(()) => &*op.refusal,
+            Err(Reject::MemoryBudget { .. }) => "MEMORY_BUDGET",
+            Err(Reject::DedupBudget { .. }) => "DEDUP_BUDGET",
+            Err(Reject::QuotaExceeded { .. }) => "QUOTA_EXCEEDED",
+            Err(Reject::SweepUnderWay { .. }) => "SWEEP_UNDER_WAY",
+            Err(reject) => return Err(reject),
+        };
+        let snooze_ms = self.state.packages.at_mut(slot).edit_run(|run| {
+            let refusals = std::mem::take(&mut run.refusals).min(MAX_DOUBLINGS);
+            if refusal.is_empty() {
+                return op.waits.is_empty().then_some(op.snooze_ms);
+            }
+            run.refusals = refusals + 1;
+            // The jitter keeps the parents of one backlog from returning together.
+            let half = (FIRST_SNOOZE_MS << refusals) / 2;
+            Some(half + hash_of(&id) % half)
+        });
+        self.suspend(
+            slot,
+            snooze_ms.map(|ms| Suspension { due: self.state.wall.plus(ms).0, refusal: refusal.to_owned() }),
+        );
+        Ok(Reply::Done)
+    }
+
+    fn start_waits(&mut self, parent: Slot, waits: &[Wait]) -> Result<()> {
+        let planned = self.plan_waits(parent, waits)?;
+        self.pending.parent = Some(parent);
+        let admitted = self.admit_awaited(parent, &planned);
+        self.pending.parent = None;
+        admitted?;
+        for Planned { step, child, .. } in planned {
+            let step = match child {
+                None => step,
+                Some(Child::New(new)) => self.awaiting(step, self.locate(&new.queue, &new.id)),
+                Some(Child::Stored(slot)) => {
+                    let revived = self.revive_child(slot, &step);
+                    self.awaiting(step, revived)
+                }
+                Some(Child::Completed(outcome)) => {
+                    self.finish_call(parent, step, &outcome);
+                    continue;
+                }
+            };
+            self.change_run(parent, |run| run.put(step));
+        }
+        Ok(())
+    }
+
+    /// Checks everything but the admission of children, and leaves out the steps that have finished.
+    fn plan_waits(&self, parent: Slot, waits: &[Wait]) -> Result<Vec<Planned>> {
+        let (package, now) = (self.state.packages.at(parent), self.state.wall);
+        let (mut planned, mut names, mut search) = (Vec::new(), BTreeSet::new(), Search::new(self, parent));
+        let (mut count, mut bytes) = (0, 0);
+        for (index, Wait { name, due, signal, child }) in waits.iter().enumerate() {
+            let kind = match child {
+                Some(_) => Kind::Call,
+                None if signal.is_empty() => Kind::Sleep,
+                None => Kind::Wait,
+            };
+            let earlier = package.run().and_then(|run| run.step(name));
+            if !names.insert(name) || earlier.is_some_and(|step| step.kind() != kind) {
+                return Err(Reject::StepConflict { step: name.clone(), is_signal: false });
+            }
+            if earlier.is_some_and(|step| step.status() != Status::Pending) {
+                continue;
+            }
+            let due = match due {
+                _ if kind == Kind::Call => 0,
+                Some(Due::DelayMs(ms)) => now.plus(*ms).0,
+                Some(Due::UntilWall(wall)) => now.0.max(*wall),
+                None => {
+                    if kind == Kind::Sleep {
+                        now.0
+                    } else {
+                        0
+                    }
+                }
+            };
+            let former = earlier.and_then(|step| step.child.as_deref());
+            let named = |new: &NewPackage| AwaitedChild {
+                queue: new.queue.clone(),
+                id: new.id.clone(),
+                ..AwaitedChild::default()
+            };
+            let step = DurableStep {
+                name: name.clone(),
+                kind: kind.into(),
+                status: Status::Pending.into(),
+                create: earlier.map_or(now.0, |step| step.create),
+                due: earlier.map(|step| step.due).filter(|due| *due != 0).unwrap_or(due),
+                signal: signal.clone(),
+                child: former.cloned().or(child.as_ref().map(named)).map(Box::new),
+                active: true,
+                fence: package.fence.0,
+                ..DurableStep::default()
+            };
+            if earlier.is_none() {
+                (count, bytes) = (count + 1, bytes + data_bytes(&step));
+                package.check_step_limits(name, count, bytes)?;
+            }
+            let child = child.as_ref().map(|new| self.plan_child(&step, new, former, &mut search)).transpose()?;
+            planned.push(Planned { index, step, child });
+        }
+        if count > 0 {
+            self.check_run_growth(package, count * STEP_BYTES + bytes)?;
+        }
+        Ok(planned)
+    }
+
+    fn plan_child<'a>(
+        &self,
+        step: &DurableStep,
+        new: &'a NewPackage,
+        former: Option<&AwaitedChild>,
+        search: &mut Search<'a>,
+    ) -> Result<Child> {
+        // The caller's permissions were checked for the queue of `new`.
+        let found = former.filter(|former| former.queue == new.queue).and_then(|former| self.find_child(former));
+        match found.map(|slot| (slot, self.state.packages.at(slot))) {
+            // The parent would take the unfinished cascade for the child's next outcome.
+            Some((_, child)) if self.is_cascading(child) => Err(Reject::SweepUnderWay { queue: new.queue.clone() }),
+            Some((slot, child)) if child.body.queue().as_str() != new.queue => {
+                search.check_new(&step.name, new).map(|()| Child::Stored(slot))
+            }
+            Some((_, child)) if child.phase == Phase::Completed => Ok(Child::Completed(Cascade::of(child))),
+            Some((slot, child)) if !child.is_removable() => {
+                search.check_stored(&step.name, slot).map(|()| Child::Stored(slot))
+            }
+            _ => {
+                search.check_new(&step.name, new)?;
+                let mut new = Box::new(new.clone());
+                if let Some(queue) = former.and_then(|_| self.index.queue(&new.queue)) {
+                    new.id = self.free_id(queue, &new.id, step.fence).to_string();
+                }
+                Ok(Child::New(new))
+            }
+        }
+    }
+
+    /// An earlier child, if it is in its queue or is a dead letter from there.
+    fn find_child(&self, AwaitedChild { queue, id, content_hash, moved_to, .. }: &AwaitedChild) -> Option<Slot> {
+        let stored = self.locate(queue, id).filter(|slot| self.state.packages.at(*slot).content_hash == *content_hash);
+        let slot = self.latest_copy(stored.or_else(|| self.locate_copy(moved_to, *content_hash))?);
+        let child = self.state.packages.at(slot);
+        let is_dead_letter =
+            child.is_dead() && dead_letter_origin(child).is_some_and(|origin| origin.as_str() == queue);
+        (child.body.queue().as_str() == queue || is_dead_letter).then_some(slot)
+    }
+
+    /// Requeues an earlier child if it is dead. None: that is not possible.
+    fn revive_child(&mut self, slot: Slot, step: &DurableStep) -> Option<Slot> {
+        let (queue, child) = (&step.child.as_ref()?.queue, self.state.packages.get(slot)?);
+        if child.body.queue().as_str() != queue {
+            let id = self.redrive_one(slot, None, &mut BTreeSet::new()).ok()?;
+            return self.locate(queue, &id.text());
+        }
+        if child.phase == Phase::Dead {
+            self.retry(slot).ok()?;
+        }
+        Some(slot)
+    }
+
+    fn awaiting(&mut self, step: DurableStep, child: Option<Slot>) -> DurableStep {
+        let Some(child) = child.map(|slot| self.state.packages.at_mut(slot)).filter(|child| !child.phase.is_finished())
+        else {
+            return failed(
+                &step,
+                self.state.wall,
+                CHILD_FAILED,
+                "the child is dead and cannot be requeued; retry it to see why",
+            );
+        };
+        child.extra().is_awaited = true;
+        let child = AwaitedChild {
+            queue: child.body.queue().to_string(),
+            id: child.body.id().to_string(),
+            create_revision: child.create_revision.0,
+            content_hash: child.content_hash,
+            moved_to: String::new(),
+        };
+        DurableStep { child: Some(child.into()), ..step }
+    }
+
+    /// Admits all new children, or none.
+    fn admit_awaited(&mut self, parent: Slot, planned: &[Planned]) -> Result<()> {
+        let new = planned.iter().filter_map(|wait| match &wait.child {
+            Some(Child::New(new)) => Some((wait.index, NewPackage::clone(new))),
+            _ => None,
+        });
+        let (indexes, children): (Vec<_>, Vec<_>) = new.unzip();
+        if children.is_empty() {
+            return Ok(());
+        }
+        let (children, parent_queue) = (self.in_batch_of(parent, &children), self.state.packages.at(parent).queue);
+        let allowance = self.allowance_for_awaited(&children)?;
+        let children: Vec<WrittenPackage<'_>> = written(&children);
+        let origin = |at: usize| Origin::AwaitedChild { wait: indexes[at], parent_queue };
+        let rejected = |at: usize, cause| Reject::ChildRejected { index: indexes[at] as u32, cause };
+        let decisions = self.check_children(allowance, origin, &children).map_err(|reject| match reject {
+            Reject::ChildRejected { index, cause } => rejected(index as usize, cause),
+            other => other,
+        })?;
+        for (at, (child, decision)) in children.iter().zip(&decisions).enumerate() {
+            let (field, problem) = match decision {
+                _ if child.more.flow.as_ref().is_some_and(|flow| flow.debounce_ms > 0) => {
+                    ("debounce", "cannot be set on an awaited child")
+                }
+                Decision::Accept(_, size) if size.packages > 0 => continue,
+                Decision::Duplicate => ("id", "is taken, and an awaited child must be a new package"),
+                _ => ("unique_key", "is held, and an awaited child must be a new package"),
+            };
+            return Err(rejected(
+                at,
+                Reject::BadField { field: format!("{}.{field}", origin(at)), problem: problem.to_owned() }.into(),
+            ));
+        }
+        for (at, (child, decision)) in children.iter().zip(decisions).enumerate() {
+            self.commit(origin(at), child, decision);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,294 @@
+//! Finds the packages that match a filter, in submission order across queues and in slices between which apply continues.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
+use std::ops::{Range, RangeInclusive};
+
+pub use wharf_base::proto::internal::change_packages::Action;
+use wharf_base::types::{PackageId, QueueName, Revision, State as Phase, Wall};
+
+use crate::machine::Machine;
+use crate::model::labels::{ORIGIN_ID, SCHEDULE, dead_letter_origin, label, original_keys};
+use crate::model::owners::Referrer;
+use crate::model::package::Package;
+use crate::model::reject::{Reject, Result};
+use crate::model::view::PackageView;
+use crate::model::{QueueNo, Slot};
+use crate::queries::dead::{Dead, LastFailure};
+use crate::queries::list::Wanted;
+
+/// Ids are looked up instead of scanned for, unless that takes more lookups than this.
+const MAX_LOOKUPS: usize = 20_000;
+
+/// The numbers are those of `wharf.v1.PackageFilter.Condition`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Condition {
+    Dead = 1,
+    Retrying,
+    Suspended,
+}
+
+/// The conditions of `wharf.v1.PackageFilter`, apart from those on errors and revisions. An empty one matches everything.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Filter {
+    pub queue: String,
+    pub origin: String,
+    pub ids: BTreeSet<PackageId>,
+    pub wanted: Wanted,
+    pub conditions: Vec<Condition>,
+    pub group: String,
+    pub batch: String,
+    pub schedule: String,
+    pub created: Option<Range<Wall>>,
+    pub failed: Option<Range<Wall>>,
+}
+
+/// What is left to examine. A position is a sequence number or, for newest first, its complement, so positions always ascend.
+#[derive(Default)]
+pub struct Scan {
+    cursors: BinaryHeap<Reverse<Cursor>>,
+    newest_first: bool,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Cursor {
+    next: u64,
+    last: u64,
+    queue: QueueNo,
+    /// The number of a deleted queue can go to another.
+    name: QueueName,
+    only_dead: bool,
+}
+
+impl Scan {
+    /// Where the scan continues. None: it is complete.
+    pub fn position(&self) -> Option<u64> {
+        self.cursors.peek().map(|cursor| cursor.0.next)
+    }
+}
+
+/// A package that matches a filter.
+#[derive(Clone, Copy)]
+pub struct Selected<'a> {
+    machine: &'a Machine,
+    slot: Slot,
+    package: &'a Package,
+}
+
+impl<'a> Selected<'a> {
+    pub fn queue(self) -> &'a QueueName {
+        self.package.body.queue()
+    }
+
+    pub fn id(self) -> &'a PackageId {
+        self.package.body.id()
+    }
+
+    pub fn seq(self) -> u64 {
+        self.package.seq
+    }
+
+    pub fn create_revision(self) -> Revision {
+        self.package.create_revision
+    }
+
+    /// The queue from which a dead letter came.
+    pub fn origin(self) -> Option<QueueName> {
+        dead_letter_origin(self.package)
+    }
+
+    pub fn condition(self) -> Option<Condition> {
+        self.package.condition()
+    }
+
+    pub fn failure(self) -> Option<LastFailure<'a>> {
+        self.package.last_failure()
+    }
+
+    pub fn as_dead(self) -> Dead {
+        self.package.as_dead()
+    }
+
+    pub fn view(self) -> PackageView {
+        self.machine.package_view(self.slot)
+    }
+
+    pub fn is_subject_to(self, action: Action) -> bool {
+        self.package.is_subject_to(action)
+    }
+
+    pub fn check_unchanged(self, since: u64) -> Result<()> {
+        self.package.check_unchanged(since)
+    }
+}
+
+impl Package {
+    fn condition(&self) -> Option<Condition> {
+        match self.phase {
+            _ if self.is_dead() => Some(Condition::Dead),
+            Phase::Scheduled if self.ticks.0 != 0 => Some(Condition::Retrying),
+            Phase::Scheduled => self.suspension().map(|_| Condition::Suspended),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_subject_to(&self, action: Action) -> bool {
+        match action {
+            Action::Retry => self.is_dead(),
+            Action::RunNow => {
+                self.phase == Phase::Scheduled
+                    && self.awaited().next().is_none()
+                    && self.active_steps().next().is_none()
+            }
+            Action::Cancel => !self.phase.is_finished(),
+            Action::Purge => self.phase != Phase::Leased,
+            Action::Unspecified => false,
+        }
+    }
+
+    /// Checks that the package has kept its state since a revision. Extending a lease does not change the state.
+    pub(crate) fn check_unchanged(&self, since: u64) -> Result<()> {
+        let changed = if self.phase == Phase::Leased { self.fence.0 } else { self.revision.0 };
+        if changed <= since { Ok(()) } else { Err(Reject::ChangedSince { state: self.phase }) }
+    }
+}
+
+impl Machine {
+    /// The queues that can hold matches, by name.
+    pub fn queues_for(&self, filter: &Filter) -> Result<Vec<QueueName>> {
+        let name = |number| self.state.queues.at(number).name.clone();
+        if !filter.queue.is_empty() {
+            return Ok(vec![name(self.queue_no(&filter.queue)?)]);
+        }
+        let origin = (!filter.origin.is_empty()).then(|| self.queue_no(&filter.origin)).transpose()?;
+        let all = self.index.queue_by_name.values().copied();
+        let queues =
+            all.filter(|number| origin.is_none_or(|origin| origin == *number || self.takes_dead_letters(*number)));
+        Ok(queues.filter(|number| self.candidates(*number, filter).0 > 0).map(name).collect())
+    }
+
+    fn takes_dead_letters(&self, number: QueueNo) -> bool {
+        let mut references = self.index.references.to(&self.state.queues.at(number).name, self.state.version);
+        // The setting may have been removed since the packages arrived.
+        let last = self.index.of_queue(number).by_seq.last().map(|(_, slot)| self.state.packages.at(slot));
+        references.any(|(referrer, _)| referrer == Referrer::Queue)
+            || last.is_some_and(|package| dead_letter_origin(package).is_some())
+    }
+
+    /// An upper bound of a queue's matches, and whether they are all among its DEAD packages.
+    fn candidates(&self, number: QueueNo, filter: &Filter) -> (u64, bool) {
+        let index = self.index.of_queue(number);
+        if filter.conditions.is_empty() {
+            return (index.by_seq.len() as u64, false);
+        }
+        let of = |condition, count| if filter.conditions.contains(&condition) { count } else { 0 };
+        let letters = if self.takes_dead_letters(number) { index.ready + index.scheduled } else { 0 };
+        let waiting = of(Condition::Dead, letters)
+            + of(Condition::Retrying, index.retrying)
+            + of(Condition::Suspended, index.suspended);
+        (waiting + of(Condition::Dead, index.dead.len() as u64), waiting == 0)
+    }
+
+    /// An upper bound of the matches in a queue.
+    pub fn max_matches(&self, queue: &str, filter: &Filter) -> u64 {
+        self.queue_no(queue).map_or(0, |number| self.candidates(number, filter).0)
+    }
+
+    /// The positions of all packages that exist now.
+    pub fn positions(&self, newest_first: bool) -> RangeInclusive<u64> {
+        let newest = self.state.next_seq.saturating_sub(1);
+        if newest_first { !newest..=u64::MAX } else { 0..=newest }
+    }
+
+    pub fn begin_scan(
+        &self,
+        queues: &[QueueName],
+        filter: &Filter,
+        newest_first: bool,
+        positions: RangeInclusive<u64>,
+    ) -> Scan {
+        let mut cursors = BinaryHeap::new();
+        for (name, queue) in queues.iter().filter_map(|name| Some((name, self.queue_no(name.as_str()).ok()?))) {
+            let cursor = |next, last, only_dead| Reverse(Cursor { next, last, queue, name: name.clone(), only_dead });
+            let has_own_ids = filter.origin.is_empty() || filter.origin == name.as_str();
+            if has_own_ids && (1..=MAX_LOOKUPS).contains(&(filter.ids.len() * queues.len())) {
+                let seqs = filter
+                    .ids
+                    .iter()
+                    .filter_map(|id| self.find(queue, &id.into()))
+                    .map(|slot| self.state.packages.at(slot).seq);
+                let found = seqs.map(|seq| if newest_first { !seq } else { seq }).filter(|at| positions.contains(at));
+                cursors.extend(found.map(|at| cursor(at, at, false)));
+            } else {
+                cursors.push(cursor(*positions.start(), *positions.end(), self.candidates(queue, filter).1));
+            }
+        }
+        Scan { cursors, newest_first }
+    }
+
+    /// Examines about `budget` packages, and passes the matches to `take` until that returns false.
+    pub fn select(
+        &self,
+        scan: &mut Scan,
+        filter: &Filter,
+        mut budget: usize,
+        take: &mut dyn FnMut(Selected<'_>) -> bool,
+    ) {
+        while budget > 0
+            && let Some(Reverse(cursor)) = scan.cursors.pop()
+        {
+            if self.state.queues.get(cursor.queue).is_none_or(|queue| queue.name != cursor.name || queue.deleting) {
+                continue;
+            }
+            let (index, others) = (self.index.of_queue(cursor.queue), scan.position().unwrap_or(u64::MAX));
+            let order = if cursor.only_dead { &index.dead } else { &index.by_seq };
+            let entries: &mut dyn Iterator<Item = (u64, Slot)> = match scan.newest_first {
+                true => &mut order.down_from(!cursor.next).map(|(seq, slot)| (!seq, slot)),
+                false => &mut order.from(cursor.next),
+            };
+            let last = cursor.last;
+            for (next, slot) in entries.take_while(|(position, _)| *position <= last) {
+                if next > others || budget == 0 {
+                    scan.cursors.push(Reverse(Cursor { next, ..cursor }));
+                    break;
+                }
+                let package = self.state.packages.at(slot);
+                let continues = !self.matches(filter, package) || take(Selected { machine: self, slot, package });
+                budget = if continues { budget - 1 } else { 0 };
+            }
+            budget = budget.saturating_sub(1);
+        }
+    }
+
+    fn matches(&self, filter: &Filter, package: &Package) -> bool {
+        let Filter { queue: _, origin, ids, wanted, conditions, group, batch, schedule, created, failed } = filter;
+        let body = &package.body;
+        let original_id =
+            || label(body, ORIGIN_ID).filter(|_| !origin.is_empty() && dead_letter_origin(package).is_some());
+        wanted.takes(package)
+            && (conditions.is_empty() || package.condition().is_some_and(|condition| conditions.contains(&condition)))
+            && (origin.is_empty() || dead_letter_origin(package).as_ref().unwrap_or(body.queue()).as_str() == origin)
+            && (ids.is_empty() || ids.contains(body.id()) || original_id().is_some_and(|id| ids.contains(&id.into())))
+            && (group.is_empty() || original_keys(package, self.state.version)[0] == Some(group))
+            && (batch.is_empty() || self.is_member(package, batch))
+            && (schedule.is_empty() || label(body, SCHEDULE) == Some(schedule))
+            && created.as_ref().is_none_or(|times| times.contains(&body.create()))
+            && failed
+                .as_ref()
+                .is_none_or(|times| package.last_failure().is_some_and(|failure| times.contains(&failure.time)))
+    }
+
+    /// An earlier batch with the same name does not count.
+    fn is_member(&self, package: &Package, name: &str) -> bool {
+        let opened = || self.state.batches.get(name).map(|batch| batch.revision);
+        match package.body.batch() {
+            Some(own) => **own == *name && opened().is_none_or(|opened| opened < package.create_revision),
+            None => package
+                .extra
+                .as_ref()
+                .is_some_and(|extra| extra.former_batch != 0 && opened() == Some(Revision(extra.former_batch))),
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! FailureService: the part of SelectionService that selects dead packages by their error pattern.
+
+pub(super) mod pattern;
+
+use wharf_base::proto::v1;
+use wharf_base::proto::v1::failure_service_server::FailureService;
+use wharf_base::proto::v1::package_filter::Condition;
+use wharf_machine::select::Action;
+use wharf_machine::{Reject, version};
+
+use super::selection::change::{Change, Resume};
+use super::selection::filter::Selection;
+use super::selection::groups;
+use crate::api::admission::validate::{At, Problems};
+use crate::api::errors::Refusal;
+use crate::api::request::context::Call;
+use crate::api::request::forward::{Place, Rpc};
+use crate::api::{Core, unary_service};
+
+unary_service! {
+    FailureService {
+        async fn list_failures(ListFailuresRequest) -> ListFailuresResponse;
+        async fn retry_failures(RetryFailuresRequest) -> RetryFailuresResponse;
+        async fn purge_failures(PurgeFailuresRequest) -> PurgeFailuresResponse;
+    }
+}
+
+fn dead_in(queue: String) -> v1::PackageFilter {
+    v1::PackageFilter {
+        all_queues: queue.is_empty(),
+        queue,
+        conditions: vec![Condition::Dead.into()],
+        ..Default::default()
+    }
+}
+
+impl Rpc for v1::ListFailuresRequest {
+    fn place(&self) -> Place {
+        Place::Anybody
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let filter = dead_in(problems.queue_or_none(At::Top, "queue", &self.queue));
+        problems.check()?;
+        // A `FailureSelector` cannot name an origin, so a group must show everything that it would select.
+        let v1::GroupFailuresResponse { groups, partial, revision } = groups::find(core, call, filter, false).await?;
+        Ok(v1::ListFailuresResponse {
+            groups: groups.into_iter().filter_map(|found| found.group).collect(),
+            partial,
+            revision,
+        })
+    }
+}
+
+/// Returns the number of packages, and the revision for the response.
+async fn resolve(
+    core: &Core,
+    call: &Call,
+    selector: Option<v1::FailureSelector>,
+    action: Action,
+    validate_only: bool,
+) -> Result<(u64, u64), Refusal> {
+    let Some(v1::FailureSelector { queue, pattern: error_pattern, max_revision }) = selector else {
+        return Err(Reject::BadField { field: "selector".to_owned(), problem: "is required".to_owned() }.into());
+    };
+    let mut problems = Problems::default();
+    let queue = problems.queue(At::In("selector"), "queue", &queue);
+    problems.at_most(
+        At::In("selector"),
+        "pattern",
+        error_pattern.as_ref().map_or(0, String::len),
+        pattern::PATTERN_BYTES,
+    );
+    problems.check()?;
+    core.require_version(version::RESOLVE_DEAD)?;
+    let selection = Selection::of(Some(v1::PackageFilter { error_pattern, max_revision, ..dead_in(queue) }))?;
+    let change = Change { core, call, selection, action, reason: String::new(), validate_only };
+    match change.run(Resume::default(), call.ends()).await? {
+        (response, None) => Ok((response.count, response.revision)),
+        (_, Some(_)) => Err(Refusal::Deadline),
+    }
+}
+
+impl Rpc for v1::RetryFailuresRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let (count, revision) = resolve(core, call, self.selector.clone(), Action::Retry, self.validate_only).await?;
+        Ok(v1::RetryFailuresResponse { count, revision })
+    }
+}
+
+impl Rpc for v1::PurgeFailuresRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let (count, revision) = resolve(core, call, self.selector.clone(), Action::Purge, self.validate_only).await?;
+        Ok(v1::PurgeFailuresResponse { count, revision })
+    }
+}

@@ -1,0 +1,203 @@
+//! `ChangePackages`.
+
+use std::collections::BTreeMap;
+
+use tokio::time::Instant;
+use wharf_base::proto::{Unary, v1};
+use wharf_base::types::{PackageId, QueueName, limits, permission};
+use wharf_machine::command::{ChangePackages, Op, ResolveDead};
+use wharf_machine::select::{Action, Condition, Selected};
+use wharf_machine::{Reject, Reply, version};
+
+use super::filter::Selection;
+use super::{pack, page_end, unpack};
+use crate::api::Core;
+use crate::api::admission::validate::{At, Problems};
+use crate::api::errors::{self, Refusal};
+use crate::api::request::authorize::Check;
+use crate::api::request::context::Call;
+use crate::api::request::forward::{Place, Rpc};
+use crate::api::request::paging::Tokens;
+use crate::api::text::cut;
+use crate::raft::handle::Lane;
+
+/// The packages that one step changes, so that other commands never wait long.
+const STEP: usize = 256;
+const MAX_SKIPPED_SHOWN: usize = 10;
+/// Every command and page token of a retry carries the groups that it has stopped.
+const MAX_STOPPED_GROUPS: usize = 10_000;
+
+pub struct Change<'a> {
+    pub core: &'a Core,
+    pub call: &'a Call,
+    pub selection: Selection,
+    pub action: Action,
+    pub reason: String,
+    pub validate_only: bool,
+}
+
+/// Where an action continues. The default is its start.
+#[derive(Default)]
+pub struct Resume {
+    position: u64,
+    max_revision: Option<u64>,
+    stopped_groups: Vec<u64>,
+}
+
+/// A matching package to which the action applies.
+struct Candidate {
+    queue: QueueName,
+    id: PackageId,
+    seq: u64,
+    /// The queue to which a retry would move it.
+    origin: Option<QueueName>,
+    verdict: Result<(), Reject>,
+}
+
+fn skip(response: &mut v1::ChangePackagesResponse, queue: &QueueName, id: &PackageId, why: Reject) {
+    response.skipped += 1;
+    if response.skipped_packages.len() < MAX_SKIPPED_SHOWN {
+        let error = Some(errors::message(why.into()));
+        response.skipped_packages.push(v1::SkippedPackage { queue: queue.to_string(), id: id.to_string(), error });
+    }
+}
+
+impl Change<'_> {
+    /// Works until `end`. Returns what it did, and where to continue if it is not complete.
+    pub async fn run(
+        &self,
+        mut resume: Resume,
+        end: Instant,
+    ) -> Result<(v1::ChangePackagesResponse, Option<Resume>), Refusal> {
+        let Self { core, call, ref selection, action, .. } = *self;
+        let (all, now) = core.read(false, call, |machine| machine.positions(false)).await?;
+        let max_revision = resume.max_revision.unwrap_or(u64::MAX).min(now.0).min(selection.max_revision);
+        resume.max_revision = Some(max_revision);
+        let queues = selection.queues(core, call, permission::Action::Manage)?;
+        let mut scan = core
+            .raft
+            .view(|machine| machine.begin_scan(&queues, &selection.filter, false, resume.position..=*all.end()));
+        let mut response = v1::ChangePackagesResponse {
+            revision: if self.validate_only { max_revision } else { now.0 },
+            ..Default::default()
+        };
+        let mut transfers = BTreeMap::new();
+        while scan.position().is_some() && Instant::now() < end {
+            let (mut candidates, mut seqs) = (Vec::new(), BTreeMap::<QueueName, Vec<u64>>::new());
+            let take = |package: Selected<'_>| {
+                if package.is_subject_to(action) && package.create_revision().0 <= max_revision {
+                    candidates.push(Candidate {
+                        queue: package.queue().clone(),
+                        id: package.id().clone(),
+                        seq: package.seq(),
+                        origin: (action == Action::Retry).then(|| package.origin()).flatten(),
+                        verdict: package.check_unchanged(max_revision),
+                    });
+                }
+                candidates.len() < STEP
+            };
+            selection.slice(core, &mut scan, take).await;
+            for Candidate { queue, id, seq, origin, verdict } in candidates {
+                let check =
+                    |(from, to): &(QueueName, QueueName)| Check { core, call }.transfer(from.as_str(), to.as_str());
+                let transfer =
+                    origin.map(|origin| transfers.entry((queue.clone(), origin)).or_insert_with_key(check).clone());
+                match verdict.and(transfer.unwrap_or(Ok(()))) {
+                    Err(reject) => skip(&mut response, &queue, &id, reject),
+                    Ok(()) if self.validate_only => response.count += 1,
+                    Ok(()) => seqs.entry(queue).or_default().push(seq),
+                }
+            }
+            for (queue, seqs) in seqs {
+                match self.propose(&queue, seqs, &mut resume, &mut response).await {
+                    // The queue has been deleted, with its packages.
+                    Ok(()) | Err(Refusal::Reject(Reject::QueueNotFound { .. })) => {}
+                    // These errors promise that nothing was applied.
+                    Err(Refusal::Propose(_)) if response.count > 0 => return Err(Refusal::HopLost),
+                    Err(refusal) => return Err(refusal),
+                }
+            }
+        }
+        Ok((response, scan.position().map(|position| Resume { position, ..resume })))
+    }
+
+    async fn propose(
+        &self,
+        queue: &QueueName,
+        seqs: Vec<u64>,
+        resume: &mut Resume,
+        response: &mut v1::ChangePackagesResponse,
+    ) -> Result<(), Refusal> {
+        let (max_revision, stopped_groups) = (resume.max_revision.unwrap_or(0), resume.stopped_groups.clone());
+        if stopped_groups.len() > MAX_STOPPED_GROUPS {
+            return Err(Reject::NotRedriven {
+                why: "the retry has skipped too many ordered groups, and has stopped; narrow the filter",
+            }
+            .into());
+        }
+        let op = match self.core.raft.has_version(version::SELECTION) {
+            true => Op::ChangePackages(ChangePackages {
+                queue: queue.to_string(),
+                seqs,
+                max_revision,
+                action: self.action.into(),
+                reason: self.reason.clone(),
+                stopped_groups,
+            }),
+            false => Op::ResolveDead(ResolveDead {
+                queue: queue.to_string(),
+                seqs,
+                max_revision,
+                purge: self.action == Action::Purge,
+            }),
+        };
+        let (reply, revision) = self.core.propose(Lane::Settle, op, self.call).await?;
+        response.revision = revision.0;
+        match reply {
+            Reply::Count(count) => response.count += count,
+            Reply::Changed { count, skipped, stopped_groups } => {
+                (response.count, resume.stopped_groups) = (response.count + count, stopped_groups);
+                skipped.into_iter().for_each(|(id, reject)| skip(response, queue, &id, reject));
+            }
+            _ => return Err(Refusal::Internal("unexpected state machine reply to a change of packages")),
+        }
+        Ok(())
+    }
+}
+
+impl Rpc for v1::ChangePackagesRequest {
+    fn place(&self) -> Place {
+        if self.validate_only { Place::LeaderRead } else { Place::Leader }
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let (selection, mut problems) = (Selection::of(self.filter.clone())?, Problems::default());
+        let action = Action::try_from(self.action).unwrap_or_default();
+        if action == Action::Unspecified {
+            problems.bad(At::Top, "action", "must be RETRY, RUN_NOW, CANCEL or PURGE");
+        }
+        let tokens = Tokens::of(core, Self::PATH, &Self { page_token: String::new(), ..self.clone() });
+        let resume = match unpack(tokens.open(&self.page_token, &mut problems))[..] {
+            [position, max_revision, ref groups @ ..] => {
+                Resume { position, max_revision: Some(max_revision), stopped_groups: groups.to_vec() }
+            }
+            _ => Resume::default(),
+        };
+        problems.check()?;
+        // `ResolveDead` can do these, so they also work during an upgrade.
+        let is_resolution =
+            action == Action::Retry || (action == Action::Purge && selection.filter.conditions == [Condition::Dead]);
+        core.require_version(if is_resolution { version::RESOLVE_DEAD } else { version::SELECTION })?;
+        let (reason, validate_only) = (cut(self.reason.clone(), limits::MAX_WORD_BYTES), self.validate_only);
+        let change = Change { core, call, selection, action, reason, validate_only };
+        match change.run(resume, if validate_only { call.ends() } else { page_end(call) }).await? {
+            (response, None) => Ok(response),
+            (_, Some(_)) if validate_only => Err(Refusal::Deadline),
+            (response, Some(Resume { position, max_revision, stopped_groups })) => {
+                let next_page_token =
+                    tokens.seal(&pack([position].into_iter().chain(max_revision).chain(stopped_groups)));
+                Ok(v1::ChangePackagesResponse { next_page_token, ..response })
+            }
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! StepService.
+
+use wharf_base::proto::internal::record_steps::Record;
+use wharf_base::proto::internal::suspend::Wait;
+use wharf_base::proto::internal::suspend::wait::Due;
+use wharf_base::proto::v1;
+use wharf_base::proto::v1::step_service_server::StepService;
+use wharf_base::proto::v1::wait::Target;
+use wharf_base::types::limits;
+use wharf_base::types::permission::Action;
+use wharf_machine::command::{Lease, Op, RecordSteps, ReportProgress, Signal, Suspend};
+use wharf_machine::steps::{DurableStep, ERROR_BYTES, Status};
+use wharf_machine::{Reject, Reply, version};
+
+use super::worker::capacity::fits_step;
+use super::worker::settle::{child_id, held, refused_children};
+use crate::api::admission::validate::{At, Problems};
+use crate::api::errors::{self, Refusal};
+use crate::api::request::authorize::Check;
+use crate::api::request::context::Call;
+use crate::api::request::forward::{Place, Rpc};
+use crate::api::text::cut;
+use crate::api::{Core, convert, unary_service};
+use crate::raft::handle::{Lane, ProposeError};
+
+/// A progress report that follows the last one sooner than this is ignored.
+const PROGRESS_INTERVAL_MS: u64 = 250;
+
+unary_service! {
+    StepService {
+        async fn record_steps(RecordStepsRequest) -> RecordStepsResponse;
+        async fn suspend_package(SuspendPackageRequest) -> SuspendPackageResponse;
+        async fn signal_package(SignalPackageRequest) -> SignalPackageResponse;
+        async fn list_steps(ListStepsRequest) -> ListStepsResponse;
+        async fn report_progress(ReportProgressRequest) -> ReportProgressResponse;
+    }
+}
+
+fn check_name(problems: &mut Problems, at: At, field: &str, name: &str) {
+    problems.key(at, field, name, limits::MAX_KEY_BYTES);
+    if name.is_empty() {
+        problems.bad(at, field, "must not be empty");
+    }
+}
+
+fn record(check: Check<'_>, index: usize, record: v1::StepRecord) -> Result<Record, Refusal> {
+    let v1::StepRecord { held: lease, name, status, value, content_type, error, error_code } = record;
+    let (at, lease, mut problems) = (At::Item("records", index), lease.unwrap_or_default(), Problems::default());
+    check.lease(&lease.queue, &lease.id, lease.fence)?;
+    let lease = held(lease, At::Below("records", index, "held"), &mut problems);
+    check_name(&mut problems, at, "name", &name);
+    problems.word(at, "content_type", &content_type);
+    if Status::try_from(status).unwrap_or_default() == Status::Unspecified {
+        problems.bad(at, "status", "must be COMPLETED, PENDING or FAILED");
+    }
+    problems.check()?;
+    if value.len() > limits::MAX_STEP_BYTES {
+        return Err(Reject::StepLimit { step: name, limit: limits::MAX_STEP_BYTES as u64, unit: "bytes" }.into());
+    }
+    if !fits_step(check.core, value.len()) {
+        return Err(ProposeError::DiskFull.into());
+    }
+    let (error, code) = (cut(error, ERROR_BYTES), cut(error_code, limits::MAX_CODE_BYTES));
+    Ok(Record {
+        lease: Some(lease),
+        step: Some(DurableStep { name, status, value, content_type, error, code, ..DurableStep::default() }),
+    })
+}
+
+impl Rpc for v1::RecordStepsRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        problems.items("records", self.records.len(), limits::MAX_SETTLEMENTS_A_MESSAGE, true);
+        problems.check()?;
+        core.require_version(version::STEPS)?;
+        let mut records = Vec::new();
+        let each = self.records.iter().cloned().enumerate();
+        let mut results: Vec<_> = each
+            .map(|(index, one)| record(Check { core, call }, index, one).map(|valid| records.push(valid)))
+            .collect();
+        if !records.is_empty() {
+            let (Reply::Settled(applied), _) =
+                core.propose(Lane::Settle, Op::RecordSteps(RecordSteps { records }), call).await?
+            else {
+                return Err(Refusal::Internal("unexpected state machine reply to step records"));
+            };
+            results
+                .iter_mut()
+                .filter(|result| result.is_ok())
+                .zip(applied)
+                .for_each(|(result, applied)| *result = applied.map_err(Refusal::from));
+        }
+        let outcomes = self.records.iter().zip(results).map(|(record, result)| {
+            let v1::Held { queue, id, fence } = record.held.clone().unwrap_or_default();
+            let status = result.inspect_err(|refusal| core.refusals.note(fence, refusal)).err().map(errors::message);
+            v1::Outcome { queue, id, fence, status }
+        });
+        Ok(v1::RecordStepsResponse { outcomes: outcomes.collect(), revision: core.revision() })
+    }
+}
+
+fn wait(lease: &Lease, index: usize, v1::Wait { name, target, timeout }: v1::Wait, problems: &mut Problems) -> Wait {
+    let (at, mut wait) = (At::Item("waits", index), Wait { name, ..Wait::default() });
+    check_name(problems, at, "name", &wait.name);
+    if timeout.is_some() && !matches!(target, Some(Target::Signal(_))) {
+        problems.bad(at, "timeout", "applies only to a signal");
+    }
+    match target {
+        Some(Target::Sleep(sleep)) => wait.due = Some(Due::DelayMs(problems.duration_ms(at, "sleep", &sleep))),
+        Some(Target::SleepUntil(time)) => {
+            wait.due = Some(Due::UntilWall(problems.due_time(at, "sleep_until", &time).0))
+        }
+        Some(Target::Signal(signal)) => {
+            check_name(problems, at, "signal", &signal);
+            (wait.signal, wait.due) =
+                (signal, timeout.map(|timeout| Due::DelayMs(problems.duration_ms(at, "timeout", &timeout))));
+        }
+        Some(Target::Child(child)) => {
+            let id = || child_id(&lease.id, lease.fence, index);
+            wait.child = Some(convert::new_package(*child, At::Below("waits", index, "child"), true, problems, id));
+        }
+        None => problems.bad(at, "target", "must be `sleep`, `sleep_until`, `signal` or `child`"),
+    }
+    wait
+}
+
+impl Rpc for v1::SuspendPackageRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let lease = held(self.held.clone().unwrap_or_default(), At::In("held"), &mut problems);
+        problems.items("waits", self.waits.len(), limits::MAX_PACKAGES_A_SUBMIT, self.snooze.is_none());
+        if self.snooze.is_some() && !self.waits.is_empty() {
+            problems.bad(At::Top, "snooze", "cannot be combined with `waits`");
+        }
+        let snooze_ms = self.snooze.map_or(0, |snooze| problems.duration_ms(At::Top, "snooze", &snooze));
+        let each = self.waits.iter().take(limits::MAX_PACKAGES_A_SUBMIT).cloned().enumerate();
+        let mut waits: Vec<_> = each.map(|(index, one)| wait(&lease, index, one, &mut problems)).collect();
+        problems.check()?;
+        core.require_version(version::STEPS)?;
+        let (indexes, mut children): (Vec<_>, Vec<_>) =
+            waits.iter_mut().enumerate().filter_map(|(index, wait)| Some((index, wait.child.take()?))).unzip();
+        let field = |at: usize| format!("waits[{}].child.payload", indexes[at]);
+        if let Some((at, cause)) = refused_children(Check { core, call }, &mut children, field).await? {
+            return Err(Reject::ChildRejected { index: indexes[at] as u32, cause: cause.into() }.into());
+        }
+        let fits = fits_step(core, children.iter().map(prost::Message::encoded_len).sum());
+        indexes.into_iter().zip(children).for_each(|(index, child)| waits[index].child = Some(child));
+        let (waits, refusal) = if fits { (waits, String::new()) } else { (Vec::new(), "DISK_FULL".to_owned()) };
+        let (_, revision) = core
+            .propose(Lane::Settle, Op::Suspend(Suspend { lease: Some(lease), waits, snooze_ms, refusal }), call)
+            .await?;
+        Ok(v1::SuspendPackageResponse { revision: revision.0 })
+    }
+}
+
+impl Rpc for v1::SignalPackageRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let (Self { queue, id, name, value, content_type }, mut problems) = (self.clone(), Problems::default());
+        let queue = problems.queue(At::Top, "queue", &queue);
+        problems.id(At::Top, &id);
+        check_name(&mut problems, At::Top, "name", &name);
+        problems.at_most(At::Top, "value", value.len(), limits::MAX_SIGNAL_BYTES);
+        problems.word(At::Top, "content_type", &content_type);
+        if problems.is_empty() && !fits_step(core, value.len()) {
+            problems.disk_full();
+        }
+        problems.check()?;
+        core.require_version(version::STEPS)?;
+        let (reply, revision) =
+            core.propose(Lane::Settle, Op::Signal(Signal { queue, id, name, value, content_type }), call).await?;
+        Ok(v1::SignalPackageResponse { duplicate: matches!(reply, Reply::Count(0)), revision: revision.0 })
+    }
+}
+
+impl Rpc for v1::ListStepsRequest {
+    fn place(&self) -> Place {
+        Place::of_read(self.stale_ok)
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let queue = super::package::key(&self.queue, &self.id)?;
+        let (view, revision) =
+            core.read(self.stale_ok, call, |machine| machine.package(queue.as_str(), &self.id)).await?;
+        let redacted = !call.grant().allows(Action::ReadPayload, queue.as_str());
+        Ok(v1::ListStepsResponse {
+            steps: convert::steps(view?.run.as_deref(), self.with_values && !redacted),
+            redacted,
+            revision: revision.0,
+        })
+    }
+}
+
+impl Rpc for v1::ReportProgressRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let lease = held(self.held.clone().unwrap_or_default(), At::In("held"), &mut problems);
+        if !(0.0..=1.0).contains(&self.fraction) {
+            problems.bad(At::Top, "fraction", format_args!("must be from 0 to 1, but is {}", self.fraction));
+        }
+        if core.raft.is_disk_full() {
+            problems.disk_full();
+        }
+        problems.check()?;
+        core.require_version(version::STEPS)?;
+        let last = core.raft.view(|machine| machine.package(&lease.queue, &lease.id).ok()?.run?.progress.clone());
+        if last.is_some_and(|last| {
+            last.fence == lease.fence && core.env.clock.wall().0.abs_diff(last.time) < PROGRESS_INTERVAL_MS
+        }) {
+            return Ok(v1::ReportProgressResponse { revision: core.revision() });
+        }
+        let (millionths, message) =
+            ((self.fraction * 1e6).round() as u32, cut(self.message.clone(), limits::MAX_PROGRESS_BYTES));
+        let (_, revision) = core
+            .propose(Lane::Settle, Op::ReportProgress(ReportProgress { lease: Some(lease), millionths, message }), call)
+            .await?;
+        Ok(v1::ReportProgressResponse { revision: revision.0 })
+    }
+}
