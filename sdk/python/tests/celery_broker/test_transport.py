@@ -79,7 +79,7 @@ def test_messages_expire(connection, client, namespace):
 def test_binary_bodies_and_foreign_packages(connection, client, namespace):
     queue = declared(connection, "q")
     client.submit(f"{namespace}/q", {"n": 1})
-    connection.Producer().publish(b"\xff\0", routing_key="q", compression="zlib")
+    connection.Producer().publish(b"\xff\0", routing_key="q", compression="zlib", unknown_option=object())
     assert bodies(queue) == [{"n": 1}, b"\xff\0"]
 
 

@@ -102,6 +102,13 @@ def test_a_prefetched_task_stays_revoked_after_a_crash(app, worker, client, name
 
 
 @full
+def test_a_new_worker_mingles(app, celery, worker):
+    first = worker(app, "-l", "INFO")
+    celery(app, "worker", "-P", "solo", "-n", "new@test")
+    first.expect("sync with new@test")
+
+
+@full
 def test_a_solo_task_outlives_its_lease(app, worker, client, tasks):
     client.create_queue(tasks, lease=2)
     workers = [worker(app, name=f"w{n}@test") for n in range(2)]
@@ -225,7 +232,9 @@ def test_a_chord_survives_the_loss_of_the_leader_and_a_worker(cluster, stack, ne
     )
     until(lambda: len(starts(victim, survivor)) == 4)
     cluster.kill(cluster.leader())
-    gates[0].touch()  # These tasks are acknowledged during the election.
+    gates[0].touch()  # These tasks are acknowledged during the election, and another one is sent.
+    app.send_task("echo", [1], queue="unconsumed", declare=[], ignore_result=True)
+    assert client.get_queue("unconsumed").stats.ready == 1
     until(lambda: client.get_queue("celery").stats.completed == 20 and len(starts(victim, survivor)) == 24)
     assert set(starts(victim, survivor).values()) == {1}
 

@@ -41,12 +41,13 @@ def start(stack, shard, source, args):
         REDIS_HOST="127.0.0.1",
         REDIS_PORT=str(port),
         WHARF_ADDR=node.addr,
+        WORKER_LOGLEVEL="INFO",
         SHARD=str(shard),
         PYTHONPATH=str(Path(__file__).resolve().parent),
     )
     log = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "output"
     command = [sys.executable, "-m", "pytest", "-p", "upstream", "-p", "celery.contrib.pytest"]
-    command += ["-q", "-rfER", "--tb=short", "--timeout=300", *SUITES, *args]
+    command += ["-q", "-rfER", "--tb=short", "--disable-warnings", "--timeout=300", *SUITES, *args]
     with log.open("wb") as output:
         process = subprocess.Popen(command, cwd=source, env=env, stdout=output, stderr=output)
     stack.callback(process.kill)

@@ -10,6 +10,7 @@ import json
 import logging
 import os
 import socket
+import sys
 import threading
 from contextlib import suppress
 from dataclasses import replace
@@ -17,18 +18,21 @@ from functools import lru_cache
 from itertools import chain
 from typing import Any
 
+import grpc
 from google.protobuf.message import Message
 
 from .. import _frames, proto
-from .._clock import monotonic
+from .._clock import monotonic, wall_clock_lag
 from .._config import Config
 from .._transport import status
 from .._transport.call import Context, R, Repeat, invoke, serialize
-from .._transport.nodes import Nodes
+from .._transport.node import BATCH_BYTES
+from .._transport.nodes import Nodes, method_of
 from .._transport.operation import run
 from ..errors import Error, Unavailable
 from . import frames, process
 
+BLOCKING_SECONDS = 1.0
 POST_SECONDS = 5.0
 MAX_CLUSTERS = 32
 
@@ -59,8 +63,7 @@ class Calls:
     def call(self, request: Message, response: type[R], repeat: Repeat, timeout: float) -> R:
         """A `SubmitRequest` must have one package. Its rejection is raised."""
         if not self._relays():
-            rejection = _rejection if isinstance(request, proto.SubmitRequest) else None
-            return run(invoke(Context(self.nodes, timeout), request, response, repeat, rejection=rejection))
+            return self._call_directly(request, response, repeat, timeout)
         data, channel, replies = _pack(frames.CALL, request, repeat, timeout), self._take_socket(), []
         try:
             with suppress(ConnectionError):
@@ -79,6 +82,31 @@ class Calls:
             error.outcome_unknown = bool(unknown)
             raise error
         return response.FromString(body)
+
+    def _call_directly(self, request: Message, response: type[R], repeat: Repeat, timeout: float) -> R:
+        """A publish first tries a blocking call. It starts no thread, and takes half the CPU time of `invoke`."""
+        rejection = _rejection if isinstance(request, proto.SubmitRequest) else None
+        nodes, deadline, unknown = self.nodes, monotonic() + timeout, False
+        publishes = rejection or isinstance(request, proto.PublishRequest)
+        if publishes and "gevent.monkey" not in sys.modules and len(data := serialize(request)) <= BATCH_BYTES:
+            node, limit = nodes.pick(), min(BLOCKING_SECONDS, timeout / 2) + wall_clock_lag()
+            method: Any = node.channel.unary_unary(method_of(request))
+            try:
+                data, call = method.with_call(data, timeout=limit, metadata=nodes.metadata(node))
+            except grpc.RpcError as failed:
+                unknown = status.from_call(failed, node.address).outcome_unknown
+            else:
+                nodes.succeeded(node, call)
+                result = response.FromString(data)
+                if rejection is None or not rejection(result).code:
+                    return result
+                unknown = status.from_status(rejection(result)).outcome_unknown
+            timeout = deadline - monotonic()
+        try:
+            return run(invoke(Context(nodes, timeout), request, response, repeat, rejection=rejection))
+        except Error as error:
+            error.outcome_unknown |= unknown
+            raise
 
     def post(self, request: Message) -> None:
         """Makes an idempotent call without waiting, if this process relays its calls. Posts keep their order."""

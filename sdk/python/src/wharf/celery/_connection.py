@@ -233,7 +233,6 @@ class Connection:
         try:
             feed.consumer.close()
         except Error as error:
-            self._broken = True
             log.warning("acknowledged messages may be delivered again: %s", error)
 
     def remove(self, channel: Channel) -> bool:

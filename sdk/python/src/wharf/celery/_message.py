@@ -59,14 +59,17 @@ class Outgoing:
         return fields if fields.get("task") and fields.get("id") else {}
 
     def fill(self, package: proto.NewPackage, exchange: str, routing_key: str, reverse_priority: bool) -> None:
-        body, binary = self.body, not isinstance(self.body, str)
+        body = self.body
+        if isinstance(body, bytes) and self.content_encoding == "utf-8" and "compression" not in self.headers:
+            with suppress(UnicodeDecodeError):
+                body = body.decode()
         envelope = {
             "body": body if isinstance(body, str) else base64.b64encode(body).decode(),
-            "base64": binary,
+            "base64": not isinstance(body, str),
             "content_type": self.content_type,
             "content_encoding": self.content_encoding,
             "headers": self.headers,
-            "properties": {**self.properties, "priority": self.priority},
+            "properties": {**dict(filter(_is_json, self.properties.items())), "priority": self.priority},
             "delivery_info": {"exchange": exchange, "routing_key": routing_key},
         }
         package.payload, package.content_type = json.dumps(envelope, separators=(",", ":")).encode(), CONTENT_TYPE
@@ -129,6 +132,13 @@ def stamp_labels(stamps: Mapping[str, Any]) -> list[str]:
         for value in (values if isinstance(values, list | tuple) else [values])
         if value is not None
     ]
+
+
+def _is_json(property: tuple[str, object]) -> bool:
+    """Every unknown keyword of `apply_async` becomes a property. RabbitMQ ignores those, whatever their type."""
+    with suppress(TypeError, ValueError):
+        return isinstance(property[1], str | int | None) or bool(json.dumps(property[1]))
+    return False
 
 
 def _time(value: object) -> datetime | None:

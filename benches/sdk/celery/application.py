@@ -1,0 +1,36 @@
+"""The Celery application, which is the same for both brokers."""
+
+import itertools
+import os
+import time
+
+from celery import Celery
+from kombu import Exchange, Queue
+
+import wharf.celery  # noqa: F401
+
+app = Celery(broker=os.environ["BENCH_BROKER"])
+name = os.environ["BENCH_QUEUE"]
+app.conf.update(
+    task_acks_late=True,
+    task_ignore_result=True,
+    task_default_queue=name,
+    task_queues=[Queue(name, Exchange(name, "topic"), name, queue_arguments={"x-queue-type": "quorum"})],
+    broker_transport_options={"confirm_publish": True},
+)
+
+
+@app.task
+def noop(report: bool) -> None:
+    if report:
+        with open(os.environ["BENCH_PROGRESS"], "a") as progress:
+            print(time.time(), file=progress)
+
+
+def submit(tasks: int, countdown: int | None = None) -> float:
+    """Returns tasks per second. The first and the last task report when they run."""
+    noop.apply_async([True], countdown=countdown)  # This one also connects.
+    started = time.time()
+    for report in itertools.chain(itertools.repeat(False, tasks - 2), [True]):
+        noop.apply_async([report], countdown=countdown)
+    return (tasks - 1) / (time.time() - started)
