@@ -274,3 +274,12 @@ def test_the_leader_changes_before_a_step_and_before_a_suspension(cluster, serve
         serve({"q": handler}, cluster.addr, concurrency=2)
         assert [job.result(SOON) for job in jobs] == [1, 1]
     assert Counter(runs) == {"first": 2, "second": 2}
+
+
+def test_the_partial_result_of_a_step_that_was_cut_off_is_not_recorded(client, queue, serve):
+    def work(package):
+        package._set_cut_off(not package.redeliveries)  # As in an outage that the lease survives.
+        return "partial" if package.cancelled else "whole"
+
+    serve({queue: lambda package: package.step("work", work, package)})
+    assert client.call(queue) == "whole"

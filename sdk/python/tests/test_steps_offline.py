@@ -206,6 +206,11 @@ def test_more_children_than_one_request_takes():
     assert (outcome.result, len(outcome.children)) == (list(range(1001)), 1001)
 
 
+def test_an_endless_loop_reaches_the_limit():
+    with pytest.raises(wharf.PermanentFailure, match="'s2' exceeds the limit"):
+        run_handler(lambda p: [p.sleep(f"s{n}", 1) for n in range(9)], steps=dict.fromkeys(map(str, range(2046))))
+
+
 def test_tasks():
     app = wharf.App()
 

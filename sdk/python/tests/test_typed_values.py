@@ -38,7 +38,7 @@ def test_durations_as_the_period_of_a_rate():
 def test_the_warnings_of_the_server_are_logged(wharf_client, caplog):
     wharf_client.create_queue("q")
     wharf_client.create_schedule("s", "q", cron="*/90 * * * *")
-    wharf_client.create_route("r", "q", regex="orders.>")
+    wharf_client.create_route("r", "q", regex="bills.>")
     wharf_client.subscribe(regex="mail.>").close()
-    for value in ("*/90", "orders.>", "mail.>"):
+    for value in ("*/90", "bills.>", "mail.>"):
         assert sum(value in message for message in caplog.messages) == 1, caplog.text

@@ -8,6 +8,8 @@ from typing import Any
 from . import _encoding, proto
 from ._api.messages import new_id
 from ._worker import step_errors
+from ._worker.exceptions import PermanentFailure
+from ._worker.waits import MAX_STEPS
 
 
 class OfflineSteps:
@@ -25,7 +27,7 @@ class OfflineSteps:
         return {step.name: _encoding.decode(step.value, step.content_type) for step in completed}
 
     def record(self, record: proto.StepRecord) -> None:
-        self._steps[record.name] = _to_step(record, proto.Step.RUN)
+        self._add(_to_step(record, proto.Step.RUN))
 
     def finish(self, waits: Iterable[proto.Wait]) -> list[str]:
         """Returns the names of the waits that cannot finish."""
@@ -34,8 +36,14 @@ class OfflineSteps:
             if (step := self._outcome(wait)) is None:
                 unfinished.append(wait.name)
             else:
-                self._steps[wait.name] = step
+                self._add(step)
         return unfinished
+
+    def _add(self, step: proto.Step) -> None:
+        """The limit also ends a handler that sleeps in an endless loop."""
+        self._steps[step.name] = step
+        if len(self._steps) + len(self._signals) > MAX_STEPS:
+            raise PermanentFailure(f"step {step.name!r} exceeds the limit of {MAX_STEPS:,} steps", code="STEP_LIMIT")
 
     def _outcome(self, wait: proto.Wait) -> proto.Step | None:
         if wait.HasField("signal"):

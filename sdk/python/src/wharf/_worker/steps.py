@@ -251,13 +251,16 @@ class Run:
         if self.suspended or self._is_left_behind():
             self._unwind()
         if self._delivery.cancelled:
-            self._halt(LeaseLost(f"the lease has ended: {self._delivery._cancel_reason}"))
+            self._halt_cancelled()
         if (outer := _inside.get()) is not None and outer[0] is self:
             self.fail("STEP_NESTED", f"{subject} is inside step {outer[1]!r}, which a later run skips; move it out")
 
     def _halt(self, error: BaseException) -> NoReturn:
         self._fatal = self._fatal or error
         raise self._fatal
+
+    def _halt_cancelled(self) -> NoReturn:
+        self._halt(LeaseLost(f"the attempt was cancelled: {self._delivery._cancel_reason}"))
 
     def _unwind(self) -> NoReturn:
         if (task := self._task()) is not None:  # asyncio logs the exception of a task that is never awaited.
@@ -325,6 +328,8 @@ class Run:
         return proto.StepRecord(name=name, status=proto.Step.COMPLETED, value=data, content_type=content_type)
 
     def _record(self, record: proto.StepRecord) -> Future[None]:
+        if self._delivery._cancel_reason is not None:  # The function may have stopped early, while the lease lives on.
+            self._halt_cancelled()
         return self._delivery._store(_frames.RECORD, self._delivery.fence, record.SerializeToString())
 
     def _confirm(self, name: str, future: Future[None]) -> None:
