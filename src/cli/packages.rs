@@ -192,7 +192,7 @@ impl Raw {
         let bytes = match self {
             Self { payload: true, .. } => payload(&package)?,
             Self { result: true, .. } => result(&package)?,
-            _ => return Ok(output::one(output.output, &rows::Package::from(package))?),
+            _ => return Ok(output::one(output.output, &rows::Package::by_id(package))?),
         };
         Ok(output::raw(bytes)?)
     }

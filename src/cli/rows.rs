@@ -80,6 +80,9 @@ pub struct Package {
     progress: Option<Progress>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     suspended: bool,
+    /// Only its id and final state are remembered.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    removed: bool,
     create_revision: u64,
     revision: u64,
 }
@@ -243,9 +246,17 @@ impl From<client::Package> for Package {
                 .map(|either| either.map_or_else(Checkpoint::CheckpointBase64, Checkpoint::Checkpoint)),
             progress: package.progress.map(|progress| Progress::from(*progress)),
             suspended: package.suspended,
+            removed: false,
             create_revision: package.create_revision,
             revision: package.revision,
         }
+    }
+}
+
+impl Package {
+    /// A package that was read by id, which also finds one that was removed recently.
+    pub fn by_id(package: client::Package) -> Self {
+        Self { removed: package.revision == 0, ..package.into() }
     }
 }
 
@@ -265,6 +276,13 @@ impl Row for Package {
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
+        if self.removed {
+            return vec![
+                ("queue", self.queue.clone()),
+                ("id", self.id.clone()),
+                ("state", format!("{} (removed)", self.state)),
+            ];
+        }
         let labels: Vec<String> = self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let failure = match &self.last_failure {
             Some(failure) if failure.is_cancellation() => ("cancel reason", failure.message.clone()),

@@ -38,20 +38,23 @@ async fn dead_letters_are_selected_by_origin_error_and_id() {
     assert!(own.ok().contains("HTTP 503 for #") && !own.out.contains("thumbs"), "{}", own.out);
     assert!(scene.sh("wharf retry pay --error 503 --yes").await.err.contains("2 packages in the dead-letter queue"));
 
+    let listed = ids(&scene, "--origin pay --dead --error 503").await;
     fails(scene.sh("wharf retry --origin pay --error 503").await, 2, "retry 2 packages");
     assert_eq!(scene.sh("wharf retry --origin pay --error 'http 503' --failed-since 1h --yes").await.ok(), "2");
-    assert_eq!(ids(&scene, "pay --state ready").await, "pay-1 pay-2");
+    assert_eq!(ids(&scene, "pay --state ready").await, listed);
     assert_eq!(scene.sh("wharf failures purge dead --origin thumbs --pattern 'HTTP 402' --yes").await.ok(), "2");
     assert_eq!(scene.sh("wharf purge --origin pay --dead --id pay-4 --yes").await.ok(), "1");
 
     // By the original's id, by the dead letter's id, and after the original was removed.
     let letter = ids(&scene, "dead --origin thumbs --id thumbs-1").await;
     assert_eq!(scene.sh("wharf purge thumbs --id thumbs-2 --yes").await.ok(), "1");
+    assert_eq!(scene.sh("wharf get thumbs thumbs-2 -o json").await.json()["removed"], true);
     for (named, id) in
         [("pay pay-3", "pay-3"), (&format!("dead '{letter}'"), "thumbs-1"), ("thumbs thumbs-2", "thumbs-2")]
     {
         let package = scene.sh(&format!("wharf retry {named} -o json")).await.json();
-        assert!(package["id"] == id && package["state"] == "READY" && package["max_attempts"] == 1, "{package}");
+        assert!(package["id"].as_str().unwrap().starts_with(&format!("{id}#")), "{package}");
+        assert!(package["state"] == "READY" && package["max_attempts"] == 1, "{package}");
     }
     assert_eq!(scene.sh("wharf count --all-queues --dead").await.ok(), "0");
     fails(scene.sh("wharf retry pay pay-3").await, 1, "NOT_DEAD");

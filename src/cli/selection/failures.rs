@@ -123,7 +123,7 @@ impl Row for Group {
             self.queue.clone(),
             count,
             self.condition.into(),
-            self.origin_queues.join(" "),
+            if self.origin_queues.is_empty() { self.origin_queue.clone() } else { self.origin_queues.join(" ") },
             self.pattern.clone(),
             self.last_time.clone(),
             example,

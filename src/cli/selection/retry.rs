@@ -112,9 +112,14 @@ async fn retry(client: &Client, queue: &str, id: &str, if_revision: Option<u64>)
     };
     match letter {
         Some(letter) => send_back(client, letter).await,
-        None if named.is_some_and(|package| package.state() == State::Scheduled) => {
+        None if named.as_ref().is_some_and(|package| package.state() == State::Scheduled) => {
             let next = output::package_command("retry", queue, id, &["--now"]);
             Err(Failure::new(Exit::Failed, refusal.to_string()).next(next).into())
+        }
+        None if named.as_ref().is_some_and(|package| !package.moved_to.is_empty()) => {
+            let message =
+                format!("{queue}/{id} was moved, and its copy is no longer a dead letter that you can read (NOT_DEAD)");
+            Err(Failure::new(Exit::Failed, message).next(format!("wharf list --origin {queue} --newest-first")).into())
         }
         None => Err(refusal.into()),
     }
@@ -127,6 +132,8 @@ async fn dead_letter(
     id: &str,
     named: Option<&Package>,
 ) -> Result<Option<Package>, client::Error> {
+    // Of a removed package, only the state is known.
+    let named = named.filter(|package| package.revision > 0 || package.state() == State::Completed);
     let moved_to = named.map(|package| package.moved_to.as_str());
     let filter = if moved_to == Some("") { Filter::queue(queue) } else { Filter::all_queues().origin_queue(queue) };
     let mut search = client.search_packages(&filter.ids([id]).conditions([Condition::Dead])).newest_first();
@@ -137,7 +144,7 @@ async fn dead_letter(
     Ok(found.filter_map(|found| found.package).find(is_its_copy))
 }
 
-/// Returns the package in its origin queue.
+/// Returns the package in its origin queue, where it keeps the dead letter's id.
 async fn send_back(client: &Client, letter: Package) -> anyhow::Result<Package> {
     let filter = Filter::queue(&letter.queue).ids([&letter.id]).max_revision(letter.revision);
     if !change_one(client, &filter, Action::Retry).await? {
@@ -146,9 +153,8 @@ async fn send_back(client: &Client, letter: Package) -> anyhow::Result<Package> 
             .next(output::package_command("get", &letter.queue, &letter.id, &[]))
             .into());
     }
-    let [queue, id] =
-        ["wharf.origin-queue", "wharf.origin-id"].map(|key| letter.labels.get(key).cloned().unwrap_or_default());
-    output::note(format_args!("returned the dead letter {}/{} to queue {queue}", letter.queue, letter.id));
+    let (queue, id) = (letter.labels.get("wharf.origin-queue").cloned().unwrap_or_default(), letter.id);
+    output::note(format_args!("the dead letter {}/{id} is now {queue}/{id}", letter.queue));
     // The retry has succeeded, even if the caller cannot read that queue.
     let returned = client.get_package(&queue, &id).await;
     Ok(returned.unwrap_or_else(|_| Package { queue, id, state: State::Ready.into(), ..Default::default() }))
