@@ -51,11 +51,12 @@ test("a partner goes down, and the console shows what backs off and what has die
   await tab.go("/queues");
   await tab.assertFits();
   await tab.link("2 retrying", tab.row("Queues", PAYMENTS)).click();
-  await tab.see("2 waiting to retry");
   await tab.column("Packages", "Id", ["pay-4", "pay-3"]);
   await tab.see('{"order":"pay-4"', tab.row("Packages", "pay-4"));
   await tab.see(/^in (5\dm|1h)/, tab.row("Packages", "pay-4"));
   await tab.assertFits();
+  await tab.link(PAYMENTS, tab.row("Packages", "pay-4")).click();
+  await tab.see("2 waiting to retry");
   await tab.link("Dead", tab.card("Packages")).click();
   await tab.see("5 matching packages");
 
@@ -119,9 +120,9 @@ test("an action leaves out what came after the page's count, and reports what it
     action: "PURGE",
   });
   await tab.button("Retry 3 packages").click();
-  await tab.see("Requeued 1 package. Skipped 2 packages.");
+  await tab.see("Requeued 1 of 3 packages. Skipped 2 matching packages.");
   await tab.see("unique key", tab.dialog);
-  await tab.see("1 package changed after the count");
+  assert.deepEqual((await tab.dialog.getByRole("link").allTextContents()).sort(), ["keyed", "unseen"]);
   assert.deepEqual(await stored("misc", "DEAD"), ["keyed", "unseen"]);
   await tab.assertFits();
   await tab.link("keyed", tab.dialog).click();
@@ -147,6 +148,7 @@ test("filters narrow a list, and one that is invalid or still loading offers no 
   await filter("Labels", "tenant=a,b, tier=gold");
   await tab.column("Packages", "Id", ["two", "one"]);
   await tab.button("More filters").click();
+  await page.getByLabel("Failed since").pressSequentially("01012020");
   await tab.assertFits();
 
   let release;
@@ -246,6 +248,7 @@ test("a token works behind basic authentication, and is offered only the signals
   await cluster.change("AuthService/EnableAuth", { token: cluster.token });
   const allow = ["read,signal:orders", "manage,read-payload:misc"];
   const { token } = await cluster.change("AuthService/CreateToken", { name: "approver", allow });
+  await page.close();
   const httpCredentials = { username: "operator", password: randomUUID() };
   tab = await Tab.open(browser, await startProxy(cluster.url, httpCredentials), { proxied: false, httpCredentials });
   page = tab.page;

@@ -370,6 +370,7 @@ test("markup and control characters stay text, and any id works in a link", asyn
   await tab.heading(markup);
   await assertOnlyText();
   await tab.go(`/failures?queue=${queue}`);
+  await page.locator("summary", { hasText: "<img src=x" }).click();
   await tab.button("Purge").click();
   await tab.button("Purge 1 package").waitFor();
   await assertOnlyText();

@@ -54,7 +54,7 @@ export const isPermitted = (action, queue, originQueue) =>
  * Counts the packages to which an action applies, and asks for confirmation.
  * @param {Action} action
  * @param {Selection} selection
- * @param {() => void} [onDone] Called if no package was skipped.
+ * @param {() => void} [onDone] Called if all of the counted packages were changed.
  */
 export function confirmAction(action, { filters, shown }, onDone) {
   const counts = filters.map((filter) => change({ filter, action, validateOnly: true }));
@@ -120,18 +120,22 @@ async function apply(request, outcome) {
  * @param {number} confirmed The count that the user confirmed.
  */
 function report(action, { changed, skipped, examples }, confirmed) {
-  const summary = `${ACTIONS[action].done} ${plural(changed, "package")}.`;
-  if (changed >= confirmed) return toast(summary);
-  const unmatched = confirmed - changed - skipped;
+  // `skipped` includes packages that began to match after the count, but not those that no longer match.
+  const skips = skipped > 0 && ` Skipped ${plural(skipped, "matching package")}.`;
+  const { done } = ACTIONS[action];
+  if (changed >= confirmed) return toast([`${done} ${plural(changed, "package")}.`, skips]);
   const reasons = examples.map(({ queue, id, error }) =>
     h("li", null, packageLink(queue, id), h("p.muted", null, withCode(error.message))),
   );
   openDialog("Some packages were skipped", {
     body: [
-      notice("warn", `${summary} Skipped ${plural(confirmed - changed, "package")}.`),
+      notice(
+        "warn",
+        [`${done} ${count(changed)} of ${plural(confirmed, "package")}.`, skips],
+        "Packages that changed or were removed after the count are left out.",
+      ),
       reasons.length > 0 && h("ul.reasons.stack", null, reasons),
       skipped > reasons.length && h("p.muted", null, `Only the first ${reasons.length} reasons are shown.`),
-      unmatched > 0 && h("p", null, `${plural(unmatched, "package")} changed after the count.`),
     ],
   });
 }

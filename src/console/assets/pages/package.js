@@ -231,7 +231,7 @@ function details(item) {
     ["Priority", item.priority],
     ["Attempts", `${item.attempts} of ${item.maxAttempts}`],
     ["Submitted", ui.fullTime(item.createTime)],
-    ["Not before", item.state === "SCHEDULED" && ui.fullTime(item.notBefore)],
+    ["Not before", item.state === "SCHEDULED" && !item.suspended && ui.fullTime(item.notBefore)],
     ["Expires", ui.fullTime(item.expireTime)],
     ["Finished", ui.fullTime(item.finishTime)],
     ["Worker", item.worker],

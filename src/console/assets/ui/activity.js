@@ -4,7 +4,7 @@ import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { NONE, count, rate, seconds, span } from "../core/format.js";
 import { SLOW, poll } from "../core/resource.js";
-import { href, queueHref } from "../core/router.js";
+import { href } from "../core/router.js";
 import { chart } from "./chart.js";
 import { loaded } from "./widgets.js";
 
@@ -77,10 +77,10 @@ export function timeToDrain(stats) {
  * @param {string} [queue]
  */
 export function statTiles(stats, queue) {
-  /** @type {(state: string, sort?: string) => string} */
-  const list = (state, sort = state) => (queue ? queueHref(queue, { state }) : href("/queues", { sort: `-${sort}` }));
   /** @type {(state: string) => string} */
-  const packages = (state) => (queue ? queueHref(queue, { state }) : href("/packages", { state }));
+  const packages = (state) => href("/packages", { queue, state });
+  /** @type {(state: string, sort?: string) => string} */
+  const list = (state, sort = state) => (queue ? packages(state) : href("/queues", { sort: `-${sort}` }));
   const isRetrying = Number(stats.retrying) > 0;
   const idle = isRetrying
     ? `${count(stats.retrying)} waiting to retry`
@@ -93,7 +93,12 @@ export function statTiles(stats, queue) {
     "div.tiles",
     null,
     tile("Ready", count(stats.ready), Number(stats.ready) > 0 ? drain : idle, list("ready")),
-    tile("Oldest ready", oldestAge(stats), "time in queue", list("ready", "oldest_ready_age")),
+    tile(
+      "Oldest ready",
+      oldestAge(stats),
+      "time in queue",
+      queue ? href("/packages", { queue, state: "ready", order: "oldest" }) : list("oldest_ready_age"),
+    ),
     tile("Leased", count(stats.leased), "held by workers", href("/workers", { queue })),
     tile(
       "Completed",

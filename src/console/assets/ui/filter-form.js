@@ -28,7 +28,7 @@ export function filterForm(scope = {}) {
     if (!isTime) return field(label, "input", { ...props, type: "search", placeholder: hint, value: param(name) });
     const time = Date.parse(param(name));
     const value = Number.isNaN(time) ? "" : localTime(time).replace(/:00$/, "");
-    const timeProps = { ...props, type: "datetime-local", max: "9999-01-01T00:00", value };
+    const timeProps = { ...props, type: "datetime-local", step: "any", max: "9999-01-01T00:00", value };
     return field(`${label} (${zone(time || Date.now())})`, "input", timeProps);
   }
 

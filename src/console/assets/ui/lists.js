@@ -4,7 +4,7 @@ import { pauseButton } from "../actions/queue.js";
 import { drainButton } from "../actions/worker.js";
 import { h } from "../core/dom.js";
 import { NONE, count, rate } from "../core/format.js";
-import { href, queueHref, workerHref } from "../core/router.js";
+import { href, workerHref } from "../core/router.js";
 import { can } from "../core/session.js";
 import { oldestAge, timeToDrain } from "./activity.js";
 import { table } from "./table.js";
@@ -58,7 +58,11 @@ export const queueBadges = ({ name, paused, sealed, ended, stats }) => [
   paused && badge("Paused", "warn"),
   stats.throttled && badge("Rate limited", "violet"),
   Number(stats.retrying) > 0 &&
-    h("a.badge.warn", { href: queueHref(name, { state: "retrying" }) }, `${count(stats.retrying)} retrying`),
+    h(
+      "a.badge.warn",
+      { href: href("/packages", { queue: name, state: "retrying" }) },
+      `${count(stats.retrying)} retrying`,
+    ),
   sealed && badge(ended ? "Ended" : "Sealed"),
 ];
 
