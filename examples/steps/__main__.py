@@ -27,7 +27,7 @@ if __name__ == "__main__":
             while not all(any(step.name == "approved" for step in job.steps()) for job in jobs):
                 time.sleep(0.05)
         print(f"{client.get_queue('orders').stats.suspended} orders are waiting, and the worker has stopped")
-        for job, (_, _, answer) in zip(jobs, ORDERS, strict=True):
+        for job, (_cents, _address, answer) in zip(jobs, ORDERS, strict=True):
             job.signal("approved", answer)
         with worker.background():
             for job in jobs:
