@@ -22,12 +22,13 @@ ROLES = {
     r"(addr|address|addresses|host)s?$": "address",
     r"forward.to$": "destination",
     r"queues?$|reply.to$|\.(from|to)$|Queue\w*\.name$": "queue",
-    r"[.-]id$": "id",
+    r"[.-]ids?$": "id",
     r"\.(subject|exact)$": "subject",
     r"\.(prefix|contains)$": "prefix",
     r"\.owner$|(Token|Permissions)Request\.name$": "principal",
     r"Reference\w*\.name$": "reference",
     r"Quota\w*\.pattern$": "quota",
+    r"^Wait\.signal$|^SignalPackageRequest\.name$": "signal",
     r"key$": "key",
     r"attempts$": "number",
     **{rf"\.{role}$": role for role in ("session", "glob", "regex", "cron", "page_token")},
@@ -38,10 +39,13 @@ UNIONS = {"destination": ("queue", "subject"), "reference": ("route", "alert", "
 PRESENCE = {
     r"^CreateQueueRequest\.name$|\.force$": 0.85,
     r"^(List(?!Packages|Attempts)|Watch|GetActivity)\w*\.(queue|id)$": 0.5,
+    r"^PackageFilter\.(queue|origin_queue|all_queues)$": 0.45,
     r"^Topology\.|\.(with_payload|to|webhook|start_revision|page_size|prefix|result|max_attempts)$": 0.5,
     r"\.(name|queue|id|from|session|subject|fence|packages?|payload|settings|update_mask|above|by|retry_delay)$": 1,
     r"Request\.(route|alert|schedule|callback|topology|selector|completion|failed|extension|held|quota|type)$": 1,
     r"^(Hello|LeasePackagesRequest)\.(queues|max|max_in_flight)$|^(Done|Fail|Extend|Release|RateLimit|Debounce)\.": 1,
+    r"Request\.(filter|action|records)$|^StepRecord\.(held|status)$": 1,
+    r"\.(waits|with_values|preview_bytes)$": 0.8,
     r"Quota\w*\.pattern$|^AdoptReferencesRequest\.": 1,
     r"^Quota\.max_|^ListReferencesRequest\.owner$": 0.4,
     r"^NewPackage\.labels$|\.permanent$": 0.7,
@@ -57,6 +61,7 @@ OWN = {
     "regex": [r"a\..*", ".*"],
     "prefix": ["a/", "a/", "b/", "private/", "p"],
     "cron": ["0 0 29 2 *"],
+    "signal": ["go"],
     "number": ["1", "2"],
     "quota": ["a/*", "a/q2", "*"],
     "principal": ["team-a"],
@@ -167,6 +172,8 @@ class Generator:
         elif message == "RemoveReferenceRequest":
             role = self.random.choice(UNIONS["reference"])
             fields |= {"type": role.upper(), "name": self.string(f".{role}", 0.5)}
+        elif message == "SuspendPackageRequest" and "waits" not in fields:
+            fields["snooze"] = HOUR
         elif message == "UpdateQueueRequest":
             paths = list(fields["queue"]["settings"]) or ["dead_letter_queue"]
             fields["update_mask"] = {"paths": [f"settings.{path}" for path in paths]}

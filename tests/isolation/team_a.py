@@ -10,8 +10,8 @@ from typing import Any, TextIO
 
 from api import METHODS, Fields, Status, Stream, show
 from generator import Existing, Generator
-from node import Node
-from team_b import AFTER, BEFORE, TeamB
+from node import HOUR, Node
+from team_b import AFTER, BEFORE, CONTENT, TeamB
 
 ROUNDS = 12
 # Calls per round. Every other RPC is called once.
@@ -35,10 +35,18 @@ WEIGHTS = {
     "ListReferences": 2,
     "RemoveReference": 3,
     "Work": 2,
+    "RecordSteps": 2,
+    "SuspendPackage": 4,
+    "SignalPackage": 3,
+    "SearchPackages": 2,
+    "ChangePackages": 3,
 }
 MUST_SUCCEED = ("CreateQueue", "Submit", "LeasePackages", "FailPackage", "RedriveQueue", "CompletePackage", "Publish")
 MUST_SUCCEED += ("ListQuotas", "ListReferences", "RemoveReference")
+MUST_SUCCEED += ("RecordSteps", "SuspendPackage", "SignalPackage", "SearchPackages", "ChangePackages")
 MUST_FAIL = ("SetQuota", "DeleteQuota", "AdoptReferences", "GetCertificatePolicy")
+# These get a new lease first, because most of the remembered ones have ended.
+ON_A_LEASE = ("RecordSteps", "SuspendPackage", "ReportProgress")
 # A reaches only the second.
 QUOTAS = {"a/*": 100_000, "a/q2": 3}
 BLOCKING = ("Wait", "Call")
@@ -67,6 +75,8 @@ class TeamA:
         random.Random(seed).shuffle(calls)
         for step, method in enumerate(calls):
             self.generator.begin(seed, step, mostly_valid=method in WEIGHTS)
+            if method in ON_A_LEASE:
+                self.lease(f"a-steps-{step}")
             request = self.generator.request(method)
             if names := list(existing_names(request)):
                 self.compare(method, request, self.generator.random.choice(names))
@@ -78,9 +88,27 @@ class TeamA:
         for method in MUST_FAIL:
             if self.successes[method]:
                 self.report("An RPC for administrators succeeded", method, "see A's calls")
+        self.select_everything()
         quotas = self.client.require("ListQuotas")
         if {quota.pattern: quota.max_packages for quota in quotas.quotas} != QUOTAS:
             self.report("A's quotas have changed", "ListQuotas", show(quotas))
+
+    def lease(self, id: str) -> None:
+        self.client.call("CreateQueue", name="a/steps", settings={"lease": HOUR})
+        self.client.call("Submit", packages=[{"queue": "a/steps", "id": id}])
+        self.generator.learn("LeasePackages", self.client.call("LeasePackages", queues=["a/steps"], session=id, max=1))
+
+    def select_everything(self) -> None:
+        """A count contains no names, so it is checked with a condition that only B's packages meet."""
+        everything = {"filter": {"all_queues": True}}
+        self.call("SearchPackages", {**everything, "preview_bytes": 100, "page_size": 1000})
+        self.call("GroupFailures", everything)
+        of_b = {"all_queues": True, "kind": CONTENT["kind"]}
+        actions = [("ChangePackages", {"action": action}) for action in ("RETRY", "RUN_NOW", "CANCEL", "PURGE")]
+        for method, fields in [("CountPackages", {}), *actions]:
+            response = self.client.require(method, filter=of_b, **fields)
+            if response.count or getattr(response, "skipped", 0):
+                self.report("A's filter matches B's packages", method, show(response))
 
     def finish(self) -> None:
         """Checks what A can see after B's later calls."""
@@ -178,6 +206,8 @@ def error_of(response: Any) -> str:
     if isinstance(response, Status):
         return show(response)
     errors = [getattr(result, "error", Status()) for result in getattr(response, "results", ())]
+    if response.DESCRIPTOR.name == "RecordStepsResponse":
+        errors = [outcome.status for outcome in response.outcomes]
     return "; ".join(map(show, errors)) if all(error.code for error in errors) else ""
 
 

@@ -15,6 +15,7 @@ BEFORE = ("old", f"{SECRET}1")
 AFTER = ("new", f"{SECRET}2")
 CATCH_ALL = f"b/{SECRET}-catch-all"
 IDS = ("completed", "dead", "leased", "cancelled", "expired", "scheduled", "ready", "dependent", "debounced")
+IDS += ("suspended", "child")
 CONTENT = {"payload": SECRET.encode(), "kind": f"{SECRET}-kind", "labels": {"note": SECRET}}
 
 # Fences and session epochs come from cluster-wide counters, like revisions. A dead letter's id ends in a revision,
@@ -119,6 +120,13 @@ class TeamB:
         self.submit(jobs, "b-leased", reply_to=self.private[tag], batch=f"b/{tag}-batch")
         self.held[tag] = self.lease(tag, jobs)
         self.do("ExtendPackage", extension={**self.held[tag], "by": HOUR, "checkpoint": SECRET.encode()})
+        step = {"name": SECRET, "status": "COMPLETED", "value": SECRET.encode()}
+        self.do("RecordSteps", records=[{"held": self.held[tag], **step}])
+        self.do("ReportProgress", held=self.held[tag], fraction=0.5, message=SECRET)
+        self.submit(jobs, "b-suspended")
+        child = {"queue": jobs, "id": "b-child", "delay": HOUR, **CONTENT}
+        waits = [{"name": "go", "signal": "go"}, {"name": SECRET, "child": child}]
+        self.do("SuspendPackage", held=self.lease(tag, jobs), waits=waits)
         self.submit(jobs, "b-cancelled")
         self.do("CancelPackage", queue=jobs, id="b-cancelled", reason=SECRET)
         self.submit(jobs, "b-expired", ttl={"nanos": 1_000_000})
@@ -130,6 +138,7 @@ class TeamB:
 
     def finish(self, tag: str) -> None:
         """Uses the objects that existed while A ran."""
+        self.do("SignalPackage", queue=f"b/{tag}-jobs", id="b-suspended", name="go", value=SECRET.encode())
         self.do("SealBatch", name=f"b/{tag}-batch")
         self.do("CompletePackage", completion={**self.held[tag], "result": SECRET.encode()})
         self.do("Publish", subject=f"b.{tag}.paid", package={"id": f"{SECRET}-{tag}-again", **CONTENT})
@@ -156,6 +165,7 @@ class TeamB:
             listed = self.client.call("ListPackages", queue=queue, page_size=1000)
             found = [package for package in getattr(listed, "packages", ()) if not is_shared(package)]
             full = [self.client.call("GetPackage", queue=queue, id=package.id, with_payload=True) for package in found]
+            full += [self.client.call("ListSteps", queue=queue, id=package.id, with_values=True) for package in found]
             self.note(f"packages of {self.stable(queue)}", [self.plain(response) for response in full])
 
     def read_streams(self) -> None:
