@@ -52,6 +52,18 @@ def test_results_errors_and_signals(tasks):
     assert [status for id, status in seen if id == failed.id] == ["READY", "RUNNING", "RUNNING", "FAILED"]
 
 
+def test_a_suspension_does_not_finish_a_task(tasks, wharf_client):
+    seen = []
+
+    def record(task_result, **_):
+        seen.append(task_result.status)
+
+    signals.task_finished.connect(record)
+    wharf_client.create_queue("default", max_attempts=1)
+    with default_task_backend.worker(["default"]).background():
+        assert (finished(tasks.nap.enqueue()).return_value, seen) == ("awake", ["SUCCESSFUL"])
+
+
 def test_priorities(tasks, wharf_client):
     results = [tasks.add.using(priority=priority).enqueue(1, 2) for priority in (-100, -1, 0, 1, 100)]
     assert [package.priority for package in wharf_client.list_packages("default")] == [0, 3, 4, 5, 9]

@@ -47,3 +47,9 @@ def typed_count() -> int:
 @app.task
 async def typed_count_async() -> int:
     return await OutboxRow.objects.acount()
+
+
+@task
+def nap():
+    wharf.current_delivery().sleep("nap", 0)
+    return "awake"
