@@ -125,9 +125,14 @@ impl CallWorker {
         Ok(Leases { leases, ended_queues: answer.ended_queues, draining: answer.draining })
     }
 
-    /// Completes, fails or releases a package. Fails with `LEASE_LOST` if the lease has ended.
+    /// Completes, fails, releases or snoozes a package. Fails with `LEASE_LOST` if the lease has ended.
     pub async fn settle(&self, lease: &CallLease, result: Result<Completion, Failure>) -> Result<(), Error> {
         let (queue, id) = (&lease.package.queue, &lease.package.id);
+        if let Some(delay) = result.as_ref().err().and_then(Failure::snooze_delay) {
+            let held = Some(v1::Held { queue: queue.clone(), id: id.clone(), fence: lease.fence });
+            let request = v1::SuspendPackageRequest { held, waits: Vec::new(), snooze: Some(duration(delay)) };
+            return self.client.call(Repeat::Safe, request).await.map(drop);
+        }
         let result = result.map(|completion| completion.traced(lease.package.trace_context()));
         match Settlement::of(queue, id, lease.fence, result) {
             Settlement::Done(completion) => {

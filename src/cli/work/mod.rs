@@ -8,6 +8,7 @@ mod manifest;
 mod monitor;
 mod outlet;
 mod program;
+mod reports;
 mod restarts;
 mod tree;
 
@@ -47,11 +48,13 @@ failure message. If the command does not exist, the worker stops without failing
 
 Environment of the command:
   WHARF_QUEUE, WHARF_ID, WHARF_FENCE, WHARF_ATTEMPT   the package and its lease
+  WHARF_REDELIVERIES                                  the number of earlier leases
   WHARF_KIND, WHARF_SUBJECT, WHARF_CONTENT_TYPE       empty if the package has none
   WHARF_LABELS                                        all labels, as a JSON object
   WHARF_LABEL_USER_ID                                 the label user-id, and so on
   TRACEPARENT, TRACESTATE                             the package's W3C trace context, if any
   WHARF_CHILDREN                                      a file for child packages
+  WHARF_PROGRESS, WHARF_SNOOZE                        files for a progress report and a snooze
 
 The command does not inherit the worker's credentials (WHARF_TOKEN, WHARF_TOKEN_FILE, WHARF_CERT,
 WHARF_KEY). If it calls Wharf itself, set them in the command, or in a manifest's `env`. A manifest's
@@ -61,6 +64,10 @@ Child packages are submitted atomically with the completion. Write one JSON obje
   echo '{\"queue\": \"pages\", \"payload\": \"one\"}' >> \"$WHARF_CHILDREN\"
 The keys match the flags of `wharf submit`: queue, id, kind, payload or payload_base64, content_type,
 labels, priority, delay, not_before, ttl, max_attempts, reply_to, forward_to.
+
+To report progress, or to run again later without counting an attempt:
+  echo '40% resizing' > \"$WHARF_PROGRESS\"
+  echo 5m > \"$WHARF_SNOOZE\"; exit 0
 
 The lease is extended while the command runs, and the command is killed if the lease is lost. The
 worker exits with 0 when all its queues are sealed and empty. SIGTERM or Ctrl-C finishes the running

@@ -14,6 +14,7 @@ use wharf_client::{Completion, Delivery, Failure};
 use super::children::{self, Children};
 use super::long::status_text;
 use super::outlet::{Outlet, Stream};
+use super::reports::Reports;
 use super::{NOT_RUN, Stop, bound, environment, tree};
 use crate::output;
 
@@ -50,10 +51,10 @@ impl Program {
         if stop.cannot_run.get().is_some() {
             return Err(Failure::release());
         }
-        let children = Children::new();
+        let (children, mut reports) = (Children::new(), Reports::new());
         let inputs = environment::inputs(&delivery.package);
         let inputs = inputs.map_err(|error| Failure::new(format!("cannot write the package's inputs: {error}")))?;
-        let child = self.spawn(&delivery, &children, inputs.as_ref().map(|file| file.path()));
+        let child = self.spawn(&delivery, &children, &reports, inputs.as_ref().map(|file| file.path()));
         let child = child.map_err(|error| Failure::new(format!("cannot start the command: {error}")))?;
         let limit = self.run_timeout.unwrap_or(Duration::MAX);
         let cancelled = delivery.cancelled().clone();
@@ -63,6 +64,7 @@ impl Program {
             ran = finish(child, delivery.package.payload.clone(), &self.outlet, &mut tail) => Some(ran?),
             () = cancelled.cancelled() => return Err(Failure::new("the lease was lost")),
             () = tokio::time::sleep(limit), if self.run_timeout.is_some() => None,
+            never = reports.follow_progress(&delivery) => never,
         };
         let Some(ran) = ran else {
             let cause = format!("killed after {}", output::duration_text(limit));
@@ -79,6 +81,10 @@ impl Program {
         }
         let completion = ran.judge(&self.no_retry_exit_codes)?;
         let children = children.read().await?;
+        if let Some(delay) = reports.snooze(!children.is_empty())? {
+            reports.forward_progress(&delivery);
+            return Err(Failure::snooze(delay));
+        }
         Ok(Completion { children, ..completion })
     }
 
@@ -103,6 +109,7 @@ impl Program {
         &self,
         delivery: &Delivery,
         children: &Children,
+        reports: &Reports,
         inputs: Option<&std::path::Path>,
     ) -> std::io::Result<Child> {
         let words = ["sh", "-c", &self.command].map(Into::into);
@@ -123,6 +130,8 @@ impl Program {
         command
             .env("WHARF_FENCE", delivery.fence.to_string())
             .env("WHARF_ATTEMPT", delivery.attempt.to_string())
+            .env("WHARF_REDELIVERIES", delivery.redeliveries.to_string())
+            .envs(reports.variables())
             .envs(inputs.map(|path| (environment::INPUTS, path)))
             .envs(children.path().map(|path| (children::VARIABLE, path)))
             .stdin(Stdio::piped())

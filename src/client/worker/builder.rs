@@ -36,6 +36,7 @@ pub(super) struct Options {
     pub session: String,
     pub queues: Vec<String>,
     pub kinds: Vec<String>,
+    pub queue_kinds: Vec<(String, Vec<String>)>,
     pub labels: BTreeMap<String, String>,
     pub concurrency: u32,
     /// None: see [`Self::credit`].
@@ -68,6 +69,7 @@ impl Worker {
             session: client.mint_id(),
             queues: queues.into_iter().map(Into::into).collect(),
             kinds: Vec::new(),
+            queue_kinds: Vec::new(),
             labels: BTreeMap::new(),
             concurrency: 1,
             max_in_flight: None,
@@ -96,7 +98,8 @@ impl Worker {
         self.options.completed.clone()
     }
 
-    /// Runs until all of the worker's queues have ended or been deleted, or until it is drained.
+    /// Runs until all of the worker's queues have ended or been deleted, or until it is drained. Until then, it
+    /// resumes a deleted queue that is created again.
     ///
     /// The handler is called once per package, `concurrency` at a time. A panic in it fails that package. It returns an
     /// error, and drops running handlers, if the cluster rejects the worker (an unknown queue, no permission) or stays
@@ -164,6 +167,19 @@ impl Builder {
     /// Only packages of this kind; may be called several times. All kinds if never called.
     pub fn kind(mut self, kind: impl Into<String>) -> Self {
         self.worker.options.kinds.push(kind.into());
+        self
+    }
+
+    /// Adds a queue with its own kinds, which replace those of [`Self::kind`]. An empty list means all kinds.
+    ///
+    /// ```no_run
+    /// # fn example(client: wharf_client::Client) {
+    /// let worker = client.worker(["images"]).queue_kinds("mail", ["welcome", "receipt"]).build();
+    /// # }
+    /// ```
+    pub fn queue_kinds<S: Into<String>>(mut self, queue: &str, kinds: impl IntoIterator<Item = S>) -> Self {
+        self.worker.options.queues.push(queue.to_owned());
+        self.worker.options.queue_kinds.push((queue.to_owned(), kinds.into_iter().map(Into::into).collect()));
         self
     }
 

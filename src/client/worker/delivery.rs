@@ -1,21 +1,25 @@
 //! What a handler gets and what it answers.
 
+use std::fmt;
 use std::ops::Deref;
-use std::sync::OnceLock;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use wharf_base::proto::durations::std_duration;
 use wharf_base::proto::v1;
 
+use super::context::Context;
 use super::event::Lease;
-use crate::{Error, NewPackage, Package, TraceContext};
+use super::steps::Execution;
+use crate::call::FOREVER;
+use crate::{Error, NewPackage, Package, PackageRef, TraceContext};
 
 /// A leased package. Dereferences to the [`Package`].
-#[derive(Debug)]
 pub struct Delivery {
     /// Boxed as it was read: it is large, and deliveries are moved from hand to hand.
     pub package: Box<Package>,
@@ -23,6 +27,8 @@ pub struct Delivery {
     pub fence: u64,
     /// The attempt number, starting at 1.
     pub attempt: u32,
+    /// The number of earlier leases, including those that did not count as an attempt. 0 on the first delivery.
+    pub redeliveries: u32,
     /// How long the lease lasts unless it is extended, which the worker does by itself.
     pub lease: Duration,
     /// The checkpoint that an earlier attempt saved with [`Self::extend`]. Empty if there is none.
@@ -30,23 +36,48 @@ pub struct Delivery {
     /// Made when it is asked for, if nobody will cancel it.
     cancelled: OnceLock<CancellationToken>,
     /// None: its lease ends when its handler returns.
-    asks: Option<mpsc::Sender<Ask>>,
+    pub(super) context: Option<Arc<Context>>,
+    pub(super) steps: Vec<v1::Step>,
+    pub(super) run_id: String,
+    /// Created by the first step or progress report.
+    pub(super) execution: OnceLock<Arc<Execution>>,
+}
+
+// No code of the handler runs while the shared state is being changed.
+impl UnwindSafe for Delivery {}
+impl RefUnwindSafe for Delivery {}
+
+impl fmt::Debug for Delivery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Delivery")
+            .field("package", &self.package)
+            .field("fence", &self.fence)
+            .field("attempt", &self.attempt)
+            .field("redeliveries", &self.redeliveries)
+            .field("lease", &self.lease)
+            .field("checkpoint", &self.checkpoint)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Delivery {
     pub(super) fn new(
         delivery: v1::Delivery,
         cancelled: OnceLock<CancellationToken>,
-        asks: Option<mpsc::Sender<Ask>>,
+        context: Option<Arc<Context>>,
     ) -> Self {
         Self {
             package: delivery.package.unwrap_or_default(),
             fence: delivery.fence,
             attempt: delivery.attempt,
+            redeliveries: delivery.redeliveries,
             lease: std_duration(delivery.lease),
             checkpoint: delivery.checkpoint,
             cancelled,
-            asks,
+            context,
+            steps: delivery.steps,
+            run_id: delivery.run_id,
+            execution: OnceLock::new(),
         }
     }
 
@@ -70,13 +101,13 @@ impl Delivery {
     /// The worker extends by itself while the handler runs; this is for checkpoints and for other
     /// lengths.
     pub async fn extend(&self, by: Option<Duration>, checkpoint: impl Into<Bytes>) -> Result<(), Error> {
-        let Some(asks) = &self.asks else {
+        let Some(context) = &self.context else {
             return Err(Error::refused(Code::FailedPrecondition, "the lease ends when this handler returns"));
         };
         let gone = || Error::refused(Code::Cancelled, "the worker has ended");
         let (reply, answer) = oneshot::channel();
         let ask = Ask { fence: self.fence, by, checkpoint: checkpoint.into(), reply };
-        asks.send(ask).await.map_err(|_| gone())?;
+        context.asks.send(ask).await.map_err(|_| gone())?;
         answer.await.unwrap_or_else(|_| Err(gone()))
     }
 }
@@ -154,6 +185,7 @@ pub struct Failure {
     pub(super) message: String,
     pub(super) code: String,
     pub(super) then: Then,
+    pub(super) child: Option<Box<PackageRef>>,
 }
 
 /// What happens to a failed package.
@@ -162,12 +194,14 @@ pub(super) enum Then {
     Retry(Option<Duration>),
     Die,
     Release,
+    /// For this long, or until the handler's waits have finished.
+    Suspend(Option<Duration>),
 }
 
 impl Failure {
     /// Counts as an attempt. The package is retried after the queue's backoff.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), code: String::new(), then: Then::Retry(None) }
+        Self { message: message.into(), code: String::new(), then: Then::Retry(None), child: None }
     }
 
     /// No retry: the package is dead.
@@ -180,6 +214,55 @@ impl Failure {
         Self { then: Then::Release, ..Self::new(String::new()) }
     }
 
+    /// Delivers the package again after `delay`, without counting an attempt or recording a step.
+    ///
+    /// ```no_run
+    /// # use wharf_client::{Delivery, Failure};
+    /// async fn import(_: Delivery) -> Result<(), Failure> {
+    ///     if !std::fs::exists("export.csv")? {
+    ///         return Err(Failure::snooze(std::time::Duration::from_secs(30)));
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
+    pub fn snooze(delay: Duration) -> Self {
+        Self { then: Then::Suspend(Some(delay.min(FOREVER))), ..Self::new("the package is snoozed") }
+    }
+
+    /// Returns the error message.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Returns the error code, or an empty string.
+    pub fn code(&self) -> &str {
+        &self.code
+    }
+
+    /// Returns true for a snooze or an unfinished [wait](Delivery::sleep). These are not errors.
+    pub fn is_suspension(&self) -> bool {
+        matches!(self.then, Then::Suspend(_))
+    }
+
+    /// Returns true if [`Delivery::wait_signal`] timed out.
+    pub fn is_signal_timeout(&self) -> bool {
+        self.code == "SIGNAL_TIMEOUT"
+    }
+
+    /// Returns the child, if this is the failure of a [`Delivery::call`].
+    pub fn failed_child(&self) -> Option<&PackageRef> {
+        self.child.as_deref()
+    }
+
+    /// Whether it counts as an attempt.
+    pub(super) fn is_error(&self) -> bool {
+        matches!(self.then, Then::Retry(_) | Then::Die)
+    }
+
+    pub(crate) fn snooze_delay(&self) -> Option<Duration> {
+        if let Then::Suspend(delay) = self.then { delay } else { None }
+    }
+
     /// Your own error code, at most 256 bytes.
     pub fn with_code(mut self, code: impl Into<String>) -> Self {
         self.code = code.into();
@@ -190,6 +273,12 @@ impl Failure {
     pub fn with_retry_delay(mut self, delay: Duration) -> Self {
         self.then = Then::Retry(Some(delay));
         self
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
     }
 }
 

@@ -77,6 +77,7 @@ impl From<&str> for Text {
 pub enum Kind {
     Done,
     Fail,
+    /// Released, snoozed or suspended.
     Release,
 }
 
@@ -109,7 +110,7 @@ pub struct Summary {
     pub completed: u64,
     /// Failures accepted.
     pub failed: u64,
-    /// Leases given back.
+    /// Leases given back, including by a snooze or a suspension.
     pub released: u64,
     /// Settlements refused because the lease had ended.
     pub refused: u64,

@@ -123,6 +123,10 @@ impl Ledger {
         self.received_fence
     }
 
+    pub fn name(&self, fence: u64) -> Option<&Name> {
+        self.leases.get(fence).map(|entry| &entry.name)
+    }
+
     /// All that is held, for a Hello.
     pub fn held(&self) -> Vec<Held> {
         self.leases.values().map(|entry| held(&entry.name)).collect()
@@ -157,13 +161,17 @@ impl Ledger {
         Some((name, delivery, token))
     }
 
-    /// Works the oldest unstarted package here and now: its lease goes from arrived to settling.
+    /// Works the oldest unstarted package here and now: its lease goes from arrived to settling, or to running if it snoozes.
     /// False: none is unstarted.
     pub fn work_next(&mut self, work: impl FnOnce(&Name, Delivery) -> Result<Completion, Failure>) -> bool {
         let Some(fence) = self.queued.pop_first() else { return false };
         let Some(entry) = self.leases.get_mut(fence) else { return true };
         let Stage::Queued(delivery) = &mut entry.stage else { return true };
         let result = settle::fitting(work(&entry.name, std::mem::take(delivery)));
+        if result.as_ref().is_err_and(Failure::is_suspension) {
+            entry.stage = Stage::Running(CancellationToken::new());
+            return true;
+        }
         entry.stage = Stage::Settling { result, sent: false };
         self.unsent.add(fence, ());
         true
@@ -530,7 +538,7 @@ impl Ledger {
     }
 
     /// The lease is gone before it was settled.
-    fn remove(&mut self, fence: u64, why: &str) -> Option<Name> {
+    pub fn remove(&mut self, fence: u64, why: &str) -> Option<Name> {
         self.clear_due(fence);
         self.queued.remove(fence);
         self.extend.remove(fence);
@@ -574,7 +582,7 @@ impl Ledger {
     }
 }
 
-fn held(lease: &Name) -> Held {
+pub(super) fn held(lease: &Name) -> Held {
     Held { queue: lease.queue.text().into_owned(), id: lease.id.text().into_owned(), fence: lease.fence }
 }
 

@@ -10,7 +10,7 @@ use super::*;
 fn delivery(fence: u64) -> Delivery {
     let package = Package { queue: "jobs".into(), id: format!("p{fence}"), ..Default::default() };
     let lease = Some(duration(Duration::from_secs(60)));
-    Delivery { package: Some(Box::new(package)), fence, lease, attempt: 1, checkpoint: Bytes::new() }
+    Delivery { package: Some(Box::new(package)), fence, lease, attempt: 1, ..Default::default() }
 }
 
 fn ledger(fences: &[u64]) -> Ledger {

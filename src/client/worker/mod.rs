@@ -11,20 +11,26 @@
 //! - A settlement leaves the ledger only by its outcome. It waits for an unanswered extension of the
 //!   same lease, so that an outcome is never mistaken for the other's.
 //! - A lease that was revoked is never settled; its handler's token is cancelled at once.
+//! - A suspension is a unary call, made after the handler has returned. Only its response decides the lease's outcome.
 
 mod builder;
 mod by_fence;
+mod context;
 mod delivery;
 mod event;
 mod handler;
 mod ledger;
 mod link;
 mod prefetch;
+mod progress;
 mod run;
 mod settle;
 mod spread;
+mod steps;
+mod subscription;
 
 pub use builder::{Builder, Worker};
 pub use delivery::{Completion, Delivery, Failure};
 pub use event::{Event, Kind, Lease, Summary};
 pub(super) use settle::Settlement;
+pub use steps::StepValue;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
-use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -15,17 +15,21 @@ use tonic::Code;
 use wharf_base::proto::durations::duration;
 use wharf_base::proto::v1::work_request::Request;
 use wharf_base::proto::v1::work_response::Response;
-use wharf_base::proto::v1::{self, Drain, Hello, Ping, SetCredit, Welcome};
+use wharf_base::proto::v1::{self, Drain, Hello, Ping, SetCredit, SuspendPackageRequest, Wait, Welcome};
 use wharf_base::types::limits;
 
 use super::builder::{Options, Worker};
+use super::context::{Context, Executions};
 use super::delivery::{Ask, Completion, Delivery, Failure};
-use super::event::{Event, Kind, Summary};
+use super::event::{Event, Kind, Name, Summary};
 use super::handler::{panicked, work_on};
-use super::ledger::{Change, Ledger, Wish};
+use super::ledger::{Change, Ledger, Wish, held};
 use super::link::{Greeting, Link, News, Up};
 use super::prefetch::Prefetch;
+use super::progress::Reporter;
 use super::spread::Spread;
+use super::steps;
+use super::subscription::Subscription;
 use crate::backoff::Backoff;
 use crate::doubt::LOOK_AGAIN;
 use crate::error::reason;
@@ -41,6 +45,9 @@ pub(super) enum Handle {
 
 /// The fence, the result and the time that the handler took.
 type Finished = (u64, Result<Completion, Failure>, Duration);
+
+/// The fence, and the response to its suspension.
+type Suspended = (u64, Result<(), Error>);
 
 /// See the module.
 pub(super) struct Runner {
@@ -58,9 +65,13 @@ pub(super) struct Runner {
     link: Link,
     backoff: Backoff,
     spread: Spread,
-    asks: (mpsc::Sender<Ask>, mpsc::Receiver<Ask>),
-    /// Queues that have not ended.
-    open_queues: Vec<String>,
+    asks: mpsc::Receiver<Ask>,
+    context: Arc<Context>,
+    executions: Arc<Executions>,
+    /// Leases whose suspension has no response yet. The ledger still extends them.
+    suspending: BTreeMap<u64, Name>,
+    suspensions: JoinSet<Suspended>,
+    subscription: Subscription,
     drain: BoxFuture<'static, ()>,
     leaving: Option<Leaving>,
     next_ping: Instant,
@@ -90,6 +101,8 @@ struct Leaving {
 enum Step {
     News(News),
     Finished(Result<Finished, JoinError>),
+    Suspended(Suspended),
+    QueueBack(String),
     Ask(Ask),
     Drain,
     /// A timer, or there is room in the stream again.
@@ -104,7 +117,9 @@ impl Runner {
         let capacity = options.concurrency.min(limits::MAX_IN_FLIGHT_CEILING) as usize;
         let ledger = Ledger::new(options.concurrency as usize);
         let prefetch = options.max_in_flight.is_none().then(|| Prefetch::new(options.concurrency, options.credit()));
-        let greeting = greeting(&options, prefetch.as_ref(), &ledger);
+        let (ask, asks) = mpsc::channel(capacity.max(1));
+        let (executions, subscription) = (Arc::default(), Subscription::new(&options));
+        let greeting = greeting(&options, &subscription, prefetch.as_ref(), &ledger);
         Self {
             prefetch,
             credit_changed: false,
@@ -115,8 +130,12 @@ impl Runner {
             signals: BTreeMap::new(),
             backoff,
             spread: Spread::new(client.nodes.env().random.clone()),
-            asks: mpsc::channel(capacity.max(1)),
-            open_queues: options.queues.clone(),
+            asks,
+            context: Arc::new(Context::new(client.clone(), ask, &executions)),
+            executions,
+            suspending: BTreeMap::new(),
+            suspensions: JoinSet::new(),
+            subscription,
             drain,
             leaving: None,
             next_ping: now,
@@ -138,6 +157,12 @@ impl Runner {
             match step {
                 Step::News(news) => self.news(news, now)?,
                 Step::Finished(finished) => self.finished(finished),
+                Step::Suspended(suspended) => self.suspended(suspended),
+                Step::QueueBack(queue) => {
+                    tracing::debug!(queue, "an ended queue is back; reconnecting");
+                    self.give_up_at.get_or_insert(now + Duration::from_millis(limits::CLIENT_REATTACH_MS));
+                    self.attach_after(self.spread.pause());
+                }
                 Step::Ask(ask) => self.asked(ask),
                 Step::Drain => self.leave(now),
                 Step::Wake => {}
@@ -151,7 +176,12 @@ impl Runner {
             while let Some(finished) = self.tasks.try_join_next() {
                 self.finished(finished);
             }
-            while let Ok(ask) = self.asks.1.try_recv() {
+            while !self.suspensions.is_empty()
+                && let Some(Ok(suspended)) = self.suspensions.try_join_next()
+            {
+                self.suspended(suspended);
+            }
+            while let Ok(ask) = self.asks.try_recv() {
                 self.asked(ask);
             }
             self.ledger.tick(now);
@@ -183,14 +213,17 @@ impl Runner {
                 None => futures::future::pending().await,
             }
         };
+        let is_polling = self.leaving.is_none() && self.subscription.is_polling();
         tokio::select! {
             // In this order, so that a simulation repeats. Nobody starves: each turn of the loop
             // takes what is ready of the rest, and looks at the clock.
             biased;
             () = &mut self.drain, if self.leaving.is_none() => Step::Drain,
+            Some(queue) = self.subscription.next_back(), if is_polling => Step::QueueBack(queue),
             news = self.link.next() => Step::News(news),
             Some(finished) = self.tasks.join_next() => Step::Finished(finished),
-            Some(ask) = self.asks.1.recv() => Step::Ask(ask),
+            Some(Ok(ended)) = self.suspensions.join_next(), if !self.suspensions.is_empty() => Step::Suspended(ended),
+            Some(ask) = self.asks.recv() => Step::Ask(ask),
             () = room => Step::Wake,
             () = sleep_until(wake) => Step::Wake,
         }
@@ -231,8 +264,14 @@ impl Runner {
     /// yet is settled under a new one, which gets nothing.
     fn closed(&mut self, now: Instant) {
         self.leave(now);
+        for fence in self.suspending.keys() {
+            self.ledger.remove(*fence, "the session was closed");
+        }
         if self.holds_nothing() {
             self.over = true;
+        } else if self.ledger.is_empty() && self.tasks.is_empty() {
+            // Only responses to suspensions are outstanding, and they need no session.
+            self.link = Link::Down(Box::pin(futures::future::pending()));
         } else {
             self.detach(Error::unreachable("the session was closed"), now);
         }
@@ -286,11 +325,9 @@ impl Runner {
     fn goes_on_without(&mut self, error: &Error) -> bool {
         let deleted = self.attached_at.is_some() && error.reason() == reason::QUEUE_NOT_FOUND;
         let Some(queue) = error.metadata().get("queue").filter(|_| deleted) else { return false };
-        let others: Vec<_> = self.options.queues.iter().filter(|name| !same_queue(name, queue)).cloned().collect();
-        if others.is_empty() || others.len() == self.options.queues.len() {
+        if !self.subscription.omit(queue) {
             return false;
         }
-        self.options.queues = others;
         self.queue_ended(queue.clone());
         true
     }
@@ -311,7 +348,7 @@ impl Runner {
     }
 
     fn attach_after(&mut self, pause: Duration) {
-        let greeting = greeting(&self.options, self.prefetch.as_ref(), &self.ledger);
+        let greeting = greeting(&self.options, &self.subscription, self.prefetch.as_ref(), &self.ledger);
         self.blocked = false;
         self.link = Link::attach(&self.client, pause, self.spread.window(), greeting);
     }
@@ -379,11 +416,8 @@ impl Runner {
         let Some(lease) = self.ledger.deliver(delivery) else { return };
         self.summary.delivered += 1;
         // Whatever had ended was unsealed.
-        if self.open_queues.len() < self.options.queues.len()
-            && let Some(name) = self.options.queues.iter().find(|name| same_queue(name, &lease.queue.text()))
-            && !self.open_queues.contains(name)
-        {
-            self.open_queues.push(name.clone());
+        if self.subscription.any_ended() {
+            self.subscription.reopen(&lease.queue.text());
         }
         if let Some(observer) = &self.options.on_event {
             observer(&Event::Delivered { lease: lease.told(), attempt });
@@ -394,7 +428,7 @@ impl Runner {
     }
 
     fn queue_ended(&mut self, queue: String) {
-        self.open_queues.retain(|open| !same_queue(open, &queue));
+        self.subscription.end(&self.client, &queue);
         self.event(|| Event::EndOfWork { queue });
     }
 
@@ -410,6 +444,8 @@ impl Runner {
                 *counter += 1;
                 self.event(|| Event::Settled { lease: lease.told(), kind, result });
             }
+            // The suspension itself may have ended the lease.
+            Change::Lost { lease, .. } if self.suspending.contains_key(&lease.fence) => {}
             Change::Lost { lease, why } => {
                 self.summary.lost += 1;
                 let lease = lease.told();
@@ -423,10 +459,7 @@ impl Runner {
         match finished {
             // The result of a lost lease goes nowhere.
             Ok((fence, result, took)) => {
-                // The lease may have outlived an outage. A failure that the cancellation caused must not cost an attempt.
-                let is_cancelled = self.signals.remove(&fence).is_some_and(|signal| signal.is_cancelled());
-                self.ledger
-                    .finish(fence, result.map_err(|failure| if is_cancelled { Failure::release() } else { failure }));
+                self.conclude(fence, result);
                 // A draining worker takes no more packages, so its credit is irrelevant.
                 if let Some(prefetch) = self.prefetch.as_mut().filter(|_| self.leaving.is_none()) {
                     self.credit_changed |= prefetch.finished(took, Instant::now());
@@ -438,6 +471,53 @@ impl Runner {
         }
     }
 
+    /// Settles or suspends the lease of a handler that has returned.
+    fn conclude(&mut self, fence: u64, mut result: Result<Completion, Failure>) {
+        let is_cancelled = self.signals.remove(&fence).is_some_and(|signal| signal.is_cancelled());
+        let (mut waits, mut reporter) = (Vec::new(), None);
+        let mut executions = self.executions.lock();
+        if let Some(execution) = executions.remove(&fence) {
+            (result, waits) = execution.journal.lock().finish(result);
+            reporter = execution.reporter.lock().take();
+        }
+        // A delivery that outlives its handler can register late.
+        if executions.len() > self.signals.len() {
+            executions.retain(|fence, _| self.signals.contains_key(fence));
+        }
+        drop(executions);
+        match result {
+            Err(failure) if failure.is_suspension() => self.suspend(fence, failure.snooze_delay(), waits, reporter),
+            // The lease may have outlived an outage. A failure that the cancellation caused must not cost an attempt.
+            Err(_) if is_cancelled => _ = self.ledger.finish(fence, Err(Failure::release())),
+            result => _ = self.ledger.finish(fence, result),
+        }
+    }
+
+    fn suspend(&mut self, fence: u64, snooze: Option<Duration>, waits: Vec<Wait>, reporter: Option<Reporter>) {
+        let Some(lease) = self.ledger.name(fence) else { return };
+        let request = SuspendPackageRequest { held: Some(held(lease)), waits, snooze: snooze.map(duration) };
+        self.suspending.insert(fence, lease.clone());
+        let client = self.client.clone();
+        self.suspensions.spawn(async move {
+            if let Some(reporter) = reporter {
+                reporter.flush().await;
+            }
+            (fence, steps::suspend(&client, request).await)
+        });
+    }
+
+    fn suspended(&mut self, (fence, result): Suspended) {
+        let Some(lease) = self.suspending.remove(&fence) else { return };
+        if let Err(error) = &result
+            && !steps::is_lease_lost(error)
+            && self.ledger.finish(fence, Err(steps::refusal("cannot suspend the package", error)))
+        {
+            return;
+        }
+        self.ledger.remove(fence, "the package was suspended");
+        self.changed(Change::Settled { lease, kind: Kind::Release, result });
+    }
+
     fn asked(&mut self, ask: Ask) {
         let wish = Wish { by: ask.by, checkpoint: ask.checkpoint, reply: Some(ask.reply) };
         self.ledger.wish(ask.fence, wish);
@@ -447,12 +527,22 @@ impl Runner {
         let handle = match &mut self.handle {
             Handle::Inline(handle) => {
                 let observer = self.options.on_event.as_deref();
+                let mut snoozes = Vec::new();
                 while self.ledger.work_next(|lease, delivery| {
                     observer.inspect(|observe| observe(&Event::Started { lease: lease.told() }));
                     let delivery = Delivery::new(delivery, OnceLock::new(), None);
-                    std::panic::catch_unwind(AssertUnwindSafe(|| handle(delivery)))
-                        .unwrap_or_else(|panic| Err(panicked(&*panic)))
+                    let result = std::panic::catch_unwind(AssertUnwindSafe(|| handle(delivery)))
+                        .unwrap_or_else(|panic| Err(panicked(&*panic)));
+                    if let Err(failure) = &result
+                        && failure.is_suspension()
+                    {
+                        snoozes.push((lease.fence, failure.snooze_delay()));
+                    }
+                    result
                 }) {}
+                for (fence, delay) in snoozes {
+                    self.suspend(fence, delay, Vec::new(), None);
+                }
                 return;
             }
             Handle::Spawned(handle) => handle,
@@ -463,10 +553,9 @@ impl Runner {
                 observer(&Event::Started { lease: lease.told() });
             }
             let fence = delivery.fence;
-            let asks = Some(self.asks.0.clone());
             let signal = cancelled.child_token();
             self.signals.insert(fence, signal.clone());
-            let work = handle(Delivery::new(delivery, signal.into(), asks));
+            let work = handle(Delivery::new(delivery, signal.into(), Some(self.context.clone())));
             let grace = self.options.cancel_grace;
             self.tasks.spawn(async move { (fence, work_on(work, cancelled, grace).await, now.elapsed()) });
         }
@@ -497,7 +586,7 @@ impl Runner {
     /// Notices the end of all queues, and the end of leaving.
     fn end_or_go_on(&mut self, now: Instant) {
         let holds_nothing = self.holds_nothing();
-        if self.open_queues.is_empty() && holds_nothing && self.leaving.is_none() {
+        if self.subscription.all_ended() && holds_nothing && self.leaving.is_none() {
             self.summary.end_of_work = true;
             self.leave(now);
         }
@@ -518,7 +607,7 @@ impl Runner {
     }
 
     fn holds_nothing(&self) -> bool {
-        self.ledger.is_empty() && self.tasks.is_empty()
+        self.ledger.is_empty() && self.tasks.is_empty() && self.suspensions.is_empty()
     }
 
     /// Sends all that is to be sent, as far as there is room.
@@ -588,28 +677,17 @@ fn credit(options: &Options, prefetch: Option<&Prefetch>) -> u32 {
     prefetch.map_or_else(|| options.credit(), Prefetch::credit)
 }
 
-fn greeting(options: &Options, prefetch: Option<&Prefetch>, ledger: &Ledger) -> Greeting {
+fn greeting(options: &Options, subscription: &Subscription, prefetch: Option<&Prefetch>, ledger: &Ledger) -> Greeting {
     let hello = Hello {
         worker: options.name.clone(),
         session: options.session.clone(),
-        queues: options.queues.clone(),
-        kinds: options.kinds.clone(),
         labels: options.labels.clone(),
         max_in_flight: credit(options, prefetch),
         max_in_flight_bytes: options.max_in_flight_bytes,
         concurrency: options.concurrency,
         held: ledger.held(),
-        subscriptions: Vec::new(),
         max_silence: options.max_silence.map(duration),
+        ..subscription.hello()
     };
     Greeting { hello, received_fence: ledger.received_fence(), batch: options.batch }
-}
-
-/// The server names queues in their canonical form.
-fn same_queue(one: &str, other: &str) -> bool {
-    canonical(one) == canonical(other)
-}
-
-fn canonical(name: &str) -> &str {
-    name.strip_prefix("default/").unwrap_or(name)
 }

@@ -33,9 +33,9 @@ impl Settlement {
                 children: completion.children,
             }),
             Err(failure) => {
-                let Failure { message, code, then } = shortened(failure);
+                let Failure { message, code, then, child: _ } = shortened(failure);
                 let (permanent, retry_delay) = match then {
-                    Then::Release => return Self::Release(v1::Held { queue, id, fence }),
+                    Then::Release | Then::Suspend(_) => return Self::Release(v1::Held { queue, id, fence }),
                     Then::Die => (true, None),
                     Then::Retry(delay) => (false, delay.map(duration)),
                 };
@@ -96,7 +96,7 @@ pub(super) fn size_bytes(lease: &Name, result: &Result<Completion, Failure>) -> 
 pub(super) fn kind(result: &Result<Completion, Failure>) -> Kind {
     match result {
         Ok(_) => Kind::Done,
-        Err(failure) if failure.then == Then::Release => Kind::Release,
+        Err(failure) if !failure.is_error() => Kind::Release,
         Err(_) => Kind::Fail,
     }
 }
@@ -165,7 +165,7 @@ fn children_bytes(children: &[v1::NewPackage]) -> usize {
 }
 
 /// With as much of its texts as a cluster takes.
-fn shortened(mut failure: Failure) -> Failure {
+pub(super) fn shortened(mut failure: Failure) -> Failure {
     for (text, most) in [(&mut failure.message, limits::MAX_MESSAGE_BYTES), (&mut failure.code, limits::MAX_CODE_BYTES)]
     {
         let mut end = most.min(text.len());

@@ -1,0 +1,117 @@
+//! Records steps and suspends packages, through failovers.
+
+use std::time::Duration;
+
+use prost::Message;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Code;
+use wharf_base::proto::v1::{RecordStepsRequest, StepRecord, SuspendPackageRequest};
+use wharf_base::types::limits;
+
+use crate::backoff::Backoff;
+use crate::call::Repeat;
+use crate::error::{malformed, reason};
+use crate::{Client, Error, Failure};
+
+pub(super) const STEP_LIMIT: &str = "STEP_LIMIT";
+/// The limit for all values of a package. A larger record could fail the request that it shares with others.
+const MAX_VALUE_BYTES: usize = 2 << 20;
+const MAX_RECORDS: usize = 1_000;
+/// How long a call is repeated while the cluster is reachable but cannot accept it.
+const REFUSED_FOR: Duration = Duration::from_secs(60);
+
+type Queued = (StepRecord, oneshot::Sender<Result<(), Error>>);
+
+/// Sends the records of all handlers of a worker. Those that arrive during a request share the next one.
+pub(in crate::worker) struct Recorder {
+    client: Client,
+    queue: mpsc::Sender<Queued>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Recorder {
+    pub fn start(client: &Client) -> Self {
+        let (queue, queued) = mpsc::channel(MAX_RECORDS);
+        let task = tokio::spawn(send_batches(client.clone(), queued));
+        Self { client: client.clone(), queue, _task: AbortOnDropHandle::new(task) }
+    }
+
+    /// Returns once the record is committed. An error is the outcome of the handler.
+    pub async fn record(&self, record: StepRecord) -> Result<(), Failure> {
+        let (name, size) = (&record.name, record.value.len());
+        if size > MAX_VALUE_BYTES {
+            let message =
+                format!("the result of step `{name}` is {size} bytes; a package's limit is {MAX_VALUE_BYTES}");
+            return Err(Failure::permanent(message).with_code(STEP_LIMIT));
+        }
+        let send = || async {
+            let (reply, outcome) = oneshot::channel();
+            // If this fails, it drops `reply`.
+            drop(self.queue.send((record.clone(), reply)).await);
+            outcome.await.unwrap_or_else(|_| Err(malformed("a step has no outcome")))
+        };
+        retry(&self.client, send).await.map_err(|error| refusal(&format!("cannot record step `{name}`"), &error))
+    }
+}
+
+async fn send_batches(client: Client, mut queued: mpsc::Receiver<Queued>) {
+    while let Some(first) = queued.recv().await {
+        let (mut bytes, mut batch) = (first.0.encoded_len(), vec![first]);
+        while batch.len() < MAX_RECORDS
+            && bytes < limits::CLIENT_MESSAGE_BYTES
+            && let Ok(next) = queued.try_recv()
+        {
+            bytes += next.0.encoded_len();
+            batch.push(next);
+        }
+        let (records, replies): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        match client.call(Repeat::Safe, RecordStepsRequest { records }).await {
+            Ok(response) => {
+                for (reply, outcome) in replies.into_iter().zip(response.outcomes) {
+                    let refused = outcome.status.filter(|status| status.code != 0);
+                    drop(reply.send(refused.map_or(Ok(()), |status| Err(Error::from_rpc(&status)))));
+                }
+            }
+            Err(error) => replies.into_iter().for_each(|reply| drop(reply.send(Err(error.clone())))),
+        }
+    }
+}
+
+pub(in crate::worker) async fn suspend(client: &Client, request: SuspendPackageRequest) -> Result<(), Error> {
+    retry(client, || client.call(Repeat::Safe, request.clone())).await.map(drop)
+}
+
+/// Repeats an idempotent call. During an outage, only the end of the lease or of the worker stops it.
+async fn retry<T, R: Future<Output = Result<T, Error>>>(client: &Client, call: impl Fn() -> R) -> Result<T, Error> {
+    let (mut backoff, mut refused_at) = (Backoff::new(client.nodes.env().random.clone()), None);
+    loop {
+        let error = match call().await {
+            Err(error) if error.reason() != reason::VERSION_TOO_LOW => error,
+            result => return result,
+        };
+        let may_pass = error.is_unknown() && error.code() == Code::Internal
+            || matches!(error.code(), Code::ResourceExhausted | Code::Aborted);
+        if !(error.is_transient() || may_pass && refused_at.get_or_insert_with(Instant::now).elapsed() < REFUSED_FOR) {
+            return Err(error);
+        }
+        sleep(backoff.pause(error.retry_after())).await;
+    }
+}
+
+pub(in crate::worker) fn is_lease_lost(error: &Error) -> bool {
+    error.is_not_found() || matches!(error.reason(), "LEASE_LOST" | reason::ALREADY_FINISHED)
+}
+
+/// The outcome of a handler whose record or suspension was refused.
+pub(in crate::worker) fn refusal(what: &str, error: &Error) -> Failure {
+    let message = format!("{what}: {}", error.clone().needing("durable steps"));
+    match (error.code(), error.reason()) {
+        _ if is_lease_lost(error) => Failure { message, ..Failure::release() },
+        (Code::InvalidArgument, code) | (_, code @ (STEP_LIMIT | "STEP_CONFLICT" | "WOULD_DEADLOCK")) => {
+            Failure::permanent(message).with_code(code)
+        }
+        (_, code) => Failure::new(message).with_code(code),
+    }
+}
