@@ -5,6 +5,7 @@
 mod elsewhere;
 mod hosts;
 mod node;
+mod owners;
 mod raft;
 mod seeds;
 mod storage;

@@ -140,7 +140,7 @@ fn again(seed: u64) -> String {
     format!("seed {seed}; again: WHARF_SEED={seed} cargo test --release --test sim node")
 }
 
-fn seed() -> u64 {
+pub fn seed() -> u64 {
     std::env::var("WHARF_SEED").map_or(1, |seed| seed.parse().expect("WHARF_SEED is a number"))
 }
 

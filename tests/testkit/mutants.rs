@@ -107,6 +107,8 @@ pub const TABLE: &[Planted] = {
         planted(IgnoreOverlap, "a schedule skips while a run is unfinished", Simulation, scheduling::OVERLAP),
         planted(DropCheckpoint, "a dead letter keeps its checkpoint", Simulation, scheduling::INTACT),
         planted(CountFinishedBytes, "completed packages do not fill a queue", Simulation, scheduling::LIMITS),
+        planted(ForgetStep, "a recorded step does not run again", Simulation, scheduling::STEP_ONCE),
+        planted(LoseWakeUp, "a signal wakes the package that waits for it", Simulation, scheduling::WAKE_UP),
     ]
 };
 

@@ -56,6 +56,11 @@ pub fn describe(invariant: &str) -> Option<&'static str> {
         scheduling::RESTORE => "A restore returns purged packages and their dependents, in preference to DEAD ones.",
         scheduling::LIMITS => "Queue limits count unfinished and DEAD packages, by a submit's net effect.",
         scheduling::ADVICE => "Following the remedies of `explain` unblocks a package.",
+        scheduling::STEP_ONCE => "After a step is acknowledged, every later lease gets its value without running it.",
+        scheduling::WAKE_UP => "A suspended package resumes when its waits are over, with their values.",
+        scheduling::AWAITED_CHILDREN => "Cancelling a suspended package leaves none of its children unfinished.",
+        scheduling::SELECTION => "An action at the revision of a count changes exactly the counted packages.",
+        scheduling::QUEUE_KINDS => "A session receives from each queue exactly the kinds that it named for it.",
         _ => return None,
     })
 }

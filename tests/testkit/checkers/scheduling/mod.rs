@@ -27,6 +27,11 @@ pub const INTACT: &str = "requeued packages are intact";
 pub const RESTORE: &str = "a restore undoes a purge";
 pub const LIMITS: &str = "queue limits count the backlog";
 pub const ADVICE: &str = "the advice of explain works";
+pub const STEP_ONCE: &str = "recorded steps do not run again";
+pub const WAKE_UP: &str = "no signal or wake-up is lost";
+pub const AWAITED_CHILDREN: &str = "awaited children end with their parent";
+pub const SELECTION: &str = "an action changes what was counted";
+pub const QUEUE_KINDS: &str = "kinds apply per queue";
 
 pub const INVARIANTS: &[&str] = &[
     GROUP_ORDER,
@@ -42,6 +47,11 @@ pub const INVARIANTS: &[&str] = &[
     RESTORE,
     LIMITS,
     ADVICE,
+    STEP_ONCE,
+    WAKE_UP,
+    AWAITED_CHILDREN,
+    SELECTION,
+    QUEUE_KINDS,
 ];
 
 /// Allows for rounding and for drift between the cluster's elapsed time and the recorder's.

@@ -2,9 +2,11 @@
 //!
 //! `mixed` combines a random subset of the features in one queue, and the checkers replay its changes. `scenarios`
 //! has short scripts with an exact expected outcome, for promises that such a replay cannot decide.
+//! `durable` runs jobs with steps.
 
 mod advice;
 mod backups;
+mod durable;
 mod mixed;
 mod scenarios;
 mod trial;
@@ -54,6 +56,7 @@ impl Scheduling {
                 tasks.spawn(trial::run(self.clone(), scenario, dice.ms(0, span_ms * 3 / 4)));
             }
         }
+        tasks.spawn(durable::run(self, dice));
         tasks
     }
 

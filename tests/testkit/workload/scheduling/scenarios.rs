@@ -4,20 +4,21 @@ use anyhow::{Context, Result, ensure};
 use futures::future::{BoxFuture, pending};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+use wharf_client::selection::{Action, Filter};
 use wharf_client::{CallLease, Completion, Error, Failure, NewPackage, QueueSettings, Quota, State};
 
 use super::advice::Operator;
 use super::trial::{CHECKPOINT, Trial};
 use super::{POLL_EVERY, SECOND, UNSERVED_KIND, every_second, job, list, original_id, per_second};
 use crate::checkers::scheduling::{
-    ADVICE, CALLBACK, DEPENDENCIES, GROUP_ORDER, GROUP_TURNS, INTACT, LIMITS, OVERLAP, RATE_LIMIT, RESTORE, SCHEDULE,
-    SUBMIT_ORDER, UNIQUE_KEY,
+    ADVICE, CALLBACK, DEPENDENCIES, GROUP_ORDER, GROUP_TURNS, INTACT, LIMITS, OVERLAP, QUEUE_KINDS, RATE_LIMIT,
+    RESTORE, SCHEDULE, SELECTION, SUBMIT_ORDER, UNIQUE_KEY,
 };
 
 /// A name, which its queues also have, and a script.
 pub type Scenario = (&'static str, fn(&mut Trial) -> BoxFuture<'_, Result<()>>);
 
-pub const ALL: [Scenario; 19] = [
+pub const ALL: [Scenario; 24] = [
     ("redrive-in-place", |trial| Box::pin(trial.redrive(false))),
     ("redrive-dead-letters", |trial| Box::pin(trial.redrive(true))),
     ("restore", |trial| Box::pin(trial.restore())),
@@ -37,6 +38,13 @@ pub const ALL: [Scenario; 19] = [
     ("overlap-dead-letter", |trial| Box::pin(trial.overlap(true))),
     ("bulk-when-full", |trial| Box::pin(trial.bulk_when_full())),
     ("quota", |trial| Box::pin(trial.quota())),
+    ("select-retry", |trial| Box::pin(trial.select(Action::Retry, State::Dead, Some(State::Ready)))),
+    ("select-run-now", |trial| Box::pin(trial.select(Action::RunNow, State::Scheduled, Some(State::Ready)))),
+    ("select-cancel", |trial| {
+        Box::pin(trial.select(Action::Cancel(String::new()), State::Scheduled, Some(State::Cancelled)))
+    }),
+    ("select-purge", |trial| Box::pin(trial.select(Action::Purge, State::Dead, None))),
+    ("kinds-per-queue", |trial| Box::pin(trial.kinds_per_queue())),
 ];
 
 /// How many successful calls a scenario makes while it waits for something. Time without a leader does not count.
@@ -268,6 +276,45 @@ impl Trial {
         self.expect_deliveries(LIMITS, &["a", "b"]).await?;
         let submitted = outcome(self.client.submit(self.job("d")).await, "QUOTA_EXCEEDED")?;
         self.expect(LIMITS, "submit after draining", submitted, "accepted");
+        Ok(())
+    }
+
+    /// An action spares a package with another error, and one that fails in the same way after the count.
+    async fn select(&mut self, action: Action, before: State, after: Option<State>) -> Result<()> {
+        let ids = ["counted", "other-error", "late"];
+        let failure = |message| match before {
+            State::Dead => Failure::permanent(message),
+            _ => Failure::new(message).with_retry_delay(SECOND * 3_600),
+        };
+        self.create(QueueSettings::default()).await?;
+        self.submit(ids.map(|id| self.job(id))).await?;
+        self.fail_next(failure("HTTP 503")).await?;
+        self.fail_next(failure("HTTP 402")).await?;
+        let counted = self.client.count_packages(&Filter::queue(&self.queue).error_contains("503")).await?;
+        self.expect(SELECTION, "count", counted.count, 1);
+        self.fail_next(failure("HTTP 503")).await?;
+        // The reported count is lower if a response is lost, so only the states decide.
+        self.client.change_packages(&counted.filter, &action).await?;
+        let packages = list(&self.client, &self.queue, &[]).await?;
+        let states = ids.map(|id| packages.iter().find(|package| package.id == id).map(|package| package.state()));
+        self.expect(SELECTION, "states", states, [after, Some(before), Some(before)]);
+        Ok(())
+    }
+
+    /// In each queue, a session skips an older package of the kind that it takes from the other queue.
+    async fn kinds_per_queue(&mut self) -> Result<()> {
+        self.create(QueueSettings::default()).await?;
+        let (mut worker, mut task) = (self.client.worker([""; 0]).name("kinds"), JoinSet::new());
+        for (queue, wanted, unwanted) in [(&self.queue, "x", "y"), (&self.other, "y", "x")] {
+            self.submit([job(queue, "unwanted").with_kind(unwanted), job(queue, "wanted").with_kind(wanted)]).await?;
+            worker = worker.queue_kinds(queue, [wanted]);
+        }
+        task.spawn(worker.run(|_| async { Ok::<_, Failure>(()) }));
+        for queue in [self.queue.clone(), self.other.clone()] {
+            self.client.wait_package(&queue, "wanted", SECOND * 5).await?;
+            let state = self.client.get_package(&queue, "unwanted").await?.state();
+            self.expect(QUEUE_KINDS, &format!("the other kind in {queue}"), state, State::Ready);
+        }
         Ok(())
     }
 

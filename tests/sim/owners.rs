@@ -1,0 +1,65 @@
+//! A route works only while its creator has the permission, also after power losses.
+//!
+//! Authentication applies to the whole cluster, so this cannot be a scenario of the shared workload.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use wharf_client::{Client, NewPackage, NewToken, Pattern, QueueSettings, Route, Security};
+use wharf_storage::disk::Crash;
+use wharf_testkit::sim::stage::{Stage, client_addr, client_addrs};
+use wharf_testkit::sim::world;
+use wharf_testkit::wait;
+
+const NODES: u64 = 3;
+const QUEUE: &str = "team/inbox";
+const PERMISSIONS: [&str; 2] = ["manage:team/*", "subscribe:news"];
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Setting `power_loss` restarts all nodes.
+async fn administer(seed: u64, power_loss: Rc<Cell<bool>>) -> turmoil::Result {
+    let mut security = Security::default();
+    security.insecure_token = true;
+    let anonymous = Client::builder(&client_addrs(NODES)).env(world::env(seed)).security(security).build()?;
+    anonymous.create_queue(QUEUE, QueueSettings::default()).await?;
+    let token = anonymous.new_token();
+    anonymous.enable_auth(&token).await?;
+    let admin = anonymous.with_token(&token)?;
+    let team = admin.with_token(&admin.create_token(NewToken::new("team", PERMISSIONS)).await?.token)?;
+    let pattern = Some(Pattern::Exact("news".into()));
+    team.create_route(Route { name: "team/feed".into(), pattern, queue: QUEUE.into(), ..Route::default() }).await?;
+
+    let copies = async || admin.announce("news", NewPackage::new("", "")).await.map(|copies| copies.len());
+    assert_eq!(copies().await?, 1);
+    for (permissions, expected) in [(&PERMISSIONS[..1], 0), (&PERMISSIONS[..], 1)] {
+        admin.set_permissions("team", permissions.iter().map(ToString::to_string).collect()).await?;
+        assert_eq!(copies().await?, expected, "with {permissions:?}");
+        // One node recovers from a snapshot, and the others from their logs.
+        admin.take_snapshot(&client_addr(1)).await?;
+        power_loss.set(true);
+        for node in 1..=NODES {
+            let leads = || async { admin.transfer_leadership(node).await.ok().filter(|leader| *leader == node) };
+            wait::until("the new leader", PATIENCE, leads).await?;
+            assert_eq!(copies().await?, expected, "with {permissions:?}, on node {node}");
+        }
+    }
+    admin.revoke_token("team").await?;
+    assert_eq!(copies().await?, 0);
+    Ok(())
+}
+
+#[test]
+fn a_route_is_suspended_while_its_creator_lacks_the_permission() {
+    let seed = crate::node::seed();
+    println!("again: WHARF_SEED={seed} cargo test --release --workspace --test sim owners");
+    let mut stage = Stage::new(seed, NODES, NODES, PATIENCE * 4, None).expect("a stage");
+    let power_loss = Rc::new(Cell::new(false));
+    stage.client("admin", administer(seed, power_loss.clone()));
+    while !stage.step().expect("the script runs to its end") {
+        if power_loss.take() {
+            (1..=NODES).for_each(|node| stage.crash(node, Crash::DropUnsynced));
+            (1..=NODES).for_each(|node| stage.start(node));
+        }
+    }
+}
