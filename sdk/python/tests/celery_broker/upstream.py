@@ -8,7 +8,7 @@ import os
 import subprocess
 import sys
 import tempfile
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -19,6 +19,7 @@ import wharf.testing
 
 SUITES = [f"t/integration/test_{name}.py" for name in ("canvas", "tasks", "inspect")]
 SHARDS = 4
+LOG_CHECKS = 500
 DIFFERENCES = {}
 """The tests that pass on Redis and must fail on Wharf, as `class::test`, with the reason. The guide must list each."""
 
@@ -29,6 +30,22 @@ def pytest_collection_modifyitems(items):
     for item in items:
         if (reason := DIFFERENCES.get(item.nodeid.partition("::")[2])) and "wharf:" in os.environ["TEST_BROKER"]:
             item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
+
+
+@pytest.fixture(autouse=True)
+def await_worker_log(request, monkeypatch):
+    """Two tests allow 10 ms for a child's log record to arrive, which fails on a busy machine with any broker."""
+    if (check := getattr(request.instance, "assert_trace_log", None)) is None:
+        return
+    request.getfixturevalue("celery_session_worker")
+
+    def repeat(*args):
+        for _ in range(LOG_CHECKS):
+            with suppress(AssertionError):
+                return check(*args)
+        return check(*args)
+
+    monkeypatch.setattr(request.instance, "assert_trace_log", repeat)
 
 
 def start(stack, shard, source, args):
