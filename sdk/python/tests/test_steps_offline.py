@@ -7,6 +7,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import date, datetime, timezone
+from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -73,8 +74,9 @@ def test_a_suspension_cannot_be_caught(afterwards):
     [
         ("STEP_REPEATED", lambda p: [p.step("a", int), p.step("a", int)]),
         ("STEP_NESTED", lambda p: p.step("a", lambda: p.sleep("b", 1))),
-        ("STEP_NOT_SERIALIZABLE", lambda p: p.step("a", object)),
-        ("STEP_NOT_SERIALIZABLE", lambda p: p.step("a", asyncio.sleep, 0)),
+        ("STEP_NESTED", lambda p: p.step("a", p.add_child, "q")),
+        ("STEP_INVALID", lambda p: p.step("a", object)),
+        ("STEP_INVALID", lambda p: p.step("a", asyncio.sleep, 0)),
         ("STEP_INVALID", lambda p: p.step("a\n", int)),
         ("STEP_INVALID", lambda p: p.call("a", "q", object())),
         ("STEP_CONFLICT", lambda p: p.sleep("old", 1)),
@@ -110,6 +112,33 @@ def test_a_handled_failure_is_raised_again_without_running_the_step(error):
 
     run_handler(handler)
     assert (charge.call_count, seen) == (2, [seen[0]] * 4)
+
+
+def replayed(error):
+    seen = []
+
+    def handler(package):
+        try:
+            package.step("a", Mock(side_effect=error))
+        except Exception as caught:
+            seen.append(caught)
+        package.sleep("replay", 1)
+
+    run_handler(handler)
+    return seen[1]
+
+
+def test_a_replayed_failure_has_the_status_of_its_response_but_no_credentials():
+    error = OSError("declined")
+    error.response = SimpleNamespace(status_code=402, code="card", url="/?key=secret")
+    assert vars(replayed(error).response) == {"status_code": 402, "code": "card"}
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs exception groups")
+def test_a_replayed_exception_group_has_a_member_of_each_class():
+    group = replayed(ExceptionGroup("many", [KeyError("k")] * 500 + [Declined(status=402)]))  # noqa: F821
+    assert (group.message, group.subgroup(Declined).exceptions[0].status) == ("many", 402)
+    assert group.subgroup(KeyError)
 
 
 def test_a_failure_in_one_thread_is_not_made_final_by_its_next_step():
@@ -200,6 +229,35 @@ def test_the_compensation_of_concurrent_steps_makes_their_failure_final():
     assert (run_handler(handler).result, book.call_count) == ("undone", 1)
 
 
+def test_a_step_that_timed_out_does_not_run_after_its_compensation():
+    ship = AsyncMock(side_effect=asyncio.Event().wait)
+
+    async def handler(package):
+        for _ in range(2):
+            with suppress(asyncio.TimeoutError):
+                return await asyncio.wait_for(package.step("ship", ship), 0.01)
+        await package.step("refund", int)
+        await package.sleep("replay", 1)
+        return "refunded"
+
+    assert (run_handler(handler).result, ship.call_count) == ("refunded", 2)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs task groups")
+def test_a_step_that_its_task_group_cancelled_does_not_run_after_its_compensation():
+    flight = AsyncMock(side_effect=asyncio.Event().wait)
+
+    async def handler(package):
+        try:
+            await in_a_task_group(package.step("flight", flight), package.step("hotel", Mock(side_effect=SoldOut)))
+        except Exception as group:
+            await package.step("undo", int)
+            await package.sleep("replay", 1)
+            return [type(each).__name__ for each in group.exceptions]
+
+    assert (run_handler(handler).result, flight.call_count) == (["SoldOut"], 1)
+
+
 def test_more_children_than_one_request_takes():
     calls = {f"part/{n}": n for n in range(1001)}
     outcome = run_handler(lambda package: package.call_all("part", [wharf.NewPackage("q")] * 1001), calls=calls)
@@ -229,6 +287,8 @@ def test_tasks():
 
 def test_snooze_and_cancellation():
     assert run_handler(lambda package: package.snooze(30)).snoozed == 30
+    outcome = run_handler(lambda package: package.step("poll", package.snooze, 5))
+    assert (outcome.snoozed, outcome.steps) == (5, {})
     with pytest.raises(wharf.LeaseLost):
         run_handler(lambda package: package.step("a", pytest.fail), cancelled=True)
 

@@ -10,6 +10,18 @@ from typing import Any
 log = logging.getLogger("wharf")
 
 
+def in_transaction() -> bool:
+    """Whether this thread is in an `atomic` block, other than those with which Django encloses a test."""
+    if "django.db.transaction" not in sys.modules:
+        return False
+    from django import db
+    from django.conf import settings
+
+    connections = db.connections.all() if settings.configured else []
+    blocks = (block for connection in connections for block in getattr(connection, "atomic_blocks", ()))
+    return any(not getattr(block, "_from_testcase", False) for block in blocks)
+
+
 def wrap(function: Callable[[Any], Any], is_async: bool) -> Callable[[Any], Any]:
     """Returns the handler unchanged unless the application has imported Django."""
     if "django.conf" not in sys.modules:

@@ -11,13 +11,13 @@ from django.core.management import CommandError, call_command
 from django.db import transaction
 from django.tasks import default_task_backend, signals
 from django.tasks.exceptions import TaskResultDoesNotExist
-from django.test import override_settings
+from django.test import TestCase, override_settings
 from django.utils import timezone
 from django.utils.safestring import mark_safe
 
 import wharf.django
 from support import SOON, until
-from wharf.testing import run_task
+from wharf.testing import run_handler, run_task
 
 
 @pytest.fixture
@@ -62,6 +62,20 @@ def test_a_suspension_does_not_finish_a_task(tasks, wharf_client):
     wharf_client.create_queue("default", max_attempts=1)
     with default_task_backend.worker(["default"]).background():
         assert (finished(tasks.nap.enqueue()).return_value, seen) == ("awake", ["SUCCESSFUL"])
+
+
+def test_a_wait_does_not_silently_roll_back_recorded_steps(tasks):
+    def handler(package):
+        package.step("save", transaction.atomic(lambda: 1))
+        package.sleep("pause", 1)
+
+    with pytest.raises(wharf.PermanentFailure, match="'pause' is inside a database transaction"):
+        run_handler(transaction.atomic(handler))
+    enclosing = TestCase._enter_atomics()
+    try:
+        assert list(run_handler(handler).steps) == ["save", "pause"]
+    finally:
+        TestCase._rollback_atomics(enclosing)
 
 
 def test_priorities(tasks, wharf_client):

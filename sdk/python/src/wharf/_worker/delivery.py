@@ -179,6 +179,8 @@ class BaseDelivery:
 
         It joins this package's batch unless it is `detached`. To name an earlier child in `after`, give that an `id`.
         """
+        if self._run is not None:
+            self._run.check_not_nested("add_child")
         child = proto.NewPackage()
         fill_package(child, queue, payload, options, _tracing.current_labels(self._package))
         if self._children is None:

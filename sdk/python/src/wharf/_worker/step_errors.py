@@ -5,9 +5,12 @@ Nothing is unpickled or imported: the class must be an exception that the proces
 
 from __future__ import annotations
 
+import asyncio
 import json
+import sys
 from contextlib import suppress
 from functools import lru_cache
+from types import SimpleNamespace
 from typing import Any
 
 from .. import _encoding, proto
@@ -16,6 +19,16 @@ from .exceptions import PermanentFailure, RetryAfter, StepFailed
 MAX_MESSAGE_BYTES = 1024
 MAX_CODE_BYTES = 256
 MAX_ATTRIBUTE_BYTES = 2048
+MAX_GROUP_MEMBERS = 16
+CODE_ATTRIBUTES = ("code", "status", "type")
+
+
+class StepCancelled(asyncio.TimeoutError):
+    """The failure of a step that the handler cancelled after `seconds`."""
+
+    def __init__(self, name: str, seconds: float) -> None:
+        super().__init__(f"step {name!r} was cancelled after {seconds:.1f}s")
+        self.seconds = seconds
 
 
 def code_of(error: BaseException) -> str:
@@ -31,33 +44,63 @@ def pending(name: str, error: Exception) -> proto.StepRecord:
 def failed(name: str, error: Exception) -> proto.StepRecord:
     """The record of a step whose failure the handler has handled."""
     record = pending(name, error)
-    details = {
-        "classes": [_name(cls) for cls in type(error).__mro__ if issubclass(cls, Exception)],
-        "args": error.args if _is_storable(error.args) else [record.error],
-        "attributes": {key: value for key, value in vars(error).items() if _is_storable(value)},
-    }
     record.status = proto.Step.FAILED
-    record.value, record.content_type = _encoding.encode(details)
+    record.value, record.content_type = _encoding.encode(_save(error))
     return record
 
 
 def restore(step: proto.Step) -> Exception:
     """Returns an instance of the most specific class that can be rebuilt. Its `__init__` is not called."""
     with suppress(ValueError, LookupError, TypeError):  # A worker in another language may have recorded the step.
-        details, defined = json.loads(step.value), _defined_classes()
-        for name in details["classes"]:
-            with suppress(Exception):
-                error = _rebuild(defined[name], details)
-                if _message(error) != step.error:
-                    error = _rebuild(_with_message(defined[name], step.error), details)
-                return error
+        return _load({**json.loads(step.value), "message": step.error}, _defined_classes())
     return StepFailed(step.error, code=step.error_code)
+
+
+def _save(error: Exception) -> dict[str, Any]:
+    attributes = {key: value for key, value in vars(error).items() if _is_storable(value)}
+    objects = {key: _codes(value) for key, value in vars(error).items() if key not in attributes}
+    details: dict[str, Any] = {
+        "classes": [_name(cls) for cls in type(error).__mro__ if issubclass(cls, Exception)],
+        "message": _message(error),
+        "args": error.args if _is_storable(error.args) else [_message(error)],
+        "attributes": attributes,
+        "objects": {key: codes for key, codes in objects.items() if codes and _is_storable(codes)},
+    }
+    if sys.version_info >= (3, 11) and isinstance(error, ExceptionGroup):  # noqa: F821
+        members = list(error.exceptions)
+        if len(members) > MAX_GROUP_MEMBERS:  # `except*` needs only one of each class.
+            members = list({type(each): each for each in members}.values())
+        details.update(args=[_truncate(error.message, MAX_MESSAGE_BYTES)], members=[_save(each) for each in members])
+    return details
+
+
+def _codes(value: object) -> dict[str, object]:
+    """What a handler tests on an object such as an HTTP response. Its other texts may hold credentials."""
+    public = {key: each for key, each in getattr(value, "__dict__", {}).items() if not str(key).startswith("_")}
+    return {
+        key: each
+        for key, each in public.items()
+        if isinstance(each, int) or (key in CODE_ATTRIBUTES and isinstance(each, str))
+    }
+
+
+def _load(details: dict[str, Any], defined: dict[str, type]) -> Exception:
+    if "members" in details:
+        details["args"].append([_load(each, defined) for each in details["members"]])
+    for name in details["classes"]:
+        with suppress(Exception):
+            error = _rebuild(defined[name], details)
+            if _message(error) != details["message"]:
+                error = _rebuild(_with_message(defined[name], details["message"]), details)
+            return error
+    return StepFailed(details["message"], code=details["classes"][0].rpartition(".")[2])
 
 
 def _rebuild(cls: type[Exception], details: dict[str, Any]) -> Exception:
     error = cls.__new__(cls, *details["args"])
     error.args = tuple(details["args"])
     vars(error).update(details["attributes"])
+    vars(error).update({key: SimpleNamespace(**codes) for key, codes in details["objects"].items()})
     return error
 
 

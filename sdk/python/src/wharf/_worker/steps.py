@@ -11,6 +11,7 @@ import inspect
 import re
 import sys
 import threading
+import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
@@ -18,7 +19,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from .. import _encoding, _frames, proto
+from .. import _django_db, _encoding, _frames, proto
 from .._transport.node import MAX_MESSAGE_BYTES
 from ..errors import Error, LeaseLost
 from . import step_errors
@@ -33,6 +34,7 @@ MAX_WAITS = 1000
 MAX_SUSPENSION_BYTES = MAX_MESSAGE_BYTES - (16 << 10)
 QUIET_ITERATIONS = 12
 """A wait unwinds its task once the handler's other tasks have not used a step for this many turns of the event loop."""
+CANCELLATION_GRACE_SECONDS = 1.0
 
 _NAME = re.compile(r"[^\x00-\x1f\x7f\ud800-\udfff]+")
 _TYPES = {1: "a function", 2: "a sleep", 3: "a wait for a signal", 4: "a call"}
@@ -110,7 +112,8 @@ class Run:
     def claim(self, name: str, type: int) -> proto.Step | None:
         """Reserves a name for this run, and returns its step if that has finished."""
         with self._lock:
-            self._check_active(f"step {name!r}")
+            self._check_active()
+            self.check_not_nested(f"step {name!r}")
             self.check_name(name, "step")
             is_retry = type == proto.Step.RUN and self._thrown.pop(name, None) is not None
             if name in self._names and not is_retry:
@@ -124,6 +127,10 @@ class Run:
                 was = _TYPES.get(step.type, "another type")
                 self.fail("STEP_CONFLICT", f"step {name!r} was recorded as {was} and is now {_TYPES[type]}; rename it")
             return None if step is None or step.status == proto.Step.PENDING else step
+
+    def check_not_nested(self, subject: str) -> None:
+        if (outer := _inside.get()) is not None and outer[0] is self:
+            self.fail("STEP_NESTED", f"{subject} is inside step {outer[1]!r}, which a later run skips; move it out")
 
     def check_name(self, name: object, what: str) -> None:
         if not (isinstance(name, str) and _NAME.fullmatch(name) and len(name.encode()) <= MAX_NAME_BYTES):
@@ -163,7 +170,8 @@ class Run:
     async def step_async(self, name: str, function: Callable[[], object]) -> Any:
         is_retry = name in self._thrown
         if (step := self.claim(name, proto.Step.RUN)) is not None:
-            return self._replay(step)
+            return await self._replay_async(step)
+        started = time.monotonic()
         with self._in_step(name):
             for failed, future in () if is_retry else self._record_handled():
                 self._confirm(failed, await _finished(future))
@@ -171,7 +179,7 @@ class Run:
                 if inspect.isawaitable(value := function()):
                     value = await value
             except asyncio.CancelledError:
-                self._names.discard(name)
+                self._threw(name, step_errors.StepCancelled(name, time.monotonic() - started), is_final=False)
                 raise
             except Exception as error:
                 self._confirm(name, await _finished(self._record(step_errors.pending(name, error))))
@@ -182,6 +190,9 @@ class Run:
             return _encoding.decode(record.value, record.content_type)
 
     def suspend(self, waits: Sequence[proto.Wait]) -> NoReturn:
+        if _django_db.in_transaction():
+            problem = "is inside a database transaction, which a suspension rolls back; move that into a step"
+            self.fail("STEP_INVALID", f"the wait {waits[0].name!r} {problem}")
         for failed, future in self._record_handled():
             self._confirm(failed, future)
         self._waits.update((wait.name, wait) for wait in waits)
@@ -211,7 +222,7 @@ class Run:
     def snooze(self, request: proto.SuspendPackageRequest) -> NoReturn:
         """A step that has just failed stays unfinished, so it runs again after the snooze."""
         with self._lock:
-            self._check_active("snooze")
+            self._check_active()
             self._thrown.clear()
             self._snooze, self.suspended = request, True
         self._unwind()
@@ -245,15 +256,13 @@ class Run:
                 request.waits.append(wait)
         return request
 
-    def _check_active(self, subject: str) -> None:
+    def _check_active(self) -> None:
         if self._fatal is not None:
             raise self._fatal
         if self.suspended or self._is_left_behind():
             self._unwind()
         if self._delivery.cancelled:
             self._halt_cancelled()
-        if (outer := _inside.get()) is not None and outer[0] is self:
-            self.fail("STEP_NESTED", f"{subject} is inside step {outer[1]!r}, which a later run skips; move it out")
 
     def _halt(self, error: BaseException) -> NoReturn:
         self._fatal = self._fatal or error
@@ -314,14 +323,26 @@ class Run:
         self._threw(step.name, error, is_final=True)
         raise error
 
+    async def _replay_async(self, step: proto.Step) -> Any:
+        try:
+            return self._replay(step)
+        except step_errors.StepCancelled as error:
+            # The handler takes the same branch if its timeout or task group can cancel the step again.
+            try:
+                with self._busy():
+                    await asyncio.sleep(error.seconds + CANCELLATION_GRACE_SECONDS)
+            finally:
+                self._threw(step.name, error, is_final=True)
+            raise
+
     def _completed(self, name: str, value: object) -> proto.StepRecord:
         if inspect.iscoroutine(value):
             value.close()
-            self.fail("STEP_NOT_SERIALIZABLE", f"step {name!r} returned a coroutine; await it in an async handler")
+            self.fail("STEP_INVALID", f"step {name!r} returned a coroutine; await it in an async handler")
         try:
             data, content_type = _encoding.encode(value)
         except (TypeError, ValueError, RecursionError) as error:
-            self.fail("STEP_NOT_SERIALIZABLE", f"the result of step {name!r} is not bytes, text or JSON: {error}")
+            self.fail("STEP_INVALID", f"the result of step {name!r} is not bytes, text or JSON: {error}")
         if len(data) > MAX_VALUE_BYTES:
             limit = f"the limit for all steps is {MAX_VALUE_BYTES:,}"
             self.fail("STEP_LIMIT", f"the result of step {name!r} has {len(data):,} bytes; {limit}")
