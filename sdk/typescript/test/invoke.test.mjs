@@ -68,6 +68,43 @@ test("a wait does not hide the failure of a concurrent step", async () => {
   );
 });
 
+test("a failed step that the handler has not yet awaited is neither hidden nor final", async () => {
+  const ask = (pkg) => pkg.step("ask", () => Promise.reject(new Error("no mail")));
+  const waiting = async (pkg) => {
+    const asked = ask(pkg);
+    await pkg.waitSignal("answer");
+    await asked;
+  };
+  await assert.rejects(invoke(waiting), /no mail/);
+  const { steps } = await invoke(async (pkg) => {
+    const asked = ask(pkg);
+    for (let n = 0; n < 5; n++) await turn();
+    await pkg.step("other", turn);
+    await asked.catch(() => pkg.step("ask", turn));
+  });
+  assert.deepEqual(summary(steps), ["ask COMPLETED", "other COMPLETED"]);
+});
+
+test("a delay that was computed from a past time counts as zero", async () => {
+  const { snoozed } = await invoke(async (pkg) => {
+    await pkg.sleep("late", -1);
+    await pkg.waitSignal("answer", { timeout: -1 }).catch(() => {});
+    pkg.snooze(-1);
+  });
+  assert.equal(snoozed, 0);
+});
+
+test("a replayed failure has the codes of its response and cause, but no credentials", async () => {
+  const error = new TypeError("fetch failed", { cause: Object.assign(new Error(), { code: "ECONNRESET" }) });
+  Object.assign(error, { response: { status: 402, url: "/?key=secret" }, body: Buffer.of(1) });
+  const { result } = await invoke(async (pkg) => {
+    const { response, cause, body } = await pkg.step("a", () => Promise.reject(error)).catch((caught) => caught);
+    await pkg.sleep("replay", 1);
+    return { response, cause, body };
+  });
+  assert.deepEqual(result, { response: { status: 402 }, cause: { code: "ECONNRESET" } });
+});
+
 test("a step that has thrown can be retried locally, also in concurrent branches", async () => {
   const { steps } = await invoke((pkg) => {
     const retry = (name) => pkg.step(name, () => Promise.reject(new Error())).catch(() => pkg.step(name, () => 1));

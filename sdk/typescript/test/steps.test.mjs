@@ -111,7 +111,9 @@ for (const [code, attempt, handler] of [
     (pkg) => Promise.allSettled([..."ab"].map((name) => pkg.step(name, () => Buffer.alloc(1_200_000)))),
   ],
   ["WOULD_DEADLOCK", 1, (pkg) => pkg.call("child", pkg.queue, 1, { group: "g" })],
-  ["BAD_STEP", 1, (pkg) => pkg.step("a", () => 1n)],
+  ["STEP_REPEATED", 1, (pkg) => pkg.step("a", turn).then(() => pkg.step("a", turn))],
+  ["STEP_NESTED", 1, (pkg) => pkg.step("a", () => pkg.step("b", turn))],
+  ["STEP_INVALID", 1, (pkg) => pkg.step("a", () => 1n)],
   ["CHILD_REJECTED", 2, (pkg) => pkg.call("child", "missing")],
 ]) {
   test(`${code} ends the package on attempt ${attempt}`, async (t) => {
@@ -167,7 +169,10 @@ test("a draining worker exits once its package is suspended", async (t) => {
 test("a suspension causes no unhandled rejection, but other errors still do", async (t) => {
   const queue = await node.queue();
   const script = `
+    const { emit } = process;
     new (require("wharf").Worker)().handler("${queue}", async (pkg) => {
+      await pkg.sleep("first", 1);
+      process.emit = emit; // as signal-exit does when execa's subprocess ends
       const nap = async (name) => void (await pkg.sleep(name, 1));
       const [a, b, c] = [nap("a"), nap("b"), nap("c")];
       pkg.sleep("forgotten", 1);

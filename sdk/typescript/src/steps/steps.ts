@@ -17,6 +17,7 @@ import { thrown } from "../worker/settlement";
 import { Activity } from "./activity";
 import { ChildFailedError, SignalTimeoutError, Suspended } from "./errors";
 import { enclosingStep, runInStep } from "./nesting";
+import { ObservedPromise } from "./observed";
 import { ignoreIfUnhandled } from "./unhandled";
 import { decodeValue, encodeValue, errorRecord, restoreError, type ErrorClass } from "./values";
 
@@ -68,6 +69,8 @@ export class Steps {
   readonly #repeatable = new Set<string>();
   /** The errors that the handler has received from steps which are still PENDING. */
   readonly #pendingErrors = new Map<string, unknown>();
+  /** What the last call of each step returned. The handler cannot have handled a failure that it has not awaited. */
+  readonly #promises = new Map<string, ObservedPromise<unknown>>();
   /** The errors of FAILED steps. Another attempt would only throw them again. */
   readonly #finalErrors = new Set<unknown>();
   /** The step functions and records in progress. */
@@ -116,13 +119,16 @@ export class Steps {
       const outcome = await this.#work.track(() => this.#run(name, body));
       return "error" in outcome ? this.#rethrow(name, outcome.error, false) : outcome.value;
     };
-    return this.#enter(() => this.#calls.track(call));
+    const promise = ObservedPromise.of(this.#enter(() => this.#calls.track(call)));
+    this.#promises.set(name, promise);
+    return promise;
   }
 
   sleep(name: string, target: { sleep: number } | { sleepUntil: Date }): Promise<void> {
     return this.#enter(async () => {
       if (Object.values(target)[0] == null) throw this.#misuse(`sleep \`${name}\` needs both a name and a time`);
-      if (!this.#claim(name, "SLEEP")) await this.#wait({ name, ...target });
+      const due = "sleep" in target ? { sleep: notNegative(target.sleep) } : target;
+      if (!this.#claim(name, "SLEEP")) await this.#wait({ name, ...due });
     });
   }
 
@@ -131,12 +137,12 @@ export class Steps {
       this.#checkName(signal);
       if (typeof options !== "object") throw this.#misuse("use waitSignal(signal, { timeout })");
       this.#validate(signal, () => checkFields(options, SIGNAL_OPTIONS));
-      const { name = signal, timeout } = options;
+      const { name = signal, timeout = Infinity } = options;
       const finished = this.#claim(name, "WAIT");
       if (finished?.status === "FAILED") throw new SignalTimeoutError(signal);
       const received = this.#signals.get(finished?.signal || signal) ?? finished;
       if (received) return decodeValue(received);
-      return this.#wait({ name, signal, timeout: timeout === Infinity ? undefined : timeout });
+      return this.#wait({ name, signal, timeout: timeout === Infinity ? undefined : notNegative(timeout) });
     });
   }
 
@@ -161,15 +167,16 @@ export class Steps {
 
   snooze(delay: number): never {
     if (this.#stop) throw this.#stop;
-    if (!Number.isFinite(delay) || delay < 0) throw this.#misuse(`snooze needs 0 or more milliseconds, not ${delay}`);
-    this.#snooze = delay;
+    if (!Number.isFinite(delay)) throw this.#misuse(`snooze needs a number of milliseconds, not ${delay}`);
+    this.#snooze = notNegative(delay);
     throw this.#halt(new Suspended());
   }
 
   /** A replay skips the function of a finished step, and would skip `what` with it. */
   checkNotNested(what: string): void {
     const outer = enclosingStep(this);
-    if (outer !== undefined) throw this.#misuse(`${what} is inside step \`${outer}\`; move it out of that function`);
+    if (outer === undefined) return;
+    throw this.#misuse(`${what} is inside step \`${outer}\`; move it out of that function`, "STEP_NESTED");
   }
 
   abort(reason: Error): void {
@@ -213,9 +220,11 @@ export class Steps {
     this.#checkName(name);
     this.checkNotNested(`step \`${name}\``);
     if (type !== "RUN" || !this.#repeatable.delete(name)) {
-      if (this.#used.has(name)) throw this.#misuse(`the step name \`${name}\` is used twice; in a loop, add a number`);
+      if (this.#used.has(name)) {
+        throw this.#misuse(`the step name \`${name}\` is used twice; in a loop, add a number`, "STEP_REPEATED");
+      }
       this.#used.add(name);
-      this.#repeatable.clear();
+      for (const other of this.#repeatable) if (this.#isAwaited(other)) this.#repeatable.delete(other);
     }
     const step = this.#recorded.get(name);
     if (step && step.type !== type) {
@@ -253,11 +262,15 @@ export class Steps {
     throw error;
   }
 
+  #isAwaited(name: string): boolean {
+    return this.#promises.get(name)?.observed ?? false;
+  }
+
   /** The handler continues after failed steps, so a replay must fail at them too. */
   #markHandled(): void {
-    if (this.#pendingErrors.size === 0) return;
-    const handled = [...this.#pendingErrors];
-    this.#pendingErrors.clear();
+    const handled = [...this.#pendingErrors].filter(([name]) => this.#isAwaited(name));
+    if (handled.length === 0) return;
+    for (const [name] of handled) this.#pendingErrors.delete(name);
     const mark = async ([name, error]: [string, unknown]): Promise<void> => {
       await nextTurn(); // the error may still be on its way out of the handler
       if (this.#stop === HANDLER_ENDED && this.#waits.length === 0) return;
@@ -302,6 +315,12 @@ export class Steps {
     if (fits || this.#waits.length === 0) this.#waits.push(wait);
     this.#markHandled();
     await this.#calls.idle(SUSPENSION_DELAY_MS);
+    // The wait may depend on the effect of a step that the handler would await only afterwards.
+    for (const [name, error] of this.#pendingErrors) {
+      if (this.#stop || this.#isAwaited(name)) continue;
+      this.#verdict ??= thrown(error);
+      this.#halt(error instanceof Error ? error : new Error(`step \`${name}\` failed`));
+    }
     throw this.#halt(this.#stop ?? new Suspended());
   }
 
@@ -321,7 +340,7 @@ export class Steps {
   }
 
   /** Fails the package even if the handler catches the error, because it would take that for a failure of its step. */
-  #misuse(message: string, code = "BAD_STEP"): Error {
+  #misuse(message: string, code = "STEP_INVALID"): Error {
     const error = new PermanentError(message, { code });
     this.#verdict ??= thrown(error);
     return this.#halt(error);
@@ -332,4 +351,9 @@ export class Steps {
     ignoreIfUnhandled((this.#stop ??= reason));
     return this.#stop;
   }
+}
+
+/** A delay that has been computed from a past time counts as zero. */
+function notNegative(delay: number): number {
+  return delay < 0 ? 0 : delay;
 }

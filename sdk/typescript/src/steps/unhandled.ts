@@ -8,15 +8,15 @@
 
 const expected = new WeakSet<object>();
 const ignored = new WeakSet<object>();
-let installed = false;
+let filter: unknown;
 
 export function ignoreIfUnhandled(error: unknown): void {
   if (!(error instanceof Error)) return;
   expected.add(error);
-  if (installed) return;
-  installed = true;
+  // Libraries such as signal-exit reset `emit` to what it was when they were imported.
+  if (process.emit === filter) return;
   const emit = process.emit.bind(process) as (event: string, ...args: unknown[]) => boolean;
-  process.emit = ((event: string, ...args: unknown[]) => {
+  filter = process.emit = ((event: string, ...args: unknown[]) => {
     if (event === "rejectionHandled" && ignored.has(args[0] as object)) return true;
     if (event !== "unhandledRejection" || !isExpected(args[0])) return emit(event, ...args);
     ignored.add(args[1] as object);

@@ -8,6 +8,7 @@ import { isolate, type StepRecord } from "../session/protocol";
 import { codeOf } from "../worker/settlement";
 
 const MAX_FIELDS = 32;
+const CODE_FIELDS = new Set(["code", "status", "type"]);
 const STANDARD = { Error, TypeError, RangeError, SyntaxError, ReferenceError, URIError };
 
 export type ErrorClass = abstract new (...args: never[]) => Error;
@@ -57,9 +58,24 @@ function save(error: unknown): SavedError {
   if (typeof error !== "object" || error === null) return { primitive: isPrimitive(error) ? clip(error) : undefined };
   const classes = [];
   for (let link: object | null = error; (link = Reflect.getPrototypeOf(link));) classes.push(link.constructor?.name);
-  const { name, message, code } = error as Record<string, unknown>;
-  const fields = Object.entries({ name, message, code, ...error }).filter(([, value]) => isPrimitive(value));
-  return { classes, fields: Object.fromEntries(fields.slice(0, MAX_FIELDS).map(([key, value]) => [key, clip(value)])) };
+  const { name, message, code, cause } = error as Record<string, unknown>;
+  const fields = Object.entries({ name, message, code, cause, ...error })
+    .map(([key, value]) => [key, isPrimitive(value) ? clip(value) : codesOf(value)] as const)
+    .filter(([, value]) => value !== undefined);
+  return { classes, fields: Object.fromEntries(fields.slice(0, MAX_FIELDS)) };
+}
+
+/** What a handler tests on an object such as an HTTP response. Its other texts may hold credentials. */
+function codesOf(object: unknown): object | undefined {
+  if (typeof object !== "object" || object === null || Symbol.iterator in object) return undefined;
+  // Own getters may throw, and the status of a fetch response is inherited.
+  const own = Object.entries(Object.getOwnPropertyDescriptors(object));
+  const codes = own
+    .map(([key, { value }]) => [key, clip(value)] as const)
+    .concat(object instanceof Response ? [["status", object.status]] : [])
+    .filter(([key, value]) => !key.startsWith("_") && (Number.isInteger(value) || CODE_FIELDS.has(key)))
+    .filter(([, value]) => isPrimitive(value));
+  return codes.length > 0 ? Object.fromEntries(codes.slice(0, MAX_FIELDS)) : undefined;
 }
 
 /** Rebuilds the error of a FAILED step, with the most specific class that is known. No constructor is called. */
