@@ -2,6 +2,7 @@
 
 use tokio::task::JoinSet;
 use wharf_base::proto::v1::reason::Code;
+use wharf_client::selection::{Action, Filter};
 use wharf_client::{Client, Completion, Error, Failure};
 
 /// Owns the worker that it was advised to start.
@@ -17,9 +18,14 @@ impl Operator {
         let reasons = client.explain_package(queue, id).await?.reasons;
         while self.workers.try_join_next().is_some() {}
         for reason in &reasons {
-            let command = reason.remedy.rsplit("wharf ").next().unwrap_or_default();
+            // This operator retries a DEAD package instead of discarding it.
+            let remedy = reason.remedy.split("wharf purge ").next().unwrap_or_default();
+            let command = remedy.rsplit("wharf ").next().unwrap_or_default();
             let words: Vec<&str> = command.split([' ', '`', '=', '\'']).filter(|word| !word.is_empty()).collect();
             match words[..] {
+                ["retry", "--now", queue, id, ..] => {
+                    client.change_packages(&Filter::queue(queue).ids([id]), &Action::RunNow).await?;
+                }
                 ["retry", queue, id, ..] => drop(client.retry_package(queue, id, None).await?),
                 ["work", "--queue", queue, "--kind", kind, ..] if self.workers.is_empty() => {
                     let worker = client.worker([queue]).name("advised").kind(kind).build();
