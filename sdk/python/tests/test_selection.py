@@ -78,23 +78,69 @@ def test_a_missing_value_never_selects_more(client, queue):
     assert client.count(queue=queue).count == 1
 
 
-def test_an_action_follows_its_pages_and_an_old_server_is_named(stack):
+@pytest.fixture
+def fake(stack):
+    """Returns a client of a server that has only the given methods of `SelectionService`."""
+
+    def connect(**handlers):
+        methods = {
+            name: grpc.unary_unary_rpc_method_handler(
+                handler, getattr(proto, f"{name}Request").FromString, lambda response: response.SerializeToString()
+            )
+            for name, handler in handlers.items()
+        }
+        service = grpc.method_handlers_generic_handler("wharf.v1.SelectionService", methods)
+        server = grpc.server(stack.enter_context(ThreadPoolExecutor(1)), [service])
+        port = server.add_insecure_port("127.0.0.1:0")
+        server.start()
+        stack.callback(server.stop, None)
+        return stack.enter_context(wharf.Client(f"127.0.0.1:{port}"))
+
+    return connect
+
+
+def test_an_action_follows_its_pages_and_an_old_server_is_named(fake):
     requests = []
 
-    def change(data, _context):
-        request = proto.ChangePackagesRequest.FromString(data)
+    def change(request, _context):
         requests.append((request.validate_only, request.filter.max_revision, request.page_token))
         token = "" if request.page_token or request.validate_only else "next"
-        return proto.ChangePackagesResponse(count=2, revision=len(requests), next_page_token=token).SerializeToString()
+        return proto.ChangePackagesResponse(count=2, revision=len(requests), next_page_token=token)
 
-    methods = {"ChangePackages": grpc.unary_unary_rpc_method_handler(change)}
-    service = grpc.method_handlers_generic_handler("wharf.v1.SelectionService", methods)
-    server = grpc.server(stack.enter_context(ThreadPoolExecutor(1)), [service])
-    port = server.add_insecure_port("127.0.0.1:0")
-    server.start()
-    stack.callback(server.stop, None)
-    with wharf.Client(f"127.0.0.1:{port}") as client:
-        assert client.retry_packages(queue="q").count == 4
-        assert requests == [(True, 0, ""), (False, 1, ""), (False, 1, "next")]
-        with pytest.raises(wharf.Error, match="does not support package filters"):
-            client.count(queue="q")
+    client = fake(ChangePackages=change)
+    assert client.retry_packages(queue="q").count == 4
+    assert requests == [(True, 0, ""), (False, 1, ""), (False, 1, "next")]
+    with pytest.raises(wharf.Error, match="does not support package filters"):
+        client.count(queue="q")
+
+
+def test_a_lost_response_shows_in_the_outcome(fake):
+    left = 5
+
+    def change(request, context):
+        nonlocal left
+        if not request.validate_only and left == 5:
+            left = 2
+            context.abort(grpc.StatusCode.UNAVAILABLE, "the leader stopped")
+        return proto.ChangePackagesResponse(count=left, revision=7)
+
+    changed = fake(ChangePackages=change).purge_packages(queue="q", max_revision=7)
+    assert (changed.selected, changed.count, changed.skipped) == (5, 2, 0)
+
+
+@pytest.mark.parametrize("changed", [0, 2])
+def test_an_error_on_a_later_page_admits_the_earlier_changes(fake, changed):
+    def change(request, context):
+        if request.page_token:
+            context.abort(grpc.StatusCode.PERMISSION_DENIED, "revoked")
+        return proto.ChangePackagesResponse(count=5 if request.validate_only else changed, next_page_token="next")
+
+    with pytest.raises(wharf.Error, match="revoked") as raised:
+        fake(ChangePackages=change).purge_packages(queue="q")
+    assert raised.value.outcome_unknown == bool(changed)
+
+
+def test_incomplete_failure_groups_are_reported(fake, caplog):
+    client = fake(GroupFailures=lambda *_: proto.GroupFailuresResponse(partial=True))
+    assert client.group_failures(all_queues=True) == []
+    assert "narrow the filter" in caplog.text

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { PermanentError, UniqueKeyHeldError } from "wharf";
 import { change } from "../dist/client/selection.js";
+import { clientError } from "../dist/errors.js";
 import { collect, sharedNode, until } from "./support/fixtures.mjs";
 
 const node = sharedNode();
@@ -50,6 +51,7 @@ test("an empty, misspelled or misplaced condition never widens a selection", asy
     { id: "a" },
     { groupKey: "a" },
     { ids: "a" },
+    { since: new Date(NaN) },
     { labels: { a: undefined } },
     { states: ["dead"] },
   ]) {
@@ -68,4 +70,22 @@ test("all pages of an action use the revision from before the first", async () =
     return { count: 2, skipped: 1, skippedPackages: [], revision, nextPageToken: revision === 2 ? "more" : "" };
   });
   assert.deepEqual([requests, count, skipped], [["validate", "1:", "1:more"], 4, 2]);
+});
+
+const page = (count, nextPageToken = "") => ({ count, skipped: 0, skippedPackages: [], revision: 7, nextPageToken });
+
+test("the outcome shows packages that no response has accounted for", async () => {
+  const call = async ({ validateOnly }) => page(validateOnly ? 5 : 2);
+  const { selected, count, skipped } = await change({ queue: "q", maxRevision: 7 }, false, call);
+  assert.deepEqual([selected, count, skipped], [5, 2, 0]);
+});
+
+test("an error on a later page admits the earlier changes", async () => {
+  for (const changed of [0, 2]) {
+    const action = change({ queue: "q" }, false, async ({ validateOnly, pageToken }) => {
+      if (pageToken) throw clientError("revoked", "PERMISSION_DENIED");
+      return validateOnly ? page(5) : page(changed, "next");
+    });
+    await assert.rejects(action, { code: "PERMISSION_DENIED", outcomeUnknown: changed > 0 });
+  }
 });

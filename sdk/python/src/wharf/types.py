@@ -623,12 +623,17 @@ class SkippedPackage:
 
 @dataclass(frozen=True)
 class Changed:
-    """The outcome of an action. `skipped_packages` has the first 10 of the `skipped` ones."""
+    """The outcome of an action. `skipped_packages` has the first 10 of the `skipped` ones.
+
+    `selected` is the number of packages to which the action applied when it began. `count` has the confirmed changes,
+    so it lacks those of a request whose response was lost in a failover.
+    """
 
     count: int
     skipped: int
     skipped_packages: list[SkippedPackage]
     revision: int
+    selected: int
 
 
 def _batch_counts(labels: Mapping[str, str]) -> BatchCounts | None:

@@ -1,6 +1,6 @@
 /** The filter that lists, counts and bulk actions share, and their results. */
 
-import { clientError, type WharfError } from "../errors";
+import { clientError, WharfError, withOutcome } from "../errors";
 import type * as proto from "../generated/proto";
 import { required, toPackage, type Package } from "../package";
 import type { CallOptions } from "../transport/unary";
@@ -41,6 +41,11 @@ export interface ChangeOptions extends CallOptions {
 
 /** The outcome of a bulk action. */
 export interface Changed extends Pick<proto.ChangePackagesResponse, "count" | "skipped" | "revision"> {
+  /**
+   * The number of packages to which the action applied when it began. `count` has the confirmed changes, so it lacks
+   * those of a request whose response was lost in a failover.
+   */
+  selected: number;
   /** Up to 100 of the skipped packages, with the reasons. */
   skippedPackages: { queue: string; id: string; error: WharfError }[];
 }
@@ -91,11 +96,15 @@ export async function change(
   call: (request: proto.ChangePackagesRequestInit) => Promise<proto.ChangePackagesResponse>,
 ): Promise<Changed> {
   const filter = encodeFilter(selection);
-  if (!validateOnly) filter.maxRevision ??= (await call({ filter, validateOnly: true })).revision;
-  const total: Changed = { count: 0, skipped: 0, skippedPackages: [], revision: 0 };
+  const counted = await call({ filter, validateOnly: true });
+  filter.maxRevision = counted.revision;
+  const total: Changed = { selected: counted.count, count: 0, skipped: 0, skippedPackages: [], revision: 0 };
+  const fail = (error: unknown): never => {
+    throw error instanceof WharfError && total.count > 0 ? withOutcome(error, true) : error;
+  };
   let pageToken = "";
   do {
-    const page = await call({ filter, validateOnly, pageToken });
+    const page = validateOnly ? counted : await call({ filter, pageToken }).catch(fail);
     total.count += page.count;
     total.skipped += page.skipped;
     total.revision = page.revision;

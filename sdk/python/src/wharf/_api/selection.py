@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING, cast
 
 from google.protobuf.message import Message
@@ -11,7 +12,7 @@ from .._convert import to_dict
 from .._transport import status
 from .._transport.call import Context, R, Repeat, invoke
 from .._transport.operation import Operation
-from ..errors import UsageError
+from ..errors import Error, UsageError
 from ..types import Changed, Count, FoundPackage, PackageFilter, SelectedFailures, SkippedPackage, _build
 from .messages import MAX_PAGE, build, to_package
 
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 MAX_SKIPPED_PACKAGES = 10
+
+log = logging.getLogger("wharf")
 
 
 class Search:
@@ -48,6 +51,8 @@ def group_failures(context: Context, **filter: Unpack[PackageFilter]) -> Operati
     """Groups the matching dead and retrying packages by queue and error pattern. Returns the 200 largest groups."""
     request = proto.GroupFailuresRequest(filter=_to_message(filter))
     response = yield from _invoke(context, request, proto.GroupFailuresResponse, Repeat.READ)
+    if response.partial:
+        log.warning("the failure groups leave out some packages; narrow the filter to see them")
     groups = []
     for each in response.groups:
         each.filter.max_revision = each.filter.max_revision or response.revision
@@ -83,21 +88,24 @@ def _change(
 ) -> Operation[Changed]:
     request = build(proto.ChangePackagesRequest, action=action, reason=reason, validate_only=True)
     request.filter.CopyFrom(_to_message(filter))
+    counted = yield from _invoke(context, request, proto.ChangePackagesResponse, Repeat.READ)
+    if dry_run or not counted.count:
+        return Changed(counted.count, counted.skipped, _skipped(counted), counted.revision, counted.count)
     # With a revision, a repeated request cannot act on a package that has failed again in the meantime.
-    if dry_run or not request.filter.max_revision:
-        page = yield from _invoke(context, request, proto.ChangePackagesResponse, Repeat.READ)
-        if dry_run or not page.count:
-            return Changed(page.count, page.skipped, _skipped(page), page.revision)
-        request.filter.max_revision = page.revision
+    request.filter.max_revision = counted.revision
     request.validate_only = False
     changed = skipped = 0
     examples: list[SkippedPackage] = []
     while True:
-        page = yield from _invoke(context, request, proto.ChangePackagesResponse, Repeat.IDEMPOTENT)
+        try:
+            page = yield from _invoke(context, request, proto.ChangePackagesResponse, Repeat.IDEMPOTENT)
+        except Error as error:
+            error.outcome_unknown |= changed > 0
+            raise
         changed, skipped = changed + page.count, skipped + page.skipped
         examples = (examples + _skipped(page))[:MAX_SKIPPED_PACKAGES]
         if not page.next_page_token:
-            return Changed(changed, skipped, examples, page.revision)
+            return Changed(changed, skipped, examples, page.revision, counted.count)
         request.page_token = page.next_page_token
 
 
