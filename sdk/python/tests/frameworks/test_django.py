@@ -52,7 +52,8 @@ def test_results_errors_and_signals(tasks):
     assert [status for id, status in seen if id == failed.id] == ["READY", "RUNNING", "RUNNING", "FAILED"]
 
 
-def test_a_suspension_does_not_finish_a_task(tasks, wharf_client):
+@pytest.mark.parametrize("name", ["nap", "nap_async"])
+def test_a_suspension_does_not_finish_a_task(tasks, wharf_client, name):
     seen = []
 
     def record(task_result, **_):
@@ -61,7 +62,7 @@ def test_a_suspension_does_not_finish_a_task(tasks, wharf_client):
     signals.task_finished.connect(record)
     wharf_client.create_queue("default", max_attempts=1)
     with default_task_backend.worker(["default"]).background():
-        assert (finished(tasks.nap.enqueue()).return_value, seen) == ("awake", ["SUCCESSFUL"])
+        assert (finished(getattr(tasks, name).enqueue()).return_value, seen) == ("awake", ["SUCCESSFUL"])
 
 
 def test_a_wait_does_not_silently_roll_back_recorded_steps(tasks):

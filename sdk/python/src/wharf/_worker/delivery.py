@@ -6,8 +6,9 @@ import asyncio
 import hashlib
 import json
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
+from contextlib import contextmanager
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec
@@ -205,8 +206,21 @@ class BaseDelivery:
     def _steps(self) -> Run:
         if self._run is None:
             with _first_step:
-                self._run = self._run or Run(self, is_async=isinstance(self, AsyncDelivery))
+                self._run = self._run or Run(self)
         return self._run
+
+    @property
+    def _is_async(self) -> bool:
+        return isinstance(self, AsyncDelivery)
+
+    @contextmanager
+    def _as_async(self) -> Iterator[None]:
+        """Lends the attempt to a coroutine that its blocking handler runs. The two classes differ only in methods."""
+        own, self.__class__ = (type(self), self._root), AsyncDelivery
+        try:
+            yield
+        finally:
+            self.__class__, self._root = own
 
     def _checkpoint(self, value: object) -> Future[None]:
         data, _ = _encoding.encode(value)

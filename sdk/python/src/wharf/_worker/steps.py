@@ -91,12 +91,12 @@ class _Thrown:
 
 
 class Run:
-    def __init__(self, delivery: BaseDelivery, is_async: bool) -> None:
+    def __init__(self, delivery: BaseDelivery) -> None:
         entries = delivery._message.steps
         self.signals = {each.name: each for each in entries if each.type == proto.Step.SIGNAL}
         self.recorded = {each.name: each for each in entries if each.type != proto.Step.SIGNAL}
         self.suspended = False
-        self._delivery, self._is_async = delivery, is_async
+        self._delivery = delivery
         self._lock = threading.RLock()
         self._names: set[str] = set()
         self._thrown: dict[str, _Thrown] = {}
@@ -277,10 +277,10 @@ class Run:
         raise Suspended
 
     def _task(self) -> asyncio.Task[Any] | None:
-        return asyncio.current_task() if self._is_async else None
+        return asyncio.current_task() if self._delivery._is_async else None
 
     def _is_root(self) -> bool:
-        return self._delivery._root == (id(self._task()) if self._is_async else threading.get_ident())
+        return self._delivery._root == (id(self._task()) if self._delivery._is_async else threading.get_ident())
 
     def _is_left_behind(self) -> bool:
         return self._closed and not self._is_root()  # Middleware continues in the root.
@@ -372,7 +372,7 @@ class Run:
             return True
         if thrown.is_unseen():
             return False
-        return self._is_root() or (self._is_async and self._task() not in thrown.other_tasks)
+        return self._is_root() or (self._delivery._is_async and self._task() not in thrown.other_tasks)
 
     def _record_handled(self) -> list[tuple[str, Future[None]]]:
         """Makes the failures final that the caller has handled, and returns the records that must precede its step."""

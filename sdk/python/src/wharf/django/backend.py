@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import math
 import os
@@ -11,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus, task_backends
@@ -28,7 +30,7 @@ from .._tasks.app import App
 from .._tasks.task import AppPackage, P, R, running
 from .._tasks.worker import AppWorker, Fallbacks, reject_unknown, short_name
 from .._worker.delivery import Delivery, PermanentFailure
-from .._worker.steps import call_handler
+from .._worker.steps import call_handler, call_handler_async
 from .._worker.worker import Worker
 from ..errors import InvalidArgument, NotFound
 from ..types import PackageOptions
@@ -134,7 +136,7 @@ class WharfBackend(BaseTaskBackend):
         task_started.send_robust(type(self), task_result=result)
         try:
             context: list[object] = [TaskContext(task_result=result)] if task.takes_context else []
-            value = call_handler(lambda _: task.call(*context, *result.args, **result.kwargs), delivery)
+            value = _call(task, delivery, *context, *result.args, **result.kwargs)
             if delivery.suspended:
                 return None
             value = _normalize_result(value)
@@ -159,6 +161,13 @@ def _handle(alias: str, queue: str, delivery: Delivery) -> object:
     backend = task_backends[alias]
     assert isinstance(backend, WharfBackend)
     return backend._run(queue, delivery)
+
+
+def _call(task: AnyTask, delivery: Delivery, /, *args: object, **kwargs: object) -> object:
+    if not inspect.iscoroutinefunction(task.func):
+        return call_handler(lambda _: task.call(*args, **kwargs), delivery)
+    with delivery._as_async():
+        return async_to_sync(call_handler_async)(lambda _: task.acall(*args, **kwargs), delivery)
 
 
 def _is_final(delivery: Delivery, error: BaseException) -> bool:

@@ -53,3 +53,10 @@ async def typed_count_async() -> int:
 def nap():
     wharf.current_delivery().sleep("nap", 0)
     return "awake"
+
+
+@task
+async def nap_async():
+    await wharf.current_delivery().step("count", OutboxRow.objects.acount)
+    await wharf.current_delivery().sleep("nap", 0)
+    return "awake"
