@@ -171,6 +171,53 @@ test("filters narrow a list, and one that is invalid or still loading offers no 
   assert.deepEqual([await stored("misc", "CANCELLED"), await stored("thumbs", "CANCELLED")], [["two"], ["one"]]);
 });
 
+test("a group without a message lists only its own packages", async () => {
+  await failed("labels", { silent: "\n", loud: BUG });
+  await tab.go("/failures?queue=labels");
+  await tab.link("1", tab.row("Failures", "(no message)")).click();
+  await tab.column("Packages", "Id", ["silent"]);
+  await tab.button("Purge all").click();
+  await tab.see("(no message)", tab.dialog);
+  await tab.confirm("Purge 1 package");
+});
+
+test("lists point to the dead letters that they leave out, and a cancellation spares checked ones", async () => {
+  await cluster.createQueue("triage", { deadLetterQueue: "dead" });
+  await cluster.createQueue("mail", { deadLetterQueue: "triage" });
+  await failed("mail", { bounced: OUTAGE });
+  await tab.go("/packages?queue=mail&state=all");
+  await tab.see("moved to triage/bounced#", tab.row("Packages", "bounced"));
+  await tab.go("/packages?queue=triage&state=dead");
+  await tab.see("This list leaves out 1 dead letter");
+  await tab.assertFits();
+  await tab.link("Show them in Failures").click();
+  await tab.see("from mail");
+
+  await cluster.submit("triage", ["note"]);
+  await tab.go("/packages?queue=triage");
+  await page.getByLabel("Select this page").check();
+  await tab.button("Cancel selected").click();
+  await tab.see("Packages that depend on", tab.dialog);
+  await tab.confirm("Cancel 1 package");
+  assert.deepEqual(await stored("triage"), ["bounced"]);
+});
+
+test("an action explains an older leader, and does not report a lost response as skipped packages", async () => {
+  await cluster.submit("mail", ["first", "second"]);
+  await tab.go("/packages?queue=mail");
+  await tab.button("Purge all").click();
+  await tab.button("Purge 2 packages").waitFor();
+  const once = (handler) => page.route("**/ChangePackages", handler, { times: 1 });
+  await once((route) => route.fulfill({ status: 501, json: { reason: "UNIMPLEMENTED", message: "" } }));
+  await tab.reject("Purge 2 packages", "older release");
+  await once((route) => route.fetch().then(() => route.abort()));
+  await tab.reject("Purge 2 packages", "may still have been applied");
+  await tab.button("Purge 2 packages").click();
+  await tab.see("Purged between 0 and 2 packages.");
+  assert.deepEqual(await stored("mail"), []);
+  await tab.button("Close", tab.dialog).click();
+});
+
 test("the search finds a Celery task with its retries", async () => {
   await cluster.submit(
     "misc",
@@ -220,6 +267,8 @@ test("a package shows its progress, steps, children and signals", async () => {
 });
 
 test("a worker's load is measured against its concurrency", async () => {
+  // A session without a lease ends after a few seconds.
+  await cluster.lease("thumbs");
   // Only a stream has a concurrency, and the HTTP API has no streams for workers.
   await page.route("**/ListWorkers", async (route) => {
     const [worker] = (await cluster.call("QueueService/ListWorkers")).workers;
@@ -246,7 +295,7 @@ test("a token works behind basic authentication, and is offered only the signals
   });
   cluster.token = randomUUID();
   await cluster.change("AuthService/EnableAuth", { token: cluster.token });
-  const allow = ["read,signal:orders", "manage,read-payload:misc"];
+  const allow = ["read,signal:orders", "manage,read-payload:misc", "read:mail"];
   const { token } = await cluster.change("AuthService/CreateToken", { name: "approver", allow });
   await page.close();
   const httpCredentials = { username: "operator", password: randomUUID() };
@@ -263,6 +312,10 @@ test("a token works behind basic authentication, and is offered only the signals
   await tab.see("Signal shipped");
   await tab.go("/packages");
   await tab.link("order-7").waitFor();
+  for (const path of ["/failures?queue=mail", "/packages?origin=mail&state=dead"]) {
+    await tab.go(path);
+    await tab.see("Your token cannot read the dead-letter queue triage");
+  }
   await tab.go("/workers");
   await tab.see("and others", tab.row("Workers", "shared"));
   assert.equal(await tab.button("Drain shared").count(), 0);

@@ -28,7 +28,7 @@ export class Tab {
       // The browser also logs every error status of the API, and some are expected.
       const isCall =
         message.text().startsWith("Failed to load resource") && message.location().url.includes("wharf.v1.");
-      if (message.type() === "error" && !isCall) tab.problems.push(message.text());
+      if (message.type() === "error" && !isCall) tab.problems.push(`${message.text()} ${message.location().url}`);
     });
     page.on("request", (request) => {
       if (/^https?:/.test(request.url()) && !request.url().startsWith(tab.url)) tab.problems.push(request.url());

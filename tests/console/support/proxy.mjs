@@ -20,6 +20,8 @@ export async function startProxy(target, credentials) {
   const server = createServer(async (incoming, outgoing) => {
     if (
       credentials &&
+      // Chromium sometimes fetches the tab's icon without the credentials that Playwright supplies.
+      !incoming.url.endsWith("/logo.svg") &&
       incoming.headers.authorization !== `Basic ${btoa(`${credentials.username}:${credentials.password}`)}`
     )
       return outgoing.writeHead(401, { "WWW-Authenticate": 'Basic realm="proxy"' }).end("Authorization Required");

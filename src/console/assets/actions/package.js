@@ -9,7 +9,7 @@ import { field, openDialog } from "../ui/dialog.js";
 import { UNFINISHED } from "../ui/package-list.js";
 import { toast } from "../ui/toast.js";
 import { button } from "../ui/widgets.js";
-import { confirmAction, isPermitted } from "./selection.js";
+import { CASCADE, confirmAction, isPermitted } from "./selection.js";
 
 /** @import { Package, Step } from "../core/types.js" */
 
@@ -101,6 +101,7 @@ function cancelPackage({ queue, id }) {
   openDialog("Cancel package", {
     body: [
       h("p", null, h("code", null, id), " will not run again, and its payload is discarded. This cannot be undone."),
+      h("p", null, CASCADE),
       field("Reason (optional)", "input", { name: "reason" }),
     ],
     confirm: "Cancel package",

@@ -1,6 +1,6 @@
 // Retry, run now, cancel and purge, for the packages that a page has shown or counted.
 
-import { call } from "../core/api.js";
+import { ApiError, call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { describeFilter } from "../core/filter.js";
 import { count, plural } from "../core/format.js";
@@ -16,11 +16,15 @@ import { facts, notice, packageLink, withCode } from "../ui/widgets.js";
  * @property {(Filter & { maxRevision: string })[]} filters Filters that do not overlap, each with the revision at which
  *   the page read it.
  * @property {number} shown The number of packages that the page showed for them.
- * @typedef {{ changed: number, skipped: number, examples: Skipped[], revision: string }} Outcome
+ * @typedef {{ changed: number, skipped: number, examples: Skipped[], revision: string,
+ *   hasLostResponse?: boolean }} Outcome
  */
 
 export const SCAN_TIMEOUT_SECONDS = 120;
 const SKIPPED_SHOWN = 10;
+
+export const CASCADE =
+  "Packages that depend on an unfinished package, and the children that it waits for, are cancelled with it.";
 
 export const ACTIONS = {
   RETRY: {
@@ -64,6 +68,7 @@ export function confirmAction(action, { filters, shown }, onDone) {
       "They have changed since the page loaded, this action does not apply, or your token does not permit it.";
     if (total === 0) return { body: notice("neutral", "None of these packages would be affected", why) };
     const affected = filters.filter((_, index) => responses[index]?.count !== "0");
+    const isDestructive = action === "CANCEL" || action === "PURGE";
     /** @type {Outcome} */
     const outcome = { changed: 0, skipped: 0, examples: [], revision: "0" };
     return {
@@ -73,16 +78,20 @@ export function confirmAction(action, { filters, shown }, onDone) {
         total < shown && notice("neutral", `This leaves out ${count(shown - total)} of ${count(shown)} packages`, why),
         total > shown && notice("warn", `The page counted only ${count(shown)} of these`),
         h("p", null, ACTIONS[action].effect),
+        isDestructive && affected.some(({ conditions }) => conditions?.join() !== "DEAD") && h("p", null, CASCADE),
         action === "CANCEL" && field("Reason (optional)", "input", { name: "reason" }),
       ],
       confirm: actionLabel(action, plural(total, "package")),
-      isDestructive: action === "CANCEL" || action === "PURGE",
+      isDestructive,
       /** @param {(name: string) => string} entered */
       async action(entered) {
         // After an error, another try meets the skipped packages again, but not the changed ones.
         Object.assign(outcome, { skipped: 0, examples: [] });
         try {
           for (const filter of affected) await apply({ filter, action, reason: entered("reason") }, outcome);
+        } catch (error) {
+          outcome.hasLostResponse ||= error instanceof ApiError && error.isOutcomeUnknown;
+          throw error;
         } finally {
           await showChange(outcome);
         }
@@ -119,7 +128,7 @@ async function apply(request, outcome) {
  * @param {Outcome} outcome
  * @param {number} confirmed The count that the user confirmed.
  */
-function report(action, { changed, skipped, examples }, confirmed) {
+function report(action, { changed, skipped, examples, hasLostResponse }, confirmed) {
   // `skipped` includes packages that began to match after the count, but not those that no longer match.
   const skips = skipped > 0 && ` Skipped ${plural(skipped, "matching package")}.`;
   const { done } = ACTIONS[action];
@@ -127,13 +136,19 @@ function report(action, { changed, skipped, examples }, confirmed) {
   const reasons = examples.map(({ queue, id, error }) =>
     h("li", null, packageLink(queue, id), h("p.muted", null, withCode(error.message))),
   );
-  openDialog("Some packages were skipped", {
+  openDialog(hasLostResponse ? "The action has finished" : "Some packages were skipped", {
     body: [
-      notice(
-        "warn",
-        [`${done} ${count(changed)} of ${plural(confirmed, "package")}.`, skips],
-        "Packages that changed or were removed after the count are left out.",
-      ),
+      hasLostResponse
+        ? notice(
+            "neutral",
+            [`${done} between ${count(changed)} and ${plural(confirmed, "package")}.`, skips],
+            "The response to an earlier try was lost, so the packages that it changed could not be counted.",
+          )
+        : notice(
+            "warn",
+            [`${done} ${count(changed)} of ${plural(confirmed, "package")}.`, skips],
+            "Packages that changed or were removed after the count are left out.",
+          ),
       reasons.length > 0 && h("ul.reasons.stack", null, reasons),
       skipped > reasons.length && h("p.muted", null, `Only the first ${reasons.length} reasons are shown.`),
     ],

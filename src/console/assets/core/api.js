@@ -19,6 +19,11 @@ export class ApiError extends Error {
     this.reason = reason;
   }
 
+  /** Whether the request may have been applied, in whole or in part. */
+  get isOutcomeUnknown() {
+    return [0, 504].includes(this.status) || this.reason === "OUTCOME_UNKNOWN";
+  }
+
   /** Whether the same request can succeed later. */
   get isTemporary() {
     return this.status === 0 || this.status === 429 || this.status >= 500;
@@ -67,7 +72,11 @@ export async function call(method, request, { signal, timeout = TIMEOUT_SECONDS,
     throw new ApiError(0, "UNREACHABLE", `The node did not answer${detail}.`);
   }
   if (response.ok) return body;
-  throw new ApiError(response.status, body?.reason ?? "", body?.message ?? `HTTP ${response.status}`);
+  const fallback =
+    response.status === 501
+      ? "The leader runs an older release without this feature. Finish the upgrade first."
+      : `HTTP ${response.status}`;
+  throw new ApiError(response.status, body?.reason ?? "", body?.message || fallback);
 }
 
 /** @param {unknown} error */

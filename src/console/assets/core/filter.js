@@ -27,6 +27,9 @@ export const FILTER_FIELDS = [
   { name: "failed-until", key: "failedUntil", label: "Failed before", isTime: true },
 ];
 
+/** Stands for the empty error pattern, because an empty parameter is no condition. Real messages are trimmed. */
+export const NO_MESSAGE = "(no message) ";
+
 /** The query parameters that belong to the filter. */
 export const filterParams = () => Object.fromEntries(FILTER_FIELDS.map(({ name }) => [name, param(name)]));
 
@@ -51,6 +54,7 @@ function parse({ name, key, label, isTime }) {
     if (!/^\d{4}-/.test(text) || Number.isNaN(Date.parse(text))) throw invalid(`\`${text}\` is not a date and time`);
     return new Date(text).toISOString();
   }
+  if (key === "errorPattern" && text === NO_MESSAGE) return "";
   if (key !== "labels") return key === "ids" ? [text] : text;
   const labels = new Map();
   for (const pair of text.split(/,(?=[^,=]+=)/)) {
@@ -71,6 +75,7 @@ export function describeFilter(filter) {
   /** @type {(field: FilterField) => [string, string]} */
   function describe({ key, label, isTime }) {
     const value = filter[key];
+    if (key === "errorPattern" && value === "") return [label, NO_MESSAGE];
     if (!value) return [label, key === "queue" && filter.allQueues && !filter.originQueue ? "All queues" : ""];
     if (isTime) return [label, dateTime(Date.parse(String(value)))];
     const parts = key === "labels" ? Object.entries(value).map((pair) => pair.join("=")) : [value].flat();

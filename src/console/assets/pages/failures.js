@@ -3,11 +3,12 @@
 import { actionLabel, confirmAction, isPermitted } from "../actions/selection.js";
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { filterParams, pageFilter } from "../core/filter.js";
+import { NO_MESSAGE, filterParams, pageFilter } from "../core/filter.js";
 import { count, plural } from "../core/format.js";
 import { SLOW, poll } from "../core/resource.js";
 import { href, hrefWith } from "../core/router.js";
 import { can } from "../core/session.js";
+import { deadLetterQueueOf, unreadableNotice } from "../ui/dead-letters.js";
 import { filterForm } from "../ui/filter-form.js";
 import { originNote } from "../ui/package-table.js";
 import { sorted, sorting, table, tableFooter } from "../ui/table.js";
@@ -46,6 +47,11 @@ export function failuresPage() {
     every: SLOW,
     key: () => JSON.stringify(filterParams()),
   });
+  const deadLetterQueue = poll((signal) => form.debounce().then(() => deadLetterQueueOf(pageFilter(), signal)), {
+    every: SLOW,
+    key: () => JSON.stringify(filterParams()),
+    optional: true,
+  });
   const view = () => [
     ui.pageHeader("Failures", {
       summary: ui.queueScope("/failures") || "Dead and retrying packages, grouped by error",
@@ -55,6 +61,7 @@ export function failuresPage() {
       "div.card",
       null,
       form.view(),
+      unreadableNotice(deadLetterQueue.data),
       ui.loaded(result, (data) => groupTable(data, result.isLoading)),
     ),
   ];
@@ -126,7 +133,10 @@ function groupTable({ rows, partial }, isLoading) {
   if (rows.length === 0 && !partial) {
     return Object.values({ ...filterParams(), queue: "" }).some(Boolean)
       ? ui.empty("No failures match the filter")
-      : ui.empty("No dead or retrying packages", "A package appears here after a failed attempt.");
+      : ui.empty("No dead or retrying packages", [
+          "A package appears here after a failed attempt.",
+          !can("read", "*/*") && " Dead letters appear only if your token can read their dead-letter queue.",
+        ]);
   }
   const order = sorting("-count", Object.keys(SORT_KEYS));
   const dead = sum(rows.filter((row) => row.condition === "DEAD"));
@@ -164,7 +174,7 @@ const listHref = ({ condition, queue, originQueue, pattern }) =>
     state: condition.toLowerCase(),
     queue,
     origin: originQueue || queue,
-    pattern,
+    pattern: pattern || NO_MESSAGE,
   });
 
 /** @type {(row: Row) => Child} */
@@ -186,7 +196,7 @@ const errorCell = (row) =>
   h(
     "details",
     null,
-    h("summary.mono", null, row.pattern || "(no message)"),
+    h("summary.mono", null, row.pattern || NO_MESSAGE),
     row.message && ui.codeBlock(row.message),
     ui.inline([
       ui.muted("Examples:"),

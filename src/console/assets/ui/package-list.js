@@ -8,6 +8,7 @@ import { capitalized, plural, zonedClock } from "../core/format.js";
 import { poll } from "../core/resource.js";
 import { hrefWith, param } from "../core/router.js";
 import { can } from "../core/session.js";
+import { countUnlisted, deadLetterQueueOf, unlistedNotice, unreadableNotice } from "./dead-letters.js";
 import { filterForm } from "./filter-form.js";
 import { packageTable } from "./package-table.js";
 import { tableFooter, tokenLinks } from "./table.js";
@@ -17,7 +18,8 @@ import { button, empty, inline, linkButton, loaded } from "./widgets.js";
  * @import { Action, Selection } from "../actions/selection.js"
  * @import { Child } from "../core/dom.js"
  * @import { Filter, FoundPackage, Responses } from "../core/types.js"
- * @typedef {Responses["SelectionService/SearchPackages"] & { filter: Filter, checked: Set<FoundPackage> }} Listing
+ * @typedef {Responses["SelectionService/SearchPackages"] & { filter: Filter, checked: Set<FoundPackage>,
+ *   deadLetterQueue: string, isQueuesDeadTab: boolean }} Listing
  */
 
 const PAGE_SIZE = 20;
@@ -67,6 +69,14 @@ export function packageList(scope, defaultView, none) {
     key: () => list.data,
     optional: true,
   });
+  const unlisted = poll(
+    async (signal) => list.data?.isQueuesDeadTab && (await countUnlisted(list.data.filter, signal)),
+    {
+      every: Infinity,
+      key: () => list.data,
+      optional: true,
+    },
+  );
 
   /** @param {Listing} listing */
   function toolbar(listing) {
@@ -77,8 +87,11 @@ export function packageList(scope, defaultView, none) {
     const actions = /** @type {Action[]} */ (Object.keys(ACTIONS)).filter((action) =>
       rows.some((row) => APPLIES[action](row) && isPermitted(action, row.package.queue, row.originQueue)),
     );
+    /** @type {typeof confirmAction} */
+    const confirm = (action, matches) =>
+      confirmAction(action, isChecked ? checkedRows(listing, APPLIES[action]) : matches);
     const buttons = actions.map((action) =>
-      button(actionLabel(action, isChecked ? "selected" : "all"), () => selection && confirmAction(action, selection), {
+      button(actionLabel(action, isChecked ? "selected" : "all"), () => selection && confirm(action, selection), {
         key: action,
         disabled: !selection,
       }),
@@ -117,6 +130,8 @@ export function packageList(scope, defaultView, none) {
   return () => [
     h("nav.tabs", { "aria-label": "Package state" }, Object.keys(VIEWS).map(tab)),
     form.view(),
+    unreadableNotice(list.data?.deadLetterQueue),
+    !unlisted.isLoading && unlisted.data && unlistedNotice(unlisted.data),
     loaded(list, (listing) => [content(listing), footer(listing)]),
   ];
 }
@@ -127,16 +142,16 @@ const isOldestFirst = () => param("order") === "oldest";
 async function search(scope, view, signal) {
   if (!Object.hasOwn(VIEWS, view)) throw new ApiError(400, "BAD_FIELD", `\`${view}\` is not a state. Choose a tab.`);
   let filter = pageFilter({ ...scope, ...VIEWS[view] });
-  if (view === "dead" && filter.queue && !filter.originQueue) {
-    const { queue } = await call("QueueService/GetQueue", { name: filter.queue, staleOk: true }, { signal });
-    if (queue.settings.deadLetterQueue) filter = { ...filter, queue: "", originQueue: filter.queue };
-  }
+  const isQueuesDeadTab = view === "dead" && Boolean(filter.queue) && !filter.originQueue;
+  const deadLetterQueue = view === "dead" ? await deadLetterQueueOf(filter, signal) : "";
+  if (filter.queue && deadLetterQueue) filter = { ...filter, queue: "", originQueue: filter.queue };
   const previewBytes = can("read-payload", filter.queue || filter.originQueue) ? PREVIEW_BYTES : 0;
   const request = { filter, newestFirst: !isOldestFirst(), previewBytes, pageSize: PAGE_SIZE, staleOk: true };
   for (let pageToken = param("page"); ;) {
     const page = await call("SelectionService/SearchPackages", { ...request, pageToken }, { signal });
     pageToken = page.nextPageToken;
-    if (page.packages.length > 0 || !pageToken) return { ...page, filter, checked: new Set() };
+    if (page.packages.length > 0 || !pageToken)
+      return { ...page, filter, checked: new Set(), deadLetterQueue, isQueuesDeadTab };
   }
 }
 
@@ -155,9 +170,12 @@ async function countMatches(listing, signal) {
   return { filters: [{ ...filter, maxRevision: revision }], shown: Number(count) };
 }
 
-/** @type {(listing: Listing) => Selection} Ids are unique only within a queue, so each queue has its own filter. */
-const checkedRows = ({ checked, revision }) => ({
-  filters: [...Map.groupBy(checked, (row) => row.package.queue)].map(([queue, rows]) => ({
+/**
+ * Ids are unique only within a queue, so each queue has its own filter.
+ * @type {(listing: Listing, applies?: (row: FoundPackage) => boolean) => Selection}
+ */
+const checkedRows = ({ checked, revision }, applies = () => true) => ({
+  filters: [...Map.groupBy([...checked].filter(applies), (row) => row.package.queue)].map(([queue, rows]) => ({
     queue,
     ids: rows.map((row) => row.package.id),
     maxRevision: revision,

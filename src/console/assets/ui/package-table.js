@@ -50,6 +50,7 @@ export const originNote = (originQueue) => originQueue && h("div.muted", null, c
 function stateCell({ package: item, condition, originQueue }, withLease) {
   if (condition === "DEAD" && originQueue) return badge("Dead letter", "bad");
   if (condition === "RETRYING") return stateBadge(condition);
+  if (item.movedTo) return [stateBadge(item.state), h("div.muted", null, clipped(`moved to ${item.movedTo}`))];
   if (item.suspended) return stateBadge("SUSPENDED");
   const lease = item.leaseExpireTime ? badge("Running", "warn") : badge("Prefetched");
   const progress = item.state === "LEASED" && item.progress && muted(percent(item.progress.fraction));
