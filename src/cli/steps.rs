@@ -171,18 +171,21 @@ impl Row for Step {
     const HEAD: &'static [&'static str] = &["STEP", "TYPE", "STATUS", "FINISHED", "WAITS FOR", "VALUE OR ERROR"];
 
     fn cells(&self) -> Vec<String> {
-        let join = |parts: [(&str, &String); 4]| {
-            let parts = parts.into_iter().filter(|(_, text)| !text.is_empty());
+        let join = |parts: &[(&str, &String)]| {
+            let parts = parts.iter().copied().filter(|(_, text)| !text.is_empty());
             parts.flat_map(|(prefix, text)| [prefix, text]).collect::<String>().trim_start().to_owned()
         };
-        let target = join([
+        let target = join(&[
             ("signal ", &self.signal),
             ("", &self.child_queue),
             ("/", &self.child_id),
             (" until ", &self.due_time),
         ]);
-        let outcome =
-            join([("", &self.value), ("base64:", &self.value_base64), (" ", &self.error_code), (" ", &self.error)]);
+        // The value of a failed step is what its SDK needs to raise the error again.
+        let outcome = match self.status == v1::step::Status::Completed.as_str_name() {
+            true => join(&[("", &self.value), ("base64:", &self.value_base64)]),
+            false => join(&[("", &self.error_code), (" ", &self.error)]),
+        };
         vec![
             self.name.clone(),
             self.r#type.into(),
@@ -191,5 +194,19 @@ impl Row for Step {
             target,
             rows::one_line(&outcome),
         ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_step_shows_its_error_and_a_completed_one_its_value() {
+        let step =
+            v1::Step { value: "{}".into(), error: "down".into(), error_code: "503".into(), ..Default::default() };
+        for (status, shown) in [(v1::step::Status::Failed, "503 down"), (v1::step::Status::Completed, "{}")] {
+            assert_eq!(Step::from(v1::Step { status: status.into(), ..step.clone() }).cells()[5], shown);
+        }
     }
 }

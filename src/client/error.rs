@@ -145,6 +145,12 @@ impl Error {
         self
     }
 
+    /// Names the step that the error is about.
+    pub(super) fn in_step(mut self, name: &str) -> Self {
+        self.0.message = format!("step `{name}`: {}", self.0.message);
+        self
+    }
+
     /// The call changes nothing, whatever came of it.
     pub(super) fn certain(mut self) -> Self {
         self.0.unknown = false;

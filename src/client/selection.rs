@@ -22,7 +22,8 @@ use std::time::Duration;
 use wharf_base::proto::Unary;
 pub use wharf_base::proto::v1::package_filter::Condition;
 use wharf_base::proto::v1::{
-    ChangePackagesRequest, CountPackagesRequest, GroupFailuresRequest, SearchPackagesRequest, change_packages_request,
+    ChangePackagesRequest, CountPackagesRequest, GroupFailuresRequest, SearchPackagesRequest, SkippedPackage,
+    change_packages_request,
 };
 pub use wharf_base::proto::v1::{
     FoundPackage, GroupFailuresResponse as FailureGroups, PackageFilter, SelectedFailures,
@@ -73,13 +74,21 @@ pub struct Counted {
     pub filter: Filter,
     /// The `max_revision` of `filter`.
     pub revision: u64,
+    /// In a preview, the number of further matches that the action would skip.
+    pub skipped: u64,
+    /// Up to 10 of those, each with the reason.
+    pub reasons: Vec<(PackageRef, Error)>,
 }
 
 impl Counted {
     fn new(count: u64, filter: &Filter, revision: u64) -> Self {
         let revision = filter.pinned_at().map_or(revision, |pinned| pinned.min(revision));
-        Self { count, filter: filter.clone().max_revision(revision), revision }
+        Self { count, filter: filter.clone().max_revision(revision), revision, skipped: 0, reasons: Vec::new() }
     }
+}
+
+fn reason(SkippedPackage { queue, id, error }: SkippedPackage) -> (PackageRef, Error) {
+    (PackageRef { queue, id }, Error::from_rpc(&error.unwrap_or_default()))
 }
 
 /// The result of an action.
@@ -125,7 +134,8 @@ impl Client {
     pub async fn preview_change(&self, filter: &Filter, action: &Action) -> Result<Counted, Error> {
         let response =
             self.scan(Repeat::Read, ChangePackagesRequest { validate_only: true, ..action.request(filter)? }).await?;
-        Ok(Counted::new(response.count, filter, response.revision))
+        let reasons = response.skipped_packages.into_iter().map(reason).collect();
+        Ok(Counted { skipped: response.skipped, reasons, ..Counted::new(response.count, filter, response.revision) })
     }
 
     /// Applies an action to the packages that match now, or that matched at the filter's `max_revision`.
@@ -143,10 +153,8 @@ impl Client {
                 self.scan(Repeat::Safe, request.clone()).await.map_err(|error| error.or_unknown(report.count > 0))?;
             report.count += page.count;
             report.skipped += page.skipped;
-            for skipped in page.skipped_packages.into_iter().take(MAX_REASONS - report.reasons.len()) {
-                let error = Error::from_rpc(&skipped.error.unwrap_or_default());
-                report.reasons.push((PackageRef { queue: skipped.queue, id: skipped.id }, error));
-            }
+            report.reasons.extend(page.skipped_packages.into_iter().map(reason));
+            report.reasons.truncate(MAX_REASONS);
             if page.next_page_token.is_empty() {
                 return Ok(report);
             }

@@ -47,7 +47,7 @@ async fn dead_letters_are_selected_by_origin_error_and_id() {
 
     // By the original's id, by the dead letter's id, and after the original was removed.
     let letter = ids(&scene, "dead --origin thumbs --id thumbs-1").await;
-    assert_eq!(scene.sh("wharf purge thumbs --id thumbs-2 --yes").await.ok(), "1");
+    assert_eq!(scene.sh("wharf purge thumbs --state dead --yes").await.ok(), "4");
     assert_eq!(scene.sh("wharf get thumbs thumbs-2 -o json").await.json()["removed"], true);
     for (named, id) in
         [("pay pay-3", "pay-3"), (&format!("dead '{letter}'"), "thumbs-1"), ("thumbs thumbs-2", "thumbs-2")]
@@ -74,6 +74,9 @@ async fn retry_now_ends_backoffs_and_leaves_delays() {
     .await;
     assert!(scene.sh("wharf failures list").await.ok().contains("RETRYING"));
     assert_eq!(scene.sh("wharf failures list -o json").await.ok(), "[]");
+    for command in ["wharf retry jobs --all --yes", "wharf failures retry jobs --yes"] {
+        assert!(scene.sh(command).await.err.contains("3 packages in a backoff"), "{command}");
+    }
     fails(scene.sh("wharf retry jobs p-1").await, 1, "wharf retry jobs p-1 --now");
     assert_eq!(scene.sh("wharf retry --now jobs p-1 -o json").await.json()["state"], "READY");
     assert_eq!(scene.sh("wharf retry --now jobs --yes").await.ok(), "2");
@@ -107,6 +110,14 @@ async fn an_action_never_affects_more_than_was_selected() {
     scene.sh("wharf purge jobs --id nobody --yes").await.fails(4);
     assert_eq!(scene.sh("wharf cancel jobs p-3 --group g --reason twice --yes").await.ok(), "1");
 
+    fails(scene.sh("wharf cancel jobs --all").await, 2, "dependents");
+    for flag in ["--until", "--failed-until"] {
+        fails(scene.sh(&format!("wharf purge jobs {flag} 1h --max-revision 9 --yes")).await, 2, flag);
+        let hint = scene.sh(&format!("wharf purge jobs {flag} 1h --dry-run")).await.err;
+        let flags = hint.split_once(" pass ").unwrap().1;
+        assert_eq!(scene.sh(&format!("wharf purge jobs --yes {flags}")).await.ok(), "0");
+    }
+
     let preview = scene.sh("wharf purge jobs --state ready --dry-run -o json").await.json();
     let counted = scene.client.count_packages(&jobs()).await.unwrap();
     scene.client.submit(NewPackage::new("jobs", "x").with_id("new")).await.unwrap();
@@ -138,4 +149,49 @@ async fn signals_steps_and_progress_are_shown() {
     let mut notes = BufReader::new(wait.stderr.take().unwrap()).lines();
     assert_eq!(tokio::time::timeout(SOON, notes.next_line()).await.unwrap().unwrap().unwrap(), "progress: 25% page 1");
     worker.abort();
+}
+
+const DEAD_LETTERS: &str = "wharf queue create dead --max-attempts 1
+    wharf queue create jobs --max-attempts 1 --dead-letter-queue dead
+    seq 4 | wharf submit jobs --lines --id-prefix p
+    wharf queue seal jobs
+    wharf work jobs --exec 'echo declined >&2; exit 1'";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_id_follows_its_job_to_the_dead_letter_queue() {
+    let scene = start(DEAD_LETTERS).await;
+    assert!(scene.sh("wharf list dead").await.ok().contains("declined"));
+    scene.sh("wharf purge jobs --id p-4 --state ready --yes").await.fails(4);
+    assert_eq!(scene.sh("wharf purge jobs --id p-4 --yes").await.ok(), "1");
+    assert_eq!(scene.sh("wharf count dead --dead").await.ok(), "3");
+    assert_eq!(ids(&scene, "jobs").await, "p-1 p-2 p-3");
+    assert_eq!(scene.sh("wharf retry jobs p-1 --dry-run").await.ok(), "1");
+    fails(scene.sh("wharf retry jobs p-1 p-2 typo --yes").await, 4, "typo: not a matching");
+    assert_eq!(scene.sh("wharf count jobs --state ready").await.ok(), "2");
+
+    // After a second death.
+    scene.sh("wharf work jobs --exec 'exit 1'").await.ok();
+    assert_eq!(scene.sh("wharf retry jobs p-1 -o json").await.json()["state"], "READY");
+    assert_eq!(scene.sh("wharf purge jobs --id p-2 --yes").await.ok(), "1");
+
+    // After a death in the dead-letter queue.
+    scene.sh("wharf work jobs --exec true; wharf queue seal dead; wharf work dead --exec 'exit 1'").await.ok();
+    let retry = format!("wharf retry dead --id '{}' --yes", ids(&scene, "dead --dead").await);
+    fails(scene.sh(&retry).await, 2, "--origin jobs");
+    assert_eq!(scene.sh(&format!("{retry} --origin jobs")).await.ok(), "1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn packages_that_a_token_cannot_reach_are_reported() {
+    let scene = Scene::with(Options { nodes: 1, secure: true, ..Options::new(binary()) }).await;
+    scene.sh_as("admin", DEAD_LETTERS).await.ok();
+    scene.token("ops", "manage:dead").await;
+    assert_eq!(scene.sh_as("ops", "wharf retry dead --all --dry-run -o json").await.json()["skipped"], 4);
+    fails(scene.sh_as("ops", "wharf retry dead --all --yes").await, 77, "skipped 4 packages");
+
+    scene.token("team", "manage:jobs").await;
+    for command in ["failures list --origin", "count --origin", "retry --all --yes --origin", "retry --all --yes"] {
+        let notes = scene.sh_as("team", &format!("wharf {command} jobs")).await.err;
+        assert!(notes.contains("needs `read:dead`"), "{command}: {notes}");
+    }
 }

@@ -119,6 +119,17 @@ async fn joined_steps_finish_before_a_suspension_and_ignoring_it_has_no_effect()
 }
 
 #[tokio::test]
+async fn a_joined_wait_does_not_hide_a_failed_step() {
+    let scene = scene(&["a"]).await;
+    let (ran, _worker) = work(&scene, async |job: Delivery, ran: Ran| {
+        let ask = ran.step(&job, "ask", Err(Failure::new("down").with_code("503")));
+        tokio::try_join!(job.wait_signal("answer", None), ask)?.0.decode()
+    });
+    assert_eq!(outcome(&scene, "a").await, "503: down");
+    assert_eq!(ran.names(), "ask ask");
+}
+
+#[tokio::test]
 async fn a_failed_step_runs_again_unless_it_was_compensated() {
     let scene = scene(&["a"]).await;
     let (ran, _worker) = work(&scene, async |job: Delivery, ran: Ran| {
@@ -170,7 +181,7 @@ async fn mistakes_fail_the_package_even_if_the_handler_ignores_them() {
         ("huge", "STEP_LIMIT", 1),
         ("full", "STEP_LIMIT", 1),
         ("deadlock", "WOULD_DEADLOCK", 1),
-        ("rejected", "CHILD_REJECTED", 2),
+        ("rejected", "CHILD_REJECTED: cannot suspend the package: step `x`", 2),
     ];
     let scene = scene(&cases.map(|case| case.0)).await;
     let _worker = work(&scene, async |job: Delivery, ran: Ran| {
@@ -252,6 +263,7 @@ async fn a_command_reports_progress_snoozes_and_keeps_the_end_of_its_errors() {
         shell(&addrs, dir, "echo > seen").await.ok();
     });
     worker.ok();
+    assert!(worker.err.contains("0 released, 0 lost, 3 snoozed"), "{}", worker.err);
     assert_eq!(outcome(&scene, "snooze").await, "1 3\n");
     let failed = outcome(&scene, "exit").await;
     assert!(failed.starts_with("exit:75") && failed.ends_with("19999\n20000"), "{failed}");

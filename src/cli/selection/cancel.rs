@@ -4,7 +4,7 @@ use clap::Args;
 use wharf_client::selection::Action;
 use wharf_client::{Client, State};
 
-use super::{FilterFlags, change, is_narrowed, of_queue, usage};
+use super::{ALSO_CANCELS, FilterFlags, change, is_narrowed, of_queue, usage};
 use crate::args::Output;
 use crate::consent::{self, Consent};
 use crate::exit::{self, Exit, Failure};
@@ -97,7 +97,11 @@ impl ById {
 
     /// One that cannot be cancelled does not keep the others.
     async fn many(&self, client: &Client) -> anyhow::Result<Exit> {
-        self.consent.ask(&format!("cancel {} in queue {}", consent::packages(self.ids.len() as u64), self.queue))?;
+        self.consent.ask(&format!(
+            "cancel {} in queue {}{ALSO_CANCELS}",
+            consent::packages(self.ids.len() as u64),
+            self.queue
+        ))?;
         let mut cancelled = Vec::new();
         let mut refused = None;
         for id in &self.ids {

@@ -2,13 +2,13 @@
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use wharf_client::selection::{Action, Condition, PackageFilter, SelectedFailures};
+use wharf_client::selection::{Action, Condition, Filter, PackageFilter, SelectedFailures};
 use wharf_client::{Client, Error, FailureGroup, FailureSelector};
 
-use super::{FilterFlags, change, dead_letters, is_unsupported, note_dead_letters, of_queue};
+use super::{FilterFlags, change, dead_letters, is_unsupported, note_dead_letters, note_retrying, of_queue};
 use crate::args::Output;
 use crate::consent::{self, Consent};
-use crate::exit::Exit;
+use crate::exit::{Exit, Failure};
 use crate::output::{self, Format, Row};
 
 /// Group failed packages by error, and retry or purge a group.
@@ -149,23 +149,46 @@ impl FailuresVerb {
             return change(client, &filter, action, select.consent, Format::Table).await;
         }
         note_dead_letters(client, &filter).await;
+        if !purge {
+            note_retrying(client, &filter).await;
+        }
         let (verb, done) = if purge { ("purge", "purged") } else { ("retry", "retried") };
-        let selector = FailureSelector { queue: filter.queue, pattern: filter.error_pattern, max_revision: 0 };
+        let selector =
+            FailureSelector { queue: filter.queue.clone(), pattern: filter.error_pattern.clone(), max_revision: 0 };
         let (mut count, selector) = client.count_failures(selector).await?;
+        if count == 0 && filter.error_pattern.is_some() {
+            check_same_patterns(client, filter).await?;
+        }
         if count > 0 && !select.consent.dry_run {
             select.consent.ask(&format!("{verb} {} of {}", consent::packages(count), selector.queue))?;
             let selected = count;
             count =
                 if purge { client.purge_failures(selector).await? } else { client.retry_failures(selector).await? };
             if !purge && count < selected {
-                let skipped = consent::packages(selected - count);
-                output::note(format_args!("skipped {skipped}: no longer dead, or the id or unique key is in use"));
+                output::note(format_args!(
+                    "{} not counted: no longer dead, the id or unique key is in use, or retried by a call whose response was lost",
+                    consent::packages(selected - count)
+                ));
             }
         }
         output::line(count)?;
         output::note(format_args!("packages {}{done}", if select.consent.dry_run { "would be " } else { "" }));
         Ok(Exit::Ok)
     }
+}
+
+/// Any node lists groups, but the leader selects them, and an older release computes other patterns.
+async fn check_same_patterns(client: &Client, filter: PackageFilter) -> Result<(), Failure> {
+    let filter = Filter::from(filter).conditions([Condition::Dead]);
+    if client.group_failures(&filter).await.is_ok_and(|found| !found.groups.is_empty())
+        && client.count_packages(&filter).await.is_err_and(|error| is_unsupported(&error))
+    {
+        let message = "the leader runs an older release, which has another pattern for this group";
+        return Err(
+            Failure::new(Exit::Failed, message).next("finish the upgrade, or list the groups with the leader's --addr")
+        );
+    }
+    Ok(())
 }
 
 async fn list(client: &Client, filter: PackageFilter, format: Format) -> anyhow::Result<Exit> {
@@ -180,6 +203,9 @@ async fn list(client: &Client, filter: PackageFilter, format: Format) -> anyhow:
         }
     };
     output::list(format, &groups)?;
+    if filter.queue.is_empty() {
+        note_dead_letters(client, &filter).await;
+    }
     if partial {
         output::note("there are more failed packages than one list covers");
     }

@@ -62,17 +62,30 @@ pub struct FilterFlags {
     #[arg(long, value_name = "TIME|DURATION", value_parser = args::time_or_ago)]
     since: Option<Timestamp>,
     /// Only packages that were created before this time, or this long ago.
-    #[arg(long, value_name = "TIME|DURATION", value_parser = args::time_or_ago)]
-    until: Option<Timestamp>,
+    #[arg(long, value_name = "TIME|DURATION", value_parser = End::parse)]
+    until: Option<End>,
     /// Only packages that last failed since this time, or this long ago.
     #[arg(long, value_name = "TIME|DURATION", value_parser = args::time_or_ago)]
     failed_since: Option<Timestamp>,
     /// Only packages that last failed before this time, or this long ago.
-    #[arg(long, value_name = "TIME|DURATION", value_parser = args::time_or_ago)]
-    failed_until: Option<Timestamp>,
+    #[arg(long, value_name = "TIME|DURATION", value_parser = End::parse)]
+    failed_until: Option<End>,
     /// Only packages that have not changed since this revision, which --dry-run prints.
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     max_revision: Option<u64>,
+}
+
+/// The end of a time range. A relative one selects more with each run.
+#[derive(Clone, Copy, Debug)]
+struct End {
+    time: Timestamp,
+    is_relative: bool,
+}
+
+impl End {
+    fn parse(text: &str) -> Result<Self, String> {
+        Ok(Self { time: args::time_or_ago(text)?, is_relative: args::timestamp(text).is_err() })
+    }
 }
 
 impl FilterFlags {
@@ -93,6 +106,13 @@ impl FilterFlags {
         }
         if self.kind.as_deref() == Some("") {
             return Err(usage("--kind must not be empty"));
+        }
+        for (flag, end) in [("--until", self.until), ("--failed-until", self.failed_until)] {
+            if self.max_revision.is_some() && end.is_some_and(|end| end.is_relative) {
+                return Err(usage(format!(
+                    "with --max-revision, {flag} needs the time that --dry-run printed; a duration would select more by now"
+                )));
+            }
         }
         let labels = BTreeMap::from_iter(self.labels.iter().cloned());
         if let Some((key, _)) = self.labels.iter().find(|(key, value)| labels[key] != *value) {
@@ -121,9 +141,9 @@ impl FilterFlags {
             error_contains: self.error.unwrap_or_default(),
             error_pattern: self.pattern,
             since: self.since,
-            until: self.until,
+            until: self.until.map(|end| end.time),
             failed_since: self.failed_since,
-            failed_until: self.failed_until,
+            failed_until: self.failed_until.map(|end| end.time),
             max_revision: self.max_revision.unwrap_or(0),
         })
     }

@@ -59,7 +59,7 @@ impl Count {
             Format::Table => output::line(counted.count)?,
             _ => output::object(&serde_json::json!({"count": counted.count, "revision": counted.revision}))?,
         }
-        if !filter.conditions.is_empty() {
+        if !filter.conditions.is_empty() || !filter.origin_queue.is_empty() {
             note_dead_letters(client, &filter).await;
         }
         Ok(Exit::Ok)
@@ -125,7 +125,7 @@ impl List {
         if more {
             output::note(format_args!("showing the first {limit} packages; use --limit 0 to show all"));
         }
-        if !filter.conditions.is_empty() {
+        if !filter.conditions.is_empty() || !filter.origin_queue.is_empty() {
             note_dead_letters(client, &filter).await;
         }
         Ok(Exit::Ok)

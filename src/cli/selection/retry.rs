@@ -1,10 +1,10 @@
 //! `wharf retry`.
 
 use clap::Args;
-use wharf_client::selection::{Action, Condition, Filter};
+use wharf_client::selection::{Action, Condition, Filter, PackageFilter};
 use wharf_client::{self as client, Client, Package, State};
 
-use super::{FilterFlags, change, is_narrowed, is_unsupported, of_queue, usage};
+use super::{FilterFlags, change, follow, is_narrowed, is_unsupported, of_queue, usage};
 use crate::args::Output;
 use crate::consent::Consent;
 use crate::exit::{Exit, Failure};
@@ -57,6 +57,9 @@ impl Retry {
             return Ok(Exit::Ok);
         }
         filter.ids.extend(self.ids);
+        if !self.now && !filter.ids.is_empty() && !filter.queue.is_empty() && filter.origin_queue.is_empty() {
+            check_unambiguous(client, &filter).await?;
+        }
         if self.now && filter.ids.is_empty() && filter.states.is_empty() && filter.conditions.is_empty() {
             filter.push_conditions(Condition::Retrying);
         }
@@ -69,6 +72,23 @@ impl Retry {
         change(client, &filter, if self.now { Action::RunNow } else { Action::Retry }, self.consent, self.output.output)
             .await
     }
+}
+
+/// A dead letter that died again can run in either queue. `wharf retry QUEUE ID` keeps it there, but a filter sends it back.
+async fn check_unambiguous(client: &Client, filter: &PackageFilter) -> anyhow::Result<()> {
+    let mut search =
+        client.search_packages(&Filter::from(filter.clone()).states([State::Dead]).conditions([Condition::Dead]));
+    while let Some(page) = search.page().await? {
+        if let Some(found) = page.into_iter().find(|found| !found.origin_queue.is_empty()) {
+            let (Package { queue, id, .. }, origin) = (found.package.unwrap_or_default(), found.origin_queue);
+            let here = output::package_command("retry", &queue, &id, &[]);
+            let message = format!("{queue}/{id} is a dead letter from {origin} that has also died in {queue}");
+            return Err(usage(message)
+                .next(format!("add `--origin {origin}` to send it back, or run it in {queue} with: {here}"))
+                .into());
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether the package was changed.
@@ -125,23 +145,18 @@ async fn retry(client: &Client, queue: &str, id: &str, if_revision: Option<u64>)
     }
 }
 
-/// The dead letter that the named package is, or was moved to. It can outlive the original.
+/// The dead letter that the named package is, or was moved to.
 async fn dead_letter(
     client: &Client,
     queue: &str,
     id: &str,
     named: Option<&Package>,
 ) -> Result<Option<Package>, client::Error> {
-    // Of a removed package, only the state is known.
-    let named = named.filter(|package| package.revision > 0 || package.state() == State::Completed);
-    let moved_to = named.map(|package| package.moved_to.as_str());
-    let filter = if moved_to == Some("") { Filter::queue(queue) } else { Filter::all_queues().origin_queue(queue) };
-    let mut search = client.search_packages(&filter.ids([id]).conditions([Condition::Dead])).newest_first();
-    let found = search.page().await?.into_iter().flatten().filter(|found| !found.origin_queue.is_empty());
-    // An earlier package with the same id may have left a dead letter too.
-    let is_its_copy =
-        |letter: &Package| moved_to.is_none_or(|to| to.is_empty() || to == format!("{}/{}", letter.queue, letter.id));
-    Ok(found.filter_map(|found| found.package).find(is_its_copy))
+    if named.is_none_or(|package| package.revision == 0 || !package.moved_to.is_empty()) {
+        return Ok(follow(client, queue, &[id.to_owned()]).await?.remove(id));
+    }
+    let found = client.search_packages(&Filter::queue(queue).ids([id]).conditions([Condition::Dead])).page().await?;
+    Ok(found.into_iter().flatten().filter(|found| !found.origin_queue.is_empty()).find_map(|found| found.package))
 }
 
 /// Returns the package in its origin queue, where it keeps the dead letter's id.

@@ -12,6 +12,7 @@ mod reports;
 mod restarts;
 mod tree;
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -19,6 +20,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clap::Args;
+use parking_lot::Mutex;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use wharf_base::types::limits;
@@ -168,8 +170,8 @@ impl Work {
             verbose: self.verbose,
             program: Arc::new(program),
         };
-        let summary = serving.run(client, drain_signal()?).await?;
-        output::note(ending(&summary));
+        let (summary, snoozed) = serving.run(client, drain_signal()?).await?;
+        output::note(ending(&summary, snoozed));
         Ok(Exit::Ok)
     }
 }
@@ -198,7 +200,12 @@ struct Serving {
 
 impl Serving {
     /// Until the end of work, until `drain` is done and what runs has ended, or until the command cannot be run.
-    async fn run(&self, client: &Client, drain: impl Future<Output = ()> + Send + 'static) -> anyhow::Result<Summary> {
+    /// Also returns how many of the releases were snoozes.
+    async fn run(
+        &self,
+        client: &Client,
+        drain: impl Future<Output = ()> + Send + 'static,
+    ) -> anyhow::Result<(Summary, u64)> {
         let cannot_run = |why: &str| Failure::new(Exit::Usage, format!("cannot run the worker's command: {why}"));
         if let Some(why) = self.program.missing().await {
             return Err(cannot_run(&why).into());
@@ -229,7 +236,14 @@ impl Serving {
         let name = before.clone();
         worker = worker.on_completion_retry(move |lease, error| report_retry(&name, lease, error));
         let (verbose, queues) = (self.verbose, self.queues.join(", "));
+        let snoozes = Arc::new(Mutex::new(Snoozes::default()));
+        let (requested, settled) = (snoozes.clone(), snoozes.clone());
         worker = worker.on_event(move |event| match event {
+            Event::Settled { lease, .. } | Event::Lost { lease, .. } if settled.lock().end(lease, event) => {
+                if verbose {
+                    output::note(format_args!("{before}{lease}: snoozed"));
+                }
+            }
             Event::Attached { node, reattached: false, .. } => {
                 output::note(format_args!("{before}connected to {node}; waiting for packages from {queues}"));
             }
@@ -237,11 +251,37 @@ impl Serving {
         });
         let (program, shared) = (self.program.clone(), stop.clone());
         let summary = worker.run(move |delivery| {
-            let (program, stop) = (program.clone(), shared.clone());
-            async move { program.run(delivery, &stop).await }
+            let (program, stop, snoozes) = (program.clone(), shared.clone(), requested.clone());
+            async move {
+                let fence = delivery.fence;
+                let result = program.run(delivery, &stop).await;
+                if result.as_ref().is_err_and(wharf_client::Failure::is_suspension) {
+                    snoozes.lock().requested.insert(fence);
+                }
+                result
+            }
         });
         let summary = summary.await?;
-        stop.cannot_run.get().map_or(Ok(summary), |why| Err(cannot_run(why).into()))
+        let snoozed = snoozes.lock().accepted;
+        stop.cannot_run.get().map_or(Ok((summary, snoozed)), |why| Err(cannot_run(why).into()))
+    }
+}
+
+/// Counts snoozes, which the SDK reports as releases.
+#[derive(Default)]
+struct Snoozes {
+    /// The fences of those that have no outcome yet.
+    requested: BTreeSet<u64>,
+    accepted: u64,
+}
+
+impl Snoozes {
+    /// Returns whether the event that ended this lease was a snooze.
+    fn end(&mut self, lease: &Lease, event: &Event) -> bool {
+        let is_snooze = self.requested.remove(&lease.fence)
+            && matches!(event, Event::Settled { kind: Kind::Release, result: Ok(()), .. });
+        self.accepted += u64::from(is_snooze);
+        is_snooze
     }
 }
 
@@ -280,14 +320,15 @@ fn abandoned(summary: &Summary) -> String {
     format!("{} commands did not finish in time", summary.abandoned)
 }
 
-fn ending(summary: &Summary) -> String {
+fn ending(summary: &Summary, snoozed: u64) -> String {
     let why = if summary.end_of_work { "end of work" } else { "drained" };
     format!(
-        "{why}: {} completed, {} failed, {} released, {} lost",
+        "{why}: {} completed, {} failed, {} released, {} lost{}",
         summary.completed,
         summary.failed,
-        summary.released,
-        summary.lost + summary.refused
+        summary.released.saturating_sub(snoozed),
+        summary.lost + summary.refused,
+        if snoozed > 0 { format!(", {snoozed} snoozed") } else { String::new() }
     )
 }
 

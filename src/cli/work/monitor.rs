@@ -181,8 +181,8 @@ impl Instance {
             self.stands("running", &restarts);
             let began = Instant::now();
             let error = match serving.run(client, self.stop.clone().cancelled_owned()).await {
-                Ok(summary) if summary.abandoned > 0 => return self.end(false, abandoned(&summary), &restarts),
-                Ok(summary) => return self.end(true, ending(&summary), &restarts),
+                Ok((summary, _)) if summary.abandoned > 0 => return self.end(false, abandoned(&summary), &restarts),
+                Ok((summary, snoozed)) => return self.end(true, ending(&summary, snoozed), &restarts),
                 Err(error) => error,
             };
             let next = if error.downcast_ref().is_some_and(may_pass) {

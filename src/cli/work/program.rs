@@ -247,10 +247,28 @@ async fn complaint(from: Option<impl AsyncRead + Unpin>, outlet: &Outlet, tail: 
     let Some(from) = from else { return };
     let keep = |bytes: &[u8]| {
         tail.extend_from_slice(bytes);
+        if tail.len() > limits::MAX_MESSAGE_BYTES {
+            *tail = shorten_lines(tail);
+        }
         let excess = tail.len().saturating_sub(limits::MAX_MESSAGE_BYTES);
         tail.drain(..excess);
     };
     outlet.pass_on(Stream::Error, from, keep).await;
+}
+
+/// Cuts the middle out of long lines, because the start of a line names the error.
+fn shorten_lines(text: &[u8]) -> Vec<u8> {
+    const KEPT: usize = limits::MAX_MESSAGE_BYTES / 4;
+    let mut short = Vec::new();
+    for line in text.split_inclusive(|byte| *byte == b'\n') {
+        if line.len() <= 2 * KEPT {
+            short.extend_from_slice(line);
+            continue;
+        }
+        let char_start = |at: usize| (at - 3..=at).rfind(|at| line[*at] & 0xc0 != 0x80).unwrap_or(at);
+        short.extend([&line[..char_start(KEPT)], "…".as_bytes(), &line[char_start(line.len() - KEPT)..]].concat());
+    }
+    short
 }
 
 /// How often a process group is looked at that has to end.
@@ -364,6 +382,13 @@ mod tests {
         let message = message("killed", &stderr);
         assert!(message.starts_with("killed: ") && message.ends_with("the end"));
         assert!(message.len() <= limits::MAX_MESSAGE_BYTES);
+    }
+
+    #[tokio::test]
+    async fn a_long_line_keeps_its_start_and_its_end() {
+        let complaint = ran("echo PartnerError: $(yes é | head -n 5000) end >&2", b"").await.complaint;
+        assert!(complaint.starts_with("PartnerError: é") && complaint.ends_with("é end"), "{complaint}");
+        assert!(!complaint.contains(char::REPLACEMENT_CHARACTER));
     }
 
     #[tokio::test]

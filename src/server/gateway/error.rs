@@ -61,10 +61,14 @@ impl Error {
         let fields = details.bad_request().into_iter().flat_map(|request| &request.field_violations);
         let fields = fields.map(|bad| json!({"field": bad.field, "description": bad.description}));
         let code = describe(self.code()).0;
+        let message = match (self.code(), self.status.message()) {
+            (Code::Unimplemented, "") => "the leader runs an older release that does not have this call; upgrade it",
+            (_, message) => message,
+        };
         json!({
             "code": code,
             "reason": errors::reason(&self.status).unwrap_or_else(|| code.to_owned()),
-            "message": self.status.message(),
+            "message": message,
             "metadata": metadata,
             "fields": fields.collect::<Vec<_>>(),
         })
@@ -114,5 +118,15 @@ fn describe(code: Code) -> (&'static str, StatusCode) {
         Code::DataLoss => ("DATA_LOSS", StatusCode::INTERNAL_SERVER_ERROR),
         Code::Internal => ("INTERNAL", StatusCode::INTERNAL_SERVER_ERROR),
         Code::Ok | Code::Unknown => ("UNKNOWN", StatusCode::INTERNAL_SERVER_ERROR),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_that_the_leader_lacks_has_a_message() {
+        assert!(Error::from(Status::unimplemented("")).to_json()["message"].to_string().contains("older release"));
     }
 }

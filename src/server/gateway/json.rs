@@ -47,6 +47,7 @@ pub async fn parse(descriptor: MessageDescriptor, body: Bytes) -> Result<Bytes, 
             return Ok(Bytes::new());
         }
         check_shape(text)?;
+        let is_action = descriptor.name() == "ChangePackagesRequest";
         let (mut json, mut track) = (serde_json::Deserializer::from_slice(text), serde_path_to_error::Track::new());
         let message = DynamicMessage::deserialize(
             descriptor.clone(),
@@ -61,6 +62,9 @@ pub async fn parse(descriptor: MessageDescriptor, body: Bytes) -> Result<Bytes, 
             let path = path.to_string();
             Error::bad_field(if path == "." { "body" } else { &path }, format!("{error}{form}"))
         })?;
+        if is_action {
+            super::filter::check_not_empty(text)?;
+        }
         Ok(message.encode_to_vec().into())
     })
     .await

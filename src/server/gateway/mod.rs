@@ -11,6 +11,7 @@ mod console;
 mod error;
 mod events;
 mod expected;
+mod filter;
 mod guard;
 mod json;
 mod openapi;

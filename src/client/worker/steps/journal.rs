@@ -62,6 +62,8 @@ impl Journal {
         match self.stopped.replace(Failure::release()) {
             Some(failure) => (Err(failure), Vec::new()),
             None if self.waits.is_empty() => (result, Vec::new()),
+            // A joined wait may depend on the step that failed, and would then never finish.
+            None if !self.failed.is_empty() && result.as_ref().is_err_and(Failure::is_error) => (result, Vec::new()),
             None => (Err(suspension()), self.waits.drain(..).take(MAX_WAITS).collect()),
         }
     }

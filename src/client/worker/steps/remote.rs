@@ -80,7 +80,12 @@ async fn send_batches(client: Client, mut queued: mpsc::Receiver<Queued>) {
 }
 
 pub(in crate::worker) async fn suspend(client: &Client, request: SuspendPackageRequest) -> Result<(), Error> {
-    retry(client, || client.call(Repeat::Safe, request.clone())).await.map(drop)
+    retry(client, || client.call(Repeat::Safe, request.clone())).await.map(drop).map_err(|error| {
+        match error.metadata().get("index").and_then(|index| request.waits.get(index.parse::<usize>().ok()?)) {
+            Some(wait) => error.in_step(&wait.name),
+            None => error,
+        }
+    })
 }
 
 /// Repeats an idempotent call. During an outage, only the end of the lease or of the worker stops it.

@@ -2,6 +2,7 @@
 //!
 //! A message can be a program's whole error output, with its start or its middle cut off.
 
+use std::borrow::Cow;
 use std::sync::LazyLock;
 
 use regex::Regex;
@@ -10,12 +11,15 @@ use crate::api::text::cut;
 
 pub const PATTERN_BYTES: usize = 200;
 
+/// The lines that can follow a heading in a summary.
+const MAX_DETAILS: usize = 3;
 const CAUSE_PREFIXES: [&str; 3] = ["Caused by: ", "[cause]: ", "Uncaught "];
 /// A short number after one of these words is a status.
 const STATUS_WORDS: &[&str] =
     &["status", "statuscode", "status_code", "code", "exit", "exitcode", "exit_code", "exited", "signal", "curl"];
 /// A number from 400 to 599 after a word that contains one of these is a status.
-const HTTP_WORDS: &[&str] = &["http", "status", "api", "respon", "returned", "answered", "replied", "failed", "got"];
+const HTTP_WORDS: &[&str] =
+    &["http", "status", "api", "respon", "returned", "answered", "replied", "failed", "got", "occurred", "smtp"];
 /// A quoted or assigned value after one of these words is data. Others, such as the names of keys, tell errors apart.
 const DATA_WORDS: &[&str] = &[
     "id",
@@ -35,28 +39,53 @@ const DATA_WORDS: &[&str] = &[
     "parsing",
     "base",
 ];
+const DATE_WORDS: &[&str] = &[
+    "Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun", "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep",
+    "Oct", "Nov", "Dec",
+];
 const FILE_TYPES: &[&str] = &["csv", "docx", "gif", "gz", "jpeg", "jpg", "mp4", "pdf", "png", "txt", "xlsx", "zip"];
 
 static ERROR_WORDS: LazyLock<Regex> = LazyLock::new(|| {
     let words = "error|fatal|failed|cannot|could not|unable|denied|refused|invalid|not found|no such|timed out";
     Regex::new(&format!(r"(?i-u)\b(?:{words}|(?:http|returned) [45]\d\d)\b|^curl: ")).expect("it is valid")
 });
+static NO_ERROR: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r#"(?i-u)\b(?:0 failed|no error|(?:error|failed)"?[:=] ?(?:null|<?nil|none|false|0)\b|error"?[:=] ?"")"#)
+        .expect("it is valid")
+});
 static NOISE: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r"(?-u)\b(?:DEBUG|INFO|WARN|WARNING)\b|[Ww]arning:|^(?:\++ |exit status |Node\.js v|\(Use `node)")
+    let levels = r#"\b(?:DEBUG|INFO|WARN|WARNING)\b|\blevel"?[:=] ?"?(?:trace|debug|info|warn|[1-4]0\b)"#;
+    Regex::new(&format!(r"(?-u){levels}|[Ww]arning:|^(?:\++ |exit status |Node\.js v|\(Use `node)"))
         .expect("it is valid")
 });
 
-/// The line that names the error.
-pub fn summary(error: &str) -> &str {
+/// The line that names the error. If that is only a heading, its details follow.
+pub fn summary(error: &str) -> Cow<'_, str> {
     let error = error.trim();
     if !error.contains('\n') {
-        return error;
+        return error.into();
     }
     let lines: Vec<&str> = error.lines().filter(|line| !line.trim_end().is_empty()).collect();
     let line = python_exception(&lines).or_else(|| panic_message(&lines)).or_else(|| stack_header(&lines));
     let line = line.or_else(|| log_line(&lines)).unwrap_or(lines[0]).trim();
     // A progress meter redraws its line.
-    line.rsplit('\r').next().unwrap_or(line)
+    let mut summary = Cow::from(line.rsplit('\r').next().unwrap_or(line));
+    let below = lines.iter().filter(|other| other.as_ptr() > line.as_ptr()).map(|other| other.trim());
+    let mut details =
+        below.take_while(|other| !other.starts_with("Traceback ")).filter(|other| !other.starts_with("at "));
+    if line.starts_with("AggregateError")
+        && let Some(member) = details.clone().find(|other| starts_with_exception(other))
+    {
+        return format!("{summary} {member}").into();
+    }
+    for _ in 0..MAX_DETAILS {
+        if summary.ends_with(':')
+            && let Some(detail) = details.next()
+        {
+            summary = format!("{summary} {detail}").into();
+        }
+    }
+    summary
 }
 
 fn is_indented(line: &str) -> bool {
@@ -73,7 +102,14 @@ fn starts_with_exception(line: &str) -> bool {
 
 /// The exception after the last frame of a traceback.
 fn python_exception<'a>(lines: &[&'a str]) -> Option<&'a str> {
-    if matches!(lines, [first, second, ..] if starts_with_exception(first) && second.starts_with("Traceback ")) {
+    // The Python SDK puts the exception first.
+    let is_class = |line: &str| {
+        line.split(':').next().is_some_and(|name| {
+            name.chars().all(|c| c.is_alphanumeric() || c == '_') && lines[1..].iter().any(|later| later.contains(name))
+        })
+    };
+    if matches!(lines, [first, second, ..] if (starts_with_exception(first) || is_class(first)) && second.starts_with("Traceback "))
+    {
         return Some(lines[0]);
     }
     // The members of an exception group have a margin.
@@ -114,13 +150,17 @@ fn is_sentence(line: &str) -> bool {
 /// Without a stack trace: the first line that reads like an error, or else the last line.
 fn log_line<'a>(lines: &[&'a str]) -> Option<&'a str> {
     let mut lines = lines.iter().copied().filter(|line| !is_indented(line) && !NOISE.is_match(line));
-    let error = lines.clone().find(|line| starts_with_exception(line) || ERROR_WORDS.is_match(line));
-    error.or_else(|| lines.rfind(|line| is_sentence(line)))
+    let error =
+        lines.clone().find(|line| starts_with_exception(line) || ERROR_WORDS.is_match(&NO_ERROR.replace_all(line, "")));
+    error
+        .or_else(|| lines.clone().rfind(|line| is_sentence(line)))
+        .or_else(|| lines.rfind(|line| line.starts_with("{\"")))
 }
 
 /// The summary, with `#` in place of ids, numbers, addresses and paths. Exception types and statuses remain.
 pub fn pattern(error: &str) -> String {
-    let mut rest = summary(error);
+    let summary = summary(error);
+    let mut rest = &*summary;
     let mut pattern = String::with_capacity(rest.len().min(PATTERN_BYTES));
     // The last word that can say what the next token is.
     let mut context = "";
@@ -133,6 +173,9 @@ pub fn pattern(error: &str) -> String {
         if token.is_empty() {
             let opens_data = is_quote(first) && pattern.ends_with([' ', '=', ':']) && introduces_data(context);
             pattern.push(first);
+            if is_unspaced(first) {
+                context = "";
+            }
             rest = &rest[first.len_utf8()..];
             if opens_data && let Some(end) = rest.find(first) {
                 pattern.push('#');
@@ -140,7 +183,10 @@ pub fn pattern(error: &str) -> String {
             }
             continue;
         }
-        if is_status(context, token, after) || is_type_or_code(token, pattern.is_empty() && after.starts_with(':')) {
+        if is_status(context, token, after)
+            || is_significant_argument(context, &pattern, token)
+            || is_type_or_code(token, pattern.is_empty() && after.starts_with(':'))
+        {
             pattern.push_str(token);
         } else if let Some((scheme, address)) = token.split_once("://") {
             let host = address.split(['/', '?', '#']).next().and_then(|host| host.rsplit('@').next());
@@ -148,7 +194,8 @@ pub fn pattern(error: &str) -> String {
             pattern.push_str("://");
             push_words(&mut pattern, host.unwrap_or_default());
             pattern.push_str("/#");
-        } else if is_address(token) || (pattern.ends_with('=') && introduces_data(context)) {
+        } else if is_address(token) || is_in_date(token, after) || (pattern.ends_with('=') && introduces_data(context))
+        {
             push_mask(&mut pattern);
         } else {
             push_words(&mut pattern, token);
@@ -159,7 +206,31 @@ pub fn pattern(error: &str) -> String {
         }
         rest = after;
     }
-    cut(pattern, PATTERN_BYTES)
+    let mut pattern = cut(pattern, PATTERN_BYTES);
+    pattern.truncate(pattern.trim_end().len());
+    pattern
+}
+
+/// Thai, Chinese, Japanese and Korean put no space between a number and a word.
+fn is_unspaced(c: char) -> bool {
+    matches!(c, '\u{e00}'..='\u{eff}' | '\u{2e80}'..='\u{d7ff}' | '\u{ff00}'..='\u{ffef}')
+}
+
+fn is_in_date(token: &str, after: &str) -> bool {
+    let next = after.trim_start_matches([' ', ',']);
+    DATE_WORDS.contains(&token)
+        && (next.starts_with(|c: char| c.is_ascii_digit()) || DATE_WORDS.iter().any(|word| next.starts_with(word)))
+}
+
+/// A field name as in `KeyError: 'sha256'`, or an error number as in `OperationalError: (1213, …)`.
+fn is_significant_argument(context: &str, before: &str, token: &str) -> bool {
+    let stem = token.trim_end_matches(|c: char| c.is_ascii_digit());
+    let digits = token.len() - stem.len();
+    if context != "KeyError" {
+        return stem.is_empty() && (3..=4).contains(&digits) && before.ends_with(": (") && is_exception_type(context);
+    }
+    let is_name = stem.len() > 1 && !stem.ends_with('_') && stem.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+    is_name && (1..=3).contains(&digits) && !introduces_data(stem) && !stem.chars().all(|c| c.is_ascii_hexdigit())
 }
 
 fn is_quote(c: char) -> bool {
@@ -170,13 +241,15 @@ fn is_quote(c: char) -> bool {
 fn token_len(text: &str) -> usize {
     let is_end = |c: char| c.is_whitespace() || is_quote(c) || matches!(c, '<' | '>' | '(' | ')' | '\x1b');
     let is_punctuation = |c: char| matches!(c, '.' | ':' | ',' | ';' | '!' | '?');
-    if text.starts_with(is_punctuation) {
+    if text.starts_with(is_punctuation) || text.starts_with(is_unspaced) {
         return 0;
     }
     let end = text.find(|c| is_end(c) || matches!(c, '[' | ']' | '{' | '}' | ',' | ';' | '=')).unwrap_or(text.len());
     let has_query = text[..end].contains('?') || text[..end].ends_with("://");
     let end = if has_query { text.find(is_end).unwrap_or(text.len()) } else { end };
-    text[..end].trim_end_matches(is_punctuation).len()
+    let word = text[..end].split(is_unspaced).next().unwrap_or_default();
+    let token = if word.contains(['/', '\\']) { &text[..end] } else { word };
+    token.trim_end_matches(|c| is_punctuation(c) || is_unspaced(c)).len()
 }
 
 fn is_one_of(word: &str, words: &[&str]) -> bool {
@@ -276,6 +349,7 @@ mod tests {
         let chained = format!("{TRACEBACK}KeyError: 1\n\nDuring handling, another exception occurred:\n\n{TRACEBACK}");
         for (before, line, after) in [
             ("", "", ""),
+            ("", "SoldOut: none", &*format!("\n{TRACEBACK}shop.SoldOut: none")),
             (TRACEBACK, "KeyError: 'customer'", "\n"),
             (&chained, "shop.Declined: no funds", "\nDETAIL: error 7"),
             (&format!("{TRACEBACK}…\nge(card)\n"), "shop.Declined", ""),
@@ -304,9 +378,30 @@ mod tests {
             ("+ cp a b\n", "cp: cannot stat 'a'", "\nmake: *** [all] Error 1"),
             ("WARNING cache failed\ncharging\n", "no funds", "\nexit status 1"),
             ("  % Total\n\r  0  0\r", "curl: (52) Empty reply from server", ""),
+            ("10 rows, 0 failed\n", "Killed", ""),
+            (
+                "{\"level\":\"info\",\"msg\":\"cache failed\"}\n{\"error\":null}\n",
+                r#"{"level":50,"msg":"declined"}"#,
+                "",
+            ),
+            ("", "KeyError:", &format!(" \n{TRACEBACK}KeyError")),
             ("", "HTTP 503", "\r\n<html>error</html>"),
         ] {
             assert_eq!(summary(&format!("{before}{line}{after}")), line);
+        }
+    }
+
+    #[test]
+    fn a_heading_is_followed_by_its_details() {
+        for (error, expected) in [
+            ("PrismaError: \nInvalid call:\n\nNot unique\n    at f (a:1)", "PrismaError: Invalid call: Not unique"),
+            (&format!("{TRACEBACK}RpcError: ended with:\n\tUNAVAILABLE\n>"), "RpcError: ended with: UNAVAILABLE"),
+            (
+                "AggregateError: \n    at f (a:1) {\n  [errors]: [\n    Error: ETIMEDOUT\n      at g (b:1)",
+                "AggregateError: Error: ETIMEDOUT",
+            ),
+        ] {
+            assert_eq!(pattern(error), expected);
         }
     }
 
@@ -327,6 +422,12 @@ mod tests {
             "the command ended with exit status 3",
             "convert exited with 137",
             "exit:3",
+            "HTTP 503错误",
+            "KeyError: 'address1'",
+            "KeyError: 'sha256'",
+            "ClientError: An error occurred (403) when calling",
+            "SMTPSenderRefused: (550, b'rejected')",
+            "OperationalError: (1213, 'Deadlock')",
             "[Errno 111] the user's host isn't up",
         ] {
             assert_eq!(pattern(error), error);
@@ -338,6 +439,10 @@ mod tests {
         for (error, expected) in [
             ("\n order 4711 timed out after 2.5s \r\nmore", "order # timed out after #.#"),
             ("order 404 not found, got 500 rows", "order # not found, got # rows"),
+            ("订单123支付失败", "订单#支付失败"),
+            ("文件/srv/张三/a不存在", "文件#不存在"),
+            ("KeyError: 'user12'", "KeyError: '#'"),
+            ("Wed Dec 30 12:00:00 UTC 2026 May not run", "# # # # UTC # May not run"),
             ("KeyError: 503", "KeyError: #"),
             ("no user 01a2bf96-8432-73d8-916c-195e5b50a64c in é_b", "no user # in é_b"),
             ("no mailbox <ann.lee+x@example.org>, bo@example.com.", "no mailbox <#>, #."),
@@ -355,7 +460,8 @@ mod tests {
     #[test]
     fn any_text_has_a_bounded_pattern() {
         assert_eq!(pattern(&"é".repeat(4096)), "é".repeat(PATTERN_BYTES / 2));
-        let parts = ["é", "\n", "\r", "\u{a0}", "id '", "://", "?", "1.", "\x1b[", " at ", "File \"", "="];
+        assert!(pattern(&"w ".repeat(150)).ends_with('w'));
+        let parts = ["é", "错", "\n", "\r", "\u{a0}", "id '", "://", "?", "1.", "\x1b[", " at ", "File \"", "="];
         for number in 0..parts.len().pow(3) {
             let text = [0, 1, 2].map(|place| parts[number / parts.len().pow(place) % parts.len()]).concat().repeat(40);
             assert!(pattern(&text).len() <= PATTERN_BYTES && !summary(&text).contains('\n'), "{text:?}");
