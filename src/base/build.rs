@@ -48,11 +48,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".wharf.v1.Delivery.package")
         // Few packages have these.
         .boxed(".wharf.v1.NewPackage.debounce")
-.boxed(".wharf.v1.Package.progress")
-.boxed(".wharf.v1.Wait.target.child")
+        .boxed(".wharf.v1.Package.progress")
+        .boxed(".wharf.v1.Wait.target.child")
         .boxed(".wharf.internal.v1.NewPackage.flow")
-.boxed(".wharf.internal.v1.DurableStep.child")
-.boxed(".wharf.internal.v1.SnapshotRare.run")
+        .boxed(".wharf.internal.v1.DurableStep.child")
+        .boxed(".wharf.internal.v1.SnapshotRare.run")
         .extern_path(".google.rpc", "::tonic_types::pb")
         // `proto/lists.rs`
         .extern_path(".wharf.v1.Deliver", "crate::proto::v1::Deliver")

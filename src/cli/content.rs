@@ -110,6 +110,7 @@ impl Content {
                 .map(|delay| Box::new(Debounce { delay: Some(args::proto_duration(delay)), max_wait })),
             batch: self.batch.clone().unwrap_or_default(),
             detached: false,
+            continuation: false,
             after: self.after.iter().map(|text| package_ref(text)).collect(),
         }
     }

@@ -142,7 +142,7 @@ impl Run {
                     fence,
                     permanent: self.rng.random_bool(0.7),
                     retry_delay_ms: Some(200),
-                    code: self.pick(&["", "CHILD_FAILED"]).into(),
+
                     ..Failed::default()
                 };
                 Op::Fail(Fail { speaker: None, failed: vec![failed] })

@@ -278,6 +278,8 @@ fn samples() -> Vec<Op> {
             action: 3,
             reason: "why".into(),
             stopped_groups: vec![9],
+            by_id: false,
+            any_state: false,
         }),
         Op::RecordSteps(RecordSteps {
             records: vec![record_steps::Record {
@@ -533,6 +535,7 @@ fn isolation_samples() -> Vec<(&'static str, Op)> {
         ..Default::default()
     };
     let authority = internal::Authority {
+        continuation: false,
         submitter: 1 << 60,
         no_cancel: true,
         no_queue: true,

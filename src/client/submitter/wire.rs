@@ -88,6 +88,7 @@ fn has_options(package: &NewPackage) -> bool {
         debounce,
         batch,
         detached,
+        continuation,
         after,
     } = package;
     let texts = [kind, content_type, group_key, reply_to, forward_to, unique_key, batch];
@@ -99,6 +100,7 @@ fn has_options(package: &NewPackage) -> bool {
         || expiry.is_some()
         || debounce.is_some()
         || *detached
+        || *continuation
         || !after.is_empty()
 }
 

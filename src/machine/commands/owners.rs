@@ -43,7 +43,10 @@ impl Machine {
     pub fn needs_principal(&self, op: &Op) -> bool {
         self.state.has(version::ISOLATION)
             && match op {
-                Op::Publish(_) => !self.state.quotas.is_empty(),
+                Op::Publish(op) => {
+                    !self.state.quotas.is_empty()
+                        || op.package.iter().flat_map(|new| new.authority).any(|authority| authority.continuation)
+                }
                 op => !defined(op).is_empty(),
             }
     }

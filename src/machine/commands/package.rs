@@ -9,6 +9,7 @@ use crate::commands::expect;
 use crate::machine::Machine;
 use crate::model::body::Profile;
 use crate::model::command::{Cancel, ChangePackages, Reply, ResolveDead, Retry};
+use crate::model::labels::dead_letter_origin;
 use crate::model::reject::{Reject, Result};
 use crate::model::view::PackageView;
 use crate::model::{Slot, version};
@@ -67,13 +68,22 @@ impl Machine {
 
     pub(crate) fn on_change_packages(&mut self, op: &ChangePackages) -> Result<Reply> {
         let queue = self.queue_no(&op.queue)?;
-        let (mut count, mut skipped, mut stopped_groups) = (0, Vec::new(), op.stopped_groups.iter().copied().collect());
+        let (mut count, mut skipped, mut stopped_groups) =
+            (0, Vec::new(), op.stopped_groups.iter().copied().collect::<BTreeSet<_>>());
         for seq in op.seqs.iter().take(limits::MAX_CHANGES_A_COMMAND) {
             let Some(slot) = self.index.of_queue(queue).by_seq.get(*seq) else { continue };
             let package = self.state.packages.at(slot);
             let id = package.body.id().clone();
-            match package.check_unchanged(op.max_revision) {
-                Err(reject) => skipped.push((id, reject)),
+            let is_exempt = op.any_state && package.is_unfinished_since(op.max_revision);
+            match if is_exempt { Ok(()) } else { package.check_unchanged(op.max_revision) } {
+                Err(reject) => {
+                    if op.action() == Action::Retry && package.is_dead() {
+                        let target =
+                            dead_letter_origin(package).map_or(Some(queue), |origin| self.index.queue(origin.as_str()));
+                        stopped_groups.extend(target.and_then(|target| self.ordered_group(package, target)));
+                    }
+                    skipped.push((id, reject));
+                }
                 Ok(()) if !package.is_subject_to(op.action()) => {}
                 Ok(()) => match self.change_package(slot, op, &mut stopped_groups) {
                     Ok(()) => count += 1,
@@ -90,8 +100,23 @@ impl Machine {
             Action::Retry => return self.redrive_one(slot, None, stopped_groups).map(drop),
             Action::RunNow => self.run_now(slot),
             Action::Cancel => self.cancel(slot, CANCELLED, &op.reason),
+            Action::Purge if op.by_id => return self.discard(slot),
             Action::Purge => self.end_and_remove(slot, true),
             Action::Unspecified => {}
+        }
+        Ok(())
+    }
+
+    fn discard(&mut self, slot: Slot) -> Result<()> {
+        let package = self.state.packages.at(slot);
+        if package.moved() && self.state.packages.at(self.latest_copy(slot)).is_dead() {
+            let problem =
+                "has only the record of a package that moved to a dead-letter queue; select it by its origin queue";
+            return Err(Reject::BadField { field: "filter.queue".to_owned(), problem: problem.to_owned() });
+        }
+        match package.phase == Phase::Dead && !package.moved() {
+            true => self.remove_as(slot, Some(Phase::Cancelled)),
+            false => self.end_and_remove(slot, true),
         }
         Ok(())
     }

@@ -74,7 +74,11 @@ impl Machine {
         });
         self.suspend(
             slot,
-            snooze_ms.map(|ms| Suspension { due: self.state.wall.plus(ms).0, refusal: refusal.to_owned() }),
+            snooze_ms.map(|ms| Suspension {
+                due: self.state.wall.plus(ms).0,
+                refusal: refusal.to_owned(),
+                is_snooze: true,
+            }),
         );
         Ok(Reply::Done)
     }
@@ -88,7 +92,18 @@ impl Machine {
         for Planned { step, child, .. } in planned {
             let step = match child {
                 None => step,
-                Some(Child::New(new)) => self.awaiting(step, self.locate(&new.queue, &new.id)),
+                Some(Child::New(new)) => {
+                    let child = self.locate(&new.queue, &new.id);
+                    if let Some((slot, former)) =
+                        child.zip(step.child.as_ref()).filter(|(_, former)| !former.run_id.is_empty())
+                    {
+                        let package = self.state.packages.at_mut(slot);
+                        self.index.unlink(slot, package);
+                        package.edit_run(|run| run.id = former.run_id.as_str().into());
+                        self.index.link(slot, package);
+                    }
+                    self.awaiting(step, child)
+                }
                 Some(Child::Stored(slot)) => {
                     let revived = self.revive_child(slot, &step);
                     self.awaiting(step, revived)
@@ -195,13 +210,16 @@ impl Machine {
     }
 
     /// An earlier child, if it is in its queue or is a dead letter from there.
-    fn find_child(&self, AwaitedChild { queue, id, content_hash, moved_to, .. }: &AwaitedChild) -> Option<Slot> {
+    fn find_child(
+        &self,
+        AwaitedChild { queue, id, content_hash, moved_to, run_id, .. }: &AwaitedChild,
+    ) -> Option<Slot> {
         let stored = self.locate(queue, id).filter(|slot| self.state.packages.at(*slot).content_hash == *content_hash);
         let slot = self.latest_copy(stored.or_else(|| self.locate_copy(moved_to, *content_hash))?);
         let child = self.state.packages.at(slot);
         let is_dead_letter =
             child.is_dead() && dead_letter_origin(child).is_some_and(|origin| origin.as_str() == queue);
-        (child.body.queue().as_str() == queue || is_dead_letter).then_some(slot)
+        ((child.body.queue().as_str() == queue || is_dead_letter) && *child.run_id() == **run_id).then_some(slot)
     }
 
     /// Requeues an earlier child if it is dead. None: that is not possible.
@@ -234,6 +252,7 @@ impl Machine {
             create_revision: child.create_revision.0,
             content_hash: child.content_hash,
             moved_to: String::new(),
+            run_id: child.run_id().into(),
         };
         DurableStep { child: Some(child.into()), ..step }
     }

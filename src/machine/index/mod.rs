@@ -230,6 +230,7 @@ impl Index {
         let queue_index = &mut self.by_queue[package.queue as usize];
         self.id_entries.set(slot, queue_index.ids.insert(id_hash, IdTarget::Package(slot)));
         queue_index.by_seq.insert(package.seq, slot);
+        queue_index.letters += u64::from(package.is_letter());
         match queue_index.kinds.get_mut(package.body.kind()) {
             Some(kind) => kind.packages += 1,
             None => queue_index.add_kind(package.body.profile().plain()),
@@ -251,6 +252,7 @@ impl Index {
         let bytes = package.bytes();
         let queue_index = &mut self.by_queue[package.queue as usize];
         queue_index.by_seq.remove(package.seq);
+        queue_index.letters -= u64::from(package.is_letter());
         if let Some(kind) = queue_index.kinds.get_mut(package.body.kind()) {
             kind.packages -= 1;
             if kind.packages == 0 {

@@ -61,6 +61,8 @@ pub struct QueueIndex {
     pub finished_bytes: u64,
     /// DEAD and not moved.
     pub dead: Ordered,
+    /// The dead letters, in any state.
+    pub letters: u64,
     /// The number of retained finished packages, indexed by state.
     pub kept: [u64; 8],
     pub scheduled: u64,

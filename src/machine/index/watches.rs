@@ -120,12 +120,16 @@ impl Index {
             queue_index.all.plain.levels().iter().chain(queue_index.all.suspects.levels()).chain([&queue_index.grouped])
         {
             for slot in level.slots().take(MAX_SCANNED) {
-                let body = &state.packages.at(slot).body;
+                let package = state.packages.at(slot);
+                let body = &package.body;
                 if oldest.is_some_and(|oldest| body.create() >= oldest) {
                     // All later packages are newer too, except redriven ones.
                     break;
                 }
-                let since = body.create().max(body.not_before().unwrap_or_default());
+                let since = body
+                    .create()
+                    .max(body.not_before().unwrap_or_default())
+                    .max(package.run().map_or(Wall(0), |run| run.woke));
                 oldest = Some(oldest.map_or(since, |oldest| oldest.min(since)));
             }
         }

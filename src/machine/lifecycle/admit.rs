@@ -47,7 +47,7 @@ impl Machine {
         let decision = self.check_admission(origin, queue, new, &EMPTY_PLAN)?;
         if let Decision::Accept(_, size) = &decision
             && size.memory > 0
-            && !self.reserve_memory(size.memory)
+            && !self.reserve_memory_within(size.memory, self.headroom(origin, new))
         {
             return Err(self.over_budget());
         }

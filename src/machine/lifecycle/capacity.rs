@@ -174,7 +174,10 @@ impl Machine {
         if rule == Limits::All
             && let Some(number) = number
         {
-            self.check_queue_limits(number, size, planned)?;
+            match self.is_continuation(origin, new) {
+                true => self.check_overflow(new.queue)?,
+                false => self.check_queue_limits(number, size, planned)?,
+            }
         }
         if self.limits_teams() {
             match rule {
@@ -198,7 +201,8 @@ impl Machine {
             return Err(Reject::DedupBudget { limit: self.dedup_budget() });
         }
         if size.memory > 0
-            && self.memory_needed() + plan.memory + size.memory > self.memory_budget().saturating_add(plan.allowance)
+            && self.memory_needed() + plan.memory + size.memory
+                > self.memory_budget().saturating_add(plan.allowance + self.headroom(origin, new))
         {
             return Err(self.over_budget());
         }

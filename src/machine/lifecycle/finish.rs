@@ -10,7 +10,7 @@ use crate::model::change::LeaseEnd;
 use crate::model::effect::{Effect, SessionId};
 use crate::model::owners::Referrer;
 use crate::model::package::{Extra, Package};
-use crate::model::run::{CHILD_FAILED, SIGNAL_TIMEOUT, STEP_LIMIT};
+
 use crate::model::view::FailureView;
 use crate::model::{NONE, QueueNo, Slot, truncate};
 use crate::tables::ids::hash_of;
@@ -136,10 +136,6 @@ impl Machine {
         let settings = &self.state.queues.at(package.queue).settings;
         let max = package.body.max_attempts().unwrap_or(settings.max_attempts);
         if attempt.permanent || (package.attempts >= max && !mutant::is(Mutant::NeverDie)) {
-            if package.has_steps() {
-                let is_of_wait = [CHILD_FAILED, SIGNAL_TIMEOUT, STEP_LIMIT].contains(&attempt.code);
-                self.state.packages.at_mut(slot).edit_run(|run| run.died_of_wait = is_of_wait);
-            }
             self.die(slot, end);
             return;
         }

@@ -108,7 +108,8 @@ impl Machine {
         {
             authority.get_or_insert_default().forged_labels = true;
         }
-        authority.filter(|_| self.state.has(version::ISOLATION))
+        let authority = authority.map(|authority| Authority { continuation: false, ..authority });
+        authority.filter(|authority| *authority != Authority::default() && self.state.has(version::ISOLATION))
     }
 
     /// Adds what a `NewPackage` cannot express: a payload that may be on disk, received inputs, a checkpoint and steps.
@@ -130,8 +131,10 @@ impl Machine {
                 carried.inputs = source.inputs();
                 from_schedule = source.is_from_schedule();
                 is_awaited = source.extra.as_ref().is_some_and(|extra| extra.is_awaited);
-                run = self.state.has(version::STEPS).then(|| source.continued_run());
-                run.iter_mut().filter(|_| !is_dead_letter).for_each(Run::reopen);
+                run = self.state.has(version::STEPS).then(|| source.continued_run().moved(is_dead_letter));
+                if is_dead_letter && self.state.has(version::SELECTION) {
+                    carried.failure = source.carried().and_then(|carried| carried.failure.clone());
+                }
                 authority = source.authority().map(|authority| Authority { forged_labels: false, ..authority });
                 if self.state.has(version::LIFE_CYCLE) && !mutant::is(Mutant::DropCheckpoint) {
                     carried.checkpoint = source.checkpoint();
@@ -148,7 +151,7 @@ impl Machine {
                 carried.checkpoint = Blob::copied(&details.checkpoint);
                 (former_batch, from_schedule) = (details.former_batch, new.more.labels.contains_key(SCHEDULE));
                 run = details.run.clone().map(Run::from_stored);
-                run.iter_mut().for_each(Run::end_suspension);
+                run.iter_mut().filter(|run| run.bytes() > 0).for_each(|run| run.wake(self.state.wall));
                 // The idempotency keys of steps derive from the creation time.
                 let create =
                     if details.create == 0 { self.state.wall } else { Wall(details.create).min(self.state.wall) };

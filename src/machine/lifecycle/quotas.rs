@@ -45,7 +45,7 @@ impl Machine {
     }
 
     /// Derived packages ignore a queue's own limits, but only until the queue has more memory than it leaves free.
-    fn check_overflow(&self, queue: &str) -> Result<()> {
+    pub(super) fn check_overflow(&self, queue: &str) -> Result<()> {
         match self.limits_overflow().then(|| self.index.queue(queue)).flatten() {
             Some(number) if self.index.usage_of(&self.state, number).memory > self.free_memory() => {
                 self.check_queue_limits(number, Size { packages: 1, bytes: 1, memory: 0 }, None)
@@ -67,7 +67,9 @@ impl Machine {
         for at in own.iter() {
             let added = Usage { queues: 0, ..plan.quotas.get(at).copied().unwrap_or_default() }.plus(size.into());
             self.check_quota(*at, added, Margin::None).or_else(|reject| {
-                match matches!(origin, Origin::Publish) && self.is_foreign(new.queue) {
+                match self.is_continuation(origin, new)
+                    || (matches!(origin, Origin::Publish) && self.is_foreign(new.queue))
+                {
                     true => self.check_quota(*at, added, Margin::Derived),
                     false => Err(reject),
                 }
@@ -118,6 +120,25 @@ impl Machine {
             }
         }
         Ok(())
+    }
+
+    /// Whether running work has sent the package, and may work on its queue.
+    #[inline(always)]
+    pub(super) fn is_continuation(&self, origin: Origin<'_>, new: &WrittenPackage<'_>) -> bool {
+        new.more.authority.is_some_and(|authority| authority.continuation)
+            && self.state.has(version::ISOLATION)
+            && matches!(origin, Origin::Submit(_) | Origin::Publish)
+            && self
+                .pending
+                .publisher
+                .as_deref()
+                .is_none_or(|principal| self.permissions_of(principal)(Action::Work, new.queue))
+    }
+
+    /// By how much a package that is admitted by itself may exceed the memory budget.
+    #[inline(always)]
+    pub(super) fn headroom(&self, origin: Origin<'_>, new: &WrittenPackage<'_>) -> u64 {
+        if self.is_continuation(origin, new) { self.memory_budget() / limits::COMPLETION_HEADROOM_DIVISOR } else { 0 }
     }
 
     /// Whether the publisher reaches a queue only through another team's route.
@@ -216,7 +237,7 @@ impl Machine {
             }
             self.add_usage(&mut added, &new.queue, Usage { tombstones: 1, ..self.size_of(&new.into()).into() });
         }
-        let margin = if are_idle { Margin::IdleStage } else { Margin::OwnChildren };
+        let margin = if are_idle { Margin::LargeStep } else { Margin::Derived };
         added.into_iter().try_for_each(|(at, added)| self.check_quota(at, added, margin))?;
         let excess = if are_idle { self.memory_needed().saturating_sub(self.memory_budget()) } else { 0 };
         Ok(excess + self.memory_budget() / limits::COMPLETION_HEADROOM_DIVISOR)

@@ -9,7 +9,8 @@ use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::body::Profile;
 use crate::model::command::{Flow, NewPackage};
-use crate::model::labels::{ORIGIN_ID, as_submitted, dead_letter_origin, label, metadata_of};
+use crate::model::labels::{ORIGIN_ID, as_submitted, dead_letter_origin, label, metadata_of, original_keys};
+use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::run::Run;
 use crate::model::scheduling::Input;
@@ -46,14 +47,7 @@ impl Machine {
             return refused("its origin queue no longer exists; redrive it with a destination");
         };
         let new = as_submitted(package, self.state.version);
-        // The rest of an ordered group must not overtake a package that is skipped.
-        let is_ordered =
-            self.state.has(version::LIFE_CYCLE) && self.state.queues.at(number).settings.group_concurrency == 1;
-        let group = new
-            .flow
-            .as_ref()
-            .filter(|flow| is_ordered && !flow.group.is_empty())
-            .map(|flow| hash_of(&flow.group) ^ u64::from(number));
+        let group = self.ordered_group(package, number);
         if group.is_some_and(|group| stopped_groups.contains(&group)) {
             return refused("an earlier package of its ordered group was skipped");
         }
@@ -61,6 +55,14 @@ impl Machine {
         let result = if target.is_some() { self.move_to(slot, number, new) } else { self.retry(slot).map(|()| id) };
         stopped_groups.extend(group.filter(|_| result.is_err()));
         result
+    }
+
+    /// The hash of the package's group in `queue`, if that is ordered. The rest of it must not overtake a package that is skipped.
+    pub(crate) fn ordered_group(&self, package: &Package, queue: QueueNo) -> Option<u64> {
+        let is_ordered =
+            self.state.has(version::LIFE_CYCLE) && self.state.queues.at(queue).settings.group_concurrency == 1;
+        let [group, _] = original_keys(package, self.state.version);
+        group.filter(|_| is_ordered).map(|group| hash_of(group) ^ u64::from(queue))
     }
 
     /// Admits a copy to another queue, and leaves a record that points to it.

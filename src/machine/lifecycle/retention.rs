@@ -12,6 +12,12 @@ impl Machine {
     /// Removes a package permanently.
     #[inline(always)]
     pub(crate) fn remove(&mut self, slot: Slot, keep_tombstone: bool) {
+        self.remove_as(slot, keep_tombstone.then(|| self.state.packages.at(slot).phase));
+    }
+
+    /// Like [`Machine::remove`], with the state for its tombstone.
+    #[inline(always)]
+    pub(crate) fn remove_as(&mut self, slot: Slot, remembered: Option<Phase>) {
         let package = self.state.packages.remove(slot);
         let number = package.queue;
         self.index.unlink(slot, &package);
@@ -22,14 +28,14 @@ impl Machine {
         let id_hash = HashedId::hash_of(package.body.id());
         self.state.next_revision();
         self.pending.work += 1;
-        if keep_tombstone {
+        if let Some(phase) = remembered {
             let queue = self.state.queues.at_mut(number);
             let position = queue.tombstones.push(Tombstone {
                 id_hash,
                 content_hash: package.content_hash,
                 fence: package.settled,
                 until: self.state.ticks.plus(queue.settings.dedup_window_ms),
-                phase: package.phase,
+                phase,
             });
             self.index.by_queue[number as usize]
                 .ids

@@ -57,7 +57,9 @@ impl Machine {
     /// Makes a SCHEDULED package READY, unless it still has an active step.
     pub(crate) fn wake(&mut self, slot: Slot) {
         let now = self.state.wall;
-        if self.state.packages.at(slot).suspension().is_none() || !self.change_run(slot, |run| run.advance(now)) {
+        if self.state.packages.at(slot).suspension().is_none_or(|suspension| suspension.is_snooze)
+            || !self.change_run(slot, |run| run.advance(now))
+        {
             self.make_ready(slot, None);
         }
     }
@@ -89,7 +91,7 @@ impl Machine {
             None if package.check_step_limits(&step.name, 0, len).is_err() => {
                 not_stored("exceeds what is left of the 2 MiB for a package's steps")
             }
-            None if len > SMALL_RESULT_BYTES && self.check_run_growth(package, len).is_err() => {
+            None if len > SMALL_RESULT_BYTES && self.check_run_growth(package, 0).is_err() => {
                 not_stored("does not fit in the quota or the memory budget")
             }
             None => DurableStep {

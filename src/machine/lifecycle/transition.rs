@@ -9,7 +9,7 @@ use crate::machine::Machine;
 use crate::model::body::PackageBody;
 use crate::model::change::LeaseEnd;
 use crate::model::package::Package;
-use crate::model::run::Run;
+
 use crate::model::settings::Settings;
 use crate::model::view::FailureView;
 use crate::model::{NONE, Slot};
@@ -53,12 +53,18 @@ impl Machine {
     /// Makes a package READY at its original position, or expires it if it is overdue.
     pub(crate) fn make_ready(&mut self, slot: Slot, end: Option<LeaseEnd>) {
         let package = self.state.packages.at(slot);
+        // A handler can snooze without limit, so the package goes last. Otherwise a few of them could starve the queue.
+        let goes_last =
+            package.suspension().is_some_and(|suspension| suspension.is_snooze) && package.body.group().is_none();
+        let (now, turn) = (self.state.wall, if goes_last { self.state.next_seq } else { 0 });
+        self.state.next_seq += u64::from(goes_last);
         let level = level(&self.state.queues.at(package.queue).settings, &package.body);
         self.transition(slot, end, |package| {
             package.phase = Phase::Ready;
             package.level = level;
             if package.suspension().is_some() {
-                package.edit_run(Run::end_suspension);
+                package.edit_run(|run| run.wake(now));
+                package.extra().turn = turn;
             }
             package.session = NONE;
             package.ticks = Ticks(0);

@@ -21,12 +21,8 @@ const SHORT_FAILURE_BYTES: usize = 100;
 /// A checkpoint of this size is always accepted.
 const SMALL_CHECKPOINT_BYTES: usize = 256;
 
-/// Up to this size, steps may exceed a quota's own limits, so that a team at its quota can drain.
-const SMALL_RUN_BYTES: usize = 4 << 10;
-
-fn is_small_run(package: &Package, added: usize) -> bool {
-    package.run().map_or(0, |run| run.bytes()) + added <= SMALL_RUN_BYTES
-}
+/// Steps up to this size are refused last, so that the packages which hold the memory can finish.
+const SMALL_STEP_BYTES: usize = 4 << 10;
 
 impl Machine {
     /// The smallest memory limit among the members, as the leader last recorded it. 0: none has a limit.
@@ -116,21 +112,20 @@ impl Machine {
         }
     }
 
-    /// Checks that a package's steps may grow by `bytes`. Refusing a step repeats its work, so the limits are far above those of a
-    /// submit.
+    /// Checks that a package's steps may grow by `bytes`. Refusing a step repeats its work and frees nothing, so only what
+    /// protects the nodes and other teams applies.
     pub(crate) fn check_run_growth(&self, package: &Package, bytes: usize) -> Result<()> {
-        if self.memory_needed() > self.usable_memory() / 2 {
+        let (sixteenths, margin) =
+            if bytes <= SMALL_STEP_BYTES { (8, Margin::IdleStage) } else { (7, Margin::LargeStep) };
+        if self.memory_needed() > self.usable_memory() / 16 * sixteenths {
             return Err(self.over_budget());
         }
-        self.check_growth_within(
-            package,
-            if is_small_run(package, bytes) { Margin::IdleStage } else { Margin::OwnChildren },
-        )
+        self.check_growth_within(package, margin)
     }
 
     /// Like [`Machine::check_run_growth`], for a signal that nothing waits for yet.
     pub(crate) fn check_optional_growth(&self, package: &Package, bytes: usize) -> Result<()> {
-        if is_small_run(package, bytes) {
+        if package.run().map_or(0, |run| run.bytes()) + bytes <= SMALL_STEP_BYTES {
             return self.check_run_growth(package, bytes);
         }
         if self.exceeds_headroom(self.memory_needed()) { Err(self.over_budget()) } else { self.check_growth(package) }

@@ -24,6 +24,8 @@ pub(crate) enum Margin {
     OwnChildren = 8,
     /// The next stage of a pipeline has no work, so waiting would free nothing. Only the shares of the budgets apply.
     IdleStage,
+    /// Like `IdleStage`, with a smaller share.
+    LargeStep,
 }
 
 /// With a margin, a quota's share of a budget is this multiple of what is free.
@@ -143,7 +145,7 @@ impl Machine {
         ] {
             let is_exceeded = |limit: &u64| match margin {
                 Margin::None => used + added > *limit,
-                Margin::IdleStage => false,
+                Margin::IdleStage | Margin::LargeStep => false,
                 _ => used >= initial.max(*limit).saturating_mul(margin as u64),
             };
             if let Some(limit) = limit.filter(|_| added > 0).filter(is_exceeded) {

@@ -46,6 +46,11 @@ impl Package {
         self.authority().is_some_and(|authority| authority.forged_labels)
     }
 
+    #[inline(always)]
+    pub(crate) fn is_letter(&self) -> bool {
+        !self.body.labels().is_empty() && dead_letter_origin(self).is_some()
+    }
+
     /// Whether a redrive applies to it.
     pub(crate) fn is_dead(&self) -> bool {
         match self.phase {
@@ -139,17 +144,6 @@ fn add_origin(labels: &mut Labels, package: &Package, has_failed: bool) {
     }
 }
 
-/// Shortens an error in the middle, because a traceback names its exception at either end.
-fn head_and_tail(text: &str, max: usize) -> String {
-    const GAP: &str = "\n…\n";
-    if text.len() <= max {
-        return text.to_owned();
-    }
-    let head = truncate(text, max / 2);
-    let tail = (text.len() - (max - head.len() - GAP.len())..).find_map(|start| text.get(start..));
-    [head, GAP, tail.unwrap_or_default()].concat()
-}
-
 /// The labels that a package had before it became a dead letter.
 fn original_labels(package: &Package, in_force: u32) -> Labels {
     let body = &package.body;
@@ -188,11 +182,6 @@ pub(crate) fn dead_letter_labels(package: &Package, in_force: u32) -> Labels {
         move_label(&mut labels, key, saved);
     }
     add_origin(&mut labels, package, true);
-    if let Some(failure) =
-        package.carried().and_then(|carried| carried.failure.as_ref()).filter(|_| in_force >= version::SELECTION)
-    {
-        labels.insert(ERROR.into(), head_and_tail(&failure.message, limits::MAX_LABEL_VALUE_BYTES));
-    }
     labels.insert(ATTEMPTS.into(), package.attempts.to_string());
     let (max_attempts, [group, unique]) =
         (body.max_attempts().map(|max| max.to_string()), original_keys(package, in_force));

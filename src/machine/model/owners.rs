@@ -133,6 +133,9 @@ pub fn authority(
         authority.no_queue = !allows(Action::Submit, &package.forward_to);
         authority.no_subject = !allows(Action::Publish, &package.forward_to);
     }
+    // The state machine checks the queues of a publish.
+    authority.continuation =
+        package.authority.is_some_and(|asked| asked.continuation) && (queue.is_empty() || allows(Action::Work, queue));
     // A queue's manager may import its dead letters, for example from an archive.
     authority.forged_labels = claimed_origin(&package.labels)
         .is_some_and(|origin| !(allows(Action::Manage, origin) && allows(Action::Submit, origin)));

@@ -58,7 +58,7 @@ pub struct Extra {
     pub renewals: u8,
     /// How often it vanished with a worker, uncounted, since a worker last reported an outcome.
     pub losses: u8,
-    /// While it is READY and next in its group: its position in the queue's ready order. Otherwise 0.
+    /// While it is READY, and next in its group or back from a snooze: its position in the queue's ready order. Otherwise 0.
     pub turn: u64,
     /// For a dead letter: the revision of the batch that a redrive returns it to. 0: none.
     pub former_batch: u64,
@@ -143,10 +143,8 @@ impl Package {
     /// The position of a READY package in its queue's ready order. None: its group holds it back.
     #[inline(always)]
     pub fn position(&self) -> Option<u64> {
-        match self.body.group() {
-            None => Some(self.seq),
-            Some(_) => self.extra.as_ref().map(|extra| extra.turn).filter(|turn| *turn != 0),
-        }
+        let turn = self.extra.as_ref().map(|extra| extra.turn).filter(|turn| *turn != 0);
+        turn.or(self.body.group().is_none().then_some(self.seq))
     }
 
     /// Called when the package leaves the ready order.

@@ -23,7 +23,7 @@ pub const ERROR_BYTES: usize = 1024;
 /// What a run, a step, the reference to a child and a progress report allocate beyond their texts and values.
 pub const RUN_BYTES: usize = 352;
 pub const STEP_BYTES: usize = 288;
-const CHILD_BYTES: usize = 224;
+const CHILD_BYTES: usize = 256;
 const PROGRESS_BYTES: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -36,16 +36,19 @@ pub struct Run {
     data_bytes: usize,
     pub suspension: Option<Suspension>,
     pub progress: Option<Box<Progress>>,
-    /// The handler did not handle the failure of a wait.
-    pub(crate) died_of_wait: bool,
+    /// The package is a dead letter. Its handler is another than the job's, and has its own steps.
+    pub is_letter: bool,
     /// How many suspensions in a row found no capacity.
     pub(crate) refusals: u32,
+    /// When its last suspension ended. The age of a READY package counts from then.
+    pub(crate) woke: Wall,
 }
 
 /// What a step counts against `MAX_STEP_BYTES`.
 pub fn data_bytes(step: &DurableStep) -> usize {
-    let child =
-        step.child.as_ref().map_or(0, |child| CHILD_BYTES + child.queue.len() + child.id.len() + child.moved_to.len());
+    let child = step.child.as_ref().map_or(0, |child| {
+        CHILD_BYTES + child.queue.len() + child.id.len() + child.moved_to.len() + child.run_id.len()
+    });
     let texts = [&step.name, &step.content_type, &step.error, &step.code, &step.signal];
     step.value.len() + child + texts.map(String::len).iter().sum::<usize>()
 }
@@ -66,13 +69,24 @@ impl Run {
         self.steps.iter().map(Arc::as_ref)
     }
 
+    /// The signals, and the steps of the handler in the package's current queue.
+    pub fn for_handler(&self) -> impl Iterator<Item = &DurableStep> {
+        self.steps().filter(|step| self.is_for_handler(step))
+    }
+
+    fn is_for_handler(&self, step: &DurableStep) -> bool {
+        step.of_letter == self.is_letter || step.kind() == Kind::Signal
+    }
+
     /// The steps that the package is suspended for.
     pub fn active(&self) -> impl Iterator<Item = &DurableStep> {
         self.steps().take(if self.suspension.is_some() { usize::MAX } else { 0 }).filter(|step| step.active)
     }
 
     fn position(&self, name: &str, is_signal: bool) -> Option<usize> {
-        self.steps.iter().rposition(|step| step.name == name && (step.kind() == Kind::Signal) == is_signal)
+        self.steps.iter().rposition(|step| {
+            step.name == name && (step.kind() == Kind::Signal) == is_signal && self.is_for_handler(step)
+        })
     }
 
     pub(crate) fn step(&self, name: &str) -> Option<&DurableStep> {
@@ -86,8 +100,9 @@ impl Run {
     /// Adds a step or a signal, or replaces the one with its name.
     pub(crate) fn put(&mut self, step: DurableStep) {
         self.data_bytes += data_bytes(&step);
+        let of_letter = self.is_letter && step.kind() != Kind::Signal;
         // A slice of a log entry would keep the whole entry in memory.
-        let step = Arc::new(DurableStep { value: Bytes::copy_from_slice(&step.value), ..step });
+        let step = Arc::new(DurableStep { value: Bytes::copy_from_slice(&step.value), of_letter, ..step });
         match self.position(&step.name, step.kind() == Kind::Signal) {
             Some(at) => self.data_bytes -= data_bytes(std::mem::replace(&mut self.steps[at], step).as_ref()),
             None => self.steps.push(step),
@@ -117,7 +132,7 @@ impl Run {
             _ => Some(completed(step, now)),
         });
         let due = self.active().map(|step| step.due).filter(|due| *due != 0).min().unwrap_or(0);
-        self.suspension = Some(Suspension { due, refusal: String::new() });
+        self.suspension = Some(Suspension { due, ..Suspension::default() });
         self.active().next().is_some()
     }
 
@@ -127,20 +142,44 @@ impl Run {
         self.rewrite(|step| step.active.then(|| DurableStep { active: false, ..step.clone() }));
     }
 
-    /// Prepares a retry: if the package died of its last waits, they are PENDING again.
+    pub(crate) fn wake(&mut self, now: Wall) {
+        self.end_suspension();
+        self.woke = now;
+    }
+
+    /// Prepares a retry: the failed waits that no step has followed are PENDING again. A large set of children is started in several
+    /// suspensions, under names with a common `PREFIX/`.
     pub(crate) fn reopen(&mut self) {
-        let last = self.steps().map(|step| step.fence).max().filter(|_| self.died_of_wait);
-        self.died_of_wait = false;
+        let Some(last) = self.for_handler().max_by_key(|step| step.fence).cloned() else { return };
+        let set_of = |step: &DurableStep| {
+            step.name
+                .rsplit_once('/')
+                .filter(|(_, index)| step.kind() == Kind::Call && index.bytes().all(|byte| byte.is_ascii_digit()))
+                .map(|(set, _)| set.to_owned())
+        };
+        let (set, is_letter) = (set_of(&last), self.is_letter);
+        let others = self.for_handler().filter(|step| set.is_none() || set_of(step) != set);
+        let since = others.map(|step| step.fence).max().unwrap_or(0);
         self.rewrite(|step| {
-            let is_cause = Some(step.fence) == last && step.status() == Status::Failed && step.kind() != Kind::Run;
+            let is_failed_wait =
+                step.status() == Status::Failed && step.kind() != Kind::Run && step.of_letter == is_letter;
+            let is_cause = is_failed_wait && step.fence >= since;
             is_cause.then(|| DurableStep { status: Status::Pending.into(), due: 0, finish: 0, ..step.clone() })
         });
+    }
+
+    /// The run of a dead letter or, prepared for a retry, of a redriven copy.
+    pub(crate) fn moved(mut self, is_letter: bool) -> Self {
+        self.steps.retain(|step| !step.of_letter);
+        (self.data_bytes, self.is_letter) = (self.steps().map(data_bytes).sum(), is_letter);
+        self.reopen();
+        self
     }
 
     /// What it counts against budgets. A run that has only its id is counted as overhead instead.
     #[inline]
     pub fn bytes(&self) -> usize {
-        if self.steps.is_empty() && self.suspension.is_none() && self.progress.is_none() {
+        if self.steps.is_empty() && self.suspension.is_none() && self.progress.is_none() && self.woke.0 == 0 {
             return 0;
         }
         let progress = self.progress.as_ref().map_or(0, |progress| PROGRESS_BYTES + progress.message.len());
@@ -148,19 +187,20 @@ impl Run {
     }
 
     pub(crate) fn to_stored(&self) -> StoredRun {
-        let Self { id, steps: _, data_bytes: _, suspension, progress, died_of_wait, refusals } = self;
+        let Self { id, steps: _, data_bytes: _, suspension, progress, is_letter, refusals, woke } = self;
         StoredRun {
             id: id.to_string(),
             steps: self.steps().cloned().collect(),
             suspension: suspension.clone(),
             progress: progress.as_deref().cloned(),
-            died_of_wait: *died_of_wait,
+            is_letter: *is_letter,
             refusals: *refusals,
+            woke: woke.0,
         }
     }
 
     pub(crate) fn from_stored(
-        StoredRun { id, steps, suspension, progress, died_of_wait, refusals }: StoredRun,
+        StoredRun { id, steps, suspension, progress, is_letter, refusals, woke }: StoredRun,
     ) -> Self {
         let data_bytes = steps.iter().map(data_bytes).sum();
         let steps =
@@ -171,8 +211,9 @@ impl Run {
             data_bytes,
             suspension,
             progress: progress.map(Box::new),
-            died_of_wait,
+            is_letter,
             refusals,
+            woke: Wall(woke),
         }
     }
 }

@@ -47,7 +47,7 @@ pub const ISOLATION: u32 = 6;
 
 /// From this version on, a session can subscribe to different kinds in each queue.
 pub const QUEUE_KINDS: u32 = 6;
-/// From this version on there is the command `ChangePackages`, and a dead letter keeps the end of a long error.
+/// From this version on there is the command `ChangePackages`, and a dead letter keeps its failure.
 pub const SELECTION: u32 = 6;
 /// From this version on, packages have durable steps, signals, progress and a count of their deliveries.
 pub const STEPS: u32 = 6;

@@ -184,6 +184,7 @@ fn queue_indexes_equal(live: &QueueIndex, fresh: &QueueIndex) -> bool {
         (
             queue_index.scheduled,
             queue_index.retrying,
+            queue_index.letters,
             queue_index.suspended,
             queue_index.ready,
             queue_index.leased,

@@ -17,7 +17,8 @@ impl Machine {
             let group = package.body.group().and_then(|key| self.index.of_queue(package.queue).groups.get(key));
             let is_offered = group.is_some_and(|group| group.offered == Some(slot));
             let has_turn = package.extra.as_ref().is_some_and(|extra| extra.turn != 0);
-            expect(has_turn == is_offered, &|| format!("{}: its turn disagrees with its group", name()));
+            let has_woken = group.is_none() && package.phase == Phase::Ready && package.run().is_some();
+            expect(has_turn == is_offered || has_woken, &|| format!("{}: its turn disagrees with its group", name()));
             if let Some(run) = package.run() {
                 let has_active = run.steps().any(|step| step.active);
                 let is_sound = match &run.suspension {

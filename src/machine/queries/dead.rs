@@ -32,12 +32,16 @@ pub struct LastFailure<'a> {
 
 impl Package {
     pub(super) fn last_failure(&self) -> Option<LastFailure<'_>> {
-        if self.phase != Phase::Dead && self.is_dead() {
+        let failure = self.carried().and_then(|carried| carried.failure.as_deref());
+        let is_letter = self.phase != Phase::Dead && self.is_dead();
+        // A letter's label has the start of the error. The whole failure is missing after a restore, or once a handler has failed the letter.
+        if is_letter && (failure.is_none() || self.attempts > 0) {
             let error =
                 [ERROR, CAUSE].into_iter().filter_map(|key| label(&self.body, key)).find(|text| !text.is_empty());
             return Some(LastFailure { time: self.body.create(), error: error.unwrap_or_default(), code: "" });
         }
-        let failure = self.carried()?.failure.as_deref()?;
+        let is_retried = !self.phase.is_finished() && self.attempts == 0 && !is_letter;
+        let failure = failure.filter(|_| self.phase != Phase::Completed && !is_retried)?;
         let error = if failure.message.is_empty() { failure.cause.as_str() } else { &failure.message };
         Some(LastFailure { time: failure.time, error, code: &failure.code })
     }

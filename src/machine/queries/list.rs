@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use wharf_base::types::State as Phase;
+
 use crate::machine::Machine;
 use crate::model::package::Package;
 use crate::model::reject::Result;
@@ -22,8 +24,8 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    pub(super) fn takes(&self, package: &Package) -> bool {
-        let state = self.states == 0 || self.states & (1 << package.phase as u32) != 0;
+    pub(super) fn takes(&self, package: &Package, phase: Phase) -> bool {
+        let state = self.states == 0 || self.states & (1 << phase as u32) != 0;
         state && (self.kind.is_empty() || **package.body.kind() == *self.kind) && self.labelled(package)
     }
 
@@ -68,7 +70,8 @@ impl Machine {
                 listed.next = Some(seq);
                 return Ok(listed);
             }
-            if wanted.takes(self.state.packages.at(slot)) {
+            let package = self.state.packages.at(slot);
+            if wanted.takes(package, package.phase) {
                 listed.packages.push(self.package_view(slot));
             }
         }

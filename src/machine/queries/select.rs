@@ -9,7 +9,7 @@ use wharf_base::types::{PackageId, QueueName, Revision, State as Phase, Wall};
 
 use crate::machine::Machine;
 use crate::model::labels::{ORIGIN_ID, SCHEDULE, dead_letter_origin, label, original_keys};
-use crate::model::owners::Referrer;
+
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::view::PackageView;
@@ -75,6 +75,7 @@ pub struct Selected<'a> {
     machine: &'a Machine,
     slot: Slot,
     package: &'a Package,
+    filter: &'a Filter,
 }
 
 impl<'a> Selected<'a> {
@@ -100,7 +101,7 @@ impl<'a> Selected<'a> {
     }
 
     pub fn condition(self) -> Option<Condition> {
-        self.package.condition()
+        self.package.condition(&self.filter.conditions)
     }
 
     pub fn failure(self) -> Option<LastFailure<'a>> {
@@ -116,22 +117,40 @@ impl<'a> Selected<'a> {
     }
 
     pub fn is_subject_to(self, action: Action) -> bool {
-        self.package.is_subject_to(action)
+        let counts_as_dead = self.filter.queue.is_empty() && self.package.is_letter();
+        self.package.is_subject_to(action) && !(counts_as_dead && matches!(action, Action::Cancel | Action::RunNow))
     }
 
     pub fn check_unchanged(self, since: u64) -> Result<()> {
         self.package.check_unchanged(since)
     }
+
+    pub fn is_unfinished_since(self, revision: u64) -> bool {
+        self.package.is_unfinished_since(revision)
+    }
 }
 
 impl Package {
-    fn condition(&self) -> Option<Condition> {
-        match self.phase {
-            _ if self.is_dead() => Some(Condition::Dead),
-            Phase::Scheduled if self.ticks.0 != 0 => Some(Condition::Retrying),
-            Phase::Scheduled => self.suspension().map(|_| Condition::Suspended),
-            _ => None,
-        }
+    /// The first of these conditions, or of all, that the package is in. A dead letter that has a handler can be in two.
+    fn condition(&self, among: &[Condition]) -> Option<Condition> {
+        let among =
+            if among.is_empty() { &[Condition::Dead, Condition::Retrying, Condition::Suspended] } else { among };
+        among.iter().copied().find(|condition| match condition {
+            Condition::Dead => self.is_dead(),
+            Condition::Retrying => self.phase == Phase::Scheduled && self.ticks.0 != 0,
+            Condition::Suspended => self.suspension().is_some(),
+        })
+    }
+
+    /// Whether it existed at this revision, and has never finished.
+    pub(crate) fn is_unfinished_since(&self, revision: u64) -> bool {
+        self.create_revision.0 <= revision && self.extra.as_ref().is_none_or(|extra| extra.finish.0 == 0)
+    }
+
+    /// The ids under which it was submitted to `origin`, and under which it last died there.
+    fn former_ids<'a>(&'a self, origin: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+        let first = self.run().and_then(|run| run.id.strip_prefix(origin)?.strip_prefix('/')?.rsplit_once('@'));
+        first.map(|(id, _)| id).into_iter().chain(label(&self.body, ORIGIN_ID)).filter(|_| self.is_letter())
     }
 
     pub(crate) fn is_subject_to(&self, action: Action) -> bool {
@@ -164,17 +183,9 @@ impl Machine {
         }
         let origin = (!filter.origin.is_empty()).then(|| self.queue_no(&filter.origin)).transpose()?;
         let all = self.index.queue_by_name.values().copied();
-        let queues =
-            all.filter(|number| origin.is_none_or(|origin| origin == *number || self.takes_dead_letters(*number)));
+        let queues = all
+            .filter(|number| origin.is_none_or(|origin| origin == *number || self.index.of_queue(*number).letters > 0));
         Ok(queues.filter(|number| self.candidates(*number, filter).0 > 0).map(name).collect())
-    }
-
-    fn takes_dead_letters(&self, number: QueueNo) -> bool {
-        let mut references = self.index.references.to(&self.state.queues.at(number).name, self.state.version);
-        // The setting may have been removed since the packages arrived.
-        let last = self.index.of_queue(number).by_seq.last().map(|(_, slot)| self.state.packages.at(slot));
-        references.any(|(referrer, _)| referrer == Referrer::Queue)
-            || last.is_some_and(|package| dead_letter_origin(package).is_some())
     }
 
     /// An upper bound of a queue's matches, and whether they are all among its DEAD packages.
@@ -184,7 +195,7 @@ impl Machine {
             return (index.by_seq.len() as u64, false);
         }
         let of = |condition, count| if filter.conditions.contains(&condition) { count } else { 0 };
-        let letters = if self.takes_dead_letters(number) { index.ready + index.scheduled } else { 0 };
+        let letters = index.letters.min(index.ready + index.scheduled);
         let waiting = of(Condition::Dead, letters)
             + of(Condition::Retrying, index.retrying)
             + of(Condition::Suspended, index.suspended);
@@ -255,7 +266,8 @@ impl Machine {
                     break;
                 }
                 let package = self.state.packages.at(slot);
-                let continues = !self.matches(filter, package) || take(Selected { machine: self, slot, package });
+                let continues =
+                    !self.matches(filter, package) || take(Selected { machine: self, slot, package, filter });
                 budget = if continues { budget - 1 } else { 0 };
             }
             budget = budget.saturating_sub(1);
@@ -263,14 +275,15 @@ impl Machine {
     }
 
     fn matches(&self, filter: &Filter, package: &Package) -> bool {
-        let Filter { queue: _, origin, ids, wanted, conditions, group, batch, schedule, created, failed } = filter;
+        let Filter { queue, origin, ids, wanted, conditions, group, batch, schedule, created, failed } = filter;
         let body = &package.body;
-        let original_id =
-            || label(body, ORIGIN_ID).filter(|_| !origin.is_empty() && dead_letter_origin(package).is_some());
-        wanted.takes(package)
-            && (conditions.is_empty() || package.condition().is_some_and(|condition| conditions.contains(&condition)))
+        let is_dead_job = queue.is_empty() && wanted.states != 0 && package.is_dead();
+        let had_id = || !origin.is_empty() && package.former_ids(origin).any(|id| ids.contains(&id.into()));
+        wanted.takes(package, if is_dead_job { Phase::Dead } else { package.phase })
+            && !(queue.is_empty() && package.moved())
+            && (conditions.is_empty() || package.condition(conditions).is_some())
             && (origin.is_empty() || dead_letter_origin(package).as_ref().unwrap_or(body.queue()).as_str() == origin)
-            && (ids.is_empty() || ids.contains(body.id()) || original_id().is_some_and(|id| ids.contains(&id.into())))
+            && (ids.is_empty() || ids.contains(body.id()) || had_id())
             && (group.is_empty() || original_keys(package, self.state.version)[0] == Some(group))
             && (batch.is_empty() || self.is_member(package, batch))
             && (schedule.is_empty() || label(body, SCHEDULE) == Some(schedule))

@@ -50,6 +50,7 @@ pub fn new_package(
         batch,
         detached,
         after,
+        continuation,
     } = package;
     let queue = problems.own_queue(at, "queue", queue);
     problems.package(at, &id, &kind, &content_type, payload.len());
@@ -88,7 +89,7 @@ pub fn new_package(
         reply_to,
         forward_to,
         forward_heard: false,
-        authority: None,
+        authority: continuation.then(|| stored::Authority { continuation, ..Default::default() }),
         flow,
         content_hash: 0,
     };
@@ -236,8 +237,8 @@ pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
         attempt,
         checkpoint: checkpoint.to_bytes(),
         redeliveries,
-        steps: steps(run.as_deref(), true),
-        run_id: run.map(|run| run.id.to_string()).unwrap_or_default(),
+        steps: steps(run.iter().flat_map(|run| run.for_handler()), true),
+        run_id: run.filter(|run| !run.is_letter).map(|run| run.id.to_string()).unwrap_or_default(),
     }
 }
 

@@ -332,6 +332,8 @@ mod tests {
             priority: 4,
             checkpoint: Default::default(),
             inputs: None,
+            redeliveries: 0,
+            run: None,
         }
     }
 

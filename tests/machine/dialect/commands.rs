@@ -230,6 +230,7 @@ impl Runner {
                     pattern: args.word("pattern")?,
                     max_packages: args.number("packages")?,
                     max_queues: args.number("queues")?,
+                    max_bytes: args.number("bytes")?,
                     ..Quota::default()
                 };
                 Op::ChangeQuota(ChangeQuota { quota: Some(quota), delete: args.flag("delete")? })

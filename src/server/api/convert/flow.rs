@@ -133,6 +133,7 @@ pub fn template(
         ("expire_time", matches!(package.expiry, Some(v1::new_package::Expiry::ExpireTime(_)))),
         ("batch", !package.batch.is_empty()),
         ("after", !package.after.is_empty()),
+        ("continuation", package.continuation),
     ] {
         if given {
             problems.bad(at, field, "cannot be set on a package that is submitted later");
@@ -210,6 +211,7 @@ pub fn public_package(package: NewPackage) -> v1::NewPackage {
         max_attempts,
         reply_to,
         forward_to,
+        continuation: false,
         group_key: group,
         unique_key: unique,
         debounce: (debounce_ms > 0).then(|| Box::new(debounce)),

@@ -6,7 +6,7 @@ use wharf_machine::steps::{DurableStep, Run};
 
 use super::timestamp;
 
-pub fn steps(run: Option<&Run>, with_values: bool) -> Vec<v1::Step> {
+pub fn steps<'a>(steps: impl Iterator<Item = &'a DurableStep>, with_values: bool) -> Vec<v1::Step> {
     let time = |wall| (wall != 0).then(|| timestamp(Wall(wall)));
     let shown = |step: &DurableStep| {
         let DurableStep {
@@ -25,6 +25,7 @@ pub fn steps(run: Option<&Run>, with_values: bool) -> Vec<v1::Step> {
             active: _,
             value_hash: _,
             fence: _,
+            of_letter: _,
         } = step.clone();
         v1::Step {
             name,
@@ -41,7 +42,7 @@ pub fn steps(run: Option<&Run>, with_values: bool) -> Vec<v1::Step> {
             child: child.map(|child| v1::PackageRef { queue: child.queue, id: child.id }),
         }
     };
-    run.into_iter().flat_map(Run::steps).map(shown).collect()
+    steps.map(shown).collect()
 }
 
 /// The last report of the lease with this fence.

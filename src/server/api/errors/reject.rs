@@ -138,7 +138,7 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             "NOT_DEAD",
             match state {
                 State::Dead => {
-                    "the package was moved to a dead-letter queue (see `moved_to`). Redrive that queue instead"
+                    "the package was moved to a dead-letter queue (see `moved_to`). Use `wharf retry`, or redrive that queue"
                         .to_owned()
                 }
                 State::Scheduled => "only DEAD packages can be retried, but this package is SCHEDULED. To end its wait, use `wharf retry --now`".to_owned(),
@@ -512,7 +512,7 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             of_reject(cause).within(context).meta("index", index)
         }
         Reject::ChildRejected { index, cause } => {
-            let context = format!("child {index} was rejected, so the package is still leased");
+            let context = format!("child {index} was rejected");
             let cause = of_reject(cause).within(context);
             Parts { code: FailedPrecondition, reason: "CHILD_REJECTED", ..cause }.meta("index", index)
         }

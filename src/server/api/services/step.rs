@@ -183,7 +183,7 @@ impl Rpc for v1::ListStepsRequest {
             core.read(self.stale_ok, call, |machine| machine.package(queue.as_str(), &self.id)).await?;
         let redacted = !call.grant().allows(Action::ReadPayload, queue.as_str());
         Ok(v1::ListStepsResponse {
-            steps: convert::steps(view?.run.as_deref(), self.with_values && !redacted),
+            steps: convert::steps(view?.run.iter().flat_map(|run| run.steps()), self.with_values && !redacted),
             redacted,
             revision: revision.0,
         })

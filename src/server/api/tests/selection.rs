@@ -6,7 +6,7 @@ use v1::change_packages_request::Action;
 use v1::package_filter::Condition;
 
 use super::access::{ADMIN, Secured};
-use super::inspect::{fail, kill, stats};
+use super::inspect::{fail, kill, lease, stats};
 use super::*;
 use crate::api::convert::{duration, timestamp};
 
@@ -78,7 +78,7 @@ async fn each_condition_selects_the_same_packages_in_lists_and_counts() {
         (Filter { since: epoch, failed_since: epoch, ..all() }, "a0 a1 c0 c1 b0 b1 member waits"),
         (Filter { origin_queue: "a".into(), conditions: vec![Condition::Dead.into()], ..all() }, "a0 a1 member"),
         (Filter { conditions: vec![Condition::Retrying.into()], ..all() }, "waits"),
-        (Filter { states: vec![v1::State::Dead.into()], ..all() }, "c0 c1"),
+        (Filter { states: vec![v1::State::Dead.into()], ..all() }, "a0 a1 c0 c1 b0 b1 member"),
         (Filter { error_contains: "keyerror".into(), ..all() }, "a1 c1 b1"),
         (Filter { ids: vec!["c1".into(), "waits".into(), "b0".into()], ..all() }, "c1 waits"),
         (Filter { ids: vec!["b0".into(), "a0".into()], origin_queue: "b".into(), ..all() }, "b0"),
@@ -109,7 +109,7 @@ async fn an_action_changes_only_what_was_counted_and_is_permitted() {
     let token = &cluster.token("a", &["manage:a", "manage:dead", "read:c"]).await;
     let count = v1::ChangePackagesRequest { validate_only: true, ..change(down.clone(), Action::Retry) };
     let counted = cluster.call(token, count).await.unwrap();
-    assert_eq!((counted.count, counted.skipped), (2, 1));
+    assert_eq!((counted.count, counted.skipped), (2, 2));
     kill(&cluster, "a", "late", &["partner is down"]).await;
     let filter = Filter { max_revision: counted.revision, ..down.clone() };
     assert_eq!(stats(&cluster, "a").await.retrying, 1);
@@ -140,4 +140,49 @@ async fn previews_need_read_payload_and_invalid_filters_change_nothing() {
         assert_eq!(cluster.call(ADMIN, change(filter, Action::Purge)).await.unwrap_err().code(), Code::InvalidArgument);
     }
     assert_eq!(stats(&cluster, "c").await.dead, 2);
+    cluster.call(ADMIN, change(Filter { ids: vec!["c0".into()], ..all() }, Action::Purge)).await.unwrap();
+    let get = v1::GetPackageRequest { queue: "c".into(), id: "c0".into(), ..Default::default() };
+    assert_eq!(cluster.call(ADMIN, get).await.unwrap().package.unwrap().state(), v1::State::Cancelled);
+}
+
+#[tokio::test]
+async fn a_dead_letter_is_one_dead_job_with_its_whole_error_and_its_first_id() {
+    let cluster = Secured::start(1).await;
+    cluster.queues(&["dead"]).await;
+    let settings = Some(v1::QueueSettings { dead_letter_queue: "dead".into(), ..Default::default() });
+    cluster.call(ADMIN, v1::CreateQueueRequest { name: "a".into(), settings }).await.unwrap();
+    let error = format!("{0} needle {0}", "x".repeat(1500));
+    kill(&cluster, "a", "a", &[&error]).await;
+    let record = Filter { queue: "a".into(), ids: vec!["a0".into()], ..Filter::default() };
+    let job =
+        Filter { queue: String::new(), origin_queue: "a".into(), error_contains: "needle".into(), ..record.clone() };
+    assert_eq!(cluster.call(ADMIN, change(record, Action::Purge)).await.unwrap().skipped, 1);
+    assert_eq!(cluster.call(ADMIN, change(all(), Action::Cancel)).await.unwrap().count, 0);
+    for _ in 0..2 {
+        assert_eq!(ids(&cluster, ADMIN, &job, false).await, "a0");
+        assert_eq!(cluster.call(ADMIN, change(job.clone(), Action::Retry)).await.unwrap().count, 1);
+        fail(&cluster, "a", &error, true).await;
+    }
+}
+
+#[tokio::test]
+async fn changes_after_the_count_keep_a_groups_order_and_do_not_escape_a_cancel() {
+    let cluster = Secured::start(1).await;
+    cluster.queues(&["a"]).await;
+    let apply = async |filter, action| cluster.call(ADMIN, change(filter, action)).await.unwrap();
+    cluster.submit(ADMIN, ["1", "2"].map(|id| package("a", id).with_group("g")).into()).await.unwrap();
+    for _ in 0..2 {
+        fail(&cluster, "a", "down", true).await;
+    }
+    let max_revision = apply(Filter { ids: vec!["1".into()], ..all() }, Action::Retry).await.revision;
+    assert_eq!(ids(&cluster, ADMIN, &Filter { error_contains: "down".into(), ..all() }, false).await, "2");
+    fail(&cluster, "a", "down", true).await;
+    assert_eq!(apply(Filter { max_revision, ..all() }, Action::Retry).await.skipped, 2);
+
+    cluster.submit(ADMIN, vec![package("a", "3")]).await.unwrap();
+    let max_revision = apply(all(), Action::RunNow).await.revision;
+    lease(&cluster, "a").await;
+    apply(all(), Action::Retry).await;
+    let cancelled = apply(Filter { max_revision, ..all() }, Action::Cancel).await;
+    assert_eq!((cancelled.count, cancelled.skipped), (1, 2));
 }

@@ -72,3 +72,25 @@ async fn progress_is_validated_and_belongs_to_one_lease() {
     leased(&cluster, &token).await;
     assert_eq!(cluster.call(ADMIN, get).await.unwrap().package.unwrap().progress, None);
 }
+
+#[tokio::test]
+async fn a_package_at_its_limits_keeps_its_steps_and_its_lease() {
+    let (cluster, token) = start().await;
+    let (held, _) = leased(&cluster, &token).await;
+    let record = |n: usize| v1::StepRecord {
+        held: held.clone(),
+        name: n.to_string(),
+        status: v1::step::Status::Completed.into(),
+        value: vec![0; if n == 0 { limits::MAX_STEP_BYTES + 1 } else { 1000 }].into(),
+        ..Default::default()
+    };
+    let mut outcomes = Vec::new();
+    for records in (0..limits::MAX_STEPS + 2).map(record).collect::<Vec<_>>().chunks(1000) {
+        outcomes
+            .extend(cluster.call(&token, v1::RecordStepsRequest { records: records.into() }).await.unwrap().outcomes);
+    }
+    let refused = outcomes.iter().enumerate().filter(|(_, outcome)| outcome.status.is_some()).map(|(n, _)| n);
+    assert_eq!(refused.collect::<Vec<_>>(), [0, limits::MAX_STEPS + 1]);
+    cluster.call(&token, v1::ReleasePackageRequest { held }).await.unwrap();
+    assert_eq!(leased(&cluster, &token).await.1.steps.len(), limits::MAX_STEPS);
+}

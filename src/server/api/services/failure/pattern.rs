@@ -144,7 +144,7 @@ fn stack_header<'a>(lines: &[&'a str]) -> Option<&'a str> {
 }
 
 fn is_sentence(line: &str) -> bool {
-    !line.starts_with([' ', '\t', '<', '{']) && line.contains(char::is_alphabetic)
+    !line.starts_with([' ', '\t', '<', '{']) && !line.starts_with("at ") && line.contains(char::is_alphabetic)
 }
 
 /// Without a stack trace: the first line that reads like an error, or else the last line.

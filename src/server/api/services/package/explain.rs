@@ -5,7 +5,7 @@ use wharf_base::proto::v1::reason::Code;
 use wharf_base::proto::v1::{self};
 use wharf_base::types::{State, Wall};
 use wharf_machine::explain::Why;
-use wharf_machine::steps::{DurableStep, Run};
+use wharf_machine::steps::{DurableStep, Kind, Run, Status};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
@@ -31,6 +31,7 @@ impl Rpc for v1::ExplainPackageRequest {
             core.raft.view(|machine| machine.package(&queue, &self.id)).ok().filter(|package| package.state == state);
         let specific = package.and_then(|package| match state {
             State::Leased => core.refusals.explain(package.fence.0).map(|refused| vec![refused]),
+            State::Dead if package.moved_to.is_none() => why_final(&queue, &self.id, package.run.as_ref()?),
             _ => {
                 why_suspended(&queue, &self.id, package.run.as_ref().filter(|_| explained.reasons == [Why::Suspended])?)
             }
@@ -91,6 +92,17 @@ fn why_suspended(queue: &str, id: &str, run: &Run) -> Option<Vec<v1::Reason>> {
         remedy,
     };
     Some(reasons.into_iter().map(reason).collect())
+}
+
+/// A DEAD package whose handler continued after a failed step.
+fn why_final(queue: &str, id: &str, run: &Run) -> Option<Vec<v1::Reason>> {
+    let step = run.for_handler().find(|step| step.kind() == Kind::Run && step.status() == Status::Failed)?;
+    let why = format!("a retry does not repeat step `{}`, because the handler continued after its failure", step.name);
+    let remedy = "to run that step again, submit a new package".to_owned();
+    Some(vec![
+        in_words(queue, id, State::Dead, &Why::Failed),
+        v1::Reason { code: Code::Finished.into(), why: escape(&why).into_owned(), remedy },
+    ])
 }
 
 fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {

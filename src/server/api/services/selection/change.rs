@@ -56,7 +56,9 @@ struct Candidate {
 
 fn skip(response: &mut v1::ChangePackagesResponse, queue: &QueueName, id: &PackageId, why: Reject) {
     response.skipped += 1;
-    if response.skipped_packages.len() < MAX_SKIPPED_SHOWN {
+    // Packages change all the time during an outage. Those must not hide the ones that need attention.
+    let max = if matches!(why, Reject::ChangedSince { .. }) { MAX_SKIPPED_SHOWN / 3 } else { MAX_SKIPPED_SHOWN };
+    if response.skipped_packages.len() < max {
         let error = Some(errors::message(why.into()));
         response.skipped_packages.push(v1::SkippedPackage { queue: queue.to_string(), id: id.to_string(), error });
     }
@@ -73,7 +75,7 @@ impl Change<'_> {
         let (all, now) = core.read(false, call, |machine| machine.positions(false)).await?;
         let max_revision = resume.max_revision.unwrap_or(u64::MAX).min(now.0).min(selection.max_revision);
         resume.max_revision = Some(max_revision);
-        let queues = selection.queues(core, call, permission::Action::Manage)?;
+        let queues = selection.queues(core, call)?;
         let mut scan = core
             .raft
             .view(|machine| machine.begin_scan(&queues, &selection.filter, false, resume.position..=*all.end()));
@@ -81,7 +83,7 @@ impl Change<'_> {
             revision: if self.validate_only { max_revision } else { now.0 },
             ..Default::default()
         };
-        let mut transfers = BTreeMap::new();
+        let mut permissions = BTreeMap::new();
         while scan.position().is_some() && Instant::now() < end {
             let (mut candidates, mut seqs) = (Vec::new(), BTreeMap::<QueueName, Vec<u64>>::new());
             let take = |package: Selected<'_>| {
@@ -91,21 +93,25 @@ impl Change<'_> {
                         id: package.id().clone(),
                         seq: package.seq(),
                         origin: (action == Action::Retry).then(|| package.origin()).flatten(),
-                        verdict: package.check_unchanged(max_revision),
+                        verdict: if self.takes_any_state() && package.is_unfinished_since(max_revision) {
+                            Ok(())
+                        } else {
+                            package.check_unchanged(max_revision)
+                        },
                     });
                 }
                 candidates.len() < STEP
             };
             selection.slice(core, &mut scan, take).await;
             for Candidate { queue, id, seq, origin, verdict } in candidates {
-                let check =
-                    |(from, to): &(QueueName, QueueName)| Check { core, call }.transfer(from.as_str(), to.as_str());
-                let transfer =
-                    origin.map(|origin| transfers.entry((queue.clone(), origin)).or_insert_with_key(check).clone());
-                match verdict.and(transfer.unwrap_or(Ok(()))) {
-                    Err(reject) => skip(&mut response, &queue, &id, reject),
-                    Ok(()) if self.validate_only => response.count += 1,
-                    Ok(()) => seqs.entry(queue).or_default().push(seq),
+                let permitted = permissions
+                    .entry((queue.clone(), origin))
+                    .or_insert_with_key(|(from, to)| self.check_permission(from, to));
+                match (permitted.clone(), verdict) {
+                    // The state machine skips a changed package itself, together with the rest of its ordered group.
+                    (Ok(()), _) if !self.validate_only => seqs.entry(queue).or_default().push(seq),
+                    (Ok(()), Ok(())) => response.count += 1,
+                    (Err(reject), _) | (_, Err(reject)) => skip(&mut response, &queue, &id, reject),
                 }
             }
             for (queue, seqs) in seqs {
@@ -119,6 +125,16 @@ impl Change<'_> {
             }
         }
         Ok((response, scan.position().map(|position| Resume { position, ..resume })))
+    }
+
+    fn takes_any_state(&self) -> bool {
+        self.action == Action::Cancel && self.selection.ignores_state()
+    }
+
+    fn check_permission(&self, queue: &QueueName, origin: &Option<QueueName>) -> Result<(), Reject> {
+        let check = Check { core: self.core, call: self.call };
+        check.need(permission::Action::Manage, queue.as_str())?;
+        origin.iter().try_for_each(|origin| check.transfer(queue.as_str(), origin.as_str()))
     }
 
     async fn propose(
@@ -142,6 +158,8 @@ impl Change<'_> {
                 max_revision,
                 action: self.action.into(),
                 reason: self.reason.clone(),
+                any_state: self.takes_any_state(),
+                by_id: !self.selection.filter.ids.is_empty(),
                 stopped_groups,
             }),
             false => Op::ResolveDead(ResolveDead {

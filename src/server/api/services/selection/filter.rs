@@ -88,16 +88,30 @@ impl Selection {
             problems.bad(AT, "conditions", "must be DEAD, RETRYING or SUSPENDED");
         }
         filter.conditions = known.into_iter().filter(|condition| conditions.contains(&(*condition as i32))).collect();
+        if error_pattern.is_some() && filter.conditions.is_empty() && filter.wanted.states == 0 {
+            filter.conditions = vec![Condition::Dead, Condition::Retrying];
+        }
         problems.check()?;
         let max_revision = if max_revision == 0 { u64::MAX } else { max_revision };
         Ok(Self { filter, max_revision, error_contains: error_contains.to_lowercase(), error_pattern })
     }
 
-    /// The queues to search, among those on which the caller has this permission.
-    pub fn queues(&self, core: &Core, call: &Call, action: Action) -> Result<Vec<QueueName>, Refusal> {
+    /// The queues to search, among those that the caller may read.
+    pub fn queues(&self, core: &Core, call: &Call) -> Result<Vec<QueueName>, Refusal> {
         let mut queues = core.raft.view(|machine| machine.queues_for(&self.filter))?;
-        queues.retain(|queue| call.grant().allows(action, queue.as_str()));
+        queues.retain(|queue| call.grant().allows(Action::Read, queue.as_str()));
         Ok(queues)
+    }
+
+    /// Whether an unfinished package matches regardless of its state and its failures.
+    pub fn ignores_state(&self) -> bool {
+        let Filter { wanted, conditions, failed, .. } = &self.filter;
+        let takes = |state: &State| wanted.states == 0 || wanted.states & (1 << *state as u32) != 0;
+        [State::Scheduled, State::Ready, State::Leased].iter().all(takes)
+            && conditions.is_empty()
+            && failed.is_none()
+            && self.error_contains.is_empty()
+            && self.error_pattern.is_none()
     }
 
     /// Passes the next matches to `take` until that returns false or apply has waited long enough.

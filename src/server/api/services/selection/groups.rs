@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::Instant;
 use wharf_base::proto::v1;
-use wharf_base::types::permission::Action;
+
 use wharf_base::types::{QueueName, Wall, limits};
 use wharf_machine::Dead;
 use wharf_machine::select::{Condition, Selected};
@@ -96,7 +96,8 @@ pub async fn find(
         filter.conditions = vec![Condition::Dead as i32, Condition::Retrying as i32];
     }
     let (selection, revision, end) = (Selection::of(Some(filter.clone()))?, core.revision(), page_end(call));
-    let mut queues = selection.queues(core, call, Action::Read)?;
+    filter.max_revision = selection.max_revision.min(revision);
+    let mut queues = selection.queues(core, call)?;
     // What a small queue does not use of its share goes to the larger ones.
     queues.sort_by_cached_key(|queue| core.raft.view(|machine| machine.max_matches(queue.as_str(), &selection.filter)));
     let (mut budget, mut groups, mut partial) =

@@ -30,7 +30,7 @@ fn found(selected: Selected<'_>) -> (v1::FoundPackage, Option<PackageBody>) {
         payload_bytes: view.body.as_ref().map_or(0, |body| body.payload_len() as u64),
         condition: selected.condition().map_or(0, |condition| condition as i32),
         origin_queue: selected.origin().map(|queue| queue.to_string()).unwrap_or_default(),
-        error: selected.failure().map(|failure| summary(failure.error).to_owned()).unwrap_or_default(),
+        error: selected.failure().map(|failure| summary(failure.error).to_string()).unwrap_or_default(),
     };
     (found, view.body)
 }
@@ -69,7 +69,7 @@ impl Rpc for v1::SearchPackagesRequest {
         problems.check()?;
         let (all, revision) = core.read(self.stale_ok, call, |machine| machine.positions(self.newest_first)).await?;
         let (first, last) = if let [first, last] = token[..] { (first, last) } else { all.into_inner() };
-        let queues = selection.queues(core, call, Action::Read)?;
+        let queues = selection.queues(core, call)?;
         let mut scan =
             core.raft.view(|machine| machine.begin_scan(&queues, &selection.filter, self.newest_first, first..=last));
         let (mut page, mut bytes, mut is_full, end) = (Vec::new(), 0, false, page_end(call));
@@ -104,7 +104,7 @@ impl Rpc for v1::CountPackagesRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let selection = Selection::of(self.filter.clone())?;
         let (all, revision) = core.read(self.stale_ok, call, |machine| machine.positions(false)).await?;
-        let queues = selection.queues(core, call, Action::Read)?;
+        let queues = selection.queues(core, call)?;
         let (mut scan, mut count) =
             (core.raft.view(|machine| machine.begin_scan(&queues, &selection.filter, false, all)), 0);
         while scan.position().is_some() {
