@@ -46,6 +46,16 @@ def test_a_released_package_is_redelivered(consume, client, queue):
         package.release()
 
 
+@pytest.mark.parametrize(("error", "state"), [(ValueError, "DEAD"), (KeyboardInterrupt, "READY")])
+def test_an_unhandled_error_fails_the_latest_package(node, client, new_queue, error, state):
+    handles = fill(client, queue := new_queue(max_attempts=1), 3)
+    with pytest.raises(error), wharf.Consumer(queue, node.addr, prefetch=3) as consumer:
+        for package in consumer:
+            if package.json() == 1:
+                raise error
+    assert [handle.get().state for handle in handles] == ["READY", state, "READY"]
+
+
 def test_a_cancelled_package_frees_its_place(consume, client, queue):
     first, second = fill(client, queue, 2)
     consumer = consume(queue)

@@ -280,7 +280,8 @@ class NewPackage(_Message):
     batch: _b.str
     detached: _b.bool
     after: _c.RepeatedCompositeFieldContainer[PackageRef]
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., kind: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., priority: _t.Any = ..., group_key: _t.Any = ..., not_before: _t.Any = ..., delay: _t.Any = ..., expire_time: _t.Any = ..., ttl: _t.Any = ..., max_attempts: _t.Any = ..., reply_to: _t.Any = ..., forward_to: _t.Any = ..., unique_key: _t.Any = ..., debounce: _t.Any = ..., batch: _t.Any = ..., detached: _t.Any = ..., after: _t.Any = ...) -> None: ...
+    continuation: _b.bool
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., kind: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., priority: _t.Any = ..., group_key: _t.Any = ..., not_before: _t.Any = ..., delay: _t.Any = ..., expire_time: _t.Any = ..., ttl: _t.Any = ..., max_attempts: _t.Any = ..., reply_to: _t.Any = ..., forward_to: _t.Any = ..., unique_key: _t.Any = ..., debounce: _t.Any = ..., batch: _t.Any = ..., detached: _t.Any = ..., after: _t.Any = ..., continuation: _t.Any = ...) -> None: ...
 
 class SubmitRequest(_Message):
     packages: _c.RepeatedCompositeFieldContainer[NewPackage]

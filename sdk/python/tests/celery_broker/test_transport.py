@@ -94,6 +94,20 @@ def test_cancelling_a_consumer_loses_no_unread_message(connection, client, names
     assert seen == [0, 1, 2]
 
 
+def test_an_abandoned_connection_keeps_no_replies(connection, client, namespace):
+    queue, seen = Queue("replies", auto_delete=True), []
+    options = {"no_ack": True, "callbacks": [lambda body, _: seen.append(body)]}
+    connection.Consumer([queue], **options).consume()
+    connection.Producer().publish(1, routing_key="replies")
+    until(lambda: client.get_queue(f"{namespace}/replies").stats.leased)
+    with connection.clone() as new:
+        new.Consumer([queue], **options).consume()
+        new.drain_events(timeout=SOON)
+    connection.Producer().publish(2, routing_key="replies")
+    connection.drain_events(timeout=SOON)
+    assert seen == [1, 2]
+
+
 def test_a_task_id_can_be_used_again(app, client, tasks):
     for _ in range(2):
         app.send_task("echo", [1], task_id="same")

@@ -8,6 +8,7 @@ import math
 import os
 import socket
 import threading
+import traceback
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -159,6 +160,7 @@ class Consumer:
         self._lock, self._reading = threading.RLock(), threading.RLock()
         self._offered: dict[int, Received] = {}
         self._taken: dict[int, Received] = {}
+        self._latest_fence = 0
         self._errors: deque[Error] = deque()
         self._generation, self._pid = 0, os.getpid()
         self._ready = self._ended = self._closing = False
@@ -210,7 +212,11 @@ class Consumer:
 
     def set_prefetch(self, prefetch: int) -> None:
         """Changes the prefetch. Packages that were already delivered are kept."""
-        self._send(frames.PREFETCH, count=_checked_prefetch(prefetch))
+        self._limit(_checked_prefetch(prefetch))
+
+    def _limit(self, prefetch: int) -> None:
+        """0 stops the deliveries."""
+        self._send(frames.PREFETCH, count=prefetch)
 
     def fileno(self) -> int:
         """A descriptor for an event loop. Before each wait for it, call `get(0)` until that returns None."""
@@ -241,7 +247,11 @@ class Consumer:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        """An error fails the latest package. If that were released, it could crash every consumer forever."""
+        if isinstance(error, Exception) and (package := self._taken.get(self._latest_fence)):
+            with suppress(Error):
+                package.fail("".join(traceback.format_exception(error)), code=type(error).__name__)
         self.close()
 
     def _check_process(self) -> None:
@@ -254,6 +264,7 @@ class Consumer:
             package = next((package for package in offered.values() if not package._cut_off), None)
             if package is not None:
                 self._taken[package.fence] = package
+                self._latest_fence = package.fence
                 del offered[package.fence]
             return package
 

@@ -27,7 +27,7 @@ def _on_worker_init(sender: Any, **_: object) -> None:
         if isinstance(connection.transport, Transport):
             from . import _worker  # A producer does not need Celery's worker modules.
 
-            _worker.install(sender.hostname)
+            _worker.install(sender)
 
 
 TRANSPORT_ALIASES.update(wharf="wharf.celery:Transport", wharfs="wharf.celery:Transport")

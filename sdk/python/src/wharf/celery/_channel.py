@@ -7,6 +7,7 @@ import uuid
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from amqp.protocol import queue_declare_ok_t
@@ -14,9 +15,10 @@ from kombu.transport.base import StdChannel, to_rabbitmq_queue_arguments
 
 from .. import proto
 from .._connection.credit import MAX_CREDIT
+from .._transport import status
 from .._transport.call import Repeat
 from ..errors import Error, IdConflict, LeaseLost, QueueNotFound, Unroutable
-from . import _names, _revoke
+from . import _continuation, _names, _revoke
 from ._broker import READY, SCHEDULED, Refused, translating
 from ._message import TASK_ID, Message, Outgoing
 
@@ -111,12 +113,20 @@ class Channel(StdChannel):
             self._broker.calls.post(self._publication(package, exchange, routing_key))
             return
         timeout = options.get("confirm_timeout") or options.get("timeout")
+        is_control = exchange.endswith(".pidbox")
+        is_command = is_control and "ticket" not in message.headers
+        package.continuation = is_control or _continuation.in_worker()
+        send = partial(self._send, package, exchange, routing_key, timeout)
         try:
-            routed = self._send(package, exchange, routing_key, timeout)
+            routed = _continuation.waiting_for_space(send)
         except IdConflict:  # Celery can use a task id again, for example for a replaced task.
             package.id += f".{message.nonce}"
-            routed = self._send(package, exchange, routing_key, timeout)
-        if exchange.endswith(".pidbox") and "ticket" not in message.headers:
+            routed = _continuation.waiting_for_space(send)
+        except Error as refusal:
+            if is_command and not status.is_transient(refusal):  # Cancelling works on a full disk too.
+                _revoke.apply(self._broker, message.decoded())
+            raise
+        if is_command:
             _revoke.apply(self._broker, message.decoded())
         if routed:
             return
@@ -210,8 +220,11 @@ class Channel(StdChannel):
         if (received := message.received) is None:
             self._settle_polled(message, requeue)
             return
+        self.connection.update_slots()
         try:
-            if requeue or self._cancel(message):
+            if requeue and message.killed_process and message.failure:
+                received.fail(message.failure[1], code=message.failure[0], retry_delay=0)
+            elif requeue or self._cancel(message):
                 received.release()
             elif message.failure:
                 received.fail(message.failure[1], code=message.failure[0], permanent=True)

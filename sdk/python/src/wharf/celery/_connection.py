@@ -8,8 +8,9 @@ import logging
 import math
 import os
 import socket
+import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -39,6 +40,10 @@ class _Feed:
     consumer: Consumer
     callbacks: dict[str, dict[str, Callback]] = field(default_factory=dict)
     """By queue and consumer tag."""
+    has_max_run: bool = False
+    parked: bool = False
+    """Its consumer is paused until the connection is used again."""
+    thread: int = field(default_factory=lambda: threading.get_ident())  # gevent replaces the function.
 
 
 class _Flag:
@@ -70,6 +75,7 @@ class _Flag:
 class Connection:
     worker_name: ClassVar[str | None] = None
     on_drained: ClassVar[Callable[[], object] | None] = None
+    slot_limit: ClassVar[Callable[[], int] | None] = None
 
     def __init__(self, client: Any, broker: Broker) -> None:
         self.client, self.broker = client, broker
@@ -81,6 +87,7 @@ class Connection:
         self._hub: Any = None
         self._pid: int | None = os.getpid()
         self._broken = False
+        self._limiting = threading.RLock()
 
     @cached_property
     def _pending(self) -> _Flag:
@@ -103,22 +110,44 @@ class Connection:
     def subscribe(self, channel: Channel, no_ack: bool, queue: str, tag: str, callback: Callback) -> None:
         if not self._is_open:
             raise Disconnected("the connection is closed")
+        declared = self.topology.queues.get(queue)
+        has_max_run = bool(declared and declared.has_max_run and not no_ack and Connection.slot_limit)
+        if declared and declared.temporary and no_ack:
+            self._park_others(queue)
         if feed := next((feed for feed in self._feeds if feed.channel is channel and feed.no_ack == no_ack), None):
+            feed.has_max_run |= has_max_run
+            self.update_slots()
             feed.consumer.set_queues([*feed.callbacks, queue])
         else:
-            feed = self._open_feed(channel, no_ack, queue)
+            feed = self._open_feed(channel, no_ack, queue, has_max_run)
         feed.callbacks.setdefault(queue, {})[tag] = callback
-        if (declared := self.topology.queues.get(queue)) and declared.temporary:
+        if declared and declared.temporary:
             self.temporary_queues.add(queue)
         self._pending.set()
 
-    def _open_feed(self, channel: Channel, no_ack: bool, queue: str) -> _Feed:
+    def _park_others(self, queue: str) -> None:
+        """`rpc://` names its queue after the thread id, and leaves a consumer behind when a thread ends."""
+        for other, feed in self._readers(queue):
+            if other is not self and feed.thread == threading.get_ident() and not feed.parked:
+                with suppress(Error):
+                    feed.consumer.set_queues([])
+                feed.parked = True
+                other._pending.set()
+
+    def _readers(self, queue: str) -> Iterator[tuple[Connection, _Feed]]:
+        """The feeds of this process that read only this queue, without acknowledgements."""
+        for other in list(_consuming):
+            for feed in other._feeds if other._is_open and other.broker.calls is self.broker.calls else ():
+                if feed.no_ack and feed.callbacks.keys() == {queue}:
+                    yield other, feed
+
+    def _open_feed(self, channel: Channel, no_ack: bool, queue: str, has_max_run: bool) -> _Feed:
         settings = self.broker.settings
         try:
             consumer = Consumer(
                 queue,
                 settings.addresses,
-                prefetch=MAX_CREDIT if no_ack else channel.prefetch,
+                prefetch=MAX_CREDIT if no_ack else 1 if has_max_run else channel.prefetch,
                 read_ahead=settings.read_ahead,
                 name=self.worker_name,
                 connect_timeout=settings.timeout,
@@ -129,7 +158,7 @@ class Connection:
                 raise
             self.topology.restore(queue)
             raise Disconnected(f"queue {queue} was deleted after it was declared") from None
-        self._feeds = [*self._feeds, feed := _Feed(channel, no_ack, consumer)]
+        self._feeds = [*self._feeds, feed := _Feed(channel, no_ack, consumer, has_max_run=has_max_run)]
         _consuming.add(self)
         if self._hub is not None:
             self._hub.add_reader(consumer.fileno(), self._pending.set)
@@ -144,16 +173,22 @@ class Connection:
 
     def update_prefetch(self, channel: Channel) -> None:
         for feed in self._feeds:
-            if feed.channel is channel and not feed.no_ack:
+            if feed.channel is channel and not feed.no_ack and not feed.has_max_run:
                 feed.consumer.set_prefetch(channel.prefetch)
+        self.update_slots()
+
+    def update_slots(self) -> None:
+        for feed in self._feeds:
+            if feed.has_max_run and Connection.slot_limit:
+                with self._limiting, suppress(Error):  # `_next` reports a consumer that has ended.
+                    feed.consumer._limit(min(feed.channel.prefetch, Connection.slot_limit()))
 
     def take_unread(self, queue: str) -> Received | None:
         """Takes a message from any consumer of this process. `rpc://` polls a queue while it has an idle consumer."""
-        for other in list(_consuming):
-            for feed in other._feeds if other._is_open and other.broker.calls is self.broker.calls else ():
-                if feed.no_ack and feed.callbacks.keys() == {queue} and (received := other._next(feed)):
-                    other._pending.set()
-                    return received
+        for other, feed in self._readers(queue):
+            if not feed.parked and (received := other._next(feed)):
+                other._pending.set()
+                return received
         return None
 
     def drain_events(self, timeout: float | None = None) -> None:
@@ -187,10 +222,14 @@ class Connection:
                 self._feeds = sorted(self._feeds, key=lambda other: other is feed)  # The channels take turns.
                 self._deliver(feed, received)
                 return True
+        self.update_slots()
         return False
 
     def _next(self, feed: _Feed) -> Received | None:
         try:
+            if feed.parked:
+                feed.parked = False
+                feed.consumer.set_queues(list(feed.callbacks))
             try:
                 received = feed.consumer.get(0)
             except QueueNotFound as error:  # For example, a control queue has expired during a network outage.
@@ -256,8 +295,10 @@ class Connection:
             self._pending.close()
         with suppress(Error):  # The queues also expire.
             while self.temporary_queues and not self._broken:
+                if any(self._readers(queue := self.temporary_queues.pop())):
+                    continue
                 with suppress(FailedPrecondition):
-                    self.topology.delete(self.temporary_queues.pop(), if_unused=True, if_empty=False)
+                    self.topology.delete(queue, if_unused=True, if_empty=False)
 
 
 @atexit.register

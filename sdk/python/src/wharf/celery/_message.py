@@ -24,7 +24,7 @@ from . import _names
 CONTENT_TYPE = "application/vnd.kombu+json"
 TASK_ID = "celery.id"
 REVOKED = "celery.revoked"
-"""As a package's kind or checkpoint, it makes the worker report the task as revoked instead of running it."""
+"""As a package's kind, label or checkpoint, it makes the worker report the task as revoked instead of running it."""
 MAX_PRIORITY = 9
 MAX_STAMP_LABELS = 48
 _NONCE = "wharf_nonce"
@@ -99,13 +99,15 @@ class Message(kombu.Message):
     """None unless the message came from a consumer."""
     failure: tuple[str, str] | None = None
     """A code and a message. Celery also acknowledges a task that has failed, which must not complete its package."""
+    killed_process = False
+    """If so, requeueing it counts as an attempt."""
     revocation: str | None = None
     """Why Celery has discarded or terminated the task."""
 
     def __init__(self, channel: Any, delivery: proto.Delivery, consumer_tag: str | None = None) -> None:
         package = delivery.package
         self.held = proto.Held(queue=package.queue, id=package.id, fence=delivery.fence)
-        self.is_notice = package.kind == REVOKED
+        self.is_notice = package.kind == REVOKED or REVOKED in package.labels
         self.is_revoked = self.is_notice or delivery.checkpoint == REVOKED.encode()
         fields = _open(package)
         redelivered = delivery.redeliveries > 0 or delivery.attempt > 1

@@ -15,13 +15,15 @@ from typing import Any
 from kombu.utils.functional import maybe_list
 
 from .. import proto
-from ..errors import AlreadyFinished, LeaseLost, NotFound, PermissionDenied, RevisionMismatch
+from .._transport import status
+from ..errors import AlreadyFinished, Error, LeaseLost, NotFound, PermissionDenied, RevisionMismatch, ValidationFailed
 from ._broker import CANCELLED, LEASED, READY, SCHEDULED, Broker
 from ._message import MAX_PRIORITY, REVOKED, TASK_ID, id_label, stamp_labels
 
 MAX_SEARCHES = 20
 """For more labels, it is faster to read the whole queue once."""
 MAX_RACES = 10
+_DEAD_LETTER = "wharf.attempts"
 _UNFINISHED = [SCHEDULED, READY, LEASED]
 
 log = logging.getLogger("wharf")
@@ -33,7 +35,8 @@ def apply(broker: Broker, command: Mapping[str, Any]) -> None:
         return
     try:
         for package in find(broker, _queues(broker), labels, _UNFINISHED):
-            _revoke(broker, package)
+            if _DEAD_LETTER not in package.labels:
+                _revoke(broker, package)
     except PermissionDenied as error:
         log.warning("the revocation lasts only until the workers restart, because no package was cancelled: %s", error)
 
@@ -103,6 +106,15 @@ def _cancel(broker: Broker, package: proto.Package) -> None:
     except RevisionMismatch as error:
         if not error.outcome_unknown or broker.with_payload(package).state != CANCELLED:
             raise
+    try:
+        _notify(broker, package)
+    except Error as error:
+        if status.is_transient(error):
+            raise
+        log.warning("task %s is cancelled, but its result may not become REVOKED: %s", package.id, error)
+
+
+def _notify(broker: Broker, package: proto.Package) -> None:
     notice = proto.NewPackage(
         queue=package.queue,
         id=f"{package.id}.revoked",
@@ -110,5 +122,10 @@ def _cancel(broker: Broker, package: proto.Package) -> None:
         payload=package.payload,
         content_type=package.content_type,
         priority=MAX_PRIORITY,
+        continuation=True,
     )
-    broker.write(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
+    try:
+        broker.write(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
+    except ValidationFailed:  # The queue allows only the kinds of its tasks.
+        notice.kind, notice.labels[REVOKED] = package.kind, "true"
+        broker.write(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)

@@ -25,6 +25,7 @@ class Declaration:
     message_ttl: float | None
     temporary: bool
     denied: bool = False
+    has_max_run: bool = False
     bindings: set[tuple[str, str]] = field(default_factory=set)
 
 
@@ -81,7 +82,10 @@ class Topology:
             self.bind(queue, exchange, key)
 
     def stats(self, queue: str) -> proto.QueueStats:
-        return self._broker.read(proto.GetQueueRequest(name=queue), proto.GetQueueResponse).queue.stats
+        found = self._broker.read(proto.GetQueueRequest(name=queue), proto.GetQueueResponse).queue
+        if declared := self.queues.get(queue):
+            declared.has_max_run = found.settings.max_run.ToMilliseconds() > 0
+        return found.stats
 
     def bind(self, queue: str, exchange: str, key: str) -> None:
         declared = self.queues.get(queue)
@@ -120,7 +124,15 @@ class Topology:
         return 0
 
     def _create(self, queue: str) -> proto.QueueStats:
-        request = proto.CreateQueueRequest(name=queue, settings=self.queues[queue].settings)
+        declared = self.queues[queue]
+        request = proto.CreateQueueRequest(name=queue, settings=declared.settings)
+        if not declared.temporary and (declared.settings.max_packages or declared.settings.max_bytes):
+            try:
+                self.stats(queue)
+            except NotFound:  # DEAD packages would fill the new queue.
+                request.settings.dead_letter_queue = dead = self._broker.queue(f"{queue.rpartition('/')[2]}.dead")
+                with suppress(QueueExists):
+                    self._broker.write(proto.CreateQueueRequest(name=dead), proto.CreateQueueResponse)
         try:
             return self._broker.write(request, proto.CreateQueueResponse).queue.stats
         except QueueExists:

@@ -10,11 +10,12 @@ import logging
 import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import cache, wraps
+from datetime import timedelta, timezone
+from functools import cache, partial, wraps
 from itertools import islice
 from typing import Any
 
-from celery.exceptions import Ignore, InvalidTaskError, Retry
+from celery.exceptions import Ignore, InvalidTaskError, Retry, TimeLimitExceeded, WorkerLostError
 from celery.worker import state
 from celery.worker.consumer import Consumer, Mingle
 from celery.worker.control import Panel
@@ -26,28 +27,31 @@ from kombu.utils.functional import maybe_list
 from .. import proto
 from .._consumer.calls import Calls
 from ..errors import Error, NotFound, Redacted
-from . import _revoke
-from ._broker import SCHEDULED, Broker
+from . import _revoke, _slots
+from ._broker import SCHEDULED, Broker, Refused
 from ._channel import Channel
 from ._connection import Connection
 from ._message import Message
 
 MAX_SCHEDULED = 200
 """Each task takes one call, and `inspect` waits for one second."""
+_ROUNDING = timedelta(milliseconds=1)
 _ETA_PRIORITY = 6  # Of the entries in Celery's timer.
 
 log = logging.getLogger("wharf")
 
 
-def install(hostname: str) -> None:
+def install(worker: Any) -> None:
     Calls.relaying_pid = os.getpid()
-    Connection.worker_name, Connection.on_drained = hostname, _stop
+    Connection.worker_name, Connection.on_drained = worker.hostname, _stop
+    Connection.slot_limit = partial(_slots.limit, worker)
     _patch()
 
 
 @cache
 def _patch() -> None:
     Mingle.compatible_transports = {*Mingle.compatible_transports, "wharf"}
+    Mingle.sync = _wrap(Mingle.sync, _mingle)
     Request.__init__ = _wrap(Request.__init__, _init)
     Request.revoked = _wrap(Request.revoked, _revoked)
     Request.on_failure = _wrap(Request.on_failure, _on_failure)
@@ -73,16 +77,54 @@ def _stop() -> None:
     state.should_stop = os.EX_OK
 
 
+def _mingle(original: Any, *args: Any) -> None:
+    """A worker must be able to start while the cluster is full, because it frees space."""
+    try:
+        original(*args)
+    except Refused as error:
+        log.warning("mingle: skipped: %s", error)
+
+
 def _init(original: Any, request: Any, *args: Any, **kwargs: Any) -> None:
     original(request, *args, **kwargs)
-    if isinstance(request.message, Message) and request.message.is_revoked:
+    message = request.message
+    if not isinstance(message, Message):
+        return
+    if message.is_revoked:
         state.revoked.add(request.id)
+    if message.received:
+        _watch_slots(request.__class__)
+        if request.eta and (request.utc or "task" in message.headers):  # Otherwise Wharf has not delayed it.
+            _advance_eta(request, message.received._delivery.package)
+
+
+def _advance_eta(request: Any, package: proto.Package) -> None:
+    """Follows `wharf retry --now`, which changes the package but not the task's header."""
+    start = (package.not_before if package.HasField("not_before") else package.create_time).ToDatetime(timezone.utc)
+    if start + _ROUNDING < min(request.eta, request.expires or request.eta):
+        request._eta = start
+
+
+def _watch_slots(requests: Any) -> None:
+    """Celery creates a request class for each task, whose `on_success` does not call that of `Request`."""
+    if "_watches_slots" in vars(requests):
+        return
+    requests._watches_slots = True
+    for name in ("on_accepted", "on_success", "on_failure", "on_timeout", "_announce_revoked"):
+        setattr(requests, name, _wrap(getattr(requests, name), _update_slots))
+
+
+def _update_slots(original: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
+    try:
+        return original(request, *args, **kwargs)
+    finally:
+        if isinstance(request.message, Message):
+            request.message.channel.connection.update_slots()
 
 
 def _revoked(original: Any, request: Any) -> Any:
     """Celery asks this before it starts a task. One whose lease has ended was cancelled, or runs elsewhere."""
-    message = request.message
-    if isinstance(message, Message) and message.received and message.received._lost is not None:
+    if _slots.has_lost_lease(request):
         state.task_ready(request)
         request.acknowledge()  # It only logs the reason.
         return True
@@ -95,18 +137,26 @@ def _on_failure(original: Any, request: Any, exc_info: Any, *args: Any, **kwargs
         error = error.exc
     if request.task.acks_late and not isinstance(error, Retry | Ignore):
         _record(request.message, type(error).__name__, safe_str(error), exc_info.traceback or "")
+    if isinstance(error, WorkerLostError | TimeLimitExceeded | SystemExit):
+        _blame(request.message)
     return original(request, exc_info, *args, **kwargs)
 
 
 def _on_timeout(original: Any, request: Any, soft: bool, timeout: float) -> Any:
     if request.task.acks_late and not soft:
         _record(request.message, "TimeLimitExceeded", f"the task ran for more than {timeout}s")
+        _blame(request.message)
     return original(request, soft, timeout)
 
 
 def _on_unknown_task(original: Any, consumer: Any, body: Any, message: Any, exc: Exception) -> Any:
     _record(message, "NotRegistered", f"the worker has no task {exc}")
     return original(consumer, body, message, exc)
+
+
+def _blame(message: Any) -> None:
+    if isinstance(message, Message):  # A shutdown kills processes too.
+        message.killed_process = state.should_stop is None and state.should_terminate is None
 
 
 def _record(message: Any, code: str, text: str, traceback: str = "") -> None:

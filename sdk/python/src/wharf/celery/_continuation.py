@@ -1,0 +1,49 @@
+"""Lets accepted work finish when a queue, a quota or the cluster is full.
+
+A running task sends its retry, its result and the rest of its chain as new messages. Celery fails the task if one is
+refused, so a backlog at a limit would fail instead of draining.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from collections.abc import Callable
+
+from celery._state import get_current_worker_task
+
+from .._clock import monotonic
+from .._consumer.calls import Calls
+from ..errors import ResourceExhausted
+
+WAIT_SECONDS = 60
+"""Without a limit, all tasks could wait for space that only they can free."""
+RETRY_SECONDS = 0.5
+_FULL = ("QUEUE_FULL", "QUOTA_EXCEEDED", "MEMORY_BUDGET", "DEDUP_BUDGET", "DISK_FULL")
+
+log = logging.getLogger("wharf")
+
+
+def in_worker() -> bool:
+    return Calls.relaying_pid == os.getpid() or _in_task()
+
+
+def _in_task() -> bool:
+    task = get_current_worker_task()
+    return task is not None and not task.request.is_eager
+
+
+def waiting_for_space(send: Callable[[], bool]) -> bool:
+    """Only a running task waits."""
+    deadline = None
+    while True:
+        try:
+            return send()
+        except ResourceExhausted as error:
+            if error.reason not in _FULL or not _in_task() or (deadline and monotonic() >= deadline):
+                raise
+            if deadline is None:
+                deadline = monotonic() + WAIT_SECONDS
+                log.warning("waiting for space for up to %ds: %s", WAIT_SECONDS, error)
+        time.sleep(RETRY_SECONDS)
