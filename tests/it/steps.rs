@@ -83,7 +83,7 @@ async fn a_job_sleeps_and_calls_children_without_repeating_steps_or_spending_att
         let key = job.step_bytes("key", || async { Ok(job.idempotency_key("charge")) }).await?;
         assert!(key.len() == 32 && key == job.idempotency_key("charge") && key != job.idempotency_key("other"));
         job.sleep("short", MOMENT).await?;
-        job.sleep_until("past", SystemTime::now() - HOUR).await?;
+        job.sleep_until("past", SystemTime::UNIX_EPOCH + HOUR).await?;
         let results = job.call_all("labels", ["a", "b"].map(|text| NewPackage::new(QUEUE, text))).await?;
         let labels = results.iter().map(|result| result.decode::<String>()).collect::<Result<String, _>>()?;
         Ok(format!("{first} {labels} attempt {} redeliveries {}", job.attempt, job.redeliveries))

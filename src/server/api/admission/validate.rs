@@ -282,8 +282,7 @@ impl Problems {
         if ms <= MAX_DELAY_MS {
             return ms;
         }
-        let problem =
-            format_args!("is out of range: the limit is {MAX_DELAY_YEARS} years, to end before the year 10000");
+        let problem = format!("is out of range: the limit is {MAX_DELAY_YEARS} years, to end before the year 10000");
         self.bad(at, field, problem);
         0
     }

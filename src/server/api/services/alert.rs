@@ -156,7 +156,7 @@ fn alarm_names(mut names: Vec<String>, at: At, problems: &mut Problems) -> Vec<S
             continue;
         }
         let (name, valid) = (cut(name.clone(), limits::MAX_WORD_BYTES), alarms::NAMES.join(", "));
-        let problem = format_args!("unknown alarm `{name}`; the valid names are {valid}");
+        let problem = format!("unknown alarm `{name}`; the valid names are {valid}");
         problems.bad(at, format_args!("node_alarm.names[{index}]"), problem);
     }
     names
