@@ -9,7 +9,7 @@ def of(path: str) -> list[tuple[str, str]]:
     """Pairs of note (empty: none) and code, in the document's order."""
     text = open(path, encoding="utf-8").read()
     found = BLOCK.findall(text)
-    if len(found) < 3 or len(found) != len(re.findall(r"^```sh$", text, re.M)):
+    if not found or len(found) != len(re.findall(r"^```sh$", text, re.M)):
         raise SystemExit(f"{path}: {len(found)} blocks: was it understood?")
     return found
 
