@@ -195,3 +195,10 @@ async fn packages_that_a_token_cannot_reach_are_reported() {
         assert!(notes.contains("needs `read:dead`"), "{command}: {notes}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_package_with_a_signal_is_retried_under_its_own_id() {
+    let scene = start(DEAD_LETTERS).await;
+    scene.sh("wharf signal jobs p-1 go").await.ok();
+    assert_eq!(scene.sh("wharf retry jobs p-1 -o json").await.json()["id"], "p-1");
+}

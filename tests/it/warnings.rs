@@ -12,7 +12,7 @@ async fn mistaken_values_are_accepted_with_one_warning() {
         ("apply -f wharf.toml --dry-run", "schedule `m`"),
         ("apply -f wharf.toml", "schedule `m`"),
         ("route create r --queue jobs --regex 'orders.>'", "route `r`"),
-        ("subscribe --regex '^a$|b.>' --count 1 & until wharf publish a x; do :; done; wait", "use a glob"),
+        ("subscribe --regex '^a$|b.>' --count 1 & until wharf publish a x 2>/dev/null; do :; done; wait", "use a glob"),
         ("token create app --allow 'publish:orders.#'", "`publish:orders.#`"),
         ("token update app --allow 'submit:.*'", "`submit:.*`"),
     ] {

@@ -535,6 +535,7 @@ fn isolation_samples() -> Vec<(&'static str, Op)> {
         ..Default::default()
     };
     let authority = internal::Authority {
+        hides_queue: false,
         continuation: false,
         submitter: 1 << 60,
         no_cancel: true,

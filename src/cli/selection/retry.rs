@@ -159,7 +159,7 @@ async fn dead_letter(
     Ok(found.into_iter().flatten().filter(|found| !found.origin_queue.is_empty()).find_map(|found| found.package))
 }
 
-/// Returns the package in its origin queue, where it keeps the dead letter's id.
+/// Returns the package in its origin queue, where it keeps the dead letter's id unless it has steps or a parent.
 async fn send_back(client: &Client, letter: Package) -> anyhow::Result<Package> {
     let filter = Filter::queue(&letter.queue).ids([&letter.id]).max_revision(letter.revision);
     if !change_one(client, &filter, Action::Retry).await? {
@@ -168,8 +168,11 @@ async fn send_back(client: &Client, letter: Package) -> anyhow::Result<Package> 
             .next(output::package_command("get", &letter.queue, &letter.id, &[]))
             .into());
     }
-    let (queue, id) = (letter.labels.get("wharf.origin-queue").cloned().unwrap_or_default(), letter.id);
-    output::note(format_args!("the dead letter {}/{id} is now {queue}/{id}", letter.queue));
+    let queue = letter.labels.get("wharf.origin-queue").cloned().unwrap_or_default();
+    let moved_to =
+        client.get_package(&letter.queue, &letter.id).await.map(|record| record.moved_to).unwrap_or_default();
+    let id = moved_to.strip_prefix(&format!("{queue}/")).unwrap_or(&letter.id).to_owned();
+    output::note(format_args!("the dead letter {}/{} is now {queue}/{id}", letter.queue, letter.id));
     // The retry has succeeded, even if the caller cannot read that queue.
     let returned = client.get_package(&queue, &id).await;
     Ok(returned.unwrap_or_else(|_| Package { queue, id, state: State::Ready.into(), ..Default::default() }))

@@ -45,6 +45,7 @@ impl Machine {
             && match op {
                 Op::Publish(op) => {
                     !self.state.quotas.is_empty()
+                        || op.package.iter().any(|new| !new.reply_to.is_empty() || !new.forward_to.is_empty())
                         || op.package.iter().flat_map(|new| new.authority).any(|authority| authority.continuation)
                 }
                 op => !defined(op).is_empty(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use wharf_base::types::mutant::Mutant;
+use wharf_base::types::permission::Action;
 use wharf_base::types::{Blob, Fence, PackageId, State as Phase, Ticks, Wall, limits, mutant};
 
 use crate::lifecycle::origin::{Id, Inherits, Order, Origin};
@@ -107,6 +108,17 @@ impl Machine {
             && labels.keys().any(|key| is_destination_label(key))
         {
             authority.get_or_insert_default().forged_labels = true;
+        }
+        if matches!(origin, Origin::Publish)
+            && !(new.more.reply_to.is_empty() && new.more.forward_to.is_empty())
+            && self.is_foreign(new.queue)
+            && self
+                .pending
+                .publisher
+                .as_deref()
+                .is_some_and(|principal| !self.permissions_of(principal)(Action::Read, new.queue))
+        {
+            authority.get_or_insert_default().hides_queue = true;
         }
         let authority = authority.map(|authority| Authority { continuation: false, ..authority });
         authority.filter(|authority| *authority != Authority::default() && self.state.has(version::ISOLATION))

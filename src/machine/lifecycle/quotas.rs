@@ -142,7 +142,7 @@ impl Machine {
     }
 
     /// Whether the publisher reaches a queue only through another team's route.
-    fn is_foreign(&self, queue: &str) -> bool {
+    pub(super) fn is_foreign(&self, queue: &str) -> bool {
         self.pending.publisher.as_deref().is_some_and(|principal| {
             let allows = self.permissions_of(principal);
             ![Action::Submit, Action::Work, Action::Manage].into_iter().any(|action| allows(action, queue))

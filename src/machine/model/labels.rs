@@ -131,6 +131,9 @@ pub(crate) fn metadata_of(package: &Package) -> NewPackage {
 pub(crate) fn outcome_of(package: &Package, state: Phase) -> NewPackage {
     let mut labels = labels_where(&package.body, is_user_label);
     add_origin(&mut labels, package, state != Phase::Completed);
+    if package.authority().is_some_and(|authority| authority.hides_queue) {
+        labels.remove(ORIGIN_QUEUE);
+    }
     labels.insert(STATE.into(), state.as_str().into());
     NewPackage { labels, ..metadata_of(package) }
 }

@@ -88,3 +88,23 @@ async fn only_a_worker_can_continue_beyond_a_quota_and_only_within_its_margin() 
         assert_eq!(codes.iter().filter(|code| **code == Code::Ok).count(), expected);
     }
 }
+
+#[tokio::test]
+async fn a_reply_does_not_name_a_subscriber_that_the_publisher_may_not_know() {
+    let cluster = Secured::start(1).await;
+    cluster.queues(&["replies", "secret"]).await;
+    let pattern = Some(v1::route::Pattern::Exact("news".into()));
+    let route = Some(v1::Route { name: "r".into(), queue: "secret".into(), pattern, ..Default::default() });
+    cluster.call(ADMIN, v1::CreateRouteRequest { route }).await.unwrap();
+    for (id, allow) in [("unknown", "read:replies"), ("known", "read:secret")] {
+        let token = cluster.token(id, &["publish:news", "submit:replies", allow]).await;
+        let package = Some(package("", id).with_reply_to("replies"));
+        cluster
+            .call(&token, v1::PublishRequest { subject: "news".into(), package, ..Default::default() })
+            .await
+            .unwrap();
+        super::inspect::fail(&cluster, "secret", "no", true).await;
+        let reply = super::inspect::lease(&cluster, "replies").await;
+        assert_eq!(reply.labels.contains_key("wharf.origin-queue"), id == "known");
+    }
+}

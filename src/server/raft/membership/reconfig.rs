@@ -161,8 +161,15 @@ impl Reconfig {
     pub async fn run(self: Arc<Self>) {
         let metrics = self.raft.metrics();
         let mut complained = BTreeMap::new();
+        let mut standing = self.standing.clone();
         loop {
-            sleep(LOOK_EVERY).await;
+            // Until its version is raised, a new cluster follows the oldest rules.
+            let is_new = self.state_version() == 1;
+            tokio::select! {
+            biased;
+            () = sleep(if is_new && self.term().is_ok() { LOOK_EVERY / 10 } else { LOOK_EVERY }) => {}
+            Ok(()) = standing.changed(), if is_new => {}
+            }
             if metrics.borrow_watched().running_state.is_err() {
                 return;
             }
