@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -18,12 +19,13 @@ use crate::servers::Cluster;
 const STALL: Duration = Duration::from_secs(60);
 /// After a kill a delivery may be late: NATS gives a package to another consumer after 30 s.
 const STALL_AFTER_KILL: Duration = Duration::from_secs(40);
-/// What a server does behind a backlog (flushes, compactions) ends within this, mostly.
+/// Time for flushes and compactions to finish after a backlog is published.
 const SETTLE: Duration = Duration::from_secs(3);
-/// A client that waits so long for its confirm tries again, so often, after such a pause.
+/// Timeout of one publish attempt in `kill` mode.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
 const TRIES: usize = 200;
 const PAUSE: Duration = Duration::from_millis(20);
+const CONNECT_AT_ONCE: usize = 64;
 
 /// Runs the workload on a cluster that has just come up.
 pub async fn run<P: Peer>(peer: &P, cluster: &mut Cluster, workload: Workload) -> Result<Figures> {
@@ -39,12 +41,18 @@ async fn run_through<P: Peer>(peer: &P, cluster: &Cluster, workload: Workload) -
     for number in 0..workload.producers {
         producers.push(peer.producer(number).await.context("a producer")?);
     }
-    // Those who consume from the beginning are there before the clock starts.
+    // As in `wharf bench`, consumers connect before the clock starts.
+    let mut connected = Vec::new();
+    if !workload.backlog {
+        let connect = |number| peer.consumer(number, number % workload.queues, workload.prefetch);
+        let connecting = stream::iter(0..workload.consumers).map(connect).buffered(CONNECT_AT_ONCE);
+        connected = connecting.try_collect().await.context("connecting a consumer")?;
+    }
     let cpu_before = cluster.cpu_us()?;
     let meter = Arc::new(Meter::start(workload.count));
     let mut consumers = Consumers::default();
     if !workload.backlog {
-        consumers.start(peer, &meter, workload);
+        consumers.start(peer, &meter, workload, connected);
     }
     let mut tasks = JoinSet::new();
     for (number, producer) in producers.into_iter().enumerate() {
@@ -61,7 +69,7 @@ async fn run_through<P: Peer>(peer: &P, cluster: &Cluster, workload: Workload) -
         figures.rss_mb = Some(cluster.rss_mb()?);
         figures.disk_mb = Some(cluster.disk_mb()?);
         drain_from = meter.seconds();
-        consumers.start(peer, &meter, workload);
+        consumers.start(peer, &meter, workload, Vec::new());
     }
     if !meter.all_delivered(STALL).await {
         let (confirmed, delivered) = (meter.confirmed().distinct, meter.delivered().distinct);
@@ -81,7 +89,7 @@ async fn run_through<P: Peer>(peer: &P, cluster: &Cluster, workload: Workload) -
     Ok(figures)
 }
 
-/// One producer's share: every so-many-th package, within its window.
+/// Publishes one producer's share of the packages, within its window.
 async fn produce<P: Producer>(producer: P, meter: Arc<Meter>, workload: Workload, first: u64) -> Result<()> {
     let window = Arc::new(Semaphore::new(workload.window));
     let mut confirms = JoinSet::new();
@@ -110,7 +118,7 @@ async fn produce<P: Producer>(producer: P, meter: Arc<Meter>, workload: Workload
     Ok(())
 }
 
-/// A producer's packages go around the queues, whatever divides what.
+/// Rotates each producer's packages over all queues.
 fn queue_of(number: u64, workload: Workload) -> usize {
     let (producers, queues) = (workload.producers as u64, workload.queues as u64);
     ((number / producers + number % producers) % queues) as usize
@@ -121,9 +129,11 @@ fn queue_of(number: u64, workload: Workload) -> usize {
 struct Consumers(Vec<AbortHandle>);
 
 impl Consumers {
-    fn start<P: Peer>(&mut self, peer: &P, meter: &Arc<Meter>, workload: Workload) {
+    /// Consumers that are missing from `connected` connect in the background.
+    fn start<P: Peer>(&mut self, peer: &P, meter: &Arc<Meter>, workload: Workload, connected: Vec<P::Consumer>) {
+        let mut connected = connected.into_iter();
         for number in 0..workload.consumers {
-            let task = tokio::spawn(consume(peer.clone(), Arc::clone(meter), workload, number));
+            let task = tokio::spawn(consume(peer.clone(), Arc::clone(meter), workload, number, connected.next()));
             self.0.push(task.abort_handle());
         }
     }
@@ -135,11 +145,20 @@ impl Drop for Consumers {
     }
 }
 
-/// Consumes until it is aborted; a consumer that lost its node comes back.
-async fn consume<P: Peer>(peer: P, meter: Arc<Meter>, workload: Workload, number: usize) {
+/// Consumes until it is aborted, and reconnects after an error.
+async fn consume<P: Peer>(
+    peer: P,
+    meter: Arc<Meter>,
+    workload: Workload,
+    number: usize,
+    mut connected: Option<P::Consumer>,
+) {
     loop {
         let worked = async {
-            let mut consumer = peer.consumer(number, number % workload.queues, workload.prefetch).await?;
+            let mut consumer = match connected.take() {
+                Some(consumer) => consumer,
+                None => peer.consumer(number, number % workload.queues, workload.prefetch).await?,
+            };
             while consumer.work_one(|body| meter.deliver(body)).await? {}
             anyhow::Ok(())
         };
@@ -152,13 +171,13 @@ async fn consume<P: Peer>(peer: P, meter: Arc<Meter>, workload: Workload, number
     }
 }
 
-/// All clients are at the nodes that live on: the gap is the cluster's, not that of a reconnect.
+/// Clients connect to the surviving nodes, so the pause includes no reconnect.
 async fn run_and_kill<P: Peer>(peer: &P, cluster: &mut Cluster, workload: Workload, leader: usize) -> Result<Figures> {
     let survivors = peer.without(leader);
     let producer = survivors.producer(0).await.context("a producer")?;
     let meter = Arc::new(Meter::start(workload.count));
     let mut consumers = Consumers::default();
-    consumers.start(&survivors, &meter, workload);
+    consumers.start(&survivors, &meter, workload, Vec::new());
     let publish = publish_all(producer, Arc::clone(&meter), workload);
     let kill = async {
         sleep(Duration::from_secs(KILL_AFTER_SECONDS)).await;
@@ -180,7 +199,7 @@ async fn run_and_kill<P: Peer>(peer: &P, cluster: &mut Cluster, workload: Worklo
     Ok(Figures { confirm_ms, e2e_ms, kill: Some(kill), ..Figures::default() })
 }
 
-/// Each package when it is due, whatever became of those before it.
+/// Publishes each package on schedule, without waiting for earlier ones.
 async fn publish_all<P: Producer>(producer: P, meter: Arc<Meter>, workload: Workload) -> Result<()> {
     let mut tasks = JoinSet::new();
     for number in 0..workload.count {

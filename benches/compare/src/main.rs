@@ -1,8 +1,7 @@
 //! Runs one workload on Wharf, NATS JetStream, RabbitMQ and Redis, in turns, and prints one table of ratios.
 //!
-//! `setup` makes the tree that the peers run in. The workload is that of `wharf bench`: producers with a
-//! window, every package confirmed, delivered and acked. Each run has fresh servers, and a system's run is
-//! compared with the run of wharf next to it, for machines are busy now and then.
+//! `setup` installs the peers. The workload is that of `wharf bench`. Each run has fresh servers, and is compared with
+//! Wharf's run in the same round, because a shared host's speed drifts.
 
 mod drive;
 mod figures;
@@ -40,7 +39,7 @@ use wharf::Wharf;
 /// the ratios of neighbouring runs.
 #[derive(Parser, Debug)]
 #[command(after_help = "\
-All nodes and the client share this machine's processors: only ratios count, and only if nothing else runs.
+All nodes and the client share this machine's CPUs, so compare only ratios, on an otherwise idle machine.
 
 Examples:
   benches/compare/setup /var/tmp/peers
@@ -53,7 +52,7 @@ struct Args {
     /// The tree that `benches/compare/setup` made.
     #[arg(long, value_name = "DIR")]
     tree: PathBuf,
-    /// The wharf program; without it the peers run alone.
+    /// The wharf binary. Without it, the peers run alone.
     #[arg(long, value_name = "FILE")]
     wharf: Option<PathBuf>,
     /// How often each system runs in each mode.
@@ -65,10 +64,10 @@ struct Args {
         value_enum,
         value_delimiter = ',',
         value_name = "MODE,...",
-        default_value = "typical,typical-drain,cycle,cycle4,lasting,publish,drain,rate1000,rate10000,single,kill"
+        default_value = "typical,typical8,typical1,typical-drain,cycle,cycle4,lasting,publish,drain,rate1000,rate10000,single,kill"
     )]
     modes: Vec<Mode>,
-    /// Whom to compare with.
+    /// The systems to compare with.
     #[arg(
         long,
         value_enum,
@@ -80,13 +79,13 @@ struct Args {
     /// Add NATS with an fsync for each write, which is what Wharf promises.
     #[arg(long)]
     nats_sync: bool,
-    /// Packages of a run, in place of 200 000 (drain: 300 000).
+    /// Packages per run [default: 200000, or 300000 for drain]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(100..=10_000_000))]
     count: Option<u64>,
-    /// How long the modes with a rate send, in place of 14 s (lasting: 60 s).
+    /// Duration of the timed modes [default: 14, or 60 for lasting]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(mode::KILL_AFTER_SECONDS + 1..=3_600))]
     seconds: Option<u64>,
-    /// The peers listen on loopback, at the 20 ports behind this one.
+    /// The peers listen on loopback, on the 20 ports after this one.
     #[arg(long, default_value_t = 24_000, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=65_000))]
     base_port: u16,
     /// Write versions, rows and every single run there.
@@ -148,7 +147,7 @@ async fn compare(args: Args) -> Result<()> {
     let mut interrupt = Interrupt::listen().context("listening for signals")?;
     let place = Place { tree: &tree, ports: Ports::new(args.base_port), interrupt: &mut interrupt };
     let ended = measure(&args, place, &systems, &mut report).await;
-    // An end before the last round takes nothing back of those before it.
+    // Print the finished rounds even after a failure.
     if !report.rounds.is_empty() {
         println!("{}", report.table());
     }
@@ -176,7 +175,7 @@ async fn measure(args: &Args, mut place: Place<'_>, systems: &[System], report: 
     Ok(())
 }
 
-/// After each round: hours of measuring are not lost to the last minute.
+/// Called after each round, so that a later failure loses no results.
 fn write_json(args: &Args, report: &Report) -> Result<()> {
     let Some(path) = &args.json else { return Ok(()) };
     let text = serde_json::to_string_pretty(&report.json())?;

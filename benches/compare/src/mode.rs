@@ -1,48 +1,53 @@
-//! What is measured: each mode is one workload, and the figures that are read from it.
+//! Benchmark modes. Each defines a workload and the metrics to report.
 
 use clap::ValueEnum;
 
 use crate::figures::Figures;
 
-/// Packages of the modes that run as fast as they can, unless the caller names another count.
+/// Default number of packages in the throughput modes.
 const COUNT: u64 = 200_000;
-/// Packages that wait when memory and disk are looked at, likewise.
+/// Default size of the backlog at which memory and disk use are sampled.
 const BACKLOG: u64 = 300_000;
-/// How long a mode with a rate sends, likewise.
+/// Default duration of the fixed-rate modes.
 const SECONDS: u64 = 14;
-/// How long a lasting flood goes on, likewise; and more packages a second than a peer takes.
+/// Default duration of `lasting`.
 const LASTING_SECONDS: u64 = 60;
-const LASTING_MOST: u64 = 1_000_000;
+/// More packages per second than any peer accepts.
+const LASTING_MAX_RATE: u64 = 1_000_000;
 /// When the leader is killed.
 pub const KILL_AFTER_SECONDS: u64 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Mode {
-    /// Typical jobs: 1 KiB of JSON with labels, one package per message, and 256 workers.
+    /// Typical jobs: 1 KiB of JSON with labels, one package per message, and 256 workers with a concurrency of 256.
     Typical,
+    /// Typical jobs with a worker concurrency of 8, which is also the peers' prefetch.
+    Typical8,
+    /// Typical jobs with a worker concurrency of 1, which is also the peers' prefetch.
+    Typical1,
     /// A backlog of typical jobs: memory and disk use, then the drain rate.
     TypicalDrain,
-    /// Publish, confirm, deliver and ack, as fast as it goes.
+    /// Publish, confirm, deliver and ack, at maximum speed.
     Cycle,
     /// The same over four queues.
     Cycle4,
-    /// The same over one queue for a minute: with snapshots, compactions and whatever else comes with time.
+    /// The same over one queue for a minute, which includes snapshots and compaction.
     Lasting,
     /// Publish and confirm only.
     Publish,
-    /// Publish a backlog, look at memory and disk, then deliver and ack.
+    /// Publish a backlog, sample memory and disk use, then deliver and ack.
     Drain,
-    /// 1000 packages a second: latencies.
+    /// Latency at 1,000 packages per second.
     Rate1000,
-    /// 10000 packages a second: latencies.
+    /// Latency at 10,000 packages per second.
     Rate10000,
-    /// The cycle with one package a message, as the peers always do; Wharf else puts what waits into one.
+    /// `cycle` with one package per message, as the peers always use.
     Single,
-    /// 1000 packages a second, and the leader is killed.
+    /// Kill the leader at 1,000 packages per second.
     Kill,
 }
 
-/// One run's work, the same for everybody.
+/// The parameters of one run, which are the same for every system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Workload {
     pub count: u64,
@@ -50,25 +55,25 @@ pub struct Workload {
     pub queues: usize,
     pub producers: usize,
     pub consumers: usize,
-    /// Packages that a producer has sent and not seen confirmed, at most.
+    /// Maximum unconfirmed packages per producer.
     pub window: usize,
-    /// Packages that a consumer has and did not ack, at most.
+    /// Maximum unacknowledged packages per consumer. Wharf's workers also declare it as their concurrency.
     pub prefetch: usize,
-    /// Packages a second of all producers together. 0: as fast as the window allows.
+    /// Total packages per second. 0: as fast as the window allows.
     pub rate: u64,
-    /// Producers stop after so many seconds, if `count` has not ended them.
+    /// Producers stop after this many seconds, or at `count`.
     pub seconds: Option<u64>,
     /// Consumers begin when everything is published.
     pub backlog: bool,
-    /// The leader is killed on the way; a publish that fails is tried again.
+    /// The leader is killed during the run, and failed publishes are retried.
     pub kill: bool,
-    /// One package a message, in each submit and in each completion.
+    /// One package per message, in each submit and in each completion.
     pub single: bool,
     /// Packages have a kind, a content type and three labels, or the same as headers.
     pub typical: bool,
 }
 
-/// What the caller may set smaller, for a quick look.
+/// Overrides of the default run length.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Size {
     pub count: Option<u64>,
@@ -97,17 +102,19 @@ impl Mode {
             typical: false,
         };
         let typical = Workload { payload_bytes: 1024, consumers: 256, single: true, typical: true, ..fast };
-        let timed = |rate, most, seconds| {
+        let timed = |rate, max_rate, seconds| {
             let seconds = size.seconds.unwrap_or(seconds);
-            Workload { rate, count: most * seconds, seconds: Some(seconds), ..fast }
+            Workload { rate, count: max_rate * seconds, seconds: Some(seconds), ..fast }
         };
         let paced = |rate| timed(rate, rate, SECONDS);
         match self {
             Mode::Typical => typical,
+            Mode::Typical8 => Workload { prefetch: 8, ..typical },
+            Mode::Typical1 => Workload { prefetch: 1, ..typical },
             Mode::TypicalDrain => Workload { backlog: true, ..typical },
             Mode::Cycle => fast,
             Mode::Cycle4 => Workload { queues: 4, ..fast },
-            Mode::Lasting => timed(0, LASTING_MOST, LASTING_SECONDS),
+            Mode::Lasting => timed(0, LASTING_MAX_RATE, LASTING_SECONDS),
             Mode::Publish => Workload { backlog: true, ..fast },
             Mode::Drain => Workload { backlog: true, count: size.count.unwrap_or(BACKLOG), ..fast },
             Mode::Rate1000 => paced(1_000),
@@ -117,15 +124,19 @@ impl Mode {
         }
     }
 
-    /// What is read from its figures. The first is what the mode is for, and must be there.
+    /// The metrics to report. Every run must have the first.
     pub fn metrics(self) -> &'static [Metric] {
         use Metric::*;
         match self {
-            Mode::Typical | Mode::Cycle | Mode::Cycle4 | Mode::Lasting | Mode::Single => {
-                &[CyclePerSecond, CpuPerPackage]
-            }
+            Mode::Typical
+            | Mode::Typical8
+            | Mode::Typical1
+            | Mode::Cycle
+            | Mode::Cycle4
+            | Mode::Lasting
+            | Mode::Single => &[CyclePerSecond, CpuPerPackage],
             Mode::Publish => &[PublishPerSecond],
-            Mode::TypicalDrain | Mode::Drain => &[DrainPerSecond, MemoryANode, DiskOfAll],
+            Mode::TypicalDrain | Mode::Drain => &[DrainPerSecond, MemoryPerNode, TotalDisk],
             Mode::Rate1000 | Mode::Rate10000 => {
                 &[EndToEndP50, EndToEndP99, EndToEndP999, ConfirmP50, ConfirmP99, CpuPerPackage]
             }
@@ -141,8 +152,8 @@ pub enum Metric {
     PublishPerSecond,
     DrainPerSecond,
     CpuPerPackage,
-    MemoryANode,
-    DiskOfAll,
+    MemoryPerNode,
+    TotalDisk,
     ConfirmP50,
     ConfirmP99,
     EndToEndP50,
@@ -163,8 +174,8 @@ impl Metric {
             Metric::PublishPerSecond => "published, /s",
             Metric::DrainPerSecond => "drained, /s",
             Metric::CpuPerPackage => "CPU a package, µs",
-            Metric::MemoryANode => "memory a node, MB",
-            Metric::DiskOfAll => "disk of 3 nodes, MB",
+            Metric::MemoryPerNode => "memory a node, MB",
+            Metric::TotalDisk => "disk of 3 nodes, MB",
             Metric::ConfirmP50 => "confirm p50, ms",
             Metric::ConfirmP99 => "confirm p99, ms",
             Metric::EndToEndP50 => "end to end p50, ms",
@@ -189,9 +200,9 @@ impl Metric {
             Metric::PublishPerSecond => figures.publish_per_s,
             Metric::DrainPerSecond => figures.drain_per_s,
             Metric::CpuPerPackage => figures.cpu_us_per_package.as_ref()?.total,
-            // The largest: nodes lead and follow in turns.
-            Metric::MemoryANode => figures.rss_mb.iter().flatten().copied().flatten().reduce(f64::max),
-            Metric::DiskOfAll => figures.disk_mb,
+            // Any node can become the leader, so report the largest.
+            Metric::MemoryPerNode => figures.rss_mb.iter().flatten().copied().flatten().reduce(f64::max),
+            Metric::TotalDisk => figures.disk_mb,
             Metric::ConfirmP50 => confirm.map(|confirm| confirm.p50),
             Metric::ConfirmP99 => confirm.map(|confirm| confirm.p99),
             Metric::EndToEndP50 => e2e.map(|e2e| e2e.p50),
@@ -218,10 +229,10 @@ mod tests {
     use crate::figures::{Kill, Quantiles};
 
     #[test]
-    fn a_ratio_above_one_is_always_to_our_credit() {
+    fn a_ratio_above_one_means_that_wharf_is_better() {
         assert_eq!(Metric::CyclePerSecond.times_better(200.0, 100.0), Some(2.0));
         assert_eq!(Metric::EndToEndP99.times_better(2.0, 8.0), Some(4.0));
-        assert_eq!(Metric::Lost.times_better(0.0, 3.0), None, "nothing is a multiple of nothing");
+        assert_eq!(Metric::Lost.times_better(0.0, 3.0), None, "zero has no ratio");
     }
 
     #[test]
@@ -244,7 +255,7 @@ mod tests {
                 assert!(metric.of(&figures).is_some(), "{mode:?} {metric:?}");
             }
         }
-        assert_eq!(Metric::MemoryANode.of(&figures), Some(3.0));
+        assert_eq!(Metric::MemoryPerNode.of(&figures), Some(3.0));
     }
 
     #[test]

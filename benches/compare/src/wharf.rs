@@ -1,4 +1,4 @@
-//! Wharf, by its own `wharf bench`: the same workload, said in flags.
+//! Runs a workload on Wharf through `wharf bench`.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use crate::interrupt::Interrupt;
 use crate::mode::Workload;
 use crate::tree::{self, DataDir};
 
-/// The end of what it said that an error shows.
+/// Lines of its log that an error includes.
 const TAIL_LINES: usize = 12;
 
 #[derive(Clone, Debug)]
@@ -36,15 +36,15 @@ impl Wharf {
     /// Runs it; its servers keep their data in `data`.
     pub async fn run(&self, workload: Workload, data: &DataDir, interrupt: &mut Interrupt) -> Result<Figures> {
         let flags = flags(workload);
-        let said = || format!("{} {}", self.program.display(), flags.join(" "));
+        let command_line = || format!("{} {}", self.program.display(), flags.join(" "));
         let mut command = tree::command_outside(&self.program);
-        // Into files: whoever was interrupted reads them no more.
+        // Use files, because nothing would read a pipe after an interrupt.
         let (out, log) = (data.path().join("bench.json"), data.path().join("bench.log"));
         let create = |path: &Path| File::create(path).with_context(|| format!("making {}", path.display()));
         command.args(&flags).env("TMPDIR", data.path()).stdout(create(&out)?).stderr(create(&log)?);
         let mut child = tree::spawn(&mut command)?;
         let status = tokio::select! {
-            status = child.wait() => status.with_context(said)?,
+            status = child.wait() => status.with_context(command_line)?,
             signal = interrupt.told() => {
                 tree::kill(&mut child).await?;
                 bail!(signal);
@@ -54,10 +54,10 @@ impl Wharf {
             let log = fs::read_to_string(&log).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             let tail = lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n  ");
-            bail!("`{}` failed ({status}):\n  {tail}", said());
+            bail!("`{}` failed ({status}):\n  {tail}", command_line());
         }
-        let json = fs::read(&out).with_context(said)?;
-        serde_json::from_slice(&json).with_context(|| format!("`{}` did not say JSON", said()))
+        let json = fs::read(&out).with_context(command_line)?;
+        serde_json::from_slice(&json).with_context(|| format!("`{}` did not print JSON", command_line()))
     }
 }
 
@@ -94,19 +94,21 @@ mod tests {
     use crate::mode::{Mode, Size};
 
     #[test]
-    fn a_workload_is_said_in_flags() {
-        let said = |mode: Mode| flags(mode.workload(Size::default())).join(" ");
+    fn a_workload_is_converted_to_flags() {
+        let command_line = |mode: Mode| flags(mode.workload(Size::default())).join(" ");
         let common = "--payload 256 --queues 1 --producers 4 --consumers 4 --window 512 --prefetch 256";
-        assert_eq!(said(Mode::Cycle), format!("bench --json {common} --count 200000"));
-        assert_eq!(said(Mode::Lasting), format!("bench --json {common} --duration 60s"));
-        assert_eq!(said(Mode::Drain), format!("bench --json {common} --count 300000 --backlog"));
-        assert_eq!(said(Mode::Rate1000), format!("bench --json {common} --rate 1000 --duration 14s"));
-        assert_eq!(said(Mode::Kill), format!("bench --json {common} --rate 1000 --duration 14s --kill-leader"));
-        assert!(said(Mode::Single).ends_with("--count 200000 --single"));
+        assert_eq!(command_line(Mode::Cycle), format!("bench --json {common} --count 200000"));
+        assert_eq!(command_line(Mode::Lasting), format!("bench --json {common} --duration 60s"));
+        assert_eq!(command_line(Mode::Drain), format!("bench --json {common} --count 300000 --backlog"));
+        assert_eq!(command_line(Mode::Rate1000), format!("bench --json {common} --rate 1000 --duration 14s"));
+        assert_eq!(command_line(Mode::Kill), format!("bench --json {common} --rate 1000 --duration 14s --kill-leader"));
+        assert_eq!(command_line(Mode::Typical8), command_line(Mode::Typical).replace("--prefetch 256", "--prefetch 8"));
+        assert_eq!(command_line(Mode::Typical1), command_line(Mode::Typical).replace("--prefetch 256", "--prefetch 1"));
+        assert!(command_line(Mode::Single).ends_with("--count 200000 --single"));
     }
 
     #[test]
-    fn a_missing_program_is_told() {
+    fn a_missing_binary_is_reported() {
         let error = Wharf::open(Path::new("/nowhere/wharf")).unwrap_err();
         assert!(error.to_string().contains("cargo build"), "{error}");
     }

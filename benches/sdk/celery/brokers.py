@@ -1,6 +1,7 @@
 """Runs one Celery application on Wharf and on RabbitMQ quorum queues: throughput, countdown memory and idle cost."""
 
 import argparse
+import json
 import os
 import re
 import signal
@@ -22,6 +23,8 @@ HERE = Path(__file__).parent
 POOLS = ("--pool=solo --concurrency=1", "--pool=prefork --concurrency=2")
 TIMEOUT_SECONDS = 900
 Process = subprocess.Popen[bytes]
+Rates = dict[str, list[tuple[float, float]]]
+"""For each broker, the worker's and the producer's tasks per second in each run."""
 
 
 @contextmanager
@@ -123,10 +126,11 @@ def log_entries(cluster: Cluster) -> float:
         return float(re.findall(r"^wharf_raft_committed_index\S* (\S+)$", response.read().decode(), re.M)[0])
 
 
-def throughput(brokers: dict[str, str], directory: Path, tasks: int, runs: int) -> None:
+def throughput(brokers: dict[str, str], directory: Path, tasks: int, runs: int) -> dict[str, Rates]:
+    pools: dict[str, Rates] = {}
     print("| Broker | Worker | Worker, tasks/s | Range | Producer, tasks/s |\n|---|---|--:|--:|--:|")
     for pool in POOLS:
-        rates: dict[str, list[tuple[float, float]]] = {name: [] for name in brokers}
+        rates = pools[pool] = {name: [] for name in brokers}
         for name in [*brokers] * runs:
             run = Run(brokers[name], directory)
             produced = run.submit(tasks)
@@ -136,6 +140,7 @@ def throughput(brokers: dict[str, str], directory: Path, tasks: int, runs: int) 
             work, submit = zip(*results, strict=True)
             cells = f"{statistics.median(work):,.0f} | {min(work):,.0f} to {max(work):,.0f}"
             print(f"| {name} | `{pool}` | {cells} | {statistics.median(submit):,.0f} |", flush=True)
+    return pools
 
 
 def waiting(brokers: dict[str, str], cluster: Cluster, directory: Path, countdowns: int, idle: float) -> None:
@@ -164,11 +169,17 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=3, help="runs per broker and pool; the table shows the median")
     parser.add_argument("--countdowns", type=int, default=100_000, help="pending countdowns")
     parser.add_argument("--idle", type=float, default=20, help="seconds for which the idle worker is watched")
+    parser.add_argument("--only-throughput", action="store_true", help="skip the countdowns and the idle worker")
+    parser.add_argument("--json", type=Path, help="also write every throughput run to this file")
     args = parser.parse_args()
     if min(args.tasks, args.countdowns) < 2 or args.runs < 1 or args.idle <= 0:
         parser.error("--tasks and --countdowns must be at least 2, and --runs and --idle positive")
     with servers() as (brokers, _, directory):
-        throughput(brokers, directory, args.tasks, args.runs)
+        runs = throughput(brokers, directory, args.tasks, args.runs)
+    if args.json:
+        args.json.write_text(json.dumps({"tasks": args.tasks, "runs": runs}, indent=2) + "\n")
+    if args.only_throughput:
+        return
     with servers() as (brokers, cluster, directory):
         waiting(brokers, cluster, directory, args.countdowns, args.idle)
 

@@ -42,7 +42,7 @@ struct Args {
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100))]
     runs: u32,
     /// Where the plots and figures go.
-    #[arg(long, default_value = "benches/curves", value_name = "DIR")]
+    #[arg(long, default_value = "target/curves", value_name = "DIR")]
     out: PathBuf,
 }
 
