@@ -4,6 +4,7 @@ The tests mostly wait, so they are divided among processes that each have their 
 the pytest plugin of those processes. `CELERY_SUITES_BROKER=redis` runs the same tests on Redis, for comparison.
 """
 
+import copy
 import os
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
+from celery.contrib.testing.worker import TestWorkController
 from redis_server import redis_server
 
 import wharf.celery
@@ -24,6 +26,24 @@ DIFFERENCES = {}
 """The tests that pass on Redis and must fail on Wharf, as `class::test`, with the reason. The guide must list each."""
 
 
+class TextTracebackHandler(TestWorkController.QueueHandler):
+    """Forwards a pool process's log records to the tests, with tracebacks as text.
+
+    Celery's handler pickles the traceback object. Without tblib, that fails for a chord error and ends the queue's
+    feeder thread, so all later records are lost, with any broker.
+    """
+
+    def prepare(self, record):
+        record = copy.copy(record)
+        self.format(record)  # Sets exc_text.
+        record.exc_info = None
+        return super().prepare(record)
+
+
+def pytest_configure():
+    TestWorkController.QueueHandler = TextTracebackHandler
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items):
     items[:] = items[int(os.environ["SHARD"]) :: SHARDS]
@@ -34,7 +54,7 @@ def pytest_collection_modifyitems(items):
 
 @pytest.fixture(autouse=True)
 def await_worker_log(request, monkeypatch):
-    """Two tests allow 10 ms for a child's log record to arrive, which fails on a busy machine with any broker."""
+    """Celery logs a result after storing it. Two tests allow 10 ms for that, which is too little on a busy machine."""
     if (check := getattr(request.instance, "assert_trace_log", None)) is None:
         return
     request.getfixturevalue("celery_session_worker")
