@@ -505,7 +505,7 @@ fn packages_that_finish_together_share_only_equal_extras() {
 /// There may be millions of them.
 #[test]
 fn packages_are_small() {
-    assert!(size_of::<model::package::Package>() <= 96, "{}", size_of::<model::package::Package>());
+    assert!(size_of::<model::package::Package>() <= 48, "{}", size_of::<model::package::Package>());
 }
 
 #[test]

@@ -24,6 +24,7 @@ mod dialect;
 mod fairness;
 mod fixtures;
 mod follower;
+mod group_review;
 mod limits;
 mod logs;
 mod memory;

@@ -54,7 +54,7 @@ impl Machine {
         for seq in seqs {
             let Some(slot) = self.index.of_queue(queue).by_seq.get(*seq) else { continue };
             let package = self.state.packages.at(slot);
-            if !package.is_dead() || package.revision.0 > op.max_revision {
+            if !package.is_dead() || package.revision().0 > op.max_revision {
                 continue;
             }
             if op.purge {
@@ -157,6 +157,6 @@ impl Machine {
     }
 
     fn check_revision(&self, slot: Slot, expected: Option<u64>) -> Result<()> {
-        expect(self.state.packages.at(slot).revision, expected)
+        expect(self.state.packages.at(slot).revision(), expected)
     }
 }

@@ -108,6 +108,11 @@ impl Machine {
         if let Some((&sweep, _)) = next {
             self.step(sweep);
         }
+        // The queues take turns.
+        let turn = self.state.index % self.index.in_review.len().max(1) as u64;
+        if let Some(&queue) = self.index.in_review.iter().nth(turn as usize) {
+            self.review_groups(queue);
+        }
         let over_retention: Vec<QueueNo> = self.index.over_retention.iter().copied().collect();
         for queue in over_retention {
             if self.pending.work >= limits::MAX_CHANGES_A_COMMAND {

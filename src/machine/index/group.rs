@@ -1,6 +1,7 @@
 //! The packages of one group, and which of them may start next.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use wharf_base::types::mutant::Mutant;
@@ -11,12 +12,10 @@ use crate::model::Slot;
 use crate::model::package::Package;
 use crate::model::settings::Settings;
 
-/// The unfinished and DEAD packages of one group. The maps are by sequence number.
-#[derive(Clone, Debug, Default)]
+/// The unfinished and DEAD packages of one group.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Group {
-    pub ready: BTreeMap<u64, Slot>,
-    pub scheduled: BTreeMap<u64, Slot>,
-    pub dead: BTreeMap<u64, Slot>,
+    waiting: Waiting,
     pub leased: u32,
     /// Its one package in the queue's ready order.
     pub offered: Option<Slot>,
@@ -24,6 +23,31 @@ pub struct Group {
     pub dirty: bool,
     /// While it is dirty: the turn of an offered package that left without starting. 0: none.
     pub unused_turn: u64,
+}
+
+/// The packages that are not leased. Most groups never have more than one, and allocate nothing.
+#[derive(Clone, Debug, Default)]
+enum Waiting {
+    #[default]
+    None,
+    One(Member),
+    Many(Box<Members>),
+}
+
+#[derive(Clone, Debug)]
+struct Member {
+    seq: u64,
+    slot: Slot,
+    phase: Phase,
+    kind: Arc<str>,
+}
+
+/// The maps are by sequence number.
+#[derive(Clone, Debug, Default)]
+struct Members {
+    ready: BTreeMap<u64, Slot>,
+    scheduled: BTreeMap<u64, Slot>,
+    dead: BTreeMap<u64, Slot>,
     /// None while no package is READY.
     kinds: Option<Kinds>,
 }
@@ -47,38 +71,119 @@ pub enum Blocked {
 
 impl Group {
     pub fn is_empty(&self) -> bool {
-        self.leased == 0 && self.ready.is_empty() && self.scheduled.is_empty() && self.dead.is_empty()
+        self.leased == 0 && matches!(self.waiting, Waiting::None)
     }
 
-    /// This depends on a node's history: it stays true until no package is READY.
-    pub fn may_have_several_kinds(&self) -> bool {
-        matches!(self.kinds, Some(Kinds::Mixed(_)))
+    /// Whether its READY packages are of more than one kind.
+    pub fn has_several_kinds(&self) -> bool {
+        let Waiting::Many(members) = &self.waiting else { return false };
+        let Some(Kinds::Mixed(by_kind)) = &members.kinds else { return false };
+        by_kind.first().map(|(kind, _)| kind) != by_kind.last().map(|(kind, _)| kind)
+    }
+
+    /// Its READY, SCHEDULED or DEAD packages in a range of sequence numbers, oldest first.
+    pub fn members(&self, phase: Phase, seqs: Range<u64>) -> impl Iterator<Item = Slot> {
+        let (one, many) = match &self.waiting {
+            Waiting::One(only) if only.phase == phase && seqs.contains(&only.seq) => (Some(only.slot), None),
+            Waiting::Many(members) => (None, Some(members.of(phase).range(seqs))),
+            _ => (None, None),
+        };
+        one.into_iter().chain(many.into_iter().flatten().map(|(_, slot)| *slot))
     }
 
     /// Adds or removes a package in its current state.
     pub fn set(&mut self, slot: Slot, package: &Package, present: bool) {
         match package.phase {
-            Phase::Ready => self.set_ready(slot, package, present),
-            Phase::Scheduled => toggle(&mut self.scheduled, package.seq, slot, present),
             Phase::Leased if present => (self.leased, self.unused_turn) = (self.leased + 1, 0),
             Phase::Leased => self.leased -= 1,
-            _ => toggle(&mut self.dead, package.seq, slot, present),
+            phase => {
+                self.waiting.set(Member { seq: package.seq, slot, phase, kind: package.body.kind().clone() }, present)
+            }
+        }
+        if let Some(turn) = package.position().filter(|_| package.phase == Phase::Ready) {
+            (self.offered, self.unused_turn) = if present { (Some(slot), 0) } else { (None, turn) };
         }
     }
 
-    fn set_ready(&mut self, slot: Slot, package: &Package, present: bool) {
-        let kind = package.body.kind();
-        if matches!(&self.kinds, Some(Kinds::One(only)) if !Arc::ptr_eq(only, kind) && only != kind) {
+    /// The package that may start next, apart from rate limits. Without strict order, it is the oldest of a `served`
+    /// kind, if any.
+    pub fn next(&self, settings: &Settings, served: &BTreeSet<Arc<str>>) -> Result<Slot, Blocked> {
+        let slot = match &self.waiting {
+            Waiting::One(only) if only.phase == Phase::Ready => only.slot,
+            Waiting::Many(members) => members.next(settings, served)?,
+            _ => return Err(Blocked::NothingReady),
+        };
+        if (1..=self.leased).contains(&settings.group_concurrency) { Err(Blocked::Full) } else { Ok(slot) }
+    }
+}
+
+impl Waiting {
+    fn set(&mut self, member: Member, present: bool) {
+        *self = match std::mem::take(self) {
+            Self::None if present => Self::One(member),
+            Self::One(only) if !present && only.seq == member.seq => Self::None,
+            others => {
+                let mut members = others.into_members();
+                members.set(member, present);
+                if members.is_empty() { Self::None } else { Self::Many(members) }
+            }
+        };
+    }
+
+    fn into_members(self) -> Box<Members> {
+        match self {
+            Self::None => Box::default(),
+            Self::One(only) => {
+                let mut members = Box::<Members>::default();
+                members.set(only, true);
+                members
+            }
+            Self::Many(members) => members,
+        }
+    }
+}
+
+/// Compares the packages, because the representation depends on a node's history.
+impl PartialEq for Waiting {
+    fn eq(&self, other: &Self) -> bool {
+        let [one, other] = [self, other].map(|waiting| {
+            let members = waiting.clone().into_members();
+            (members.by_kind(), members.ready, members.scheduled, members.dead)
+        });
+        one == other
+    }
+}
+
+impl Members {
+    fn is_empty(&self) -> bool {
+        self.ready.is_empty() && self.scheduled.is_empty() && self.dead.is_empty()
+    }
+
+    fn of(&self, phase: Phase) -> &BTreeMap<u64, Slot> {
+        match phase {
+            Phase::Ready => &self.ready,
+            Phase::Scheduled => &self.scheduled,
+            _ => &self.dead,
+        }
+    }
+
+    fn set(&mut self, member: Member, present: bool) {
+        match member.phase {
+            Phase::Ready => self.set_ready(member, present),
+            Phase::Scheduled => toggle(&mut self.scheduled, member.seq, member.slot, present),
+            _ => toggle(&mut self.dead, member.seq, member.slot, present),
+        }
+    }
+
+    fn set_ready(&mut self, Member { seq, slot, kind, .. }: Member, present: bool) {
+        if matches!(&self.kinds, Some(Kinds::One(only)) if !Arc::ptr_eq(only, &kind) && *only != kind) {
             self.kinds = Some(Kinds::Mixed(Box::new(self.by_kind())));
         }
         if let Kinds::Mixed(by_kind) = self.kinds.get_or_insert_with(|| Kinds::One(kind.clone())) {
-            mark(by_kind, (kind.clone(), package.seq), present);
+            mark(by_kind, (kind, seq), present);
         }
-        toggle(&mut self.ready, package.seq, slot, present);
+        toggle(&mut self.ready, seq, slot, present);
         self.kinds.take_if(|_| self.ready.is_empty());
-        if let Some(turn) = package.position() {
-            (self.offered, self.unused_turn) = if present { (Some(slot), 0) } else { (None, turn) };
-        }
     }
 
     fn by_kind(&self) -> ByKind {
@@ -89,9 +194,7 @@ impl Group {
         }
     }
 
-    /// The package that may start next, apart from rate limits. Without strict order, it is the oldest of a `served`
-    /// kind, if any.
-    pub fn next(&self, settings: &Settings, served: &BTreeSet<Arc<str>>) -> Result<Slot, Blocked> {
+    fn next(&self, settings: &Settings, served: &BTreeSet<Arc<str>>) -> Result<Slot, Blocked> {
         let oldest = if mutant::is(Mutant::IgnoreGroupOrder) {
             self.ready.last_key_value()
         } else {
@@ -109,16 +212,6 @@ impl Group {
                 served.iter().filter_map(|kind| by_kind.range((kind.clone(), 0)..=(kind.clone(), u64::MAX)).next());
             slot = heads.map(|(_, seq)| seq).min().map_or(slot, |seq| &self.ready[seq]);
         }
-        if (1..=self.leased).contains(&settings.group_concurrency) { Err(Blocked::Full) } else { Ok(*slot) }
-    }
-}
-
-impl PartialEq for Group {
-    fn eq(&self, other: &Self) -> bool {
-        let Self { ready, scheduled, dead, leased, offered, dirty, unused_turn, kinds: _ } = self;
-        (ready, scheduled, dead) == (&other.ready, &other.scheduled, &other.dead)
-            && (*leased, *offered, *dirty, *unused_turn)
-                == (other.leased, other.offered, other.dirty, other.unused_turn)
-            && self.by_kind() == other.by_kind()
+        Ok(*slot)
     }
 }

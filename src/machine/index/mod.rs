@@ -50,6 +50,8 @@ pub struct Index {
     pub candidates: BTreeSet<QueueNo>,
     /// Queues that keep more finished packages than they should.
     pub over_retention: BTreeSet<QueueNo>,
+    /// Queues with a `group_review`.
+    pub in_review: BTreeSet<QueueNo>,
     /// Queues that keep finished packages.
     pub with_finished: BTreeSet<QueueNo>,
     pub bytes: u64,
@@ -136,6 +138,7 @@ impl Index {
                 queue_index.ids.insert(tombstone.id_hash, IdTarget::Tombstone(position as u32));
             }
             index.tombstones += queue.tombstones.len();
+            index.in_review.extend(queue.group_review.as_ref().map(|_| number));
         }
         for (_, queue) in state.queues.iter() {
             index.references.set_dead_letters(&queue.name, &queue.settings, true);

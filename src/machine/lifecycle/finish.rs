@@ -58,11 +58,11 @@ impl Machine {
         let is_related = package.body.relations().is_some() || !self.index.dependents.is_empty();
         let is_related = is_related && !package.phase.is_finished();
         let worker = self.state.sessions.get(package.session).map(|session| &session.worker);
-        let extra = match &package.extra {
+        let extra = match package.own_extra() {
             None => shared_extra(&mut self.pending.shared_extra, wall, worker),
             Some(own) => {
                 let worker = worker.or(own.worker.as_ref()).cloned();
-                Extra { finish: wall, worker, turn: 0, ..Extra::clone(own) }.into()
+                Extra { finish: wall, worker, ..Extra::clone(own) }.into()
             }
         };
         if phase != Phase::Dead || moved_to.is_some() || package.moved() {

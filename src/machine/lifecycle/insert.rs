@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use wharf_base::types::mutant::Mutant;
 use wharf_base::types::permission::Action;
-use wharf_base::types::{Blob, Fence, PackageId, State as Phase, Ticks, Wall, limits, mutant};
+use wharf_base::types::{Blob, PackageId, State as Phase, Wall, limits, mutant};
 
 use crate::lifecycle::origin::{Id, Inherits, Order, Origin};
 use crate::lifecycle::transition::level;
@@ -14,10 +14,10 @@ use crate::model::command::{Authority, Flow, Submitted};
 use crate::model::entry::WrittenPackage;
 use crate::model::labels::{SCHEDULE, is_destination_label};
 use crate::model::options::{has_options, is_profile_of, options_of};
-use crate::model::package::{Carried, Extra, Package, Settlement};
+use crate::model::package::{Activity, Carried, Extra, Package, Settlement};
 use crate::model::run::Run;
 use crate::model::scheduling::{Input, key};
-use crate::model::{NONE, QueueNo, Slot, version};
+use crate::model::{QueueNo, Slot, version};
 
 impl Machine {
     #[inline(always)]
@@ -235,20 +235,15 @@ impl Machine {
             level: level(&target.settings, &body),
             body,
             queue,
-            session: NONE,
-            attempts: 0,
+
             phase,
             suspect: false,
             settlement: Settlement::None,
             seq,
             content_hash,
-            fence: Fence(0),
-            settled: Fence(0),
-            ticks: Ticks(0),
+
             create_revision: revision,
-            revision,
-            finish_seq: 0,
-            extra,
+            activity: extra.is_some().then(|| Box::new(Activity { extra, ..Activity::NONE })),
         };
         if package.extra.is_some() && package.awaited().next().is_some() {
             package.phase = Phase::Scheduled;

@@ -33,7 +33,7 @@ impl Machine {
         queue.grants += 1;
         session.served = self.state.grants;
         self.index.unlink(slot, package);
-        package.end_turn();
+        package.turn = 0;
         if package.fence.0 != 0 && self.state.version >= version::STEPS {
             let extra = package.extra();
             extra.redeliveries = extra.redeliveries.saturating_add(1);
@@ -41,7 +41,7 @@ impl Machine {
         package.session = number;
         package.fence = Fence(revision.0);
         package.ticks = Ticks(0);
-        package.revision = revision;
+        package.changed = revision;
         // A session with spare concurrency has no prefetched leases, so this overtakes none.
         if self.index.of_session(number).running < session.max_running() {
             package.start_running(&queue.settings, now.ticks, 1);
@@ -126,7 +126,7 @@ impl Machine {
         if package.renewals() > 0 {
             package.extra().renewals = 0;
         }
-        package.revision = revision;
+        package.changed = revision;
     }
 
     /// Removes a lease from its session. The caller then changes the package's state and calls

@@ -47,6 +47,9 @@ impl Machine {
                 .or_else(|| self.index.candidates.first().copied());
             let Some(queue) = turn else { break };
             match self.choose(queue) {
+                Some((head, _)) if self.index.in_review.contains(&queue) && self.withdraw_if_outdated(head.slot) => {
+                    budget -= 1
+                }
                 Some((Head { slot, .. }, session)) => {
                     if lookahead.is_over() {
                         lookahead = self.preload_ready(&mut expected);

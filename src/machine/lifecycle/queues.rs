@@ -47,6 +47,7 @@ impl Machine {
             old_until: Ticks(0),
             buckets: Default::default(),
             saved_turns: Default::default(),
+            group_review: None,
         });
         self.index.queue_by_name.insert(name.clone(), number);
         *self.index.of_queue_mut(number) = Default::default();
@@ -126,6 +127,7 @@ impl Machine {
         }
         self.index.candidates.remove(&number);
         self.index.over_retention.remove(&number);
+        self.index.in_review.remove(&number);
         self.index.with_finished.remove(&number);
         self.rewatch(&name);
         self.state.next_revision();

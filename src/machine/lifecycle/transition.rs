@@ -23,9 +23,9 @@ impl Machine {
         let (queue, from, holder) = (package.queue, package.phase, package.session);
         self.index.unlink(slot, package);
         let (before, was_live) = (package.bytes(), !package.phase.is_finished());
-        package.end_turn();
+        package.turn = 0;
         change(package);
-        package.revision = revision;
+        package.changed = revision;
         self.index.link(slot, package);
         if was_live == package.phase.is_finished() {
             self.index.count_schedule_run(package, !was_live);
@@ -64,7 +64,7 @@ impl Machine {
             package.level = level;
             if package.suspension().is_some() {
                 package.edit_run(|run| run.wake(now));
-                package.extra().turn = turn;
+                package.begin_turn(turn);
             }
             package.session = NONE;
             package.ticks = Ticks(0);

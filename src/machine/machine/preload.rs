@@ -3,7 +3,7 @@
 //! In a large state, every access is a cache miss. A long run in one queue prefetches a few packages ahead. Short runs
 //! in many queues prefetch everything at once, so that the misses overlap. Nothing here affects behaviour.
 
-use wharf_base::types::fetch::fetch_line;
+use wharf_base::types::fetch::{fetch, fetch_line};
 
 use crate::machine::Machine;
 use crate::model::entry::{WrittenCompletion, WrittenPackage};
@@ -64,6 +64,10 @@ impl Machine {
                 self.index.id_entries.fetch(slot);
             }
             lookahead.slots.get(lookahead.turn + 2 * LEAD).inspect(|slot| packages.fetch(**slot));
+        }
+        if let Some(package) = lookahead.slots.get(lookahead.turn + LEAD / 2).and_then(|slot| packages.get(*slot)) {
+            fetch(&**package.body.profile());
+            package.extra.as_deref().inspect(|extra| fetch_line(*extra));
         }
         lookahead.turn += 1;
     }
@@ -164,9 +168,7 @@ impl Machine {
 #[inline(always)]
 fn fetch_parts(package: &Package) {
     package.body.fetch();
-    if let Some(extra) = package.extra.as_deref() {
-        fetch_line(extra);
-    }
+    fetch_line(&**package);
 }
 
 fn first(all: &Ordered, count: usize) -> Vec<Slot> {

@@ -186,7 +186,7 @@ impl ChangeList {
             _ => None,
         };
         self.push(Change {
-            revision: package.revision,
+            revision: package.revision(),
             from,
             to: package.phase,
             lease_end,

@@ -1,6 +1,7 @@
 //! A stored package: its state, lease and history. What its submitter set is in its [body](super::body).
 
-use std::sync::Arc;
+use std::ops::{Deref, DerefMut};
+use std::sync::{Arc, LazyLock};
 
 use wharf_base::types::{Blob, Fence, Revision, State as Phase, Ticks, Wall};
 
@@ -10,15 +11,13 @@ use crate::model::run::Run;
 use crate::model::scheduling::{Input, Inputs, SharedResult};
 use crate::model::settings::Settings;
 use crate::model::view::FailureView;
-use crate::model::{QueueNo, SessionNo};
+use crate::model::{NONE, QueueNo, SessionNo};
 
-#[derive(Clone, Debug, PartialEq)]
+/// It dereferences to its [`Activity`], which the first write allocates.
+#[derive(Clone, Debug)]
 pub struct Package {
     pub body: PackageBody,
     pub queue: QueueNo,
-    /// The holder, while LEASED.
-    pub session: SessionNo,
-    pub attempts: u32,
     pub phase: Phase,
     /// Its priority, determined when it last became ready.
     pub level: u8,
@@ -28,6 +27,17 @@ pub struct Package {
     pub settlement: Settlement,
     pub seq: u64,
     pub content_hash: u64,
+    pub create_revision: Revision,
+    /// None is the same as [`Activity::NONE`], which is what most of a backlog has.
+    pub activity: Option<Box<Activity>>,
+}
+
+/// What has happened to a package since it was submitted.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Activity {
+    /// The holder, while LEASED.
+    pub session: SessionNo,
+    pub attempts: u32,
     /// The current or last lease.
     pub fence: Fence,
     /// The last lease that its holder settled.
@@ -35,12 +45,59 @@ pub struct Package {
     /// LEASED: when the lease ends, or 0 if it is only prefetched. SCHEDULED: when the backoff ends, or 0 if it waits
     /// for anything else. Finished: when it finished.
     pub ticks: Ticks,
-    pub create_revision: Revision,
-    pub revision: Revision,
+    /// The revision of its last change, or 0. See [`Package::revision`].
+    pub changed: Revision,
     /// Assigned from [`State::next_finish`](super::state::State::next_finish) when it finishes.
     pub finish_seq: u64,
+    /// While it is READY, and next in its group or back from a snooze: its position in the queue's ready order. Otherwise 0.
+    pub turn: u64,
     /// Shared by packages that finish together and have no other extra fields.
     pub extra: Option<triomphe::Arc<Extra>>,
+}
+
+impl Activity {
+    pub const NONE: Self = Self {
+        session: NONE,
+        attempts: 0,
+        fence: Fence(0),
+        settled: Fence(0),
+        ticks: Ticks(0),
+        changed: Revision(0),
+        finish_seq: 0,
+        turn: 0,
+        extra: None,
+    };
+
+    #[inline(never)]
+    fn allocate() -> Box<Self> {
+        Box::new(Self::NONE)
+    }
+}
+
+impl Deref for Package {
+    type Target = Activity;
+
+    #[inline(always)]
+    fn deref(&self) -> &Activity {
+        static INACTIVE: Activity = Activity::NONE;
+        self.activity.as_deref().unwrap_or(&INACTIVE)
+    }
+}
+
+impl DerefMut for Package {
+    #[inline(always)]
+    fn deref_mut(&mut self) -> &mut Activity {
+        self.activity.get_or_insert_with(Activity::allocate)
+    }
+}
+
+/// A snapshot stores a package's turn among its extra fields, so each package that has had a turn needs some.
+static EMPTY_EXTRA: LazyLock<triomphe::Arc<Extra>> = LazyLock::new(Default::default);
+
+impl Extra {
+    pub fn into_shared(self) -> triomphe::Arc<Self> {
+        if self == **EMPTY_EXTRA { EMPTY_EXTRA.clone() } else { self.into() }
+    }
 }
 
 /// Fields that few waiting packages need.
@@ -58,8 +115,6 @@ pub struct Extra {
     pub renewals: u8,
     /// How often it vanished with a worker, uncounted, since a worker last reported an outcome.
     pub losses: u8,
-    /// While it is READY, and next in its group or back from a snooze: its position in the queue's ready order. Otherwise 0.
-    pub turn: u64,
     /// For a dead letter: the revision of the batch that a redrive returns it to. 0: none.
     pub former_batch: u64,
     /// A schedule created it, so its `wharf.schedule` label can be trusted.
@@ -96,6 +151,17 @@ pub struct Carried {
 }
 
 impl Package {
+    #[inline(always)]
+    pub fn revision(&self) -> Revision {
+        self.changed.max(self.create_revision)
+    }
+
+    /// Its extra fields, unless they are known to be empty.
+    #[inline(always)]
+    pub fn own_extra(&self) -> Option<&Extra> {
+        self.extra.as_deref().filter(|extra| !std::ptr::eq(*extra, &**EMPTY_EXTRA))
+    }
+
     /// Creates or unshares the extra fields for writing.
     pub fn extra(&mut self) -> &mut Extra {
         triomphe::Arc::make_mut(self.extra.get_or_insert_default())
@@ -143,16 +209,13 @@ impl Package {
     /// The position of a READY package in its queue's ready order. None: its group holds it back.
     #[inline(always)]
     pub fn position(&self) -> Option<u64> {
-        let turn = self.extra.as_ref().map(|extra| extra.turn).filter(|turn| *turn != 0);
+        let turn = Some(self.turn).filter(|turn| *turn != 0);
         turn.or(self.body.group().is_none().then_some(self.seq))
     }
 
-    /// Called when the package leaves the ready order.
-    #[inline(always)]
-    pub fn end_turn(&mut self) {
-        if self.extra.as_ref().is_some_and(|extra| extra.turn != 0) {
-            self.extra().turn = 0;
-        }
+    pub fn begin_turn(&mut self, turn: u64) {
+        self.extra.get_or_insert_with(|| EMPTY_EXTRA.clone());
+        self.turn = turn;
     }
 
     /// LEASED and being worked on.
@@ -163,7 +226,7 @@ impl Package {
     /// Starts the lease timer, capped by the queue's `max_run`. A reconnecting worker gets half a lease (`parts` = 2).
     #[inline(always)]
     pub fn start_running(&mut self, settings: &Settings, now: Ticks, parts: u64) {
-        if self.ticks.0 == 0 && self.extra.is_some() {
+        if self.ticks.0 == 0 && self.own_extra().is_some() {
             self.extra().leased = None;
             self.extra().renewals = 0;
         }

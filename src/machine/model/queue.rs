@@ -1,6 +1,7 @@
 //! Stored queues, with their routes, rate limit buckets and sweeps.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use wharf_base::proto::internal;
@@ -41,6 +42,8 @@ pub struct Queue {
     pub buckets: BTreeMap<Arc<str>, Bucket>,
     /// The turns of groups that lost their offered package without starting it, and have no other to offer yet.
     pub saved_turns: BTreeMap<Arc<str>, u64>,
+    /// The sequence numbers of the packages whose groups may still follow earlier settings.
+    pub group_review: Option<Range<u64>>,
 }
 
 impl Queue {

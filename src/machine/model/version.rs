@@ -52,6 +52,9 @@ pub const SELECTION: u32 = 6;
 /// From this version on, packages have durable steps, signals, progress and a count of their deliveries.
 pub const STEPS: u32 = 6;
 
+/// From this version on, changed settings reach a queue's groups in bounded steps and in submit order.
+pub const GROUP_REVIEW: u32 = 6;
+
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
 /// command must not be proposed. New packages are checked one by one, for their `flow`.
 pub fn uses_scheduling(op: &Op) -> bool {

@@ -118,6 +118,7 @@ impl Machine {
         same("tombstones", live.tombstones == fresh.tombstones);
         same("leases", live.leases == fresh.leases);
         same("queues with finished packages", live.with_finished == fresh.with_finished);
+        same("queues in review", live.in_review == fresh.in_review);
         same("queues over retention", live.over_retention == fresh.over_retention);
         same("classes", live.class_by_key.keys().eq(fresh.class_by_key.keys()));
         same("wall clock timers", live.alarms == fresh.alarms);

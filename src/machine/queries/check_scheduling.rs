@@ -16,7 +16,7 @@ impl Machine {
             let name = || format!("{}/{}", package.body.queue(), package.body.id());
             let group = package.body.group().and_then(|key| self.index.of_queue(package.queue).groups.get(key));
             let is_offered = group.is_some_and(|group| group.offered == Some(slot));
-            let has_turn = package.extra.as_ref().is_some_and(|extra| extra.turn != 0);
+            let has_turn = package.turn != 0;
             let has_woken = group.is_none() && package.phase == Phase::Ready && package.run().is_some();
             expect(has_turn == is_offered || has_woken, &|| format!("{}: its turn disagrees with its group", name()));
             if let Some(run) = package.run() {
@@ -57,7 +57,13 @@ impl Machine {
             for (key, group) in &queue_index.groups {
                 let next =
                     group.next(&queue.settings, &queue_index.served_kinds).ok().filter(|_| !queue.is_throttled(key));
-                expect(group.offered == next, &|| format!("group {key} of {}: offers the wrong package", queue.name));
+                let awaits_review = queue
+                    .group_review
+                    .as_ref()
+                    .is_some_and(|rest| group.members(Phase::Ready, rest.clone()).next().is_some());
+                expect(group.offered == next || awaits_review, &|| {
+                    format!("group {key} of {}: offers the wrong package", queue.name)
+                });
             }
             for key in queue.saved_turns.keys() {
                 expect(queue_index.groups.get(key).is_some_and(|group| group.offered.is_none()), &|| {

@@ -51,7 +51,7 @@ impl Package {
         Dead {
             seq: self.seq,
             id: self.body.id().clone(),
-            revision: self.revision,
+            revision: self.revision(),
             time,
             error: error.into(),
             origin: dead_letter_origin(self),

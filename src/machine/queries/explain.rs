@@ -236,7 +236,10 @@ impl Machine {
             ];
             reasons.extend(each.into_iter().filter(|(workers, _)| *workers > 0).map(|(_, why)| why));
         }
-        let Some(seq) = package.position() else { return reasons };
+        let Some(seq) = package.position() else {
+            // Only a review of the groups is still to reach it.
+            return if reasons.is_empty() { vec![Why::Next] } else { reasons };
+        };
         let head = Head { level: package.level, seq, slot };
         let (higher, older) = queue_index.all.of(package.suspect).before(&head);
         if higher + older > 0 {

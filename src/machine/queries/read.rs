@@ -101,7 +101,7 @@ impl Machine {
             run: package.run().cloned(),
             seq: package.seq,
             create_revision: package.create_revision,
-            revision: package.revision,
+            revision: package.revision(),
             body: Some(package.body.clone()),
         }
     }
@@ -386,6 +386,7 @@ impl Machine {
     fn has_urgent_work(&self) -> bool {
         !self.index.candidates.is_empty()
             || !self.index.over_retention.is_empty()
+            || !self.index.in_review.is_empty()
             || !self.state.cascades.is_empty()
             || self.state.stale_cursor.is_some()
     }

@@ -169,7 +169,7 @@ impl Package {
 
     /// Checks that the package has kept its state since a revision. Extending a lease does not change the state.
     pub(crate) fn check_unchanged(&self, since: u64) -> Result<()> {
-        let changed = if self.phase == Phase::Leased { self.fence.0 } else { self.revision.0 };
+        let changed = if self.phase == Phase::Leased { self.fence.0 } else { self.revision().0 };
         if changed <= since { Ok(()) } else { Err(Reject::ChangedSince { state: self.phase }) }
     }
 }

@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wharf_base::types::State as Phase;
+
 use crate::machine::Machine;
 use crate::model::command::NewPackage;
 use crate::model::reject::{Reject, Result};
@@ -100,9 +102,9 @@ impl<'a> Search<'a> {
         let visited = self.groups.entry((queue, key)).or_default();
         let members = *visited..end.max(*visited);
         *visited = members.end;
-        for (_, slot) in group.scheduled.range(members).take(MAX_VISITS + 1) {
+        for slot in group.members(Phase::Scheduled, members).take(MAX_VISITS + 1) {
             self.visits += 1;
-            self.stack.extend(state.packages.at(*slot).awaited().next().map(|_| *slot));
+            self.stack.extend(state.packages.at(slot).awaited().next().map(|_| slot));
         }
     }
 }

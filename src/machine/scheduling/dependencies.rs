@@ -32,7 +32,7 @@ impl Cascade {
         let cause = failure.map(|failure| truncate(failure.message.lines().next().unwrap_or_default(), CAUSE_BYTES));
         Self {
             create_revision: package.create_revision.0,
-            revision: package.revision.0,
+            revision: package.revision().0,
             failure: describe(package.body.queue(), &package.body.id().text(), package.phase, cause),
             result: carried.map(|carried| carried.result.clone()).unwrap_or_default(),
             content_type: carried.and_then(|carried| carried.result_content_type.clone()),

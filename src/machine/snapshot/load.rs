@@ -21,7 +21,7 @@ use wharf_base::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as
 
 use crate::model::alert::{Alert, EventDetail};
 use crate::model::body::{BodyOptions, PackageBody, Profile};
-use crate::model::package::{Carried, Extra, Package, Settlement};
+use crate::model::package::{Activity, Carried, Extra, Package, Settlement};
 use crate::model::payload::StoredRef;
 use crate::model::queue::{Queue, Route, Sweep, SweepKind};
 use crate::model::reject::Broken;
@@ -257,6 +257,7 @@ fn load_queue(stored: SnapshotQueue) -> Result<Queue, Broken> {
         old_tombstones: stored.old_tombstones,
         old_until: Ticks(stored.old_until),
         buckets: stored.buckets.into_iter().map(scheduling::load_bucket).collect(),
+        group_review: (stored.review_end > 0).then_some(stored.review_next..stored.review_end),
         saved_turns: stored.saved_turns.into_iter().map(|(group, turn)| (group.into(), turn)).collect(),
     })
 }
@@ -316,24 +317,28 @@ fn load_package(
         Some(at) => PackageBody::on_disk(profile, id, priority, create, at),
         None => PackageBody::new(profile, id, priority, create, inline),
     };
+    let activity = Activity {
+        session: stored.session.unwrap_or(NONE),
+        attempts: stored.attempts,
+        fence: Fence(stored.fence),
+        settled: Fence(stored.settled),
+        ticks: Ticks(stored.ticks),
+        changed: Revision(if stored.revision == stored.create_revision { 0 } else { stored.revision }),
+        finish_seq: stored.rare.as_ref().map_or(0, |extra| extra.finish_seq),
+        turn: stored.rare.as_ref().map_or(0, |extra| extra.turn),
+        extra: stored.rare.take().map(|extra| load_extra(extra, results)).transpose()?.map(Extra::into_shared),
+    };
     Ok(Package {
         body,
         queue: stored.queue,
-        session: stored.session.unwrap_or(NONE),
-        attempts: stored.attempts,
         phase,
         level: stored.level.min(limits::MAX_PRIORITY) as u8,
         suspect: stored.suspect,
         settlement,
         seq: stored.seq,
         content_hash: stored.content_hash,
-        fence: Fence(stored.fence),
-        settled: Fence(stored.settled),
-        ticks: Ticks(stored.ticks),
         create_revision: Revision(stored.create_revision),
-        revision: Revision(stored.revision),
-        finish_seq: stored.rare.as_ref().map_or(0, |extra| extra.finish_seq),
-        extra: stored.rare.take().map(|extra| load_extra(extra, results)).transpose()?.map(Into::into),
+        activity: (activity != Activity::NONE).then(|| Box::new(activity)),
     })
 }
 
@@ -393,7 +398,7 @@ fn load_extra(stored: SnapshotRare, results: &mut scheduling::Results) -> Result
         result_evicted: stored.result_evicted,
         renewals: stored.renewals.try_into().map_err(broken)?,
         losses: stored.losses.try_into().map_err(broken)?,
-        turn: stored.turn,
+
         former_batch: stored.former_batch,
         from_schedule: stored.from_schedule,
         authority: stored.authority,

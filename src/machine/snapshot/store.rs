@@ -68,6 +68,8 @@ pub(crate) fn store_queue(queue: &Queue) -> SnapshotQueue {
         old_tombstones: queue.old_tombstones,
         old_until: queue.old_until.0,
         buckets: queue.buckets.iter().map(scheduling::store_bucket).collect(),
+        review_next: queue.group_review.as_ref().map_or(0, |rest| rest.start),
+        review_end: queue.group_review.as_ref().map_or(0, |rest| rest.end),
         saved_turns: queue.saved_turns.iter().map(|(group, turn)| (group.to_string(), *turn)).collect(),
     }
 }
@@ -159,15 +161,15 @@ pub(crate) fn store_package(package: &Package) -> SnapshotPackage {
         settled: package.settled.0,
         ticks: package.ticks.0,
         create_revision: package.create_revision.0,
-        revision: package.revision.0,
-        rare: package.extra.as_ref().map(|extra| store_extra(extra, package.finish_seq)),
+        revision: package.revision().0,
+        rare: package.extra.as_ref().map(|extra| store_extra(extra, package.finish_seq, package.turn)),
         reply_to: body.reply_to().map(|queue| queue.to_string()).unwrap_or_default(),
         forward_to: body.forward_to().unwrap_or_default().to_owned(),
         flow: body.relations().map(scheduling::store_relations),
     }
 }
 
-fn store_extra(extra: &Extra, finish_seq: u64) -> SnapshotRare {
+fn store_extra(extra: &Extra, finish_seq: u64, turn: u64) -> SnapshotRare {
     let carried = extra.carried.as_deref().cloned().unwrap_or_default();
     SnapshotRare {
         checkpoint: carried.checkpoint.to_bytes(),
@@ -187,7 +189,7 @@ fn store_extra(extra: &Extra, finish_seq: u64) -> SnapshotRare {
         finish_seq,
         renewals: extra.renewals.into(),
         losses: extra.losses.into(),
-        turn: extra.turn,
+        turn,
         former_batch: extra.former_batch,
         from_schedule: extra.from_schedule,
         authority: extra.authority,
