@@ -15,6 +15,7 @@ mod ends;
 mod liveness;
 mod outbox;
 mod overload;
+mod pacer;
 mod pump;
 mod registry;
 mod stream;
@@ -36,7 +37,7 @@ use wharf_base::types::{QueueName, limits};
 use crate::raft;
 use crate::raft::handle::Leader;
 
-/// The door to dispatch for the API. Cheap to clone.
+/// The API's handle to dispatch. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     shared: Arc<Shared>,
@@ -51,6 +52,7 @@ struct Shared {
     /// leader never names a stream here.
     next_attach: AtomicU64,
     overload: overload::Signs,
+    pacer: Arc<pacer::Pacer>,
 }
 
 /// This node does not lead: no stream can be attached here.
@@ -67,6 +69,7 @@ pub fn new(raft: raft::Handle, env: &Env) -> (Handle, Pump) {
         waiters: Arc::new(Waiters::new(limits::MAX_WAITERS)),
         next_attach: AtomicU64::new(env.random.next() | 1),
         overload: overload::Signs::default(),
+        pacer: Arc::default(),
     });
     (Handle { shared: shared.clone() }, Pump::new(shared))
 }
@@ -111,6 +114,11 @@ impl Handle {
     /// Registers for the end of a sweep, which may have come already.
     pub fn wait_sweep(&self, sweep: u64) -> Result<Waiter, Full> {
         self.shared.waiters.wait_sweep(sweep)
+    }
+
+    /// Paces the writes to a worker that holds up to `credit` packages.
+    pub(crate) fn pace(&self, stream: &Stream, credit: u32) {
+        stream.outbox.pace(&self.shared.pacer, credit);
     }
 
     /// Tasks are queueing on the threads that serve clients.

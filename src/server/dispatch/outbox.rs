@@ -1,8 +1,8 @@
-//! What waits for one worker stream's writer: bounded, coalesced when taken, ended exactly once.
+//! The bounded queue of messages for one worker stream. They are coalesced when the writer takes them.
 //!
-//! Invariants: messages leave in the order in which they came, except that settlements may overtake
-//! (never the welcome), and that the end of work waits for the answers to what was asked before: a
-//! worker that goes then has heard all. A full outbox never drops one message: it ends the stream.
+//! Messages keep their order, with two exceptions. Responses to settlements overtake everything but `Welcome`.
+//! `EndOfWork` waits for the responses to earlier requests, because the worker may exit on it. A full outbox ends the
+//! stream instead of dropping a message.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -17,9 +17,13 @@ use wharf_base::types::{Epoch, QueueName, limits};
 use wharf_machine::Reject;
 use wharf_machine::effect::{Delivery, LeaseRef, SessionId, Verdict};
 
+use super::pacer::{MAX_DELAY, Pacer};
 use crate::raft::handle::ProposeError;
 
-/// One thing to tell a worker.
+/// A lease runs while its delivery waits, so shorter ones are not paced.
+const MIN_PACED_LEASE_MS: u64 = 20 * MAX_DELAY.as_millis() as u64;
+
+/// A message for a worker.
 #[derive(Debug)]
 pub enum Message {
     Welcome { session: SessionId, epoch: Epoch, term: u64, verdicts: Vec<Verdict>, session_grace_ms: u64 },
@@ -68,7 +72,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Nothing is wrong with the settlement, but there is no room for it: its worker keeps it and sends it again.
+    /// Nothing is wrong with the settlement, but there is no capacity for it: its worker keeps it and sends it again.
     pub fn lacks_room(&self) -> bool {
         matches!(
             self,
@@ -86,7 +90,7 @@ impl Refusal {
 /// Why a stream ends.
 #[derive(Clone, Debug)]
 pub enum End {
-    /// All is said: drained, or the client ended it.
+    /// The session has drained, or the client ended the stream.
     Clean,
     /// The worker shall connect again, with what it holds.
     Goaway { leader: String, reason: &'static str },
@@ -132,9 +136,25 @@ struct Inner {
     writer: Option<Waker>,
     /// Since when the writer has taken nothing of what waits.
     waiting_since: Option<Instant>,
+    pacer: Option<Arc<Pacer>>,
+    /// The worker's `max_in_flight`.
+    credit: usize,
+    /// Set while the writer waits for the pacer.
+    deferred: Option<Deferred>,
+}
+
+#[derive(Default)]
+struct Deferred {
+    deliveries: usize,
+    responses: usize,
 }
 
 impl Outbox {
+    pub(super) fn pace(&self, pacer: &Arc<Pacer>, credit: u32) {
+        let mut inner = self.inner.lock();
+        (inner.pacer, inner.credit) = (Some(pacer.clone()), credit as usize);
+    }
+
     /// Queues a message. False: the outbox was full and the stream has ended, or it had already.
     pub fn push(&self, message: Message) -> bool {
         let mut inner = self.inner.lock();
@@ -154,8 +174,13 @@ impl Outbox {
             return false;
         }
         let after = if matches!(message, Message::EndOfWork { .. }) { inner.owed } else { 0 };
+        match &message {
+            Message::Deliver(all) if all.iter().all(|one| one.lease_ms >= MIN_PACED_LEASE_MS) => {
+                inner.wake_in_turn(all.len(), 0)
+            }
+            _ => inner.wake(),
+        }
         inner.messages.push_back(Queued { message, after });
-        inner.woken();
         true
     }
 
@@ -163,8 +188,12 @@ impl Outbox {
     pub fn push_settled(&self, answers: Settled, permit: Option<OwnedSemaphorePermit>) {
         let mut inner = self.inner.lock();
         if answers.count > 0 && matches!(inner.end, None | Some(End::Clean)) {
+            if answers.refused.is_empty() {
+                inner.wake_in_turn(0, answers.count)
+            } else {
+                inner.wake()
+            }
             inner.settled.push_back((answers, permit));
-            inner.woken();
         }
     }
 
@@ -179,7 +208,7 @@ impl Outbox {
         inner.paid += 1;
         let held = |queued: &Queued| queued.after > 0;
         if inner.paid == inner.owed && inner.end.is_some() || inner.messages.front().is_some_and(held) {
-            inner.woken();
+            inner.wake();
         }
     }
 
@@ -211,7 +240,7 @@ impl Outbox {
         }
     }
 
-    /// The writer's side, for who waits for it. After `Taken::End` nothing more comes.
+    /// Waits for the next message. After `Taken::End` nothing more comes.
     pub async fn taken(&self) -> Taken {
         std::future::poll_fn(|cx| self.poll_take(cx)).await
     }
@@ -219,6 +248,7 @@ impl Outbox {
     /// The writer's side: all that waits and fits one message. After `Taken::End` nothing more comes.
     pub fn poll_take(&self, cx: &mut Context<'_>) -> Poll<Taken> {
         let mut inner = self.inner.lock();
+        (inner.deferred, inner.writer) = (None, None);
         let taken = inner.take();
         if taken.is_none() {
             inner.writer = Some(cx.waker().clone());
@@ -240,7 +270,7 @@ impl Inner {
         self.messages.is_empty() && self.settled.is_empty()
     }
 
-    fn woken(&mut self) {
+    fn wake(&mut self) {
         if self.waiting_since.is_none() {
             self.waiting_since = Some(Instant::now());
         }
@@ -249,10 +279,25 @@ impl Inner {
         }
     }
 
+    /// Leaves it to the pacer to wake the writer, unless the worker's credit allows nothing more to join the write.
+    fn wake_in_turn(&mut self, deliveries: usize, responses: usize) {
+        let pacer = self.pacer.as_ref().filter(|pacer| pacer.is_needed() && self.end.is_none());
+        let (Some(pacer), Some(writer)) = (pacer, &self.writer) else { return self.wake() };
+        let is_enqueued = self.deferred.is_some();
+        let deferred = self.deferred.get_or_insert_default();
+        deferred.deliveries += deliveries;
+        deferred.responses += responses;
+        if deferred.deliveries.max(deferred.responses) >= self.credit {
+            self.wake();
+        } else if !is_enqueued {
+            pacer.enqueue(writer.clone(), *self.waiting_since.get_or_insert_with(Instant::now));
+        }
+    }
+
     fn finish(&mut self, end: End) {
         if self.end.is_none() {
             self.end = Some(end);
-            self.woken();
+            self.wake();
         }
     }
 
@@ -314,13 +359,13 @@ impl Inner {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use wharf_base::types::{Fence, Wall};
     use wharf_machine::view::{PackageBody, Profile};
 
     use super::*;
 
-    fn delivery(fence: u64, payload: usize) -> Delivery {
+    pub fn delivery(fence: u64, payload: usize) -> Delivery {
         let queue = QueueName::parse("q").unwrap();
         let profile = Arc::new(Profile { queue, kind: "k".into(), options: Default::default() });
         Delivery {
@@ -337,14 +382,14 @@ mod tests {
         }
     }
 
-    fn take(outbox: &Outbox) -> Option<Taken> {
+    pub fn take(outbox: &Outbox) -> Option<Taken> {
         match outbox.poll_take(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(taken) => Some(taken),
             Poll::Pending => None,
         }
     }
 
-    fn fences(taken: Option<Taken>) -> Vec<u64> {
+    pub fn fences(taken: Option<Taken>) -> Vec<u64> {
         match taken {
             Some(Taken::Message(Message::Deliver(all))) => all.iter().map(|d| d.fence.0).collect(),
             other => panic!("expected a delivery, got {other:?}"),

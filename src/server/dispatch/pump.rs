@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use wharf_base::types::{Epoch, limits};
 use wharf_machine::command::{Command, DetachSession, Op, Reclaim, Speaker};
 use wharf_machine::effect::SessionId;
@@ -64,6 +65,7 @@ impl Pump {
     /// The same, on a feed that came some other way.
     pub(crate) async fn run_on(mut self, mut feed: mpsc::Receiver<Feed>, stop: CancellationToken) {
         tokio::spawn(super::ends::follow(self.shared.clone(), stop.clone()));
+        let _pacer = AbortOnDropHandle::new(tokio::spawn(self.shared.pacer.clone().run()));
         let mut standing = self.shared.raft.standing();
         let look = sleep_until(Instant::now());
         tokio::pin!(look);

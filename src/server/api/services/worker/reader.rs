@@ -52,6 +52,7 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub fn new(check: Check<'a>, live: &'a Arc<Live>, credit: u32) -> Self {
+        live.dispatch.pace(&live.stream, credit);
         let places = Arc::new(Semaphore::new(PLACES as usize));
         Self {
             core: check.core,
@@ -73,6 +74,7 @@ impl<'a> Reader<'a> {
 
     pub async fn send_credit(&mut self) -> Result<(), Refusal> {
         self.credit_due = None;
+        self.live.dispatch.pace(&self.live.stream, self.credit);
         let op = Op::SetCredit(SetCredit { speaker: Some(self.live.stream.speaker()), max_in_flight: self.credit });
         self.settle(op, Owed::default()).await
     }
