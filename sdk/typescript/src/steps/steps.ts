@@ -24,6 +24,7 @@ import { decodeValue, encodeValue, errorRecord, restoreError, type ErrorClass } 
 /** How long running steps can delay a rejection. One of them may be awaiting that very promise. */
 const FAILURE_DELAY_MS = 5_000;
 const SUSPENSION_DELAY_MS = 60_000;
+const CAPACITY_SNOOZE_MS = 60_000;
 /** A handler that makes this many calls after it was stopped is in a loop that catches everything. */
 const MAX_REFUSALS = 100;
 // eslint-disable-next-line no-control-regex -- names must not contain these
@@ -194,8 +195,8 @@ export class Steps {
     this.#stop ??= HANDLER_ENDED;
     if (this.#calls.busy) await this.#calls.idle();
     if (this.#verdict) return this.#verdict;
-    if (suspends)
-      return { kind: "suspend", snooze: this.#snooze, waits: this.#snooze === undefined ? this.#waits : [] };
+    if (this.#snooze !== undefined && !this.#aborted) return { kind: "suspend", snooze: this.#snooze, waits: [] };
+    if (suspends) return { kind: "suspend", snooze: undefined, waits: this.#waits };
     if (own.kind !== "fail" || !this.#finalErrors.has(exception)) return own;
     return { kind: "fail", failure: { ...own.failure, permanent: true, retryDelay: undefined } };
   }
@@ -294,10 +295,22 @@ export class Steps {
     } catch (caught) {
       if (this.#aborted) throw this.#stop!;
       const error = caught as WharfError;
+      // Without a reason, the error is not the cluster's: gRPC uses the same code for a message that is too large.
+      if (error.code === "RESOURCE_EXHAUSTED" && error.reason) throw this.#snoozeForCapacity(record.name, error);
       if (isLeaseEnded(error)) this.owner.abort(leaseLostError(error.message));
       this.#verdict ??= rejection(`step \`${record.name}\` could not be recorded`, error);
       throw this.#halt(error);
     }
+  }
+
+  /** Spends no attempt, and gives the slot to packages that can free capacity. It replaces concurrent waits. */
+  #snoozeForCapacity(name: string, { message, reason }: WharfError): Error {
+    if (this.#snooze === undefined && !this.#verdict) {
+      this.#snooze = CAPACITY_SNOOZE_MS;
+      const seconds = CAPACITY_SNOOZE_MS / 1000;
+      this.owner.warn(`step \`${name}\` could not be recorded; snoozing for ${seconds}s: ${message} (${reason})`);
+    }
+    return this.#halt(new Suspended());
   }
 
   async #child(name: string, child: NewPackage): Promise<unknown> {

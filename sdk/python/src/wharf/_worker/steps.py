@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
 import re
 import sys
 import threading
@@ -21,7 +22,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from .. import _django_db, _encoding, _frames, proto
 from .._transport.node import MAX_MESSAGE_BYTES
-from ..errors import Error, LeaseLost
+from ..errors import Error, LeaseLost, ResourceExhausted
 from . import step_errors
 from .exceptions import PERMANENT_REASONS, PermanentFailure, Suspended
 
@@ -35,7 +36,9 @@ MAX_SUSPENSION_BYTES = MAX_MESSAGE_BYTES - (16 << 10)
 QUIET_ITERATIONS = 12
 """A wait unwinds its task once the handler's other tasks have not used a step for this many turns of the event loop."""
 CANCELLATION_GRACE_SECONDS = 1.0
+CAPACITY_SNOOZE_SECONDS = 60
 
+log = logging.getLogger("wharf")
 _NAME = re.compile(r"[^\x00-\x1f\x7f\ud800-\udfff]+")
 _TYPES = {1: "a function", 2: "a sleep", 3: "a wait for a signal", 4: "a call"}
 _inside: ContextVar[tuple[Run, str] | None] = ContextVar("wharf.step", default=None)
@@ -359,7 +362,21 @@ class Run:
             return
         if isinstance(error, Error) and error.reason in PERMANENT_REASONS:
             self.fail(error.reason, f"step {name!r} cannot be recorded: {error.message}")
+        # Without a reason, the error is not the cluster's: gRPC uses the same code for a message that is too large.
+        if isinstance(error, ResourceExhausted) and error.reason and self._fatal is None:
+            self._snooze_for_capacity(name, error)
         self._halt(error)
+
+    def _snooze_for_capacity(self, name: str, error: Error) -> NoReturn:
+        """Spends no attempt, and gives the slot to packages that can free capacity. It replaces concurrent waits."""
+        with self._lock:
+            if self._snooze is None:
+                self._thrown.clear()
+                self._snooze, self.suspended = proto.SuspendPackageRequest(), True
+                self._snooze.snooze.FromSeconds(CAPACITY_SNOOZE_SECONDS)
+                details = (self._delivery.queue, self._delivery.id, name, CAPACITY_SNOOZE_SECONDS, error)
+                log.warning("package %s/%s: step %r cannot be recorded; snoozing for %ds: %s", *details)
+        self._unwind()
 
     def _threw(self, name: str, error: Exception, is_final: bool) -> None:
         task = self._task()
