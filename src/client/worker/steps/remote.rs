@@ -52,7 +52,7 @@ impl Recorder {
             drop(self.queue.send((record.clone(), reply)).await);
             outcome.await.unwrap_or_else(|_| Err(malformed("a step has no outcome")))
         };
-        retry(&self.client, send).await.map_err(|error| refusal(&format!("cannot record step `{name}`"), &error))
+        retry(&self.client, send).await.map_err(|error| unrecorded(name, &error))
     }
 }
 
@@ -118,5 +118,26 @@ pub(in crate::worker) fn refusal(what: &str, error: &Error) -> Failure {
             Failure::permanent(message).with_code(code)
         }
         (_, code) => Failure::new(message).with_code(code),
+    }
+}
+
+/// Lack of capacity is not the job's fault, so it costs no attempt. Other jobs get the slot, and can free capacity.
+fn unrecorded(name: &str, error: &Error) -> Failure {
+    if error.code() == Code::ResourceExhausted && error.reason() != STEP_LIMIT {
+        tracing::warn!(step = name, %error, "cannot record the step; snoozing the package");
+        return Failure::snooze(REFUSED_FOR);
+    }
+    refusal(&format!("cannot record step `{name}`"), error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lack_of_capacity_snoozes() {
+        let snooze =
+            |code| unrecorded("charge", &Error::from_status(&tonic::Status::new(code, "refused"))).snooze_delay();
+        assert_eq!([Code::ResourceExhausted, Code::PermissionDenied].map(snooze), [Some(REFUSED_FOR), None]);
     }
 }
