@@ -135,6 +135,11 @@ impl Handle {
         self.inner.space.admits_completion(stores, logs, frees)
     }
 
+    /// Like [`Self::admits_completion`], for what running jobs add without freeing anything.
+    pub(crate) fn admits_growth(&self, bytes: u64) -> bool {
+        self.inner.space.admits_growth(bytes)
+    }
+
     #[cfg(test)]
     pub(super) fn progress(&self) -> &super::transfer::progress::Progress {
         &self.inner.progress

@@ -14,7 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use wharf_storage::payloads::PayloadFiles;
-use wharf_storage::space::Room;
+use wharf_storage::space::{Room, reserve_bytes};
 
 use super::alarms::{Alarms, list};
 use super::apply::State;
@@ -57,6 +57,7 @@ struct Reading {
     is_paused: bool,
     allowance: u64,
     log_allowance: u64,
+    growth_allowance: u64,
 }
 
 impl DiskSpace {
@@ -130,6 +131,13 @@ impl DiskSpace {
         admits
     }
 
+    /// Whether running jobs may store data that frees nothing yet. It gets half of the reserve above the floor, so that it
+    /// cannot block the completions that free space.
+    pub fn admits_growth(&self, bytes: u64) -> bool {
+        let allowance = &mut self.latest.lock().growth_allowance;
+        std::mem::replace(allowance, allowance.saturating_sub(bytes)) > 0
+    }
+
     /// The share of live bytes below which a payload file is worth compacting now. None: there is no shortage.
     pub fn compaction_percent(&self) -> Option<u64> {
         let is_blocked = self.latest.lock().is_near_floor || self.has_refused_snapshot();
@@ -183,6 +191,8 @@ impl DiskSpace {
         free.sort_unstable();
         let quorum_free = free.iter().nth_back(voters.len() / 2).map_or(0, |free| free_bytes.min(*free));
         let allowance = quorum_free.saturating_sub(segment + snapshot) / ALLOWANCE_DIVISOR;
+        let growth_floor = (segment + snapshot).midpoint(reserve_bytes(state_bytes));
+        let growth_allowance = quorum_free.saturating_sub(growth_floor) / ALLOWANCE_DIVISOR;
         // The rest of the log is kept for an operator's purge.
         let log_space = quorum_free.saturating_sub(snapshot) + self.disk.preallocated_bytes();
         let log_allowance = log_space.saturating_sub(segment / 8) / ALLOWANCE_DIVISOR;
@@ -196,6 +206,7 @@ impl DiskSpace {
             is_paused,
             allowance,
             log_allowance,
+            growth_allowance,
         };
     }
 

@@ -245,6 +245,30 @@ async fn a_full_disk_refuses_submits_alone_and_recovers_by_itself() {
     eventually("submits are taken again", async || node.submit(vec![package("jobs", "d")]).await.is_ok()).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn continuations_use_the_reserve_of_a_full_disk_but_do_not_exhaust_it() {
+    let mut node = single().await;
+    let next = |id| v1::NewPackage { continuation: true, ..package("jobs", id) };
+    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    node.submit(vec![next("first")]).await.unwrap();
+    let used = (1 << 40) - node.raft.status().disk.free_bytes;
+    node.disk.set_capacity(Some(used + limits::DISK_RESERVE_BYTES - 1));
+    eventually("the disk is full", async || node.raft.is_disk_full()).await;
+
+    node.submit(vec![next("unary")]).await.unwrap();
+    let request = v1::SubmitStreamRequest { seq: 1, packages: vec![next("streamed")], atomic: false };
+    node.packages.submit_stream(tokio_stream::iter([request])).await.unwrap().into_inner().message().await.unwrap();
+    for id in ["unary", "streamed"] {
+        assert_eq!(node.get("jobs", id).await.unwrap().state(), v1::State::Ready);
+    }
+    refused(node.submit(vec![next("a"), package("jobs", "b")]).await, Code::ResourceExhausted, "DISK_FULL");
+
+    node.disk.set_capacity(Some(used + limits::DISK_RESERVE_BYTES / 2 - 1));
+    eventually("their share is used up", async || !node.raft.admits_growth(0)).await;
+    assert!(node.raft.admits_completion(1, 0, 0), "the rest is kept for completions");
+    refused(node.submit(vec![next("late")]).await, Code::ResourceExhausted, "DISK_FULL");
+}
+
 /// Children find no room, so their parents wait at the worker that finished them. The state takes one of the two for
 /// prefetch, and somebody is idle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -108,3 +108,18 @@ async fn a_reply_does_not_name_a_subscriber_that_the_publisher_may_not_know() {
         assert_eq!(reply.labels.contains_key("wharf.origin-queue"), id == "known");
     }
 }
+
+#[tokio::test]
+async fn a_published_continuation_needs_work_on_the_queue_that_it_reaches() {
+    let cluster = Secured::start(1).await;
+    let settings = Some(v1::QueueSettings { max_packages: Some(1), ..Default::default() });
+    cluster.call(ADMIN, v1::CreateQueueRequest { name: "jobs".into(), settings }).await.unwrap();
+    cluster.submit(ADMIN, vec![package("jobs", "first")]).await.unwrap();
+    for queue in ["any", "jobs"] {
+        let token = cluster.token(queue, &["publish:news", "submit:jobs", &format!("work:{queue}")]).await;
+        let package = Some(v1::NewPackage { continuation: true, ..package("", queue) });
+        let request =
+            v1::PublishRequest { subject: "news".into(), package, queues: vec!["jobs".into()], ..Default::default() };
+        assert_eq!(cluster.call(&token, request).await.is_ok(), queue == "jobs");
+    }
+}

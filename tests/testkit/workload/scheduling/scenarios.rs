@@ -273,7 +273,9 @@ impl Trial {
             let submitted = outcome(self.client.submit(job(&queue, "c")).await, "QUOTA_EXCEEDED")?;
             self.expect(LIMITS, "submit at the quota", submitted, expected);
         }
-        self.expect_deliveries(LIMITS, &["a", "b"]).await?;
+        let continued = self.client.submit(NewPackage { continuation: true, ..self.job("next") }).await;
+        self.expect(LIMITS, "continuation at the quota", outcome(continued, "QUOTA_EXCEEDED")?, "accepted");
+        self.expect_deliveries(LIMITS, &["a", "b", "next"]).await?;
         let submitted = outcome(self.client.submit(self.job("d")).await, "QUOTA_EXCEEDED")?;
         self.expect(LIMITS, "submit after draining", submitted, "accepted");
         Ok(())
@@ -318,12 +320,13 @@ impl Trial {
         Ok(())
     }
 
-    /// A debounced replacement fits in a full queue.
+    /// A debounced replacement and a continuation fit in a full queue.
     async fn replace_when_full(&mut self) -> Result<()> {
         self.create(QueueSettings { max_packages: Some(1), ..Default::default() }).await?;
         let [a, b] = ["a", "b"].map(|id| self.job(id).with_unique_key("k").with_debounce(SECOND, SECOND));
         self.submit([a]).await?;
         self.expect_submit("replacement", b, "accepted").await?;
+        self.expect_submit("continuation", NewPackage { continuation: true, ..self.job("next") }, "accepted").await?;
         self.expect_submit("additional package", self.job("c"), "QUEUE_FULL").await
     }
 

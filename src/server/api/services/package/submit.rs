@@ -30,6 +30,7 @@ use crate::api::request::coalesce::{FEW, Inbound, Joinable, Share};
 use crate::api::request::context::Call;
 use crate::api::request::forward::Rpc;
 use crate::api::request::oversize::unreadable;
+use crate::api::services::worker::capacity::lane_for;
 use crate::api::{BoxStream, Core, convert};
 use crate::raft::handle::{Lane, ProposeError, Responder, Sink};
 
@@ -67,7 +68,8 @@ impl Rpc for v1::SubmitRequest {
         // A full queue of submits holds its callers back, as long as their time lasts.
         let room = core.raft.ready(Lane::Submit);
         tokio::time::timeout_at(call.ends(), room).await.map_err(|_| ProposeError::Overloaded)?;
-        let (reply, revision) = match core.propose(Lane::Submit, Op::Submit(submit), call).await {
+        let lane = lane_for(core, &submit.packages);
+        let (reply, revision) = match core.propose(lane, Op::Submit(submit), call).await {
             Ok(taken) => taken,
             Err(refusal) => return Err(core.report_refusal(&results, refusal).await),
         };
@@ -272,7 +274,8 @@ async fn read(core: Arc<Core>, call: Call, mut inbound: Inbound<v1::SubmitStream
             continue;
         }
         core.raft.ready_for_stream().await;
-        core.raft.send(Lane::Submit, Command { op: Some(Op::Submit(submit)) }, pending.responder(&mut token, waiting));
+        let lane = lane_for(&core, &submit.packages);
+        core.raft.send(lane, Command { op: Some(Op::Submit(submit)) }, pending.responder(&mut token, waiting));
     };
     // Every request that was read gets its answer before the stream ends.
     let everything = places.acquire_many(limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM as u32);

@@ -19,6 +19,7 @@ use crate::api::errors::Refusal;
 use crate::api::request::authorize::{Check, knows};
 use crate::api::request::context::Call;
 use crate::api::request::forward::{Place, Rpc};
+use crate::api::services::worker::capacity::lane_for_publish;
 use crate::api::{Core, convert, unary_service};
 use crate::raft::handle::{Lane, ProposeError};
 
@@ -172,8 +173,10 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
     // The same under another subject is another.
     package.content_hash = content_hash::under(&request.subject, package.content_hash);
     core.vouch(std::slice::from_mut(&mut package)).await;
+    // Its queues are not known yet, and permissions on the placeholder must not count.
+    let placeholder = std::mem::take(&mut package.queue);
     Check { core, call }.stamp(std::slice::from_mut(&mut package));
-    // Its queues are not known yet.
+    package.queue = placeholder;
     package
         .authority
         .iter_mut()
@@ -214,11 +217,12 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
     // As with submits: a full queue of them holds callers back.
     let room = core.raft.ready(Lane::Submit);
     tokio::time::timeout_at(call.ends(), room).await.map_err(|_| ProposeError::Overloaded)?;
-    let mut answer = core.propose(Lane::Submit, Op::Publish(publish.clone()), call).await;
+    let lane = lane_for_publish(Check { core, call }, &publish);
+    let mut answer = core.propose(lane, Op::Publish(publish.clone()), call).await;
     // By the routes of that moment; who listens is no part of the state.
     if matches!(&answer, Err(Refusal::Reject(Reject::Unroutable { .. }))) && core.is_heard(&publish).await {
         publish.unrouted_ok = true;
-        answer = core.propose(Lane::Submit, Op::Publish(publish), call).await;
+        answer = core.propose(lane, Op::Publish(publish), call).await;
     }
     match answer? {
         (Reply::Published(each), revision) => {

@@ -4,15 +4,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::time::Instant;
 use wharf_base::proto::v1;
 use wharf_base::types::State;
+use wharf_base::types::permission::Action;
 use wharf_machine::Reject;
-use wharf_machine::command::Completion;
+use wharf_machine::command::{Completion, NewPackage, Publish};
 
 use crate::api::Core;
 use crate::api::errors::Refusal;
-use crate::raft::handle::ProposeError;
+use crate::api::request::authorize::Check;
+use crate::raft::handle::{Lane, ProposeError};
 
 /// About what a package takes on disk besides its payload.
 const PACKAGE_BYTES: u64 = 64;
@@ -43,9 +46,32 @@ pub fn fits(core: &Core, completion: &Completion) -> bool {
 }
 
 /// Whether the value of a step or a signal, or awaited children, fit on the disks. Jobs need them to finish, so they may use the
-/// reserve.
+/// reserve. Small ones are refused last.
 pub fn fits_step(core: &Core, bytes: usize) -> bool {
-    bytes <= TINY_RESULT_BYTES || !core.raft.is_disk_full() || core.raft.admits_completion(bytes as u64, 0, 0)
+    match bytes {
+        _ if bytes <= TINY_RESULT_BYTES || !core.raft.is_disk_full() => true,
+        ..=SMALL_RESULT_BYTES => core.raft.admits_completion(bytes as u64, 0, 0),
+        _ => core.raft.admits_growth(bytes as u64),
+    }
+}
+
+/// The lane for new packages. That of submits is closed while the disks are full, but a running job cannot finish without
+/// its continuations, so they may use the reserve. Packages with keys or dependencies must not overtake earlier submits.
+pub fn lane_for(core: &Core, packages: &[NewPackage]) -> Lane {
+    let continues =
+        |new: &NewPackage| new.flow.is_none() && new.authority.is_some_and(|authority| authority.continuation);
+    let bytes = || packages.iter().map(|new| new.encoded_len() as u64 + PACKAGE_BYTES).sum();
+    let uses_reserve = core.raft.is_disk_full() && packages.iter().all(continues) && core.raft.admits_growth(bytes());
+    if uses_reserve { Lane::Settle } else { Lane::Submit }
+}
+
+/// Like [`lane_for`]. The caller must be allowed to work on every queue that gets a copy.
+pub fn lane_for_publish(Check { core, call }: Check<'_>, publish: &Publish) -> Lane {
+    let works_on = |queue: &String| call.grant().allows(Action::Work, queue);
+    let may_continue = core.raft.is_disk_full()
+        && Check { core, call }.some(Action::Work).is_ok()
+        && core.raft.view(|machine| machine.destinations(publish)).unwrap_or_default().iter().all(works_on);
+    if may_continue { lane_for(core, publish.package.as_slice()) } else { Lane::Submit }
 }
 
 /// The latest refusal for lack of capacity of each lease, by fence.
