@@ -123,7 +123,8 @@ pub(in crate::worker) fn refusal(what: &str, error: &Error) -> Failure {
 
 /// Lack of capacity is not the job's fault, so it costs no attempt. Other jobs get the slot, and can free capacity.
 fn unrecorded(name: &str, error: &Error) -> Failure {
-    if error.code() == Code::ResourceExhausted && error.reason() != STEP_LIMIT {
+    // Without a reason, the status comes from a proxy for which the message is too large.
+    if error.code() == Code::ResourceExhausted && !error.reason().is_empty() {
         tracing::warn!(step = name, %error, "cannot record the step; snoozing the package");
         return Failure::snooze(REFUSED_FOR);
     }
@@ -132,12 +133,20 @@ fn unrecorded(name: &str, error: &Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use tonic_types::{ErrorDetails, StatusExt};
+
     use super::*;
 
     #[test]
     fn only_lack_of_capacity_snoozes() {
-        let snooze =
-            |code| unrecorded("charge", &Error::from_status(&tonic::Status::new(code, "refused"))).snooze_delay();
-        assert_eq!([Code::ResourceExhausted, Code::PermissionDenied].map(snooze), [Some(REFUSED_FOR), None]);
+        for (code, reason, snooze) in [
+            (Code::ResourceExhausted, "DISK_FULL", Some(REFUSED_FOR)),
+            (Code::ResourceExhausted, "", None),
+            (Code::FailedPrecondition, STEP_LIMIT, None),
+        ] {
+            let details = ErrorDetails::with_error_info(reason, "wharf", std::collections::HashMap::new());
+            let error = Error::from_status(&tonic::Status::with_error_details(code, "refused", details));
+            assert_eq!(unrecorded("charge", &error).snooze_delay(), snooze);
+        }
     }
 }
