@@ -16,7 +16,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{ReadPolicy, ServerState};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use wharf_base::types::{NodeId, limits};
 use wharf_machine::command::{Command, LeaderStarted, Op};
 
@@ -44,7 +44,7 @@ const UNHEARD: Duration = Duration::from_millis(limits::LEADER_UNHEARD_MS);
 #[derive(Default)]
 struct Known {
     /// Since when nothing connects this node to it.
-    unheard: Option<tokio::time::Instant>,
+    unheard: Option<Instant>,
     /// The change of leader that was counted last: term and leader.
     counted: Option<(u64, NodeId)>,
     /// The highest term seen so far.
@@ -63,6 +63,18 @@ struct Office {
 /// between two looks: an office lost and another won is both at once.
 fn turn(held: Option<u64>, won: Option<u64>) -> (Option<u64>, Option<u64>) {
     if held == won { (None, None) } else { (held, won) }
+}
+
+/// How much longer a leader may count on its quorum: until followers that have heard nothing start an election. Followers
+/// that still send other messages are only busy, so they get twice as long to acknowledge, and any time for their first.
+fn time_left(
+    timeout: Duration,
+    since_election: Duration,
+    unacknowledged: Option<Duration>,
+    silent: Duration,
+) -> Duration {
+    let silent = silent.min(unacknowledged.unwrap_or(since_election));
+    timeout.saturating_sub(silent).min((2 * timeout).saturating_sub(unacknowledged.unwrap_or_default()))
 }
 
 /// The metrics that leadership depends on.
@@ -107,16 +119,22 @@ impl Leadership {
     pub async fn run(self) {
         let mut metrics = self.raft.server_metrics();
         let mut office: Option<Office> = None;
+        let mut elected = (None, Instant::now());
         let mut known = Known { term: Some(self.first_term), ..Known::default() };
         loop {
             // Cloned at once: a held borrow blocks Raft's core.
             let view = metrics.borrow_and_update().clone();
             self.note_members(&view);
-            let won = self.won(&view);
+            let leads = self.leads(&view);
+            if elected.0 != leads {
+                elected = (leads, Instant::now());
+            }
+            let quorum_lasts = leads.and_then(|_| self.quorum_lasts(&view, elected.1));
+            let won = leads.filter(|_| quorum_lasts != Some(Duration::ZERO));
             let (lost, begun) = turn(office.as_ref().map(|office| office.term), won);
             if let Some(term) = lost {
                 office = None;
-                self.leave(term, self.leads(&view) == Some(term));
+                self.leave(term, leads == Some(term));
             }
             self.note_leader(&view, won, &mut known);
             if let Some(term) = begun {
@@ -124,8 +142,8 @@ impl Leadership {
                 self.proposer.start(term);
                 office = Some(Office { term, taking: Some(self.clone().take(term).boxed()) });
             }
-            let look_in = won.and_then(|_| self.quorum_lasts(&view)).map_or(LOOK_EVERY, |left| left.min(LOOK_EVERY));
-            self.peers.lacks_quorum.store(won != self.leads(&view), Ordering::Relaxed);
+            let look_in = won.and(quorum_lasts).map_or(LOOK_EVERY, |left| left.min(LOOK_EVERY));
+            self.peers.lacks_quorum.store(won != leads, Ordering::Relaxed);
             // On a follower, the time of the last contact changes with every append.
             let changed = async {
                 while metrics.changed().await.is_ok() {
@@ -156,26 +174,17 @@ impl Leadership {
         }
     }
 
-    /// The term in which this node leads and a quorum knows it. Raft itself lets a leader that lost
-    /// its quorum stay in office until it hears of another.
-    fn won(&self, view: &RaftServerMetrics<TypeConfig>) -> Option<u64> {
-        self.leads(view).filter(|_| self.quorum_lasts(view) != Some(Duration::ZERO))
-    }
-
-    /// The term in which it leads, by Raft's word.
+    /// The term in which Raft takes this node for the leader, which it does even without a quorum.
     fn leads(&self, view: &RaftServerMetrics<TypeConfig>) -> Option<u64> {
         let leads = view.state == ServerState::Leader && view.current_leader == Some(self.peers.node);
         leads.then_some(view.vote.leader_id.term)
     }
 
-    /// For how much longer a quorum's last answer counts: until all followers who heard nothing since stand for election. Twice
-    /// as long while they still speak: then they are busy, and they elect nobody. None: it needs no answer, or has yet to
-    /// get its first.
-    fn quorum_lasts(&self, view: &RaftServerMetrics<TypeConfig>) -> Option<Duration> {
-        let unanswered = self.raft.metrics().borrow_watched().last_quorum_acked?.elapsed();
-        let silent = self.peers.last_word_of_quorum().map_or(unanswered, |at| at.elapsed().min(unanswered));
-        let patience = self.tuning.patience().end;
-        let left = patience.saturating_sub(silent).min((2 * patience).saturating_sub(unanswered));
+    /// See [`time_left`]. None: this node is the only voter.
+    fn quorum_lasts(&self, view: &RaftServerMetrics<TypeConfig>, elected: Instant) -> Option<Duration> {
+        let unacknowledged = self.raft.metrics().borrow_watched().last_quorum_acked.map(|at| at.elapsed());
+        let silent = self.peers.last_word_of_quorum().map_or(Duration::MAX, |at| at.elapsed());
+        let left = time_left(self.tuning.patience().end, elected.elapsed(), unacknowledged, silent);
         (view.membership_config.voter_ids().count() > 1).then_some(left)
     }
 
@@ -220,7 +229,7 @@ impl Leadership {
             return true;
         }
         // A leader that lost its quorum knows at once.
-        leader != self.peers.node && known.unheard.get_or_insert_with(tokio::time::Instant::now).elapsed() < UNHEARD
+        leader != self.peers.node && known.unheard.get_or_insert_with(Instant::now).elapsed() < UNHEARD
     }
 
     /// From elected to ready to serve; false: the node stops.
@@ -272,6 +281,20 @@ impl Leadership {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_leader_steps_down_even_if_its_quorum_is_lost_before_the_first_acknowledgement() {
+        let ms = Duration::from_millis;
+        for (since_election, unacknowledged, silent, left) in [
+            (1_000, None, 1_000, 0),
+            (100, None, 9_000, 900),
+            (9_000, None, 100, 900),
+            (9_000, Some(1_000), 1_000, 0),
+            (9_000, Some(1_500), 100, 500),
+        ] {
+            assert_eq!(time_left(ms(1_000), ms(since_election), unacknowledged.map(ms), ms(silent)), ms(left));
+        }
+    }
 
     #[test]
     fn an_office_lost_and_another_won_between_two_looks_is_left_and_taken() {
