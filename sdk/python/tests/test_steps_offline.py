@@ -195,6 +195,47 @@ def test_a_wait_does_not_hide_the_failure_of_a_concurrent_step(together):
     assert isinstance(error, ZeroDivisionError)
 
 
+@pytest.mark.parametrize("signals", [{}, {"approved": 1}])
+@pytest.mark.parametrize("other", [lambda p: p.sleep("deadline", 60), lambda p: p.wait_signal("rejected")])
+def test_a_race_between_waits_fails_before_either_branch_runs(other, signals):
+    async def handler(package):
+        tasks = [asyncio.create_task(each) for each in (package.wait_signal("approved"), other(package))]
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        await package.step("decide", pytest.fail)
+
+    with pytest.raises(wharf.PermanentFailure, match="first of several"):
+        run_handler(handler, signals=signals)
+
+
+@pytest.mark.parametrize("return_when", [asyncio.ALL_COMPLETED, asyncio.FIRST_EXCEPTION])
+def test_waiting_for_all_tasks_is_not_a_race(return_when):
+    async def handler(package):
+        tasks = [asyncio.create_task(package.sleep(name, 60)) for name in "ab"]
+        await asyncio.wait(tasks, return_when=return_when)
+
+    assert list(run_handler(handler).steps) == ["a", "b"]
+
+
+def test_a_pool_of_branches_is_not_a_race():
+    async def handler(package):
+        async def branch(name):
+            await package.sleep(name, 60)
+
+        pending = [asyncio.create_task(each) for each in (branch("a"), branch("b"), package.call("c", "q"))]
+        while pending:
+            _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+
+    assert list(run_handler(handler, calls={"c": 1}).steps) == ["a", "b", "c"]
+
+
+def test_a_sleep_that_a_signal_prolongs_logs_a_warning(caplog):
+    async def handler(package):
+        await asyncio.gather(package.wait_signal("approved"), package.sleep("reminder", 60))
+
+    assert run_handler(handler).waiting == ["approved"]
+    assert "sleep 'reminder' also waits for signal 'approved'" in caplog.text
+
+
 def test_concurrent_steps_can_be_retried_together():
     flaky = Mock(side_effect=[OSError(), OSError(), 1, 2])
 

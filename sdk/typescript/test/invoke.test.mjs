@@ -59,6 +59,35 @@ test("concurrent branches run their steps, and then share one suspension", async
   assert.equal(result, 1);
 });
 
+test("a race between waits fails before either branch runs", async () => {
+  const others = [(pkg) => pkg.sleep("deadline", 1), (pkg) => pkg.waitSignal("no"), (pkg) => pkg.call("ask", "other")];
+  for (const first of ["race", "any"]) {
+    for (const other of others) {
+      for (const signals of [{}, { yes: 1 }]) {
+        let decided = false;
+        const handler = async (pkg) => {
+          await Promise[first]([pkg.waitSignal("yes"), other(pkg)]).catch(() => {});
+          await pkg.step("decide", () => (decided = true));
+        };
+        await assert.rejects(invoke(handler, { signals }), /first of several/);
+        assert.equal(decided, false);
+      }
+    }
+  }
+});
+
+test("joined waits, a shared callback and a pool of children are not races", async () => {
+  const handler = async (pkg) => {
+    const naps = [..."ab"].map((name) => pkg.sleep(name, 1));
+    const shared = [String, String.bind(null), () => {}].flatMap((f) => naps.map((nap) => nap.then(f)));
+    await Promise.all([...naps, ...shared, Promise.allSettled(naps)]);
+    const pool = [..."cd"].map((name) => pkg.call(name, "other"));
+    await Promise.race(pool);
+    return Promise.all(pool);
+  };
+  assert.deepEqual((await invoke(handler, { calls: { c: 1, d: 2 } })).result, [1, 2]);
+});
+
 test("a wait does not hide the failure of a concurrent step", async () => {
   const ask = (pkg) => pkg.step("ask", () => Promise.reject(new Error("no mail")));
   const cleanUp = async () => void [await turn(), await turn(), await turn()];

@@ -154,6 +154,12 @@ test("a cancelled package starts no further step", async (t) => {
   assert.deepEqual(await ended.opened, [LeaseLostError, LeaseLostError, true]);
 });
 
+test("a sleep that a signal prolongs logs a warning", async (t) => {
+  const { job, logs } = await start(t, (pkg) => Promise.all([pkg.waitSignal("approved"), pkg.sleep("reminder", 1)]));
+  await suspended(job);
+  assert.match(logs.join(), /sleep `reminder` also waits for signal `approved`/);
+});
+
 test("a draining worker exits once its package is suspended", async (t) => {
   const [started, draining] = [gate(), gate()];
   const { job, worker, logs } = await start(t, async (pkg) => {

@@ -18,6 +18,7 @@ import { Activity } from "./activity";
 import { ChildFailedError, SignalTimeoutError, Suspended } from "./errors";
 import { enclosingStep, runInStep } from "./nesting";
 import { ObservedPromise } from "./observed";
+import { Races, type Racer } from "./races";
 import { ignoreIfUnhandled } from "./unhandled";
 import { decodeValue, encodeValue, errorRecord, restoreError, type ErrorClass } from "./values";
 
@@ -80,6 +81,10 @@ export class Steps {
   readonly #calls = new Activity();
   readonly #unacknowledged = new Set<(error: Error) => void>();
   readonly #waits: proto.WaitInit[] = [];
+  readonly #races = new Races((first, second) => {
+    const advice = "use the timeout of waitSignal, one signal with several values, or a child's ttl";
+    this.#misuse(`a package cannot wait for the first of several steps (\`${first}\`, \`${second}\`); ${advice}`);
+  });
   #waitBytes = 0;
   #snooze: number | undefined;
   /** Resolves once the failures that the handler has handled are recorded. */
@@ -126,7 +131,7 @@ export class Steps {
   }
 
   sleep(name: string, target: { sleep: number } | { sleepUntil: Date }): Promise<void> {
-    return this.#enter(async () => {
+    return this.#enterWait({ name, isChild: false }, async () => {
       if (Object.values(target)[0] == null) throw this.#misuse(`sleep \`${name}\` needs both a name and a time`);
       const due = "sleep" in target ? { sleep: notNegative(target.sleep) } : target;
       if (!this.#claim(name, "SLEEP")) await this.#wait({ name, ...due });
@@ -134,7 +139,7 @@ export class Steps {
   }
 
   waitSignal(signal: string, options: WaitSignalOptions = {}): Promise<unknown> {
-    return this.#enter(async () => {
+    return this.#enterWait({ name: signal, isChild: false }, async () => {
       this.#checkName(signal);
       if (typeof options !== "object") throw this.#misuse("use waitSignal(signal, { timeout })");
       this.#validate(signal, () => checkFields(options, SIGNAL_OPTIONS));
@@ -148,11 +153,11 @@ export class Steps {
   }
 
   call(name: string, child: NewPackage): Promise<unknown> {
-    return this.#enter(() => this.#child(name, child));
+    return this.#enterWait({ name, isChild: true }, () => this.#child(name, child));
   }
 
   callAll(name: string, children: Iterable<NewPackage>, options: CallAllOptions = {}): Promise<unknown[]> {
-    return this.#enter(async () => {
+    return this.#enterWait({ name, isChild: true }, async () => {
       this.#checkName(name);
       this.#validate(name, () => checkFields(options, CALL_ALL_OPTIONS));
       const calls = [...children].map((child, index) => this.#child(`${name}/${index}`, child));
@@ -196,7 +201,7 @@ export class Steps {
     if (this.#calls.busy) await this.#calls.idle();
     if (this.#verdict) return this.#verdict;
     if (this.#snooze !== undefined && !this.#aborted) return { kind: "suspend", snooze: this.#snooze, waits: [] };
-    if (suspends) return { kind: "suspend", snooze: undefined, waits: this.#waits };
+    if (suspends) return this.#suspension();
     if (own.kind !== "fail" || !this.#finalErrors.has(exception)) return own;
     return { kind: "fail", failure: { ...own.failure, permanent: true, retryDelay: undefined } };
   }
@@ -207,6 +212,20 @@ export class Steps {
     const promise = this.#stop ? this.#refuse(this.#stop) : call();
     promise.catch(() => {});
     return promise;
+  }
+
+  #enterWait<T>(racer: Racer, call: () => Promise<T>): Promise<T> {
+    return this.#stop ? this.#enter(call) : this.#races.watch(racer, this.#enter(call));
+  }
+
+  #suspension(): Settlement {
+    const sleep = this.#waits.find((wait) => !wait.signal && !wait.child)?.name;
+    const signal = this.#waits.find((wait) => wait.signal)?.signal;
+    if (sleep && signal) {
+      const advice = "await them in sequence, or use the timeout of waitSignal";
+      this.owner.warn(`the code after sleep \`${sleep}\` also waits for signal \`${signal}\`; ${advice}`);
+    }
+    return { kind: "suspend", snooze: undefined, waits: this.#waits };
   }
 
   #refuse(stop: Error): Promise<never> {

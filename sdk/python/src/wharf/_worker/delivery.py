@@ -18,7 +18,7 @@ from .._api.messages import build, fill_package, to_inputs
 from .._convert import Duration, seconds, to_dict
 from ..errors import UsageError
 from ..types import BatchCounts, Input, NewPackage, PackageOptions, _batch_counts
-from . import waits
+from . import races, waits
 from .exceptions import PermanentFailure as PermanentFailure
 from .exceptions import RetryAfter as RetryAfter
 from .steps import Run
@@ -343,6 +343,9 @@ class AsyncDelivery(BaseDelivery):
         return list(await self._wait(*waits.call_all(self._steps(), name, packages, return_exceptions)))
 
     async def _wait(self, pending: list[proto.Wait], value: Any) -> Any:
+        if races.is_racing((self.sleep, self.sleep_until, self.wait_signal)):
+            advice = "use the timeout of wait_signal, one signal with several values, or a child's ttl"
+            self._steps().fail("STEP_INVALID", f"a package cannot wait for the first of several steps; {advice}")
         if pending:
             await self._steps().suspend_async(pending)
         return value

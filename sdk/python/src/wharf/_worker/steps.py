@@ -257,6 +257,11 @@ class Run:
         for wait in list(self._waits.values())[:MAX_WAITS]:
             if (size := size + wait.ByteSize()) <= MAX_SUSPENSION_BYTES:
                 request.waits.append(wait)
+        sleep = next((wait for wait in request.waits if wait.HasField("sleep") or wait.HasField("sleep_until")), None)
+        if sleep and (signal := next((wait.signal for wait in request.waits if wait.signal), None)):
+            advice = "await them in sequence, or use the timeout of wait_signal"
+            details = (self._delivery.queue, self._delivery.id, sleep.name, signal, advice)
+            log.warning("package %s/%s: the code after sleep %r also waits for signal %r; %s", *details)
         return request
 
     def _check_active(self) -> None:
