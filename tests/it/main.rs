@@ -33,6 +33,8 @@ mod idle_waits;
 mod input;
 mod membership;
 mod memory;
+#[cfg(target_os = "linux")]
+mod memory_limit;
 mod metrics;
 mod monitor;
 mod offline;

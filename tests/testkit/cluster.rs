@@ -239,6 +239,11 @@ impl Cluster {
         self.inner.node(node).and_then(local::Node::usage).map_err(process)
     }
 
+    /// The process id of a running node.
+    pub fn pid(&self, node: NodeId) -> Option<u32> {
+        self.inner.node(node).ok()?.pid()
+    }
+
     /// SIGKILL.
     pub async fn kill(&mut self, node: NodeId) -> Result<(), Error> {
         self.fault(node, Fault::Killed);

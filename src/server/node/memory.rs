@@ -1,22 +1,48 @@
 //! The memory limit that the operating system enforces on this process.
 
+use std::io;
 use std::path::Path;
+use std::time::Duration;
 
+use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
+
+use crate::raft::Handle;
 
 /// cgroup v1 reports "no limit" as a number near this.
 const UNLIMITED: u64 = 1 << 62;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reports each change of the limit, such as an in-place resize of a container. `reported` is the initial limit, or 0.
+pub(super) async fn watch(raft: &Handle, mut reported: u64) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Ok(Ok(limit)) = tokio::task::spawn_blocking(limit).await else { continue };
+        if limit.unwrap_or(0) != reported {
+            reported = limit.unwrap_or(0);
+            tracing::info!(bytes = reported, "this node's memory limit has changed");
+            raft.set_memory_limit(reported);
+        }
+    }
+}
 
 /// The smallest of the cgroup limits and the resource limits, in bytes.
-pub(super) fn limit() -> Option<u64> {
-    let membership = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let cgroup = cgroup_limit(Path::new("/sys/fs/cgroup"), &membership);
-    [cgroup, getrlimit(Resource::Data).current, getrlimit(Resource::As).current].into_iter().flatten().min()
+pub(super) fn limit() -> io::Result<Option<u64>> {
+    let cgroup = cgroup_limit(Path::new("/sys/fs/cgroup"), &read(Path::new("/proc/self/cgroup"))?)?;
+    Ok([cgroup, getrlimit(Resource::Data).current, getrlimit(Resource::As).current].into_iter().flatten().min())
+}
+
+/// A missing or forbidden file is empty. A shortage of resources is an error, because it does not lift the limit.
+fn read(file: &Path) -> io::Result<String> {
+    std::fs::read_to_string(file).or_else(|error| match Errno::from_io_error(&error) {
+        Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM) => Err(error),
+        _ => Ok(String::new()),
+    })
 }
 
 /// The smallest limit of the process's cgroup and its ancestors. In a container the own group is mounted as the root, which
 /// is the last ancestor.
-fn cgroup_limit(root: &Path, membership: &str) -> Option<u64> {
+fn cgroup_limit(root: &Path, membership: &str) -> io::Result<Option<u64>> {
     let files = membership.lines().filter_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         let (mount, names): (_, &[&str]) = match controllers {
@@ -29,8 +55,8 @@ fn cgroup_limit(root: &Path, membership: &str) -> Option<u64> {
         let groups = Path::new(group.trim_start_matches('/')).ancestors().map(move |group| mount.join(group));
         Some(groups.flat_map(move |group| names.iter().map(move |name| group.join(name))))
     });
-    let limits = files.flatten().filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok());
-    limits.filter(|bytes| *bytes < UNLIMITED).min()
+    let texts = files.flatten().map(|file| read(&file)).collect::<io::Result<Vec<_>>>()?;
+    Ok(texts.iter().filter_map(|text| text.trim().parse().ok()).filter(|bytes| *bytes < UNLIMITED).min())
 }
 
 #[cfg(test)]
@@ -51,7 +77,7 @@ mod tests {
             std::fs::create_dir_all(path.parent().expect("a parent")).expect("made");
             std::fs::write(path, value).expect("written");
         }
-        let limit = |membership| cgroup_limit(root.path(), membership);
+        let limit = |membership| cgroup_limit(root.path(), membership).expect("readable");
         assert_eq!(limit("0::/system.slice/wharf.service\n"), Some(2_000));
         assert_eq!(limit("5:cpu:/docker\n4:memory:/docker/not-mounted\n"), Some(500));
         assert_eq!(limit("4:memory:/\n0::/\n"), None);

@@ -249,6 +249,7 @@ impl Node {
             skip_entry: config.recovery.skip_entry.map(|skip| SkipEntry { index: skip.index, crc: skip.crc }),
             tuning: tuning(config, stretch_len, blocking),
         };
+        let detected_limit = detects_memory_limit(config, blocking).then_some(options.tuning.memory_limit_bytes);
         let started = raft::start_seeded(options, seed).await?;
 
         let (to_dispatch, pump) = dispatch::new(started.handle.clone(), &env);
@@ -284,6 +285,7 @@ impl Node {
                     biased;
                     () = api.run(leaving) => {}
                     Some(()) = OptionFuture::from(tls.as_ref().map(|tls| tls.run(&raft, &*env.clock))) => {}
+                    Some(()) = OptionFuture::from(detected_limit.map(|bytes| memory::watch(&raft, bytes))) => {}
                 }
             }
         });
@@ -413,9 +415,13 @@ fn bootstrap_list(config: &Config, member: &Member) -> Vec<BootstrapNode> {
     config.peers().into_iter().map(of).collect()
 }
 
+/// A simulation must not depend on the host.
+fn detects_memory_limit(config: &Config, blocking: Blocking) -> bool {
+    config.limits.memory.is_none() && blocking == Blocking::Threads
+}
+
 fn tuning(config: &Config, stretch_len: u64, blocking: Blocking) -> Tuning {
-    // A simulation must not depend on the host.
-    let detected = || memory::limit().filter(|_| matches!(blocking, Blocking::Threads));
+    let detected = || memory::limit().ok()?.filter(|_| detects_memory_limit(config, blocking));
     let memory_limit = config.limits.memory.map(|size| size.as_u64()).or_else(detected);
     if let Some(bytes) = memory_limit {
         tracing::info!(bytes, "this node has a memory limit, which caps the cluster's memory budget");

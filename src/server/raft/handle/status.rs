@@ -11,6 +11,11 @@ use crate::raft::transport::peers::PeerView;
 use crate::raft::types::TypeConfig;
 
 impl Handle {
+    /// Sets the memory limit that this node reports to the leader. 0: none.
+    pub(crate) fn set_memory_limit(&self, bytes: u64) {
+        self.inner.peers.report(|health| health.memory_limit = bytes);
+    }
+
     /// Why this node is not ready to serve. None: it leads, or is a caught-up follower.
     pub(crate) fn why_not_ready(&self) -> Option<String> {
         let standing = self.inner.standing.borrow().clone();
@@ -60,7 +65,7 @@ impl Handle {
         };
         let mut metrics = inner.state.counters.metrics();
         metrics.commands_waiting = inner.proposer.waiting() as u64;
-        metrics.memory_limit_bytes = inner.tuning.memory_limit_bytes;
+        metrics.memory_limit_bytes = inner.peers.health().memory_limit;
         metrics.memory_budget_bytes = inner.state.machine.read().memory_budget();
         metrics.payload_cache_bytes = inner.state.machine.read().cached_payload_bytes();
         inner.disk.fill_metrics(&mut metrics);

@@ -1,0 +1,31 @@
+//! The memory limit of a running node changes.
+
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+use wharf_testkit::wait;
+
+use super::cli::shell;
+use super::harness::{SOON, Scene};
+
+async fn budget(scene: &Scene, node: u64) -> u64 {
+    let command = format!("curl -sf --noproxy '*' http://{}/metrics", scene.cluster.admin_addr(node).unwrap());
+    let metrics = shell("", scene.cluster.dir(), &command).await.out;
+    metrics.lines().find_map(|line| line.strip_prefix("wharf_memory_budget_bytes ")).unwrap().parse().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_budget_follows_the_limit_of_a_running_follower() {
+    const LIMIT: u64 = 2 << 30;
+    let scene = Scene::new().await;
+    let (leader, follower) = (scene.cluster.leader().await.unwrap(), scene.cluster.follower().await.unwrap());
+    let pid = Pid::from_raw(scene.cluster.pid(follower).unwrap() as i32).unwrap();
+    let (original, capped) = (getrlimit(Resource::Data), (LIMIT - (160 << 20)) / 3);
+    assert!(budget(&scene, leader).await > capped);
+
+    prlimit(Some(pid), Resource::Data, Rlimit { current: Some(LIMIT), ..original }).unwrap();
+    let is_capped = || async { (budget(&scene, leader).await == capped).then_some(()) };
+    wait::until("a lower budget", SOON, is_capped).await.unwrap();
+
+    prlimit(Some(pid), Resource::Data, original).unwrap();
+    let is_restored = || async { (budget(&scene, leader).await > capped).then_some(()) };
+    wait::until("a higher budget", SOON, is_restored).await.unwrap();
+}
