@@ -60,5 +60,5 @@ scripts! { stories:
     lease_calls lease_calls_drain lease_calls_failover lists purge_exact doors bounded_renewals bounded_losses completions_at_budget
     group_order group_turns rate_limits rate_and_prefetch unique_keys debounce batches dependencies cascades attribute_ttl declared_schedules
     redrive_whole undo_purge group_progress callback_queue net_limits schedules_fire_once sweep_turns
-    steps_deadlock steps_resume steps_at_quota
+    steps_deadlock steps_resume steps_at_quota alerts_at_budget
 }

@@ -69,7 +69,9 @@ impl Machine {
                 self.check_quota(*at, Size { packages: 1, bytes, memory: bytes }.into(), Margin::Derived)?;
             }
         }
-        if !self.reserve_memory(self.memory_cost(bytes, payload) * targets.len() as u64) {
+        if !self.reserve_memory(self.memory_cost(bytes, payload) * targets.len() as u64)
+            && !self.has_alert_reserve(targets)
+        {
             return Err(self.over_budget());
         }
         Ok(())

@@ -54,6 +54,8 @@ pub const STEPS: u32 = 6;
 
 /// From this version on, changed settings reach a queue's groups in bounded steps and in submit order.
 pub const GROUP_REVIEW: u32 = 6;
+/// From this version on, alerts fire while the memory budget is full.
+pub const ALERT_RESERVE: u32 = 6;
 
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
 /// command must not be proposed. New packages are checked one by one, for their `flow`.
