@@ -105,7 +105,7 @@ impl Delivery {
     /// Like every wait, it returns a [suspension](Failure::is_suspension) until it is over: pass that on with `?`. From then
     /// on, no step runs and the handler's result is ignored. The handler runs again from the top when the wait has finished.
     /// Steps that are joined with it run first, and a failure of one that the handler returns fails the attempt.
-    /// Joined waits start together, and the package resumes when all have finished.
+    /// Joined waits start together, and the package resumes when all have finished. Do not use them in `select!`.
     ///
     /// ```no_run
     /// # async fn example(job: wharf_client::Delivery) -> Result<(), wharf_client::Failure> {

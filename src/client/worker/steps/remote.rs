@@ -7,6 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
+use wharf_base::proto::v1::wait::Target;
 use wharf_base::proto::v1::{RecordStepsRequest, StepRecord, SuspendPackageRequest};
 use wharf_base::types::limits;
 
@@ -80,6 +81,16 @@ async fn send_batches(client: Client, mut queued: mpsc::Receiver<Queued>) {
 }
 
 pub(in crate::worker) async fn suspend(client: &Client, request: SuspendPackageRequest) -> Result<(), Error> {
+    let timer = request.waits.iter().find(|wait| matches!(wait.target, Some(Target::Sleep(_) | Target::SleepUntil(_))));
+    let signal = request.waits.iter().find(|wait| matches!(wait.target, Some(Target::Signal(_))));
+    if let Some((timer, signal)) = timer.zip(signal) {
+        let advice = "await them in sequence, or use the timeout of wait_signal";
+        tracing::warn!(
+            sleep = timer.name,
+            wait = signal.name,
+            "the code after a sleep also waits for a signal; {advice}"
+        );
+    }
     retry(client, || client.call(Repeat::Safe, request.clone())).await.map(drop).map_err(|error| {
         match error.metadata().get("index").and_then(|index| request.waits.get(index.parse::<usize>().ok()?)) {
             Some(wait) => error.in_step(&wait.name),
