@@ -52,6 +52,8 @@ Environment of the command:
   WHARF_QUEUE, WHARF_ID, WHARF_FENCE, WHARF_ATTEMPT   the package and its lease
   WHARF_REDELIVERIES                                  the number of earlier leases
   WHARF_KIND, WHARF_SUBJECT, WHARF_CONTENT_TYPE       empty if the package has none
+  WHARF_GROUP, WHARF_BATCH                            likewise
+  WHARF_INPUTS                                        a file with its dependencies' results, if any
   WHARF_LABELS                                        all labels, as a JSON object
   WHARF_LABEL_USER_ID                                 the label user-id, and so on
   TRACEPARENT, TRACESTATE                             the package's W3C trace context, if any
@@ -65,7 +67,8 @@ WHARF_KEY). If it calls Wharf itself, set them in the command, or in a manifest'
 Child packages are submitted atomically with the completion. Write one JSON object per line:
   echo '{\"queue\": \"pages\", \"payload\": \"one\"}' >> \"$WHARF_CHILDREN\"
 The keys match the flags of `wharf submit`: queue, id, kind, payload or payload_base64, content_type,
-labels, priority, delay, not_before, ttl, max_attempts, reply_to, forward_to.
+labels, priority, delay, not_before, ttl, max_attempts, reply_to, forward_to, group, unique_key,
+debounce, debounce_max_wait, batch, after. With `detached`, a child does not join its parent's batch.
 
 To report progress, or to run again later without counting an attempt:
   echo '40% resizing' > \"$WHARF_PROGRESS\"
