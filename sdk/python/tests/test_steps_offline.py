@@ -216,6 +216,26 @@ def test_waiting_for_all_tasks_is_not_a_race(return_when):
     assert list(run_handler(handler).steps) == ["a", "b"]
 
 
+def test_a_race_between_waits_that_have_already_started_fails():
+    async def handler(package):
+        tasks = [asyncio.create_task(package.wait_signal(name)) for name in "ab"]
+        await package.step("ask", asyncio.to_thread, int)
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+
+    with pytest.raises(wharf.PermanentFailure, match="first of several"):
+        run_handler(handler)
+
+
+def test_one_wait_can_race_with_a_local_event():
+    async def handler(package):
+        nap, stop = map(asyncio.create_task, (package.sleep("nap", 1), asyncio.Event().wait()))
+        await asyncio.wait([nap, stop], return_when=asyncio.FIRST_COMPLETED)
+        stop.cancel()
+        return nap.result()
+
+    assert list(run_handler(handler).steps) == ["nap"]
+
+
 def test_a_pool_of_branches_is_not_a_race():
     async def handler(package):
         async def branch(name):

@@ -61,6 +61,7 @@ test("concurrent branches run their steps, and then share one suspension", async
 
 test("a race between waits fails before either branch runs", async () => {
   const others = [(pkg) => pkg.sleep("deadline", 1), (pkg) => pkg.waitSignal("no"), (pkg) => pkg.call("ask", "other")];
+  others.push((pkg) => pkg.waitSignal("no").then(() => false));
   for (const first of ["race", "any"]) {
     for (const other of others) {
       for (const signals of [{}, { yes: 1 }]) {

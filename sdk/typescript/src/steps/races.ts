@@ -24,7 +24,7 @@ export class Races {
         if (other && other !== racer && !(other.isChild && racer.isChild)) this.onRace(other.name, racer.name);
         this.#byResolver.set(fulfilled, racer);
       }
-      return then(fulfilled, rejected);
+      return this.watch(racer, then(fulfilled, rejected));
     };
     return promise;
   }

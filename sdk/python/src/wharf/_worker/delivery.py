@@ -18,7 +18,7 @@ from .._api.messages import build, fill_package, to_inputs
 from .._convert import Duration, seconds, to_dict
 from ..errors import UsageError
 from ..types import BatchCounts, Input, NewPackage, PackageOptions, _batch_counts
-from . import races, waits
+from . import waits
 from .exceptions import PermanentFailure as PermanentFailure
 from .exceptions import RetryAfter as RetryAfter
 from .steps import Run
@@ -320,32 +320,31 @@ class AsyncDelivery(BaseDelivery):
 
     async def sleep(self, name: str, duration: Duration) -> None:
         """See `Delivery.sleep`."""
-        await self._wait(*waits.sleep(self._steps(), name, duration))
+        await self._wait(self.sleep, *waits.sleep(self._steps(), name, duration))
 
     async def sleep_until(self, name: str, time: datetime) -> None:
         """See `Delivery.sleep_until`."""
-        await self._wait(*waits.sleep_until(self._steps(), name, time))
+        await self._wait(self.sleep_until, *waits.sleep_until(self._steps(), name, time))
 
     async def wait_signal(self, name: str, timeout: Duration | None = None, *, step: str | None = None) -> Any:
         """See `Delivery.wait_signal`."""
-        return await self._wait(*waits.signal(self._steps(), name, timeout, step))
+        return await self._wait(self.wait_signal, *waits.signal(self._steps(), name, timeout, step))
 
     async def call(
         self, name: str, queue: str | NewPackage, payload: object = None, **options: Unpack[PackageOptions]
     ) -> Any:
         """See `Delivery.call`."""
-        return await self._wait(*waits.call(self._steps(), name, queue, payload, options))
+        return await self._wait(self.call, *waits.call(self._steps(), name, queue, payload, options))
 
     async def call_all(
         self, name: str, packages: Iterable[NewPackage], *, return_exceptions: bool = False
     ) -> list[Any]:
         """See `Delivery.call_all`."""
-        return list(await self._wait(*waits.call_all(self._steps(), name, packages, return_exceptions)))
+        return list(await self._wait(self.call_all, *waits.call_all(self._steps(), name, packages, return_exceptions)))
 
-    async def _wait(self, pending: list[proto.Wait], value: Any) -> Any:
-        if races.is_racing((self.sleep, self.sleep_until, self.wait_signal)):
-            advice = "use the timeout of wait_signal, one signal with several values, or a child's ttl"
-            self._steps().fail("STEP_INVALID", f"a package cannot wait for the first of several steps; {advice}")
+    async def _wait(self, caller: Callable[..., object], pending: list[proto.Wait], value: Any) -> Any:
+        if self._steps().races.add(caller, is_child=caller in (self.call, self.call_all)):
+            self._steps().fail_race()
         if pending:
             await self._steps().suspend_async(pending)
         return value

@@ -25,6 +25,7 @@ from .._transport.node import MAX_MESSAGE_BYTES
 from ..errors import Error, LeaseLost, ResourceExhausted
 from . import step_errors
 from .exceptions import PERMANENT_REASONS, PermanentFailure, Suspended
+from .races import Races
 
 if TYPE_CHECKING:
     from .delivery import BaseDelivery
@@ -99,6 +100,7 @@ class Run:
         self.signals = {each.name: each for each in entries if each.type == proto.Step.SIGNAL}
         self.recorded = {each.name: each for each in entries if each.type != proto.Step.SIGNAL}
         self.suspended = False
+        self.races = Races()
         self._delivery = delivery
         self._lock = threading.RLock()
         self._names: set[str] = set()
@@ -143,6 +145,10 @@ class Run:
     def fail(self, code: str, message: str) -> NoReturn:
         """Fails the package permanently."""
         self._halt(PermanentFailure(message, code=code))
+
+    def fail_race(self) -> NoReturn:
+        advice = "use the timeout of wait_signal, one signal with several values, or a child's ttl"
+        self.fail("STEP_INVALID", f"a package cannot wait for the first of several steps; {advice}")
 
     def final(self, error: Exception) -> Exception:
         """Notes an error that every later run would raise too."""
@@ -219,6 +225,8 @@ class Run:
             for wait in () if self.suspended else waits:
                 self._waits.pop(wait.name, None)
             raise
+        if not self.suspended and self.races.any():
+            self.fail_race()
         self.suspended |= not self._is_left_behind()
         self._unwind()
 
