@@ -6,6 +6,8 @@
 //! Invariants: every block is mimalloc's. A small one has the whole of its `Size`, whichever thread made it and however: any
 //! thread may keep it.
 
+#[cfg(target_os = "linux")]
+mod arenas;
 pub mod purge;
 pub mod stock;
 
