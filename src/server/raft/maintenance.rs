@@ -39,6 +39,8 @@ const REFRESH_BYTES_PER_SECOND: u64 = 8 << 20;
 const RETAINED_SNAPSHOTS: u64 = 16;
 /// A nearly full disk keeps this fraction (1/n) of `log_keep`.
 const SHORT_KEEP_DIVISOR: u64 = 16;
+/// While running jobs wait for space, this fraction (1/n) of a log segment is worth a snapshot.
+const BLOCKED_SEGMENT_DIVISOR: u64 = 64;
 
 /// See the module.
 pub struct Maintenance {
@@ -121,8 +123,10 @@ impl Maintenance {
         }
         let (is_short, (obsolete, is_broken)) = (self.space.is_short(), self.snapshots.obsolete_payloads());
         let frees_payloads = is_broken || obsolete >= if is_short { 1 } else { 2 * whole.max(segment / 4) };
+        // Blocked jobs write nothing, so the log would never grow by a whole segment.
+        let least = if self.space.blocks_jobs() { segment / BLOCKED_SEGMENT_DIVISOR } else { segment };
         let frees_log =
-            is_short && frees_space(&self.disk.status(), if has_entries { log_bytes } else { 0 }, whole, segment);
+            is_short && frees_space(&self.disk.status(), if has_entries { log_bytes } else { 0 }, whole, least);
         // The backlog may fit on that member's disk by now.
         let refreshes =
             self.progress.needs().out_of_space.is_some() && since_last.as_secs() >= whole / REFRESH_BYTES_PER_SECOND;
