@@ -18,8 +18,9 @@ use wharf_base::types::limits::{
 };
 use wharf_machine::alerts::WEBHOOKS;
 use wharf_machine::command::{
-    Advance, Alert, Cancel, CreateAlert, CreateQueue, DeleteAlert, DeleteQueue, DetachSession, Fail, Failed,
-    LeaderStarted, NewPackage, Op, OpenSession, QueueSettings, Reply, Report, Speaker, Submit, Tick,
+    Advance, Alert, Cancel, ClusterSettings, CreateAlert, CreateQueue, DeleteAlert, DeleteQueue, DetachSession, Fail,
+    Failed, LeaderStarted, NewPackage, Op, OpenSession, QueueSettings, RaiseVersion, Reply, Report, SetCluster,
+    Speaker, Submit, Tick,
 };
 use wharf_machine::{Effect, Reject, Wanted};
 
@@ -112,6 +113,21 @@ fn webhooks_wait_in_a_queue_with_these_settings() {
     assert_eq!(settings.max_attempts, Some(WEBHOOK_ATTEMPTS));
     assert_eq!(settings.max_packages, Some(WEBHOOKS_WAITING));
     assert_eq!(settings.keep_finished_count, Some(WEBHOOKS_KEPT));
+}
+
+#[test]
+fn a_failing_webhook_leaves_a_reserve_for_the_others() {
+    let mut stage = stage();
+    one(&mut stage, Op::RaiseVersion(RaiseVersion { version: 6 })).expect("raised");
+    for name in ["failing", "healthy"] {
+        let hook = Alert { queue: String::new(), webhook: "http://host/hook".into(), ..alert(name, died("")) };
+        make(&mut stage, hook).expect("created");
+    }
+    let settings = ClusterSettings { memory_budget_bytes: Some(1), ..Default::default() };
+    one(&mut stage, Op::SetCluster(SetCluster { settings: Some(settings) })).expect("set");
+    let mut fires = |name: &str| one(&mut stage, Op::Report(Report { event: Some(Event::Test(name.into())) })).is_ok();
+    assert!((2..200).contains(&(0..200).filter(|_| fires("failing")).count()));
+    assert_eq!([fires("healthy"), fires("healthy")], [true, false]);
 }
 
 #[test]

@@ -9,13 +9,20 @@ use crate::lifecycle::capacity::Size;
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::machine::quotas::Margin;
-use crate::model::alert::{ALERT, Alert, EVENT, Event, EventDetail, KIND, Notification, targets};
+use crate::model::alert::{ALERT, Alert, EVENT, Event, EventDetail, KIND, Notification, WEBHOOKS, targets};
 use crate::model::command::NewPackage;
 use crate::model::owners::Referrer;
 use crate::model::package::OVERHEAD_BYTES;
-use crate::model::reject::Result;
-use crate::model::{QueueNo, truncate};
+use crate::model::reject::{Reject, Result};
+use crate::model::{QueueNo, truncate, version};
 use crate::tables::ids::hash_of;
+
+/// An alert may exceed the memory budget while each of its queues holds less than this. Part of the machine version.
+const RESERVE_BYTES: u64 = 32 << 10;
+
+fn notification_id(alert: &QueueName, number: u64) -> String {
+    format!("{}#{number}", truncate(alert.as_str(), limits::MAX_ID_BYTES - "#18446744073709551615".len()))
+}
 
 impl Machine {
     /// Sends one package to each of the alert's destinations. Fails if any of them is full.
@@ -25,15 +32,14 @@ impl Machine {
         let number = alert.fired + 1;
         let payload = self.payload(&alert, number, &notification);
         let targets: Vec<QueueNo> = targets(&alert.stored).filter_map(|target| self.index.queue(target)).collect();
-        self.check_alert_capacity(&targets, payload.len())?;
+        self.check_alert_capacity(&targets, payload.len(), self.has_alert_reserve(name, &alert))?;
         let event = match (&notification, &alert.stored.when) {
             (Notification::Test, _) | (_, None) => "test",
             (_, Some(when)) => Event::of(when).0.as_str(),
         };
         for target in targets {
-            let stem = truncate(name.as_str(), limits::MAX_ID_BYTES - "#18446744073709551615".len());
             let package = NewPackage {
-                id: format!("{stem}#{number}"),
+                id: notification_id(name, number),
                 kind: KIND.into(),
                 content_type: "application/json".into(),
                 labels: [(ALERT.into(), name.to_string()), (EVENT.into(), event.into())].into(),
@@ -58,20 +64,34 @@ impl Machine {
         Ok(())
     }
 
+    /// Whether an alert may exceed the budget, so that it can report a full cluster. Alerts that nothing consumes stop at the
+    /// reserve, and leave the headroom to completions. Webhooks share one queue, in which each may always have one call.
+    fn has_alert_reserve(&self, name: &QueueName, alert: &Alert) -> bool {
+        let previous_call = self.locate(WEBHOOKS, &notification_id(name, alert.fired));
+        let is_calling = previous_call.is_some_and(|slot| !self.state.packages.at(slot).phase.is_finished());
+        let is_short =
+            |target: &str| self.index.queue(target).is_none_or(|queue| self.queue_bytes(queue) < RESERVE_BYTES);
+        self.state.has(version::ALERT_RESERVE)
+            && self.memory_needed() <= self.usable_memory()
+            && targets(&alert.stored).all(|target| is_short(target) || (target == WEBHOOKS && !is_calling))
+    }
+
     /// Checks queue limits and the memory budget, so that alerts cannot exhaust memory. Seals do not apply.
-    fn check_alert_capacity(&mut self, targets: &[QueueNo], payload: usize) -> Result<()> {
+    fn check_alert_capacity(&mut self, targets: &[QueueNo], payload: usize, has_reserve: bool) -> Result<()> {
         let bytes = (payload + limits::MAX_ID_BYTES + OVERHEAD_BYTES) as u64;
         self.update_quota_usage();
         for target in targets {
             self.check_queue_limits(*target, Size { packages: 1, bytes, memory: 0 }, None)?;
             // An alert about a full queue must get through.
             for at in &self.index.of_queue(*target).charge.quotas {
-                self.check_quota(*at, Size { packages: 1, bytes, memory: bytes }.into(), Margin::Derived)?;
+                match self.check_quota(*at, Size { packages: 1, bytes, memory: bytes }.into(), Margin::Derived) {
+                    // Other teams can use up a quota's share of the budgets.
+                    Err(Reject::QuotaExceeded { unit: "memory" | "ids", .. }) if has_reserve => {}
+                    result => result?,
+                }
             }
         }
-        if !self.reserve_memory(self.memory_cost(bytes, payload) * targets.len() as u64)
-            && !self.has_alert_reserve(targets)
-        {
+        if !self.reserve_memory(self.memory_cost(bytes, payload) * targets.len() as u64) && !has_reserve {
             return Err(self.over_budget());
         }
         Ok(())

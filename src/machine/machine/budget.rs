@@ -23,8 +23,6 @@ const SMALL_CHECKPOINT_BYTES: usize = 256;
 
 /// Steps up to this size are refused last, so that the packages which hold the memory can finish.
 const SMALL_STEP_BYTES: usize = 4 << 10;
-/// An alert may exceed the memory budget while each of its queues holds less than this.
-const ALERT_RESERVE_BYTES: u64 = 32 << 10;
 
 impl Machine {
     /// The smallest memory limit among the members, as the leader last recorded it. 0: none has a limit.
@@ -77,7 +75,7 @@ impl Machine {
     }
 
     #[inline]
-    fn usable_memory(&self) -> u64 {
+    pub(crate) fn usable_memory(&self) -> u64 {
         match self.state.node_memory {
             0 => u64::MAX,
             bytes => bytes - limits::NODE_BASE_MEMORY_BYTES.min(bytes - bytes / 4),
@@ -131,14 +129,6 @@ impl Machine {
             return self.check_run_growth(package, bytes);
         }
         if self.exceeds_headroom(self.memory_needed()) { Err(self.over_budget()) } else { self.check_growth(package) }
-    }
-
-    /// Whether an alert may exceed the budget, so that it can report a full cluster. Alerts that nothing consumes stop at the
-    /// reserve, and leave the headroom to completions.
-    pub(crate) fn has_alert_reserve(&self, targets: &[QueueNo]) -> bool {
-        self.state.has(version::ALERT_RESERVE)
-            && self.memory_needed() <= self.usable_memory() / 2
-            && targets.iter().all(|queue| self.queue_bytes(*queue) < ALERT_RESERVE_BYTES)
     }
 
     pub(crate) fn over_budget(&self) -> Reject {
