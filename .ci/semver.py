@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Compares the supported Rust API with a release's, using cargo-semver-checks.
+"""Compares the supported Rust API with that of each given release, using cargo-semver-checks.
 
-Usage: semver.py COMMIT
+Usage: semver.py COMMIT...
 
 The only breaks allowed are new fields and variants of the types that CHANGELOG.md lists under "Breaking changes in
-Rust", above the heading that names COMMIT.
+Rust", above the heading that names the release's COMMIT.
 """
 
 import json
@@ -95,10 +95,9 @@ def grown_types(commit: str) -> set[str]:
     return set(re.findall(r"`(?:\w+::)*([A-Z]\w*)`", re.sub(r"\([^)]*\)", "", text)))
 
 
-def main(commit: str) -> None:
+def compare(commit: str, old: Path, new: Path) -> list[str]:
+    """Returns the breaks since a release that the changelog does not allow."""
     grown = grown_types(commit)
-    old, new = baseline(commit), TARGET / "current"
-    document(REPOSITORY, new)
     breaks = []
     for crate in SUPPORTED:
         listed = 0
@@ -107,10 +106,24 @@ def main(commit: str) -> None:
                 listed += 1
             else:
                 breaks.append(f"{crate}: {lint}: {finding}")
-        print(f"{crate}: {listed} new fields and variants of types that the changelog lists", flush=True)
-    if breaks:
-        sys.exit("\n  ".join([f"these changes break code that was written for {commit}:", *breaks]))
+        print(f"{crate} since {commit}: {listed} new fields and variants of types that the changelog lists", flush=True)
+    return breaks
+
+
+def main(commits: list[str]) -> None:
+    if not commits:
+        sys.exit(__doc__)
+    baselines = {commit: baseline(commit) for commit in commits}
+    new = TARGET / "current"
+    document(REPOSITORY, new)
+    reports = [
+        "\n  ".join([f"these changes break code that was written for {commit}:", *breaks])
+        for commit, old in baselines.items()
+        if (breaks := compare(commit, old, new))
+    ]
+    if reports:
+        sys.exit("\n".join(reports))
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(sys.argv[1:])
