@@ -2,13 +2,14 @@
 //!
 //! `record` made the files: half of the state is in a snapshot, the other half only in the log of a killed node.
 //! From 7af82eb on, the snapshot refers to payload files, and a backup and a recovery seed hold the same state.
+//! From ce2ef09 on, both halves have quotas and suspended packages.
 
 use serde_json::Value;
 use wharf::cli::local::Process;
-use wharf::client::Client;
 use wharf_testkit::wait;
 
-use crate::node::{Node, PATIENCE, fixture, read_fixture};
+use crate::node::{Node, PATIENCE, read_fixture};
+use crate::steps::assert_suspended_packages_resume;
 
 /// These depend on when they are read.
 const VOLATILE: &[&str] = &["oldest_ready_age", "submit_rate", "complete_rate", "fail_rate"];
@@ -48,10 +49,7 @@ async fn assert_reads_match(node: &Node, reads: &[Value]) {
         assert_contains(&actual, &read["output"], args);
     }
     // `check` calls the address in the membership, which the leader updates in the background.
-    let mut client = Client::builder(&node.addr()).follow_leader(false).build().unwrap();
-    if let Some(token) = &node.token {
-        client = client.with_token(token).unwrap();
-    }
+    let client = node.client();
     let moved = || async { (client.status().await.ok()?.members[0].client_addr == node.addr()).then_some(()) };
     wait::until("the node's new address", PATIENCE, moved).await.unwrap();
     node.run("check").await;
@@ -75,16 +73,32 @@ async fn assert_opens_whole(node: &Node, reads: &[Value]) -> Process {
     process
 }
 
-async fn assert_7af82eb_opens_whole(mut node: Node, reads: &[Value]) {
-    node.token = Some(read_fixture("7af82eb/admin.token"));
-    let _process = assert_opens_whole(&node, reads).await;
+/// Returns the running node, and leaves `node` with the administrator's token.
+async fn assert_opens_whole_with_tokens(node: &mut Node, release: &str, reads: &[Value]) -> Process {
+    let admin = Some(read_fixture(&format!("{release}/admin.token")));
+    node.token.clone_from(&admin);
+    let process = assert_opens_whole(node, reads).await;
     for half in ["snapshot", "tail"] {
-        node.token = Some(read_fixture(&format!("7af82eb/{half}-reader.token")));
+        node.token = Some(read_fixture(&format!("{release}/{half}-reader.token")));
         let payload = node.run(&format!("get {half}-stored copy --payload")).await;
         assert!(payload.starts_with(&format!("{half} copy 1,2,")), "{payload}");
         let denied = node.attempt(&format!("get {half}-copies copy")).await;
         assert_eq!(denied.status.code(), Some(77), "{denied:?}");
     }
+    node.token = admin;
+    process
+}
+
+async fn assert_7af82eb_opens_whole(mut node: Node, reads: &[Value]) {
+    let _process = assert_opens_whole_with_tokens(&mut node, "7af82eb", reads).await;
+}
+
+async fn assert_ce2ef09_opens_whole(mut node: Node, reads: &[Value]) {
+    let _process = assert_opens_whole_with_tokens(&mut node, "ce2ef09", reads).await;
+    for half in ["snapshot", "tail"] {
+        assert_suspended_packages_resume(&node, half).await;
+    }
+    node.run("check").await;
 }
 
 #[tokio::test]
@@ -104,9 +118,7 @@ async fn payload_files_scheduling_and_tokens_open_whole() {
 #[tokio::test]
 async fn a_backup_restores_whole() {
     let node = Node::new(3);
-    std::fs::copy(fixture("7af82eb/wharf.backup"), node.data().with_file_name("wharf.backup")).unwrap();
-    node.run("backup verify wharf.backup").await;
-    node.run("backup restore wharf.backup --data-dir data").await;
+    node.restore("7af82eb/wharf.backup").await;
     assert_7af82eb_opens_whole(node, &reads_without_history("7af82eb")).await;
 }
 
@@ -115,4 +127,25 @@ async fn a_recovery_seed_opens_whole() {
     let node = Node::new(4);
     node.unpack("7af82eb/recovered.tar.zst");
     assert_7af82eb_opens_whole(node, &reads_without_history("7af82eb")).await;
+}
+
+#[tokio::test]
+async fn steps_signals_and_quotas_open_whole() {
+    let node = Node::new(7);
+    node.unpack("ce2ef09/data.tar.zst");
+    assert_ce2ef09_opens_whole(node, &reads("ce2ef09")).await;
+}
+
+#[tokio::test]
+async fn a_backup_with_suspended_packages_restores_whole() {
+    let node = Node::new(8);
+    node.restore("ce2ef09/wharf.backup").await;
+    assert_ce2ef09_opens_whole(node, &reads_without_history("ce2ef09")).await;
+}
+
+#[tokio::test]
+async fn a_recovery_seed_with_suspended_packages_opens_whole() {
+    let node = Node::new(9);
+    node.unpack("ce2ef09/recovered.tar.zst");
+    assert_ce2ef09_opens_whole(node, &reads_without_history("ce2ef09")).await;
 }

@@ -1,6 +1,7 @@
 //! Programs written against a release keep working, and its data opens whole.
 //!
 //! `0.1.0/` holds what that release (commit 81a5aad) had, and `7af82eb/` the next one, which also reported version 0.1.0.
+//! `ce2ef09/` is release 0.2.0. The Rust examples are the same in all three.
 //! Their files are never edited; a new release adds a directory.
 
 mod data_dir;
@@ -9,7 +10,11 @@ mod overloaded;
 #[expect(unused_imports, reason = "compiling it is the test")]
 #[path = "7af82eb/paths.rs"]
 mod paths_of_7af82eb;
+#[expect(unused_imports, reason = "compiling it is the test")]
+#[path = "ce2ef09/paths.rs"]
+mod paths_of_ce2ef09;
 mod proto;
+mod steps;
 
 /// Compiling these is the test.
 #[expect(dead_code, unused_imports, reason = "they are compiled and not run")]

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::process::Command;
 use wharf::cli::local::Process;
+use wharf::client::Client;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_wharf");
 pub const PATIENCE: Duration = Duration::from_secs(120);
@@ -39,6 +40,14 @@ impl Node {
         format!("{}:27511", self.host)
     }
 
+    pub fn client(&self) -> Client {
+        let client = Client::builder(&self.addr()).follow_leader(false).build().unwrap();
+        match &self.token {
+            Some(token) => client.with_token(token).unwrap(),
+            None => client,
+        }
+    }
+
     pub fn data(&self) -> PathBuf {
         self.dir.path().join("data")
     }
@@ -50,6 +59,12 @@ impl Node {
     pub fn unpack(&self, name: &str) {
         let archive = zstd::Decoder::new(File::open(fixture(name)).unwrap()).unwrap();
         tar::Archive::new(archive).unpack(self.data()).unwrap();
+    }
+
+    pub async fn restore(&self, name: &str) {
+        fs::copy(fixture(name), self.dir.path().join("wharf.backup")).unwrap();
+        self.run("backup verify wharf.backup").await;
+        self.run("backup restore wharf.backup --data-dir data").await;
     }
 
     pub fn serve(&self) -> Process {
