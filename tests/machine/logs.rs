@@ -2,7 +2,10 @@
 //!
 //! `tests/fixtures/logs/vN.zst` holds random runs under machine version N, each entry with the hash of the state behind it.
 //! `vN-scheduling.zst` adds scheduling, tokens and a tight memory budget.
-//! `WHARF_BLESS=1 cargo test --test machine logs` writes both for the current version if they are missing. It never overwrites one.
+//! `WHARF_BLESS=1 cargo test --test machine logs` writes both for the current version if they are missing. It never overwrites one,
+//! and never records a released version again.
+//!
+//! `tests/compat/ce2ef09/log.zst` is the log of a node of that release, with steps, signals, suspended packages and quotas.
 
 mod pressure;
 
@@ -18,6 +21,8 @@ type Log = Vec<(Meta, Option<Batch>)>;
 
 /// The first version of which logs were kept.
 const FIRST: u32 = 4;
+/// The version of the last release. Its rules are final, so a log of it that no longer replays is a bug in the machine.
+const RELEASED: u32 = 6;
 const SEEDS: u64 = 4;
 const STEPS: usize = 400;
 
@@ -37,7 +42,7 @@ struct Entry {
     /// None: an entry without commands.
     #[prost(message, tag = "3")]
     batch: Option<Batch>,
-    /// The beginning of the state's hash.
+    /// The beginning of the state's hash. In a node's log, it is empty unless the node hashed its state at this entry.
     #[prost(string, tag = "4")]
     state: String,
 }
@@ -70,19 +75,26 @@ fn record(runs: fn(u64) -> Log) -> Vec<u8> {
     zstd::encode_all(&Logs { entries: entries.collect() }.encode_to_vec()[..], 19).expect("it is in memory")
 }
 
+fn read(path: &Path) -> Vec<Entry> {
+    let stored = std::fs::read(path).unwrap_or_else(|error| {
+        panic!("{}: {error}; restore a released log from git, or record a new one with WHARF_BLESS=1", path.display())
+    });
+    Logs::decode(&zstd::decode_all(&stored[..]).expect("it is whole")[..]).expect("it decodes").entries
+}
+
 /// Replays the log of every version since `first`. With `WHARF_BLESS`, `runs` provides a missing one for the current version.
 fn replay(suffix: &str, first: u32, runs: fn(u64) -> Log) {
     let current = path(version::CURRENT, suffix);
     if std::env::var("WHARF_BLESS").is_ok() && !current.exists() {
+        let is_released = (FIRST..=RELEASED).contains(&version::CURRENT);
+        assert!(!is_released, "{} is released: restore it from git, and raise the machine version", current.display());
         std::fs::write(current, record(runs)).expect("the fixtures' folder is writable");
     }
     for version in first..=version::CURRENT {
-        let stored =
-            std::fs::read(path(version, suffix)).expect("`WHARF_BLESS=1 cargo test --test machine logs` writes it");
-        let logs = Logs::decode(&zstd::decode_all(&stored[..]).expect("it is whole")[..]).expect("it decodes");
-        assert!(logs.entries.len() > STEPS);
+        let entries = read(&path(version, suffix));
+        assert!(entries.len() > STEPS);
         let mut machine = Machine::new();
-        for entry in &logs.entries {
+        for entry in &entries {
             assert_eq!(
                 entry.apply(&mut machine),
                 entry.state,
@@ -103,4 +115,18 @@ fn a_stored_log_with_scheduling_tokens_and_a_tight_budget_gives_the_same_states(
         let log = scheduling::log(seed);
         [log.clone(), pressure::rerun(log)].concat()
     });
+}
+
+#[test]
+fn a_released_log_with_steps_signals_and_quotas_gives_the_same_states() {
+    let entries = read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/ce2ef09/log.zst"));
+    assert!(entries.iter().filter(|entry| !entry.state.is_empty()).count() > 20);
+    let mut machine = Machine::new();
+    for entry in &entries {
+        let state = entry.apply(&mut machine);
+        if !entry.state.is_empty() {
+            assert_eq!(state, entry.state, "the state differs from that of release ce2ef09 at entry {}", entry.index);
+        }
+    }
+    assert_eq!(machine.version(), 6);
 }
