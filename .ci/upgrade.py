@@ -5,6 +5,7 @@ Usage: upgrade.py OLD_COMMIT OLD_BINARY NEW_BINARY
 
 The old binary's `submit` and `work` stay attached throughout. Every confirmed package must run exactly once.
 If the old release has payload files, every node must also keep a growing backlog with published copies intact.
+From release 0.2.0 on, two nodes also lose their data and are replaced while the versions are mixed.
 After a failure, the logs and data directories are kept.
 """
 
@@ -27,10 +28,12 @@ from pathlib import Path
 from typing import Any
 
 # The machine version of each release.
-OLD_VERSIONS = {"81a5aad": 4, "7af82eb": 5}
+OLD_VERSIONS = {"81a5aad": 4, "7af82eb": 5, "ce2ef09": 6}
 NEW_VERSION = 6
-NEW_RELEASE = "0.2.0"
+NEW_RELEASE = "0.3.0"
 PAYLOAD_FILES_VERSION = 5
+# Upgrades from this machine version or a later one include the replacement of nodes.
+REPLACEMENT_VERSION = 6
 NODES = (1, 2, 3)
 DEADLINE_SECONDS = 120
 # Packages that are submitted but have not run yet.
@@ -100,9 +103,10 @@ class Cluster:
     def log(self, node: int) -> str:
         return (self.root / f"node{node}.log").read_text()
 
-    def start(self, node: int, binary: Path) -> None:
+    def start(self, node: int, binary: Path, join: bool = False) -> None:
         config = self.root / f"node{node}.toml"
         members = [f"{member}={address}" for member, address in self.peer.items()]
+        founders = "" if join else f"cluster.nodes = {json.dumps(members)}"
         # The old binary refuses keys that it does not know.
         hold = "upgrade.hold_version = true" if binary == self.new else ""
         cache = 'limits.payload_cache = "1 MiB"' if self.has_payload_files else ""
@@ -110,13 +114,14 @@ class Cluster:
             node = {node}
             data_dir = "data{node}"
             listen = {{ client = "{self.client[node]}", peer = "{self.peer[node]}", admin = "{self.admin[node]}" }}
-            cluster.nodes = {json.dumps(members)}
+            {founders}
             raft = {{ log_keep = "0 MiB", election_min = "1s", election_max = "2s" }}
             limits.log_segment = "4 MiB"
             {cache}
             {hold}
         """)
-        self.running[node] = self.spawn(f"node{node}", [binary, "serve", "--config", config])
+        flags = ["--join"] if join else []
+        self.running[node] = self.spawn(f"node{node}", [binary, "serve", "--config", config, *flags])
 
     def await_ready(self, node: int) -> None:
         def ready() -> bool:
@@ -313,6 +318,31 @@ def replace(cluster: Cluster, load: Load, node: int, binary: Path, snapshot_from
     print(f"node {node} runs the {'old' if binary == cluster.old else 'new'} binary{source}", flush=True)
 
 
+def wipe_and_replace(cluster: Cluster, load: Load, node: int, leader: int) -> None:
+    """Kills a node and deletes its data. The new binary joins in its place, as in docs/operations/membership.md."""
+    cluster.run("cluster", "transfer", "--to", str(leader))
+    process = cluster.running.pop(node)
+    process.kill()
+    process.wait()
+    shutil.rmtree(cluster.root / f"data{node}")
+    load.advance()
+    if load.backlog:
+        load.backlog.grow()
+    earlier = len(cluster.log(node))
+    cluster.start(node, cluster.new, join=True)
+    wait_until(f"node {node} waits to be replaced", lambda: f"cluster replace {node}" in cluster.log(node)[earlier:])
+    cluster.run("cluster", "replace", str(node), "--peer", cluster.peer[node], binary=cluster.new)
+    cluster.await_ready(node)
+    load.advance()
+    cluster.check(cluster.old_version)
+    if load.backlog:
+        load.backlog.check(node)
+    # Only a voter can lead, and the clients then depend on what it has received.
+    cluster.run("cluster", "transfer", "--to", str(node))
+    load.advance()
+    print(f"node {node} lost its data, and node {leader} admitted the new binary in its place", flush=True)
+
+
 def mixed_elections(cluster: Cluster, load: Load, leader: int, binary: Path) -> None:
     """Freezes and then kills the leader, so that an old and a new node have to elect one of themselves."""
     for fault in (signal.SIGSTOP, signal.SIGKILL):
@@ -369,6 +399,7 @@ def downgrade_from_backup(cluster: Cluster, backup: str) -> None:
 
 def scenario(cluster: Cluster) -> None:
     old, new = cluster.old, cluster.new
+    version_rises = cluster.old_version < NEW_VERSION
     assert NEW_RELEASE in cluster.run("--version", binary=new), f"the new binary is not version {NEW_RELEASE}"
     for node in NODES:
         cluster.start(node, old)
@@ -381,12 +412,19 @@ def scenario(cluster: Cluster) -> None:
     print("upgrade, holding the machine version")
     replace(cluster, load, 1, new, snapshot_from=2)
     mixed_elections(cluster, load, 2, old)
+    if cluster.old_version >= REPLACEMENT_VERSION:
+        # An old leader replaces an old node. Then a new leader replaces a new node, and needs the old one's vote.
+        wipe_and_replace(cluster, load, 2, leader=3)
+        wipe_and_replace(cluster, load, 1, leader=2)
     replace(cluster, load, 2, new)
     mixed_elections(cluster, load, 2, new)
     # A leader of the first release has no such command.
     cluster.run("cluster", "transfer", "--to", "2")
     early = cluster.attempt("cluster", "finalize", binary=new)
-    assert early.returncode == 3 and "node 3" in early.stderr, f"finalize did not wait for node 3: {early}"
+    if version_rises:
+        assert early.returncode == 3 and "node 3" in early.stderr, f"finalize did not wait for node 3: {early}"
+    else:
+        assert early.returncode == 0, f"finalize failed although it had nothing to do: {early}"
     replace(cluster, load, 3, old, snapshot_from=1)
     # Node 3 is later rolled back on what a transfer between two new nodes has left.
     replace(cluster, load, 3, new, snapshot_from=2)
@@ -406,10 +444,15 @@ def scenario(cluster: Cluster) -> None:
     load.advance()
     if load.backlog:
         load.backlog.grow()
-    # The new version is only in node 1's log, but in node 2's snapshot.
-    old_binary_refuses(cluster, load, 1)
-    cluster.run("cluster", "snapshot", "--node", "2")
-    old_binary_refuses(cluster, load, 2)
+    if version_rises:
+        # The new version is only in node 1's log, but in node 2's snapshot.
+        old_binary_refuses(cluster, load, 1)
+        cluster.run("cluster", "snapshot", "--node", "2")
+        old_binary_refuses(cluster, load, 2)
+    else:
+        # Finalizing has changed nothing, so a rollback is still possible.
+        replace(cluster, load, 1, old)
+        replace(cluster, load, 1, new)
 
     load.finish()
     if load.backlog:
