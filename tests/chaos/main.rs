@@ -71,7 +71,7 @@ fn judge(run: Run) {
 #[test]
 fn processes_die_freeze_and_change_places() {
     let _turn = TURN.lock();
-    let kinds = "kill,kill_all,freeze,rolling_restart,members,transfer,snapshot,worker_kill,worker_freeze";
+    let kinds = "kill,kill_all,freeze,rolling_restart,members,replace,transfer,snapshot,worker_kill,worker_freeze";
     judge(conclusive(&["--for", "30s", "--only", kinds]));
 }
 

@@ -206,6 +206,13 @@ pub async fn damage(client: Client, nodes: Nodes, recorder: Recorder, id: NodeId
     }
 }
 
+/// Wipes a node, and replaces it under the same number.
+pub async fn lose_disk(client: Client, nodes: Nodes, recorder: Recorder, id: NodeId) -> anyhow::Result<String> {
+    recorder.fault(&node_name(id), Fault::Killed);
+    replace(&client, &nodes, &recorder, id).await?;
+    Ok("`wharf cluster replace` succeeded".to_owned())
+}
+
 /// Gives a node its place anew, as the documentation says: an empty directory, and one command.
 async fn replace(client: &Client, nodes: &Nodes, recorder: &Recorder, id: NodeId) -> anyhow::Result<()> {
     let (program, addrs, peer, addr) = {
@@ -214,11 +221,13 @@ async fn replace(client: &Client, nodes: &Nodes, recorder: &Recorder, id: NodeId
             nodes.kill(id).await?;
         }
         nodes.wipe(id)?;
+        // Under the same lock, so that the end of another fault does not start it first.
+        nodes.restart(id)?;
+        recorder.fault(&node_name(id), Fault::Healed);
         let (program, addrs) = (nodes.program().to_owned(), nodes.addrs());
         let node = nodes.node(id)?;
         (program, addrs, node.peer_addr.clone(), node.client_addr.clone())
     };
-    start(nodes, recorder, id).await?;
     let until = Instant::now() + REPLACED_WITHIN;
     again_until(until, || async {
         let mut command = tokio::process::Command::new(&program);

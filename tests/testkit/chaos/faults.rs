@@ -230,6 +230,9 @@ impl Faults {
                 Err(error) if tried.kind == Kind::Damage => {
                     self.broken.push(format!("{} was damaged: {error:#}", tried.whom));
                 }
+                Err(error) if tried.kind == Kind::Replace => {
+                    self.broken.push(format!("{} was not replaced: {error:#}", tried.whom));
+                }
                 Err(error) => tried.whom += &format!(": {error:#}"),
             }
             tried.until_us = self.crew.recorder.now_us();
@@ -320,11 +323,14 @@ impl Faults {
                 Hold::Memory { node, bytes, before }
             }
             Kind::Damage => {
-                let damaged = self.active.iter().any(|active| active.tried.kind == Kind::Damage);
-                anyhow::ensure!(!damaged, InItsWay("a node is damaged already"));
+                anyhow::ensure!(!self.has_lost_data(), InItsWay("a node is damaged already"));
                 let work =
                     errands::damage(crew.client.clone(), nodes(), crew.recorder.clone(), node, fault.measure as u64);
                 errand(Some(node), work)
+            }
+            Kind::Replace => {
+                anyhow::ensure!(!self.has_lost_data(), InItsWay("a node is being replaced already"));
+                errand(Some(node), errands::lose_disk(crew.client.clone(), nodes(), crew.recorder.clone(), node))
             }
             Kind::Certificates => errand(Some(node), errands::renew(crew.client.clone(), nodes(), node, until)),
             Kind::Snapshot => {
@@ -334,6 +340,11 @@ impl Faults {
             other => anyhow::bail!("{} is no fault of a node", other.name()),
         };
         Ok((node_name(node), hold))
+    }
+
+    /// Only one node at a time may lose what it acknowledged.
+    fn has_lost_data(&self) -> bool {
+        self.active.iter().any(|active| matches!(active.tried.kind, Kind::Damage | Kind::Replace))
     }
 
     async fn hit_worker(&mut self, fault: &Fault) -> anyhow::Result<Hold> {

@@ -87,6 +87,8 @@ pub enum Kind {
     Damage,
     /// A node gets a new certificate and SIGHUP; only if asked for, and the whole run then uses TLS and authentication
     Certificates,
+    /// A node loses its data directory, starts again and is replaced under the same number; only if asked for
+    Replace,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,6 +155,7 @@ impl Kind {
             | Kind::ClockStep
             | Kind::Members
             | Kind::RollingRestart
+            | Kind::Replace
             | Kind::Damage => Duration::from_secs(8),
             _ => dice.ms(300, 3_000),
         }
@@ -284,7 +287,7 @@ mod tests {
     #[test]
     fn names_are_those_of_the_command_line() {
         use clap::ValueEnum;
-        for kind in Kind::ALL.into_iter().chain([Kind::Damage, Kind::Certificates]) {
+        for kind in Kind::ALL.into_iter().chain([Kind::Damage, Kind::Certificates, Kind::Replace]) {
             assert_eq!(Kind::from_str(&kind.name(), false), Ok(kind));
         }
     }
