@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use wharf_testkit::report::{Report, Verdict};
+use wharf_testkit::sim::incidents::SCENARIOS;
 use wharf_testkit::sim::seeds::{Seed, run_all};
 
 /// How many seeds run.
@@ -19,10 +20,21 @@ struct Tier {
     twice: usize,
     /// Fixed and fresh seeds with membership changes.
     members: (u64, u64),
+    /// Fixed and fresh seeds with an incident.
+    incidents: (u64, u64),
+    /// Seeds with membership changes and a replacement.
+    replacements: u64,
 }
 
-const QUICK: Tier = Tier { fixed: 1..7, fresh: 1, twice: 1, members: (1, 1) };
-const FULL: Tier = Tier { fixed: 1..101, fresh: 20, twice: 20, members: (20, 5) };
+const QUICK: Tier = Tier { fixed: 1..7, fresh: 1, twice: 1, members: (1, 1), incidents: (3, 1), replacements: 1 };
+const FULL: Tier = Tier {
+    fixed: 1..101,
+    fresh: 20,
+    twice: 20,
+    members: (20, 5),
+    incidents: (4 * SCENARIOS, SCENARIOS),
+    replacements: 5,
+};
 
 pub fn is_full() -> bool {
     std::env::var_os("WHARF_FULL").is_some()
@@ -39,12 +51,34 @@ const KINDS: usize = 23;
 /// 1, with members: a client that waited for a package hung on a connection to a node that was gone for good.
 const NAMED: [(u64, bool); 2] = [(4, false), (1, true)];
 
-fn seed(seed: u64, members: bool) -> Seed {
-    Seed { seed, suffer: Duration::from_secs(20), only: None, members }
-}
+/// The options of a run, without its seed.
+const PLAIN: Seed = Seed { seed: 0, suffer: Duration::from_secs(20), only: None, members: false, incident: false };
+const MEMBERS: Seed = Seed { members: true, ..PLAIN };
+const INCIDENT: Seed = Seed { incident: true, ..PLAIN };
+const REPLACEMENT: Seed = Seed { members: true, incident: true, ..PLAIN };
 
-fn reports(seeds: impl Iterator<Item = u64>, members: bool) -> Vec<Report> {
-    let seeds: Vec<Seed> = seeds.map(|number| seed(number, members)).collect();
+/// The fixed seeds of the full tier cover these steps of incidents.
+const INCIDENT_STEPS: [&str; 16] = [
+    "replace",
+    "remove_and_add",
+    "predecessor_membership",
+    "clone",
+    "clone_with_same_address",
+    "roll_back_leader",
+    "roll_back_follower",
+    "flip_entry",
+    "flip_vote",
+    "flip_segment_head",
+    "delete_segment",
+    "delete_snapshots",
+    "delete_identity",
+    "snapshot_during_truncation",
+    "move_all",
+    "move_majority",
+];
+
+fn reports(seeds: impl Iterator<Item = u64>, options: &Seed) -> Vec<Report> {
+    let seeds: Vec<Seed> = seeds.map(|seed| Seed { seed, ..options.clone() }).collect();
     let reports = Mutex::new(Vec::new());
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     run_all(Path::new(env!("CARGO_BIN_EXE_wharf-testkit")), &seeds, jobs, |seed, report| {
@@ -67,11 +101,11 @@ fn judge_together(reports: &[Report]) {
 
 /// Nothing is wrong or undecided in any, and in nearly all of them everything came that was planned. Of others it tells
 /// the command of each.
-fn judge(reports: &[Report], members: bool) {
+fn judge(reports: &[Report], options: &Seed) {
     let failed: Vec<&Report> =
         reports.iter().filter(|report| report.verdict == Verdict::Fail || report.undecided > 0).collect();
     let missed: Vec<&Report> = reports.iter().filter(|report| !report.missed.is_empty()).collect();
-    let again = |report: &&Report| seed(report.seed, members).again();
+    let again = |report: &&Report| Seed { seed: report.seed, ..options.clone() }.again();
     for report in &failed {
         println!("{report:#?}\nagain: {0}\nwith the fewest faults: {0} --shrink\n", again(report));
     }
@@ -88,12 +122,12 @@ fn whatever_a_seed_does_nothing_is_lost_and_everything_ends() {
     let is_fixed =
         |(seed, members): &(u64, bool)| if *members { *seed <= tier().members.0 } else { tier().fixed.contains(seed) };
     assert!(NAMED.iter().all(is_fixed));
-    let first = reports(tier().fixed, false);
-    judge(&first, false);
+    let first = reports(tier().fixed, &PLAIN);
+    judge(&first, &PLAIN);
     if is_full() {
         judge_together(&first);
     }
-    let second = reports(tier().fixed.take(tier().twice), false);
+    let second = reports(tier().fixed.take(tier().twice), &PLAIN);
     for (first, second) in first.iter().zip(&second) {
         assert_eq!(first, second, "the same seed gave something else");
     }
@@ -102,13 +136,28 @@ fn whatever_a_seed_does_nothing_is_lost_and_everything_ends() {
 
 #[test]
 fn nor_does_a_fresh_one() {
-    judge(&reports(fresh(tier().fresh), false), false);
+    judge(&reports(fresh(tier().fresh), &PLAIN), &PLAIN);
 }
 
 #[test]
 fn members_come_and_go_meanwhile() {
     let (fixed, new) = tier().members;
-    judge(&reports((1..=fixed).chain(fresh(new)), true), true);
+    judge(&reports((1..=fixed).chain(fresh(new)), &MEMBERS), &MEMBERS);
+}
+
+#[test]
+fn the_cluster_recovers_from_incidents() {
+    let (fixed, new) = tier().incidents;
+    let reports = reports((1..=fixed).chain(fresh(new)), &INCIDENT);
+    judge(&reports, &INCIDENT);
+    let is_missing = |step: &&str| reports.iter().all(|report| !report.faults.contains_key(*step));
+    let missing: Vec<_> = INCIDENT_STEPS.into_iter().filter(is_missing).collect();
+    assert!(!is_full() || missing.is_empty(), "no seed covered {missing:?}");
+}
+
+#[test]
+fn a_node_is_replaced_while_members_change() {
+    judge(&reports(1..=tier().replacements, &REPLACEMENT), &REPLACEMENT);
 }
 
 /// Others with every change of the sources, and the same ones wherever these are tested: what passed before it was handed in does not
@@ -139,7 +188,7 @@ fn add(folder: &Path, sources: &mut blake3::Hasher) {
 /// What happened: all others were down, so the fault met a wiped node in the moment before its first start.
 #[test]
 fn a_disk_is_not_filled_before_its_node_has_a_directory() {
-    let report = reports([35_022_160_932_175].into_iter(), false).remove(0);
+    let report = reports([35_022_160_932_175].into_iter(), &PLAIN).remove(0);
     assert_ne!(report.verdict, Verdict::Fail, "{report:#?}");
     assert!(report.faults.contains_key("full_disk"), "{report:#?}");
 }

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use wharf_storage::disk::{self, Crash};
 
 use super::links::{Link, Links, Pair, between, both};
-use super::plan::{Fault, Plan, Power, Target};
+use super::plan::{Fault, Plan, Planned, Power, Target};
 use super::stage::{Stage, host};
 use crate::dice::mix;
 use crate::history::{self, Recorder};
@@ -25,11 +25,44 @@ const LASTS_AT_LEAST: Duration = Duration::from_millis(300);
 #[derive(Clone, Copy, Debug)]
 pub enum Order {
     /// To this node, or to any other that takes it.
-    Transfer { to: u64 },
+    Transfer {
+        to: u64,
+    },
     /// By this node, or the next that can.
-    Snapshot { node: u64 },
+    Snapshot {
+        node: u64,
+    },
     /// Gives a node with an empty disk the place of the one that had its number.
-    Replace { node: u64 },
+    Replace {
+        node: u64,
+    },
+    Remove {
+        node: u64,
+    },
+    /// Adds a node that is not a member, and promotes it.
+    Add {
+        node: u64,
+    },
+}
+
+/// The planned faults that wait while an incident could not be survived together with them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Postponed {
+    /// Faults that stop a node or keep it from writing files.
+    Crashes,
+    /// Those, and all that disturb nodes, their links or the leadership.
+    NodeFaults,
+}
+
+impl Postponed {
+    fn includes(self, fault: &Fault) -> bool {
+        use Fault::*;
+        match fault {
+            Crash { .. } | CrashAll { .. } | DiskFails { .. } | FullDisk { .. } | Wipe { .. } => true,
+            ClockStep { .. } | Snapshot { .. } | WorkerCrash { .. } | WorkerCut { .. } | WorkerFreeze { .. } => false,
+            _ => self == Self::NodeFaults,
+        }
+    }
 }
 
 /// Set once an order is carried out.
@@ -121,6 +154,9 @@ pub struct Faults {
     next: usize,
     /// Places of those that could not begin yet.
     waiting: Vec<usize>,
+    postponed: Option<Postponed>,
+    /// Places of the faults that were postponed. They are not missed if the run ends before they begin.
+    were_postponed: BTreeSet<usize>,
     active: Vec<Active>,
     links: BTreeMap<Pair, [Link; 2]>,
     orders: mpsc::Sender<(Order, Done)>,
@@ -134,6 +170,8 @@ impl Faults {
             plan,
             next: 0,
             waiting: Vec::new(),
+            postponed: None,
+            were_postponed: BTreeSet::new(),
             active: Vec::new(),
             links: BTreeMap::new(),
             orders,
@@ -159,14 +197,13 @@ impl Faults {
         }
         for place in due {
             let planned = self.plan.faults[place].clone();
-            match self.begin(&planned.fault, stage, recorder) {
+            if self.postponed.is_some_and(|which| which.includes(&planned.fault)) {
+                self.were_postponed.insert(place);
+                self.waiting.push(place);
+                continue;
+            }
+            match self.begin(&planned.fault, find, stage, recorder) {
                 Some((hold, sign)) => {
-                    if let Hold::Wiped(node) = hold {
-                        // Its new disk has room.
-                        for full in self.active.iter_mut().filter(|active| active.hold.fills(node)) {
-                            full.sign = Sign::CalledOff;
-                        }
-                    }
                     let until = planned.until.max(now + LASTS_AT_LEAST);
                     self.active.push(Active { place, from: now, until, hold, sign });
                     moved = true;
@@ -181,10 +218,60 @@ impl Faults {
         }
     }
 
+    /// Starts a fault that is not in the plan, unless its target is down.
+    pub fn inject(&mut self, fault: Fault, lasts: Duration, stage: &mut Stage, recorder: &Recorder) {
+        let exactly = |target, stage: &Stage| match target {
+            Target::Leader => stage.leader(),
+            Target::Node(node) => stage.runs(node).then_some(node),
+        };
+        let Some((hold, sign)) = self.begin(&fault, exactly, stage, recorder) else { return };
+        let (place, from) = (self.next, stage.elapsed());
+        self.plan.faults.insert(place, Planned { at: from, until: from + lasts, fault });
+        self.next += 1;
+        self.active.push(Active { place, from, until: from + lasts, hold, sign });
+        self.slow_down(stage);
+        self.relink(stage);
+    }
+
+    /// Makes these planned faults wait from now on.
+    pub fn postpone(&mut self, which: Option<Postponed>) {
+        self.postponed = which;
+    }
+
+    /// Ends the active faults of the postponed kinds as soon as they have taken effect.
+    pub fn end_postponed_kinds(&mut self, now: Duration) {
+        for active in &mut self.active {
+            if self.postponed.is_some_and(|which| which.includes(&self.plan.faults[active.place].fault)) {
+                active.until = active.until.min(now);
+            }
+        }
+    }
+
+    pub fn has_active(&self, which: Postponed) -> bool {
+        self.active.iter().any(|active| which.includes(&self.plan.faults[active.place].fault))
+    }
+
+    /// Counts a step of an incident in the report.
+    pub fn count(&mut self, name: &str, now: Duration) {
+        self.landed.push(Landed { name: name.to_owned(), from: now, until: now });
+    }
+
+    /// Stops a node and empties its disk.
+    pub fn wipe(&mut self, node: u64, stage: &mut Stage, recorder: &Recorder) {
+        recorder.fault(&host(node), history::Fault::Killed);
+        stage.wipe(node);
+        // The new disk has free space.
+        for full in self.active.iter_mut().filter(|active| active.hold.fills(node)) {
+            full.sign = Sign::CalledOff;
+        }
+    }
+
     /// Ends everything at once, but for what the operator was told to do.
     pub fn heal(&mut self, stage: &mut Stage, recorder: &Recorder) {
         for place in std::mem::take(&mut self.waiting) {
-            self.missed.push(format!("{}: it could not begin", self.name(place)));
+            if !self.were_postponed.contains(&place) {
+                self.missed.push(format!("{}: it could not begin", self.name(place)));
+            }
         }
         self.next = self.plan.faults.len();
         let ordered = |active: &Active| matches!(active.sign, Sign::Ordered(_));
@@ -211,8 +298,14 @@ impl Faults {
     }
 
     /// None: nobody is there whom it could hit.
-    fn begin(&self, fault: &Fault, stage: &mut Stage, recorder: &Recorder) -> Option<(Hold, Sign)> {
-        let node = |target: &Target, stage: &Stage| self.find(*target, stage);
+    fn begin(
+        &mut self,
+        fault: &Fault,
+        find: fn(Target, &Stage) -> Option<u64>,
+        stage: &mut Stage,
+        recorder: &Recorder,
+    ) -> Option<(Hold, Sign)> {
+        let node = |target: &Target, stage: &Stage| find(*target, stage);
         let nodes = 1..=stage.nodes();
         let cut = |links: Links, stage: &Stage| {
             let sign = Sign::kept_back(links.clone(), stage);
@@ -304,8 +397,7 @@ impl Faults {
             }
             Fault::Wipe { target } => {
                 let node = node(target, stage)?;
-                recorder.fault(&host(node), history::Fault::Killed);
-                stage.wipe(node);
+                self.wipe(node, stage, recorder);
                 (Hold::Wiped(node), Sign::Seen)
             }
             Fault::Transfer { to } => (Hold::Nothing, Sign::Ordered(self.order(Order::Transfer { to: *to })?)),
@@ -336,7 +428,7 @@ impl Faults {
     }
 
     /// None: too many wait.
-    fn order(&self, order: Order) -> Option<Done> {
+    pub fn order(&self, order: Order) -> Option<Done> {
         let done = Done::default();
         self.orders.try_send((order, Arc::clone(&done))).ok().map(|()| done)
     }
@@ -476,15 +568,6 @@ impl Faults {
         stage.crash(node, crash);
     }
 
-    /// The node that is meant, if it runs and takes part; else the first that does.
-    fn find(&self, target: Target, stage: &Stage) -> Option<u64> {
-        let meant = match target {
-            Target::Leader => stage.leader(),
-            Target::Node(node) => Some(node).filter(|node| stage.takes_part(*node)),
-        };
-        meant.or_else(|| (1..=stage.nodes()).find(|node| stage.takes_part(*node)))
-    }
-
     /// A worker that runs.
     fn worker(&self, worker: u64) -> Option<String> {
         let name = worker_name(worker);
@@ -552,6 +635,15 @@ impl Faults {
             }
         }
     }
+}
+
+/// The targeted node if it is a running member, or else the first that is.
+fn find(target: Target, stage: &Stage) -> Option<u64> {
+    let meant = match target {
+        Target::Leader => stage.leader(),
+        Target::Node(node) => Some(node).filter(|node| stage.takes_part(*node)),
+    };
+    meant.or_else(|| (1..=stage.nodes()).find(|node| stage.takes_part(*node)))
 }
 
 impl Hold {

@@ -8,9 +8,13 @@
 //! fault counts only once something shows that it came; one that never did makes the run inconclusive. Nothing is judged by
 //! how long the machine took.
 
+pub mod clone;
+pub mod damage;
 pub mod entropy;
 pub mod faults;
 mod firewall;
+pub mod incidents;
+pub mod invariants;
 pub mod kept_back;
 mod links;
 pub mod plan;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::incidents::Incident;
 use crate::dice::Dice;
 
 /// A run: who takes part, for how long, and what happens to them.
@@ -23,6 +24,7 @@ pub struct Plan {
     pub skews_ms: Vec<i64>,
     /// In order of time.
     pub faults: Vec<Planned>,
+    pub incident: Option<Incident>,
 }
 
 /// A fault, when it comes and when it goes.
@@ -186,7 +188,7 @@ impl Plan {
         // Often: nothing else makes two leaders for long.
         once(2, &|_| Fault::Reset);
         once(3, &|except| Fault::SlowMajority { except, ms: 500 * (1 + seed % 6) });
-        Self { seed, nodes, founders: nodes, changes: Vec::new(), workers, suffer, skews_ms, faults }
+        Self { seed, nodes, founders: nodes, changes: Vec::new(), workers, suffer, skews_ms, faults, incident: None }
     }
 
     /// The same with members that come and go: three found the cluster, two join them, two leave.
@@ -205,6 +207,24 @@ impl Plan {
         // The operator has enough to do.
         faults.retain(|planned| !matches!(planned.fault, Fault::Wipe { .. }));
         Self { founders: 3, changes, faults, ..plan }
+    }
+
+    /// A plan with an incident, which also lengthens it. Some of these clusters grow from one node.
+    pub fn with_incident(seed: u64, suffer: Duration) -> Self {
+        let nodes = Self::draw(seed, suffer).nodes;
+        let (incident, founders) = Incident::draw(seed, nodes);
+        let mut plan = Self::draw(seed, suffer + incident.extra_time());
+        // Only one node at a time may lose what it acknowledged.
+        plan.faults.retain(|planned| !matches!(planned.fault, Fault::Wipe { .. }));
+        let joining = founders + 1..=nodes;
+        let promote = (founders < nodes).then(|| Change::Promote(joining.clone().collect()));
+        Self { founders, changes: joining.map(Change::Add).chain(promote).collect(), incident: Some(incident), ..plan }
+    }
+
+    /// Like [`Self::with_changes`], and one of the nodes that stay loses its disk meanwhile.
+    pub fn with_changes_and_replacement(seed: u64, suffer: Duration) -> Self {
+        let plan = Self::with_changes(seed, suffer);
+        Self { incident: Some(Incident::draw_replacement(seed, &plan.voters())), ..plan }
     }
 
     /// Who votes once all changes are made.
@@ -246,7 +266,7 @@ impl Dice {
         if self.coin() { Target::Leader } else { Target::Node(1 + self.below(nodes)) }
     }
 
-    fn power(&mut self) -> Power {
+    pub(super) fn power(&mut self) -> Power {
         [Power::Killed, Power::Lost, Power::Torn][self.below(3) as usize]
     }
 

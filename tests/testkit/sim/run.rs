@@ -1,18 +1,26 @@
 //! One run: forms the cluster, lets it work and suffer, heals it, and demands that everything ends.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use anyhow::Context;
+use futures::FutureExt;
+use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
 use wharf_client::{Client, Error, QueueSettings};
 
 use super::faults::{Done, Faults, OPERATOR, Order, PRODUCER, REORGANIZER, worker_name};
+use super::incidents::{Script, World};
+use super::invariants::Invariants;
 use super::plan::{Change, Plan};
 use super::stage::{Stage, client_addr, client_addrs, peer_addr};
 use super::{entropy, stage, world};
@@ -77,10 +85,15 @@ pub fn run(plan: &Plan, keep: Option<&Path>) -> anyhow::Result<Report> {
 
 struct Run {
     plan: Plan,
-    stage: Stage,
-    faults: Faults,
-    recorder: Recorder,
+    world: Rc<RefCell<World>>,
+    invariants: Invariants,
+    /// None once it is over.
+    incident: Option<LocalBoxFuture<'static, anyhow::Result<()>>>,
+    incident_over: CancellationToken,
+    is_healed: bool,
     told: Told,
+    /// The unexpected exits that were reported. A node that cannot start repeats its error.
+    exits: BTreeSet<(u64, String)>,
     /// Nodes that ended by themselves, and when each is started again.
     restarts: Vec<(Duration, u64)>,
 }
@@ -95,7 +108,13 @@ impl Run {
             stage.step_clock(node, *skew_ms);
         }
         let (history, told) = (stage.history_path().to_owned(), Told::default());
-        stage.client(PRODUCER, inside(told.clone(), PRODUCER, produce(plan.clone(), history.clone(), stage.backups())));
+        let incident_over = CancellationToken::new();
+        match &plan.incident {
+            Some(incident) => incident.retention.configure(&stage),
+            None => incident_over.cancel(),
+        }
+        let producer = produce(plan.clone(), history.clone(), stage.backups(), incident_over.clone());
+        stage.client(PRODUCER, inside(told.clone(), PRODUCER, producer));
         if !plan.changes.is_empty() {
             stage.client(REORGANIZER, inside(told.clone(), REORGANIZER, reorganize(plan.clone())));
         }
@@ -116,14 +135,25 @@ impl Run {
         }
         let recorder = Recorder::open(&history, "sim", &stage.outside())?;
         let faults = Faults::new(plan.clone(), orders);
-        Ok(Self { plan, stage, faults, recorder, told, restarts: Vec::new() })
+        let world = Rc::new(RefCell::new(World { stage, faults, recorder }));
+        let script = Script { world: Rc::clone(&world), plan: plan.clone() };
+        Ok(Self {
+            incident: plan.incident.clone().map(|incident| incident.run(script).boxed_local()),
+            plan,
+            world,
+            invariants: Invariants::default(),
+            incident_over,
+            is_healed: false,
+            told,
+            exits: BTreeSet::new(),
+            restarts: Vec::new(),
+        })
     }
 
     fn finish(mut self) -> anyhow::Result<Report> {
         let panics = Panics::heard();
-        let mut healed = false;
         let broke = loop {
-            match self.stage.step() {
+            match self.world.borrow_mut().stage.step() {
                 Ok(true) => break None,
                 Ok(false) => {}
                 Err(error) => break Some(format!("the run did not end: {error}")),
@@ -131,29 +161,49 @@ impl Run {
             if !panics.lock().is_empty() {
                 break None;
             }
-            if self.stage.elapsed() < self.plan.suffer {
-                self.faults.turn(&mut self.stage, &self.recorder);
-            } else if !healed {
-                healed = true;
-                self.faults.heal(&mut self.stage, &self.recorder);
-            }
+            self.invariants.check(&self.world.borrow().stage);
+            self.advance_faults();
             self.restart();
+            self.advance_incident();
         };
+        self.told.broken.lock().splice(..0, self.invariants.violations());
         self.told.broken.lock().extend(broke);
         self.told.broken.lock().extend(panics.lock().drain(..));
         self.judge()
     }
 
+    fn advance_faults(&mut self) {
+        let World { stage, faults, recorder } = &mut *self.world.borrow_mut();
+        if stage.elapsed() >= self.plan.suffer && !self.is_healed {
+            self.is_healed = true;
+            faults.heal(stage, recorder);
+        } else if !self.is_healed || self.plan.incident.is_some() {
+            // An incident that is late still injects faults, which must end.
+            faults.turn(stage, recorder);
+        }
+    }
+
+    fn advance_incident(&mut self) {
+        let Some(result) = self.incident.as_mut().and_then(FutureExt::now_or_never) else { return };
+        self.incident = None;
+        self.world.borrow_mut().faults.postpone(None);
+        self.incident_over.cancel();
+        if let Err(error) = result {
+            self.told.broken(format!("the incident: {error:#}"));
+        }
+    }
+
     /// Starts nodes again that ended by themselves, which a broken disk may make them do.
     fn restart(&mut self) {
-        let now = self.stage.elapsed();
-        for (node, why) in self.stage.ended() {
+        let World { stage, faults, recorder } = &mut *self.world.borrow_mut();
+        let now = stage.elapsed();
+        for (node, why) in stage.ended() {
             let removed = why.contains("was removed from the cluster") && !self.plan.voters().contains(&node);
             if removed {
-                self.faults.left(node);
+                faults.left(node);
                 continue;
             }
-            if !self.faults.disk_ended(node, &why, &mut self.stage, &self.recorder) {
+            if !faults.disk_ended(node, &why, stage, recorder) && self.exits.insert((node, why.clone())) {
                 self.told.broken(format!("node {node} ended by itself at {now:?}: {why}"));
             }
             self.restarts.push((now + RESTART_AFTER, node));
@@ -161,14 +211,16 @@ impl Run {
         let (due, later) = std::mem::take(&mut self.restarts).into_iter().partition(|(at, _)| *at <= now);
         self.restarts = later;
         for (_, node) in Vec::into_iter(due) {
-            if !self.stage.runs(node) {
-                self.faults.start(node, &mut self.stage);
+            if !stage.runs(node) {
+                faults.start(node, stage);
             }
         }
     }
 
     fn judge(self) -> anyhow::Result<Report> {
-        let Self { plan, mut stage, faults, recorder, told, .. } = self;
+        let Self { plan, world, incident, told, .. } = self;
+        drop(incident);
+        let World { mut stage, faults, recorder } = Rc::into_inner(world).context("the world is shared")?.into_inner();
         let (landed, missed) = faults.leave(&mut stage, &recorder);
         let history = stage.history()?;
         let text = std::fs::read(stage.history_path()).context("the history")?;
@@ -227,7 +279,12 @@ async fn inside(told: Told, who: &'static str, program: impl Future<Output = any
 }
 
 /// Submits as long as faults come; then waits for the end of all work, and reads everything once more.
-async fn produce(plan: Plan, history: PathBuf, backups: Backups) -> anyhow::Result<()> {
+async fn produce(
+    plan: Plan,
+    history: PathBuf,
+    backups: Backups,
+    incident_over: CancellationToken,
+) -> anyhow::Result<()> {
     let heal_at = Instant::now() + plan.suffer;
     let env = world::env(mix(plan.seed ^ 0xc11e));
     let client = Client::builder(&client_addrs(plan.nodes)).env(env.clone()).build()?;
@@ -249,6 +306,7 @@ async fn produce(plan: Plan, history: PathBuf, backups: Backups) -> anyhow::Resu
     let mut crowd = crowd.start_with(connect, &recorder, backups)?;
     let reads = tokio::spawn(look(plan.clone(), recorder.clone()));
     sleep_until(heal_at).await;
+    incident_over.cancelled().await;
     let keys = crowd.stop_submits().await;
     reads.abort();
     crowd.end_work(&client, LIVE_WITHIN).await.context("once all is healed")?;
@@ -272,7 +330,7 @@ async fn reorganize(plan: Plan) -> anyhow::Result<()> {
             match made {
                 Ok(()) => Some(()),
                 // An earlier try did it.
-                Err(error) if error.reason() == "NODE_NOT_FOUND" => Some(()),
+                Err(error) if error.reason() == "NODE_NOT_FOUND" && matches!(change, Change::Remove(_)) => Some(()),
                 Err(error) => {
                     *told.lock() = error.to_string();
                     sleep(TRY_CHANGE_EVERY).await;
@@ -340,13 +398,19 @@ async fn obey(client: &Client, nodes: u64, order: Order, tries: u64) -> Result<b
         Order::Snapshot { node } => {
             client.take_snapshot(&client_addr(1 + (node + tries - 1) % nodes)).await.map(|_| true)
         }
-        Order::Replace { node } => replace(client, node).await.map(|_| true),
+        Order::Replace { node } => add_voter(client, node, true).await.map(|_| true),
+        Order::Add { node } => add_voter(client, node, false).await.map(|_| true),
+        Order::Remove { node } => match client.remove_members(&[node], false).await {
+            // An earlier attempt removed it.
+            Err(error) if error.reason() == "NODE_NOT_FOUND" => Ok(true),
+            result => result.map(|_| true),
+        },
     }
 }
 
 /// As the documentation says, however often it takes.
-async fn replace(client: &Client, node: u64) -> Result<u64, Error> {
-    while client.add_member(node, &peer_addr(node), true, false).await.is_err() {
+async fn add_voter(client: &Client, node: u64, replace: bool) -> Result<u64, Error> {
+    while client.add_member(node, &peer_addr(node), replace, false).await.is_err() {
         sleep(TRY_CHANGE_EVERY).await;
     }
     while client.promote_members(&[node]).await.is_err() {

@@ -17,11 +17,18 @@ pub struct Seed {
     pub only: Option<Vec<usize>>,
     /// Members come and go.
     pub members: bool,
+    /// The run has an incident.
+    pub incident: bool,
 }
 
 impl Seed {
     pub fn plan(&self) -> Plan {
-        let draw = if self.members { Plan::with_changes } else { Plan::draw };
+        let draw = match (self.members, self.incident) {
+            (false, false) => Plan::draw,
+            (true, false) => Plan::with_changes,
+            (false, true) => Plan::with_incident,
+            (true, true) => Plan::with_changes_and_replacement,
+        };
         let plan = draw(self.seed, self.suffer);
         match &self.only {
             Some(places) => plan.only(places),
@@ -40,6 +47,7 @@ impl Seed {
             args.extend((!places.is_empty()).then(|| places.join(",")));
         }
         args.extend(self.members.then(|| "--members".into()));
+        args.extend(self.incident.then(|| "--incident".into()));
         args
     }
 
@@ -124,7 +132,7 @@ mod tests {
 
     #[test]
     fn what_fails_shrinks_to_what_makes_it_fail() {
-        let seed = Seed { seed: 3, suffer: Duration::from_secs(20), only: None, members: false };
+        let seed = Seed { seed: 3, suffer: Duration::from_secs(20), only: None, members: false, incident: false };
         let count = seed.plan().faults.len();
         assert!(count > 4, "{count}");
         let culprits = [1, count - 1];

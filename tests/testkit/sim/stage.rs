@@ -105,6 +105,17 @@ struct Berth {
     handles: Handles,
 }
 
+/// Runs a node on the simulation's thread.
+pub(super) fn surroundings(env: Env, disk: SimDisk) -> Surroundings {
+    Surroundings {
+        env,
+        disk: Arc::new(disk),
+        flusher: Flusher::Task,
+        blocking: Blocking::Inline,
+        stretch_len: STRETCH_LEN,
+    }
+}
+
 /// A node's process: it runs until its host is crashed, or it cannot go on.
 async fn node(berth: &Berth) -> anyhow::Result<()> {
     let config = berth.config.lock().clone();
@@ -112,14 +123,8 @@ async fn node(berth: &Berth) -> anyhow::Result<()> {
     // Another start draws other numbers.
     let starts_at = turmoil::sim_elapsed().unwrap_or_default().as_micros() as u64;
     let seed = mix(berth.seed ^ berth.node) ^ mix(starts_at);
-    let around = Surroundings {
-        env: world::of_node(seed, berth.skew.clone(), berth.firewall.clone()),
-        disk: Arc::new(berth.disk.clone()),
-        flusher: Flusher::Task,
-        blocking: Blocking::Inline,
-        stretch_len: STRETCH_LEN,
-    };
-    let mut running = Node::start(&config, around).await?;
+    let env = world::of_node(seed, berth.skew.clone(), berth.firewall.clone());
+    let mut running = Node::start(&config, surroundings(env, berth.disk.clone())).await?;
     berth.handles.lock().insert(berth.node, running.handle().clone());
     Err(running.failed().await.into())
 }

@@ -219,7 +219,13 @@ fn go_on(
 /// Runs so many fresh seeds.
 fn simulate(program: &Path, evidence: &Evidence, part: Part, count: u64, bar: &ProgressBar) {
     let from = wharf_base::env::Env::real().random.next() >> 16;
-    let seed = |seed| Seed { seed, suffer: Duration::from_secs(20), only: None, members: part == Part::Members };
+    let seed = |seed| Seed {
+        seed,
+        suffer: Duration::from_secs(20),
+        only: None,
+        members: part == Part::Members,
+        incident: false,
+    };
     let all: Vec<Seed> = (from..from + count).map(seed).collect();
     let jobs = std::thread::available_parallelism().map_or(1, usize::from).min(all.len());
     let (began, simulated) = (Instant::now(), Mutex::new(0.0_f64));

@@ -56,6 +56,9 @@ pub struct Sim {
     /// Members come and go: three nodes form a cluster, two join, two leave
     #[arg(long)]
     members: bool,
+    /// Add an incident: a replaced, cloned, rolled-back, damaged or moved node. With --members, always a replacement
+    #[arg(long)]
+    incident: bool,
     /// Keep what clients, workers and watches saw in this file, which must not be there
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "from", "shrink", "plan"])]
     history: Option<PathBuf>,
@@ -91,7 +94,13 @@ impl Sim {
     }
 
     fn one(&self) -> Seed {
-        Seed { seed: self.seed, suffer: self.suffer, only: self.only.clone(), members: self.members }
+        Seed {
+            seed: self.seed,
+            suffer: self.suffer,
+            only: self.only.clone(),
+            members: self.members,
+            incident: self.incident,
+        }
     }
 
     fn run_many(&self, program: &Path, one: &Seed, count: u64) -> anyhow::Result<Exit> {
@@ -219,6 +228,9 @@ fn tell_plan(seed: &Seed) {
     if !plan.changes.is_empty() {
         println!("  {} of the nodes form the cluster; then {:?}", plan.founders, plan.changes);
     }
+    if let Some(incident) = &plan.incident {
+        println!("  {incident:?}");
+    }
     for (place, planned) in plan.faults.iter().enumerate() {
         println!(
             "  {place:>2}  {:>6.3}s to {:>6.3}s  {:?}",
@@ -264,8 +276,9 @@ mod tests {
     #[test]
     fn a_seed_is_understood_by_its_own_words() {
         for only in [None, Some(vec![]), Some(vec![0]), Some(vec![2, 11])] {
-            for members in [false, true] {
-                let seed = Seed { seed: 7, suffer: Duration::from_millis(8_500), only: only.clone(), members };
+            for (members, incident) in [(false, false), (true, false), (false, true), (true, true)] {
+                let seed =
+                    Seed { seed: 7, suffer: Duration::from_millis(8_500), only: only.clone(), members, incident };
                 let words = seed.args().into_iter().chain(["--json".to_owned()]);
                 let matches = Sim::augment_args(clap::Command::new("sim")).try_get_matches_from(words).unwrap();
                 let sim = Sim::from_arg_matches(&matches).unwrap();

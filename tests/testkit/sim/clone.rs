@@ -1,0 +1,115 @@
+//! Runs a copy of a node's data directory on another host, and records what it does.
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::sleep;
+use wharf_base::env::Env;
+use wharf_server::config::{Advertise, Config};
+use wharf_server::node::Node;
+use wharf_storage::disk::{Crash, SimDisk};
+
+use super::invariants::led_term;
+use super::stage::{Stage, surroundings};
+
+/// A simulation has at most one clone.
+pub const CLONE_HOST: &str = "clone";
+/// A clone that reaches a peer and the running member must exit within this time.
+pub const EXITS_WITHIN: Duration = Duration::from_secs(10);
+const POLL_EVERY: Duration = Duration::from_millis(10);
+
+/// A clone that was started.
+pub struct ClonedNode(Rc<RefCell<Observed>>);
+
+#[derive(Default)]
+struct Observed {
+    was_ready: bool,
+    has_led: bool,
+    error: Option<String>,
+}
+
+impl ClonedNode {
+    /// Starts `copy` with the configuration of `node`. It advertises its own addresses, or else the member's.
+    pub fn start(stage: &mut Stage, node: u64, copy: SimDisk, advertises_itself: bool) -> Self {
+        let mut config = stage.config(node).clone();
+        if advertises_itself {
+            let addr = |port: u16| Some(format!("{CLONE_HOST}:{port}"));
+            config.advertise = Advertise { client: addr(7411), peer: addr(7412), admin: addr(7413) };
+        }
+        copy.crash(Crash::DropUnsynced);
+        copy.set_capacity(None);
+        copy.slow_down(Duration::ZERO);
+        let observed = Rc::new(RefCell::new(Observed::default()));
+        let (shared, env) = (Rc::clone(&observed), stage.env(0xc10e ^ node));
+        stage.host(CLONE_HOST, move || {
+            let (config, env, copy, observed) = (config.clone(), env.clone(), copy.clone(), Rc::clone(&shared));
+            async move {
+                tokio::task::spawn_local(poll_readiness(env.clone(), Rc::clone(&observed)));
+                let error = run(&config, env, copy, &observed).await.err();
+                observed.borrow_mut().error = error.map(|error| format!("{error:#}"));
+                Ok(())
+            }
+        });
+        Self(observed)
+    }
+
+    pub fn has_exited(&self) -> bool {
+        self.0.borrow().error.is_some()
+    }
+
+    /// Stops the clone. Fails unless it exited as a copy, without ever being ready or leading.
+    pub fn finish(self, stage: &mut Stage) -> anyhow::Result<()> {
+        stage.crash_host(CLONE_HOST);
+        let Observed { was_ready, has_led, error } = self.0.take();
+        anyhow::ensure!(!has_led, "the clone became the leader");
+        anyhow::ensure!(!was_ready, "the clone reported that it was ready");
+        match error {
+            Some(error) if error.contains("is a copy") => Ok(()),
+            Some(error) => anyhow::bail!("the clone exited for another reason: {error}"),
+            None => anyhow::bail!("the clone did not exit"),
+        }
+    }
+}
+
+/// Runs the node until it fails.
+async fn run(config: &Config, env: Env, disk: SimDisk, observed: &RefCell<Observed>) -> anyhow::Result<()> {
+    config.validate()?;
+    let mut node = Node::start(config, surroundings(env, disk)).await?;
+    let handle = node.handle().clone();
+    let watch = async {
+        let mut standing = handle.standing();
+        while led_term(&handle).is_none() {
+            if standing.changed().await.is_err() {
+                return;
+            }
+        }
+        observed.borrow_mut().has_led = true;
+    };
+    let watch = async {
+        watch.await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        never = watch => never,
+        error = node.failed() => Err(error.into()),
+    }
+}
+
+async fn poll_readiness(env: Env, observed: Rc<RefCell<Observed>>) {
+    while !is_ready(&env).await.unwrap_or(false) {
+        sleep(POLL_EVERY).await;
+    }
+    observed.borrow_mut().was_ready = true;
+}
+
+async fn is_ready(env: &Env) -> io::Result<bool> {
+    let mut stream = env.net.connect(&format!("{CLONE_HOST}:7413")).await?;
+    stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response.starts_with("HTTP/1.1 200"))
+}
