@@ -1,6 +1,7 @@
 //! Faults that are neither a crash nor a partition: slow links, a hung disk, clock jumps and restored data directories.
 
 mod availability;
+mod recovery;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -13,6 +14,7 @@ use wharf_server::config::SkipEntry;
 use wharf_server::raft::handle::Status;
 use wharf_storage::disk::Crash;
 use wharf_testkit::sim::entropy;
+use wharf_testkit::sim::invariants::Invariants;
 use wharf_testkit::sim::stage::{Stage, client_addrs, host};
 
 const QUEUE: &str = "q";
@@ -29,6 +31,7 @@ struct Cluster {
     clients: u64,
     /// Nodes that stopped by themselves, with the reason.
     halted: Vec<(u64, String)>,
+    invariants: Invariants,
 }
 
 /// A client on a host of its own.
@@ -39,13 +42,19 @@ struct Program<T> {
 
 impl Cluster {
     fn start() -> Self {
+        Self::start_with(3, |_| {})
+    }
+
+    /// Nodes that are not founders wait to be added.
+    fn start_with(founders: u64, configure: impl FnOnce(&Stage)) -> Self {
         entropy::fix();
-        let stage = Stage::new(1, 3, 3, seconds(600), None).expect("a stage");
-        let mut cluster = Self { stage, clients: 0, halted: Vec::new() };
+        let stage = Stage::new(1, 3, founders, seconds(600), None).expect("a stage");
+        configure(&stage);
+        let mut cluster = Self { stage, clients: 0, halted: Vec::new(), invariants: Invariants::default() };
         cluster.run(async |client| client.create_queue(QUEUE, QueueSettings::default()).await.expect("created"));
         cluster.until("the current machine version", seconds(10), |cluster| {
             let version = |node| Some(cluster.stage.handle(node)?.view(wharf_machine::Machine::version));
-            NODES.iter().all(|node| version(*node) == Some(wharf_machine::version::CURRENT))
+            (1..=founders).all(|node| version(node) == Some(wharf_machine::version::CURRENT))
         });
         cluster
     }
@@ -55,6 +64,7 @@ impl Cluster {
         while !done(self) {
             for _ in 0..10 {
                 self.stage.step().expect("a step");
+                self.invariants.check(&self.stage);
             }
             self.halted.extend(self.stage.ended());
             assert!(self.stage.elapsed() < deadline, "no {what} within {within:?}; halted: {:?}", self.halted);
