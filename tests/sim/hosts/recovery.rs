@@ -2,7 +2,7 @@
 
 use wharf_server::config::Cluster as ClusterConfig;
 use wharf_testkit::dice::Dice;
-use wharf_testkit::sim::clone::{ClonedNode, EXITS_WITHIN};
+use wharf_testkit::sim::clone::{ClonedNode, REPORTS_WITHIN};
 use wharf_testkit::sim::damage::{self, Damage};
 use wharf_testkit::sim::incidents::{Retention, move_peer_ports};
 use wharf_testkit::sim::stage::{client_addr, peer_addr};
@@ -138,27 +138,27 @@ fn a_rolled_back_node_elects_no_leader_that_lacks_what_it_acknowledged() {
     cluster.submit(1);
 }
 
-fn assert_clone_exits(of_leader: bool, advertises_itself: bool) {
+fn assert_clone_is_ignored(of_leader: bool, advertises_itself: bool) {
     let mut cluster = Cluster::start();
     let ids = cluster.write(5, 1);
     let node = if of_leader { cluster.leader() } else { cluster.followers()[0] };
     let copy = cluster.stage.disks()[&node].fork();
     let clone = ClonedNode::start(&mut cluster.stage, node, copy, advertises_itself);
-    let deadline = cluster.stage.elapsed() + EXITS_WITHIN;
-    cluster.until("exit", 2 * EXITS_WITHIN, |cluster| clone.has_exited() || cluster.stage.elapsed() >= deadline);
+    cluster.until("alarm", REPORTS_WITHIN, |_| clone.has_reported());
+    cluster.pass(seconds(5));
     assert_eq!(cluster.invariants.violations(), [""; 0]);
-    clone.finish(&mut cluster.stage).expect("the clone exits as a copy");
+    clone.finish(&mut cluster.stage).expect("the clone takes no part");
     cluster.assert_recovers(ids);
 }
 
 #[test]
 fn a_clone_of_a_follower_does_not_take_its_place() {
-    assert_clone_exits(false, true);
+    assert_clone_is_ignored(false, true);
 }
 
 #[test]
-fn a_clone_of_the_leader_that_advertises_the_same_addresses_exits() {
-    assert_clone_exits(true, false);
+fn a_clone_of_the_leader_that_advertises_the_same_addresses_is_ignored() {
+    assert_clone_is_ignored(true, false);
 }
 
 #[test]

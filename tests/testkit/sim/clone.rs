@@ -17,8 +17,8 @@ use super::stage::{Stage, surroundings};
 
 /// A simulation has at most one clone.
 pub const CLONE_HOST: &str = "clone";
-/// A clone that reaches a peer and the running member must exit within this time.
-pub const EXITS_WITHIN: Duration = Duration::from_secs(10);
+/// A clone that reaches a peer and the running member must report that it is a copy within this time.
+pub const REPORTS_WITHIN: Duration = Duration::from_secs(10);
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// A clone that was started.
@@ -28,6 +28,7 @@ pub struct ClonedNode(Rc<RefCell<Observed>>);
 struct Observed {
     was_ready: bool,
     has_led: bool,
+    has_reported: bool,
     error: Option<String>,
 }
 
@@ -56,21 +57,20 @@ impl ClonedNode {
         Self(observed)
     }
 
-    pub fn has_exited(&self) -> bool {
-        self.0.borrow().error.is_some()
+    /// Whether it has raised the alarm that it is a copy.
+    pub fn has_reported(&self) -> bool {
+        self.0.borrow().has_reported
     }
 
-    /// Stops the clone. Fails unless it exited as a copy, without ever being ready or leading.
+    /// Stops the clone. Fails unless it reported that it is a copy, without ever being ready or leading.
     pub fn finish(self, stage: &mut Stage) -> anyhow::Result<()> {
         stage.crash_host(CLONE_HOST);
-        let Observed { was_ready, has_led, error } = self.0.take();
+        let Observed { was_ready, has_led, has_reported, error } = self.0.take();
         anyhow::ensure!(!has_led, "the clone became the leader");
         anyhow::ensure!(!was_ready, "the clone reported that it was ready");
-        match error {
-            Some(error) if error.contains("is a copy") => Ok(()),
-            Some(error) => anyhow::bail!("the clone exited for another reason: {error}"),
-            None => anyhow::bail!("the clone did not exit"),
-        }
+        anyhow::ensure!(error.is_none(), "the clone exited: {error:?}");
+        anyhow::ensure!(has_reported, "the clone did not report that it is a copy");
+        Ok(())
     }
 }
 
@@ -80,17 +80,13 @@ async fn run(config: &Config, env: Env, disk: SimDisk, observed: &RefCell<Observ
     let mut node = Node::start(config, surroundings(env, disk)).await?;
     let handle = node.handle().clone();
     let watch = async {
-        let mut standing = handle.standing();
-        while led_term(&handle).is_none() {
-            if standing.changed().await.is_err() {
-                return;
-            }
+        loop {
+            let alarms = handle.status().alarms;
+            observed.borrow_mut().has_reported |=
+                alarms.iter().any(|alarm| alarm.name == "NODE_COPIED" && alarm.message.contains("is a copy"));
+            observed.borrow_mut().has_led |= led_term(&handle).is_some();
+            sleep(POLL_EVERY).await;
         }
-        observed.borrow_mut().has_led = true;
-    };
-    let watch = async {
-        watch.await;
-        std::future::pending().await
     };
     tokio::select! {
         biased;

@@ -8,7 +8,7 @@ use wharf_storage::disk::SimDisk;
 use super::Script;
 use crate::dice::Dice;
 use crate::history;
-use crate::sim::clone::{ClonedNode, EXITS_WITHIN};
+use crate::sim::clone::{ClonedNode, REPORTS_WITHIN};
 use crate::sim::faults::Postponed;
 use crate::sim::plan::{Fault, Power, Target};
 use crate::sim::stage::host;
@@ -48,7 +48,8 @@ pub async fn start_clone(
         Target::Node(node) => node,
     };
     let clone = ClonedNode::start(&mut script.stage_mut(), node, copies[&node].clone(), advertises_itself);
-    script.within(EXITS_WITHIN, || clone.has_exited()).await;
+    script.within(REPORTS_WITHIN, || clone.has_reported()).await;
+    script.sleep(SETTLES_WITHIN).await;
     script.resume();
     script.count(if advertises_itself { "clone" } else { "clone_with_same_address" });
     clone.finish(&mut script.stage_mut())
