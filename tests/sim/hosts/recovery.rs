@@ -61,7 +61,7 @@ impl Cluster {
     }
 
     fn has_applied(&self, node: u64, index: u64) -> bool {
-        self.stage.handle(node).is_some_and(|handle| handle.status().applied_index >= index)
+        self.stage.status(node).is_some_and(|status| status.applied_index >= index)
     }
 
     /// Asserts that the cluster still has these packages, that all nodes catch up, and that no invariant was violated.
@@ -95,7 +95,7 @@ fn a_replaced_founder_does_not_lead_on_the_first_membership() {
     throttle(&cluster, Some(2_000_000));
     let replace = cluster.spawn(async |client| add_voters(client, &[1], true).await);
     cluster.until("first membership", seconds(20), |cluster| {
-        cluster.stage.handle(1).is_some_and(|handle| handle.status().members.len() == 1)
+        cluster.stage.status(1).is_some_and(|status| status.members.len() == 1)
     });
     cluster.isolate(Some(1));
     cluster.pass(seconds(3));

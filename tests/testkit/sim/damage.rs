@@ -67,7 +67,7 @@ impl Damage {
 
     /// Damages a running node. None: it has no such file or record.
     pub fn apply(self, stage: &Stage, node: u64, dice: &mut Dice) -> Option<()> {
-        let (disk, status) = (&stage.disks()[&node], stage.handle(node)?.status());
+        let (disk, status) = (&stage.disks()[&node], stage.status(node)?);
         let records: Vec<Record> = log_files(disk).iter().flat_map(|path| records(disk, path)).collect();
         let of_kind = |kind| records.iter().filter(move |record| record.kind == kind);
         match self {

@@ -47,8 +47,10 @@ impl Invariants {
                 continue;
             };
             self.check_state(stage, &handle);
-            if stage.elapsed().as_millis().is_multiple_of(STATUS_EVERY_MS) {
-                self.check_membership(stage, &handle.status());
+            if stage.elapsed().as_millis().is_multiple_of(STATUS_EVERY_MS)
+                && let Some(status) = stage.status(node)
+            {
+                self.check_membership(stage, &status);
             }
             self.check_leader(stage, &handle);
         }

@@ -15,6 +15,7 @@ use wharf_base::types::Wall;
 use wharf_server::config::{self, Advertise, Cluster, Config, Limits, Listen};
 use wharf_server::node::{Node, Surroundings};
 use wharf_server::raft::Handle;
+use wharf_server::raft::handle::Status;
 use wharf_server::raft::snapshots::Blocking;
 use wharf_storage::disk::{Crash, Disk, SimDisk};
 use wharf_storage::space::Room;
@@ -41,6 +42,7 @@ const STRETCH_LEN: u64 = 4;
 /// What a message takes, at least and at most, when nothing is wrong.
 const LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(2));
 const TICK: Duration = Duration::from_millis(1);
+const SAMPLE_STATUS_EVERY: Duration = Duration::from_millis(10);
 /// 2023-11-14.
 pub const EPOCH: Duration = Duration::from_secs(1_700_000_000);
 
@@ -92,6 +94,8 @@ fn config(node: u64, founders: u64) -> Config {
 type Ended = Arc<Mutex<Vec<(u64, String)>>>;
 /// The nodes that run, by number.
 type Handles = Arc<Mutex<BTreeMap<u64, Handle>>>;
+/// The latest status of each running node.
+type Statuses = Arc<Mutex<BTreeMap<u64, Status>>>;
 
 /// What each start of a node is given.
 #[derive(Clone)]
@@ -103,6 +107,7 @@ struct Berth {
     skew: Skew,
     firewall: Firewall,
     handles: Handles,
+    statuses: Statuses,
 }
 
 /// Runs a node on the simulation's thread.
@@ -126,7 +131,22 @@ async fn node(berth: &Berth) -> anyhow::Result<()> {
     let env = world::of_node(seed, berth.skew.clone(), berth.firewall.clone());
     let mut running = Node::start(&config, surroundings(env, berth.disk.clone())).await?;
     berth.handles.lock().insert(berth.node, running.handle().clone());
-    Err(running.failed().await.into())
+    let sampling = sample_status(berth, running.handle().clone());
+    tokio::select! {
+        biased;
+        error = running.failed() => Err(error.into()),
+        never = sampling => never,
+    }
+}
+
+/// Runs on the node's host, because [`Handle::status`] reads the node's clocks. From outside they show other times, which
+/// the node would take for a clock jump.
+async fn sample_status(berth: &Berth, handle: Handle) -> anyhow::Result<()> {
+    loop {
+        let status = handle.status();
+        berth.statuses.lock().insert(berth.node, status);
+        tokio::time::sleep(SAMPLE_STATUS_EVERY).await;
+    }
 }
 
 /// The right time, for who stands outside.
@@ -161,6 +181,7 @@ pub struct Stage {
     configs: BTreeMap<u64, Arc<Mutex<Config>>>,
     firewall: Firewall,
     handles: Handles,
+    statuses: Statuses,
     ended: Ended,
     elapsed_ms: Arc<AtomicU64>,
     /// Nodes whose process is gone, and was not started again.
@@ -204,6 +225,7 @@ impl Stage {
             configs: BTreeMap::new(),
             firewall: Firewall::default(),
             handles: Handles::default(),
+            statuses: Statuses::default(),
             ended: Ended::default(),
             elapsed_ms: Arc::default(),
             down: BTreeSet::new(),
@@ -227,6 +249,7 @@ impl Stage {
             skew: Skew::default(),
             firewall: self.firewall.clone(),
             handles: Arc::clone(&self.handles),
+            statuses: Arc::clone(&self.statuses),
         };
         self.disks.insert(number, berth.disk.clone());
         self.skews.insert(number, berth.skew.clone());
@@ -296,6 +319,7 @@ impl Stage {
         self.snapshots_installed += handle.as_ref().map_or(0, installed);
         self.payload_files_damaged += handle.as_ref().map_or(0, damaged);
         drop(handle);
+        self.statuses.lock().remove(&node);
         if self.down.insert(node) {
             self.sim.crash(host(node));
         }
@@ -355,6 +379,11 @@ impl Stage {
     /// A running node.
     pub fn handle(&self, node: u64) -> Option<Handle> {
         self.handles.lock().get(&node).cloned()
+    }
+
+    /// A running node's status, at most 10 ms old. Unlike [`Handle::status`], it does not disturb the node.
+    pub fn status(&self, node: u64) -> Option<Status> {
+        self.statuses.lock().get(&node).cloned()
     }
 
     /// Backups from the state of the running nodes.

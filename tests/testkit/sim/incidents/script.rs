@@ -57,7 +57,7 @@ impl Script {
 
     /// The default status if the node is not running.
     pub fn status(&self, node: u64) -> Status {
-        self.stage().handle(node).map(|handle| handle.status()).unwrap_or_default()
+        self.stage().status(node).unwrap_or_default()
     }
 
     /// Waits for `done`, but no longer than `limit`. Returns whether it happened.
@@ -119,7 +119,7 @@ impl Script {
     /// Waits until every node has applied what is committed now, and none is stale.
     pub async fn until_caught_up(&self) -> anyhow::Result<()> {
         self.leader().await?;
-        let committed = self.stage().committed();
+        let committed = self.nodes().into_iter().map(|node| self.status(node).committed_index).max().unwrap_or(0);
         for node in self.nodes() {
             let is_current = || {
                 let status = self.status(node);
