@@ -52,7 +52,7 @@ groups:
           runbook_url: docs/operations/runbook.md#wharfreplicationlag
 
       - alert: WharfCriticalAlarm
-        expr: wharf_alarm{alarm=~"DISK_FULL|DISK_STALLED|LOG_REVERTED|NO_QUORUM|PAYLOAD_DAMAGED|REPLICATION_STALLED|STATE_DIVERGED"}
+        expr: wharf_alarm{alarm=~"DISK_FULL|DISK_STALLED|LOG_REVERTED|NODE_STALE|NO_QUORUM|PAYLOAD_DAMAGED|REPLICATION_STALLED|STATE_DIVERGED|STORAGE_DAMAGED"}
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has raised {{ $labels.alarm }}"
@@ -60,7 +60,7 @@ groups:
 
       # All other alarms, including those that a later release adds.
       - alert: WharfAlarm
-        expr: wharf_alarm{alarm!~"DISK_FULL|DISK_STALLED|LOG_REVERTED|NO_QUORUM|PAYLOAD_DAMAGED|REPLICATION_STALLED|STATE_DIVERGED"}
+        expr: wharf_alarm{alarm!~"DISK_FULL|DISK_STALLED|LOG_REVERTED|NODE_STALE|NO_QUORUM|PAYLOAD_DAMAGED|REPLICATION_STALLED|STATE_DIVERGED|STORAGE_DAMAGED"}
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has raised {{ $labels.alarm }}"

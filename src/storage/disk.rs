@@ -2,7 +2,7 @@
 //! crashes, torn writes and errors.
 //!
 //! Invariants: nothing is durable before [`File::sync`], no name before [`Disk::sync_dir`].
-//! Directories are 0700 and files 0600; wider ones are refused, not repaired.
+//! Directories are created with mode 0700 and files with 0600.
 
 pub mod failing;
 mod linux;
@@ -124,7 +124,26 @@ pub fn remove_slowly(
             break;
         }
     }
-    disk.remove(path)
+    ignore_missing(disk.remove(path))
+}
+
+/// For an operation that removes a file: it does not matter if the file is already gone.
+pub(crate) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+/// Lists a directory, after creating it again if it was deleted.
+pub(crate) fn list_or_create(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
+    match disk.list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create_dir(dir).map(|()| Vec::new()),
+        names => names,
+    }
+}
+
+/// Whether a directory's sorted listing has this file.
+pub(crate) fn is_listed(names: &[String], path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    names.binary_search_by(|listed| listed.as_str().cmp(&name)).is_ok()
 }
 
 /// Writes a small file whole: temporary name, sync, rename, sync of the directory.

@@ -4,9 +4,9 @@ use std::io;
 use std::path::PathBuf;
 
 /// What to do about damage: said once, so that every message says the same.
-const REJOIN: &str = "Nothing was changed. If the other nodes are healthy, remove this node from the cluster, empty \
-                      its data directory and let it join again; otherwise keep a copy of the directory and restore \
-                      from a backup";
+const REJOIN: &str = "Nothing was changed. If the other nodes are healthy, replace this one: empty its data directory, \
+                      start it and run `wharf cluster replace`. Otherwise keep a copy of the directory, and restore from a backup \
+                      or see what `wharf cluster recover --dry-run` can salvage";
 
 /// The text of an [`Error`] without its remedy, for damage that did not prevent a start.
 pub fn without_advice(message: &str) -> String {

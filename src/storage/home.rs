@@ -2,12 +2,13 @@
 //! that is safe.
 //!
 //! ```text
-//! <data>/lock        held by the process that runs the node
-//! <data>/identity    written last when the directory is made
-//! <data>/clean-stop  where the log ended at the last clean stop
-//! <data>/log/        segments
-//! <data>/snapshots/  and their parts
-//! <data>/payloads/   payloads that are not in memory
+//! <data>/lock          held by the process that runs the node
+//! <data>/identity      written last when the directory is made
+//! <data>/clean-stop    where the log ended at the last clean stop
+//! <data>/acknowledged  how far the members are known to have come
+//! <data>/log/          segments
+//! <data>/snapshots/    and their parts
+//! <data>/payloads/     payloads that are not in memory
 //! ```
 
 use std::io;
@@ -16,17 +17,19 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::acknowledged::{Acknowledged, Position};
 use super::clean_stop;
-use super::disk::{Disk, Space};
+use super::disk::{Disk, Space, list_or_create};
 use super::error::Error;
 use super::identity::{ClusterId, Identity};
 use super::log::{Ends, Log, LogId};
 use super::payloads::PayloadFiles;
 use super::snapshots::Snapshots;
 use super::space::Room;
-use super::wal::{Options, Replay, Wal};
+use super::wal::{Options, Replay, Salvage, Wal};
 
 const LOG: &str = "log";
+const PAYLOADS: &str = "payloads";
 
 /// See the module. Holds the directory's lock.
 pub struct Home {
@@ -35,6 +38,7 @@ pub struct Home {
     pub log: Arc<Wal>,
     pub snapshots: Snapshots,
     pub payloads: PayloadFiles,
+    pub acknowledged: Acknowledged,
     identity: Mutex<Identity>,
     room: Mutex<Room>,
     disk: Arc<dyn Disk>,
@@ -97,7 +101,7 @@ impl Claim {
         }
         disk.create_dir(&log_dir)?;
         let snapshots = Snapshots::open(Arc::clone(&disk), &snapshots_dir)?;
-        let payloads = PayloadFiles::open(Arc::clone(&disk), &dir.join("payloads"), options.segment_bytes / 2)?;
+        let payloads = PayloadFiles::open(Arc::clone(&disk), &dir.join(PAYLOADS), options.segment_bytes / 2)?;
         let lock = Lock { payloads: payloads.clone(), _file: lock };
         Ok(Self { snapshots, payloads, is_new, identity, options, disk, dir: dir.to_path_buf(), lock })
     }
@@ -112,12 +116,18 @@ impl Claim {
             snapshots: snapshots.beside(log.stats()),
             payloads,
             log: Arc::new(log),
+            acknowledged: Acknowledged::open(Arc::clone(&disk), &dir, identity.incarnation),
             identity: Mutex::new(identity),
             room: Mutex::default(),
             disk,
             dir,
             _lock: lock,
         })
+    }
+
+    /// Finds the intact entries that follow this snapshot, in a log that cannot be recovered.
+    pub fn salvage(&self, snapshot: Option<LogId>) -> io::Result<Salvage> {
+        Salvage::scan(&*self.disk, &self.dir.join(LOG), self.identity.incarnation, snapshot)
     }
 }
 
@@ -158,6 +168,36 @@ impl Home {
         {
             tracing::warn!(%error, "cannot record the end of the log");
         }
+        if let Err(error) = self.acknowledged.save() {
+            tracing::warn!(%error, "cannot record the members' positions");
+        }
+    }
+
+    /// The current term and the last index, including writes that are not durable yet.
+    pub fn position(&self) -> Position {
+        // In this order, because a truncation follows the vote of a later term.
+        let ends = [self.log.ends().last, self.snapshots.latest().and_then(|snapshot| snapshot.meta.last)];
+        let index = ends.into_iter().flatten().map(|id| id.index).max().unwrap_or(0);
+        Position { term: self.log.vote().map_or(0, |vote| vote.term), index }
+    }
+
+    /// Checks that the files which a restart needs still exist. A missing segment or snapshot is marked as damaged, and the
+    /// identity is written again. Returns whether it was. It blocks.
+    pub fn check_files(&self) -> io::Result<bool> {
+        // If the directory itself is gone, its volume may be too, and new files would end up on another one.
+        self.disk.list(&self.dir)?;
+        list_or_create(&*self.disk, &self.dir.join(PAYLOADS))?;
+        self.snapshots.check_files()?;
+        self.log.check_files()?;
+        let identity = self.identity.lock();
+        match Identity::read(&*self.disk, &self.dir) {
+            Ok(Some(found)) if found == *identity => return Ok(false),
+            Ok(None) | Err(Error::Damaged { .. }) => {}
+            Ok(Some(_)) => return Err(io::Error::other("the identity file now belongs to another node")),
+            Err(error) => return Err(error.into()),
+        }
+        tracing::error!(dir = %self.dir.display(), "the identity file is missing or damaged; writing it again");
+        identity.write(&*self.disk, &self.dir).map(|()| true)
     }
 
     /// What is left of the file system.
@@ -182,27 +222,47 @@ impl Home {
         &self.dir
     }
 
-    /// Refuses to start from a snapshot that the log does not reach back to.
+    /// Whether the log has this snapshot's last entry, so that its later entries continue the snapshot.
+    pub fn log_continues(&self, snapshot: Option<LogId>) -> bool {
+        snapshot.is_none_or(|last| self.log.term_at(last.index) == Some(last.term))
+    }
+
+    /// Makes the log agree with the snapshot that the node starts from.
+    ///
+    /// Entries are applied once a quorum has them, so a snapshot can become durable before this node's own log writes do. The
+    /// log then ends before the snapshot, or still has the entries of a former leader. The snapshot is committed and replaces both.
+    pub fn start_from(&self, snapshot: Option<LogId>) -> Result<(), Error> {
+        self.check_covers(snapshot)?;
+        let Some(last) = snapshot else { return Ok(()) };
+        let continues = self.log_continues(snapshot);
+        if !continues && self.log.term_at(last.index).is_some() {
+            tracing::info!(index = last.index, "discarding uncommitted log entries that the snapshot replaces");
+            self.log.truncate_after(self.log.committed())?;
+        }
+        if !continues || self.log.skipped().is_some() {
+            self.log.purge(last)?;
+        }
+        Ok(())
+    }
+
+    /// Refuses to start from a snapshot that the log does not reach back to, or that contradicts its committed entries.
     pub fn check_covers(&self, snapshot: Option<LogId>) -> Result<(), Error> {
         let Ends { purged, .. } = self.log.ends();
         let covered = snapshot.map(|last| last.index);
         if let Some((_, damage)) = self.log.skipped().filter(|(index, _)| covered < Some(*index)) {
             return Err(damage);
         }
-        match purged {
-            Some(purged) if covered < Some(purged.index) => Err(Error::Damaged {
-                file: self.dir.join("snapshots"),
-                offset: 0,
-                what: format!(
-                    "the log begins after entry {}, but {}",
-                    purged.index,
-                    covered.map_or("there is no valid snapshot".to_owned(), |index| format!(
-                        "the newest valid snapshot ends at entry {index}"
-                    ))
-                ),
-            }),
-            _ => Ok(()),
-        }
+        let what = match (purged.map(|id| id.index), covered) {
+            (Some(purged), None) => format!("the log begins after entry {purged}, but there is no valid snapshot"),
+            (Some(purged), Some(index)) if index < purged => {
+                format!("the log begins after entry {purged}, but the newest valid snapshot ends at entry {index}")
+            }
+            (_, Some(index)) if !self.log_continues(snapshot) && self.log.committed().map(|id| id.index) >= covered => {
+                format!("the snapshot and the log have different committed entries at index {index}")
+            }
+            _ => return Ok(()),
+        };
+        Err(Error::Damaged { file: self.dir.join("snapshots"), offset: 0, what })
     }
 }
 
@@ -316,6 +376,50 @@ mod tests {
         home.log.truncate_after(Some(id(1))).expect("truncated");
         drop(home);
         assert!(refused(open(&disk, 1)).contains("committed entries 2 to 2"));
+    }
+
+    #[test]
+    fn a_snapshot_replaces_a_log_that_does_not_contain_it() {
+        let id = |term, index| LogId { term, index };
+        // The log has the entries 0 to 8 of term 2, and 3 is committed.
+        for (snapshot, last) in [
+            (id(2, 5), id(2, 8)),
+            (id(3, 5), id(3, 5)),
+            (id(3, 8), id(3, 8)),
+            (id(3, 20), id(3, 20)),
+            (id(1, 20), id(1, 20)),
+        ] {
+            let disk = SimDisk::new();
+            let home = open(&disk, 1).expect("made");
+            let entry =
+                |index| crate::Entry { id: id(2, index), kind: crate::Kind::Blank, payload: bytes::Bytes::new() };
+            home.log.save_committed(Some(id(2, 3))).expect("saved");
+            home.log.append((0..9).map(entry).collect(), Box::new(drop)).expect("appended");
+            let error = home.start_from(Some(id(3, 3))).expect_err("it contradicts a committed entry");
+            assert!(error.to_string().contains("different committed entries"), "{error}");
+            home.start_from(Some(snapshot)).expect("started");
+            drop(home);
+            let home = open(&disk, 1).expect("opened");
+            assert!(home.log_continues(Some(snapshot)), "{snapshot:?}");
+            assert_eq!(home.log.ends().last, Some(last));
+        }
+    }
+
+    #[test]
+    fn deleted_files_are_noticed_while_the_directory_is_open() {
+        let disk = SimDisk::new();
+        let home = open(&disk, 1).expect("made");
+        let snapshot = || home.snapshots.build(Meta::default()).and_then(Builder::finish).expect("kept");
+        let deleted = [snapshot(), snapshot()].map(|kept| kept.path().to_owned());
+        assert!(!home.check_files().expect("checked") && !home.snapshots.has_damage());
+        for path in deleted.iter().map(PathBuf::as_path).chain([Path::new("/data/identity")]) {
+            disk.remove(path).expect("removed");
+        }
+        assert!(home.check_files().expect("checked") && home.snapshots.has_damage());
+        snapshot();
+        assert!(!home.check_files().expect("checked") && !home.snapshots.has_damage());
+        drop(home);
+        assert_eq!(open(&disk, 2).expect("opened").identity().incarnation, 1);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //!
 //! Absent on purpose: what entries mean (the machine), when to snapshot and to purge (raft).
 
+pub mod acknowledged;
 mod clean_stop;
 pub mod disk;
 pub mod error;

@@ -27,7 +27,7 @@ use wharf_base::types::stored::{DISCARDED_OFFSET, MISSING_FILE, PayloadFile, Sto
 pub use self::journal::{Journal, Key};
 pub use self::reader::{Reader, is_damage};
 pub use self::writer::{BATCH_BYTES, Writer};
-use crate::disk::Disk;
+use crate::disk::{Disk, ignore_missing};
 
 const SUFFIX: &str = ".payloads";
 /// An empty file that replaces a released one, so that a restart does not report damage.
@@ -174,7 +174,7 @@ impl PayloadFiles {
             // The marker may need the space that the removal frees.
             let marked = mark();
             file.mark_released();
-            disk.remove(&self.path(file.number))?;
+            ignore_missing(disk.remove(&self.path(file.number)))?;
             marked.or_else(|_| mark())
         })
     }

@@ -161,6 +161,28 @@ impl Snapshots {
         !self.inner.damaged.lock().is_empty() || self.inner.stored.lock().iter().any(|snapshot| !snapshot.is_trusted())
     }
 
+    /// Marks the snapshots whose file or parts no longer exist as damaged.
+    pub(crate) fn check_files(&self) -> io::Result<()> {
+        let before = self.inner.stored.lock().clone();
+        let names = disk::list_or_create(&*self.inner.disk, &self.inner.dir)?;
+        // One that was replaced meanwhile is not missing.
+        let stored = self.inner.stored.lock().clone();
+        for snapshot in stored.iter().filter(|now| now.is_trusted() && before.iter().any(|was| was.path == now.path)) {
+            let mut paths = snapshot.parts.iter().map(|part| part.path()).chain([snapshot.path()]);
+            if let Some(path) = paths.find(|path| !disk::is_listed(&names, path)) {
+                tracing::error!(file = %path.display(), "a snapshot file is missing");
+                snapshot.distrust();
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens a snapshot's file again by its name, to read what a restart would find. Keep `snapshot` meanwhile, or the file may
+    /// be truncated for removal.
+    pub fn reopen(&self, snapshot: &Snapshot) -> io::Result<Snapshot> {
+        Ok(Snapshot { file: self.inner.disk.open(&snapshot.path)?, ..snapshot.clone() })
+    }
+
     fn unopened(&self) -> Vec<String> {
         self.inner.damaged.lock().iter().map(|(_, error)| error.clone()).collect()
     }
@@ -273,7 +295,8 @@ impl Inner {
         while stored.len() > keep {
             let mut path = stored[0].path.clone().into_os_string();
             path.push(TEMPORARY);
-            if self.disk.rename(&stored[0].path, Path::new(&path)).is_err() {
+            if let Err(error) = disk::ignore_missing(self.disk.rename(&stored[0].path, Path::new(&path))) {
+                tracing::warn!(%error, "cannot remove an old snapshot");
                 break;
             }
             surplus.push(Snapshot { path: path.into(), ..stored.remove(0) });
@@ -301,10 +324,14 @@ struct Temporary {
 }
 
 impl Temporary {
+    fn open(&self) -> Result<Snapshot, Error> {
+        Snapshot::open(&*self.inner.disk, self.path.clone(), |reference| self.inner.parts.of(reference))
+    }
+
     /// Names and registers the file.
     fn publish(mut self) -> io::Result<Snapshot> {
         let Inner { disk, dir, parts, .. } = &*self.inner;
-        let mut snapshot = Snapshot::open(&**disk, self.path.clone(), |reference| parts.of(reference))?;
+        let mut snapshot = self.open()?;
         if !self.parts.is_empty() {
             // The parts' names must be durable before the snapshot's.
             disk.sync_dir(dir)?;
@@ -323,9 +350,10 @@ impl Temporary {
             matches!(&stored[..], [.., previous, newest] if newest.path == snapshot.path && !previous.is_trusted());
         drop(stored);
         // A damaged file that had this name has just been replaced.
-        self.inner.damaged.lock().retain(|(path, _)| {
-            *path != snapshot.path && disk.remove(path).is_err_and(|error| error.kind() != io::ErrorKind::NotFound)
-        });
+        self.inner
+            .damaged
+            .lock()
+            .retain(|(path, _)| *path != snapshot.path && disk::ignore_missing(disk.remove(path)).is_err());
         self.inner.prune(if replaces_damaged { 1 } else { limits::SNAPSHOTS_KEPT });
         Ok(snapshot)
     }
@@ -456,6 +484,11 @@ impl Complete {
     /// It refers to these payload files.
     pub fn pinning(self, payloads: Pins) -> Self {
         Self(self.0, payloads)
+    }
+
+    /// Reads the state, so that it can be checked before the snapshot replaces another.
+    pub fn body(&self) -> io::Result<Body> {
+        Ok(self.0.open()?.body())
     }
 
     /// Names the snapshot durably.

@@ -35,7 +35,7 @@ impl Room {
         }
     }
 
-    /// The status that follows `self`. Improving takes one segment more free space than the threshold, so that it does not flap.
+    /// The status that follows `self`. Improving takes a little more free space than the threshold, so that it does not flap.
     /// `log_full`: the log is already waiting for space.
     pub fn next(self, space: Space, snapshot_bytes: u64, log_full: bool) -> Self {
         let status = |free: u64| match free {
@@ -46,7 +46,7 @@ impl Room {
         };
         let now = status(space.free_bytes);
         match now < self {
-            true => status(space.free_bytes.saturating_sub(limits::SEGMENT_BYTES)).min(self),
+            true => status(space.free_bytes.saturating_sub(limits::FIRST_SEGMENT_BYTES)).min(self),
             false => now,
         }
     }
@@ -73,7 +73,7 @@ mod tests {
             (segment - 1, Room::Full),
             (segment, Room::Full),
             (2 * segment, Room::Reserve),
-            (reserve + segment, Room::Ok),
+            (reserve + limits::FIRST_SEGMENT_BYTES, Room::Ok),
         ];
         for (free, wanted) in story {
             room = room.next(space(free), 0, false);

@@ -7,6 +7,7 @@
 //!   after the one before it was synced; recovery stands on that (see `recover`).
 //! - Each segment begins with a state record that replaces everything before it, and a segment is
 //!   removed or recycled only once a later one with its state record is on disk.
+//! - A segment that is found damaged gets no more writes, and is removed once a purge covers it (see `scrub`).
 //! - After any failed write or sync nothing is accepted any more, and nothing is tried again, but a
 //!   full disk: a segment that could not be made yet is asked for again.
 //!
@@ -19,6 +20,8 @@ mod record;
 mod recover;
 mod replay;
 mod runway;
+mod salvage;
+mod scrub;
 mod segment;
 mod shared;
 mod writer;
@@ -45,6 +48,8 @@ use self::index::{Place, Plan};
 use self::record::{Encoder, Seed, State};
 use self::recover::Skipped;
 pub use self::replay::Replay;
+pub use self::salvage::Salvage;
+pub use self::scrub::{LogDamage, Scrub};
 use self::segment::Segment;
 use self::shared::{Inner, Op, Shared};
 use self::writer::{Step, Writer};
@@ -286,10 +291,15 @@ impl Wal {
         active.unwrap_or(0) + self.house.ready_bytes()
     }
 
-    /// The last corrupt entry that recovery skipped because a snapshot covers it, unless it has been purged.
+    /// The term of the entry at this index, if the log has it or begins right after it.
+    pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
+        self.shared.lock().index.term_at(index)
+    }
+
+    /// The last entry that recovery skipped because it is damaged and a snapshot covers it, unless it has been purged.
     pub fn skipped(&self) -> Option<(u64, Error)> {
-        let Skipped { index, file, offset } = self.skipped.clone()?;
-        let error = Error::Damaged { file, offset, what: format!("entry {index} fails its checksum") };
+        let Skipped { index, file, offset, what } = self.skipped.clone()?;
+        let error = Error::Damaged { file, offset, what };
         self.ends().purged.is_none_or(|purged| purged.index < index).then_some((index, error))
     }
 
@@ -334,13 +344,15 @@ impl Wal {
             let known = inner.segments.get(&place.segment).map(|known| known.segment.clone());
             wanted.push((id, place, known));
         }
+        let shared = Arc::clone(&self.shared);
         move || {
             let mut entries = Vec::with_capacity(wanted.len() + plan.cached.len());
             let mut rest = &wanted[..];
             while let Some((_, first, segment)) = rest.first() {
                 let segment = segment.as_ref().ok_or_else(|| io::Error::other("a segment in use was removed"))?;
                 let run = run_length(rest);
-                read_run(segment, *first, &rest[..run], &mut entries)?;
+                read_run(segment, *first, &rest[..run], &mut entries)
+                    .inspect_err(|error| shared.report_damage(segment.number, error))?;
                 rest = &rest[run..];
             }
             entries.extend(plan.cached);
@@ -367,18 +379,19 @@ fn run_length(wanted: &[Wanted]) -> usize {
 
 /// Reads neighbouring records with one read. The payloads share its buffer: they are for sending,
 /// not for keeping.
-fn read_run(segment: &Segment, first: Place, run: &[Wanted], entries: &mut Vec<Entry>) -> io::Result<()> {
+fn read_run(segment: &Segment, first: Place, run: &[Wanted], entries: &mut Vec<Entry>) -> Result<(), Error> {
     let end = run.iter().map(|(_, place, _)| place.offset + place.size).max().unwrap_or(first.offset);
     let mut bytes = vec![0; (end - first.offset) as usize];
-    read_full(&*segment.file, &mut bytes, first.offset.into())?;
+    read_full(&*segment.file, &mut bytes, first.offset.into())
+        .map_err(|error| segment.damaged(first.offset.into(), error))?;
     let bytes = Bytes::from(bytes);
     for (id, place, _) in run {
         let from = (place.offset - first.offset) as usize;
         let record = bytes.slice(from..from + place.size as usize);
-        let damaged = |what: String| Error::Damaged { file: segment.path.clone(), offset: place.offset.into(), what };
+        let damaged = |what: String| segment.damaged(place.offset.into(), what);
         let entry = record::read_entry(&record, segment.seed).map_err(|what| damaged(what.to_owned()))?;
         if entry.id != *id {
-            return Err(damaged(format!("found entry {} instead of {}", entry.id.index, id.index)).into());
+            return Err(damaged(format!("found entry {} instead of {}", entry.id.index, id.index)));
         }
         entries.push(entry);
     }

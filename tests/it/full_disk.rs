@@ -143,3 +143,26 @@ async fn wait_completed(scene: &Scene, count: u64) {
     };
     wait::until(format!("{count} completions"), SOON, completed).await.unwrap_or_else(|late| panic!("{late}"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drained_disk_accepts_submits_again() {
+    let Some(disk) = SmallDisk::mount() else {
+        skip::because("mounting a tmpfs takes root");
+        return;
+    };
+    disk.fill(limits::DISK_RESERVE_BYTES + (48 << 20));
+    let dir = disk.path().join("data");
+    let configure = Arc::new(move |config: &mut wharf::config::Config| config.data_dir = dir.clone());
+    let mut scene = Scene::with(Options { nodes: 1, configure, ..Options::new(binary()) }).await;
+    scene.queue("spare", QueueSettings::default()).await;
+    let client = scene.client.with_timeout(Duration::from_secs(2));
+    let is_refused = async || {
+        let refusal = client.submit(NewPackage::new("spare", vec![1; 500_000])).await.err()?;
+        (refusal.reason() == "DISK_FULL").then_some(())
+    };
+    wait::until("a full disk", SOON, is_refused).await.unwrap();
+    super::payloads::sh(&scene, "wharf purge spare --state ready --yes").await.ok();
+    let is_accepted = async || client.submit(NewPackage::new("spare", "x")).await.ok();
+    wait::until("an accepted submit", SOON, is_accepted).await.unwrap();
+    scene.cluster.kill_all().await.unwrap();
+}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use wharf::client::QueueSettings;
+use wharf::client::{NewPackage, QueueSettings};
 use wharf::config::Config;
 use wharf_testkit::cluster::Options;
 use wharf_testkit::{skip, wait};
@@ -110,4 +110,53 @@ async fn published_copies_stay_shared_through_a_backup_and_a_recovery() {
     }
     sh(&scene, "wharf backup restore b --queue q7 --to copy").await.ok();
     assert!(scene.client.get_package("copy", "a").await.unwrap().payload == expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_that_is_larger_than_memory_is_verified_and_recovered() {
+    const COUNT: u8 = 250;
+    let mut scene = start(Options { nodes: 1, ..Options::new(binary()) }).await;
+    for n in 0..COUNT {
+        scene.client.submit(NewPackage::new(QUEUE, vec![n; 1_000_000]).with_id(n.to_string())).await.unwrap();
+    }
+    let dir = data_dir(&scene, 1).await.display().to_string();
+    scene.cluster.kill_all().await.unwrap();
+    let limited = |command| format!("ulimit -d {}; wharf {command} --data-dir {dir}", 256 << 10);
+    sh(&scene, &limited("verify")).await.ok();
+    sh(&scene, &limited("cluster recover --yes")).await.ok();
+    scene.cluster.restart_all().await.unwrap();
+    for n in 0..COUNT {
+        let package = scene.client.with_timeout(SOON).get_package(QUEUE, &n.to_string()).await.unwrap();
+        assert!(package.payload == vec![n; 1_000_000], "package {n}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_salvages_the_log_up_to_its_damage_and_says_what_is_lost() {
+    let mut scene = start(Options { nodes: 1, ..Options::new(binary()) }).await;
+    for n in 0..30 {
+        let package = NewPackage::new(QUEUE, format!("payload number {n}.")).with_id(n.to_string());
+        scene.client.submit(package).await.unwrap();
+        if n == 9 {
+            sh(&scene, "wharf cluster snapshot").await.ok();
+        }
+    }
+    let dir = data_dir(&scene, 1).await;
+    scene.cluster.kill_all().await.unwrap();
+    let (segment, wanted) = (dir.join("log/0000000001.wal"), b"payload number 20.");
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let at = bytes.windows(wanted.len()).position(|window| window == wanted).unwrap();
+    bytes[at] ^= 1;
+    std::fs::write(&segment, bytes).unwrap();
+
+    let dir = dir.display();
+    assert!(sh(&scene, &format!("wharf verify --data-dir {dir}")).await.fails(3).contains("wharf cluster recover"));
+    let dry_run = sh(&scene, &format!("wharf cluster recover --data-dir {dir} --dry-run 2>&1")).await;
+    assert!(dry_run.ok().contains("fails its checksum") && dry_run.ok().contains("will be lost"), "{}", dry_run.ok());
+    sh(&scene, &format!("wharf cluster recover --data-dir {dir} --yes")).await.ok();
+    scene.cluster.restart_all().await.unwrap();
+    for n in 0..30 {
+        let found = scene.client.with_timeout(SOON).get_package(QUEUE, &n.to_string()).await;
+        assert_eq!(found.is_ok(), n < 20, "package {n}");
+    }
 }

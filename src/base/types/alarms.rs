@@ -10,12 +10,15 @@ pub const NAMES: &[&str] = &[
     "DISK_STALLED",
     "LOG_REVERTED",
     "MEMORY_LIMIT",
+    "NODE_COPIED",
+    "NODE_STALE",
     "NODE_WIPED",
     "NO_QUORUM",
     "ORPHANED_OBJECTS",
     "PAYLOAD_DAMAGED",
     "REPLICATION_STALLED",
     "STATE_DIVERGED",
+    "STORAGE_DAMAGED",
 ];
 
 /// What an operator should do about an alarm. Commands are in backticks.
@@ -30,6 +33,10 @@ pub fn remedy(name: &str) -> &'static str {
         "DISK_STALLED" => "check the node's kernel log and volume; do not stop another node",
         "LOG_REVERTED" => "run `wharf check`, and make sure that the disk honours fsync",
         "MEMORY_LIMIT" => "add workers, purge dead packages, or give the node more memory",
+        "NODE_COPIED" => "stop the copy; to use its host for a new node, empty its data directory first",
+        "NODE_STALE" => {
+            "keep the other nodes running until it has caught up; if they cannot form a quorum, see `wharf cluster recover --help`"
+        }
         "NODE_WIPED" => "restart it on its old data directory, or run `wharf cluster replace`",
         "NO_QUORUM" => "start the missing nodes; if a majority is lost for good, see `wharf cluster recover --help`",
         "ORPHANED_OBJECTS" => {
@@ -38,6 +45,7 @@ pub fn remedy(name: &str) -> &'static str {
         "PAYLOAD_DAMAGED" => "check the node's disk; purge dead packages whose payload no member has",
         "REPLICATION_STALLED" => "fix the cause that the alarm names; do not stop another node meanwhile",
         "STATE_DIVERGED" => "run `wharf check`, and replace the node whose hash differs",
+        "STORAGE_DAMAGED" => "check the node's disk, and do not stop the node until it has repaired itself",
         _ => "see docs/reference/alarms.md of the node's release",
     }
 }

@@ -16,6 +16,8 @@ use crate::output;
 /// If several nodes survive, run this with --dry-run on each, and recover the one whose last entry has the highest term, and
 /// then the highest index. The new cluster has a new id and higher fences, and leased packages become ready again. The
 /// node's old files are kept in the data directory. It is safe to interrupt.
+///
+/// If the node's log is damaged, the state is salvaged up to the first damaged entry, and the command says what is lost.
 #[derive(Args, Debug)]
 pub struct Recover {
     /// Data directory of the stopped node.
@@ -30,7 +32,7 @@ pub struct Recover {
 
 impl Recover {
     pub fn run(self) -> anyhow::Result<Exit> {
-        let survivor = match Survivor::open(&self.data_dir) {
+        let survivor = match Survivor::salvage(&self.data_dir) {
             Err(done @ seed::Error::Seeded(_)) => {
                 output::note(done);
                 return Ok(Exit::Ok);
@@ -59,6 +61,19 @@ impl Recover {
             ("leases to return", summary.leases.to_string()),
             ("damaged payloads", lost.clone().unwrap_or_else(|| "0".to_owned())),
         ])?;
+        let lost_entries = survivor.salvaged().map(|salvaged| {
+            let first = survivor.last.map_or(0, |id| id.index + 1);
+            let lost = match salvaged.last_seen.filter(|id| id.index >= first) {
+                Some(last) => format!("the log entries {first} to {} and any later ones", last.index),
+                None => format!("any log entries from {first} on"),
+            };
+            output::note(&salvaged.cause);
+            output::note(format_args!(
+                "only the state up to the last write above can be salvaged: {lost} will be lost, with the submits and completions \
+                 in them. Another node or a backup may have more"
+            ));
+            lost
+        });
         damage.files.iter().take(super::verify::MAX_LINES).for_each(output::note);
         if let Some(lost) = &lost {
             output::note(format_args!(
@@ -78,7 +93,8 @@ impl Recover {
         if self.consent.dry_run {
             return Ok(Exit::Ok);
         }
-        let losing = lost.map(|lost| format!(", losing the payloads of {lost}")).unwrap_or_default();
+        let losses = lost_entries.into_iter().chain(lost.map(|lost| format!("the payloads of {lost}")));
+        let losing: String = losses.map(|lost| format!(", losing {lost}")).collect();
         self.consent.ask(&format!("make node {} the only voter of a new cluster{losing}", identity.node))?;
         let old = survivor.recover(Env::real().clock.wall(), self.paused)?;
         output::note(format_args!("recovered; the old files are in {} and can be deleted later", old.display()));

@@ -20,7 +20,7 @@ const UNATTENDED: Duration = Duration::from_secs(60);
 const MAX_QUEUES_SHOWN: usize = 10;
 
 /// For each alarm: its check and its level.
-const ALARMS: [(&str, &str, Level); 14] = [
+const ALARMS: [(&str, &str, Level); 17] = [
     ("CERTIFICATE_EXPIRING", "certificates", Level::Failure),
     ("CLOCK_JUMP", "clocks", Level::Warning),
     ("CLOCK_SKEW", "clocks", Level::Failure),
@@ -29,12 +29,15 @@ const ALARMS: [(&str, &str, Level); 14] = [
     ("DISK_STALLED", "fsync", Level::Failure),
     ("LOG_REVERTED", "alarms", Level::Failure),
     ("MEMORY_LIMIT", "memory", Level::Failure),
+    ("NODE_COPIED", "alarms", Level::Failure),
+    ("NODE_STALE", "alarms", Level::Failure),
     ("NODE_WIPED", "alarms", Level::Failure),
     ("NO_QUORUM", "quorum", Level::Failure),
     ("ORPHANED_OBJECTS", "alarms", Level::Warning),
     ("PAYLOAD_DAMAGED", "disk", Level::Failure),
     ("REPLICATION_STALLED", "alarms", Level::Failure),
     ("STATE_DIVERGED", "alarms", Level::Failure),
+    ("STORAGE_DAMAGED", "disk", Level::Failure),
 ];
 
 pub struct Facts {

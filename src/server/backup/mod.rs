@@ -11,6 +11,7 @@
 //!
 //! Invariants: a frame is checked before it is decompressed. A file counts only once its final hash has been checked.
 
+mod rebuild;
 pub mod rewrite;
 pub mod seed;
 mod survivor;

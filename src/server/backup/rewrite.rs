@@ -12,7 +12,7 @@ use wharf_base::proto::internal::snapshot_free::Table;
 use wharf_base::proto::internal::snapshot_record::Record;
 use wharf_base::proto::internal::{PayloadLocation, SnapshotPackage, SnapshotRecord};
 use wharf_base::types::limits;
-use wharf_base::types::stored::{MISSING_FILE, Pins};
+use wharf_base::types::stored::{MISSING_FILE, Pins, StoredPayload};
 use wharf_machine::payloads::{Found, StoredRef};
 use wharf_machine::version;
 use wharf_storage::payloads::{PayloadFiles, Reader, Writer};
@@ -36,22 +36,35 @@ impl Change for () {
 
 /// Writes and syncs the payloads of these packages, which must be in memory. A shared payload is written only once.
 pub(crate) fn write_payloads(writer: &mut Writer, packages: &[Found]) -> io::Result<Vec<StoredRef>> {
+    let stored = put_payloads(packages, |payload| writer.put(payload))?;
+    writer.sync()?;
+    Ok(share_locations(packages, stored))
+}
+
+/// Gets a location for each package's payload. `put` sees a shared payload only once.
+pub(super) fn put_payloads(
+    packages: &[Found],
+    mut put: impl FnMut(&[u8]) -> io::Result<StoredPayload>,
+) -> io::Result<Vec<StoredRef>> {
     let mut unsynced = BTreeMap::new();
     let put = |Found { body, .. }: &Found| {
-        let Some(shared) = body.shared() else { return writer.put(body.payload()).map(StoredRef::new) };
+        let Some(shared) = body.shared() else { return put(body.payload()).map(StoredRef::new) };
         Ok(match (shared.stored(), unsynced.entry(std::ptr::from_ref(shared))) {
             (Some(stored), _) => stored.clone(),
             (None, Entry::Occupied(entry)) => StoredRef::clone(entry.get()),
-            (None, Entry::Vacant(entry)) => entry.insert(StoredRef::new(writer.put(shared.bytes())?)).clone(),
+            (None, Entry::Vacant(entry)) => entry.insert(StoredRef::new(put(shared.bytes())?)).clone(),
         })
     };
-    let stored = packages.iter().map(put).collect::<io::Result<Vec<_>>>()?;
-    writer.sync()?;
+    packages.iter().map(put).collect()
+}
+
+/// Makes the locations of shared payloads known to their other owners.
+pub(super) fn share_locations(packages: &[Found], stored: Vec<StoredRef>) -> Vec<StoredRef> {
     let record = |(one, stored): (&Found, StoredRef)| match one.body.shared() {
         Some(shared) => shared.store(stored).clone(),
         None => stored,
     };
-    Ok(packages.iter().zip(stored).map(record).collect())
+    packages.iter().zip(stored).map(record).collect()
 }
 
 /// Replaces locations with payloads.

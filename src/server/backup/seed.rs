@@ -19,14 +19,14 @@ use wharf_storage::Identity;
 use wharf_storage::disk::{Disk, PendingFile, RealDisk};
 use wharf_storage::payloads::PayloadFiles;
 
-pub use super::survivor::{Damage, Survivor};
+pub use super::survivor::{Damage, Salvaged, Survivor};
 use super::{FrameReader, Header};
 
 pub(super) const SEED: &str = "seed";
 pub(super) const PAYLOADS: &str = "payloads";
 const UNFINISHED: &str = "seed.tmp";
 /// What belongs to one incarnation of a node.
-const REPLACED: [&str; 5] = ["log", "snapshots", PAYLOADS, "clean-stop", "identity"];
+const REPLACED: [&str; 6] = ["log", "snapshots", PAYLOADS, "clean-stop", "acknowledged", "identity"];
 
 /// Why a data directory cannot be seeded or started.
 #[derive(Debug, thiserror::Error)]

@@ -2,31 +2,38 @@
 //!
 //! Invariant: inspecting and verifying change nothing in the directory.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::io::{self, Read};
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
-use prost::Message;
 use wharf_base::proto::internal::{Membership, PayloadLocation};
+use wharf_base::types::Wall;
 use wharf_base::types::stored::{MISSING_FILE, StoredPayload};
-use wharf_base::types::{Wall, limits};
-use wharf_machine::command::Batch;
 use wharf_machine::view::PackageBody;
-use wharf_machine::{Machine, Meta, version};
+use wharf_machine::{Machine, version};
 use wharf_storage::disk::{Disk, ReadOnlyDisk, RealDisk};
 use wharf_storage::error::without_advice;
-use wharf_storage::home::{Claim, Home};
-use wharf_storage::log::{Kind, Log, LogId};
-use wharf_storage::payloads::PayloadFiles;
+use wharf_storage::log::LogId;
+use wharf_storage::payloads::{PayloadFiles, Writer};
 use wharf_storage::snapshots::Snapshots;
-use wharf_storage::{Identity, wal};
+use wharf_storage::{Error as StorageError, Identity};
 
 use super::Header;
+use super::rebuild::{Rebuilt, Source, placeholder};
 use super::rewrite::write_payloads;
 use super::seed::{Error, PAYLOADS, SEED, Seed, check_space, replaced_dir, write};
+
+/// What is lost when a node that cannot start is recovered.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Salvaged {
+    /// Why the node cannot start.
+    pub cause: String,
+    /// The last entry that its log is known to have had. Those after [`Survivor::last`] are lost.
+    pub last_seen: Option<LogId>,
+}
 
 /// What [`Survivor::verify`] found.
 #[derive(Debug, Default)]
@@ -45,8 +52,11 @@ pub struct Damage {
 
 /// A stopped node's data, which stays locked while this lives.
 pub struct Survivor {
-    home: Home,
+    source: Source,
+    dir: PathBuf,
+    identity: Identity,
     snapshot_errors: Vec<String>,
+    salvaged: Option<Salvaged>,
     /// With every entry of the log applied. Those after `committed` may have been confirmed to clients too.
     pub state: Machine,
     pub last: Option<LogId>,
@@ -61,65 +71,69 @@ impl Survivor {
         Seed::find(dir).and_then(|_| Self::inspect(dir))
     }
 
+    /// Like [`Survivor::open`]. If the node cannot start, it uses the newest intact snapshot and the log up to its first gap.
+    pub fn salvage(dir: &Path) -> Result<Self, Error> {
+        match Self::open(dir) {
+            Err(Error::Storage(error @ (StorageError::Damaged { .. } | StorageError::NoLog { .. }))) => {
+                let cause = without_advice(&error.to_string());
+                match Self::read(dir, Some(cause.clone())) {
+                    Err(Error::NoMember(_)) => {
+                        Err(Error::State(format!("{cause}. Nothing can be salvaged; restore from a backup")))
+                    }
+                    salvaged => salvaged,
+                }
+            }
+            opened => opened,
+        }
+    }
+
     /// Verifies the log and the newest snapshot, and rebuilds the state from them.
     pub fn inspect(dir: &Path) -> Result<Self, Error> {
+        Self::read(dir, None)
+    }
+
+    /// `damage`: why the log cannot be opened.
+    fn read(dir: &Path, damage: Option<String>) -> Result<Self, Error> {
         let disk = ReadOnlyDisk::default();
         if dir.join(SEED).exists() {
             return Err(Error::Seeded(dir.to_owned()));
         }
         let identity = match Identity::read(&disk, dir)? {
             None if Snapshots::are_in(&disk, &dir.join("snapshots")) => {
-                Err(wharf_storage::Error::NoIdentity { dir: dir.to_owned() })?
+                Err(StorageError::NoIdentity { dir: dir.to_owned() })?
             }
             found => {
                 found.filter(|identity| identity.cluster.is_some()).ok_or_else(|| Error::NoMember(dir.to_owned()))?
             }
         };
-        let options = wal::Options { flusher: wal::Flusher::Inline, ..wal::Options::default() };
-        let claim = Claim::take(Arc::new(disk), dir, identity.node, identity.incarnation, options)?;
-        let covered = claim.snapshots.latest().and_then(|snapshot| snapshot.meta.last).map(|id| id.index);
-        let home = claim.recover(wal::Replay::covered(covered))?;
-        let broken = |error: &dyn std::fmt::Display| Error::State(error.to_string());
-        let restore =
-            |body: &mut dyn Read| Machine::restore_with(body, version::CURRENT, &mut |at| home.payloads.resolve(at));
-        let (snapshot, snapshot_errors) = home.snapshots.read_latest(restore);
-        let (meta, mut state) = match snapshot {
-            Some((snapshot, state)) => (snapshot.meta, state.map_err(|error| broken(&error))?),
-            None => Default::default(),
-        };
-        home.check_covers(meta.last)?;
-        state.deliver(false);
-        let (mut last, mut membership) = (meta.last, meta.membership);
-        while last < home.log.ends().last {
-            let next = last.map_or(0, |id| id.index + 1);
-            let entries = home.log.read(next..u64::MAX, limits::MAX_APPEND_BYTES)?.wait()?;
-            if entries.first().is_none_or(|entry| entry.id.index != next) {
-                return Err(Error::State(format!("log entry {next} is missing")));
-            }
-            for entry in entries {
-                let meta = Meta { index: entry.id.index, term: entry.id.term };
-                let unusable =
-                    |error: &dyn std::fmt::Display| Error::State(format!("log entry {}: {error}", meta.index));
-                match entry.kind {
-                    Kind::Normal => {
-                        let batch = Batch::decode(entry.payload).map_err(|error| unusable(&error))?;
-                        state.apply(meta, &batch).map_err(|error| unusable(&error))?;
-                    }
-                    Kind::Membership => membership = entry.payload,
-                    Kind::Blank => {}
-                }
-                last = Some(entry.id);
-            }
-        }
-        let membership = Membership::decode(membership).map_err(|error| broken(&error))?;
+        let source =
+            if damage.is_some() { Source::open_damaged(dir, &identity)? } else { Source::open(dir, &identity)? };
+        let Rebuilt { state, last, committed, last_seen, membership, snapshot_errors } =
+            source.rebuild(&mut |_, _| Ok(None))?;
         if membership.members.is_empty() {
             return Err(Error::NoMember(dir.to_owned()));
         }
-        Ok(Self { committed: home.log.committed().max(meta.last), home, snapshot_errors, state, last, membership })
+        let salvaged = damage.map(|cause| Salvaged { cause, last_seen });
+        Ok(Self {
+            source,
+            dir: dir.to_owned(),
+            identity,
+            snapshot_errors,
+            salvaged,
+            state,
+            last,
+            committed,
+            membership,
+        })
     }
 
     pub fn identity(&self) -> Identity {
-        self.home.identity()
+        self.identity.clone()
+    }
+
+    /// None unless the node cannot start.
+    pub fn salvaged(&self) -> Option<&Salvaged> {
+        self.salvaged.as_ref()
     }
 
     /// Reads every payload that is in a file, and the previous snapshot. `progress` gets the length of each package's payload.
@@ -128,7 +142,8 @@ impl Survivor {
         let mut bodies: Vec<_> =
             self.state.freeze().payloads(|body| body.stored().is_some()).map(|found| found.body).collect();
         bodies.sort_by_key(place);
-        let (mut damage, mut reader, mut files) = (Damage::default(), self.home.payloads.reader(), BTreeMap::new());
+        let (snapshots, payloads) = self.source.files();
+        let (mut damage, mut reader, mut files) = (Damage::default(), payloads.reader(), BTreeMap::new());
         for copies in bodies.chunk_by(|one, other| place(one) == place(other)) {
             let Some(stored) = copies[0].stored() else { continue };
             if stored.file().is_released() {
@@ -136,50 +151,73 @@ impl Survivor {
                 continue;
             }
             let len = u64::from(stored.location().len);
+            progress(len * copies.len() as u64);
+            // It was verified as part of the log or the snapshot.
+            if placeholder(&copies[0]).is_some() {
+                continue;
+            }
             (damage.checked_payloads, damage.checked_bytes) = (damage.checked_payloads + 1, damage.checked_bytes + len);
             if let Err(error) = reader.read(stored) {
                 files.entry(stored.file().number).or_insert(error);
                 damage.packages.extend_from_slice(copies);
             }
-            progress(len * copies.len() as u64);
         }
         damage.files.clone_from(&self.snapshot_errors);
-        let previous = self.home.snapshots.previous().filter(|snapshot| snapshot.is_trusted());
+        let previous = snapshots.previous().filter(|snapshot| snapshot.is_trusted());
         damage.files.extend(
             previous
                 .and_then(|snapshot| io::copy(&mut snapshot.body(), &mut io::sink()).err())
                 .map(|error| error.to_string()),
         );
-        damage.files.extend(self.home.log.skipped().map(|(_, error)| error.to_string()));
+        if let Source::Opened(home) = &self.source {
+            let skipped = home.log.skipped().map(|(_, error)| error.to_string());
+            damage.files.extend(skipped.or(home.log.damage().map(|damage| damage.description)));
+        }
         // The state was rebuilt in spite of them, so their advice to replace the node does not apply.
         damage.files.iter_mut().for_each(|error| *error = without_advice(error));
         files.remove(&MISSING_FILE);
-        let describe = |(number, error)| format!("{} is damaged: {error}", self.home.payloads.path(number).display());
+        let describe = |(number, error)| format!("{} is damaged: {error}", payloads.path(number).display());
         damage.files.extend(files.into_iter().map(describe));
         damage
     }
 
     /// Fails if the disk is too full for [`Survivor::recover`] and the next start.
     pub fn check_space(&self) -> Result<(), Error> {
-        check_space(self.home.dir(), &self.state, |body| body.stored().is_none())
+        check_space(&self.dir, &self.state, |body| body.stored().is_none() || placeholder(body).is_some())
     }
 
     /// Writes the payloads that are only in the log or the snapshot to new files.
     fn store_payloads(&mut self) -> Result<(), Error> {
-        let dir = self.home.dir();
+        let (dir, (_, known)) = (&self.dir, self.source.files());
         if !dir.join(PAYLOADS).exists() {
             let owner = fs::metadata(dir)?;
             RealDisk.create_dir(&dir.join(PAYLOADS))?;
             // It matters, and succeeds, only for root.
             let _ = lchown(dir.join(PAYLOADS), Some(owner.uid()), Some(owner.gid()));
         }
-        let files = PayloadFiles::open(Arc::new(RealDisk), &dir.join(PAYLOADS), self.home.payloads.file_bytes())?;
+        let files = PayloadFiles::open(Arc::new(RealDisk), &dir.join(PAYLOADS), known.file_bytes())?;
         // A new file must not get the number of a missing one.
-        let last = self.home.payloads.list().last().map_or(MISSING_FILE, |file| file.number);
+        let last = known.list().last().map_or(MISSING_FILE, |file| file.number);
         files.resolve(PayloadLocation { file: last, ..PayloadLocation::default() });
+        let stored = self.write_payloads(&mut files.writer());
+        if stored.is_err() {
+            self.state = Machine::new();
+            let _ = files.remove_unused_new();
+        }
+        stored
+    }
+
+    fn write_payloads(&mut self, writer: &mut Writer) -> Result<(), Error> {
+        let needed: BTreeSet<u32> =
+            self.state.freeze().payloads(|_| true).filter_map(|found| placeholder(&found.body)).collect();
+        if !needed.is_empty() {
+            // Two states may not fit in memory.
+            self.state = Machine::new();
+            let mut keep = |serial, payload: &[u8]| needed.contains(&serial).then(|| writer.put(payload)).transpose();
+            self.state = self.source.rebuild(&mut keep)?.state;
+        }
         let found: Vec<_> = self.state.freeze().payloads(|body| body.stored().is_none()).collect();
-        let stored = write_payloads(&mut files.writer(), &found);
-        let stored = stored.inspect_err(|_| _ = files.remove_unused_new())?;
+        let stored = write_payloads(writer, &found)?;
         found.iter().zip(stored).for_each(|(found, to)| self.state.relocate(found, to));
         Ok(())
     }
@@ -188,7 +226,7 @@ impl Survivor {
     pub fn recover(mut self, now: Wall, paused: bool) -> Result<PathBuf, Error> {
         self.check_space()?;
         self.store_payloads()?;
-        let (identity, dir) = (self.identity(), self.home.dir().to_owned());
+        let (identity, dir) = (self.identity(), self.dir.clone());
         let header = Header {
             cluster_id: identity.cluster.map(|id| id.0.to_vec()).unwrap_or_default().into(),
             node: identity.node,

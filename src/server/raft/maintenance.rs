@@ -1,7 +1,7 @@
 //! Decides when to take a snapshot and how much of the log to purge.
 //!
 //! Invariants: the log is purged only up to a durable snapshot. `Tuning::log_keep_bytes` stay before it, and so does what a member
-//! needs while it catches up, unless the disk is nearly full.
+//! needs while it catches up, unless the disk is nearly full or that part of the log is damaged.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,8 +39,8 @@ const REFRESH_BYTES_PER_SECOND: u64 = 8 << 20;
 const RETAINED_SNAPSHOTS: u64 = 16;
 /// A nearly full disk keeps this fraction (1/n) of `log_keep`.
 const SHORT_KEEP_DIVISOR: u64 = 16;
-/// While running jobs wait for space, this fraction (1/n) of a log segment is worth a snapshot.
-const BLOCKED_SEGMENT_DIVISOR: u64 = 64;
+/// On a nearly full disk, this fraction (1/n) of a log segment is worth a snapshot.
+const SHORT_SEGMENT_DIVISOR: u64 = 64;
 
 /// See the module.
 pub struct Maintenance {
@@ -114,8 +114,11 @@ impl Maintenance {
         let [rewritten, whole] =
             [self.tuning.stretch_len, u64::MAX].map(|len| self.state.machine.read().snapshot_bytes(len));
         let (log_bytes, segment) = (self.log.bytes_after(snapshot), self.disk.segment_bytes());
-        if has_entries && log_bytes >= snapshot_due_at(self.tuning.snapshot_every_log_bytes, rewritten, self.peers.node)
-        {
+        let applied = view.last_applied.map(|id| id.index);
+        let repairs =
+            self.damaged_through().is_some_and(|through| snapshot < Some(through) && applied >= Some(through));
+        let is_long = log_bytes >= snapshot_due_at(self.tuning.snapshot_every_log_bytes, rewritten, self.peers.node);
+        if repairs || (has_entries && is_long) {
             return since_last >= RECLAIM_EVERY || !self.snapshots.has_failed();
         }
         if since_last < RECLAIM_EVERY {
@@ -123,8 +126,8 @@ impl Maintenance {
         }
         let (is_short, (obsolete, is_broken)) = (self.space.is_short(), self.snapshots.obsolete_payloads());
         let frees_payloads = is_broken || obsolete >= if is_short { 1 } else { 2 * whole.max(segment / 4) };
-        // Blocked jobs write nothing, so the log would never grow by a whole segment.
-        let least = if self.space.blocks_jobs() { segment / BLOCKED_SEGMENT_DIVISOR } else { segment };
+        // Little is written while submits are refused, so the log may never grow by a whole segment.
+        let least = segment / SHORT_SEGMENT_DIVISOR;
         let frees_log =
             is_short && frees_space(&self.disk.status(), if has_entries { log_bytes } else { 0 }, whole, least);
         // The backlog may fit on that member's disk by now.
@@ -133,8 +136,18 @@ impl Maintenance {
         frees_payloads || frees_log || (has_entries && refreshes)
     }
 
+    /// The index through which the log must be purged to remove its damaged segments.
+    fn damaged_through(&self) -> Option<u64> {
+        self.disk.wal().damage().map(|damage| damage.purge_through.max(1))
+    }
+
     fn purge_index(&self, view: &RaftMetrics<TypeConfig>) -> Option<u64> {
         let (snapshot, first) = (view.snapshot?.index, view.purged.map_or(0, |id| id.index));
+        if let Some(through) = self.damaged_through().filter(|through| (first + 1..=snapshot).contains(through))
+            && self.snapshots.current().is_some_and(|current| current.is_trusted())
+        {
+            return Some(through);
+        }
         let (Tuning { log_keep_bytes, snapshot_every_log_bytes, .. }, needs) = (self.tuning, self.progress.needs());
         let (keep, most) = if self.space.is_short() {
             (log_keep_bytes / SHORT_KEEP_DIVISOR, log_keep_bytes + self.log.bytes_after(Some(snapshot)))

@@ -3,7 +3,7 @@
 //! A command goes from `handle` to `proposals` (group commit), through openraft to `store` and `transport`, and once
 //! committed to `apply`, whose outcome returns through the proposer. Beside that path are `election`, `membership`,
 //! `clock` (cluster time), `maintenance` (snapshots, log purging), `transfer` (snapshots for followers), `payloads`,
-//! `space`, `probes`, `monitor` and `alarms`, `status` and `peer_server`.
+//! `space`, `probes`, `monitor` and `alarms`, `status` and `peer_server`. `transport::eligibility` decides whether this node takes part.
 //!
 //! Invariants: nothing is confirmed that a quorum has not on disk; "not applied" is said only when
 //! it is certain; every peer call names who is meant, by incarnation. Only `raft` names
@@ -53,6 +53,7 @@ use membership::bootstrap::{Bootstrap, BootstrapNode};
 use membership::catch_up::CatchUp;
 use membership::reconfig;
 use membership::seeding::Seeding;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use payloads::compaction::Job;
 use proposals::{proposer, read_index, ticker};
@@ -136,7 +137,7 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
     let log = LogStore::new(disk.log());
     let store = Arc::new(SnapshotStore::new(disk.snapshots(), files.clone(), tuning.stretch_len));
     snapshot.inspect(|kept| store.set_current(kept));
-    let adapter = apply::adapter::Adapter::new(applier, Arc::clone(&store), disk.log());
+    let adapter = apply::adapter::Adapter::new(applier, Arc::clone(&store), log.clone());
     let peers = Arc::new(Peers::new(node, member, home, machine_version, env));
     peers.report(|health| {
         (health.memory_limit, health.holds_version) = (tuning.memory_limit_bytes, tuning.holds_version)
@@ -155,7 +156,7 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         peers: Arc::clone(&peers),
         channels: Arc::clone(&channels),
         gone_vote: Arc::clone(&gone_vote),
-        elections: Arc::clone(&log.elections),
+        log: log.clone(),
         spares: Arc::default(),
         payloads: files.clone(),
         progress: Arc::clone(&progress),
@@ -172,6 +173,10 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         let _ = raft.shutdown().await;
         return Err(refused);
     }
+    // Raft has published its membership once it answers.
+    raft.is_initialized().await.map_err(|error| stopped(&error))?;
+    peers.follow(&raft.server_metrics().borrow_watched().clone());
+    peers.eligibility.attach(raft.watch_log_progress());
     let stamper = Arc::new(clock::Stamper::new(Arc::clone(&state.time), Arc::clone(&peers)));
     let stopping = Arc::new(AtomicBool::new(false));
     let payloads = Arc::new(payloads::Payloads {
@@ -212,8 +217,13 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         standing: standing_out.clone(),
         one: Arc::default(),
     });
-    let guard =
-        peer_server::CommitGuard { log: log.clone(), space: Arc::clone(&space), catch_up, fatal: fatal.clone() };
+    let guard = peer_server::CommitGuard {
+        peers: Arc::clone(&peers),
+        log: log.clone(),
+        space: Arc::clone(&space),
+        catch_up,
+        fatal: fatal.clone(),
+    };
     let maintenance = maintenance::Maintenance {
         raft: raft.clone(),
         log,
@@ -232,7 +242,26 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         peers: Arc::clone(&peers),
         channels: Arc::clone(&channels),
         alarms: Arc::clone(&alarms),
+        configured: bootstrap.clone(),
+        is_copy: AtomicBool::new(false),
         fatal: fatal.clone(),
+    };
+    let reads = read_index::Reads::spawn(raft.clone(), standing_out.clone());
+    let admission = membership::admission::Admission {
+        raft: raft.clone(),
+        peers: Arc::clone(&peers),
+        reads: Arc::clone(&reads),
+        disk: Arc::clone(&disk),
+        standing: standing_out.clone(),
+        alarms: Arc::clone(&alarms),
+        blocking,
+    };
+    let integrity = store::integrity::Integrity {
+        node,
+        disk: Arc::clone(&disk),
+        snapshots: Arc::clone(&store),
+        alarms: Arc::clone(&alarms),
+        blocking,
     };
     let receiver = Arc::new(transfer::receive::Receiver {
         raft: raft.clone(),
@@ -273,18 +302,21 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
     };
 
     tokio::spawn(leadership.run());
-    tokio::spawn(Arc::clone(&proposer).run(raft.clone(), Arc::clone(&stamper)));
+    tokio::spawn(Arc::clone(&proposer).run(raft.clone(), Arc::clone(&stamper), disk.log()));
     tokio::spawn(ticker::run(Arc::clone(&state), Arc::clone(&stamper), Arc::clone(&proposer), standing_out.clone()));
     tokio::spawn(Arc::clone(&failover).run(raft.clone()));
     tokio::spawn(maintenance.run());
     tokio::spawn(prober.run());
+    tokio::spawn(admission.run());
+    tokio::spawn(integrity.run());
     tokio::spawn(Arc::clone(&space).run(payloads.files.clone()));
     tokio::spawn(reclaimer.run());
     for job in [Job::Compact, Job::Repair] {
         tokio::spawn(payloads::compaction::run(job, Arc::clone(&payloads), Arc::clone(&space)));
     }
     if let bytes_per_second @ 1.. = tuning.scrub_bytes_per_second {
-        tokio::spawn(payloads::scrub::Scrubber { state: Arc::clone(&state), snapshots: store, bytes_per_second }.run());
+        let (state, log) = (Arc::clone(&state), Arc::clone(disk.wal()));
+        tokio::spawn(payloads::scrub::Scrubber { state, snapshots: store, log, bytes_per_second }.run());
     }
     tokio::spawn(monitor.run());
     tokio::spawn(Arc::clone(&state.changes).route());
@@ -307,7 +339,6 @@ async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started,
         guard,
         seed: seed.as_ref().map(Seed::origin).unwrap_or_default(),
     };
-    let reads = read_index::Reads::spawn(raft.clone(), standing_out.clone());
     let handle = Handle::new(handle::Inner {
         raft,
         peers,
@@ -343,9 +374,10 @@ fn config(tuning: Tuning) -> openraft::Config {
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(true),
-        // A wiped node is another node (see `bootstrap`), so what falls back is a follower whose disk
-        // damaged its very last flush: to it that was a torn write. It gets those entries again.
+        // A stale follower gets the entries that it lost again (docs/adr/0007).
         allow_log_reversion: Some(true),
+        // `membership::admission` enables elections once this node is eligible.
+        enable_elect: false,
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     }

@@ -140,18 +140,19 @@ impl Monitor {
     /// `last`: when this node last had a leader, or could reach enough voters to elect one.
     fn check_quorum(&self, last: &mut Instant) {
         let voters: Vec<_> = self.peers.members().into_iter().filter(|peer| peer.voter).collect();
-        let lost: Vec<_> = voters.iter().filter(|peer| !peer.reachable).map(|peer| peer.node).collect();
+        let lost: Vec<_> = voters.iter().filter(|peer| !peer.reachable).collect();
         if self.standing.borrow().leader.is_some() || voters.is_empty() || 2 * lost.len() < voters.len() {
             *last = Instant::now();
         }
         let message = |nodes| {
             format!(
-                "there is no quorum without {nodes}; start them, or if their data is lost for good, stop this node and run \
-                 `wharf cluster recover`"
+                "there is no quorum without {nodes}; start them. No answer comes from {}: if they have moved, list their new \
+                 addresses in cluster.nodes. If their data is lost for good, stop this node and run `wharf cluster recover`",
+                lost.iter().map(|peer| &*peer.member.peer_addr).collect::<Vec<_>>().join(", ")
             )
         };
         let is_due = last.elapsed() >= Duration::from_millis(limits::NO_QUORUM_MS);
-        self.alarms.set("NO_QUORUM", list(lost).filter(|_| is_due).map(message));
+        self.alarms.set("NO_QUORUM", list(lost.iter().map(|peer| peer.node)).filter(|_| is_due).map(message));
     }
 
     fn check_clocks(&self) {

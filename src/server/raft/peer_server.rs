@@ -1,7 +1,7 @@
 //! The Peer service: what other nodes may ask of this one. Mounted on the peer listener only.
 //!
 //! Invariants: the envelope is checked on every call before anything else; a mismatch is refused
-//! with what to do. Nothing here decides: Raft, failover and bootstrap do.
+//! with what to do. A request reaches Raft only if `eligibility` allows it. Nothing here decides: Raft, failover and bootstrap do.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -60,9 +60,10 @@ pub struct Service {
 }
 
 /// Stops the node before it acknowledges entries that differ from its committed ones, and refuses entries while
-/// replication is paused.
+/// replication is paused or the node is stale.
 #[derive(Clone)]
 pub(super) struct CommitGuard {
+    pub peers: Arc<Peers>,
     pub log: LogStore,
     pub space: Arc<DiskSpace>,
     pub catch_up: Arc<CatchUp>,
@@ -70,7 +71,11 @@ pub(super) struct CommitGuard {
 }
 
 impl CommitGuard {
-    fn admit(&self, request: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+    async fn admit(&self, request: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+        if !request.entries.is_empty() {
+            self.log.log().room().await;
+        }
+        self.peers.eligibility.informed().await.check_follow(request.vote.unwrap_or_default().term)?;
         let bytes = request.entries.iter().map(|entry| entry.payload.len() as u64).sum();
         if bytes > 0 && !self.space.admits_entries(bytes) {
             return Err(Status::resource_exhausted("the disk is nearly full"));
@@ -94,6 +99,12 @@ impl Service {
         let most_bytes = limits::MAX_PEER_MESSAGE_BYTES;
         let service = PeerServer::new(self).max_decoding_message_size(most_bytes).max_encoding_message_size(most_bytes);
         Direct { service, method: APPEND_STREAM, most_bytes }
+    }
+
+    /// Checks a request that belongs to an election.
+    async fn check_election(&self, envelope: Option<pb::Envelope>) -> Result<(), Status> {
+        self.peers.check(envelope)?;
+        self.peers.eligibility.informed().await.check_vote()
     }
 
     /// Shields a voter's lease from the word that the leader is gone: it counts only if this node
@@ -128,7 +139,6 @@ impl Peer for Service {
             window: Arc::clone(&window),
             has_ended: Arc::clone(&has_ended),
             stream: Incoming::requests(request)?,
-            peers: Arc::clone(&self.peers),
             guard: self.guard.clone(),
             inbound: None,
         };
@@ -166,14 +176,14 @@ impl Peer for Service {
     async fn append(&self, request: Request<pb::AppendRequest>) -> Result<Response<pb::AppendResponse>, Status> {
         let mut request = request.into_inner();
         self.peers.check(request.envelope.take())?;
-        let response = self.raft.append_entries(self.guard.admit(request)?).await.map_err(stopped)?;
+        let response = self.raft.append_entries(self.guard.admit(request).await?).await.map_err(stopped)?;
         self.guard.catch_up.check();
         Ok(Response::new(convert::append_result_to_proto(&response, self.peers.health())))
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         let mut request = request.into_inner();
-        self.peers.check(request.envelope.take())?;
+        self.check_election(request.envelope.take()).await?;
         let mut vote = convert::vote_request(&request)?;
         if request.leadership_transfer || self.believes_gone(&request) {
             // This overrides the lease of whichever leader this node follows. No read depends on that lease.
@@ -185,7 +195,7 @@ impl Peer for Service {
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         let mut request = request.into_inner();
-        self.peers.check(request.envelope.take())?;
+        self.check_election(request.envelope.take()).await?;
         let response = self.raft.pre_vote(convert::vote_request(&request)?).await.map_err(stopped)?;
         Ok(Response::new(convert::vote_response_to_proto(&response)))
     }
@@ -211,7 +221,7 @@ impl Peer for Service {
         request: Request<pb::TransferLeaderRequest>,
     ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
         let mut request = request.into_inner();
-        self.peers.check(request.envelope.take())?;
+        self.check_election(request.envelope.take()).await?;
         let transfer = convert::transfer(&request)?;
         let response = self.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;
         Ok(Response::new(pb::TransferLeaderResponse { accepted: response.is_ok() }))
@@ -222,7 +232,7 @@ impl Peer for Service {
         request: Request<pb::LeaderGoneRequest>,
     ) -> Result<Response<pb::LeaderGoneResponse>, Status> {
         let mut request = request.into_inner();
-        self.peers.check(request.envelope.take())?;
+        self.check_election(request.envelope.take()).await?;
         let gone = self.failover.is_gone(request.leader).await;
         let last_log_id = self.raft.data_metrics().borrow_watched().last_log.as_ref().map(convert::log_id_to_proto);
         Ok(Response::new(pb::LeaderGoneResponse { gone, last_log_id }))
@@ -246,8 +256,10 @@ impl Peer for Service {
         if let Some(member) = request.member
             && (envelope.cluster_id == ours || envelope.cluster_id.is_empty())
         {
-            self.peers.asked(envelope.from_node);
-            self.peers.told(envelope.from_node, convert::member(member));
+            let process = envelope.sender.unwrap_or_default().id;
+            self.peers.introduced(envelope.from_node, process, convert::member(member), request.is_copy);
+            // A copy gets an answer too, from which it learns where the member is.
+            let _ = self.peers.check_process(&envelope);
         }
         // What is in force may yet be undone, and nobody may stop because of that.
         let committed = self.raft.metrics().borrow_watched().committed_membership_config.clone();
@@ -264,6 +276,8 @@ impl Peer for Service {
             known_incarnation: known,
             seed: self.seed.clone(),
             membership: committed.log_id().as_ref().map(convert::log_id_to_proto),
+            acknowledged: self.peers.acknowledged(envelope.from_incarnation),
+            locations: self.peers.locations(envelope.from_node),
         }))
     }
 }
@@ -272,7 +286,6 @@ impl Peer for Service {
 struct Requests {
     window: Arc<Window>,
     stream: Incoming<pb::AppendRequest>,
-    peers: Arc<Peers>,
     guard: CommitGuard,
     /// Some once the envelope was found good.
     inbound: Option<Inbound>,
@@ -299,10 +312,10 @@ impl Requests {
         if let Some(inbound) = &self.inbound {
             inbound.asked();
         } else {
-            let from = self.peers.check(message.envelope.take())?;
-            self.inbound = Some(self.peers.inbound(from));
+            let from = self.guard.peers.check(message.envelope.take())?;
+            self.inbound = Some(self.guard.peers.inbound(from));
         }
         self.window.enter(prost::Message::encoded_len(&message)).await;
-        self.guard.admit(message).map(Some).inspect_err(|_| self.has_ended.store(true, Ordering::Relaxed))
+        self.guard.admit(message).await.map(Some).inspect_err(|_| self.has_ended.store(true, Ordering::Relaxed))
     }
 }

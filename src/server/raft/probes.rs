@@ -1,26 +1,36 @@
 //! Probes the members that this node has not heard from. Followers do so too, so that the next leader knows the others' clocks and
 //! disks, and the connections for an election are open.
 //!
+//! A member that has stopped answering is also looked for at its address in `cluster.nodes`, and at the one that it or a peer has
+//! announced. Nodes that have all moved therefore find each other without a leader.
+//!
 //! Invariant: a node stops as removed only if it is in its own membership, and not in a later committed one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures::StreamExt;
-use futures::stream::FuturesUnordered;
+use futures::future::join_all;
+use futures::stream::FuturesOrdered;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use wharf_base::proto::internal as pb;
-use wharf_base::types::NodeId;
+use wharf_base::types::{NodeId, limits};
 
 use super::alarms::{Alarms, list};
 use super::apply::Raft;
 use super::fatal::{Fatal, Refused};
 use super::maintenance::CHECK_EVERY;
+use super::membership::bootstrap::BootstrapNode;
 use super::transport::convert;
 use super::transport::network::{Channels, Purpose};
-use super::transport::peers::{Heard, PeerView, Peers};
+use super::transport::peers::{PeerView, Peers};
+
+/// A copy is reported until it has been silent for this long.
+const COPY_ALARM: Duration = Duration::from_secs(5);
 
 /// See the module.
 pub struct Prober {
@@ -28,6 +38,9 @@ pub struct Prober {
     pub peers: Arc<Peers>,
     pub channels: Arc<Channels>,
     pub alarms: Arc<Alarms>,
+    pub configured: Vec<BootstrapNode>,
+    /// Whether the last round found another process that is this member.
+    pub is_copy: AtomicBool,
     pub fatal: mpsc::Sender<Fatal>,
 }
 
@@ -36,34 +49,40 @@ enum Finding {
     Removed,
     /// That member answers with a new data directory.
     Wiped(NodeId, String),
+    /// A peer has heard another process with this node's incarnation at this address.
+    Twin(String),
 }
 
 impl Prober {
     /// The task. It runs until Raft stops.
     pub async fn run(self) {
+        let limit = Duration::from_millis(limits::PROBE_MS);
+        match self.peers.members().len() {
+            // It has nobody to ask. But its directory may be from before the cluster grew, and then the others are probing it.
+            1 => sleep(limit).await,
+            _ => self.round(limit).await,
+        }
+        self.peers.eligibility.set_asked();
         let mut unreachable = BTreeSet::new();
         loop {
-            sleep(CHECK_EVERY).await;
+            let _ = timeout(CHECK_EVERY, self.peers.disputed.notified()).await;
             if self.raft.metrics().borrow_watched().running_state.is_err() {
                 return;
             }
-            self.probe_silent().await;
+            self.round(CHECK_EVERY).await;
             self.log_reachability(&mut unreachable);
         }
     }
 
-    async fn probe_silent(&self) {
+    async fn round(&self, limit: Duration) {
         let members = self.peers.members();
         self.channels.keep(|node| members.iter().any(|peer| peer.node == node));
-        let silent = members.into_iter().filter(|peer| {
-            let lately = |heard: Heard| heard.at.elapsed() < CHECK_EVERY;
-            peer.node != self.peers.node && !peer.heard.is_some_and(lately)
-        });
-        let probes: FuturesUnordered<_> = silent.map(|peer| self.probe(peer)).collect();
-        let mut wiped = Vec::new();
-        for finding in probes.collect::<Vec<_>>().await.into_iter().flatten() {
+        let others = members.into_iter().filter(|peer| peer.node != self.peers.node);
+        let (mut wiped, mut twin) = (Vec::new(), None);
+        for finding in join_all(others.map(|peer| self.probe(peer, limit))).await.into_iter().flatten() {
             match finding {
                 Finding::Wiped(node, addr) => wiped.push((node, addr)),
+                Finding::Twin(addr) => twin = Some(addr),
                 Finding::Removed => {
                     let node = self.peers.node;
                     let why = format!(
@@ -77,12 +96,39 @@ impl Prober {
                 }
             }
         }
-        wiped.sort_unstable();
         let commands: Vec<_> =
             wiped.iter().map(|(node, addr)| format!("wharf cluster replace {node} --peer {addr}")).collect();
         let message =
             |nodes| format!("{nodes} restarted with a new data directory; to rejoin, run: {}", commands.join("; "));
         self.alarms.set("NODE_WIPED", list(wiped.iter().map(|(node, _)| *node)).map(message));
+        self.check_copies(twin, limit).await;
+    }
+
+    /// A peer may only remember this node's previous run, so the other process must answer itself.
+    async fn check_copies(&self, twin: Option<String>, limit: Duration) {
+        let (node, own) = (self.peers.node, &self.peers.own);
+        let mut original = None;
+        if let Some(addr) = twin
+            && let Some(answer) = self.ask(node, own.incarnation, &addr, Purpose::Probe, limit).await
+            && answer.incarnation == own.incarnation
+            && answer
+                .health
+                .and_then(|health| health.process)
+                .is_none_or(|process| process.id != self.peers.eligibility.process_id)
+        {
+            original = Some(format!("this node is a copy of node {node}, which is running at {addr}"));
+            if self.peers.voter_count() > 2 {
+                self.peers.eligibility.mark_as_copy();
+            }
+        }
+        if self.is_copy.swap(original.is_some(), Ordering::Relaxed) != original.is_some() {
+            self.peers.set_apart(original.is_some());
+            self.peers.set_waiting(original.clone());
+        }
+        let describe =
+            |(node, addr)| format!("a copy of node {node}, which advertises {addr}, is running and is ignored");
+        let all = original.into_iter().chain(self.peers.copies(COPY_ALARM).into_iter().map(describe));
+        self.alarms.set("NODE_COPIED", all.reduce(|all, next| format!("{all}; {next}")));
     }
 
     /// Logs once when a member stops answering, and once when it is back.
@@ -98,21 +144,61 @@ impl Prober {
         }
     }
 
-    async fn probe(&self, peer: PeerView) -> Option<Finding> {
-        let envelope = Some(self.peers.envelope(peer.node, peer.member.incarnation));
-        let member = Some(convert::member_to_proto(self.peers.node, &self.peers.own));
-        let request = pb::ProbeRequest { envelope, member, ..pb::ProbeRequest::default() };
-        let mut client = self.channels.client(peer.node, &peer.member.peer_addr, Purpose::Raft);
-        let Ok(Ok(answer)) = timeout(CHECK_EVERY, client.probe(request)).await else { return None };
-        let answer = answer.into_inner();
-        let ours = self.peers.cluster_id();
-        if answer.incarnation != peer.member.incarnation {
-            let blank = answer.cluster_id.is_empty() || answer.cluster_id == ours;
-            return (blank && !answer.initialized).then_some(Finding::Wiped(peer.node, peer.member.peer_addr));
+    async fn ask(
+        &self,
+        node: NodeId,
+        incarnation: u64,
+        addr: &str,
+        purpose: Purpose,
+        limit: Duration,
+    ) -> Option<pb::ProbeResponse> {
+        let request = pb::ProbeRequest {
+            envelope: Some(self.peers.envelope(node, incarnation)),
+            member: Some(convert::member_to_proto(self.peers.node, &self.peers.own)),
+            is_copy: self.is_copy.load(Ordering::Relaxed),
+            ..pb::ProbeRequest::default()
+        };
+        let mut client = self.channels.client(node, addr, purpose);
+        Some(timeout(limit, client.probe(request)).await.ok()?.ok()?.into_inner())
+    }
+
+    async fn probe(&self, peer: PeerView, limit: Duration) -> Option<Finding> {
+        let configured =
+            self.configured.iter().find(|listed| listed.node == peer.node).map(|listed| &*listed.peer_addr);
+        let ask = async |addr: String| {
+            let purpose = if addr == peer.member.peer_addr { Purpose::Raft } else { Purpose::Probe };
+            self.ask(peer.node, peer.member.incarnation, &addr, purpose, limit).await.map(|answer| (addr, answer))
+        };
+        let addrs = self.peers.addresses_to_probe(peer.node, CHECK_EVERY, configured);
+        let (mut answers, mut wiped) = (addrs.into_iter().map(ask).collect::<FuturesOrdered<_>>(), None);
+        while let Some(answer) = answers.next().await {
+            let Some((addr, answer)) = answer else { continue };
+            if answer.incarnation == peer.member.incarnation {
+                if addr != peer.member.peer_addr {
+                    tracing::info!(peer = peer.node, addr, "found a member at another address");
+                }
+                return self.take_answer(&addr, answer);
+            }
+            let is_blank =
+                !answer.initialized && (answer.cluster_id.is_empty() || answer.cluster_id == self.peers.cluster_id());
+            wiped = wiped.or(is_blank.then_some(Finding::Wiped(peer.node, addr)));
         }
-        self.peers.heard(peer.node, answer.incarnation, answer.health);
+        wiped
+    }
+
+    fn take_answer(&self, addr: &str, answer: pb::ProbeResponse) -> Option<Finding> {
+        self.peers.heard(answer.node, answer.incarnation, answer.health);
         if let Some(member) = answer.member {
-            self.peers.told(peer.node, convert::member(member));
+            self.peers.found(answer.node, addr, convert::member(member));
+        }
+        self.peers.compare(answer.acknowledged);
+        let mut twin = None;
+        for pb::Location { node, incarnation, peer_addr, process } in answer.locations {
+            if node != self.peers.node {
+                self.peers.announce(node, incarnation, &peer_addr);
+            } else if incarnation == self.peers.own.incarnation && process != self.peers.eligibility.process_id {
+                twin = Some(Finding::Twin(peer_addr));
+            }
         }
         let own = self.raft.server_metrics().borrow_watched().membership_config.clone();
         // A learner may have begun with a snapshot from before it was added.
@@ -120,6 +206,8 @@ impl Prober {
             own.membership().get_node(&self.peers.node).is_some_and(|me| me.incarnation == self.peers.own.incarnation);
         let later = answer.membership.as_ref().map(convert::log_id) > *own.log_id();
         let known = answer.known_incarnation == self.peers.own.incarnation;
-        (was_member && later && !known && answer.cluster_id == ours).then_some(Finding::Removed)
+        (was_member && later && !known && answer.cluster_id == self.peers.cluster_id())
+            .then_some(Finding::Removed)
+            .or(twin)
     }
 }

@@ -45,7 +45,6 @@ pub struct DiskSpace {
     recent_bytes: AtomicU64,
     latest: Mutex<Reading>,
     refused_snapshot: Mutex<Option<Instant>>,
-    refused_growth: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -69,19 +68,9 @@ impl DiskSpace {
         proposer: Arc<Proposer>,
         alarms: Arc<Alarms>,
     ) -> Self {
-        let (unchecked_bytes, recent_bytes, latest, refused_snapshot, refused_growth) = Default::default();
-        let space = Self {
-            state,
-            disk,
-            peers,
-            proposer,
-            alarms,
-            unchecked_bytes,
-            recent_bytes,
-            latest,
-            refused_snapshot,
-            refused_growth,
-        };
+        let (unchecked_bytes, recent_bytes, latest, refused_snapshot) = Default::default();
+        let space =
+            Self { state, disk, peers, proposer, alarms, unchecked_bytes, recent_bytes, latest, refused_snapshot };
         space.check();
         space
     }
@@ -146,16 +135,7 @@ impl DiskSpace {
     /// cannot block the completions that free space.
     pub fn admits_growth(&self, bytes: u64) -> bool {
         let allowance = &mut self.latest.lock().growth_allowance;
-        let admits = std::mem::replace(allowance, allowance.saturating_sub(bytes)) > 0;
-        if !admits {
-            *self.refused_growth.lock() = Some(Instant::now());
-        }
-        admits
-    }
-
-    /// Whether running jobs have recently had to wait for space.
-    pub(super) fn blocks_jobs(&self) -> bool {
-        self.refused_growth.lock().is_some_and(|at| at.elapsed() < SHORTAGE)
+        std::mem::replace(allowance, allowance.saturating_sub(bytes)) > 0
     }
 
     /// The share of live bytes below which a payload file is worth compacting now. None: there is no shortage.

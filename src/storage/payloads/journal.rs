@@ -16,7 +16,7 @@ use wharf_base::proto::internal::PayloadLocation;
 use wharf_base::types::stored::StoredPayload;
 
 use super::{PayloadFiles, Relaxed};
-use crate::disk::{File, read_full};
+use crate::disk::{File, ignore_missing, read_full};
 
 const NAME: &str = "transfer.journal";
 const RECORD_BYTES: usize = 40;
@@ -125,7 +125,7 @@ impl Journal {
 
     pub fn clear(&mut self) -> io::Result<()> {
         (self.entries, self.last_revision, self.len) = Default::default();
-        self.file.take().map_or(Ok(()), |_| self.files.change(|disk| disk.remove(&self.path())))
+        self.file.take().map_or(Ok(()), |_| self.files.change(|disk| ignore_missing(disk.remove(&self.path()))))
     }
 
     fn path(&self) -> PathBuf {

@@ -57,6 +57,10 @@ impl Part {
         self.is_trusted.load(Relaxed)
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
     pub(super) fn distrust(&self) {
         self.is_trusted.store(false, Relaxed);
     }

@@ -1,7 +1,8 @@
 //! The log's housekeeping, off the flush path: the next segment is made ahead, freed ones are
 //! recycled or removed. Done by a thread of its own, or by whoever flushes.
 //!
-//! Each segment is twice as large as the one before, up to the limit: a small cluster takes little of the disk. A freed one is kept
+//! Each segment is twice as large as the one before, up to the limit: a small cluster takes little of the disk. Segments shrink
+//! again as the free space nears the reserve, so that a drained log holds little of it. A freed one is kept
 //! for some seconds, in which a busy log takes it again (`docs/adr/performance.md#segment-recycling`).
 //!
 //! Invariant: a recycled segment gets its name only when the writer goes on in it. So all that is not zeros behind the last
@@ -11,6 +12,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -89,11 +91,21 @@ impl Chores {
     }
 }
 
+/// The most that one segment takes of this much free space. The rest of a nearly full disk is needed for compaction.
+fn share_of(free_bytes: u64) -> u64 {
+    let above_reserve = free_bytes.saturating_sub(limits::DISK_RESERVE_BYTES);
+    (above_reserve / 4).max((free_bytes / 4).clamp(MIN_SEGMENT_BYTES, limits::FIRST_SEGMENT_BYTES)) / 4096 * 4096
+}
+
 impl House {
     pub fn new(plot: Plot, shared: Arc<Shared>, active: &Segment, ready: Option<Segment>) -> Self {
         let newest_bytes = ready.as_ref().unwrap_or(active).capacity;
         let ahead = Mutex::new(Ahead { ready, taken: active.number, newest_bytes });
         Self { plot, shared, ahead, chores: Mutex::default(), wake: Condvar::new() }
+    }
+
+    pub fn plot(&self) -> &Plot {
+        &self.plot
     }
 
     /// The size of the next segment, if it is ready.
@@ -118,7 +130,7 @@ impl House {
     /// Segment `number` with room for at least `room_bytes`: the one made ahead, a freed one, or a new one.
     pub fn take(&self, number: u32, room_bytes: u64) -> io::Result<Segment> {
         let mut ahead = self.ahead.lock();
-        let segment = match ahead.ready.take() {
+        let segment = match ahead.ready.take().filter(|segment| self.exists(segment)) {
             Some(segment) if segment.number == number && segment.capacity >= room_bytes => segment,
             _ => self.obtain(number, ahead.newest_bytes, room_bytes)?,
         };
@@ -128,9 +140,14 @@ impl House {
         Ok(segment)
     }
 
+    /// Whether an unused segment has not been deleted from outside.
+    fn exists(&self, segment: &Segment) -> bool {
+        !self.plot.disk.open(&segment.path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+    }
+
     fn obtain(&self, number: u32, before_bytes: u64, room_bytes: u64) -> io::Result<Segment> {
         let kept = self.chores.lock().next_to_recycle(room_bytes);
-        match kept {
+        match kept.filter(|segment| self.exists(segment)) {
             Some(segment) => segment.recycle(&*self.plot.disk, &self.plot.dir, number, self.plot.incarnation),
             None => self.create(number, before_bytes, room_bytes),
         }
@@ -139,16 +156,14 @@ impl House {
     fn create(&self, number: u32, before_bytes: u64, room_bytes: u64) -> io::Result<Segment> {
         let Plot { disk, dir, incarnation, segment_bytes, .. } = &self.plot;
         let grown = before_bytes.saturating_mul(2).min(*segment_bytes);
-        // On a nearly full disk, a whole segment may not fit, or would take the space that compaction needs.
-        let share =
-            disk.space(dir).map_or(u64::MAX, |space| (space.free_bytes / 4).max(MIN_SEGMENT_BYTES) / 4096 * 4096);
+        let share = disk.space(dir).map_or(u64::MAX, |space| share_of(space.free_bytes));
         let capacity = grown.min(share).max(room_bytes.next_multiple_of(4096));
         Segment::create(&**disk, dir, number, capacity, *incarnation)
     }
 
     /// Does what was asked for.
     pub fn work(&self) {
-        self.work_and(|segment| self.plot.disk.remove(&segment.path));
+        self.work_and(|segment| disk::ignore_missing(self.plot.disk.remove(&segment.path)));
     }
 
     fn work_and(&self, remove: impl Fn(Segment) -> io::Result<()>) {
@@ -162,7 +177,10 @@ impl House {
     fn clear_away(&self, remove: impl Fn(Segment) -> io::Result<()>) -> io::Result<()> {
         let freed = std::mem::take(&mut self.chores.lock().freed);
         for segment in freed {
-            let segment = segment.retire(&*self.plot.disk, &self.plot.dir)?;
+            let segment = match segment.retire(&*self.plot.disk, &self.plot.dir) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                retired => retired?,
+            };
             match self.may_keep(&segment) {
                 true => self.chores.lock().kept.push_back((segment, Instant::now() + KEPT)),
                 false => remove(segment)?,
@@ -171,10 +189,11 @@ impl House {
         std::iter::from_fn(|| self.chores.lock().next_to_remove()).try_for_each(remove)
     }
 
-    /// Not one that somebody still reads, nor on a disk that may want its room.
+    /// Not one that may be damaged or is still being read, nor on a disk that may need its space.
     fn may_keep(&self, segment: &Segment) -> bool {
         let Plot { disk, dir, segment_bytes, recycles, .. } = &self.plot;
         *recycles
+            && segment.number > self.shared.last_damaged.load(Ordering::Relaxed)
             && segment.capacity == *segment_bytes
             && Arc::strong_count(&segment.file) == 1
             && disk.space(dir).is_ok_and(|space| space.free_bytes >= limits::FREED_SEGMENT_ROOM_BYTES)

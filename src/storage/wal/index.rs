@@ -75,6 +75,12 @@ impl Index {
         committed.max(self.purged)
     }
 
+    /// The term of the entry at this index, if the log has it or begins right after it.
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        let slot = index.checked_sub(self.first).and_then(|at| self.slots.get(at as usize));
+        slot.map(|slot| slot.term).or(self.base.filter(|base| base.index == index).map(|base| base.term))
+    }
+
     /// One past the last index.
     fn end(&self) -> u64 {
         self.first + self.slots.len() as u64

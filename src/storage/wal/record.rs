@@ -109,6 +109,11 @@ pub fn size_of(payload: usize) -> usize {
     (HEADER_BYTES + payload).next_multiple_of(ALIGN)
 }
 
+/// Bytes that the record which begins `bytes` claims to take.
+pub fn claimed_size(bytes: &[u8]) -> Option<usize> {
+    Some(size_of(u32_at(bytes.get(..HEADER_BYTES)?, 4) as usize))
+}
+
 /// Bytes that an entry takes.
 pub fn size_of_entry(entry: &Entry) -> usize {
     size_of(ENTRY_HEAD_BYTES + entry.payload.len())

@@ -7,7 +7,8 @@
 //! file and the offset. A file shorter than it was made is damage, too: no write of ours, whole or
 //! torn, changes a length.
 //!
-//! The exception is an entry that a snapshot covers: it is skipped if its header and the records around it are consistent.
+//! The exception is damage that a snapshot covers. An entry is skipped if its header and the records around it are consistent, and
+//! whole segments are skipped if a later one begins within the snapshot.
 //!
 //! What a recycled segment held before is bad records of no later flush: a log that ends in one looks torn there, and loses nothing by it.
 
@@ -22,7 +23,7 @@ use super::replay::Replay;
 use super::segment::{self, Segment};
 use crate::clean_stop::CleanStop;
 use crate::disk::{Disk, PAGE_BYTES, read_full};
-use crate::error::Error;
+use crate::error::{Error, without_advice};
 
 /// A log as it was found, ready to go on.
 pub struct Recovered {
@@ -42,20 +43,34 @@ pub struct Recovered {
     pub skipped: Option<Skipped>,
 }
 
-/// A corrupt entry that a snapshot covers. It must be purged, and never read.
+/// Damage that a snapshot covers. The entries up to `index` must be purged, and never read.
 #[derive(Clone)]
 pub struct Skipped {
     pub index: u64,
     pub file: PathBuf,
     pub offset: u64,
+    pub what: String,
 }
 
 /// What is known of a segment that holds records.
 pub struct Known {
     pub segment: Segment,
     pub used: u64,
-    /// The highest index ever written there.
+    /// No entry of the log above this index is stored there.
     pub last_index: Option<u64>,
+    /// What is wrong with it.
+    pub damage: Option<String>,
+}
+
+impl Known {
+    pub fn new(segment: Segment) -> Self {
+        Self { segment, used: 0, last_index: None, damage: None }
+    }
+
+    /// The log was truncated to this index.
+    pub fn truncate(&mut self, kept: Option<u64>) {
+        self.last_index = self.last_index.min(kept);
+    }
 }
 
 /// How far the records were read.
@@ -71,6 +86,8 @@ struct Scan {
     /// The index of the newest snapshot.
     covered: Option<u64>,
     skipped: Option<Skipped>,
+    /// It begins after damaged or missing segments.
+    is_resumed: bool,
 }
 
 #[derive(Clone)]
@@ -88,7 +105,45 @@ pub fn recover(
     replay: Replay,
     stop: Option<CleanStop>,
 ) -> Result<Recovered, Error> {
-    let mut numbers = segment::numbers(disk, dir)?;
+    let (numbers, covered) = (segment::numbers(disk, dir)?, replay.after);
+    let (file, offset, what) =
+        match recover_segments(disk, dir, incarnation, numbers.clone(), Scan::new(replay), stop.as_ref()) {
+            Err(Error::Damaged { file, offset, what }) => (file, offset, what),
+            recovered => return recovered,
+        };
+    // A state record replaces everything before it, so the log can begin at any segment that the snapshot reaches.
+    let begins_within =
+        |(at, number): (usize, &u32)| match first_record(&Segment::open(disk, dir, *number, incarnation).ok()?)
+            .ok()??
+        {
+            (_, State { last: Some(last), .. }) if Some(last.index) <= covered => Some((at, last.index)),
+            _ => None,
+        };
+    let Some((at, index)) = numbers.iter().enumerate().rev().find_map(begins_within) else {
+        return Err(Error::Damaged { file, offset, what });
+    };
+    let damage = without_advice(&damaged(&file, offset, &what).to_string());
+    let scan = Scan {
+        skipped: Some(Skipped { index, file, offset, what }),
+        is_resumed: true,
+        ..Scan::new(Replay::covered(covered))
+    };
+    let mut recovered = recover_segments(disk, dir, incarnation, numbers[at..].to_vec(), scan, stop.as_ref())?;
+    for number in &numbers[..at] {
+        let known = Known::new(Segment::open(disk, dir, *number, incarnation)?);
+        recovered.segments.insert(*number, Known { last_index: Some(index), damage: Some(damage.clone()), ..known });
+    }
+    Ok(recovered)
+}
+
+fn recover_segments(
+    disk: &dyn Disk,
+    dir: &Path,
+    incarnation: u64,
+    mut numbers: Vec<u32>,
+    mut scan: Scan,
+    stop: Option<&CleanStop>,
+) -> Result<Recovered, Error> {
     // One that waits to be the next shows, too, that the one before it had its name.
     let waits = segment::unfinished_numbers(disk, dir)?.pop().filter(|number| Some(number) > numbers.last());
     let all: Vec<u32> = numbers.iter().copied().chain(waits).collect();
@@ -117,12 +172,12 @@ pub fn recover(
     }
     let Some(last) = numbers.last().copied() else { return Err(Error::NoLog { dir: dir.to_path_buf() }) };
 
-    let (mut scan, mut bytes) = (Scan::new(replay), Vec::new());
+    let mut bytes = Vec::new();
     for number in &numbers {
         let segment = open(*number)?;
         segment.read_all(&mut bytes)?;
-        let next = if *number < last && scan.covered.is_some() { first_flush(&open(number + 1)?)? } else { None };
-        scan.segment(segment, &bytes, next)?;
+        let next = if *number < last && scan.covered.is_some() { first_record(&open(number + 1)?)? } else { None };
+        scan.segment(segment, &bytes, next.map(|(flush, _)| flush))?;
         if scan.segments.is_empty() {
             let what = format!("{}, or the segment belongs to another node's log", scan.stopped.what);
             return Err(damaged(&scan.stopped.file, 0, what));
@@ -133,12 +188,12 @@ pub fn recover(
     }
     scan.replay.end();
     scan.check_tail(&bytes, open(last)?.seed)?;
-    if !scan.index.is_whole() {
+    if !scan.index.is_whole() && !scan.is_resumed {
         let first = scan.segments.values().next().map_or(dir, |known| &known.segment.path);
         return Err(damaged(first, 0, "earlier entries are missing and were not purged"));
     }
 
-    if let Some(stop) = &stop {
+    if let Some(stop) = stop {
         scan.check_reaches(stop)?;
     }
     let ends_cleanly = stop.is_some_and(|stop| stop.flush == scan.flush);
@@ -168,11 +223,14 @@ pub fn recover(
     Ok(Recovered { ahead, ..scan.repair(disk, dir, incarnation, &bytes, &unused)? })
 }
 
-/// The flush with which a segment begins, if its first record is valid.
-fn first_flush(segment: &Segment) -> Result<Option<u64>, Error> {
+/// The flush and the state with which a segment begins, if its first record is valid.
+fn first_record(segment: &Segment) -> Result<Option<(u64, State)>, Error> {
     let mut head = [0; record::MAX_SMALL_BYTES];
     read_full(&*segment.file, &mut head, 0)?;
-    Ok(record::read(&head, segment.seed).ok().map(|found| found.flush))
+    Ok(match record::read(&head, segment.seed) {
+        Ok(record::Found { flush, body: Body::State(state), .. }) => Some((flush, state)),
+        _ => None,
+    })
 }
 
 fn damaged(file: &Path, offset: u64, what: impl Into<String>) -> Error {
@@ -196,6 +254,7 @@ impl Scan {
             stopped,
             covered: replay.after,
             skipped: None,
+            is_resumed: false,
             replay,
         }
     }
@@ -204,7 +263,7 @@ impl Scan {
     /// not entered into `segments`. `next`: the first flush of the following segment.
     fn segment(&mut self, segment: Segment, bytes: &[u8], next: Option<u64>) -> Result<(), Error> {
         let path = segment.path.clone();
-        let mut known = Known { segment, used: 0, last_index: None };
+        let mut known = Known::new(segment);
         let mut at = 0;
         let what = loop {
             // The last record's padding may be cut off.
@@ -215,7 +274,10 @@ impl Scan {
             let found = match record::read(rest, known.segment.seed) {
                 Ok(found) => found,
                 Err(what) => match self.skip_covered(&known.segment, bytes, at, next) {
-                    Some(found) => found,
+                    Some(found) => {
+                        known.damage = Some(without_advice(&damaged(&path, at as u64, what).to_string()));
+                        found
+                    }
                     None => break what,
                 },
             };
@@ -227,8 +289,13 @@ impl Scan {
             }
             (self.flush, self.complete) = (found.flush, found.last_of_flush);
             let place = Place { segment: known.segment.number, offset: at as u32, size: found.size as u32 };
-            if let Body::Entry { id, .. } = &found.body {
-                known.last_index = known.last_index.max(Some(id.index));
+            match found.body {
+                Body::Entry { id, .. } => known.last_index = known.last_index.max(Some(id.index)),
+                Body::Truncate(last) => {
+                    let kept = last.map(|last| last.index);
+                    self.segments.values_mut().chain([&mut known]).for_each(|known| known.truncate(kept));
+                }
+                _ => {}
             }
             self.apply(&found.body, place).map_err(|what| damaged(&path, at as u64, what))?;
             self.replay.found(&found.body);
@@ -264,7 +331,8 @@ impl Scan {
             return None;
         }
         if self.skipped.as_ref().is_none_or(|skipped| skipped.index < id.index) {
-            self.skipped = Some(Skipped { index: id.index, file: segment.path.clone(), offset: at as u64 });
+            let what = format!("entry {} fails its checksum", id.index);
+            self.skipped = Some(Skipped { index: id.index, file: segment.path.clone(), offset: at as u64, what });
         }
         Some(found)
     }

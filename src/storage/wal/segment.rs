@@ -8,6 +8,7 @@ use wharf_base::types::limits;
 
 use super::record::{Seed, all_zero};
 use crate::disk::{Disk, File, read_full};
+use crate::error::Error;
 
 const SUFFIX: &str = ".wal";
 /// What is not whole yet, or no longer: a segment under its own name is.
@@ -120,6 +121,10 @@ impl Segment {
         let file = disk.open(&path)?;
         let capacity = file.size()?;
         Ok(Self { number, path, file, capacity, seed: Seed::new(number.into(), incarnation), is_recycled: false })
+    }
+
+    pub fn damaged(&self, offset: u64, what: impl ToString) -> Error {
+        Error::Damaged { file: self.path.clone(), offset, what: what.to_string() }
     }
 
     /// Whether it holds nothing but zeros. One that was written to is seen by its first piece.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
@@ -11,6 +11,7 @@ use tokio::sync::{Notify, watch};
 use super::index::Index;
 use super::record;
 use super::recover::Known;
+use crate::error::{Error, without_advice};
 use crate::log::{Done, Entry, LogId, Vote};
 use crate::stats::IoStats;
 
@@ -48,6 +49,10 @@ pub struct Shared {
     pub stats: Arc<IoStats>,
     fatal: watch::Sender<Option<Arc<str>>>,
     full: AtomicBool,
+    /// The number of the last segment that was found damaged, or 0.
+    pub last_damaged: AtomicU32,
+    /// How many segments were found damaged.
+    pub damages: AtomicU64,
 }
 
 pub struct Inner {
@@ -63,6 +68,8 @@ pub struct Inner {
 
 impl Shared {
     pub fn new(index: Index, segments: BTreeMap<u32, Known>) -> Self {
+        let damaged: Vec<u32> =
+            segments.values().filter(|known| known.damage.is_some()).map(|known| known.segment.number).collect();
         let inner =
             Inner { index, segments, queue: Vec::new(), queue_bytes: 0, committed_changed: false, closing: false };
         Self {
@@ -73,6 +80,8 @@ impl Shared {
             stats: Arc::default(),
             fatal: watch::Sender::new(None),
             full: AtomicBool::new(false),
+            last_damaged: damaged.last().copied().unwrap_or(0).into(),
+            damages: (damaged.len() as u64).into(),
         }
     }
 
@@ -143,6 +152,18 @@ impl Shared {
             self.room.notify_waiters();
             self.wake();
         }
+    }
+
+    /// Marks a segment as damaged, unless it has been freed meanwhile.
+    pub fn report_damage(&self, number: u32, error: &Error) {
+        let mut inner = self.inner.lock();
+        let Some(known) = inner.segments.get_mut(&number).filter(|known| known.damage.is_none()) else { return };
+        let what = without_advice(&error.to_string());
+        known.damage = Some(what.clone());
+        self.last_damaged.fetch_max(number, Ordering::Relaxed);
+        self.damages.fetch_add(1, Ordering::Relaxed);
+        drop(inner);
+        tracing::error!(error = what, "the log is damaged; replacing that part with a snapshot");
     }
 
     pub fn failed(&self) -> Option<Arc<str>> {

@@ -3,6 +3,7 @@
 mod bounds;
 mod damage;
 mod recycling;
+mod repair;
 mod replay;
 
 use std::path::{Path, PathBuf};

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tokio::time::Instant;
 use wharf_base::types::limits;
@@ -55,7 +56,8 @@ struct Batch {
     places: Vec<(LogId, Place)>,
     appended_bytes: usize,
     last_index: Option<u64>,
-    purged: Option<LogId>,
+    /// The lowest index that a truncation kept, if there was one. The inner None: it kept nothing.
+    truncated_to: Option<Option<u64>>,
 }
 
 enum Stuck {
@@ -117,6 +119,12 @@ impl Writer {
     }
 
     fn drain(&mut self) -> Result<(), Stuck> {
+        // Only a segment that the log has left can be removed. On a full disk, the next step tries again.
+        if self.shared.last_damaged.load(Ordering::Relaxed) == self.active.number
+            && let Err(Stuck::Fatal(error)) = self.roll(0)
+        {
+            return Err(error.into());
+        }
         while let Some(need) = self.backlog.front().map(Op::size) {
             if !self.fits(need) {
                 self.commit()?;
@@ -176,6 +184,9 @@ impl Writer {
             Op::Truncate(last) => {
                 self.encoder.truncate(*last);
                 self.state.last = *last;
+                let kept = last.map(|last| last.index);
+                self.batch.last_index = self.batch.last_index.min(kept);
+                self.batch.truncated_to = Some(self.batch.truncated_to.map_or(kept, |lowest| lowest.min(kept)));
                 None
             }
             Op::Purge(upto) => {
@@ -185,7 +196,6 @@ impl Writer {
                 if self.state.last.is_none_or(|last| last.index <= upto.index) {
                     self.state.last = Some(*upto);
                 }
-                self.batch.purged = Some(*upto);
                 None
             }
             Op::Barrier(done) => done.take(),
@@ -226,11 +236,10 @@ impl Writer {
     /// active one begins with a state record, and this flush of it is on disk.
     fn publish(&self, batch: &Batch) {
         let mut inner = self.shared.lock();
-        let known = inner.segments.entry(self.active.number).or_insert_with(|| Known {
-            segment: self.active.clone(),
-            used: 0,
-            last_index: None,
-        });
+        if let Some(kept) = batch.truncated_to {
+            inner.segments.values_mut().for_each(|known| known.truncate(kept));
+        }
+        let known = inner.segments.entry(self.active.number).or_insert_with(|| Known::new(self.active.clone()));
         known.used = self.offset;
         known.last_index = known.last_index.max(batch.last_index);
         for (id, place) in &batch.places {
@@ -239,7 +248,7 @@ impl Writer {
         inner.index.evict(self.cache_bytes);
         inner.queue_bytes -= batch.appended_bytes;
         let mut freed = Vec::new();
-        if let Some(upto) = batch.purged {
+        if let Some(upto) = self.state.purged {
             while let Some(oldest) = inner.segments.first_entry()
                 && *oldest.key() != self.active.number
                 && oldest.get().last_index.is_none_or(|last| last <= upto.index)

@@ -1,6 +1,7 @@
 //! Implements openraft's state machine and snapshot builder.
 
-use std::io;
+use std::collections::VecDeque;
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -9,13 +10,13 @@ use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, SnapshotMeta};
 use wharf_machine::{Frozen, Machine};
-use wharf_storage::Log;
 use wharf_storage::snapshots::Snapshot as SnapshotFile;
 
 use super::applier::Applier;
 use super::state::State;
 use super::yielding::{self, Outlook};
 use crate::raft::fatal::Fatal;
+use crate::raft::store::log_store::LogStore;
 use crate::raft::store::snapshots::{self, Snapshot, SnapshotStore, Written, meta_from_stored, meta_to_stored};
 use crate::raft::types::TypeConfig;
 
@@ -27,11 +28,11 @@ pub struct Adapter {
     applier: Applier,
     store: Arc<SnapshotStore>,
     written: Arc<Written>,
-    log: Arc<dyn Log>,
+    log: LogStore,
 }
 
 impl Adapter {
-    pub fn new(applier: Applier, store: Arc<SnapshotStore>, log: Arc<dyn Log>) -> Self {
+    pub fn new(applier: Applier, store: Arc<SnapshotStore>, log: LogStore) -> Self {
         Self { applier, store, written: Arc::default(), log }
     }
 
@@ -44,7 +45,7 @@ impl Adapter {
         Outlook {
             leads: self.state().effects.term() != 0,
             changes: self.state().last_changes.load(Ordering::Relaxed),
-            behind: self.log.committed().map_or(0, |committed| committed.index.saturating_sub(index)),
+            behind: self.log.log().committed().map_or(0, |committed| committed.index.saturating_sub(index)),
         }
     }
 
@@ -69,14 +70,26 @@ impl RaftStateMachine<TypeConfig> for Adapter {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
+        // These entries have no commands (see `log_store`), so they only say how far to apply.
+        let (mut range, mut responders) = (self.applier.next_index()..0, VecDeque::new());
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
+            range.end = entry.log_id.index + 1;
+            responders.extend(responder.map(|responder| (entry.log_id.index, responder)));
+        }
+        let mut pieces = self.log.to_apply(range.clone());
+        for index in range {
+            let entry = pieces.next().await?.filter(|entry| entry.log_id.index == index);
+            let entry =
+                entry.ok_or_else(|| io::Error::other(format!("the committed entry {index} is not in the log")))?;
             if let EntryPayload::Normal(bytes) = &entry.payload {
                 yielding::give_way(bytes.0.len(), || self.outlook(entry.log_id.index), std::thread::yield_now).await;
                 self.state().cache.admit().await;
             }
             let reply = self.applier.apply(entry).map_err(|fatal| self.state().halt(fatal))?;
-            if let Some(responder) = responder {
+            if responders.front().is_some_and(|(waiting, _)| *waiting == index)
+                && let Some((_, responder)) = responders.pop_front()
+            {
                 responder.send(reply);
             }
         }
@@ -84,8 +97,18 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         Ok(())
     }
 
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
+        let bytes = self.state().machine.read().snapshot_bytes(self.store.stretch_len());
+        if !force && self.store.defers(bytes) {
+            tracing::warn!(bytes, "not enough disk space for a snapshot; will retry");
+            return None;
+        }
+        Some(Builder { is_required: force, ..self.get_snapshot_builder().await })
+    }
+
     async fn get_snapshot_builder(&mut self) -> Builder {
         Builder {
+            is_required: true,
             frozen: Some(self.state().machine.read().freeze()),
             meta: SnapshotMeta { last_log_id: self.applier.last, last_membership: self.applier.membership.clone() },
             state: Arc::clone(self.state()),
@@ -95,19 +118,23 @@ impl RaftStateMachine<TypeConfig> for Adapter {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<TypeConfig>, snapshot: Snapshot) -> io::Result<()> {
-        // Conflicting entries were truncated for this snapshot. If it became durable first, a crash would leave both.
+        // Conflicting entries were truncated for this snapshot. Releases before 0.3.0 cannot start if a crash leaves both.
         let (done, flushed) = tokio::sync::oneshot::channel();
-        self.log.append(Vec::new(), Box::new(move |result| drop(done.send(result))))?;
+        self.log.log().append(Vec::new(), Box::new(move |result| drop(done.send(result))))?;
         flushed.await.map_err(io::Error::other)??;
         let received = matches!(snapshot, Snapshot::Received(_));
         let (knows, payloads) = (self.state().machine_version, self.store.payloads().clone());
         let restore = move || -> io::Result<(SnapshotFile, Machine)> {
-            let kept = match snapshot {
-                Snapshot::Kept(kept) => kept,
-                Snapshot::Received(complete) => complete.keep()?,
+            let parse = |body: &mut dyn Read| -> io::Result<_> {
+                let restored = snapshots::restore(body, knows, &payloads).map_err(io::Error::other)?;
+                io::copy(body, &mut io::sink()).map(|_| restored)
+            };
+            // An unusable snapshot must not replace the one that a restart would need.
+            let ((machine, pins), kept) = match snapshot {
+                Snapshot::Kept(kept) => (parse(&mut kept.body())?, kept),
+                Snapshot::Received(complete) => (parse(&mut complete.body()?)?, complete.keep()?),
                 Snapshot::Unwritten => return Err(io::Error::other("the snapshot was never written")),
             };
-            let (machine, pins) = snapshots::restore(&mut kept.body(), knows, &payloads).map_err(io::Error::other)?;
             Ok((kept.pinning(pins), machine))
         };
         let restored = self.state().blocking.run(restore).await.and_then(|restored| restored);
@@ -130,6 +157,8 @@ impl RaftStateMachine<TypeConfig> for Adapter {
 
 /// Writes a frozen state out.
 pub struct Builder {
+    /// Raft cannot continue without this snapshot.
+    is_required: bool,
     frozen: Option<Frozen>,
     meta: SnapshotMetaOf<TypeConfig>,
     state: Arc<State>,
@@ -147,10 +176,19 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let write = move || store.write(meta, &frozen, &parts);
         let written = self.state.blocking.run(write).await.and_then(|kept: io::Result<SnapshotFile>| kept);
         let kept = match written {
-            Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
-                tracing::warn!(%error, "not enough disk space for a snapshot; will retry");
-                // An error would stop Raft, whereas it ignores a snapshot that covers nothing.
-                return Ok(openraft::Snapshot { meta: SnapshotMeta::default(), snapshot: Snapshot::Unwritten });
+            Err(error)
+                if !self.is_required
+                    && matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+            {
+                tracing::warn!(%error, "the disk filled up during a snapshot; will retry");
+                // It is too late to defer, and an error would stop Raft. It ignores a snapshot that is no newer than its own.
+                let Some(current) = self.store.current() else {
+                    return Ok(openraft::Snapshot { meta: SnapshotMeta::default(), snapshot: Snapshot::Unwritten });
+                };
+                return Ok(openraft::Snapshot {
+                    meta: meta_from_stored(&current.meta)?,
+                    snapshot: Snapshot::Kept(current),
+                });
             }
             written => written?,
         };
@@ -173,16 +211,16 @@ mod tests {
 
     #[test]
     fn the_outlook_tells_who_leads_and_how_much_is_committed_beyond_an_entry() {
-        use wharf_storage::LogId;
         use wharf_storage::disk::SimDisk;
         use wharf_storage::memory::MemoryLog;
         use wharf_storage::snapshots::Snapshots;
+        use wharf_storage::{Log, LogId};
         let files = Snapshots::open(Arc::new(SimDisk::new()), "/snapshots".as_ref()).expect("opened");
         let (state, log) = (state(None).0, Arc::new(MemoryLog::new()));
         let adapter = Adapter::new(
             Applier::new(state.clone()),
             Arc::new(SnapshotStore::new(files, payload_files(), 1)),
-            log.clone(),
+            LogStore::new(log.clone()),
         );
         let seen = |index| (adapter.outlook(index).leads, adapter.outlook(index).behind);
         assert_eq!(seen(3), (false, 0));
@@ -191,16 +229,44 @@ mod tests {
         assert_eq!([3, 10, 11].map(seen), [(true, 7), (true, 0), (true, 0)]);
     }
 
+    fn adapter_on(disk: &wharf_storage::disk::SimDisk) -> Adapter {
+        let disk = Arc::new(disk.clone());
+        let files = wharf_storage::Snapshots::open(disk.clone(), "/snapshots".as_ref()).expect("opened");
+        let payloads = wharf_storage::payloads::PayloadFiles::open(disk, "/payloads".as_ref(), 1).expect("opened");
+        Adapter::new(Applier::new(state(None).0), Arc::new(SnapshotStore::new(files, payloads, 1)), LogStore::memory())
+    }
+
+    #[tokio::test]
+    async fn a_received_snapshot_that_cannot_be_parsed_is_not_published() {
+        let mut adapter = adapter_on(&Default::default());
+        let mut file = adapter.store.files().build(Default::default()).expect("begun");
+        io::Write::write_all(&mut file, b"not a state").expect("written");
+        let received = Snapshot::Received(file.complete().expect("complete"));
+        assert!(adapter.install_snapshot(&SnapshotMeta::default(), received).await.is_err());
+        assert!(adapter.store.files().latest().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_that_does_not_fit_is_deferred_unless_raft_requires_it() {
+        let disk = Default::default();
+        let mut adapter = adapter_on(&disk);
+        let mut begun = adapter.try_create_snapshot_builder(false).await.expect("it fits");
+        disk.fill();
+        assert!(adapter.try_create_snapshot_builder(false).await.is_none());
+        assert!(matches!(begun.build_snapshot().await.expect("Raft continues").snapshot, Snapshot::Unwritten));
+        let mut required = adapter.try_create_snapshot_builder(true).await.expect("never deferred");
+        assert!(required.build_snapshot().await.is_err());
+    }
+
     /// The same stretch may be other tombstones there.
     #[test]
     fn what_was_written_of_one_machine_does_not_count_for_the_next() {
         use wharf_storage::disk::SimDisk;
-        use wharf_storage::memory::MemoryLog;
         use wharf_storage::snapshots;
         let files = snapshots::Snapshots::open(Arc::new(SimDisk::new()), "/snapshots".as_ref()).expect("opened");
         let kept = files.build(snapshots::Meta::default()).and_then(snapshots::Builder::finish).expect("written");
         let (applier, store) = (Applier::new(state(None).0), Arc::new(SnapshotStore::new(files, payload_files(), 1)));
-        let mut adapter = Adapter::new(applier, store, Arc::new(MemoryLog::new()));
+        let mut adapter = Adapter::new(applier, store, LogStore::memory());
         let before = Arc::clone(&adapter.written);
         adapter.resume(&kept, Machine::new()).expect("resumed");
         assert!(!Arc::ptr_eq(&before, &adapter.written));

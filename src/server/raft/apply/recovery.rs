@@ -10,12 +10,12 @@ use std::sync::Arc;
 use bytesize::ByteSize;
 use tokio::sync::mpsc;
 use wharf_base::types::limits;
+use wharf_storage::Entry;
 use wharf_storage::error::without_advice;
 use wharf_storage::home::{Claim, Home};
 use wharf_storage::payloads::PayloadFiles;
 use wharf_storage::snapshots::{Snapshot as SnapshotFile, Snapshots};
 use wharf_storage::wal::Replay;
-use wharf_storage::{Entry, Log};
 
 use super::State;
 use super::applier::Applier;
@@ -89,10 +89,12 @@ pub async fn recover(claim: Claim, state: &Arc<State>, keeps_files: bool) -> Res
     let home = home.and_then(|home| Ok(home?)).map_err(|error| Fatal::Log(error.to_string()))?;
     let (applier, snapshot, errors, needs_space) = rebuilt?;
     let covered = snapshot.as_ref().and_then(|kept| kept.meta.last);
-    home.check_covers(covered).map_err(unusable)?;
-    if let Some(((index, _), covered)) = home.log.skipped().zip(covered) {
-        tracing::error!(index, "a log entry is corrupt; purging it, because the snapshot covers it. Check the disk");
-        home.log.purge(covered).map_err(|error| Fatal::Log(error.to_string()))?;
+    home.start_from(covered).map_err(unusable)?;
+    if let Some(damage) = home.log.damage() {
+        tracing::error!(
+            error = damage.description,
+            "the log is damaged, but the snapshot covers that part. Check the disk"
+        );
     }
     let (snapshots, payloads) = (home.snapshots.clone(), files.clone());
     let clean_up = move || {

@@ -109,6 +109,9 @@ impl Failover {
     }
 
     fn may_stand(&self) -> bool {
+        if !self.peers.eligibility.state().may_campaign() {
+            return false;
+        }
         let mut last = self.last.lock();
         let every = Duration::from_millis(limits::FAILOVER_EVERY_MS);
         if last.is_some_and(|at| at.elapsed() < every) {

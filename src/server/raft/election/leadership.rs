@@ -79,7 +79,8 @@ fn time_left(
 
 /// The metrics that leadership depends on.
 fn summary(view: &RaftServerMetrics<TypeConfig>) -> impl PartialEq + use<> {
-    (view.vote, view.state, view.current_leader, *view.membership_config.log_id())
+    let memberships = [&view.membership_config, &view.committed_membership_config].map(|stored| *stored.log_id());
+    (view.vote, view.state, view.current_leader, memberships)
 }
 
 /// Waits until the office that is being taken can be opened; gives its term, once.
@@ -124,7 +125,7 @@ impl Leadership {
         loop {
             // Cloned at once: a held borrow blocks Raft's core.
             let view = metrics.borrow_and_update().clone();
-            self.note_members(&view);
+            self.peers.follow(&view);
             let leads = self.leads(&view);
             if elected.0 != leads {
                 elected = (leads, Instant::now());
@@ -186,13 +187,6 @@ impl Leadership {
         let silent = self.peers.last_word_of_quorum().map_or(Duration::MAX, |at| at.elapsed());
         let left = time_left(self.tuning.patience().end, elected.elapsed(), unacknowledged, silent);
         (view.membership_config.voter_ids().count() > 1).then_some(left)
-    }
-
-    fn note_members(&self, view: &RaftServerMetrics<TypeConfig>) {
-        let membership = view.membership_config.membership();
-        let voters: Vec<_> = membership.voter_ids().collect();
-        let at = view.membership_config.log_id().as_ref().map_or(0, |log_id| log_id.index);
-        self.peers.set_members(at, membership.nodes().map(|(node, member)| (*node, &**member, voters.contains(node))));
     }
 
     fn note_leader(&self, view: &RaftServerMetrics<TypeConfig>, won: Option<u64>, known: &mut Known) {

@@ -21,7 +21,10 @@ impl Handle {
         let standing = self.inner.standing.borrow().clone();
         match (standing.leading, standing.leader) {
             (Some(_), _) if self.inner.peers.health().stalled_ms < limits::DISK_STALL_MS => None,
-            (None, None) => Some(self.waiting().unwrap_or_else(|| "no leader is known".to_owned())),
+            (None, _) if self.stands_apart() && self.waiting().is_some() => self.waiting(),
+            (None, None) if !self.inner.peers.eligibility.state().is_stale() => {
+                Some(self.waiting().unwrap_or_else(|| "no leader is known".to_owned()))
+            }
             _ => self.inner.reconfig.catch_up.check().map(str::to_owned),
         }
     }

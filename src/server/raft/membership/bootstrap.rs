@@ -194,7 +194,7 @@ impl Bootstrap {
         let envelope = Some(self.peers.envelope(node.node, 0));
         // A member that nobody has spoken to yet may have moved since the cluster was formed with it.
         let member = Some(convert::member_to_proto(self.peers.node, &self.peers.own));
-        let request = pb::ProbeRequest { envelope, bootstrap_digest: digest.clone(), member };
+        let request = pb::ProbeRequest { envelope, bootstrap_digest: digest.clone(), member, is_copy: false };
         let mut client = self.channels.client(node.node, &node.peer_addr, Purpose::Raft);
         let answer = match timeout(Duration::from_millis(limits::PROBE_MS), client.probe(request)).await {
             Err(_) => Err("timed out".to_owned()),

@@ -131,6 +131,9 @@ impl CatchUp {
         let flushed = self.raft.watch_log_progress().get().and_then(|point| point.last_log_id);
         let (health, goal) = (self.peers.health(), self.commits.lock().goal(Instant::now()));
         let problem = match goal {
+            _ if self.peers.eligibility.state().is_stale() => {
+                Some("the data directory is stale; see the alarm NODE_STALE")
+            }
             None => Some("no contact with a leader that has a quorum"),
             _ if health.is_paused => Some("replication is paused, because the disk is nearly full"),
             _ if health.stalled_ms >= limits::DISK_STALL_MS => Some("the disk is stalled"),

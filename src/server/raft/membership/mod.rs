@@ -1,5 +1,6 @@
 //! Forms a cluster and changes its members.
 
+pub(crate) mod admission;
 pub mod bootstrap;
 pub(crate) mod catch_up;
 pub(crate) mod reconfig;

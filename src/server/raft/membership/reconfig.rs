@@ -88,7 +88,7 @@ impl Reconfig {
         self.term()?;
         let newcomer = self.meet(node, addr).await?;
         // A member that moved before it knew any other can tell nobody else.
-        self.peers.told(node, newcomer.member.clone());
+        self.peers.announce(node, newcomer.member.incarnation, &newcomer.member.peer_addr);
         let answering = self.answering().await;
         let turn = self.begin()?.among(&answering);
         let state_version = self.state_version();

@@ -1,6 +1,7 @@
-//! Reads the snapshots and every stored payload in the background, to find damage while other members have intact copies.
+//! Reads the log, the snapshots and every stored payload in the background, to find damage while other members have intact copies.
 //!
-//! A failed read marks its file as damaged. `compaction` then repairs a payload file, and `maintenance` replaces a snapshot.
+//! A failed read marks its file as damaged. `compaction` then repairs a payload file, and `maintenance` replaces a snapshot
+//! or a log segment.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -14,6 +15,7 @@ use wharf_machine::view::PackageBody;
 use wharf_storage::error::without_advice;
 use wharf_storage::payloads::BATCH_BYTES;
 use wharf_storage::snapshots::{Snapshot, Snapshots};
+use wharf_storage::wal::Wal;
 
 use super::mover::find;
 use crate::raft::apply::State;
@@ -28,6 +30,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(24 * 3_600);
 pub struct Scrubber {
     pub state: Arc<State>,
     pub snapshots: Arc<SnapshotStore>,
+    pub log: Arc<Wal>,
     /// Above 0.
     pub bytes_per_second: u64,
 }
@@ -38,6 +41,7 @@ impl Scrubber {
         self.pause(MIN_PAUSE).await?;
         loop {
             let start = Instant::now();
+            self.scrub_log().await?;
             self.scrub_snapshot(Snapshots::latest).await?;
             self.scrub_snapshot(Snapshots::previous).await?;
             self.scrub_payloads().await?;
@@ -46,9 +50,22 @@ impl Scrubber {
         }
     }
 
+    async fn scrub_log(&self) -> io::Result<()> {
+        let mut scrub = self.log.scrub();
+        loop {
+            let read;
+            (read, scrub) = self.state.blocking.run(move || (scrub.next(), scrub)).await?;
+            let Some(bytes) = read else { return Ok(()) };
+            self.throttle(bytes).await?;
+        }
+    }
+
     /// It stops if the snapshot is replaced, so as not to keep its space.
     async fn scrub_snapshot(&self, select: fn(&Snapshots) -> Option<Snapshot>) -> io::Result<()> {
-        let Some(snapshot) = select(self.snapshots.files()) else { return Ok(()) };
+        let Some(open) = select(self.snapshots.files()) else { return Ok(()) };
+        let (files, by_name) = (self.snapshots.files().clone(), open.clone());
+        // `store::integrity` reports a missing file.
+        let Ok(snapshot) = self.state.blocking.run(move || files.reopen(&by_name)).await? else { return Ok(()) };
         let mut body = snapshot.body();
         while select(self.snapshots.files()).is_some_and(|now| now.path() == snapshot.path()) {
             let read = move || (io::copy(&mut (&mut body).take(BATCH_BYTES as u64), &mut io::sink()), body);

@@ -26,6 +26,7 @@ use wharf_base::types::{Revision, limits};
 use wharf_machine::command::{Command, Submitted};
 use wharf_machine::rows::{self, Framed};
 use wharf_machine::{Outcome, Reply};
+use wharf_storage::Log;
 
 use super::linger::{Linger, Pending};
 use super::pacing::Pace;
@@ -468,7 +469,7 @@ impl Proposer {
     }
 
     /// The proposer's task: until the node stops.
-    pub async fn run(self: Arc<Self>, raft: Raft, stamper: Arc<Stamper>) {
+    pub async fn run(self: Arc<Self>, raft: Raft, stamper: Arc<Stamper>, log: Arc<dyn Log>) {
         let (mut slots, mut linger) = (Slots::new(Instant::now()), Linger::default());
         let mut answers = FuturesUnordered::new();
         let mut bytes_in_flight = 0;
@@ -476,6 +477,10 @@ impl Proposer {
             let look_again = loop {
                 let Some(load) = self.load() else { break None };
                 let now = Instant::now();
+                // The followers can commit without this node's disk, so nothing else bounds what waits for it.
+                if log.room().now_or_never().is_none() {
+                    break Some(now + HELD_BACK);
+                }
                 if let Some(until) = linger.until(self.queue.lock().pending(), now) {
                     break Some(until);
                 }

@@ -1,5 +1,6 @@
-//! Reports the data directory's free space, its size and the log's statistics.
+//! Reports the data directory's free space, its size, its damage and the log's statistics.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -29,6 +30,24 @@ impl DataDir {
 
     pub fn log(&self) -> Arc<dyn Log> {
         self.log.clone()
+    }
+
+    pub fn wal(&self) -> &Arc<Wal> {
+        &self.log
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.home.payloads.is_closed()
+    }
+
+    /// See [`Home::check_files`].
+    pub fn check_files(&self) -> io::Result<bool> {
+        if self.is_closed() { Ok(false) } else { self.home.check_files() }
+    }
+
+    /// Saves what the members have acknowledged. It blocks.
+    pub fn save_positions(&self) -> io::Result<()> {
+        if self.is_closed() { Ok(()) } else { self.home.acknowledged.save() }
     }
 
     pub fn snapshots(&self) -> Snapshots {

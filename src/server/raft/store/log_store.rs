@@ -4,6 +4,9 @@
 //! durable when `save_vote` returns. `save_committed`, `truncate_after` and `purge` wait for no
 //! sync: they stand in the one order of the log, so whatever is acknowledged later has them.
 //! A committed entry is never truncated: the node stops instead.
+//!
+//! openraft bounds its reads by the number of entries, whatever their size. Only replication can be given fewer than it asks for.
+//! All other reads therefore return entries without their commands, and apply reads those in bounded [`Pieces`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -11,13 +14,13 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
-use futures::{Stream, stream};
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -37,11 +40,13 @@ pub type Membership = openraft::Membership<NodeId, Arc<Member>>;
 pub struct LogStore {
     log: Arc<dyn Log>,
     pub(in crate::raft) elections: Arc<ElectionPacing>,
+    /// The first index of the last read for replication that met damage.
+    damaged_read: Arc<Mutex<Option<u64>>>,
 }
 
 impl LogStore {
     pub fn new(log: Arc<dyn Log>) -> Self {
-        Self { log, elections: Arc::default() }
+        Self { log, elections: Arc::default(), damaged_read: Arc::default() }
     }
 
     /// Over memory: as durable as the process.
@@ -59,8 +64,21 @@ impl LogStore {
         self.log.bytes_after(index)
     }
 
-    async fn read(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<EntryOf<TypeConfig>>> {
-        self.begin(range, max_bytes)?.end().await
+    /// Reads a range in bounded pieces.
+    pub(in crate::raft) fn pieces(&self, range: Range<u64>) -> Pieces {
+        Pieces { store: self.clone(), left: range, ready: Vec::new().into_iter(), ahead: None }
+    }
+
+    /// The same for the next entries to apply.
+    pub(in crate::raft) fn to_apply(&self, range: Range<u64>) -> Pieces {
+        self.log.applied_before(range.start);
+        self.pieces(range)
+    }
+
+    /// Whether this request is empty because the entries that it should carry are damaged.
+    pub(in crate::raft) fn stops_at_damage(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+        request.entries.is_empty()
+            && *self.damaged_read.lock() == Some(request.prev_log_id.map_or(0, |id| id.index + 1))
     }
 
     fn begin(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Reading> {
@@ -92,35 +110,34 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<EntryOf<TypeConfig>>, io::Error> {
-        self.read(bounds(&range), u64::MAX).await
+        let (mut pieces, mut entries) = (self.pieces(bounds(&range)), Vec::new());
+        while let Some(mut entry) = pieces.next().await? {
+            if let EntryPayload::Normal(commands) = &mut entry.payload {
+                commands.0 = bytes::Bytes::new();
+            }
+            entries.push(entry);
+        }
+        Ok(entries)
     }
 
     async fn read_vote(&mut self) -> Result<Option<VoteOf<TypeConfig>>, io::Error> {
         Ok(self.log.vote().map(vote_to_openraft))
     }
 
+    /// An error would stop Raft, so damage yields no entries. A snapshot soon replaces them.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<EntryOf<TypeConfig>>, io::Error> {
-        self.read(start..end, limits::MAX_APPEND_BYTES).await
-    }
-
-    /// Reads piece by piece: a node that catches up may have far more to apply
-    /// than what should be in memory at once. Only apply reads so, and it is through with what stands before.
-    async fn entries_stream<RB>(
-        &mut self,
-        range: RB,
-    ) -> impl Stream<Item = Result<EntryOf<TypeConfig>, io::Error>> + OptionalSend
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let left = bounds(&range);
-        self.log.applied_before(left.start);
-        let pieces = Pieces { store: self.clone(), left, ready: Vec::new().into_iter(), ahead: None };
-        Box::pin(stream::try_unfold(pieces, Pieces::next))
+        match async { self.begin(start..end, limits::MAX_APPEND_BYTES)?.end().await }.await {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                *self.damaged_read.lock() = Some(start);
+                Ok(Vec::new())
+            }
+            read => read,
+        }
     }
 }
 
 /// A range that is read piece by piece. While one from the disk is applied, the next is read.
-struct Pieces {
+pub(in crate::raft) struct Pieces {
     store: LogStore,
     left: Range<u64>,
     ready: std::vec::IntoIter<EntryOf<TypeConfig>>,
@@ -133,7 +150,7 @@ impl Pieces {
         self.store.begin(self.left.clone(), limits::MAX_APPEND_BYTES)
     }
 
-    async fn next(mut self) -> io::Result<Option<(EntryOf<TypeConfig>, Self)>> {
+    pub async fn next(&mut self) -> io::Result<Option<EntryOf<TypeConfig>>> {
         if self.ready.len() == 0 && !self.left.is_empty() {
             let reading = self.ahead.take().map_or_else(|| self.begin(), Ok)?;
             let is_from_disk = matches!(reading, Reading::FromDisk(_));
@@ -144,7 +161,7 @@ impl Pieces {
                 self.ahead = Some(self.begin()?);
             }
         }
-        Ok(self.ready.next().map(|entry| (entry, self)))
+        Ok(self.ready.next())
     }
 }
 
@@ -201,13 +218,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(self.log.committed().map(id_to_openraft))
     }
 
+    /// It never waits, because it runs in Raft's core. The proposer and the peer service wait for [`Log::room`] instead.
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = EntryOf<TypeConfig>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().map(from_openraft).collect();
-        self.log.room().await;
         self.log.append(entries, Box::new(move |result| callback.io_completed(result)))
     }
 

@@ -65,13 +65,14 @@ pub struct SnapshotStore {
     /// The payload files of snapshots that failed, but that a restart may find anyway.
     in_doubt: Mutex<Vec<Pins>>,
     attempts: AtomicU64,
+    repairs: AtomicU64,
     has_failed: AtomicBool,
 }
 
 impl SnapshotStore {
     pub fn new(files: Snapshots, payloads: PayloadFiles, stretch_len: u64) -> Self {
-        let (current, fallback, in_doubt, attempts, has_failed) = Default::default();
-        Self { files, payloads, stretch_len, current, fallback, in_doubt, attempts, has_failed }
+        let (current, fallback, in_doubt, attempts, repairs, has_failed) = Default::default();
+        Self { files, payloads, stretch_len, current, fallback, in_doubt, attempts, repairs, has_failed }
     }
 
     pub fn payloads(&self) -> &PayloadFiles {
@@ -138,15 +139,35 @@ impl SnapshotStore {
         self.attempts.load(Ordering::Relaxed)
     }
 
+    /// How many snapshots were written while another was damaged.
+    pub(crate) fn repairs(&self) -> u64 {
+        self.repairs.load(Ordering::Relaxed)
+    }
+
     /// Whether the last write failed.
     pub(crate) fn has_failed(&self) -> bool {
         self.has_failed.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn stretch_len(&self) -> u64 {
+        self.stretch_len
+    }
+
+    /// Whether a snapshot of this size must wait for space. That counts as a failed write.
+    pub(crate) fn defers(&self, bytes: u64) -> bool {
+        let defers = self.payloads.free_bytes().is_ok_and(|free| free <= bytes);
+        if defers {
+            self.has_failed.store(true, Ordering::Relaxed);
+            self.attempts.fetch_add(1, Ordering::Relaxed);
+        }
+        defers
     }
 
     /// Writes a snapshot and makes it the current one. `written` belongs to the machine that was frozen.
     pub(crate) fn write(&self, meta: Meta, frozen: &Frozen, written: &Written) -> io::Result<SnapshotFile> {
         // Parts that a reader has released may take the space that is needed.
         self.files.remove_unused_parts();
+        self.repairs.fetch_add(self.is_damaged().into(), Ordering::Relaxed);
         let write = || {
             // Otherwise the snapshot would contain them once per copy.
             let shared = frozen.payloads(|body| body.shared().is_some() && body.durable().is_none());

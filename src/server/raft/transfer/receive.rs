@@ -51,6 +51,7 @@ impl Receiver {
         let mut head = head.ok_or_else(|| Status::invalid_argument("the snapshot stream has no header"))?;
         let from = self.peers.check(head.envelope.take())?;
         let vote = convert::vote(head.vote.take())?;
+        self.peers.eligibility.informed().await.check_follow(vote.leader_id.term)?;
         let membership = convert::membership(head.membership.take().unwrap_or_default())?;
         let meta = SnapshotMeta {
             last_log_id: head.last_log_id.as_ref().map(convert::log_id),
@@ -176,6 +177,7 @@ impl Receiver {
             Ok((file.complete()?.pinning(pins), journal))
         };
         let (complete, journal) = self.run(complete).await?;
+        self.peers.eligibility.state().check_follow(vote.leader_id.term)?;
         let (raft, snapshot) = (self.raft.clone(), openraft::Snapshot { meta, snapshot: Snapshot::Received(complete) });
         // The journal stays locked until the install has finished, even if the call is cancelled.
         let install = tokio::spawn(async move {

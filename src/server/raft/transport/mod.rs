@@ -2,6 +2,7 @@
 
 pub(crate) mod commit_notices;
 pub(crate) mod convert;
+pub(crate) mod eligibility;
 mod greeting;
 pub(crate) mod lazy_replication;
 pub(crate) mod network;

@@ -32,6 +32,7 @@ use wharf_base::proto::internal::peer_client::PeerClient;
 use wharf_base::proto::{internal as pb, outgoing};
 use wharf_base::types::{NodeId, limits};
 use wharf_machine::version;
+use wharf_storage::acknowledged::Position;
 use wharf_storage::payloads::PayloadFiles;
 
 use super::commit_notices;
@@ -40,8 +41,8 @@ use super::greeting::greet;
 use super::lazy_replication::{self, Follower, Spares};
 use super::peers::Peers;
 use super::reversions::Acked;
-use crate::raft::election::pacing::ElectionPacing;
 use crate::raft::space::DiskSpace;
+use crate::raft::store::log_store::LogStore;
 use crate::raft::store::snapshots::{Blocking, Snapshot};
 use crate::raft::transfer::progress::{Failure, Progress};
 use crate::raft::transfer::send::Sender;
@@ -179,7 +180,7 @@ pub struct Network {
     pub peers: Arc<Peers>,
     pub channels: Arc<Channels>,
     pub gone_vote: Arc<GoneVote>,
-    pub elections: Arc<ElectionPacing>,
+    pub log: LogStore,
     pub spares: Arc<Spares>,
     pub payloads: PayloadFiles,
     pub progress: Arc<Progress>,
@@ -226,8 +227,10 @@ pub struct Client {
 }
 
 impl Client {
-    fn envelope(&self) -> pb::Envelope {
-        self.network.peers.envelope(self.target, self.member.incarnation)
+    /// Fails while this node abstains.
+    fn envelope(&self) -> Result<pb::Envelope, Unreachable<TypeConfig>> {
+        self.network.peers.eligibility.state().check_vote().map_err(|status| unreachable_by(&status))?;
+        Ok(self.network.peers.envelope(self.target, self.member.incarnation))
     }
 
     fn channel(&self, purpose: Purpose) -> Channel {
@@ -243,6 +246,20 @@ impl Client {
 
     fn acked(&self, vote: &VoteOf<TypeConfig>) -> Acked {
         self.network.peers.acks.begin(self.target, vote.leader_id.term, self.member.incarnation)
+    }
+
+    /// Ends the requests at a damaged entry, and fails if they begin there. Only after an error does openraft give up the entries
+    /// that it meant to send, so that they can be purged and a snapshot sent instead. None: there are no requests.
+    async fn readable<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin>(
+        &self,
+        mut input: S,
+    ) -> Result<Option<impl Stream<Item = S::Item> + Unpin + use<S>>, Unreachable<TypeConfig>> {
+        let (log, Some(first)) = (self.network.log.clone(), input.next().await) else { return Ok(None) };
+        if log.stops_at_damage(&first) {
+            return Err(Unreachable::from_string("the next entry for this member is damaged"));
+        }
+        let rest = input.take_while(move |request| std::future::ready(!log.stops_at_damage(request)));
+        Ok(Some(futures::stream::iter([first]).chain(rest)))
     }
 
     fn timed_out(&self, action: RPCTypes, after: Duration) -> Timeout<TypeConfig> {
@@ -284,7 +301,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let lacks_quorum = self.network.peers.lacks_quorum.load(Ordering::Relaxed);
-        let message = pb::AppendRequest { lacks_quorum, ..convert::append_to_proto(Some(self.envelope()), &request) };
+        let message = pb::AppendRequest { lacks_quorum, ..convert::append_to_proto(Some(self.envelope()?), &request) };
         let (mut client, acked) = (self.client(), self.acked(&request.vote));
         let response = self.call(RPCTypes::AppendEntries, option.hard_ttl(), client.append(message)).await?;
         if let Some(previous) = request.prev_log_id.filter(|_| response.outcome() == Outcome::Conflict) {
@@ -318,14 +335,15 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let follower = Arc::new(Follower::default());
             let (network, target) = (self.network.clone(), self.target);
             let seat = move || network.spares.seat(network.peers.spare_voters(target));
+            let Some(input) = self.readable(input).await? else { return Ok(futures::stream::empty().boxed()) };
             let input = Box::pin(lazy_replication::sparing(input, Arc::clone(&follower), seat));
             let mut requests = Box::pin(commit_notices::without_needless(input));
             // Before the call: openraft backs off from a peer that was unreachable as it gives the first request.
             let Some(first) = requests.next().await else { return Ok(futures::stream::empty().boxed()) };
             let (acked, unanswered) = (self.acked(&first.vote), Arc::new(Mutex::new(VecDeque::new())));
-            let sizes = Arc::clone(&unanswered);
+            let (sizes, term) = (Arc::clone(&unanswered), first.vote.leader_id.term);
             // The stream is one call: its first message carries the envelope for all.
-            let mut envelope = Some(self.envelope());
+            let mut envelope = Some(self.envelope()?);
             let requests = futures::stream::iter([first]).chain(requests).map(move |request| {
                 let written = convert::written(convert::append_to_proto(envelope.take(), &request));
                 sizes.lock().push_back(written.size_bytes() as u64);
@@ -338,7 +356,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             if matches!(answers, Err(RPCError::Timeout(_))) {
                 self.network.channels.forget(self.target, Purpose::Log);
             }
-            let answers = Answers { client: self, answers: answers?, follower, unanswered, acked };
+            let answers = Answers { client: self, answers: answers?, follower, unanswered, acked, term };
             let stream = futures::stream::unfold(Some(answers), |answers| async move {
                 let mut answers = answers?;
                 let next = answers.next().await?;
@@ -354,11 +372,14 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let _pending = self.network.elections.requesting(self.target);
+        let _pending = self.network.log.elections.requesting(self.target);
         let gone = self.network.gone_vote.armed();
-        let message = convert::vote_request_to_proto(self.envelope(), &request, gone);
+        let message = convert::vote_request_to_proto(self.envelope()?, &request, gone);
         let mut client = self.client();
         let response = self.call(RPCTypes::Vote, VOTE_TIMEOUT, client.vote(message)).await?;
+        if response.granted {
+            self.network.peers.saw(self.member.incarnation, Position { term: request.vote.leader_id.term, index: 0 });
+        }
         Ok(convert::vote_response(response).map_err(malformed)?)
     }
 
@@ -367,10 +388,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        if self.network.elections.must_wait_for(self.target) {
+        if self.network.log.elections.must_wait_for(self.target) {
             return Err(Unreachable::from_string("the previous election may still be waiting for a disk").into());
         }
-        let message = convert::vote_request_to_proto(self.envelope(), &request, false);
+        let message = convert::vote_request_to_proto(self.envelope()?, &request, false);
         let mut client = self.client();
         let response = self.call(RPCTypes::Vote, option.hard_ttl(), client.pre_vote(message)).await?;
         Ok(convert::vote_response(response).map_err(malformed)?)
@@ -396,7 +417,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         // A payload never grows a record by more than its length, because it replaces its location.
         let size_bytes = kept.state_bytes + kept.payloads.payload_bytes();
         let head = pb::SnapshotHead {
-            envelope: Some(self.envelope()),
+            envelope: Some(self.envelope()?),
             vote: Some(convert::vote_to_proto(&vote)),
             last_log_id: snapshot.meta.last_log_id.as_ref().map(convert::log_id_to_proto),
             membership_log_id: snapshot.meta.last_membership.log_id().as_ref().map(convert::log_id_to_proto),
@@ -438,7 +459,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let message = convert::transfer_to_proto(self.envelope(), &request);
+        let message = convert::transfer_to_proto(self.envelope()?, &request);
         let mut client = self.client();
         // The target waits until its log is flushed: more than a heartbeat's time.
         let limit = Duration::from_millis(limits::ELECTION_MIN_MS);
@@ -464,6 +485,7 @@ struct Answers<'s> {
     /// The sizes of the requests that have no answer yet, oldest first.
     unanswered: Arc<Mutex<VecDeque<u64>>>,
     acked: Acked,
+    term: u64,
 }
 
 impl Answers<'_> {
@@ -492,7 +514,12 @@ impl Answers<'_> {
             let index = answer.log_id.map(|id| id.index);
             match (answer.outcome(), index) {
                 (Outcome::Conflict, Some(index)) => network.peers.acks.conflict(*target, self.acked, index),
-                (Outcome::Success | Outcome::Partial, _) => network.peers.acks.success(*target, self.acked, index),
+                (Outcome::Success | Outcome::Partial, _) => {
+                    network.peers.acks.success(*target, self.acked, index);
+                    network
+                        .peers
+                        .saw(self.client.member.incarnation, Position { term: self.term, index: index.unwrap_or(0) });
+                }
                 _ => {}
             }
             self.follower.answered(answer.log_id.map_or(0, |id| id.index), answer.patient);

@@ -1,5 +1,8 @@
 //! What this node knows of itself and the others: identity, membership, health, who speaks to it.
 //!
+//! A member is the process that answers at its address. While it does, requests from other processes with its incarnation are
+//! refused. The address is the membership's, unless `probes` has found the member elsewhere.
+//!
 //! Invariants: the table never lags the log's membership by more than one metrics update; health
 //! is only what a peer said itself, with the moment it was heard. Locks are held for a look, never
 //! across an await.
@@ -11,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::metrics::RaftServerMetrics;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -19,13 +23,17 @@ use wharf_base::env::Env;
 use wharf_base::proto::internal as pb;
 use wharf_base::types::mutant::{self, Mutant};
 use wharf_base::types::{NodeId, Wall, limits};
+use wharf_storage::acknowledged::Position;
 use wharf_storage::home::Home;
 use wharf_storage::identity::ClusterId;
 use wharf_storage::space::Room;
 
+use super::eligibility::{Eligibility, Listing, position, position_to_proto};
 use super::reversions::Acks;
 use crate::raft::clock::{Reading, SteadyClock};
-use crate::raft::types::Member;
+use crate::raft::types::{Member, TypeConfig};
+
+const REACHABLE: Duration = Duration::from_millis(limits::PEER_REACHABLE_MS);
 
 /// What a peer last said of itself.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +55,10 @@ pub struct Heard {
     pub holds_version: bool,
     /// The index and hash of its latest state check.
     pub checked: (u64, u64),
+    /// The process that answered. 0: its release does not report that.
+    pub process: u64,
+    /// Not 0 while it is stale.
+    pub stale_token: u64,
     pub at: Instant,
 }
 
@@ -62,11 +74,38 @@ struct Peer {
     told: Option<Member>,
     /// Append streams that come from it.
     inbound: u32,
+    /// Where it answers, if not at the membership's address.
+    found_at: Option<String>,
+    /// Another address that it may have. Nothing but a probe is sent there.
+    announced: Option<String>,
+    /// Another process has sent a request in its name since its last answer.
+    is_disputed: bool,
+    /// When a copy of it last reported itself, and the copy's address.
+    copy: Option<(Instant, String)>,
+    confirmation: Option<pb::Confirmation>,
 }
 
 impl Peer {
     fn last_word(&self) -> Option<Instant> {
         self.asked.max(self.answered)
+    }
+
+    fn answers(&self) -> bool {
+        self.answered.is_some_and(|at| at.elapsed() < REACHABLE)
+    }
+
+    fn is(&self, incarnation: u64) -> bool {
+        self.member.as_ref().is_some_and(|member| member.incarnation == incarnation)
+    }
+
+    fn process(&self) -> u64 {
+        self.heard.map_or(0, |heard| heard.process)
+    }
+
+    /// The member, with the peer address that is in use.
+    fn located(&self) -> Option<Member> {
+        let member = self.member.clone()?;
+        Some(Member { peer_addr: self.found_at.clone().unwrap_or(member.peer_addr), ..member })
     }
 }
 
@@ -103,6 +142,11 @@ pub struct Peers {
     pub own: Member,
     pub clock: SteadyClock,
     pub acks: Acks,
+    pub eligibility: Eligibility,
+    /// A member's position has risen, and should be saved.
+    pub position_raised: Notify,
+    /// A member should be probed now, to learn which process it is.
+    pub disputed: Notify,
     /// Raft regards this node as the leader, but no quorum answers it.
     pub lacks_quorum: AtomicBool,
     env: Env,
@@ -133,6 +177,9 @@ impl Peers {
             own,
             clock: SteadyClock::new(Arc::clone(&env.clock)),
             acks: Acks::default(),
+            eligibility: Eligibility::new(Arc::clone(&home), Arc::clone(&env.random)),
+            position_raised: Notify::new(),
+            disputed: Notify::new(),
             lacks_quorum: AtomicBool::new(false),
             env,
             health: Mutex::new(pb::Health { machine_version, is_caught_up: Some(false), ..pb::Health::default() }),
@@ -224,19 +271,24 @@ impl Peers {
     pub fn health(&self) -> pb::Health {
         let Reading { system, steady } = self.clock.read();
         let steady_wall_ms = if steady == system { 0 } else { steady.0 };
-        pb::Health { wall_ms: system.0, steady_wall_ms, ..*self.health.lock() }
+        let process = Some(self.eligibility.process());
+        pb::Health { wall_ms: system.0, steady_wall_ms, process, ..*self.health.lock() }
     }
 
     /// A peer told of itself. An answer that another node of its number still owed is ignored.
     pub fn heard(&self, node: NodeId, incarnation: u64, health: Option<pb::Health>) {
         let now = Instant::now();
         let mut table = self.table.lock();
-        let Some(peer) = table.get_mut(&node) else { return };
-        if peer.member.as_ref().is_none_or(|member| member.incarnation != incarnation) {
-            return;
-        }
-        peer.answered = Some(now);
+        let Some(peer) = table.get_mut(&node).filter(|peer| peer.is(incarnation)) else { return };
+        (peer.answered, peer.is_disputed) = (Some(now), false);
         if let Some(health) = health {
+            let process = health.process.unwrap_or_default();
+            if process.id != peer.process() {
+                peer.told = None;
+            }
+            if let Some(reached) = process.position {
+                self.saw(incarnation, position(reached));
+            }
             let steady = if health.steady_wall_ms == 0 { health.wall_ms } else { health.steady_wall_ms };
             peer.heard = Some(Heard {
                 clock: Reading { system: Wall(health.wall_ms), steady: Wall(steady) },
@@ -250,9 +302,51 @@ impl Peers {
                 free_bytes: health.free_bytes,
                 is_paused: health.is_paused,
                 machine_version: health.machine_version,
+                process: process.id,
+                stale_token: process.stale_token,
                 at: now,
             });
         }
+    }
+
+    /// The member with this incarnation has made this position durable.
+    pub fn saw(&self, incarnation: u64, position: Position) {
+        if incarnation != self.own.incarnation && self.home.acknowledged.raise(incarnation, position) {
+            self.position_raised.notify_one();
+        }
+    }
+
+    /// The position that a member must have.
+    pub fn acknowledged(&self, incarnation: u64) -> Option<pb::Acknowledged> {
+        let position = self.home.acknowledged.get(incarnation).filter(|_| incarnation != self.own.incarnation)?;
+        Some(pb::Acknowledged { position: Some(position_to_proto(position)), voters: self.voter_count() })
+    }
+
+    /// Checks this node against what a peer remembers of it. Of two voters none needs to abstain, because every quorum includes
+    /// the other.
+    pub fn compare(&self, acknowledged: Option<pb::Acknowledged>) {
+        let matters = |acknowledged: &pb::Acknowledged| acknowledged.voters != 2 || self.voter_count() != 2;
+        self.eligibility.compare(acknowledged.filter(matters).and_then(|acknowledged| acknowledged.position));
+    }
+
+    pub fn voter_count(&self) -> u32 {
+        self.table.lock().values().filter(|peer| peer.voter).count() as u32
+    }
+
+    /// The stale members that have no confirmation for this term, with their tokens.
+    pub fn unconfirmed(&self, term: u64) -> Vec<(NodeId, u64)> {
+        let waits = |(node, peer): (&NodeId, &Peer)| {
+            let token = peer.heard.map(|heard| heard.stale_token).filter(|token| *token != 0)?;
+            let is_current = |given: pb::Confirmation| {
+                given.stale_token == token && given.position.is_some_and(|at| at.term == term)
+            };
+            (!peer.confirmation.is_some_and(is_current)).then_some((*node, token))
+        };
+        self.table.lock().iter().filter_map(waits).collect()
+    }
+
+    pub fn set_confirmation(&self, node: NodeId, confirmation: pb::Confirmation) {
+        self.table.lock().entry(node).and_modify(|peer| peer.confirmation = Some(confirmation));
     }
 
     /// A request of this peer came.
@@ -275,14 +369,86 @@ impl Peers {
         *words.iter().nth_back(words.len() / 2)?
     }
 
-    /// A member told how it wants to be known. Ignored if it is another node of that number.
-    pub fn told(&self, node: NodeId, member: Member) {
+    /// A member answered at this address, and said how it wants to be known. Call it after [`Peers::heard`].
+    pub fn found(&self, node: NodeId, addr: &str, member: Member) {
+        if let Some(peer) = self.table.lock().get_mut(&node).filter(|peer| peer.is(member.incarnation)) {
+            let is_elsewhere = peer.member.as_ref().is_some_and(|known| known.peer_addr != addr);
+            (peer.found_at, peer.told) = (is_elsewhere.then(|| addr.to_owned()), Some(member));
+        }
+    }
+
+    /// A member may be at this address. It is tried once the member stops answering.
+    pub fn announce(&self, node: NodeId, incarnation: u64, addr: &str) {
+        if let Some(peer) = self.table.lock().get_mut(&node).filter(|peer| peer.is(incarnation)) {
+            peer.announced = Some(addr.to_owned());
+        }
+    }
+
+    /// A process said in a probe how it wants to be known. That counts only if it is the process that answers as the member.
+    pub fn introduced(&self, node: NodeId, process: u64, member: Member, is_copy: bool) {
         let mut table = self.table.lock();
-        if let Some(peer) = table.get_mut(&node)
-            && peer.member.as_ref().is_some_and(|known| known.incarnation == member.incarnation)
+        let Some(peer) = table.get_mut(&node).filter(|peer| peer.is(member.incarnation)) else { return };
+        peer.announced = Some(member.peer_addr.clone());
+        if is_copy {
+            peer.copy = Some((Instant::now(), member.peer_addr));
+        } else if peer.process() == process
+            && (process != 0 || peer.located().is_some_and(|now| now.peer_addr == member.peer_addr))
         {
             peer.told = Some(member);
         }
+    }
+
+    /// The addresses at which to probe a member, in order of preference. None if there is no reason to probe it.
+    pub fn addresses_to_probe(&self, node: NodeId, heard_within: Duration, configured: Option<&str>) -> Vec<String> {
+        let table = self.table.lock();
+        let is_due =
+            |peer: &&Peer| peer.is_disputed || peer.heard.is_none_or(|heard| heard.at.elapsed() >= heard_within);
+        let Some((peer, member)) = table.get(&node).filter(is_due).and_then(|peer| Some((peer, peer.member.as_ref()?)))
+        else {
+            return Vec::new();
+        };
+        let mut addrs = Vec::new();
+        let others = [configured, peer.announced.as_deref()].map(|addr| addr.filter(|_| !peer.answers()));
+        for addr in [Some(&*member.peer_addr), peer.found_at.as_deref()].into_iter().chain(others).flatten() {
+            if !addrs.iter().any(|known| known == addr) {
+                addrs.push(addr.to_owned());
+            }
+        }
+        addrs
+    }
+
+    /// Where the other members have answered recently. Only the membership's address shows `asker` that it is a copy.
+    pub fn locations(&self, asker: NodeId) -> Vec<pb::Location> {
+        let locate = |(node, peer): (&NodeId, &Peer)| {
+            let counts = peer.answers() && (*node != asker || peer.found_at.is_none());
+            let Member { peer_addr, incarnation, .. } = peer.located().filter(|_| counts)?;
+            Some(pb::Location { node: *node, incarnation, peer_addr, process: peer.process() })
+        };
+        self.table.lock().iter().filter_map(locate).collect()
+    }
+
+    /// The members of which a copy has reported itself within this time, with the copy's address.
+    pub fn copies(&self, within: Duration) -> Vec<(NodeId, String)> {
+        let recent = |(node, peer): (&NodeId, &Peer)| {
+            peer.copy.clone().filter(|(at, _)| at.elapsed() < within).map(|(_, addr)| (*node, addr))
+        };
+        self.table.lock().iter().filter_map(recent).collect()
+    }
+
+    /// Follows Raft's membership.
+    pub fn follow(&self, view: &RaftServerMetrics<TypeConfig>) {
+        let membership = view.membership_config.membership();
+        let voters: Vec<_> = membership.voter_ids().collect();
+        let at = view.membership_config.log_id().as_ref().map_or(0, |log_id| log_id.index);
+        self.set_members(at, membership.nodes().map(|(node, member)| (*node, &**member, voters.contains(node))));
+        // Raft lets a removed voter campaign until its removal is committed.
+        let listed =
+            membership.get_node(&self.node).or(view.committed_membership_config.membership().get_node(&self.node));
+        self.eligibility.set_listing(match listed {
+            None => Listing::Absent,
+            Some(member) if member.incarnation == self.own.incarnation => Listing::Own,
+            Some(_) => Listing::Predecessor,
+        });
     }
 
     /// The membership in force, of this log index. What was heard of a node does not count for another one
@@ -299,7 +465,9 @@ impl Peers {
             let peer = table.entry(node).or_default();
             let known = before.get(&node).and_then(Option::as_ref);
             if known.is_none_or(|known| known.incarnation != member.incarnation) {
-                (peer.heard, peer.answered, peer.told) = (None, None, None);
+                *peer = Peer { asked: peer.asked, inbound: peer.inbound, ..Peer::default() };
+            } else if known.is_some_and(|known| known.peer_addr != member.peer_addr) {
+                peer.found_at = None;
             }
             peer.member = Some(member.clone());
             peer.voter = voter;
@@ -307,9 +475,9 @@ impl Peers {
         table.retain(|_, peer| peer.member.is_some() || peer.inbound > 0);
     }
 
-    /// How the membership knows a node.
+    /// A member, with the peer address that is in use.
     pub fn member(&self, node: NodeId) -> Option<Member> {
-        self.table.lock().get(&node).and_then(|peer| peer.member.clone())
+        self.table.lock().get(&node).and_then(Peer::located)
     }
 
     /// How many voters a quorum can do without; 0 if `node` is no voter.
@@ -321,16 +489,10 @@ impl Peers {
 
     /// Every member, this node included, by number.
     pub fn members(&self) -> Vec<PeerView> {
-        let now = Instant::now();
-        let reachable = |node: NodeId, peer: &Peer| {
-            node == self.node
-                || peer.inbound > 0
-                || peer.answered.is_some_and(|at| now - at < Duration::from_millis(limits::PEER_REACHABLE_MS))
-        };
         let table = self.table.lock();
         let view = |(node, peer): (&NodeId, &Peer)| {
-            let member = peer.member.clone()?;
-            let reachable = reachable(*node, peer);
+            let member = peer.located()?;
+            let reachable = *node == self.node || peer.inbound > 0 || peer.answers();
             Some(PeerView {
                 node: *node,
                 member,
@@ -366,6 +528,8 @@ impl Peers {
 
     /// This node's side of a request to `to`.
     pub fn envelope(&self, to: NodeId, incarnation: u64) -> pb::Envelope {
+        let is_stale = |peer: &&Peer| peer.heard.is_some_and(|heard| heard.stale_token != 0);
+        let confirmation = self.table.lock().get(&to).filter(is_stale).and_then(|peer| peer.confirmation);
         pb::Envelope {
             cluster_id: self.cluster_id(),
             from_node: self.node,
@@ -373,6 +537,9 @@ impl Peers {
             to_node: to,
             to_incarnation: incarnation,
             known_at: self.known_at(),
+            sender: Some(self.eligibility.process()),
+            acknowledged: self.acknowledged(incarnation),
+            confirmation,
         }
     }
 
@@ -426,8 +593,30 @@ impl Peers {
                 envelope.from_node
             )));
         }
-        self.asked(envelope.from_node);
+        self.check_process(&envelope)?;
         Ok(envelope.from_node)
+    }
+
+    /// Refuses a sender while another process answers as that member. Otherwise takes note of what it reports.
+    pub fn check_process(&self, envelope: &pb::Envelope) -> Result<(), Status> {
+        let (from, sender) = (envelope.from_node, envelope.sender.unwrap_or_default());
+        if let Some(peer) = self.table.lock().get_mut(&from).filter(|peer| peer.is(envelope.from_incarnation)) {
+            if peer.process() != sender.id && peer.answers() {
+                // It may only have restarted, which the next answer will show.
+                peer.is_disputed = true;
+                self.disputed.notify_one();
+                return Err(Status::unavailable(format!("another process answers as node {from}")));
+            }
+            if let Some(reached) = sender.position.filter(|_| peer.process() == sender.id) {
+                self.saw(envelope.from_incarnation, position(reached));
+            }
+        }
+        self.asked(from);
+        if envelope.to_incarnation == self.own.incarnation {
+            self.compare(envelope.acknowledged);
+            envelope.confirmation.into_iter().for_each(|confirmation| self.eligibility.confirm(confirmation));
+        }
+        Ok(())
     }
 }
 
@@ -481,84 +670,4 @@ pub(crate) fn home(node: NodeId, incarnation: u64) -> Arc<Home> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn peers() -> Arc<Peers> {
-        let own = Member { incarnation: 11, ..Member::default() };
-        Arc::new(Peers::new(1, own, home(1, 11), 1, Env::real()))
-    }
-
-    fn from_two() -> pb::Envelope {
-        pb::Envelope {
-            cluster_id: Bytes::from_static(&[3; 16]),
-            from_node: 2,
-            from_incarnation: 22,
-            to_node: 1,
-            to_incarnation: 11,
-            known_at: 0,
-        }
-    }
-
-    #[test]
-    fn a_request_for_somebody_else_is_refused() {
-        let peers = peers();
-        assert_eq!(peers.check(Some(from_two())).unwrap(), 2);
-        assert_eq!(peers.cluster_id(), [3; 16].as_slice());
-        let other_node = pb::Envelope { to_node: 3, ..from_two() };
-        let other_cluster = pb::Envelope { cluster_id: Bytes::from_static(&[4; 16]), ..from_two() };
-        let before_wipe = pb::Envelope { to_incarnation: 10, ..from_two() };
-        for bad in [other_node, other_cluster, before_wipe] {
-            assert_eq!(peers.check(Some(bad)).unwrap_err().code(), tonic::Code::FailedPrecondition);
-        }
-        let members = [(2, Member { incarnation: 22, ..Member::default() })];
-        peers.set_members(7, members.iter().map(|(node, member)| (*node, member, true)));
-        for known_at in [0, 3, 7] {
-            let wiped = pb::Envelope { from_incarnation: 23, known_at, ..from_two() };
-            assert!(peers.check(Some(wiped)).unwrap_err().message().contains("wharf cluster replace 2"));
-        }
-        let replaced = pb::Envelope { from_incarnation: 23, known_at: 8, ..from_two() };
-        assert_eq!(peers.check(Some(replaced)).unwrap(), 2, "this node is behind");
-        assert_eq!(peers.check(Some(from_two())).unwrap(), 2);
-    }
-
-    #[test]
-    fn a_node_tells_which_membership_knows_it_as_it_is() {
-        let peers = peers();
-        let own = |incarnation| [(1, Member { incarnation, ..Member::default() })];
-        let tells = |members: &[(NodeId, Member)]| {
-            peers.set_members(9, members.iter().map(|(node, member)| (*node, member, true)));
-            peers.envelope(2, 22).known_at
-        };
-        assert_eq!(tells(&own(11)), 9);
-        assert_eq!(tells(&own(10)), 0, "it was wiped, and replays an old membership");
-        assert_eq!(tells(&[]), 0);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn who_answered_lately_is_reachable() {
-        let peers = peers();
-        peers.set_members(1, [(1, &Member::default(), true), (2, &Member::default(), true)].into_iter());
-        let reachable = || peers.members().iter().map(|peer| peer.reachable).collect::<Vec<_>>();
-        assert_eq!(reachable(), [true, false], "itself, and nobody else yet");
-        peers.heard(2, 0, None);
-        tokio::time::advance(Duration::from_millis(limits::PEER_REACHABLE_MS - 1)).await;
-        assert_eq!(reachable(), [true, true]);
-        tokio::time::advance(Duration::from_millis(1)).await;
-        assert_eq!(reachable(), [true, false]);
-    }
-
-    #[test]
-    fn a_broken_stream_is_told_a_finished_one_is_not() {
-        let peers = peers();
-        let stream = peers.inbound(2);
-        assert!(peers.hears(2));
-        drop(stream);
-        assert!(!peers.hears(2));
-        assert_eq!(peers.take_lost(), None);
-        let mut stream = peers.inbound(2);
-        stream.broke();
-        drop(stream);
-        assert_eq!(peers.take_lost(), Some(2));
-    }
-}
+mod tests;

@@ -172,21 +172,53 @@ async fn store_of_large(count: u64) -> LogStore {
 #[tokio::test]
 async fn apply_gets_each_entry_once_and_in_order_from_the_disk_and_on_into_the_cache() {
     const COUNT: u64 = 2 * limits::LOG_CACHE_BYTES as u64 / limits::LOG_CACHE_LEAN_BYTES as u64;
-    let mut store = store_of_large(COUNT).await;
+    let store = store_of_large(COUNT).await;
     assert!(matches!(store.log().read(4..5, 1), Ok(wharf_storage::log::Read::Blocking(_))));
     for range in [0..1, 1..5, 0..COUNT, 3..COUNT + 5] {
-        let read = store.entries_stream(range.clone()).await.map_ok(|entry| entry.log_id.index);
-        let read: Vec<u64> = read.try_collect().await.expect("readable");
+        let (mut pieces, mut read) = (store.pieces(range.clone()), Vec::new());
+        while let Some(entry) = pieces.next().await.expect("readable") {
+            assert!(
+                matches!(entry.payload, EntryPayload::Normal(bytes) if bytes.0.len() == limits::LOG_CACHE_LEAN_BYTES)
+            );
+            read.push(entry.log_id.index);
+        }
         assert_eq!(read, Vec::from_iter(range.start..range.end.min(COUNT)));
     }
 }
 
 #[tokio::test]
+async fn what_openraft_reads_ahead_holds_no_commands() {
+    let mut store = store_of_large(12).await;
+    let read: Vec<_> = store.entries_stream(0..12).await.try_collect().await.expect("readable");
+    let empty = EntryPayload::Normal(crate::raft::types::EntryBytes(bytes::Bytes::new()));
+    assert_eq!(read.iter().filter(|entry| entry.payload == empty).count(), 12);
+}
+
+#[tokio::test]
+async fn append_does_not_wait_for_a_disk_that_hangs() {
+    use futures::FutureExt;
+    let (disk, dir, options) = (Arc::new(SimDisk::new()), std::path::Path::new("/log"), Options::default());
+    Wal::create(&*disk, dir, 7, &options).expect("created");
+    let mut store = LogStore::new(Arc::new(Wal::open(disk.clone(), dir, 7, options).expect("open")));
+    disk.hang(true);
+    let payload = EntryPayload::Normal(crate::raft::types::EntryBytes(vec![0; limits::LOG_QUEUE_BYTES / 8].into()));
+    let entry = |index| openraft::Entry {
+        log_id: super::id_to_openraft(wharf_storage::LogId { term: 1, index }),
+        payload: payload.clone(),
+    };
+    let returned = (0..10)
+        .all(|index| store.append([entry(index)], openraft::storage::IOFlushed::noop()).now_or_never().is_some());
+    let has_room = store.log().room().now_or_never().is_some();
+    disk.hang(false);
+    assert!(returned && !has_room);
+}
+
+#[tokio::test]
 async fn what_apply_has_read_need_not_stay_in_memory() {
-    let mut store = store_of_large(3).await;
+    let store = store_of_large(3).await;
     let is_at_hand = |store: &LogStore| matches!(store.log().read(0..1, 1), Ok(wharf_storage::log::Read::Ready(_)));
     assert!(is_at_hand(&store));
-    drop(store.entries_stream(2..3).await);
+    drop(store.to_apply(2..3));
     assert!(!is_at_hand(&store));
 }
 
