@@ -24,6 +24,7 @@ use super::fatal::Fatal;
 use super::membership::catch_up::CatchUp;
 use super::payloads::Payloads;
 use super::space::DiskSpace;
+use super::store::forks;
 use super::store::log_store::LogStore;
 use super::transfer::receive::Receiver;
 use super::transport::convert;
@@ -83,8 +84,9 @@ impl CommitGuard {
         if let (Some(vote), Some(committed), false) = (request.vote, request.committed, request.lacks_quorum) {
             self.catch_up.observe(vote.term, committed);
         }
+        let prev_checksum = request.envelope.as_ref().map_or(0, |envelope| envelope.prev_checksum);
         let request = convert::append(request)?;
-        self.log.check_append(&request).map_err(|why| {
+        forks::check(&self.log, &request, prev_checksum).await.map_err(|why| {
             // An earlier reason takes precedence.
             let _ = self.fatal.try_send(Fatal::Raft(why.clone()));
             Status::data_loss(why)
@@ -305,14 +307,14 @@ impl Drop for Requests {
 impl Requests {
     /// None: the leader ended the stream.
     async fn next(&mut self) -> Result<Option<AppendEntriesRequest<TypeConfig>>, Status> {
-        let Some(mut message) = self.stream.message().await? else {
+        let Some(message) = self.stream.message().await? else {
             self.has_ended.store(true, Ordering::Relaxed);
             return Ok(None);
         };
         if let Some(inbound) = &self.inbound {
             inbound.asked();
         } else {
-            let from = self.guard.peers.check(message.envelope.take())?;
+            let from = self.guard.peers.check(message.envelope.clone())?;
             self.inbound = Some(self.guard.peers.inbound(from));
         }
         self.window.enter(prost::Message::encoded_len(&message)).await;

@@ -138,6 +138,29 @@ fn a_rolled_back_node_elects_no_leader_that_lacks_what_it_acknowledged() {
     cluster.submit(1);
 }
 
+#[test]
+fn the_witness_stops_if_a_rolled_back_node_has_reused_a_term() {
+    let mut cluster = Cluster::start();
+    let (witness, followers) = (cluster.leader(), cluster.followers());
+    let (restored, lagging) = (followers[0], followers[1]);
+    cluster.stage.crash(lagging, Crash::DropUnsynced);
+    cluster.write(1, 1);
+    cluster.pass(seconds(1));
+    let copy = cluster.stage.disks()[&restored].fork();
+    cluster.run(async move |client| client.transfer_leadership(restored).await.expect("transferred"));
+    cluster.write(5, 1);
+    let term = cluster.status(restored).term;
+    cluster.stage.crash(witness, Crash::DropUnsynced);
+    cluster.stage.roll_back(restored, &copy);
+    followers.iter().for_each(|node| cluster.stage.start(*node));
+    cluster.write(30, 1);
+    assert!(cluster.leads(restored) && cluster.status(restored).term == term, "the same leader and term again");
+    cluster.stage.start(witness);
+    cluster.until("halt", seconds(10), |cluster| !cluster.halted.is_empty());
+    let halted = &cluster.halted[..];
+    assert!(matches!(halted, [(node, why)] if *node == witness && why.contains("conflicts")), "{halted:?}");
+}
+
 fn assert_clone_is_ignored(of_leader: bool, advertises_itself: bool) {
     let mut cluster = Cluster::start();
     let ids = cluster.write(5, 1);

@@ -42,6 +42,7 @@ use super::lazy_replication::{self, Follower, Spares};
 use super::peers::Peers;
 use super::reversions::Acked;
 use crate::raft::space::DiskSpace;
+use crate::raft::store::forks;
 use crate::raft::store::log_store::LogStore;
 use crate::raft::store::snapshots::{Blocking, Snapshot};
 use crate::raft::transfer::progress::{Failure, Progress};
@@ -343,7 +344,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let (acked, unanswered) = (self.acked(&first.vote), Arc::new(Mutex::new(VecDeque::new())));
             let (sizes, term) = (Arc::clone(&unanswered), first.vote.leader_id.term);
             // The stream is one call: its first message carries the envelope for all.
-            let mut envelope = Some(self.envelope()?);
+            let prev_checksum = forks::stored_checksum(&self.network.log, first.prev_log_id).await.unwrap_or(0);
+            let mut envelope = Some(pb::Envelope { prev_checksum, ..self.envelope()? });
             let requests = futures::stream::iter([first]).chain(requests).map(move |request| {
                 let written = convert::written(convert::append_to_proto(envelope.take(), &request));
                 sizes.lock().push_back(written.size_bytes() as u64);

@@ -540,6 +540,7 @@ impl Peers {
             sender: Some(self.eligibility.process()),
             acknowledged: self.acknowledged(incarnation),
             confirmation,
+            prev_checksum: 0,
         }
     }
 
