@@ -115,8 +115,8 @@ impl Maintenance {
             [self.tuning.stretch_len, u64::MAX].map(|len| self.state.machine.read().snapshot_bytes(len));
         let (log_bytes, segment) = (self.log.bytes_after(snapshot), self.disk.segment_bytes());
         let applied = view.last_applied.map(|id| id.index);
-        let repairs =
-            self.damaged_through().is_some_and(|through| snapshot < Some(through) && applied >= Some(through));
+        // The rest may be committed only once a follower has received this snapshot.
+        let repairs = snapshot < self.damaged_through().min(applied);
         let is_long = log_bytes >= snapshot_due_at(self.tuning.snapshot_every_log_bytes, rewritten, self.peers.node);
         if repairs || (has_entries && is_long) {
             return since_last >= RECLAIM_EVERY || !self.snapshots.has_failed();
@@ -143,7 +143,7 @@ impl Maintenance {
 
     fn purge_index(&self, view: &RaftMetrics<TypeConfig>) -> Option<u64> {
         let (snapshot, first) = (view.snapshot?.index, view.purged.map_or(0, |id| id.index));
-        if let Some(through) = self.damaged_through().filter(|through| (first + 1..=snapshot).contains(through))
+        if let Some(through) = self.damaged_through().min(Some(snapshot)).filter(|through| *through > first)
             && self.snapshots.current().is_some_and(|current| current.is_trusted())
         {
             return Some(through);

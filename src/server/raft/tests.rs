@@ -27,6 +27,7 @@ use super::types::Member;
 use super::{Fatal, Handle, Options, Started, Tuning, peer_server, start};
 use crate::node::listen;
 
+mod damage;
 mod full_disk;
 mod offices;
 mod payloads;
@@ -459,30 +460,6 @@ async fn a_node_that_was_away_gets_what_it_missed_even_by_snapshot() {
     let hash = |handle: &Handle| handle.view(|machine| machine.freeze().hash());
     // A change of leader on a slow machine adds an entry, which comes a moment later.
     eventually("equal states", || if hash(&back) == hash(&leader) { Ok(()) } else { Err(()) }).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_leader_with_a_damaged_log_sends_a_snapshot() {
-    let mut cluster = Cluster::started(3).await;
-    let (leader, away) = (cluster.leader().await, cluster.follower().await.node());
-    propose(&leader, create_queue()).await.unwrap();
-    cluster.kill(away).await;
-    // More than the log's cache holds, so that the first entries are read from the disk.
-    for n in 0..2 * limits::LOG_CACHE_BYTES / 500_000 {
-        propose(&leader, submit(&format!("s{n}"), 500_000)).await.unwrap();
-    }
-    let disk = &cluster.stores[leader.node() as usize - 1].disk;
-    disk.damage(Path::new("/data/log/0000000001.wal"), |bytes| bytes[3_000_000] ^= 1);
-    cluster.start(away).await;
-    cluster.settled().await;
-    assert_eq!(cluster.handle(away).status().metrics.snapshots_installed, 1);
-    assert!(cluster.running().all(|node| node.fatal.lock().is_none()));
-    eventually("the alarm", || {
-        leader.status().alarms.iter().find(|alarm| alarm.name == "STORAGE_DAMAGED").map(drop).ok_or(())
-    })
-    .await;
-    cluster.kill(leader.node()).await;
-    cluster.start(leader.node()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -163,7 +163,7 @@ impl Shared {
         self.last_damaged.fetch_max(number, Ordering::Relaxed);
         self.damages.fetch_add(1, Ordering::Relaxed);
         drop(inner);
-        tracing::error!(error = what, "the log is damaged; replacing that part with a snapshot");
+        tracing::error!(error = what, "the log is damaged; a snapshot will replace the entries that have been applied");
     }
 
     pub fn failed(&self) -> Option<Arc<str>> {

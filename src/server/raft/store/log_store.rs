@@ -124,10 +124,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(self.log.vote().map(vote_to_openraft))
     }
 
-    /// An error would stop Raft, so damage yields no entries. A snapshot soon replaces them.
+    /// An error stops Raft. Damage in committed entries yields none instead, because a snapshot will replace them.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<EntryOf<TypeConfig>>, io::Error> {
+        let is_committed = || self.log.committed().is_some_and(|committed| start <= committed.index);
         match async { self.begin(start..end, limits::MAX_APPEND_BYTES)?.end().await }.await {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData && is_committed() => {
                 *self.damaged_read.lock() = Some(start);
                 Ok(Vec::new())
             }
@@ -166,9 +167,9 @@ impl Pieces {
 }
 
 /// Why a node stops when the leader's log differs from its committed entries.
-fn conflict(committed: u64) -> String {
+pub(super) fn conflict(committed: u64) -> String {
     format!(
-        "the leader's log conflicts with committed entries on this node, at or before index {committed}: other nodes lost \
+        "the leader's log conflicts with committed entries on this node, at or before index {committed}: this node or others lost \
          data or were restored from old copies. This node's log is unchanged and may be the only copy of those entries. \
          See \"A node has committed entries that the leader lacks\" in docs/operations/troubleshooting.md"
     )
