@@ -28,6 +28,7 @@ use super::snapshots::Snapshots;
 use super::space::Room;
 use super::wal::{Options, Replay, Salvage, Wal};
 
+const LOCK: &str = "lock";
 const LOG: &str = "log";
 const PAYLOADS: &str = "payloads";
 
@@ -43,13 +44,13 @@ pub struct Home {
     room: Mutex<Room>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    _lock: Lock,
+    lock: Lock,
 }
 
 /// The directory's lock. Background tasks stop changing payload files before it is released.
 struct Lock {
     payloads: PayloadFiles,
-    _file: Box<dyn Send + Sync>,
+    file: Mutex<Box<dyn Send + Sync>>,
 }
 
 impl Drop for Lock {
@@ -75,7 +76,7 @@ impl Claim {
     /// An identity without its log is refused, and so is a log or a snapshot without its identity.
     pub fn take(disk: Arc<dyn Disk>, dir: &Path, node: u64, incarnation: u64, options: Options) -> Result<Self, Error> {
         disk.create_dir(dir)?;
-        let lock = disk.lock(&dir.join("lock")).map_err(|error| match error.kind() {
+        let lock = disk.lock(&dir.join(LOCK)).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => Error::InUse { dir: dir.to_path_buf() },
             _ => Error::Io(error),
         })?;
@@ -102,7 +103,7 @@ impl Claim {
         disk.create_dir(&log_dir)?;
         let snapshots = Snapshots::open(Arc::clone(&disk), &snapshots_dir)?;
         let payloads = PayloadFiles::open(Arc::clone(&disk), &dir.join(PAYLOADS), options.segment_bytes / 2)?;
-        let lock = Lock { payloads: payloads.clone(), _file: lock };
+        let lock = Lock { payloads: payloads.clone(), file: Mutex::new(lock) };
         Ok(Self { snapshots, payloads, is_new, identity, options, disk, dir: dir.to_path_buf(), lock })
     }
 
@@ -121,7 +122,7 @@ impl Claim {
             room: Mutex::default(),
             disk,
             dir,
-            _lock: lock,
+            lock,
         })
     }
 
@@ -182,10 +183,15 @@ impl Home {
     }
 
     /// Checks that the files which a restart needs still exist. A missing segment or snapshot is marked as damaged, and the
-    /// identity is written again. Returns whether it was. It blocks.
+    /// lock and the identity are created again. Returns whether the identity was. It blocks.
     pub fn check_files(&self) -> io::Result<bool> {
         // If the directory itself is gone, its volume may be too, and new files would end up on another one.
-        self.disk.list(&self.dir)?;
+        let names = self.disk.list(&self.dir)?;
+        if !names.iter().any(|name| name == LOCK)
+            && let Ok(file) = self.disk.lock(&self.dir.join(LOCK))
+        {
+            *self.lock.file.lock() = file;
+        }
         list_or_create(&*self.disk, &self.dir.join(PAYLOADS))?;
         self.snapshots.check_files()?;
         self.log.check_files()?;

@@ -130,7 +130,7 @@ impl House {
     /// Segment `number` with room for at least `room_bytes`: the one made ahead, a freed one, or a new one.
     pub fn take(&self, number: u32, room_bytes: u64) -> io::Result<Segment> {
         let mut ahead = self.ahead.lock();
-        let segment = match ahead.ready.take().filter(|segment| self.exists(segment)) {
+        let segment = match ahead.ready.take().filter(|segment| self.is_intact(segment)) {
             Some(segment) if segment.number == number && segment.capacity >= room_bytes => segment,
             _ => self.obtain(number, ahead.newest_bytes, room_bytes)?,
         };
@@ -140,14 +140,30 @@ impl House {
         Ok(segment)
     }
 
-    /// Whether an unused segment has not been deleted from outside.
-    fn exists(&self, segment: &Segment) -> bool {
-        !self.plot.disk.open(&segment.path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+    /// Whether an unused segment has not been deleted or truncated from outside.
+    fn is_intact(&self, segment: &Segment) -> bool {
+        match self.plot.disk.open(&segment.path).and_then(|file| file.size()) {
+            Ok(size) => size >= segment.capacity,
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        }
+    }
+
+    /// Replaces the next segment if it is damaged, because it would prevent a restart.
+    pub fn check_ready(&self) -> io::Result<()> {
+        let Some(mut ahead) = self.ahead.try_lock() else { return Ok(()) };
+        let Some(segment) = ahead.ready.as_ref().filter(|segment| !self.is_intact(segment)) else { return Ok(()) };
+        tracing::error!(file = %segment.path.display(), "an unused log segment is missing or truncated; replacing it");
+        disk::ignore_missing(self.plot.disk.remove(&segment.path))?;
+        self.plot.disk.sync_dir(&self.plot.dir)?;
+        self.shared.damages.fetch_add(1, Ordering::Relaxed);
+        self.prepare(segment.number);
+        ahead.ready = None;
+        Ok(())
     }
 
     fn obtain(&self, number: u32, before_bytes: u64, room_bytes: u64) -> io::Result<Segment> {
         let kept = self.chores.lock().next_to_recycle(room_bytes);
-        match kept.filter(|segment| self.exists(segment)) {
+        match kept.filter(|segment| self.is_intact(segment)) {
             Some(segment) => segment.recycle(&*self.plot.disk, &self.plot.dir, number, self.plot.incarnation),
             None => self.create(number, before_bytes, room_bytes),
         }

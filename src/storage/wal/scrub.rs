@@ -49,6 +49,7 @@ impl Wal {
         for segment in segments.iter().filter(|segment| !is_listed(&names, &segment.path)) {
             self.shared.report_damage(segment.number, &segment.damaged(0, "the file is missing"));
         }
+        self.house.check_ready()?;
         self.damage().map_or(Ok(()), |_| self.submit(|_| Ok(Some(Op::Barrier(None)))))
     }
 

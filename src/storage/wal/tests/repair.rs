@@ -67,6 +67,18 @@ fn a_purge_removes_damage_in_any_record_or_segment() {
 }
 
 #[test]
+fn a_truncated_unused_segment_is_replaced() {
+    let (disk, log) = written();
+    let next = log.shared.lock().segments.keys().max().expect("a segment") + 1;
+    disk.damage(&segment::path(dir(), next), Vec::clear);
+    log.check_files().expect("checked");
+    assert!(log.damage().is_none() && log.damages() == 1);
+    drop(log);
+    disk.crash(Crash::DropUnsynced);
+    assert_eq!(open(&disk, inline(1024)).expect("opened").ends().last, Some(id(2, LAST)));
+}
+
+#[test]
 fn a_failed_read_marks_its_segment() {
     let (disk, log) = written();
     disk.damage(&segment::path(dir(), 1), |bytes| bytes[400..500].fill(0));
