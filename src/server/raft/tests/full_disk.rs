@@ -77,16 +77,25 @@ async fn a_node_whose_log_waits_for_room_stops_in_time() {
     cluster.settled().await;
     let stops = cluster.follower().await;
     let at = stops.node() as usize - 1;
+    let next = (1..=3).find(|node| ![leader.node(), stops.node()].contains(node)).unwrap();
+    // A follower that the quorum does not need would pause before its log is full.
+    cluster.kill(next).await;
     cluster.stores[at].disk.fill();
     let mut count = 0;
     while !stops.data_dir().log_waits_for_room() {
         assert!(count < 1_000, "so much has no room");
-        propose(&leader, submit(&format!("p{count}"), 100_000)).await.unwrap();
+        // The last one has no quorum.
+        let _ = leader.propose(Lane::Settle, submit(&format!("p{count}"), 100_000), Duration::from_millis(100)).await;
         count += 1;
     }
 
-    let next = (1..=3).find(|node| ![leader.node(), stops.node()].contains(node));
-    leader.transfer_leadership(next, WAIT).await.unwrap();
+    cluster.start(next).await;
+    let is_current = || match (cluster.handle(next).status().applied_index, leader.status().last_log_index) {
+        (applied, last) if applied >= last => Ok(()),
+        behind => Err(behind),
+    };
+    eventually("the third node's catch-up", is_current).await;
+    leader.transfer_leadership(Some(next), WAIT).await.unwrap();
     let deaf = async {
         while timeout(Duration::from_millis(200), stops.inner_raft().is_initialized()).await.is_ok() {
             sleep(Duration::from_millis(5)).await;
