@@ -38,7 +38,9 @@ pub fn remedy(name: &str) -> &'static str {
             "keep the other nodes running until it has caught up; if they cannot form a quorum, see `wharf cluster recover --help`"
         }
         "NODE_WIPED" => "restart it on its old data directory, or run `wharf cluster replace`",
-        "NO_QUORUM" => "start the missing nodes; if a majority is lost for good, see `wharf cluster recover --help`",
+        "NO_QUORUM" => {
+            "start the missing nodes; if a majority is lost for good or stale, see `wharf cluster recover --help`"
+        }
         "ORPHANED_OBJECTS" => {
             "list them with `wharf token objects --orphaned`; delete them, or keep them with `wharf token adopt`"
         }

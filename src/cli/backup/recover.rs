@@ -74,6 +74,9 @@ impl Recover {
             ));
             lost
         });
+        if survivor.is_stale() {
+            output::note("this directory is stale: it lacks writes that the node acknowledged. Another node has more");
+        }
         damage.files.iter().take(super::verify::MAX_LINES).for_each(output::note);
         if let Some(lost) = &lost {
             output::note(format_args!(

@@ -77,7 +77,7 @@ impl Survivor {
             Err(Error::Storage(error @ (StorageError::Damaged { .. } | StorageError::NoLog { .. }))) => {
                 let cause = without_advice(&error.to_string());
                 match Self::read(dir, Some(cause.clone())) {
-                    Err(Error::NoMember(_)) => {
+                    Err(Error::NoMember(_) | Error::Storage(StorageError::Damaged { .. })) => {
                         Err(Error::State(format!("{cause}. Nothing can be salvaged; restore from a backup")))
                     }
                     salvaged => salvaged,
@@ -129,6 +129,11 @@ impl Survivor {
 
     pub fn identity(&self) -> Identity {
         self.identity.clone()
+    }
+
+    /// Whether another node has seen this one acknowledge more than it has.
+    pub fn is_stale(&self) -> bool {
+        matches!(&self.source, Source::Opened(home) if home.acknowledged.get(self.identity.incarnation) > Some(home.position()))
     }
 
     /// None unless the node cannot start.

@@ -86,7 +86,7 @@ impl Prober {
                 Finding::Removed => {
                     let node = self.peers.node;
                     let why = format!(
-                        "node {node} was removed from the cluster. To add it again, \
+                        "node {node} was removed from the cluster, or replaced. If `wharf cluster status` does not list it, \
                          delete its data directory, start it with `--join` and run: wharf cluster add-node {node} \
                          --peer {}",
                         self.peers.own.peer_addr
@@ -125,8 +125,12 @@ impl Prober {
             self.peers.set_apart(original.is_some());
             self.peers.set_waiting(original.clone());
         }
-        let describe =
-            |(node, addr)| format!("a copy of node {node}, which advertises {addr}, is running and is ignored");
+        let describe = |(node, addr): (NodeId, String)| match self.peers.member(node) {
+            Some(member) if member.peer_addr == addr => {
+                format!("a copy of node {node} is running elsewhere with the same configuration, and is ignored")
+            }
+            _ => format!("a copy of node {node}, which advertises {addr}, is running and is ignored"),
+        };
         let all = original.into_iter().chain(self.peers.copies(COPY_ALARM).into_iter().map(describe));
         self.alarms.set("NODE_COPIED", all.reduce(|all, next| format!("{all}; {next}")));
     }

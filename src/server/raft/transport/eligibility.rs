@@ -172,7 +172,10 @@ impl Eligibility {
         if !self.home.acknowledged.raise(self.incarnation, had) {
             return;
         }
-        tracing::error!(had = ?had, has = ?self.home.position(), "this node's data directory is stale; abstaining until it has caught up");
+        if !self.state().is_stale() {
+            let has = self.home.position();
+            tracing::error!(?had, ?has, "this node's data directory is stale; abstaining until it has caught up");
+        }
         let stale = Stale { had, token: self.random.next() | 1, confirmed: None };
         self.change(|state| state.stale = Some(stale));
         self.save();
