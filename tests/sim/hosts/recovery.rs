@@ -113,6 +113,8 @@ fn a_rolled_back_node_elects_no_leader_that_lacks_what_it_acknowledged() {
     let mut cluster = Cluster::start();
     let (leader, followers) = (cluster.leader(), cluster.followers());
     let (restored, lagging) = (followers[0], followers[1]);
+    let old = cluster.write(1, 1).remove(0);
+    cluster.pass(seconds(1));
     let copy = cluster.stage.disks()[&restored].fork();
     cluster.isolate(Some(lagging));
     let ids = cluster.write(5, 1);
@@ -128,6 +130,12 @@ fn a_rolled_back_node_elects_no_leader_that_lacks_what_it_acknowledged() {
     cluster.power_cycle(&[restored]);
     cluster.pass(seconds(5));
     let elected = followers.iter().any(|node| cluster.leads(*node));
+    let env = cluster.stage.env(0);
+    cluster.run(async move |_| {
+        let client = Client::builder(&client_addr(restored)).env(env).follow_leader(false).timeout(seconds(1));
+        let read = client.build().expect("a client").get_package_stale(QUEUE, &old).await;
+        read.expect_err("a stale node may have forgotten that a token was revoked");
+    });
     cluster.isolate(None);
     cluster.assert_recovers(ids.clone());
     assert!(raised_alarm && !elected, "alarm: {raised_alarm}, leader without the writes: {elected}");

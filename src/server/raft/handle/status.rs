@@ -31,6 +31,7 @@ impl Handle {
 
     pub(crate) fn freshness(&self) -> Freshness {
         match self.inner.reconfig.catch_up.freshness() {
+            _ if self.inner.peers.eligibility.state().is_stale() => Freshness::Behind,
             // It is joining, and its log does not reach its own addition.
             Freshness::Unknown if self.inner.peers.member(self.node()).is_none() => Freshness::Behind,
             freshness => freshness,
