@@ -1,4 +1,4 @@
-# Sourced by `check`. Provides what the tests of the Celery transport need.
+# Sourced by `check` and `.ci/released`. Provides what the tests of the Celery transport need.
 
 # find_redis DIR: puts redis-server on PATH, after unpacking Debian's in DIR if none is installed.
 find_redis() {
