@@ -4,7 +4,7 @@
 //! ```text
 //! <data>/lock          held by the process that runs the node
 //! <data>/identity      written last when the directory is made
-//! <data>/clean-stop    where the log ended at the last clean stop
+//! <data>/clean-stop    a flush that the log must contain
 //! <data>/acknowledged  how far the members are known to have come
 //! <data>/log/          segments
 //! <data>/snapshots/    and their parts
@@ -18,7 +18,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::acknowledged::{Acknowledged, Position};
-use super::clean_stop;
 use super::disk::{Disk, Space, list_or_create};
 use super::error::Error;
 use super::identity::{ClusterId, Identity};
@@ -27,6 +26,7 @@ use super::payloads::PayloadFiles;
 use super::snapshots::Snapshots;
 use super::space::Room;
 use super::wal::{Options, Replay, Salvage, Wal};
+use super::watermark::WatermarkFile;
 
 const LOCK: &str = "lock";
 const LOG: &str = "log";
@@ -110,8 +110,8 @@ impl Claim {
     /// Reads through the log.
     pub fn recover(self, replay: Replay) -> Result<Home, Error> {
         let Self { snapshots, payloads, is_new, identity, options, disk, dir, lock } = self;
-        let stop = clean_stop::read(&*disk, &dir, identity.incarnation);
-        let log = Wal::open_after(Arc::clone(&disk), &dir.join(LOG), identity.incarnation, options, replay, stop)?;
+        let watermark = Some(WatermarkFile::new(Arc::clone(&disk), &dir, identity.incarnation));
+        let log = Wal::open_after(Arc::clone(&disk), &dir.join(LOG), identity.incarnation, options, replay, watermark)?;
         Ok(Home {
             is_new,
             snapshots: snapshots.beside(log.stats()),
@@ -163,11 +163,8 @@ impl Home {
     pub fn close(&self) {
         self.log.close();
         self.payloads.close();
-        let incarnation = self.identity.lock().incarnation;
-        if self.log.fatal().borrow().is_none()
-            && let Err(error) = clean_stop::write(&*self.disk, &self.dir, incarnation, self.log.last_flush())
-        {
-            tracing::warn!(%error, "cannot record the end of the log");
+        if self.log.fatal().borrow().is_none() {
+            self.log.record_end();
         }
         if let Err(error) = self.acknowledged.save() {
             tracing::warn!(%error, "cannot record the members' positions");
@@ -363,9 +360,30 @@ mod tests {
         drop(open(&disk, 1).expect("the log is complete"));
         disk.damage(segment, |bytes| *bytes = before);
         let error = refused(open(&disk, 1));
-        assert!(error.contains("stopped cleanly") && error.contains("/data/clean-stop"), "{error}");
+        assert!(error.contains("acknowledged writes are missing") && error.contains("/data/clean-stop"), "{error}");
         disk.remove(Path::new("/data/clean-stop")).expect("removed");
         assert_eq!(open(&disk, 1).expect("the loss is accepted").log.vote(), None);
+    }
+
+    #[test]
+    fn a_log_without_its_newest_segments_is_refused_after_a_crash() {
+        let disk = SimDisk::new();
+        let home = open(&disk, 1).expect("made");
+        for index in 0..20 {
+            let id = LogId { term: 1, index };
+            let entry = crate::Entry { id, kind: crate::Kind::Blank, payload: vec![1; 1000].into() };
+            home.log.append(vec![entry], Box::new(drop)).expect("appended");
+            let mut files = disk.list(Path::new("/data/log")).expect("listed");
+            files.sort();
+            let crashed = disk.fork();
+            crashed.crash(Crash::DropUnsynced);
+            for name in files.iter().rev() {
+                crashed.remove(&Path::new("/data/log").join(name)).expect("removed");
+                if let Ok(opened) = open(&crashed.fork(), 1) {
+                    assert_eq!(opened.log.ends().last, Some(id), "without {name} and later segments");
+                }
+            }
+        }
     }
 
     #[test]

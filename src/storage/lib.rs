@@ -7,7 +7,6 @@
 //! Absent on purpose: what entries mean (the machine), when to snapshot and to purge (raft).
 
 pub mod acknowledged;
-mod clean_stop;
 pub mod disk;
 pub mod error;
 pub mod history;
@@ -20,6 +19,7 @@ pub mod snapshots;
 pub mod space;
 pub mod stats;
 pub mod wal;
+mod watermark;
 
 #[cfg(test)]
 mod fixtures;

@@ -53,11 +53,11 @@ pub use self::scrub::{LogDamage, Scrub};
 use self::segment::Segment;
 use self::shared::{Inner, Op, Shared};
 use self::writer::{Step, Writer};
-use super::clean_stop::CleanStop;
 use super::disk::{Disk, read_full};
 use super::error::Error;
 use super::log::{Done, Ends, Entry, Log, LogId, Read, Vote};
 use super::stats::{IoCounts, IoStats};
+use super::watermark::WatermarkFile;
 
 /// Who writes and syncs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,16 +144,17 @@ impl Wal {
         Self::open_after(disk, dir, incarnation, options, replay, None)
     }
 
-    /// The same for a log that must reach to where it ended at a clean stop.
+    /// Opens a log that must reach its watermark, and advances the watermark from then on.
     pub(crate) fn open_after(
         disk: Arc<dyn Disk>,
         dir: &Path,
         incarnation: u64,
         options: Options,
         replay: Replay,
-        stop: Option<CleanStop>,
+        watermark: Option<WatermarkFile>,
     ) -> Result<Self, Error> {
-        let mut found = recover::recover(&*disk, dir, incarnation, replay, stop)?;
+        let recorded = watermark.as_ref().and_then(WatermarkFile::read);
+        let mut found = recover::recover(&*disk, dir, incarnation, replay, recorded)?;
         let ends = found.index.ends();
         let state = State {
             incarnation,
@@ -178,7 +179,8 @@ impl Wal {
         let house = House::new(plot, Arc::clone(&shared), &found.active, found.ahead.take());
         house.free(std::mem::take(&mut found.retired));
         let house = Arc::new(house);
-        let writer = Writer::new(Arc::clone(&shared), Arc::clone(&house), options.cache_bytes, &found, state);
+        let writer =
+            Writer::new(Arc::clone(&shared), Arc::clone(&house), options.cache_bytes, &found, state, watermark);
         let writer = Arc::new(Mutex::new(writer));
         house.prepare(found.active.number + 1);
 
@@ -313,9 +315,9 @@ impl Wal {
         self.writer.is_locked() || !self.shared.lock().queue.is_empty()
     }
 
-    /// The number of the last flush that was synced.
-    pub(crate) fn last_flush(&self) -> u64 {
-        self.writer.lock().last_flush()
+    /// Advances the watermark to the last flush that was synced.
+    pub(crate) fn record_end(&self) {
+        self.writer.lock().record_end();
     }
 
     /// What was written and synced since opening.

@@ -21,9 +21,9 @@ use super::index::{Index, Place};
 use super::record::{self, Body, Encoder, Seed, State};
 use super::replay::Replay;
 use super::segment::{self, Segment};
-use crate::clean_stop::CleanStop;
 use crate::disk::{Disk, PAGE_BYTES, read_full};
 use crate::error::{Error, without_advice};
+use crate::watermark::Watermark;
 
 /// A log as it was found, ready to go on.
 pub struct Recovered {
@@ -103,7 +103,7 @@ pub fn recover(
     dir: &Path,
     incarnation: u64,
     replay: Replay,
-    stop: Option<CleanStop>,
+    stop: Option<Watermark>,
 ) -> Result<Recovered, Error> {
     let (numbers, covered) = (segment::numbers(disk, dir)?, replay.after);
     let (file, offset, what) =
@@ -142,7 +142,7 @@ fn recover_segments(
     incarnation: u64,
     mut numbers: Vec<u32>,
     mut scan: Scan,
-    stop: Option<&CleanStop>,
+    stop: Option<&Watermark>,
 ) -> Result<Recovered, Error> {
     // One that waits to be the next shows, too, that the one before it had its name.
     let waits = segment::unfinished_numbers(disk, dir)?.pop().filter(|number| Some(number) > numbers.last());
@@ -403,14 +403,14 @@ impl Scan {
         Ok(())
     }
 
-    fn check_reaches(&self, stop: &CleanStop) -> Result<(), Error> {
+    fn check_reaches(&self, stop: &Watermark) -> Result<(), Error> {
         let missing = stop.flush.saturating_sub(self.flush - u64::from(!self.complete));
         if missing == 0 {
             return Ok(());
         }
         let what = format!(
-            "the log ends here, but it had {missing} more flushes when the node stopped cleanly, so acknowledged writes \
-             are missing (to start without them, delete {})",
+            "the log ends here, but it had at least {missing} more flushes, so acknowledged writes are missing \
+             (to start without them, delete {})",
             stop.path.display()
         );
         Err(damaged(&self.stopped.file, self.stopped.offset, what))

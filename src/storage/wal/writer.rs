@@ -20,6 +20,7 @@ use super::runway::Runway;
 use super::segment::Segment;
 use super::shared::{Op, Shared};
 use crate::log::{Done, LogId};
+use crate::watermark::WatermarkFile;
 
 /// What a step found to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +48,9 @@ pub struct Writer {
     /// Taken from the queue, not yet encoded.
     backlog: VecDeque<Op>,
     batch: Batch,
+    watermark: Option<WatermarkFile>,
+    /// The segment in which this writer last recorded a flush.
+    recorded_segment: Option<u32>,
 }
 
 /// What the bytes in the encoder stand for.
@@ -73,7 +77,14 @@ impl From<io::Error> for Stuck {
 
 impl Writer {
     /// Goes on where recovery ended; `state` is what it found.
-    pub fn new(shared: Arc<Shared>, house: Arc<House>, cache_bytes: usize, found: &Recovered, state: State) -> Self {
+    pub fn new(
+        shared: Arc<Shared>,
+        house: Arc<House>,
+        cache_bytes: usize,
+        found: &Recovered,
+        state: State,
+        watermark: Option<WatermarkFile>,
+    ) -> Self {
         let encoder = Encoder::in_page(found.active.seed, found.flush, &found.page);
         Self {
             shared,
@@ -87,11 +98,16 @@ impl Writer {
             state,
             backlog: VecDeque::new(),
             batch: Batch::default(),
+            watermark,
+            recorded_segment: None,
         }
     }
 
-    pub fn last_flush(&self) -> u64 {
-        self.flush - 1
+    /// Advances the watermark to the last flush that was synced.
+    pub fn record_end(&self) {
+        if let Some(watermark) = &self.watermark {
+            watermark.write(self.flush - 1);
+        }
     }
 
     /// Writes and syncs all that waits now.
@@ -223,6 +239,9 @@ impl Writer {
             self.offset += len as u64;
             self.flush += 1;
             self.encoder.go_on(len, self.flush, limits::MAX_FLUSH_BYTES);
+            if self.recorded_segment.replace(self.active.number) != Some(self.active.number) {
+                self.record_end();
+            }
         }
         let batch = std::mem::take(&mut self.batch);
         self.publish(&batch);
