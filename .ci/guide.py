@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Follows docs/deploy.md to the letter: types every `sh` block on the hosts that its note names.
+"""Follows docs/operations/deploy.md to the letter: types every `sh` block on the hosts that its note names.
 
 Four hosts on one switch, each with namespaces of its own (network, processes, mounts, control
 groups), a root directory laid over this machine's, and on the nodes a systemd as process 1, which
@@ -21,7 +21,7 @@ import time
 
 import blocks
 
-GUIDE = "docs/deploy.md"
+GUIDE = "docs/operations/deploy.md"
 BLOCK_SECONDS = 300
 BOOT_SECONDS = 120
 # As in the guide. The prefix is wider than the guide's network: the stranger is outside it.

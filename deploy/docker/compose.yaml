@@ -8,7 +8,7 @@
 #   docker compose -f deploy/docker/compose.yaml cp node1:/secrets/node/ca.crt .
 #   docker compose -f deploy/docker/compose.yaml cp node1:/secrets/node/admin.token .
 #
-# This setup is for evaluation, and does not survive the loss of the machine. See docs/deploy.md for three hosts.
+# This setup is for evaluation, and does not survive the loss of the machine. See docs/operations/deploy.md for three hosts.
 name: wharf
 
 x-node: &node
