@@ -1,4 +1,4 @@
-//! Submits packages, one and many.
+//! Submits packages one at a time and through a pipeline.
 //!
 //! cargo run --example submit -- 127.0.0.1:7411
 
@@ -9,20 +9,20 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let addrs = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:7411".into());
     let client = Client::new(&addrs)?;
 
-    // The same call again answers as the first time.
+    // Creating a queue is idempotent.
     client.create_queue("mails", QueueSettings::default()).await?;
 
-    // Ok means: a quorum of the nodes has it on disk.
-    let taken = client.submit(NewPackage::new("mails", "hello").with_priority(9)).await?;
-    println!("{} is safe", taken.id);
+    // `submit` returns once a quorum has stored the package on disk.
+    let submitted = client.submit(NewPackage::new("mails", "hello").with_priority(9)).await?;
+    println!("{} is safe", submitted.id);
 
-    // An id of your own makes repeats harmless, even from another process.
+    // Your own id makes retries idempotent, even from another process.
     for _ in 0..2 {
         let again = client.submit(NewPackage::new("mails", "invoice 17").with_id("invoice-17")).await?;
         println!("{} was there before: {}", again.id, again.duplicate);
     }
 
-    // Many at once: a pipeline that reconnects by itself.
+    // For throughput, a submitter pipelines packages. It reconnects automatically.
     let submitter = client.submitter().build();
     let mut tickets = Vec::new();
     for number in 0..1000 {

@@ -1,5 +1,4 @@
-//! Works the packages of `mails`, four at a time, until SIGTERM or Ctrl-C, or until the queue has
-//! ended.
+//! Processes the queue `mails`, four packages at a time, until SIGTERM, Ctrl-C or the end of the queue.
 //!
 //! cargo run --example worker -- 127.0.0.1:7411
 
@@ -14,7 +13,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .worker(["mails"])
         .name("example")
         .concurrency(4)
-        // Gives back what was not started, ends what runs, and goes.
+        // On a signal, release prefetched packages, finish the running ones and return.
         .drain_on_signals()
         .build();
     let summary = worker.run(send).await?;
@@ -22,8 +21,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Ok completes the package with a result; an error is tried again by the queue's backoff.
-/// While this runs, the worker extends the lease.
+/// `Ok` completes the package with a result, and an error is retried after the queue's backoff. The worker extends the
+/// lease while this runs.
 async fn send(mail: Delivery) -> Result<String, Failure> {
     let text = std::str::from_utf8(&mail.payload)?;
     if text.is_empty() {
@@ -31,10 +30,10 @@ async fn send(mail: Delivery) -> Result<String, Failure> {
     }
     tokio::select! {
         () = tokio::time::sleep(Duration::from_millis(10)) => {}
-        // Cancelled by an operator, or taken over by another worker: what we do now is for nothing.
+        // The package was cancelled or given to another worker, so the result would be discarded.
         () = mail.cancelled().cancelled() => return Err(Failure::release()),
     }
-    // Systems that get the fence can refuse whoever comes with an older one.
+    // Pass the fence to other systems, so that they can reject writes with an older one.
     println!("sent {} (attempt {}, fence {}): {text}", mail.id, mail.attempt, mail.fence);
     Ok(format!("sent {} bytes", text.len()))
 }

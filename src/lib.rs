@@ -1,6 +1,6 @@
 //! Wharf is a Raft-replicated job queue. This package builds the `wharf` binary and re-exports the workspace's crates.
 //!
-//! An application that only submits or works packages should depend on `wharf-client`, which is [`client`] here and
+//! An application that only submits or processes packages should depend on `wharf-client`, which is [`client`] here and
 //! compiles without the server.
 
 pub use wharf_base::{env, proto, types};

@@ -1,4 +1,4 @@
-//! Puts the three together: a day's orders, workers for them, and the report in the evening.
+//! Runs one day of orders: starts workers, submits the orders, waits for their outcomes and builds a report.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,36 +12,36 @@ use super::state::{Counts, Status};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// How long the whole may take.
+/// Timeout for the whole run.
 const DAY: Duration = Duration::from_secs(120);
 const WORKERS: usize = 3;
 
-/// How it went.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Report {
     pub orders: usize,
     pub done: usize,
     pub failed: usize,
-    /// Orders whose end was told otherwise than the cluster knows it.
-    pub told_wrongly: Vec<String>,
+    /// Orders whose reported outcome differs from their state in the cluster.
+    pub misreported: Vec<String>,
     pub counts: Counts,
 }
 
 impl Report {
-    /// Every order has one end, and it was told as it is.
+    /// Whether every order finished and was reported correctly.
     pub fn is_good(&self) -> bool {
-        self.done + self.failed == self.orders && self.told_wrongly.is_empty() && self.counts.open() == 0
+        self.done + self.failed == self.orders && self.misreported.is_empty() && self.counts.open() == 0
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { orders, done, failed, told_wrongly, counts } = self;
-        write!(f, "{orders} orders: {done} done, {failed} failed, {} told wrongly; {counts}", told_wrongly.len())
+        let Self { orders, done, failed, misreported, counts } = self;
+        write!(f, "{orders} orders: {done} done, {failed} failed, {} misreported; {counts}", misreported.len())
     }
 }
 
-/// A day with so many orders.
+/// Submits and processes `orders` orders.
 pub async fn run(client: &Client, orders: usize) -> Result<Report, Error> {
     let dispatcher = Dispatcher::open(client).await?;
     let status = Status::new(client);
@@ -50,7 +50,7 @@ pub async fn run(client: &Client, orders: usize) -> Result<Report, Error> {
     let mut workers = JoinSet::new();
     for n in 1..=WORKERS {
         let worker = client.worker(Kind::QUEUES).name(format!("worker-{n}")).concurrency(4).build();
-        workers.spawn(async move { worker.run(carry_out).await });
+        workers.spawn(async move { worker.run(process).await });
     }
 
     let mut ends = JoinSet::new();
@@ -62,12 +62,12 @@ pub async fn run(client: &Client, orders: usize) -> Result<Report, Error> {
             urgent: number % 10 == 0,
             text: if number % 25 == 24 { String::new() } else { format!("goods {number}") },
         };
-        // The same order twice, as a client that got no answer would: it is one order.
+        // Submit some orders twice, as a client would after a lost response. Each is stored once.
         let ticket = dispatcher.take(&order).await?;
         if number % 7 == 0 {
             assert_eq!(dispatcher.take(&order).await?, ticket);
         }
-        // How it stands is known from that moment on.
+        // An order's status is readable as soon as it is accepted.
         status.of(&ticket).await?;
         ids.push(ticket.clone());
         let notifier = notifier.clone();
@@ -75,35 +75,35 @@ pub async fn run(client: &Client, orders: usize) -> Result<Report, Error> {
     }
     dispatcher.close().await?;
 
-    let (mut done, mut failed, mut told) = (0, 0, Vec::new());
+    let (mut done, mut failed, mut reported) = (0, 0, Vec::new());
     while let Some(end) = ends.join_next().await {
         let (ticket, end) = end??;
         match &end {
             End::Done(_) => done += 1,
             End::Failed(_) => failed += 1,
         }
-        told.push((ticket, end));
+        reported.push((ticket, end));
     }
-    // The workers hear that there is no more, and go by themselves.
+    // The workers stop on their own once the sealed queues are empty.
     while let Some(worker) = workers.join_next().await {
         worker??;
     }
-    let mut told_wrongly = Vec::new();
-    for (ticket, end) in told {
+    let mut misreported = Vec::new();
+    for (ticket, end) in reported {
         if !status.of(&ticket).await?.agrees_with(&end) {
-            told_wrongly.push(ticket.id);
+            misreported.push(ticket.id);
         }
     }
     let counts = status.counts().await?;
-    Ok(Report { orders: ids.len(), done, failed, told_wrongly, counts })
+    Ok(Report { orders: ids.len(), done, failed, misreported, counts })
 }
 
-/// What a worker does. An order without text can never be carried out.
-async fn carry_out(order: Delivery) -> Result<String, Failure> {
+/// The workers' handler. An empty order fails permanently.
+async fn process(order: Delivery) -> Result<String, Failure> {
     tokio::time::sleep(Duration::from_millis(15)).await;
     let text = std::str::from_utf8(&order.payload)?;
     if text.is_empty() {
-        return Err(Failure::permanent("nothing is ordered").with_code("EMPTY"));
+        return Err(Failure::permanent("the order is empty").with_code("EMPTY"));
     }
     Ok(format!("{text}: sent"))
 }

@@ -1,8 +1,8 @@
-//! Takes orders: checks them, gives each its place, and answers once it is safe.
+//! Accepts orders and submits each to the queue for its kind.
 
 use wharf::client::{Client, Error, NewPackage, QueueSettings};
 
-/// What is ordered decides which queue it goes to.
+/// The kind of an order, which selects its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Invoice,
@@ -20,30 +20,28 @@ impl Kind {
     }
 }
 
-/// What a customer wants.
 #[derive(Clone, Debug)]
 pub struct Order {
-    /// The customer's own number: the same again is the same order.
+    /// The customer's order number. It becomes the package id, so duplicates are ignored.
     pub number: String,
     pub kind: Kind,
     pub urgent: bool,
     pub text: String,
 }
 
-/// Where an order is found.
+/// Identifies a submitted order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket {
     pub queue: String,
     pub id: String,
 }
 
-/// See the module.
 pub struct Dispatcher {
     client: Client,
 }
 
 impl Dispatcher {
-    /// Makes the queues, or finds them made, and open for the day.
+    /// Creates the queues if necessary, and unseals them.
     pub async fn open(client: &Client) -> Result<Self, Error> {
         for queue in Kind::QUEUES {
             client.create_queue(queue, QueueSettings::default()).await?;
@@ -52,17 +50,17 @@ impl Dispatcher {
         Ok(Self { client: client.clone() })
     }
 
-    /// Ok: the order is on the disks of a majority, and will be carried out once.
+    /// Returns once a quorum has stored the order on disk.
     pub async fn take(&self, order: &Order) -> Result<Ticket, Error> {
         let package = NewPackage::new(order.kind.queue(), order.text.clone())
             .with_id(&order.number)
             .with_priority(if order.urgent { 9 } else { 4 })
             .with_content_type("text/plain");
-        let taken = self.client.submit(package).await?;
-        Ok(Ticket { queue: taken.queue, id: taken.id })
+        let submitted = self.client.submit(package).await?;
+        Ok(Ticket { queue: submitted.queue, id: submitted.id })
     }
 
-    /// No more orders today: once all are carried out, the workers are told.
+    /// Seals the queues. The workers are notified once all orders have finished.
     pub async fn close(&self) -> Result<(), Error> {
         for queue in Kind::QUEUES {
             self.client.seal_queue(queue, None).await?;

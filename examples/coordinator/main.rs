@@ -1,16 +1,15 @@
-//! A coordinator: orders come in, workers carry them out, somebody is told how each ended, and at any
-//! moment one can ask how things stand. Wharf does the keeping; this program has no state of its own
-//! that matters, so it may die and begin again.
+//! An order coordinator. It accepts orders, runs them on workers, reports each outcome and answers status queries. All
+//! durable state is in Wharf, so the program can crash and restart.
 //!
-//! - `dispatcher` takes orders, checks them, and hands them to the queue of their kind.
-//! - `state` answers how things stand, from the cluster alone.
-//! - `notifier` hears of each order's end and tells who wants to know.
+//! - `dispatcher` submits each order to the queue for its kind.
+//! - `state` reads the status of orders from the cluster.
+//! - `notifier` waits for each order to finish and reports failures.
 //!
-//! One command, with a cluster of three nodes of its own (the `wharf` program must have been built):
+//! Run it with a temporary three-node cluster, which needs the `wharf` binary:
 //!
 //!     cargo build && cargo run --example coordinator
 //!
-//! or with one that runs already:
+//! Or use a running cluster:
 //!
 //!     cargo run --example coordinator -- --addr 127.0.0.1:7411,127.0.0.1:7421,127.0.0.1:7431
 
@@ -41,16 +40,16 @@ async fn main() -> Result<(), Error> {
     let client = Client::new(&addrs)?;
     let report = coordinator::run(&client, 200).await?;
     println!("{report}");
-    if report.is_good() { Ok(()) } else { Err("an order was lost or told wrongly".into()) }
+    if report.is_good() { Ok(()) } else { Err("an order was lost or misreported".into()) }
 }
 
-/// Three nodes as processes of their own, with a real disk, until this program ends.
+/// Starts three node processes, which run until this program exits.
 async fn start_cluster() -> Result<Cluster, Error> {
-    // Cargo puts examples into a folder below that of the programs.
+    // Cargo puts examples one directory below the binaries.
     let here = std::env::current_exe()?;
-    let program: PathBuf = here.ancestors().nth(2).ok_or("no folder of programs")?.join("wharf");
+    let program: PathBuf = here.ancestors().nth(2).ok_or("cannot find the target directory")?.join("wharf");
     if !program.exists() {
-        return Err(format!("{} is not there: cargo build", program.display()).into());
+        return Err(format!("{} is missing; run `cargo build`", program.display()).into());
     }
     let mut cluster = Cluster::start(Options { program: Some(program), ..Options::default() }).await?;
     cluster.ready(Duration::from_secs(30)).await?;

@@ -1,5 +1,5 @@
-//! Hears of the end of each order and says how it was. Waiting costs next to nothing, so there is one
-//! wait for each order; a change of the cluster's leader goes unnoticed.
+//! Waits for each order to finish and reports its outcome. Waits are cheap and survive leader changes, so each order
+//! gets its own.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use super::dispatcher::Ticket;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
     Done(String),
-    /// With the reason.
+    /// Holds the error message.
     Failed(String),
 }
 
 impl End {
-    /// `None`: it has not ended.
+    /// Returns `None` if the package has not finished.
     pub fn of(package: &Package) -> Option<Self> {
         let reason = || package.last_failure.as_ref().map(|failure| failure.message.clone()).unwrap_or_default();
         match package.state() {
@@ -27,7 +27,6 @@ impl End {
     }
 }
 
-/// See the module. Cheap to clone.
 #[derive(Clone)]
 pub struct Notifier {
     client: Client,
@@ -38,10 +37,10 @@ impl Notifier {
         Self { client: client.clone() }
     }
 
-    /// Waits for the end of an order, and tells it.
+    /// Waits for an order to finish, and notifies the customer if it failed.
     pub async fn end_of(&self, ticket: Ticket, within: Duration) -> Result<(Ticket, End), Error> {
         let package = self.client.wait_package(&ticket.queue, &ticket.id, within).await?;
-        let end = End::of(&package).unwrap_or(End::Failed("it has not ended".into()));
+        let end = End::of(&package).unwrap_or(End::Failed("the order has not finished".into()));
         if let End::Failed(why) = &end {
             println!("to the customer of {}: we are sorry: {why}", ticket.id);
         }

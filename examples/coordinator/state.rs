@@ -1,4 +1,4 @@
-//! How things stand, from the cluster alone: nothing here can be out of date or lost.
+//! Reads the status of orders from the cluster. There is no local state that could be stale or lost.
 
 use std::fmt;
 
@@ -7,40 +7,39 @@ use wharf::client::{Client, Error, Package, State};
 use super::dispatcher::{Kind, Ticket};
 use super::notifier::End;
 
-/// How one order stands.
-pub struct Standing(Package);
+/// The current state of one order.
+pub struct OrderState(Package);
 
-impl Standing {
-    /// What was told of its end is what the cluster knows.
+impl OrderState {
+    /// Whether the cluster has the same outcome as was reported.
     pub fn agrees_with(&self, end: &End) -> bool {
         End::of(&self.0).as_ref() == Some(end)
     }
 }
 
-/// How all orders stand.
+/// The number of orders in each state.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     pub waiting: usize,
-    pub in_work: usize,
+    pub running: usize,
     pub done: usize,
     pub failed: usize,
 }
 
 impl Counts {
-    /// Not carried out yet.
+    /// The number of unfinished orders.
     pub fn open(&self) -> usize {
-        self.waiting + self.in_work
+        self.waiting + self.running
     }
 }
 
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { waiting, in_work, done, failed } = self;
-        write!(f, "the cluster has {waiting} waiting, {in_work} in work, {done} done, {failed} failed")
+        let Self { waiting, running, done, failed } = self;
+        write!(f, "the cluster has {waiting} waiting, {running} running, {done} done, {failed} failed")
     }
 }
 
-/// See the module.
 pub struct Status {
     client: Client,
 }
@@ -50,12 +49,12 @@ impl Status {
         Self { client: client.clone() }
     }
 
-    /// One order, as it is now.
-    pub async fn of(&self, ticket: &Ticket) -> Result<Standing, Error> {
-        self.client.get_package(&ticket.queue, &ticket.id).await.map(Standing)
+    /// Reads one order.
+    pub async fn of(&self, ticket: &Ticket) -> Result<OrderState, Error> {
+        self.client.get_package(&ticket.queue, &ticket.id).await.map(OrderState)
     }
 
-    /// All of them, counted page by page while they move.
+    /// Counts all orders page by page. They can change state meanwhile.
     pub async fn counts(&self) -> Result<Counts, Error> {
         let mut counts = Counts::default();
         for queue in Kind::QUEUES {
@@ -63,7 +62,7 @@ impl Status {
             while let Some(page) = orders.page().await? {
                 for order in page {
                     match order.state() {
-                        State::Leased => counts.in_work += 1,
+                        State::Leased => counts.running += 1,
                         State::Completed => counts.done += 1,
                         State::Dead | State::Cancelled | State::Expired => counts.failed += 1,
                         _ => counts.waiting += 1,

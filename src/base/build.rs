@@ -44,7 +44,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")
-        // It is large, and deliveries are moved from hand to hand.
+        // Boxed so that deliveries are cheap to move.
         .boxed(".wharf.v1.Delivery.package")
         // Few packages have these.
         .boxed(".wharf.v1.NewPackage.debounce")
@@ -54,7 +54,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".wharf.internal.v1.DurableStep.child")
         .boxed(".wharf.internal.v1.SnapshotRare.run")
         .extern_path(".google.rpc", "::tonic_types::pb")
-        // `proto/lists.rs`
+        // Implemented in `proto/lists.rs`.
         .extern_path(".wharf.v1.Deliver", "crate::proto::v1::Deliver")
         .extern_path(".wharf.v1.Settled", "crate::proto::v1::Settled")
         .extern_path(".wharf.v1.SubmitStreamResponse", "crate::proto::v1::SubmitStreamResponse")

@@ -1,7 +1,8 @@
-//! What all of Wharf's crates share. Applications use it through `wharf-client`.
+//! Types, generated messages and injected I/O that Wharf's crates share. Applications use it through `wharf-client`.
 //!
 //! Invariants: it builds on every platform that tokio supports. What only a node needs is behind the `server` feature.
 
+mod compat;
 /// The wall clock, sockets and randomness, injected.
 pub mod env;
 /// Text files, durations, sizes, times and addresses as users write them.

@@ -115,7 +115,7 @@ pub fn fault(error: &CertificateError) -> String {
     }
 }
 
-/// The cause of a failed handshake. None: TLS is not to blame.
+/// Explains a failed handshake. Returns `None` if the error is not from TLS.
 pub fn explain(error: &io::Error) -> Option<String> {
     use AlertDescription::*;
     Some(match error.get_ref()?.downcast_ref::<Error>()? {

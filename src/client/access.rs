@@ -1,4 +1,4 @@
-//! The objects that send packages to queues, their owners, and client certificates.
+//! [`Client`] methods for the objects that send packages to queues, their owners, and client certificates.
 
 use wharf_base::proto::v1::{AdoptReferencesRequest, GetCertificatePolicyRequest, RemoveReferenceRequest};
 

@@ -4,7 +4,7 @@ use wharf_base::proto::v1::{
     CreateAlertRequest, DeleteAlertRequest, GetAlertRequest, ListAlertsRequest, TestAlertRequest,
 };
 
-use super::call::{Repeat, gone, pages};
+use super::call::{Repeat, deleted, pages};
 use super::error::malformed;
 use super::queues::unless_conditional;
 use super::{Alert, Client, Error};
@@ -76,7 +76,7 @@ impl Client {
     /// ```
     pub async fn delete_alert(&self, name: &str, if_revision: Option<u64>) -> Result<(), Error> {
         let request = DeleteAlertRequest { name: name.to_owned(), if_revision };
-        gone(self.call(unless_conditional(if_revision), request).await)
+        deleted(self.call(unless_conditional(if_revision), request).await)
     }
 
     /// Fires an alert once, to test its destination. The client retries after a lost response, so it can fire twice.

@@ -9,9 +9,9 @@ use wharf_base::proto::v1::{
 };
 use wharf_base::types::limits;
 
-use super::call::{Repeat, gone, pages};
+use super::call::{Repeat, deleted, pages};
 use super::error::malformed;
-use super::follow::{Feed, Follow};
+use super::follow::{Feed, Resumable};
 use super::queues::unless_conditional;
 use super::security::Channel;
 use super::{Attribute, AttributeEvent, Client, Error};
@@ -91,7 +91,7 @@ impl Client {
     /// ```
     pub async fn delete_attribute(&self, name: &str, if_revision: Option<u64>) -> Result<(), Error> {
         let request = DeleteAttributeRequest { name: name.to_owned(), if_revision };
-        gone(self.call(unless_conditional(if_revision), request).await)
+        deleted(self.call(unless_conditional(if_revision), request).await)
     }
 
     /// Watches for changes to attributes whose names start with `prefix`.
@@ -107,14 +107,14 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn watch_attributes(&self, prefix: &str) -> AttributeWatch {
-        AttributeWatch(Follow::new(self, WatchAttributesRequest { prefix: prefix.to_owned(), ..Default::default() }))
+        AttributeWatch(Resumable::new(self, WatchAttributesRequest { prefix: prefix.to_owned(), ..Default::default() }))
     }
 }
 
 /// A stream of attribute changes, created by [`Client::watch_attributes`]. It starts, reconnects and resumes like
 /// [`Watch`](super::Watch).
 #[must_use]
-pub struct AttributeWatch(Follow<Attributes>);
+pub struct AttributeWatch(Resumable<Attributes>);
 
 struct Attributes;
 

@@ -10,7 +10,7 @@ use wharf_base::proto::v1::{
 };
 use wharf_base::tls;
 
-use super::call::{Repeat, gone};
+use super::call::{Repeat, deleted};
 use super::error::malformed;
 use super::{AuthStatus, Client, Error, Principal};
 
@@ -121,7 +121,7 @@ impl Client {
 
     /// Deletes a principal and ends its open streams.
     pub async fn revoke_token(&self, name: &str) -> Result<(), Error> {
-        gone(self.call(Repeat::Safe, RevokeTokenRequest { name: name.to_owned() }).await)
+        deleted(self.call(Repeat::Safe, RevokeTokenRequest { name: name.to_owned() }).await)
     }
 
     /// Replaces the permissions of a principal, or of `anonymous`.

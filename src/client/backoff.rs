@@ -1,4 +1,4 @@
-//! Pauses between tries: short while a failover may be under way, then doubling, with jitter.
+//! Exponential backoff with jitter. Delays stay short at first, while a failover may be in progress.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use wharf_base::env::Random;
 use wharf_base::types::limits;
 
-/// The pauses of one row of tries.
+/// The delays of one series of retries.
 pub(super) struct Backoff {
     random: Arc<dyn Random>,
     started: Instant,
@@ -19,20 +19,19 @@ impl Backoff {
         Self { random, started: Instant::now(), next_ms: limits::CLIENT_BACKOFF_FIRST_MS }
     }
 
-    /// A try went well: another row begins.
+    /// Resets the backoff after a successful attempt.
     pub fn restart(&mut self, now: Instant) {
         (self.started, self.next_ms) = (now, limits::CLIENT_BACKOFF_FIRST_MS);
     }
 
-    /// The next pause: between half and all of the current step, and never less than what the
-    /// server asked for.
-    pub fn pause(&mut self, asked: Option<Duration>) -> Duration {
+    /// Returns the next delay: 50% to 100% of the current step, and at least the server's `retry_after`.
+    pub fn pause(&mut self, retry_after: Option<Duration>) -> Duration {
         let quick = self.started.elapsed() < Duration::from_millis(limits::CLIENT_BACKOFF_QUICK_FOR_MS);
         let max = if quick { limits::CLIENT_BACKOFF_QUICK_MAX_MS } else { limits::CLIENT_BACKOFF_MAX_MS };
         let step_us = self.next_ms.min(max) * 1000;
         self.next_ms = (self.next_ms * 2).min(limits::CLIENT_BACKOFF_MAX_MS);
         let jittered = Duration::from_micros(step_us / 2 + self.random.next() % (step_us / 2 + 1));
-        jittered.max(asked.unwrap_or_default())
+        jittered.max(retry_after.unwrap_or_default())
     }
 }
 
@@ -43,7 +42,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn pauses_grow_within_their_bounds() {
+    async fn delays_grow_within_their_bounds() {
         let mut backoff = Backoff::new(Env::real().random);
         let first = backoff.pause(None);
         assert!(first <= Duration::from_millis(limits::CLIENT_BACKOFF_FIRST_MS), "{first:?}");

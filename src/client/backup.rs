@@ -1,4 +1,4 @@
-//! Backups and upgrades.
+//! [`Client`] methods for backups, restores and finalizing upgrades.
 
 use std::time::Duration;
 
@@ -80,7 +80,7 @@ impl Client {
             Ok(Err(status)) => Error::from_status(&status),
             Err(_) => Error::deadline(format!("{} did not respond within {within:?}", node.addr)),
         };
-        self.complain(&node, &error);
+        self.report_error(&node, &error);
         Err(error)
     }
 

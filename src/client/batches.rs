@@ -1,4 +1,4 @@
-//! Batches.
+//! [`Client`] methods for batches: sets of packages with a callback that is submitted when all have finished.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The client and how to build one.
+//! [`Client`] and its [`Builder`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::security::{Credentials, Security};
 use super::worker::{self, Worker};
 use super::{Error, SubmitterBuilder, ids};
 
-/// Talks to a cluster. Cheap to clone; clones share connections.
+/// A client of one Wharf cluster. It is cheap to clone, and clones share connections.
 #[derive(Clone)]
 pub struct Client {
     pub(super) nodes: Arc<Nodes>,
@@ -26,12 +26,12 @@ pub struct Client {
 type OnWarning = fn(&str);
 
 impl Client {
-    /// A client of the cluster at `addrs`, `host:port[,host:port…]`. Connects when first used.
+    /// Creates a client for the comma-separated `host:port` addresses in `addrs`. It connects on first use.
     pub fn new(addrs: &str) -> Result<Self, Error> {
         Self::builder(addrs).build()
     }
 
-    /// See [`Builder`].
+    /// Like [`Self::new`], but returns a [`Builder`] for further options.
     pub fn builder(addrs: &str) -> Builder {
         let timeout = Duration::from_millis(limits::CLIENT_CALL_DEADLINE_MS);
         Builder {
@@ -45,17 +45,17 @@ impl Client {
         }
     }
 
-    /// The deadline of each call. Calls that wait take their own.
+    /// Returns the timeout of each call. Methods that wait take their own timeout.
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// The same client with another deadline for each call.
+    /// Returns a client with a different timeout, which shares this one's connections.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout: timeout.min(FOREVER), ..self.clone() }
     }
 
-    /// A client of the same cluster that sends another token, on connections of its own.
+    /// Returns a client of the same cluster that uses a different token and its own connections.
     pub fn with_token(&self, token: &str) -> Result<Self, Error> {
         let credentials = self.nodes.credentials.with_token(token)?;
         for addr in self.addresses() {
@@ -69,29 +69,29 @@ impl Client {
         &self.nodes.credentials.security
     }
 
-    /// A worker of these queues; see [`Worker`].
+    /// Starts building a [`Worker`] for `queues`.
     pub fn worker<S: Into<String>>(&self, queues: impl IntoIterator<Item = S>) -> worker::Builder {
         Worker::builder(self.clone(), queues)
     }
 
-    /// A pipeline for many submits; see [`super::Submitter`].
+    /// Starts building a [`Submitter`](super::Submitter), which pipelines submits.
     pub fn submitter(&self) -> SubmitterBuilder {
         SubmitterBuilder::new(self.clone())
     }
 
-    /// A connection to whom this client would ask now, for who speaks another way.
+    /// Returns a connection to the currently preferred node, for use with generated gRPC clients.
     #[doc(hidden)]
     pub async fn channel(&self) -> Result<Channel, Error> {
         Ok(self.nodes.pick().await?.channel.plain)
     }
 
-    /// A new id, as the client mints them: a UUID of version 7.
+    /// Generates a version 7 UUID, as the client does for packages without an id.
     pub fn mint_id(&self) -> String {
         ids::mint(self.nodes.env())
     }
 
-    /// Whether there is anybody to talk to. Err: for all of `within` every address refused the
-    /// connection, so nothing listens there. Who does not answer at all may still be reachable.
+    /// Fails if every address refuses connections for the whole of `within`. An address that does not respond at all
+    /// counts as possibly reachable.
     pub async fn check_reachable(&self, within: Duration) -> Result<(), Error> {
         self.nodes.check_reachable(within.min(FOREVER)).await
     }
@@ -119,20 +119,20 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// The surroundings: sockets, calendar, randomness. The machine's own by default.
+    /// Replaces the network, wall clock and random source, for example in a simulation. Default: [`Env::real`].
     pub fn env(mut self, env: Env) -> Self {
         self.env = env;
         self
     }
 
-    /// The deadline of each call, tries and pauses included. 30 s by default.
+    /// Sets the timeout of each call, including retries. Default: 30 seconds.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout.min(FOREVER);
         self
     }
 
-    /// False: only the given addresses are used, though nodes name another leader. For clusters
-    /// behind a proxy or a port forward.
+    /// Sets whether to connect to the leader's advertised address. With `false`, only the configured addresses are
+    /// used, as needed behind a proxy or a port forward. Default: `true`.
     pub fn follow_leader(mut self, follow: bool) -> Self {
         self.follow_leader = follow;
         self
@@ -188,9 +188,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_takes_so_many_addresses_and_has_a_deadline() {
+    fn the_address_count_is_limited_and_the_timeout_has_a_default() {
         let addrs = |count: usize| (1..=count).map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",");
-        let client = Client::new(&addrs(limits::CLIENT_MAX_ADDRESSES)).expect("as many as may be");
+        let client = Client::new(&addrs(limits::CLIENT_MAX_ADDRESSES)).expect("the maximum is accepted");
         assert_eq!(client.timeout, Duration::from_millis(limits::CLIENT_CALL_DEADLINE_MS));
         for count in [0, limits::CLIENT_MAX_ADDRESSES + 1] {
             let refused = Client::new(&addrs(count)).err().expect("refused");

@@ -1,4 +1,4 @@
-//! One call: its tries, pauses and deadline. The one place that decides what is repeated.
+//! Unary calls: attempts, timeouts and backoff, and the rules for which errors are retried.
 
 use std::future::Future;
 use std::pin::pin;
@@ -24,21 +24,21 @@ use super::nodes::Node;
 use super::security::Channel;
 use super::{Client, Error};
 
-/// The longest that is waited. A clock cannot count as far as a `Duration` may reach.
+/// The longest timeout. Adding a larger `Duration` to an `Instant` could overflow.
 pub(super) const FOREVER: Duration = Duration::from_millis(limits::CLIENT_FOREVER_MS);
 
-/// Whether a call may be sent again after a try of which nobody knows the outcome.
+/// Whether a call may be retried after an attempt with an unknown outcome.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Repeat {
-    /// It changes nothing, so its outcome is never unknown either.
+    /// The call changes nothing, so its outcome is never unknown.
     Read,
-    /// The same twice is the same as once.
+    /// The call is idempotent.
     Safe,
-    /// Only a try that certainly changed nothing is repeated.
+    /// The call is retried only if the previous attempt certainly had no effect.
     IfNotApplied,
 }
 
-/// All that a list has: `page` gives a part by the token of the one before, and the token of the next.
+/// Collects a paginated list. `page` takes a page token, and returns the items and the next token.
 pub(super) async fn pages<T, P>(mut page: impl FnMut(String) -> P) -> Result<Vec<T>, Error>
 where
     P: Future<Output = Result<(Vec<T>, String), Error>>,
@@ -54,21 +54,21 @@ where
     }
 }
 
-/// Err: no node takes a message of so many bytes. Sent all the same, it would break its connection and be tried again.
-pub(super) fn fits_a_message(bytes: usize) -> Result<(), Error> {
-    const MOST: usize = limits::MAX_CLIENT_MESSAGE_BYTES;
-    if bytes <= MOST {
+/// Rejects an oversized message locally. Sending it would break the connection, and it would be retried in vain.
+pub(super) fn check_message_size(bytes: usize) -> Result<(), Error> {
+    const MAX: usize = limits::MAX_CLIENT_MESSAGE_BYTES;
+    if bytes <= MAX {
         return Ok(());
     }
-    let message = format!("the message of {bytes} bytes exceeds the limit of {MOST} bytes. Send smaller batches");
+    let message = format!("the message of {bytes} bytes exceeds the limit of {MAX} bytes. Send smaller batches");
     Err(Error::refused(Code::InvalidArgument, message))
 }
 
-/// The end of a call that deletes something.
-pub(super) fn gone<A>(answer: Result<A, Error>) -> Result<(), Error> {
-    match answer {
+/// Converts the response of a delete call.
+pub(super) fn deleted<A>(outcome: Result<A, Error>) -> Result<(), Error> {
+    match outcome {
         Ok(_) => Ok(()),
-        // An earlier try of this very call may have deleted it; either way it is gone.
+        // An earlier attempt of this call may have deleted it.
         Err(error) if error.code() == Code::NotFound && error.is_unknown() => Ok(()),
         Err(error) => Err(error),
     }
@@ -82,11 +82,11 @@ struct Encoded {
 
 impl Encoded {
     fn of<Q: Unary>(request: &Q) -> Result<Self, Error> {
-        fits_a_message(request.encoded_len())?;
+        check_message_size(request.encoded_len())?;
         Ok(Self { path: Q::PATH, message: request.encode_to_vec().into() })
     }
 
-    /// None: there was no response in time.
+    /// Returns `None` on a timeout.
     async fn send(&self, channel: Channel, limit: Limit) -> Option<Result<Response<Bytes>, Status>> {
         let mut request = Request::new(self.message.clone());
         request.set_timeout(limit.first_byte);
@@ -136,9 +136,9 @@ impl Limit {
 
 /// Fails if the node at the end of `channel` belongs to another cluster than the channel names, or does not answer.
 pub(super) async fn check_cluster(channel: Channel, within: Duration) -> Result<(), Error> {
-    let answer = Encoded::of(&GetStatusRequest::default())?.send(channel, Limit::of(within)).await;
-    let answer = answer.ok_or_else(|| Error::deadline(format!("no response within {within:?}")))?;
-    match answer.map_err(|status| Error::from_status(&status)) {
+    let outcome = Encoded::of(&GetStatusRequest::default())?.send(channel, Limit::of(within)).await;
+    let outcome = outcome.ok_or_else(|| Error::deadline(format!("no response within {within:?}")))?;
+    match outcome.map_err(|status| Error::from_status(&status)) {
         Err(error) if error.is_transport() => Err(error),
         _ => Ok(()),
     }
@@ -149,41 +149,41 @@ fn decoded<A: prost::Message + Default>(response: Bytes) -> Result<A, Error> {
 }
 
 impl Client {
-    /// Calls the leader, or whoever serves for it, until there is an answer or the deadline passed.
+    /// Calls the leader, or a node that forwards to it, and retries until the client's timeout.
     pub(super) async fn call<Q: Unary>(&self, repeat: Repeat, request: Q) -> Result<Q::Response, Error> {
-        let try_for = match repeat {
+        let attempt_timeout = match repeat {
             Repeat::Read | Repeat::Safe => Duration::from_millis(limits::CLIENT_TRY_MS),
             Repeat::IfNotApplied => self.timeout,
         };
-        self.call_within(repeat, self.timeout, try_for, request).await
+        self.call_within(repeat, self.timeout, attempt_timeout, request).await
     }
 
-    /// The same for calls that wait for something: long tries, and a deadline of their own.
+    /// Like [`Self::call`], for RPCs that wait. It uses long attempts and the deadline `within`.
     pub(super) async fn call_long<Q: Unary>(&self, within: Duration, request: Q) -> Result<Q::Response, Error> {
-        let try_for = Duration::from_millis(limits::CLIENT_WAIT_TRY_MS);
-        let answer = self.call_within(Repeat::Read, within, try_for, request).await;
-        answer.map_err(|error| match error.is_timeout() {
+        let attempt_timeout = Duration::from_millis(limits::CLIENT_WAIT_TRY_MS);
+        let outcome = self.call_within(Repeat::Read, within, attempt_timeout, request).await;
+        outcome.map_err(|error| match error.is_timeout() {
             true => Error::deadline(format!("still not finished after {within:?}")).certain(),
             false => error,
         })
     }
 
-    /// The same with a deadline and a time for each try.
+    /// Like [`Self::call`], with an overall timeout and a timeout for each attempt.
     pub(super) async fn call_within<Q: Unary>(
         &self,
         repeat: Repeat,
         within: Duration,
-        try_for: Duration,
+        attempt_timeout: Duration,
         request: Q,
     ) -> Result<Q::Response, Error> {
-        decoded(self.retry(repeat, within, try_for, &Encoded::of(&request)?).await?)
+        decoded(self.retry(repeat, within, attempt_timeout, &Encoded::of(&request)?).await?)
     }
 
     async fn retry(
         &self,
         repeat: Repeat,
         within: Duration,
-        try_for: Duration,
+        attempt_timeout: Duration,
         request: &Encoded,
     ) -> Result<Bytes, Error> {
         let deadline = Instant::now() + within.min(FOREVER);
@@ -191,12 +191,12 @@ impl Client {
         let (mut unknown, mut timeouts) = (false, 0);
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let (limit, start) = (Limit::of_attempt(try_for, left, request, timeouts), Instant::now());
-            let error = match self.try_once(repeat, limit, request).await {
-                Ok(answer) => return Ok(answer),
+            let (limit, start) = (Limit::of_attempt(attempt_timeout, left, request, timeouts), Instant::now());
+            let error = match self.attempt(repeat, limit, request).await {
+                Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
-            // An earlier call for work of the same session, held up on its way, came after this one and ended it.
+            // A delayed earlier lease call of the same session arrived after this one and ended it.
             let overtaken = error.reason() == reason::EPOCH_OVER;
             let again = error.is_transient() || overtaken;
             let repeatable = again && (repeat != Repeat::IfNotApplied || !error.is_unknown());
@@ -215,68 +215,68 @@ impl Client {
         }
     }
 
-    async fn try_once(&self, repeat: Repeat, limit: Limit, request: &Encoded) -> Result<Bytes, Error> {
-        let try_for = limit.work;
+    async fn attempt(&self, repeat: Repeat, limit: Limit, request: &Encoded) -> Result<Bytes, Error> {
+        let attempt_timeout = limit.work;
         // Many callers may wait for one connection.
-        let node = timeout(try_for, self.nodes.pick())
+        let node = timeout(attempt_timeout, self.nodes.pick())
             .await
-            .map_err(|_| Error::unreachable(format_args!("no connection within {try_for:?}")))??;
-        // Not what waits by its nature, nor what may not be said twice.
-        if repeat == Repeat::IfNotApplied || try_for > Duration::from_millis(limits::CLIENT_TRY_MS) {
+            .map_err(|_| Error::unreachable(format_args!("no connection within {attempt_timeout:?}")))??;
+        // Long waits are silent by design, and a call that is not idempotent cannot move to another node.
+        if repeat == Repeat::IfNotApplied || attempt_timeout > Duration::from_millis(limits::CLIENT_TRY_MS) {
             return self.send(&node, limit, request).await;
         }
         self.unless_deposed(&node, self.send(&node, limit, request)).await?
     }
 
-    /// One try at one node.
+    /// Makes a single attempt on `node`.
     pub(super) async fn call_node<Q: Unary>(
         &self,
         node: &Node,
-        try_for: Duration,
+        attempt_timeout: Duration,
         request: Q,
     ) -> Result<Q::Response, Error> {
-        decoded(self.send(node, Limit::of(try_for), &Encoded::of(&request)?).await?)
+        decoded(self.send(node, Limit::of(attempt_timeout), &Encoded::of(&request)?).await?)
     }
 
     async fn send(&self, node: &Node, limit: Limit, request: &Encoded) -> Result<Bytes, Error> {
-        let try_for = limit.work;
+        let attempt_timeout = limit.work;
         let late = || Error::deadline(format!("{} did not respond within {:.1?}", node.addr, limit.first_byte));
         match request.send(node.channel.clone(), limit).await {
-            Some(Ok(answer)) => {
-                self.nodes.learn(answer.metadata());
-                Ok(answer.into_inner())
+            Some(Ok(outcome)) => {
+                self.nodes.learn(outcome.metadata());
+                Ok(outcome.into_inner())
             }
             Some(Err(status)) => {
                 let error = Error::from_status(&status);
                 let error = if error.is_timeout() && error.is_transport() { late() } else { error };
-                self.complain_after(node, &error, try_for);
+                self.report_attempt_error(node, &error, attempt_timeout);
                 self.nodes.learn(status.metadata());
                 Err(error)
             }
             None => {
                 let error = late();
-                self.complain_after(node, &error, try_for);
+                self.report_attempt_error(node, &error, attempt_timeout);
                 Err(error)
             }
         }
     }
 
-    /// A frozen node accepts everything and answers nothing, so an ordinary call that is late
-    /// condemns it. A long wait says nothing: a dead connection is noticed by its keepalive.
-    fn complain_after(&self, node: &Node, error: &Error, try_for: Duration) {
-        let waited = error.is_timeout() && try_for > Duration::from_millis(limits::CLIENT_TRY_MS);
-        let hurried = error.is_timeout() && try_for < Duration::from_millis(limits::CLIENT_TRY_MS);
-        if !waited && !hurried {
-            self.complain(node, error);
+    /// A frozen node accepts requests and never responds, so a timeout of an ordinary attempt counts against it. A
+    /// timeout of a long wait or a shortened attempt does not; the keepalive detects dead connections.
+    fn report_attempt_error(&self, node: &Node, error: &Error, attempt_timeout: Duration) {
+        let was_long_wait = error.is_timeout() && attempt_timeout > Duration::from_millis(limits::CLIENT_TRY_MS);
+        let was_shortened = error.is_timeout() && attempt_timeout < Duration::from_millis(limits::CLIENT_TRY_MS);
+        if !was_long_wait && !was_shortened {
+            self.report_error(node, error);
         }
     }
 
-    /// Looks for another node after this answer, if it says so.
-    pub(super) fn complain(&self, node: &Node, error: &Error) {
+    /// Switches to another node or reloads the credentials, if the error calls for it.
+    pub(super) fn report_error(&self, node: &Node, error: &Error) {
         if error.is_transport() {
-            self.nodes.lost(node);
+            self.nodes.drop_connection(node);
         } else if matches!(error.reason(), reason::NO_LEADER | reason::OUTCOME_UNKNOWN) {
-            self.nodes.elsewhere(node);
+            self.nodes.leave(node);
         } else if error.reason() == reason::CREDENTIALS_CHANGED {
             self.nodes.credentials.expire_token();
         }

@@ -63,7 +63,7 @@ impl Client {
         others.sort();
         others.dedup();
         others.retain(|addr| !addr.is_empty() && !asked.contains(addr));
-        // One node may be known by two addresses; its number tells.
+        // A node can have two addresses, so deduplicate by node id.
         let more = self.ask_all(&others, within).await;
         for (addr, answer) in more {
             let node = answer.as_ref().ok().map(|status| status.node);

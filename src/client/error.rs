@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, RpcStatusExt, StatusExt};
 use wharf_base::proto::text::escape;
 
-/// Reasons of the server that decide what the SDK does (`api::errors`).
+/// The error reasons that the SDK acts on. The server defines its reasons in `api::errors`.
 pub(super) mod reason {
     pub const NO_LEADER: &str = "NO_LEADER";
     pub const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
@@ -23,11 +23,11 @@ pub(super) mod reason {
     pub const CHILD_REJECTED: &str = "CHILD_REJECTED";
     pub const EPOCH_OVER: &str = "EPOCH_OVER";
     pub const WRONG_CLUSTER: &str = "WRONG_CLUSTER";
-    /// The SDK's own: no connection could be made, so nothing was sent.
+    /// Set by the client: no connection could be made, so nothing was sent.
     pub const UNREACHABLE: &str = "UNREACHABLE";
-    /// The SDK's own: the deadline passed.
+    /// Set by the client: the deadline passed.
     pub const DEADLINE: &str = "DEADLINE";
-    /// The SDK's own: one of its limits was reached, or it was shut down.
+    /// Set by the client: it reached one of its own limits, or was shut down.
     pub const CLIENT: &str = "CLIENT";
     pub const CREDENTIALS_CHANGED: &str = "CREDENTIALS_CHANGED";
     /// The TLS handshake failed with every configured address.
@@ -53,11 +53,11 @@ pub(super) mod reason {
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct Error(Box<Told>);
+pub struct Error(Box<Details>);
 
-/// What is told of an error. It is large, and nearly every result has none.
+/// Boxed to keep `Result`s small.
 #[derive(Clone, Debug)]
-struct Told {
+struct Details {
     code: Code,
     reason: String,
     message: String,
@@ -121,17 +121,17 @@ impl Error {
         self.0.code == Code::Unavailable
     }
 
-    /// The same call may work in a moment.
+    /// Whether an immediate retry may succeed.
     pub(super) fn is_transient(&self) -> bool {
         self.0.transient
     }
 
-    /// The connection is to blame, not the node's answer: ask another node.
+    /// Whether the connection failed, so that another node should be tried.
     pub(super) fn is_transport(&self) -> bool {
         self.0.transport
     }
 
-    /// Remembers that an earlier try may have been carried out.
+    /// Marks the outcome as unknown if an earlier attempt may have taken effect.
     pub(super) fn or_unknown(mut self, earlier_unknown: bool) -> Self {
         self.0.unknown |= earlier_unknown;
         self
@@ -151,15 +151,15 @@ impl Error {
         self
     }
 
-    /// The call changes nothing, whatever came of it.
+    /// Marks the request as having had no effect.
     pub(super) fn certain(mut self) -> Self {
         self.0.unknown = false;
         self
     }
 
-    /// From the answer of a node, or from what tonic made of a broken connection.
+    /// Converts a node's response, or tonic's status for a broken connection.
     pub(super) fn from_status(status: &Status) -> Self {
-        // Only what this side made up has a source; what came over the wire has none.
+        // Only statuses that were created locally have a source.
         let local = status.source().is_some();
         if local && caused_by::<tonic::ConnectError>(status) {
             return Self::unreachable(status.message());
@@ -177,12 +177,12 @@ impl Error {
         Self::new(status.code(), status.message(), &details, local)
     }
 
-    /// From a status inside an answer: of one package, one settlement.
+    /// Converts the status of one item in a response, such as a package or a settlement.
     pub(super) fn from_rpc(status: &tonic_types::pb::Status) -> Self {
         Self::new(Code::from_i32(status.code), &status.message, &status.get_error_details(), false)
     }
 
-    /// No connection: nothing was sent.
+    /// There was no connection, so nothing was sent.
     pub(super) fn unreachable(message: impl fmt::Display) -> Self {
         let mut error = Self::local(Code::Unavailable, reason::UNREACHABLE, message.to_string());
         error.0.transient = true;
@@ -190,7 +190,7 @@ impl Error {
         error
     }
 
-    /// The call was sent, and no answer came in time.
+    /// The request was sent, but no response arrived in time.
     pub(super) fn deadline(message: impl Into<String>) -> Self {
         let mut error = Self::local(Code::DeadlineExceeded, reason::DEADLINE, message.into());
         error.0.unknown = true;
@@ -199,7 +199,7 @@ impl Error {
         error
     }
 
-    /// The SDK itself refuses; nothing was sent.
+    /// The client rejected the request without sending it.
     pub(super) fn refused(code: Code, message: impl Into<String>) -> Self {
         Self::local(code, reason::CLIENT, message.into())
     }
@@ -209,7 +209,7 @@ impl Error {
     }
 
     fn local(code: Code, reason: &str, message: String) -> Self {
-        Self(Box::new(Told {
+        Self(Box::new(Details {
             code,
             reason: reason.to_owned(),
             message,
@@ -227,7 +227,7 @@ impl Error {
         let reason = info.map(|info| info.reason.clone()).unwrap_or_default();
         let bad_request = details.bad_request().map(|bad| bad.field_violations.as_slice()).unwrap_or_default();
         let unavailable = code == Code::Unavailable;
-        Self(Box::new(Told {
+        Self(Box::new(Details {
             code,
             message: if message.is_empty() { code.description().to_owned() } else { message.to_owned() },
             metadata: info.map(|info| info.metadata.clone().into_iter().collect()).unwrap_or_default(),
@@ -235,7 +235,7 @@ impl Error {
             retry_after: details.retry_info().and_then(|info| info.retry_delay),
             unknown: match code {
                 Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal | Code::DataLoss => true,
-                // Without a reason it was not the API that spoke: a proxy, or a node going down.
+                // A status without a reason comes from a proxy or a stopping node, not from the API.
                 Code::Unavailable => !matches!(
                     reason.as_str(),
                     reason::NO_LEADER | reason::OVERLOADED | reason::VERSION_TOO_LOW | reason::WRONG_CLUSTER
@@ -279,7 +279,7 @@ fn proxy_status(message: &str) -> Option<&str> {
     rest.get(..3).filter(|http| matches!(*http, "429" | "502" | "503" | "504"))
 }
 
-/// Whether such an error is among what led to the status.
+/// Whether the status has an `E` in its chain of sources.
 fn caused_by<E: std::error::Error + 'static>(status: &Status) -> bool {
     let mut source = status.source();
     while let Some(error) = source {
@@ -291,7 +291,7 @@ fn caused_by<E: std::error::Error + 'static>(status: &Status) -> bool {
     false
 }
 
-/// A server that breaks the contract. What it did is not known.
+/// The error for a response that violates the protocol. The request's outcome is unknown.
 pub(super) fn malformed(what: &str) -> Error {
     Error::refused(Code::Internal, format!("malformed response from the server: {what}")).or_unknown(true)
 }
@@ -304,7 +304,7 @@ mod tests {
         let mut details = ErrorDetails::new();
         details.set_error_info(reason, "wharf", std::collections::HashMap::new());
         details.set_retry_info(Some(Duration::from_millis(20)));
-        Error::from_status(&Status::with_error_details(code, "told", details))
+        Error::from_status(&Status::with_error_details(code, "refused", details))
     }
 
     #[tokio::test]
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_is_never_lost() {
+    fn an_unknown_outcome_is_preserved() {
         let unknown = with_reason(Code::Unavailable, reason::OUTCOME_UNKNOWN);
         assert!(unknown.is_unknown() && unknown.is_transient());
         assert_eq!(unknown.retry_after(), Some(Duration::from_millis(20)));
@@ -345,7 +345,7 @@ mod tests {
         assert!(!refused.is_unknown() && !refused.is_transient());
         assert_eq!(refused.reason(), "LEASE_LOST");
 
-        assert!(Error::from_status(&Status::unavailable("a proxy said so")).is_unknown());
+        assert!(Error::from_status(&Status::unavailable("from a proxy")).is_unknown());
         assert!(Error::from_status(&Status::cancelled("gone")).is_unknown());
         assert!(!Error::unreachable("refused").is_unknown());
     }

@@ -1,7 +1,7 @@
-//! Following what a node tells, over every break: the one place that decides where it goes on.
+//! Resumable server streams, on which watches and subscriptions are built.
 //!
-//! What is kept is followed from the revision after the last that was told, on whichever node can be reached: each item comes
-//! once, in order. Only if no node knows any more what happened since then does it end, with `REVISION_COMPACTED`.
+//! After a disconnect, a watch resumes on any reachable node from the revision after the last one received, so each
+//! item arrives once and in order. It fails with `REVISION_COMPACTED` only if no node still has that revision.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use super::nodes::Node;
 use super::security::Channel;
 use super::{Client, Error};
 
-/// A node that says nothing, not even how far it is, for so long is dead.
+/// A stream is considered dead after this long without an item or a bookmark.
 const SILENCE: Duration = Duration::from_millis(limits::CLIENT_WATCH_SILENCE_MS);
 
-/// A stream that nodes tell.
+/// A server-streaming RPC that [`Resumable`] can reopen.
 pub(super) trait Feed {
     type Request: Clone;
     type Response;
@@ -26,10 +26,10 @@ pub(super) trait Feed {
 
     async fn open(channel: Channel, request: Self::Request) -> Result<Streaming<Self::Response>, Status>;
 
-    /// Up to which revision the client knows all now.
+    /// The revision up to which the client has received everything.
     fn revision(response: &Self::Response) -> u64;
 
-    /// What it tells the user; `first`: of this stream. It need not be anything.
+    /// Extracts the item, if the response has one. `first` is true for the first response after each connect.
     fn item(response: Self::Response, first: bool) -> Option<Self::Item>;
 
     /// The server's warnings about the request.
@@ -37,27 +37,27 @@ pub(super) trait Feed {
         &[]
     }
 
-    /// The next revision to be told. None: nothing is kept that could be told later.
+    /// The request's start revision, or `None` if the server stores nothing to resume from.
     fn start(request: &mut Self::Request) -> Option<&mut u64>;
 }
 
-/// See the module. Nothing is asked before the first [`Follow::next`].
-pub(super) struct Follow<F: Feed> {
+/// A stream that reconnects and resumes. It connects on the first call to [`Resumable::next`].
+pub(super) struct Resumable<F: Feed> {
     client: Client,
     pub request: F::Request,
     stream: Option<(Node, Streaming<F::Response>)>,
-    /// The stream was told nothing yet.
+    /// The current stream has not returned a response yet.
     first: bool,
     backoff: Backoff,
-    /// When the first of the tries that failed since the last word was made.
-    broken: Option<Instant>,
-    /// It was told something once.
+    /// When the first failure since the last response occurred.
+    failing_since: Option<Instant>,
+    /// Whether any response has been received.
     began: bool,
-    /// No longer known at one node: these are to be asked yet, the last one next, and the answer if none knows.
-    elsewhere: Option<(Vec<String>, Error)>,
+    /// After `REVISION_COMPACTED`: the addresses left to try, last first, and the error to return if all fail.
+    fallback: Option<(Vec<String>, Error)>,
 }
 
-impl<F: Feed> Follow<F> {
+impl<F: Feed> Resumable<F> {
     pub fn new(client: &Client, request: F::Request) -> Self {
         Self {
             client: client.clone(),
@@ -65,35 +65,34 @@ impl<F: Feed> Follow<F> {
             stream: None,
             first: true,
             backoff: Backoff::new(client.nodes.env().random.clone()),
-            broken: None,
+            failing_since: None,
             began: false,
-            elsewhere: None,
+            fallback: None,
         }
     }
 
-    /// The next item. An error ends it; what is only a break is mended inside. May be dropped and called again: nothing is
-    /// lost.
+    /// Returns the next item, reconnecting as necessary. An error ends the stream. Cancel safe.
     pub async fn next(&mut self) -> Result<F::Item, Error> {
         loop {
-            let told = match &mut self.stream {
+            let received = match &mut self.stream {
                 Some((_, stream)) => timeout(SILENCE, stream.message()).await,
                 None => {
                     self.open().await?;
                     continue;
                 }
             };
-            let error = match told {
+            let error = match received {
                 Ok(Ok(Some(response))) => match self.take(response) {
                     Some(item) => return Ok(item),
                     None => continue,
                 },
-                // It ended without a reason: as good as a break.
+                // Treat an end without a status like a broken connection.
                 Ok(Ok(None)) => Error::unreachable("the stream ended"),
                 Ok(Err(status)) => Error::from_status(&status),
                 Err(_) => Error::unreachable(format_args!("the server sent nothing for {SILENCE:?}")),
             };
             let node = self.stream.take().map(|(node, _)| node);
-            self.broke(node.as_ref(), error).await?;
+            self.on_error(node.as_ref(), error).await?;
         }
     }
 
@@ -101,9 +100,9 @@ impl<F: Feed> Follow<F> {
         if !self.began {
             self.client.warn(F::warnings(&response));
         }
-        self.broken = None;
+        self.failing_since = None;
         self.began = true;
-        self.elsewhere = None;
+        self.fallback = None;
         self.backoff = Backoff::new(self.client.nodes.env().random.clone());
         let next = F::revision(&response) + 1;
         let fresh = F::start(&mut self.request).is_none_or(|start| {
@@ -115,13 +114,13 @@ impl<F: Feed> Follow<F> {
         F::item(response, first).filter(|_| fresh)
     }
 
-    /// One try.
+    /// Makes one attempt to open the stream.
     async fn open(&mut self) -> Result<(), Error> {
         let within = Duration::from_millis(limits::CLIENT_TRY_MS);
-        let asked = self.elsewhere.as_ref().and_then(|(addrs, _)| addrs.last().cloned());
+        let fallback_addr = self.fallback.as_ref().and_then(|(addrs, _)| addrs.last().cloned());
         let nodes = self.client.nodes.clone();
         let picked = timeout(within, async {
-            match &asked {
+            match &fallback_addr {
                 Some(addr) => nodes.node(addr).await,
                 None => nodes.pick().await,
             }
@@ -129,7 +128,7 @@ impl<F: Feed> Follow<F> {
         let late = || Error::unreachable(format_args!("no response within {within:?}"));
         let node = match picked.await.unwrap_or_else(|_| Err(late())) {
             Ok(node) => node,
-            Err(error) => return self.broke(None, error).await,
+            Err(error) => return self.on_error(None, error).await,
         };
         match timeout(within, F::open(node.channel.clone(), self.request.clone())).await {
             Ok(Ok(stream)) => {
@@ -137,16 +136,16 @@ impl<F: Feed> Follow<F> {
                 self.first = true;
                 Ok(())
             }
-            Ok(Err(status)) => self.broke(Some(&node), Error::from_status(&status)).await,
-            Err(_) => self.broke(Some(&node), late()).await,
+            Ok(Err(status)) => self.on_error(Some(&node), Error::from_status(&status)).await,
+            Err(_) => self.on_error(Some(&node), late()).await,
         }
     }
 
-    /// Decides whether it goes on after this; if so, after a pause.
-    async fn broke(&mut self, node: Option<&Node>, error: Error) -> Result<(), Error> {
-        if let Some((addrs, compacted)) = &mut self.elsewhere {
+    /// Returns the error if it is final. Otherwise prepares the next attempt, with backoff.
+    async fn on_error(&mut self, node: Option<&Node>, error: Error) -> Result<(), Error> {
+        if let Some((addrs, compacted)) = &mut self.fallback {
             addrs.pop();
-            // Of those that could be asked, none knows.
+            // Fail once no node is left that could have the revision.
             return if addrs.is_empty() { Err(compacted.clone().certain()) } else { Ok(()) };
         }
         if error.reason() == reason::REVISION_COMPACTED {
@@ -155,17 +154,17 @@ impl<F: Feed> Follow<F> {
             if addrs.is_empty() {
                 return Err(error.certain());
             }
-            self.elsewhere = Some((addrs, error));
+            self.fallback = Some((addrs, error));
             return Ok(());
         }
         if let Some(node) = node {
-            self.client.nodes.elsewhere_or_lost(node, error.is_transport());
+            self.client.nodes.leave_or_drop(node, error.is_transport());
         }
-        let since = *self.broken.get_or_insert_with(Instant::now);
-        let most = if self.began { Duration::from_millis(limits::CLIENT_REATTACH_MS) } else { self.client.timeout };
-        let again = error.is_transient() || error.reason() == reason::READER_TOO_SLOW;
+        let since = *self.failing_since.get_or_insert_with(Instant::now);
+        let limit = if self.began { Duration::from_millis(limits::CLIENT_REATTACH_MS) } else { self.client.timeout };
+        let is_retryable = error.is_transient() || error.reason() == reason::READER_TOO_SLOW;
         let pause = self.backoff.pause(error.retry_after());
-        if !again || since.elapsed() + pause >= most {
+        if !is_retryable || since.elapsed() + pause >= limit {
             return Err(error.certain());
         }
         tracing::debug!(error = %error, "stream interrupted; reconnecting");
@@ -206,12 +205,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_was_not_waited_for_is_asked_again() {
+    async fn a_cancelled_attempt_does_not_skip_a_fallback_node() {
         let client = Client::new("127.0.0.1:9").expect("an address");
-        let mut follow = Follow::<Silent>::new(&client, 7);
+        let mut follow = Resumable::<Silent>::new(&client, 7);
         let other = vec!["127.0.0.1:9".to_owned()];
-        follow.elsewhere = Some((other.clone(), Error::refused(Code::OutOfRange, "it is not known here any more")));
+        follow.fallback = Some((other.clone(), Error::refused(Code::OutOfRange, "the revision was compacted")));
         assert!(follow.next().now_or_never().is_none(), "there is no connection yet");
-        assert_eq!(follow.elsewhere.map(|(addrs, _)| addrs), Some(other));
+        assert_eq!(follow.fallback.map(|(addrs, _)| addrs), Some(other));
     }
 }

@@ -17,7 +17,7 @@ use super::{Client, Error, Package, State};
 pub struct Listing {
     client: Client,
     request: ListPackagesRequest,
-    over: bool,
+    is_done: bool,
 }
 
 impl Client {
@@ -40,7 +40,7 @@ impl Client {
     /// ```
     pub fn list_packages(&self, queue: &str) -> Listing {
         let request = ListPackagesRequest { queue: queue.to_owned(), ..Default::default() };
-        Listing { client: self.clone(), request, over: false }
+        Listing { client: self.clone(), request, is_done: false }
     }
 }
 
@@ -84,21 +84,21 @@ impl Listing {
 
     /// Returns the token of the next page, or `None` after the last page. Another process can resume from it.
     pub fn token(&self) -> Option<&str> {
-        (!self.over).then_some(self.request.page_token.as_str())
+        (!self.is_done).then_some(self.request.page_token.as_str())
     }
 
     /// Returns the next page, or `None` after the last page. A page is never empty.
     pub async fn page(&mut self) -> Result<Option<Vec<Package>>, Error> {
-        while !self.over {
+        while !self.is_done {
             let page = self.client.call(Repeat::Read, self.request.clone()).await?;
-            // The node has not seen yet what the list goes on with.
-            let stands = page.next_page_token == self.request.page_token;
-            self.over = page.next_page_token.is_empty();
+            // An unchanged token means that the node has not caught up with the listing's position.
+            let is_lagging = page.next_page_token == self.request.page_token;
+            self.is_done = page.next_page_token.is_empty();
             self.request.page_token = page.next_page_token;
             if !page.packages.is_empty() {
                 return Ok(Some(page.packages));
             }
-            if stands && !self.over {
+            if is_lagging && !self.is_done {
                 sleep(Duration::from_millis(limits::CLIENT_LIST_PAUSE_MS)).await;
             }
         }

@@ -73,7 +73,7 @@ impl Client {
     /// ```
     pub async fn remove_members(&self, nodes: &[u64], force: bool) -> Result<Vec<Member>, Error> {
         let request = RemoveMemberRequest { nodes: nodes.to_vec(), force };
-        // A repeat would be told that they are no members.
+        // A retry would fail because the nodes are no longer members.
         Ok(self.call(Repeat::IfNotApplied, request).await?.members)
     }
 

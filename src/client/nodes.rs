@@ -1,7 +1,7 @@
-//! Which node to talk to, and the connections to them.
+//! Chooses the node to send requests to, and keeps the connections.
 //!
-//! The leader is asked if it is known, else the seeds in turn. A node that fails is left for the
-//! next one at once; what a failed leader was is forgotten.
+//! Requests go to the leader if it is known, and otherwise to the seeds (the configured addresses) in turn. After a
+//! failure, the client moves to the next node at once. If the failed node was the leader, it is forgotten.
 //!
 //! Only the seeds are trusted to be the right cluster. A connection to any other address names the cluster's id, and a
 //! node of another cluster rejects its requests.
@@ -31,7 +31,7 @@ pub(super) const LEADER_KEY: &str = "wharf-leader";
 /// Response metadata with the cluster's id, and the user agent product that returns it.
 const CLUSTER_KEY: &str = "wharf-cluster";
 
-/// Between two tries at addresses that all refused.
+/// Delay between two rounds of connection attempts that were all refused.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 
 /// A caller waits this long for a connection before it tries another node.
@@ -41,7 +41,7 @@ const HANDSHAKE: Duration = Duration::from_millis(limits::TLS_HANDSHAKE_MS);
 
 type Attempt = Shared<BoxFuture<'static, Result<Node, Error>>>;
 
-/// The nodes of one cluster, as one client knows them.
+/// One client's view of a cluster's nodes.
 pub(super) struct Nodes {
     env: Env,
     pub keepalive: Keepalive,
@@ -49,29 +49,29 @@ pub(super) struct Nodes {
     /// Seeds whose TLS handshake was rejected since a connection last succeeded.
     rejected: Mutex<HashSet<String>>,
     follow_leader: bool,
-    book: Mutex<Book>,
-    /// One connect at a time: whoever waited finds the connection made, or the next address.
+    book: Mutex<AddressBook>,
+    /// Serializes connects, so that a waiting caller finds either the connection or the next address to try.
     connecting: Arc<tokio::sync::Mutex<()>>,
     /// The connections that are being made, by address.
     attempts: Mutex<HashMap<String, Attempt>>,
     /// The time over which a large fleet spreads its reconnects; see `worker::spread`. Timeouts and ping intervals grow with it.
     pub fleet_window: Mutex<Duration>,
-    /// When the others were last asked about a node in doubt.
-    asked: Mutex<Option<Instant>>,
+    /// When the last leader probe started.
+    last_probe: Mutex<Option<Instant>>,
     /// The cluster's id, once a node has returned it.
     cluster: Mutex<Option<String>>,
 }
 
-struct Book {
+struct AddressBook {
     seeds: Vec<String>,
-    /// Which seed is asked while no leader is known.
+    /// Index of the seed to use while no leader is known.
     cursor: usize,
     leader: Option<String>,
-    /// A leader that was named and could not be reached, and until when it is not followed.
+    /// A reported leader that was unreachable, and until when hints to it are ignored.
     avoided: Option<(String, Instant)>,
-    /// Of seeds and the leader only, so bounded.
+    /// Holds only seeds and the leader, so it is bounded.
     open: HashMap<String, Node>,
-    made: u64,
+    connects: u64,
 }
 
 /// A connected node.
@@ -82,14 +82,15 @@ pub(super) struct Node {
     link: Link,
     /// How much later than configured this connection is pinged.
     pub ping_delay: Duration,
-    /// Tells connections to one address apart, so that a late complaint never closes a new one.
+    /// Distinguishes connections to one address, so that a late failure report never closes a newer one.
     number: u64,
 }
 
 impl Nodes {
-    /// `addrs` are `host:port`; at least one.
+    /// `addrs` must contain at least one `host:port`.
     pub fn new(env: Env, addrs: Vec<String>, follow_leader: bool) -> Self {
-        let book = Book { seeds: addrs, cursor: 0, leader: None, avoided: None, open: HashMap::new(), made: 0 };
+        let book =
+            AddressBook { seeds: addrs, cursor: 0, leader: None, avoided: None, open: HashMap::new(), connects: 0 };
         Self {
             env,
             keepalive: Keepalive::TO_NODES,
@@ -100,7 +101,7 @@ impl Nodes {
             connecting: Arc::default(),
             attempts: Mutex::default(),
             fleet_window: Mutex::default(),
-            asked: Mutex::new(None),
+            last_probe: Mutex::new(None),
             cluster: Mutex::new(None),
         }
     }
@@ -120,7 +121,7 @@ impl Nodes {
         self.book.lock().seeds.clone()
     }
 
-    /// Err: for all of `within` every seed refused the connection.
+    /// Fails if every seed refuses connections for the whole of `within`.
     pub async fn check_reachable(&self, within: Duration) -> Result<(), Error> {
         let (seeds, until) = (self.seeds(), Instant::now() + within);
         loop {
@@ -140,7 +141,7 @@ impl Nodes {
         }
     }
 
-    /// Why nobody is there. None: somebody is, or may be.
+    /// Returns the error if connecting fails, and `None` if it succeeds or times out.
     async fn refused(&self, addr: &str) -> Option<String> {
         let bound = Duration::from_millis(limits::CLIENT_CONNECT_MS);
         match tokio::time::timeout(bound, self.env.net.connect(addr)).await {
@@ -156,7 +157,7 @@ impl Nodes {
         }
     }
 
-    /// The node to ask now, connected.
+    /// Returns a connection to the preferred node.
     pub async fn pick(self: &Arc<Self>) -> Result<Node, Error> {
         self.close_outdated();
         if let Some(node) = self.book.lock().preferred().1 {
@@ -167,7 +168,7 @@ impl Nodes {
             (_, Some(node)) => return Ok(node),
             (addr, None) => addr,
         };
-        // The connection outlives this caller. Behind a backlog, whoever has the turn is about to time out.
+        // Connect in a separate task: under a backlog, the caller that gets the lock is about to time out.
         let nodes = self.clone();
         let connect = tokio::spawn(async move {
             let _turn = one_at_a_time;
@@ -176,12 +177,12 @@ impl Nodes {
         connect.await.map_err(Error::unreachable)?
     }
 
-    /// The leader, if it is known and is not this node.
-    pub fn better_than(&self, node: &Node) -> bool {
+    /// Whether a leader is known and is not `node`.
+    pub fn other_leads(&self, node: &Node) -> bool {
         self.book.lock().leader.as_deref().is_some_and(|leader| leader != &*node.addr)
     }
 
-    /// Whether it would follow the leader, but knows none.
+    /// Whether the client follows the leader but does not know one.
     pub fn seeks_leader(&self) -> bool {
         self.follow_leader && self.book.lock().leader.is_none()
     }
@@ -191,17 +192,17 @@ impl Nodes {
         self.book.lock().open.retain(|addr, _| **addr == *node.addr);
     }
 
-    /// The others may be asked about a node in doubt: once in so long for all who doubt.
-    pub fn may_ask(&self, now: Instant, every: Duration) -> bool {
-        let mut asked = self.asked.lock();
-        let may = self.follow_leader && asked.is_none_or(|at| now.saturating_duration_since(at) >= every);
+    /// Whether a leader probe may start now. All callers share one probe per interval.
+    pub fn may_probe(&self, now: Instant, every: Duration) -> bool {
+        let mut last_probe = self.last_probe.lock();
+        let may = self.follow_leader && last_probe.is_none_or(|at| now.saturating_duration_since(at) >= every);
         if may {
-            *asked = Some(now);
+            *last_probe = Some(now);
         }
         may
     }
 
-    /// A certain node, whether it leads or not.
+    /// Returns a connection to `addr`, whether or not that is the leader.
     pub async fn node(self: &Arc<Self>, addr: &str) -> Result<Node, Error> {
         self.close_outdated();
         if let Some(node) = self.book.lock().open.get(addr) {
@@ -210,8 +211,8 @@ impl Nodes {
         self.connect(addr).await
     }
 
-    /// This connection failed: ask somebody else next.
-    pub fn lost(&self, node: &Node) {
+    /// Drops a failed connection and moves on to another node.
+    pub fn drop_connection(&self, node: &Node) {
         node.link.distrust();
         let mut book = self.book.lock();
         if book.open.get(&*node.addr).is_some_and(|open| open.number == node.number) {
@@ -220,17 +221,16 @@ impl Nodes {
         }
     }
 
-    /// The node answered, but cannot help now: ask somebody else next.
-    pub fn elsewhere(&self, node: &Node) {
+    /// Moves on from a node that responded but cannot serve now. A seed's connection stays open.
+    pub fn leave(&self, node: &Node) {
         self.book.lock().leave(&node.addr);
     }
 
-    /// One or the other.
-    pub fn elsewhere_or_lost(&self, node: &Node, broken: bool) {
-        if broken { self.lost(node) } else { self.elsewhere(node) }
+    pub fn leave_or_drop(&self, node: &Node, broken: bool) {
+        if broken { self.drop_connection(node) } else { self.leave(node) }
     }
 
-    /// Takes the cluster's id and the leader's address from an answer.
+    /// Reads the cluster's id and the leader's address from response metadata.
     pub fn learn(&self, metadata: &MetadataMap) {
         if let Some(id) = metadata.get(CLUSTER_KEY).and_then(|value| value.to_str().ok()) {
             let mut cluster = self.cluster.lock();
@@ -239,14 +239,14 @@ impl Nodes {
             }
         }
         if let Some(addr) = metadata.get(LEADER_KEY).and_then(|value| value.to_str().ok()) {
-            self.led_by(addr);
+            self.set_leader(addr);
         }
     }
 
-    /// Somebody says that this is the leader. Empty: not known.
-    pub fn led_by(&self, addr: &str) {
+    /// Records a hint about the leader's address. An empty address is ignored.
+    pub fn set_leader(&self, addr: &str) {
         if self.follow_leader && !addr.is_empty() {
-            self.book.lock().led_by(addr, Instant::now());
+            self.book.lock().set_leader(addr, Instant::now());
         }
     }
 
@@ -281,9 +281,9 @@ impl Nodes {
         let channel = within(HANDSHAKE, addr, self.dial(addr, cluster, link.clone(), ping_delay)).await?;
         self.rejected.lock().clear();
         let mut book = self.book.lock();
-        book.made += 1;
-        let node = Node { addr: addr.into(), channel, link, ping_delay, number: book.made };
-        // It was only slow.
+        book.connects += 1;
+        let node = Node { addr: addr.into(), channel, link, ping_delay, number: book.connects };
+        // The avoided leader was only slow to connect.
         if book.avoided.take_if(|(avoided, _)| avoided == addr).is_some() && book.leader.is_none() {
             book.leader = Some(addr.to_owned());
         }
@@ -299,7 +299,7 @@ async fn within<T>(bound: Duration, addr: &str, attempt: impl Future<Output = Re
     tokio::time::timeout(bound, attempt).await.map_err(late)?
 }
 
-impl Book {
+impl AddressBook {
     fn preferred(&self) -> (String, Option<Node>) {
         let addr = self.leader.as_ref().unwrap_or(&self.seeds[self.cursor]);
         (addr.clone(), self.open.get(addr).cloned())
@@ -309,13 +309,13 @@ impl Book {
         if self.leader.as_deref() == Some(addr) {
             self.forget_leader();
         }
-        // A leader among the seeds is skipped there too.
+        // Also skip it as a seed.
         if self.seeds[self.cursor] == addr {
             self.cursor = (self.cursor + 1) % self.seeds.len();
         }
     }
 
-    /// No connection could be made.
+    /// Records that connecting to `addr` failed.
     fn unreachable(&mut self, addr: &str, now: Instant) {
         if self.leader.as_deref() == Some(addr) {
             let given = self.seeds.iter().any(|seed| seed == addr);
@@ -325,7 +325,7 @@ impl Book {
         self.leave(addr);
     }
 
-    fn led_by(&mut self, addr: &str, now: Instant) {
+    fn set_leader(&mut self, addr: &str, now: Instant) {
         if self.avoided.as_ref().is_some_and(|(avoided, until)| avoided == addr && now < *until) {
             return;
         }
@@ -424,56 +424,56 @@ impl Nodes {
 mod tests {
     use super::*;
 
-    fn book(seeds: &[&str]) -> Book {
+    fn book(seeds: &[&str]) -> AddressBook {
         let seeds = seeds.iter().map(ToString::to_string).collect();
-        Book { seeds, cursor: 0, leader: None, avoided: None, open: HashMap::new(), made: 0 }
+        AddressBook { seeds, cursor: 0, leader: None, avoided: None, open: HashMap::new(), connects: 0 }
     }
 
     #[test]
-    fn a_failed_node_is_left_for_the_next() {
+    fn a_failed_node_is_skipped() {
         let mut book = book(&["a:1", "b:1", "c:1"]);
         assert_eq!(book.preferred().0, "a:1");
         book.leave("a:1");
         assert_eq!(book.preferred().0, "b:1");
         let now = Instant::now();
-        book.led_by("z:1", now);
+        book.set_leader("z:1", now);
         assert_eq!(book.preferred().0, "z:1");
         book.leave("z:1");
         assert_eq!(book.preferred().0, "b:1");
-        book.led_by("b:1", now);
+        book.set_leader("b:1", now);
         book.leave("b:1");
         assert_eq!(book.preferred().0, "c:1", "a dead leader is not asked again as a seed");
         book.leave("a:1");
-        assert_eq!(book.preferred().0, "c:1", "complaints about others change nothing");
+        assert_eq!(book.preferred().0, "c:1", "failures of other nodes change nothing");
     }
 
     #[test]
-    fn a_leader_that_cannot_be_reached_is_not_followed_again_at_once() {
+    fn an_unreachable_leader_is_avoided_for_a_while() {
         let mut book = book(&["a:1", "b:1"]);
         let now = Instant::now();
-        book.led_by("z:1", now);
+        book.set_leader("z:1", now);
         book.unreachable("z:1", now);
-        book.led_by("z:1", now);
+        book.set_leader("z:1", now);
         assert_eq!(book.preferred().0, "a:1", "a seed forwards");
-        book.led_by("y:1", now);
-        assert_eq!(book.preferred().0, "y:1", "another leader is another matter");
-        book.led_by("z:1", now + Duration::from_millis(limits::CLIENT_AVOID_LEADER_MS));
+        book.set_leader("y:1", now);
+        assert_eq!(book.preferred().0, "y:1", "a different leader is followed");
+        book.set_leader("z:1", now + Duration::from_millis(limits::CLIENT_AVOID_LEADER_MS));
         assert_eq!(book.preferred().0, "z:1");
     }
 
     #[tokio::test]
-    async fn refused_by_all_is_nobody_and_silence_may_be_somebody() {
+    async fn the_cluster_is_unreachable_only_if_every_address_refuses() {
         let env = Env::real();
         let listener = env.net.bind("127.0.0.1:0").await.expect("a free port");
-        let there = listener.local_addr().expect("bound").to_string();
-        // `discard`: no port that is given to whoever asks for any.
-        let nobody = "127.0.0.1:9".to_owned();
+        let listening = listener.local_addr().expect("bound").to_string();
+        // The discard port, which is never assigned as an ephemeral port.
+        let closed = "127.0.0.1:9".to_owned();
         let within = Duration::from_millis(limits::CLIENT_REFUSED_MS);
         let nodes = |addrs: &[&String]| Nodes::new(env.clone(), addrs.iter().map(ToString::to_string).collect(), true);
-        let error = nodes(&[&nobody]).check_reachable(within).await.expect_err("nobody is there");
+        let error = nodes(&[&closed]).check_reachable(within).await.expect_err("nothing listens");
         assert_eq!(error.reason(), crate::error::reason::UNREACHABLE);
-        assert!(error.message().contains(&nobody) && !error.is_unknown(), "{error}");
-        nodes(&[&nobody, &there]).check_reachable(within).await.expect("one of them is");
+        assert!(error.message().contains(&closed) && !error.is_unknown(), "{error}");
+        nodes(&[&closed, &listening]).check_reachable(within).await.expect("one address accepts");
     }
 
     #[tokio::test]
@@ -483,7 +483,7 @@ mod tests {
         let nodes = Arc::new(Nodes::new(env, vec![listener.local_addr().expect("bound").to_string()], true));
         assert!(futures::FutureExt::now_or_never(nodes.pick()).is_none());
         drop(nodes.connecting.lock().await);
-        assert_eq!(nodes.book.lock().made, 1);
+        assert_eq!(nodes.book.lock().connects, 1);
     }
 
     #[test]

@@ -33,9 +33,9 @@ pub struct Submitted {
     pub duplicate: bool,
 }
 
-/// A borrowed [`Submitted`], passed to the callback of [`Room::submit_then`](super::Room::submit_then).
+/// A borrowed [`Submitted`], passed to the callback of [`Permit::submit_then`](super::Permit::submit_then).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Taken<'a> {
+pub struct SubmittedRef<'a> {
     /// The canonical name of the queue.
     pub queue: Cow<'a, str>,
     /// The package's id.
@@ -44,36 +44,36 @@ pub struct Taken<'a> {
     pub duplicate: bool,
 }
 
-impl From<Taken<'_>> for Submitted {
-    fn from(taken: Taken<'_>) -> Self {
-        Self { queue: taken.queue.into_owned(), id: taken.id.into_owned(), duplicate: taken.duplicate }
+impl From<SubmittedRef<'_>> for Submitted {
+    fn from(accepted: SubmittedRef<'_>) -> Self {
+        Self { queue: accepted.queue.into_owned(), id: accepted.id.into_owned(), duplicate: accepted.duplicate }
     }
 }
 
-impl From<Submitted> for Taken<'_> {
+impl From<Submitted> for SubmittedRef<'_> {
     fn from(submitted: Submitted) -> Self {
         Self { queue: submitted.queue.into(), id: submitted.id.into(), duplicate: submitted.duplicate }
     }
 }
 
-/// The package of a call, cancelled if the call ends without an answer.
-struct Awaited {
+/// Cancels a call's package when dropped, unless it has been disarmed.
+struct CancelOnDrop {
     client: Option<Client>,
     queue: String,
     id: String,
 }
 
-impl Awaited {
-    fn keep(mut self) {
+impl CancelOnDrop {
+    fn disarm(mut self) {
         self.client = None;
     }
 }
 
-impl Drop for Awaited {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         let Some(client) = self.client.take() else { return };
         let (queue, id) = (std::mem::take(&mut self.queue), std::mem::take(&mut self.id));
-        // Without a runtime nothing can be said any more.
+        // Without a runtime, the cancellation cannot be sent.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { client.cancel_package(&queue, &id, "the caller stopped waiting", None).await });
         }
@@ -162,7 +162,7 @@ impl Client {
             let request = SubmitRequest { packages: packages.clone(), atomic: true };
             let response = self.with_timeout(left).call_submit(request).await;
             let error = match response.and_then(|response| all(response, packages.len())) {
-                Ok(taken) => return Ok(taken),
+                Ok(accepted) => return Ok(accepted),
                 Err(error) => error.or_unknown(unknown),
             };
             unknown = error.is_unknown();
@@ -193,18 +193,18 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn call_package(&self, mut package: NewPackage, within: Duration) -> Result<Package, Error> {
-        // Under an id of the caller's own it may be asked for again, with another time: another package then.
+        // A caller-chosen id may be retried with another timeout, and a different TTL would make that a conflict.
         if package.id.is_empty() {
             package = package.for_a_call(within);
         }
         self.mint_missing(std::slice::from_mut(&mut package));
-        let awaited = Awaited { client: Some(self.clone()), queue: package.queue.clone(), id: package.id.clone() };
-        // It outlives each single try.
+        let guard = CancelOnDrop { client: Some(self.clone()), queue: package.queue.clone(), id: package.id.clone() };
+        // `goes_on` keeps the server from cancelling the package when one attempt ends.
         let request = CallPackageRequest { package: Some(package), goes_on: true };
-        let try_for = Duration::from_millis(limits::CLIENT_WAIT_TRY_MS);
-        let response = self.call_within(Repeat::Safe, within, try_for, request).await;
+        let attempt_timeout = Duration::from_millis(limits::CLIENT_WAIT_TRY_MS);
+        let response = self.call_within(Repeat::Safe, within, attempt_timeout, request).await;
         if !matches!(&response, Err(error) if error.is_unknown() || error.is_timeout() || error.is_unavailable()) {
-            awaited.keep();
+            guard.disarm();
         }
         response?.package.ok_or_else(|| malformed("the package is missing"))
     }
@@ -299,7 +299,7 @@ impl Client {
     ) -> Result<Package, Error> {
         let request =
             CancelPackageRequest { queue: queue.to_owned(), id: id.to_owned(), reason: why.to_owned(), if_revision };
-        // Only the state can tell whether an unknown try was carried out.
+        // After an unknown outcome, only the package's state shows whether it was cancelled.
         let repeat = if if_revision.is_none() { Repeat::Safe } else { Repeat::IfNotApplied };
         let answer = self.call(repeat, request).await;
         match answer {
@@ -426,23 +426,23 @@ pub(super) fn retry_margin(timeout: Duration, round_trip: Duration) -> Duration 
     RETRY_MARGIN.min(timeout / 4).max(2 * round_trip).min(timeout / 2)
 }
 
-/// The results of an atomic submit.
+/// Converts the response to an atomic submit.
 fn all(response: SubmitResponse, count: usize) -> Result<Vec<Submitted>, Error> {
     if response.results.len() != count {
         return Err(malformed("a submit with the wrong number of results"));
     }
-    let (mut taken, mut refused) = (Vec::with_capacity(count), None::<Error>);
+    let (mut accepted, mut refused) = (Vec::with_capacity(count), None::<Error>);
     for result in response.results {
         match submitted(result) {
-            Ok(one) => taken.push(one),
-            // The others only say that this one spoiled it.
+            Ok(one) => accepted.push(one),
+            // Prefer the error of the offending package. The others only report `ATOMIC_REFUSED`.
             Err(error) if refused.as_ref().is_none_or(|first| first.reason() == reason::ATOMIC_REFUSED) => {
                 refused = Some(error);
             }
             Err(_) => {}
         }
     }
-    refused.map_or(Ok(taken), Err)
+    refused.map_or(Ok(accepted), Err)
 }
 
 fn fill(results: &mut [Option<Result<Submitted, Error>>], open: &[usize], error: &Error) {
@@ -452,17 +452,17 @@ fn fill(results: &mut [Option<Result<Submitted, Error>>], open: &[usize], error:
     }
 }
 
-/// How many of these packages go into one call; at least one.
+/// Returns how many of the leading packages fit in one request, at least one.
 pub(super) fn fits_one_call(packages: &[NewPackage]) -> usize {
     let mut bytes = 0;
-    let fitting = packages.iter().take(limits::MAX_PACKAGES_A_SUBMIT).take_while(|package| {
+    let fitting = packages.iter().take(limits::MAX_PACKAGES_PER_SUBMIT).take_while(|package| {
         bytes += package.encoded_len();
         bytes <= limits::CLIENT_MESSAGE_BYTES
     });
     fitting.count().max(1)
 }
 
-/// The result of one package.
+/// Converts the result of one package.
 pub(super) fn submitted(result: SubmitResult) -> Result<Submitted, Error> {
     match result.error.filter(|error| error.code != 0) {
         Some(error) => Err(Error::from_rpc(&error)),

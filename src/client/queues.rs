@@ -10,12 +10,11 @@ use wharf_base::proto::v1::{
 };
 use wharf_base::types::{QueueName, limits};
 
-use super::call::{Repeat, gone, pages};
+use super::call::{Repeat, deleted, pages};
 use super::error::malformed;
 use super::{Client, Error, Queue, QueueSettings, WorkerInfo};
 
-/// What may be sent again when its outcome is not known: with a revision to match, the second try
-/// would be refused for the first one's change.
+/// A conditional request is not idempotent: if the first attempt changed the revision, a retry would be rejected.
 pub(super) fn unless_conditional(if_revision: Option<u64>) -> Repeat {
     if if_revision.is_none() { Repeat::Safe } else { Repeat::IfNotApplied }
 }
@@ -54,7 +53,7 @@ impl Client {
     pub async fn create_private_queue(&self, mut settings: QueueSettings) -> Result<Queue, Error> {
         let idle = || duration(Duration::from_millis(limits::PRIVATE_QUEUE_IDLE_MS));
         settings.expire_after_idle.get_or_insert_with(idle);
-        // Named here, so that a second try makes no second queue.
+        // The client chooses the name, so that a retry does not create a second queue.
         self.create_queue(&QueueName::private(&self.mint_id()), settings).await
     }
 
@@ -139,7 +138,7 @@ impl Client {
     pub async fn delete_queue(&self, name: &str, force: bool) -> Result<(), Error> {
         let request = DeleteQueueRequest { name: name.to_owned(), force };
         let answer = self.call(Repeat::Safe, request).await;
-        gone(answer)
+        deleted(answer)
     }
 
     /// Stops deliveries from a queue. Existing leases continue. Without `if_revision`, a delayed attempt can take

@@ -1,4 +1,4 @@
-//! Quotas.
+//! [`Client`] methods for quotas, which limit the resources of a set of queues.
 
 use wharf_base::proto::v1::{DeleteQuotaRequest, ListQuotasRequest, SetQuotaRequest};
 

@@ -6,7 +6,7 @@ use wharf_base::proto::v1::{
 };
 use wharf_base::types::limits;
 
-use super::call::{Repeat, gone, pages};
+use super::call::{Repeat, deleted, pages};
 use super::error::malformed;
 use super::queues::unless_conditional;
 use super::security::Channel;
@@ -84,7 +84,7 @@ impl Client {
     /// ```
     pub async fn delete_route(&self, name: &str, if_revision: Option<u64>) -> Result<(), Error> {
         let request = DeleteRouteRequest { name: name.to_owned(), if_revision };
-        gone(self.call(unless_conditional(if_revision), request).await)
+        deleted(self.call(unless_conditional(if_revision), request).await)
     }
 
     /// Atomically submits a copy of a package to the queue of every route that matches `subject`, and sends it to
@@ -203,7 +203,7 @@ impl Client {
     }
 
     async fn call_publish(&self, request: PublishRequest) -> Result<Vec<Published>, Error> {
-        // The id makes a repeat harmless.
+        // The package's id makes retries idempotent.
         Ok(self.call(Repeat::Safe, request).await?.results)
     }
 }

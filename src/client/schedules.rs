@@ -1,4 +1,4 @@
-//! Schedules.
+//! [`Client`] methods for schedules, which submit a package at recurring times.
 
 use wharf_base::proto::v1::{
     CreateScheduleRequest, DeleteScheduleRequest, GetScheduleRequest, ListSchedulesRequest, PauseScheduleRequest,

@@ -1,4 +1,4 @@
-//! Streams that carry much: what is said was written already, and what is heard is read no further than it is looked at.
+//! Opens the high-volume bidirectional streams of submitters and workers. Their requests are already encoded.
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -10,16 +10,16 @@ use wharf_base::types::limits;
 
 use super::security::Channel;
 
-/// Where messages of at most `batch` packages wait for the network. Small ones leave together only if many have room.
+/// Creates the send queue for messages of up to `batch` packages. It is longer for small ones, to send them together.
 pub(super) fn queue(batch: usize) -> (mpsc::Sender<Written>, mpsc::Receiver<Written>) {
-    mpsc::channel(limits::CLIENT_STREAM_QUEUE.max(limits::MAX_JOINED_PACKAGES / batch))
+    mpsc::channel(limits::CLIENT_STREAM_QUEUE.max(limits::MAX_COALESCED_PACKAGES / batch))
 }
 
-/// Calls a method of which both sides are streams.
+/// Calls a bidirectional streaming RPC.
 pub(super) async fn open<H: Read>(
     channel: Channel,
     method: &'static str,
-    said: mpsc::Receiver<Written>,
+    requests: mpsc::Receiver<Written>,
 ) -> Result<Response<Incoming<H>>, Status> {
-    outgoing::call(channel, method, ReceiverStream::new(said), limits::MAX_CLIENT_MESSAGE_BYTES).await
+    outgoing::call(channel, method, ReceiverStream::new(requests), limits::MAX_CLIENT_MESSAGE_BYTES).await
 }

@@ -31,17 +31,17 @@ use waiting::{Answer, Arrived, Waiting};
 use wharf_base::proto::incoming::Incoming;
 use wharf_base::proto::write::Written;
 use wharf_base::types::limits;
-use wire::Kept;
+use wire::EncodedPackage;
 
 use super::backoff::Backoff;
 use super::call::FOREVER;
 use super::error::malformed;
 use super::nodes::Node;
-use super::{Client, Error, NewPackage, Submitted, Taken, stream};
+use super::{Client, Error, NewPackage, Submitted, SubmittedRef, stream};
 
-/// Tokio has a task give way after 128 waits, though none took any time, and what it has handed in by then leaves as one message.
-/// So many packages that find room count as one wait: then that message is full.
-const PACKAGES_A_WAIT: usize = limits::MAX_PACKAGES_A_SUBMIT.div_ceil(128);
+/// Tokio makes a task yield after 128 awaits, even ready ones, and what it has submitted by then is sent as one
+/// message. Only every nth reservation counts as an await, so that this message is full.
+const PACKAGES_PER_AWAIT: usize = limits::MAX_PACKAGES_PER_SUBMIT.div_ceil(128);
 
 /// Builds a [`Submitter`].
 #[must_use]
@@ -61,13 +61,13 @@ type Observer = Box<dyn Fn(usize, &Error) + Send>;
 impl SubmitterBuilder {
     pub(super) fn new(client: Client) -> Self {
         let timeout = client.timeout;
-        let (window, batch) = (limits::CLIENT_SUBMIT_WINDOW, limits::MAX_PACKAGES_A_SUBMIT);
+        let (window, batch) = (limits::CLIENT_SUBMIT_WINDOW, limits::MAX_PACKAGES_PER_SUBMIT);
         Self { client, window, timeout, batch, stop_failed_groups: false, on_retry: None, on_answers: None }
     }
 
-    /// How many packages may be unconfirmed; past that, submits wait. 4096 by default.
+    /// Sets how many packages may be unconfirmed before submits wait. Default: 4,096.
     pub fn window(mut self, packages: usize) -> Self {
-        self.window = packages.clamp(1, limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM);
+        self.window = packages.clamp(1, limits::MAX_SUBMITS_PER_STREAM);
         self
     }
 
@@ -77,9 +77,9 @@ impl SubmitterBuilder {
         self
     }
 
-    /// At most so many packages in one message; 1000 by default. Fewer cost more messages.
+    /// Sets the maximum number of packages in one request. Default and maximum: 1,000.
     pub fn batch(mut self, packages: usize) -> Self {
-        self.batch = packages.clamp(1, limits::MAX_PACKAGES_A_SUBMIT);
+        self.batch = packages.clamp(1, limits::MAX_PACKAGES_PER_SUBMIT);
         self
     }
 
@@ -90,21 +90,21 @@ impl SubmitterBuilder {
         self
     }
 
-    /// Called when packages are to be sent again, with how many and why: they were refused for the
-    /// moment, or the stream broke. It runs in the submitter's task: it must not block.
+    /// Sets a callback for retries after a temporary refusal or a broken stream. It receives the number of packages and
+    /// the error. It runs in the submitter's task and must not block.
     pub fn on_retry(mut self, observer: impl Fn(usize, &Error) + Send + 'static) -> Self {
         self.on_retry = Some(Box::new(observer));
         self
     }
 
-    /// Called when answers arrived, before each of them is told: so whoever measures reads the clock once for all.
+    /// Sets a callback that runs once per response, before its results are delivered. Benchmarks read the clock in it.
     #[doc(hidden)]
     pub fn on_answers(mut self, observer: impl Fn() + Send + 'static) -> Self {
         self.on_answers = Some(Box::new(observer));
         self
     }
 
-    /// Starts the task. Nothing is connected before the first submit.
+    /// Starts the submitter's task. It connects on the first submit.
     pub fn build(self) -> Submitter {
         let (client, window_size) = (self.client.clone(), self.window);
         let (inbox, pipeline) = self.pipeline();
@@ -113,11 +113,11 @@ impl SubmitterBuilder {
     }
 
     fn pipeline(self) -> (Arc<Inbox<Arrived>>, Pipeline) {
-        let (inbox, outlet) = inbox::new(self.window);
+        let (inbox, inbox_rx) = inbox::new(self.window);
         let pipeline = Pipeline {
             backoff: Backoff::new(self.client.nodes.env().random.clone()),
             client: self.client,
-            backlog: Backlog::new(outlet, self.timeout, self.stop_failed_groups),
+            backlog: Backlog::new(inbox_rx, self.timeout, self.stop_failed_groups),
             hold_until: None,
             silence: Silence::new(Instant::now()),
             batch: self.batch,
@@ -128,7 +128,8 @@ impl SubmitterBuilder {
     }
 }
 
-/// A pipeline of submits. Dropping it gives up what is not confirmed; see [`Submitter::close`].
+/// Pipelines submits over one stream, for high throughput. Created by [`Client::submitter`]. Dropping it abandons the
+/// unconfirmed packages; use [`Submitter::close`] to wait for them.
 ///
 /// A package never overtakes an earlier one that has the same queue and group or unique key, or that it names in
 /// `after`. If the earlier one fails for a retryable reason, such as a queue that stays full, the packages already
@@ -137,36 +138,36 @@ pub struct Submitter {
     client: Client,
     window_size: usize,
     inbox: Arc<Inbox<Arrived>>,
-    /// How often room was asked for.
+    /// Number of calls to `reserve`; see [`PACKAGES_PER_AWAIT`].
     reserved: AtomicUsize,
     task: tokio::task::JoinHandle<()>,
 }
 
 impl Submitter {
-    /// Hands in one package, waiting for room in the window. The ticket tells what became of it.
+    /// Waits for a free slot in the window and queues the package. Await the returned [`Ticket`] for its outcome.
     pub async fn submit(&self, package: NewPackage) -> Result<Ticket, Error> {
         Ok(self.reserve().await?.submit(package))
     }
 
-    /// Waits for room in the window.
-    pub async fn reserve(&self) -> Result<Room<'_>, Error> {
+    /// Waits for a free slot in the window and reserves it.
+    pub async fn reserve(&self) -> Result<Permit<'_>, Error> {
         let window = &self.inbox.window;
-        let counts = self.reserved.fetch_add(1, Relaxed).is_multiple_of(PACKAGES_A_WAIT);
-        let room = match (!counts).then(|| window.try_acquire()) {
-            Some(Ok(room)) => room,
+        let counts = self.reserved.fetch_add(1, Relaxed).is_multiple_of(PACKAGES_PER_AWAIT);
+        let permit = match (!counts).then(|| window.try_acquire()) {
+            Some(Ok(permit)) => permit,
             _ => window.acquire().await.map_err(|_| closed())?,
         };
-        Ok(Room { submitter: self, room })
+        Ok(Permit { submitter: self, permit })
     }
 
-    /// Waits until nothing is unconfirmed.
+    /// Waits until every submitted package has an outcome.
     pub async fn flush(&self) {
         let all = u32::try_from(self.window_size).unwrap_or(u32::MAX);
-        // Closed means that nothing is left to wait for.
+        // A closed semaphore means that nothing is left to wait for.
         let _ = self.inbox.window.acquire_many(all).await;
     }
 
-    /// Waits until nothing is unconfirmed, and ends the stream.
+    /// Waits until every submitted package has an outcome, and closes the stream.
     pub async fn close(self) {
         self.flush().await;
     }
@@ -178,38 +179,42 @@ impl Drop for Submitter {
     }
 }
 
-/// Room for one package in the window of a [`Submitter`].
-pub struct Room<'a> {
+/// A reserved slot for one package in the window of a [`Submitter`]. Created by [`Submitter::reserve`].
+pub struct Permit<'a> {
     submitter: &'a Submitter,
-    room: SemaphorePermit<'a>,
+    permit: SemaphorePermit<'a>,
 }
 
-impl Room<'_> {
-    /// Hands in a package. The ticket tells what became of it.
+impl Permit<'_> {
+    /// Queues a package. Await the returned [`Ticket`] for its outcome.
     pub fn submit(self, mut package: NewPackage) -> Ticket {
         let (answer, ticket) = oneshot::channel();
-        self.hand_in(&mut package, Answer::Ticket(answer));
+        self.enqueue(&mut package, Answer::Ticket(answer));
         Ticket(ticket)
     }
 
-    /// Hands in a package without a ticket: `then` gets the answer, in the submitter's task, where it must
-    /// not block. For many packages that nobody waits for one by one. It is not called if the
-    /// submitter is dropped before the answer came. If it panics, that is logged, and the others go on.
-    pub fn submit_then(self, mut package: NewPackage, then: impl FnOnce(Result<Taken<'_>, Error>) + Send + 'static) {
-        self.hand_in(&mut package, Answer::Then(Box::new(then)));
+    /// Queues a package and passes its outcome to `then`, for callers that do not await each package. The callback runs
+    /// in the submitter's task and must not block. It is not called if the submitter is dropped first. A panic in it is
+    /// logged and does not affect other packages.
+    pub fn submit_then(
+        self,
+        mut package: NewPackage,
+        then: impl FnOnce(Result<SubmittedRef<'_>, Error>) + Send + 'static,
+    ) {
+        self.enqueue(&mut package, Answer::Then(Box::new(then)));
     }
 
-    /// The package is lent: it is large.
-    fn hand_in(self, package: &mut NewPackage, answer: Answer) {
+    /// Takes the package by reference, because it is large to move.
+    fn enqueue(self, package: &mut NewPackage, answer: Answer) {
         let Submitter { client, inbox, .. } = self.submitter;
         let keys = Keys::of(package);
-        inbox.put(Arrived { package: Kept::new(package, client.nodes.env()), keys, answer });
-        // The submitter's task gives the room back.
-        self.room.forget();
+        inbox.put(Arrived { package: EncodedPackage::new(package, client.nodes.env()), keys, answer });
+        // The submitter's task frees the slot.
+        self.permit.forget();
     }
 }
 
-/// What will become of one submitted package.
+/// A future that resolves to the outcome of one submitted package.
 pub struct Ticket(oneshot::Receiver<Result<Submitted, Error>>);
 
 impl Future for Ticket {
@@ -224,7 +229,7 @@ fn closed() -> Error {
     Error::refused(Code::Cancelled, "the submitter was closed")
 }
 
-/// The task.
+/// The state of the submitter's task.
 struct Pipeline {
     client: Client,
     backlog: Backlog,
@@ -232,7 +237,7 @@ struct Pipeline {
     hold_until: Option<Instant>,
     backoff: Backoff,
     silence: Silence,
-    /// Packages in one message, at most.
+    /// Maximum number of packages per request.
     batch: usize,
     on_retry: Option<Observer>,
     on_answers: Option<Box<dyn Fn() + Send>>,
@@ -245,7 +250,7 @@ struct Open {
 }
 
 impl Pipeline {
-    /// Until it is aborted.
+    /// Runs until the task is aborted.
     async fn run(mut self) {
         loop {
             if self.backlog.unsent.is_empty() {
@@ -262,8 +267,8 @@ impl Pipeline {
         }
     }
 
-    /// Waits for `work`, and takes what arrives meanwhile.
-    async fn meanwhile<T>(&mut self, work: impl Future<Output = T>) -> T {
+    /// Awaits `work` while still receiving new packages.
+    async fn while_receiving<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
             tokio::select! {
@@ -276,24 +281,24 @@ impl Pipeline {
 
     async fn open(&mut self) -> Result<Open, Error> {
         let client = self.client.clone();
-        let node = self.meanwhile(client.nodes.pick()).await?;
+        let node = self.while_receiving(client.nodes.pick()).await?;
         let (requests, receiver) = stream::queue(self.batch);
-        // The first request goes ahead: a server may read it before it answers with headers.
+        // Queue the first request now: a server may wait for it before it sends response headers.
         if let Some(first) = self.next_request(Instant::now()) {
             requests.try_send(first).map_err(|_| Error::unreachable("the new stream's send buffer is full"))?;
         }
         let call = stream::open::<wire::Answer>(node.channel.clone(), wire::METHOD, receiver);
         let bound = Duration::from_millis(limits::CLIENT_TRY_MS);
-        let answer = match self.meanwhile(client.unless_deposed(&node, timeout(bound, call))).await? {
+        let answer = match self.while_receiving(client.unless_deposed(&node, timeout(bound, call))).await? {
             Ok(Ok(answer)) => answer,
             Ok(Err(status)) => {
                 let error = Error::from_status(&status);
-                self.client.complain(&node, &error);
+                self.client.report_error(&node, &error);
                 self.client.nodes.learn(status.metadata());
                 return Err(error);
             }
             Err(_) => {
-                self.client.nodes.lost(&node);
+                self.client.nodes.drop_connection(&node);
                 return Err(Error::deadline(format!("{} did not accept the stream", node.addr)));
             }
         };
@@ -302,11 +307,11 @@ impl Pipeline {
         Ok(Open { node, requests, responses: answer.into_inner() })
     }
 
-    /// Sends and receives until the stream breaks. None: it ended in good order, to go on at the leader.
+    /// Sends and receives until the stream breaks. Returns `None` if it drained the stream to move to the leader.
     async fn pump(&mut self, mut open: Open) -> Option<Error> {
         loop {
-            // A follower serves, but each package makes a hop: what is under way ends here.
-            let moving = self.client.nodes.better_than(&open.node);
+            // A follower adds a hop, so move to the leader once the requests in flight are answered.
+            let moving = self.client.nodes.other_leads(&open.node);
             if moving && self.backlog.sent.is_empty() {
                 return None;
             }
@@ -317,16 +322,16 @@ impl Pipeline {
                 [self.hold_until, self.backlog.expire_at].into_iter().flatten().fold(self.silence.due(), Instant::min);
             let may_send = !self.backlog.unsent.is_empty() && self.hold_until.is_none() && !moving;
             tokio::select! {
-                // In this order, so that a simulation repeats.
+                // A fixed polling order keeps simulations deterministic.
                 biased;
                 message = open.responses.next() => {
-                    if let Err(error) = self.hear(&open.node, message, &mut open.responses) {
+                    if let Err(error) = self.receive_responses(&open.node, message, &mut open.responses) {
                         return Some(error);
                     }
                     self.backlog.release();
                 }
-                room = open.requests.reserve(), if may_send => match room {
-                    Ok(room) => if let Some(request) = self.next_request(Instant::now()) { room.send(request) },
+                permit = open.requests.reserve(), if may_send => match permit {
+                    Ok(permit) => if let Some(request) = self.next_request(Instant::now()) { permit.send(request) },
                     Err(_) => return Some(Error::unreachable("the stream broke")),
                 },
                 () = self.backlog.receive() => {
@@ -340,8 +345,8 @@ impl Pipeline {
                         self.hold_until = None;
                     } else if self.backlog.sent.is_empty() {
                         self.silence = Silence::new(now);
-                    } else if let Some(why) = self.gives_up(&open.node, now) {
-                        self.client.nodes.lost(&open.node);
+                    } else if let Some(why) = self.reason_to_abandon(&open.node, now) {
+                        self.client.nodes.drop_connection(&open.node);
                         return Some(Error::unreachable(why));
                     }
                     self.backlog.expire(now);
@@ -350,19 +355,19 @@ impl Pipeline {
         }
     }
 
-    /// Why a node that owes answers is waited for no longer.
-    fn gives_up(&mut self, node: &Node, now: Instant) -> Option<&'static str> {
-        match self.silence.judge(now) {
-            Verdict::Usual => None,
-            Verdict::Doubted => {
-                self.client.doubt(node).then_some("the node stopped responding, and another node is the leader")
+    /// Returns the reason to abandon a node with unanswered requests, if there is one.
+    fn reason_to_abandon(&mut self, node: &Node, now: Instant) -> Option<&'static str> {
+        match self.silence.check(now) {
+            Verdict::Normal => None,
+            Verdict::Suspect => {
+                self.client.probe_leader(node).then_some("the node stopped responding, and another node is the leader")
             }
             Verdict::Dead => Some("the node stopped responding"),
         }
     }
 
-    /// Takes in a message, and all that arrived with it: no more than the window lets be unanswered.
-    fn hear(
+    /// Handles a response and all others that have already arrived, at most one per request in flight.
+    fn receive_responses(
         &mut self,
         node: &Node,
         first: Option<Result<wire::Answer, Status>>,
@@ -375,12 +380,12 @@ impl Pipeline {
                 Some(Ok(answer)) => self.answered(&answer, now),
                 Some(Err(status)) => {
                     let error = Error::from_status(&status);
-                    self.client.complain(node, &error);
+                    self.client.report_error(node, &error);
                     self.client.nodes.learn(status.metadata());
                     return Err(error);
                 }
                 None => {
-                    self.client.nodes.elsewhere(node);
+                    self.client.nodes.leave(node);
                     return Err(Error::unreachable("the node ended the stream"));
                 }
             }
@@ -388,13 +393,13 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Sends while there is room.
+    /// Sends requests until the stream's queue is full.
     fn fill(&mut self, requests: &mpsc::Sender<Written>) {
         let now = Instant::now();
         while self.hold_until.is_none() && !self.backlog.unsent.is_empty() {
-            let Ok(room) = requests.try_reserve() else { return };
+            let Ok(permit) = requests.try_reserve() else { return };
             if let Some(request) = self.next_request(now) {
-                room.send(request);
+                permit.send(request);
             }
         }
     }
@@ -419,7 +424,7 @@ impl Pipeline {
         let mut retried: Option<(usize, Error)> = None;
         batch.retain_mut(|waiting| {
             let result = results.next().filter(|_| complete);
-            match result.map_or_else(|| Err(malformed("a submit with the wrong number of results")), wire::became) {
+            match result.map_or_else(|| Err(malformed("a submit with the wrong number of results")), wire::outcome) {
                 Err(error) if order::is_retryable(&error) => {
                     // Full queues and missing leaders are backpressure. The backlog expires the other failures at once.
                     if waiting.deadline > now && (error.is_transient() || error.retry_after().is_some()) {
@@ -439,7 +444,7 @@ impl Pipeline {
             }
         });
         // The slots are freed together, so that a waiting caller wakes once.
-        self.backlog.inbox.make_room(count - batch.len());
+        self.backlog.inbox.free_slots(count - batch.len());
         self.backlog.held.append(&mut batch);
         if let Some((count, error)) = retried {
             self.backlog.refused(&error, now - sent_at, now);
@@ -468,7 +473,7 @@ impl Pipeline {
         tracing::debug!(error = %error, unconfirmed = self.backlog.unsent.len(), "submit stream broke");
         self.retrying(self.backlog.unsent.len(), &error);
         let pause = self.backoff.pause(error.retry_after());
-        self.meanwhile(sleep(pause)).await;
+        self.while_receiving(sleep(pause)).await;
     }
 }
 
@@ -477,44 +482,45 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn past_the_window_a_submit_waits_for_one_before_it() {
-        // Nobody ever answers.
+    async fn a_submit_waits_while_the_window_is_full() {
+        // Nothing listens at this address.
         let client = Client::new("127.0.0.1:9").expect("an address").with_timeout(Duration::from_secs(3));
         let submitter = client.submitter().build();
         let package = || NewPackage::new("jobs", "x");
         let mut tickets = Vec::new();
         for _ in 0..limits::CLIENT_SUBMIT_WINDOW {
-            tickets.push(submitter.submit(package()).await.expect("taken"));
+            tickets.push(submitter.submit(package()).await.expect("accepted"));
         }
         let mut late = Box::pin(submitter.submit(package()));
         assert!((&mut late).now_or_never().is_none(), "the window is full");
         let soon = Duration::from_secs(20);
-        let answer = timeout(soon, tickets.swap_remove(0)).await.expect("by its deadline").expect_err("nobody answers");
+        let answer =
+            timeout(soon, tickets.swap_remove(0)).await.expect("by its deadline").expect_err("nothing listens");
         assert!(!answer.is_unknown(), "nothing was ever sent");
-        timeout(soon, late).await.expect("soon").expect("there is room");
+        timeout(soon, late).await.expect("soon").expect("a slot is free");
     }
 
-    /// What happened: messages held 128 packages, however many were at hand.
+    /// Tokio's cooperative budget must not limit messages to 128 packages.
     #[tokio::test]
-    async fn a_task_that_submits_without_pause_fills_a_message_and_then_gives_way() {
+    async fn a_busy_task_fills_a_message_before_it_yields() {
         let submitter = Client::new("127.0.0.1:9").expect("an address").submitter().build();
         let in_one_turn = tokio::spawn(async move {
             std::iter::from_fn(|| submitter.submit(NewPackage::new("jobs", "x")).now_or_never()).count()
         });
-        let full = limits::MAX_PACKAGES_A_SUBMIT;
+        let full = limits::MAX_PACKAGES_PER_SUBMIT;
         let in_one_turn = in_one_turn.await.expect("no panic");
         assert!((full..2 * full).contains(&in_one_turn), "{in_one_turn}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_deadline_that_is_over_wakes_nobody_again() {
+    async fn a_passed_deadline_is_not_scheduled_again() {
         const SECOND: Duration = Duration::from_secs(1);
         let client = Client::new("127.0.0.1:9").expect("an address");
         let (inbox, mut pipeline) = client.submitter().timeout(3 * SECOND).pipeline();
         let began = Instant::now();
         for _ in 0..2 {
             let mut package = NewPackage::new("jobs", "x");
-            let (keys, package) = (Keys::of(&package), Kept::new(&mut package, client.nodes.env()));
+            let (keys, package) = (Keys::of(&package), EncodedPackage::new(&mut package, client.nodes.env()));
             inbox.put(Arrived { package, keys, answer: Answer::Ticket(oneshot::channel().0) });
             pipeline.backlog.receive().await;
             assert!(pipeline.next_request(Instant::now()).is_some(), "it is sent");
@@ -525,6 +531,6 @@ mod tests {
             pipeline.backlog.expire_at
         });
         assert_eq!(next, [Some(began + 3 * SECOND), Some(began + 4 * SECOND), None]);
-        assert_eq!(pipeline.backlog.sent.len(), 2, "both keep their places");
+        assert_eq!(pipeline.backlog.sent.len(), 2, "both keep their slots");
     }
 }

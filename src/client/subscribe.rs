@@ -1,17 +1,17 @@
 //! Live subscriptions to published packages.
 
 use tonic::{Status, Streaming};
-use wharf_base::proto::v1::subscribe_request::Pattern as Asked;
+use wharf_base::proto::v1::subscribe_request::Pattern as WirePattern;
 use wharf_base::proto::v1::{SubscribeRequest, SubscribeResponse};
 
-use super::follow::{Feed, Follow};
+use super::follow::{Feed, Resumable};
 use super::routes::routes;
 use super::security::Channel;
 use super::{Client, Error, Package, Pattern};
 
 /// An item of a [`Subscription`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum Heard {
+pub enum SubscriptionEvent {
     /// The subscription is active from this revision on. It is sent again after each reconnect, and then packages
     /// published in between may have been missed.
     Listening { revision: u64 },
@@ -24,14 +24,14 @@ pub enum Heard {
 /// It reconnects automatically, but nothing is stored while it is disconnected. For durable delivery, use a queue with
 /// a route.
 #[must_use]
-pub struct Subscription(Follow<Publications>);
+pub struct Subscription(Resumable<Publications>);
 
 struct Publications;
 
 impl Feed for Publications {
     type Request = SubscribeRequest;
     type Response = SubscribeResponse;
-    type Item = Heard;
+    type Item = SubscriptionEvent;
 
     async fn open(channel: Channel, request: SubscribeRequest) -> Result<Streaming<SubscribeResponse>, Status> {
         Ok(routes(channel).subscribe(request).await?.into_inner())
@@ -41,11 +41,11 @@ impl Feed for Publications {
         response.revision
     }
 
-    fn item(response: SubscribeResponse, first: bool) -> Option<Heard> {
+    fn item(response: SubscribeResponse, first: bool) -> Option<SubscriptionEvent> {
         let SubscribeResponse { revision, subject, package, warnings: _ } = response;
         match package {
-            Some(package) => Some(Heard::Package { revision, subject, package: Box::new(package) }),
-            None => first.then_some(Heard::Listening { revision }),
+            Some(package) => Some(SubscriptionEvent::Package { revision, subject, package: Box::new(package) }),
+            None => first.then_some(SubscriptionEvent::Listening { revision }),
         }
     }
 
@@ -66,24 +66,24 @@ impl Client {
     /// ```no_run
     /// # use wharf_client::Client;
     /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// use wharf_client::{Heard, Pattern};
+    /// use wharf_client::{Pattern, SubscriptionEvent};
     ///
     /// let mut subscription = client.subscribe(Pattern::Glob("cache.>".into()));
     /// loop {
     ///     match subscription.next().await? {
-    ///         Heard::Listening { .. } => println!("connected; clear the cache"),
-    ///         Heard::Package { subject, package, .. } => println!("{subject}: {:?}", package.payload),
+    ///         SubscriptionEvent::Listening { .. } => println!("connected; clear the cache"),
+    ///         SubscriptionEvent::Package { subject, package, .. } => println!("{subject}: {:?}", package.payload),
     ///     }
     /// }
     /// # }
     /// ```
     pub fn subscribe(&self, pattern: Pattern) -> Subscription {
         let pattern = Some(match pattern {
-            Pattern::Exact(text) => Asked::Exact(text),
-            Pattern::Glob(text) => Asked::Glob(text),
-            Pattern::Regex(text) => Asked::Regex(text),
+            Pattern::Exact(text) => WirePattern::Exact(text),
+            Pattern::Glob(text) => WirePattern::Glob(text),
+            Pattern::Regex(text) => WirePattern::Regex(text),
         });
-        Subscription(Follow::new(self, SubscribeRequest { pattern, ..Default::default() }))
+        Subscription(Resumable::new(self, SubscribeRequest { pattern, ..Default::default() }))
     }
 }
 
@@ -101,7 +101,7 @@ impl Subscription {
     }
 
     /// Waits for the next item. An error ends the subscription. This method is cancel safe.
-    pub async fn next(&mut self) -> Result<Heard, Error> {
+    pub async fn next(&mut self) -> Result<SubscriptionEvent, Error> {
         self.0.next().await
     }
 }

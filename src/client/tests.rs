@@ -1,7 +1,6 @@
-//! The SDK against a scripted node: a real gRPC server in the same process whose answers the test
-//! writes by hand.
+//! Tests the SDK against a fake node: an in-process gRPC server whose responses each test scripts.
 
-#![allow(clippy::disallowed_methods, reason = "the scripted node listens by itself")]
+#![allow(clippy::disallowed_methods, reason = "the fake node binds its own socket")]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,8 +15,8 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use tonic_types::{ErrorDetails, StatusExt};
 use wharf_base::proto::v1::cluster_service_server::ClusterServiceServer;
 use wharf_base::proto::v1::package_service_server::{PackageService, PackageServiceServer};
-use wharf_base::proto::v1::work_request::Request as Ask;
-use wharf_base::proto::v1::work_response::Response as Tell;
+use wharf_base::proto::v1::work_request::Request as FromWorker;
+use wharf_base::proto::v1::work_response::Response as ToWorker;
 use wharf_base::proto::v1::worker_service_server::{WorkerService, WorkerServiceServer};
 use wharf_base::proto::v1::{
     Bookmark, CallPackageRequest, CallPackageResponse, CancelPackageRequest, CancelPackageResponse,
@@ -33,10 +32,10 @@ use wharf_base::proto::v1::{
 
 use super::*;
 
-mod doubt;
-mod many;
 mod memory;
 mod order;
+mod probe;
+mod throughput;
 mod workers;
 
 const SOON: Duration = Duration::from_secs(20);
@@ -44,26 +43,26 @@ const SOON: Duration = Duration::from_secs(20);
 fn refusal(code: Code, reason: &str) -> Status {
     let mut details = ErrorDetails::new();
     details.set_error_info(reason, "wharf", std::collections::HashMap::new());
-    Status::with_error_details(code, "told", details)
+    Status::with_error_details(code, "refused", details)
 }
 
-/// One node whose streams are handed to the test, and whose submits answer what the test queued.
+/// A node that passes its worker streams to the test, and answers submits as the test has scripted.
 #[derive(Clone)]
 struct FakeNode {
     streams: mpsc::Sender<WorkerStream>,
-    /// Refusals of the next submits, last first.
+    /// Errors for the next submits, last first.
     refusals: Arc<Mutex<Vec<Status>>>,
     submits: Arc<AtomicUsize>,
     ids: Arc<Mutex<Vec<String>>>,
-    /// Whom it names as the leader.
+    /// The address that it reports as the leader.
     leader: Arc<Mutex<Option<String>>>,
-    /// What the next watches hear, last first, and where they wanted to begin.
+    /// The responses for the next watches, last first, and the start revisions that they requested.
     watches: Arc<Mutex<Vec<WatchScript>>>,
     starts: Arc<Mutex<Vec<u64>>>,
-    /// It takes submits and answers none for as long as this holds.
+    /// While true, it accepts submits but does not answer them.
     mute: watch::Sender<bool>,
-    /// How often it was asked for its status.
-    asked: Arc<AtomicUsize>,
+    /// Number of status requests.
+    status_requests: Arc<AtomicUsize>,
     capacity: Arc<Mutex<order::Capacity>>,
     /// How long each submit takes.
     latency: Arc<Mutex<Duration>>,
@@ -78,53 +77,54 @@ struct WorkerStream {
 
 impl WorkerStream {
     /// The next request, except for changes of the credit, which depend on timing.
-    async fn next(&mut self) -> (u64, Ask) {
+    async fn next(&mut self) -> (u64, FromWorker) {
         loop {
             match self.next_with_credit().await {
-                (_, Ask::SetCredit(_)) => {}
+                (_, FromWorker::SetCredit(_)) => {}
                 request => return request,
             }
         }
     }
 
-    /// The next request that is no ping.
-    async fn next_with_credit(&mut self) -> (u64, Ask) {
+    /// The next request other than a ping.
+    async fn next_with_credit(&mut self) -> (u64, FromWorker) {
         let wait = async {
             loop {
-                let request = self.from_worker.message().await.expect("the worker speaks").expect("and goes on");
-                match request.request.expect("every request is something") {
-                    // A worker that has all it wants does not wait for it.
-                    Ask::Ping(_) => {
-                        let pong = WorkResponse { revision: 1, response: Some(Tell::Pong(Pong::default())) };
+                let request =
+                    self.from_worker.message().await.expect("the stream is intact").expect("the stream is open");
+                match request.request.expect("the request is set") {
+                    // The worker may already have closed the stream.
+                    FromWorker::Ping(_) => {
+                        let pong = WorkResponse { revision: 1, response: Some(ToWorker::Pong(Pong::default())) };
                         let _ = self.to_worker.send(Ok(pong)).await;
                     }
-                    ask => return (request.received_fence, ask),
+                    other => return (request.received_fence, other),
                 }
             }
         };
-        tokio::time::timeout(SOON, wait).await.expect("the worker sends what is awaited")
+        tokio::time::timeout(SOON, wait).await.expect("the worker sends a request")
     }
 
     async fn hello(&mut self) -> Hello {
         match self.next().await.1 {
-            Ask::Hello(hello) => hello,
+            FromWorker::Hello(hello) => hello,
             other => panic!("the first request is a Hello, not {other:?}"),
         }
     }
 
     async fn done(&mut self) -> Vec<u64> {
         match self.next().await.1 {
-            Ask::Done(done) => done.completions.iter().map(|completion| completion.fence).collect(),
+            FromWorker::Done(done) => done.completions.iter().map(|completion| completion.fence).collect(),
             other => panic!("expected a Done, got {other:?}"),
         }
     }
 
-    async fn tell(&self, response: Tell) {
+    async fn respond(&self, response: ToWorker) {
         let response = WorkResponse { revision: 1, response: Some(response) };
         self.to_worker.send(Ok(response)).await.expect("the worker listens");
     }
 
-    /// The stream breaks, as when the node dies.
+    /// Breaks the stream, as if the node had died.
     async fn cut(self) {
         let broken = Err(Status::unavailable("the node is gone"));
         self.to_worker.send(broken).await.expect("the worker listens");
@@ -140,7 +140,7 @@ impl WorkerStream {
         });
         let verdicts = verdicts.collect();
         let session = hello.session.clone();
-        self.tell(Tell::Welcome(Welcome { session, epoch: 1, term: 1, verdicts, session_grace: None })).await;
+        self.respond(ToWorker::Welcome(Welcome { session, epoch: 1, term: 1, verdicts, session_grace: None })).await;
     }
 
     async fn deliver(&self, fences: &[u64]) {
@@ -151,12 +151,12 @@ impl WorkerStream {
             attempt: 1,
             ..Default::default()
         });
-        self.tell(Tell::Deliver(Deliver::from(deliveries.collect::<Vec<_>>()))).await;
+        self.respond(ToWorker::Deliver(Deliver::from(deliveries.collect::<Vec<_>>()))).await;
     }
 
     async fn settled(&self, fences: &[u64]) {
         let outcomes = fences.iter().map(|&fence| Outcome { fence, ..Default::default() });
-        self.tell(Tell::Settled(Settled::from(outcomes.collect::<Vec<_>>()))).await;
+        self.respond(ToWorker::Settled(Settled::from(outcomes.collect::<Vec<_>>()))).await;
     }
 }
 
@@ -214,7 +214,7 @@ impl PackageService for FakeNode {
     type WatchStream = tokio_stream::Iter<std::vec::IntoIter<Result<WatchResponse, Status>>>;
 
     async fn submit(&self, request: Request<SubmitRequest>) -> Result<Response<SubmitResponse>, Status> {
-        self.speaks().await;
+        self.wait_until_responsive().await;
         let results = self.take(request.into_inner().packages)?;
         Ok(Response::new(SubmitResponse { results, revision: 1 }))
     }
@@ -230,7 +230,7 @@ impl PackageService for FakeNode {
                 if request.packages.iter().any(|package| package.queue == IGNORED) {
                     continue;
                 }
-                node.speaks().await;
+                node.wait_until_responsive().await;
                 let answer = node.take(request.packages);
                 let broken = answer.is_err();
                 let answer = answer.map(|results| {
@@ -296,7 +296,7 @@ impl PackageService for FakeNode {
 }
 
 impl FakeNode {
-    async fn speaks(&self) {
+    async fn wait_until_responsive(&self) {
         self.mute.subscribe().wait_for(|mute| !mute).await.expect("the node holds the sender");
         let latency = *self.latency.lock();
         if !latency.is_zero() {
@@ -304,7 +304,7 @@ impl FakeNode {
         }
     }
 
-    /// Takes packages unless the test queued a refusal. An unknown outcome takes them all the same.
+    /// Accepts packages unless the test queued an error. With an unknown outcome, it stores them and still fails.
     fn take(&self, packages: Vec<NewPackage>) -> Result<Vec<SubmitResult>, Status> {
         self.submits.fetch_add(1, Ordering::Relaxed);
         let refusal = self.refusals.lock().pop();
@@ -355,7 +355,7 @@ impl Fake {
             watches: Default::default(),
             starts: Default::default(),
             mute: Default::default(),
-            asked: Default::default(),
+            status_requests: Default::default(),
             capacity: Default::default(),
             latency: Default::default(),
         };
@@ -367,18 +367,21 @@ impl Fake {
     }
 
     fn client(&self) -> Client {
-        Client::builder(&self.addr).timeout(SOON).build().expect("the address is good")
+        Client::builder(&self.addr).timeout(SOON).build().expect("the address is valid")
     }
 
     async fn stream(&mut self) -> WorkerStream {
-        tokio::time::timeout(SOON, self.streams.recv()).await.expect("the worker attaches").expect("the node lives")
+        tokio::time::timeout(SOON, self.streams.recv())
+            .await
+            .expect("the worker attaches")
+            .expect("the node is running")
     }
 }
 
-/// Where nobody listens: `discard`, no port that another test gets when it asks for any.
-const NOBODY: &str = "127.0.0.1:9";
+/// The discard port, where nothing listens. It is never assigned to another test as an ephemeral port.
+const CLOSED_ADDR: &str = "127.0.0.1:9";
 
-/// A submit stream leaves out messages with packages for this queue, and answers those after them.
+/// A submit stream never answers requests with packages for this queue, but answers later ones.
 const IGNORED: &str = "ignored";
 
 #[tokio::test]
@@ -386,8 +389,8 @@ async fn an_unknown_submit_is_repeated_with_the_same_id() {
     let fake = Fake::start().await;
     *fake.node.refusals.lock() =
         vec![refusal(Code::Unavailable, "OUTCOME_UNKNOWN"), refusal(Code::Unavailable, "NO_LEADER")];
-    let taken = fake.client().submit(NewPackage::new("jobs", "x")).await.expect("the third try lands");
-    assert!(taken.duplicate, "the second try was carried out");
+    let taken = fake.client().submit(NewPackage::new("jobs", "x")).await.expect("the third attempt succeeds");
+    assert!(taken.duplicate, "the second attempt was applied");
     assert_eq!(*fake.node.ids.lock(), [taken.id], "one package");
     assert_eq!(fake.node.submits.load(Ordering::Relaxed), 3);
 }
@@ -398,12 +401,12 @@ async fn a_call_that_is_not_safe_to_repeat_stays_unknown() {
     *fake.node.refusals.lock() =
         vec![refusal(Code::Unavailable, "OUTCOME_UNKNOWN"), refusal(Code::Unavailable, "NO_LEADER")];
     let error = fake.client().retry_package("jobs", "x", None).await.expect_err("refused");
-    assert_eq!(error.reason(), "OUTCOME_UNKNOWN", "only the certain refusal was tried again");
+    assert_eq!(error.reason(), "OUTCOME_UNKNOWN", "only the definite refusal was retried");
     assert!(error.is_unknown());
 }
 
 #[tokio::test]
-async fn a_refusal_after_an_unknown_try_stays_unknown() {
+async fn a_refusal_after_an_unknown_attempt_stays_unknown() {
     let fake = Fake::start().await;
     *fake.node.refusals.lock() =
         vec![refusal(Code::FailedPrecondition, "QUEUE_SEALED"), refusal(Code::Unavailable, "OUTCOME_UNKNOWN")];
@@ -413,14 +416,15 @@ async fn a_refusal_after_an_unknown_try_stays_unknown() {
 }
 
 #[tokio::test]
-async fn nobody_home_is_certain() {
-    let client = Client::builder(NOBODY).timeout(Duration::from_millis(100)).build().expect("good");
-    let error = client.submit(NewPackage::new("jobs", "x")).await.expect_err("nobody listens");
+async fn a_refused_connection_has_a_known_outcome() {
+    let client =
+        Client::builder(CLOSED_ADDR).timeout(Duration::from_millis(100)).build().expect("the address is valid");
+    let error = client.submit(NewPackage::new("jobs", "x")).await.expect_err("nothing listens");
     assert!(error.is_unavailable() && !error.is_unknown(), "{error}");
 }
 
 #[tokio::test]
-async fn a_broken_submit_stream_makes_each_package_once() {
+async fn a_broken_submit_stream_creates_each_package_once() {
     let fake = Fake::start().await;
     *fake.node.refusals.lock() = vec![refusal(Code::Unavailable, "OUTCOME_UNKNOWN")];
     let submitter = fake.client().submitter().window(100).build();
@@ -431,8 +435,8 @@ async fn a_broken_submit_stream_makes_each_package_once() {
     }
     submitter.flush().await;
     let results: Vec<Submitted> =
-        futures::future::join_all(tickets).await.into_iter().map(|result| result.expect("taken")).collect();
-    assert!(results.iter().any(|result| result.duplicate), "the first try was carried out");
+        futures::future::join_all(tickets).await.into_iter().map(|result| result.expect("accepted")).collect();
+    assert!(results.iter().any(|result| result.duplicate), "the first attempt was applied");
     let mut ids = fake.node.ids.lock().clone();
     ids.sort();
     ids.dedup();
@@ -440,7 +444,7 @@ async fn a_broken_submit_stream_makes_each_package_once() {
     assert_eq!(fake.node.ids.lock().len(), 500);
 }
 
-fn told(revision: u64) -> Result<WatchResponse, Status> {
+fn event_at(revision: u64) -> Result<WatchResponse, Status> {
     let event = Event { revision, ..Default::default() };
     Ok(WatchResponse { update: Some(watch_response::Update::Event(event)), revision })
 }
@@ -451,47 +455,47 @@ fn bookmark(revision: u64) -> Result<WatchResponse, Status> {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_where_it_was_and_asks_everybody_before_it_gives_up() {
+async fn a_watch_resumes_and_tries_every_node_before_it_fails() {
     let (first, second) = (Fake::start().await, Fake::start().await);
     let broken = || Err(Status::unavailable("the node is gone"));
     let mut scripts = vec![
-        vec![bookmark(6), told(8), broken()],
-        // A node that begins too early is not believed.
-        vec![bookmark(6), told(8), told(9), bookmark(20), broken()],
-        // It ends without a word.
-        vec![told(30)],
-        vec![told(31), Err(refusal(Code::ResourceExhausted, "READER_TOO_SLOW"))],
+        vec![bookmark(6), event_at(8), broken()],
+        // Events that a node repeats are skipped.
+        vec![bookmark(6), event_at(8), event_at(9), bookmark(20), broken()],
+        // The stream ends without a status.
+        vec![event_at(30)],
+        vec![event_at(31), Err(refusal(Code::ResourceExhausted, "READER_TOO_SLOW"))],
     ];
     scripts.reverse();
     *first.node.watches.lock() = scripts;
     let mut watch = first.client().watch("jobs");
-    let mut heard = Vec::new();
+    let mut revisions = Vec::new();
     for _ in 0..4 {
-        heard.push(watch.next().await.expect("it goes on").revision);
+        revisions.push(watch.next().await.expect("the watch resumes").revision);
     }
-    assert_eq!(heard, [8, 9, 30, 31]);
-    let error = watch.next().await.expect_err("the only node knows no more");
+    assert_eq!(revisions, [8, 9, 30, 31]);
+    let error = watch.next().await.expect_err("the only node has compacted the revision");
     assert_eq!(error.reason(), "REVISION_COMPACTED");
     assert_eq!(*first.node.starts.lock(), [0, 9, 21, 31, 32]);
 
-    *second.node.watches.lock() = vec![vec![bookmark(31), told(40)]];
+    *second.node.watches.lock() = vec![vec![bookmark(31), event_at(40)]];
     let both = Client::builder(&format!("{},{}", first.addr, second.addr)).timeout(SOON).build().unwrap();
     let mut watch = both.watch("jobs").from_revision(32);
-    assert_eq!(watch.next().await.expect("the other node knows").revision, 40);
+    assert_eq!(watch.next().await.expect("the other node has the revision").revision, 40);
     assert_eq!(*second.node.starts.lock(), [32]);
-    let error = watch.next().await.expect_err("nobody knows any more");
+    let error = watch.next().await.expect_err("both nodes have compacted the revision");
     assert_eq!((error.reason(), watch.resume_revision()), ("REVISION_COMPACTED", 41));
 }
 
-/// Compiles only if whoever lists may do so in a task of its own.
+/// Compiles only if the list futures are `Send`.
 #[tokio::test]
-async fn lists_may_be_awaited_on_any_thread() {
-    fn on_any<T: Send>(future: T) -> T {
+async fn list_futures_are_send() {
+    fn assert_send<T: Send>(future: T) -> T {
         future
     }
     let client = Client::new("127.0.0.1:1").unwrap();
-    drop(on_any(client.list_queues("")));
-    drop(on_any(client.list_routes("")));
-    drop(on_any(client.list_alerts("")));
-    drop(on_any(client.list_attributes("", &[])));
+    drop(assert_send(client.list_queues("")));
+    drop(assert_send(client.list_routes("")));
+    drop(assert_send(client.list_alerts("")));
+    drop(assert_send(client.list_attributes("", &[])));
 }

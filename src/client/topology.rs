@@ -39,7 +39,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn apply_topology(&self, topology: Topology, options: ApplyOptions) -> Result<Vec<Difference>, Error> {
-        // The same again changes nothing.
+        // Applying a topology is idempotent.
         let repeat = if options.dry_run { Repeat::Read } else { Repeat::Safe };
         Ok(self.declare(repeat, topology, options).await?.differences)
     }

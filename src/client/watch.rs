@@ -4,7 +4,7 @@ use tonic::{Status, Streaming};
 use wharf_base::proto::v1::watch_response::Update;
 use wharf_base::proto::v1::{WatchRequest, WatchResponse};
 
-use super::follow::{Feed, Follow};
+use super::follow::{Feed, Resumable};
 use super::packages::packages;
 use super::security::Channel;
 use super::{Client, Error, Event, State};
@@ -14,7 +14,7 @@ use super::{Client, Error, Event, State};
 /// After a disconnect it resumes on any reachable node, so each event arrives exactly once and in order. It fails with
 /// `REVISION_COMPACTED` if no node still has the changes that it missed.
 #[must_use]
-pub struct Watch(Follow<Packages>);
+pub struct Watch(Resumable<Packages>);
 
 struct Packages;
 
@@ -59,7 +59,7 @@ impl Client {
     /// # }
     /// ```
     pub fn watch(&self, queue: &str) -> Watch {
-        Watch(Follow::new(self, WatchRequest { queue: queue.to_owned(), ..WatchRequest::default() }))
+        Watch(Resumable::new(self, WatchRequest { queue: queue.to_owned(), ..WatchRequest::default() }))
     }
 }
 

@@ -435,12 +435,12 @@ fn a_lease_is_completed_under_any_form_of_its_queues_name_and_no_other() {
 fn leasing_every_package_needs_no_advance() {
     let mut run = Run::new();
     run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings: None })).0.expect("created");
-    let packages: Vec<_> = (0..limits::MAX_GRANTS_A_BATCH).map(|n| package(&n.to_string())).collect();
+    let packages: Vec<_> = (0..limits::MAX_GRANTS_PER_BATCH).map(|n| package(&n.to_string())).collect();
     let submits = packages.chunks(1_000).map(|some| Op::Submit(Submit { packages: some.to_vec(), atomic: true }));
     run.apply(submits.collect());
     run.apply((0..5).map(|n| hello(&format!("s{n}"), 1_000)).collect());
     let summary = run.machine.summary();
-    assert_eq!((summary.leases, summary.needs_advance), (limits::MAX_GRANTS_A_BATCH as u64, false));
+    assert_eq!((summary.leases, summary.needs_advance), (limits::MAX_GRANTS_PER_BATCH as u64, false));
 }
 
 /// `Run::apply` compares the lanes with a rebuilt index after each step.

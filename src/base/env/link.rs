@@ -32,7 +32,7 @@ pub struct Keepalive {
 
 impl Keepalive {
     /// The default of a node towards its clients.
-    pub const TO_CLIENTS: Self = Self::of_millis(limits::KEEPALIVE_EVERY_MS, limits::KEEPALIVE_ANSWER_MS);
+    pub const TO_CLIENTS: Self = Self::of_millis(limits::KEEPALIVE_EVERY_MS, limits::KEEPALIVE_TIMEOUT_MS);
     /// The default between nodes.
     pub const TO_PEERS: Self = Self::of_millis(limits::PEER_KEEPALIVE_MS, limits::PEER_KEEPALIVE_TIMEOUT_MS);
     /// The default of a client towards a node.

@@ -1,8 +1,8 @@
-//! What a node takes from outside, injected: the wall clock, the network and randomness. The disk
-//! is injected beside the store (`storage::disk`). Elapsed time is tokio's, which a simulation pauses.
+//! The injected environment: wall clock, network and randomness. The disk is injected separately (`storage::disk`).
+//! Elapsed time comes from Tokio, whose clock a simulation can pause.
 //!
-//! Invariants: no other module binds or dials a socket, reads the wall clock or draws a random
-//! number (clippy.toml bans it); so a whole node runs inside a simulation by seed.
+//! Invariants: no other module opens a socket, reads the wall clock or generates random numbers, which `clippy.toml`
+//! enforces. A whole node can therefore run in a seeded simulation.
 
 pub mod link;
 mod real;
@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::types::Wall;
 
-/// A node's surroundings. Cheap to clone.
+/// The clock, network and random source of a node or a client. Cheap to clone.
 #[derive(Clone)]
 pub struct Env {
     pub clock: Arc<dyn Clock>,
@@ -25,17 +25,17 @@ pub struct Env {
 }
 
 impl Env {
-    /// The machine's own clock, sockets and random source.
+    /// The operating system's clock, TCP sockets and random source.
     pub fn real() -> Self {
         Self { clock: Arc::new(real::SystemClock), net: Arc::new(real::Tcp), random: Arc::new(real::SystemRandom) }
     }
 }
 
-/// The calendar.
+/// The wall clock.
 pub trait Clock: Send + Sync {
     fn wall(&self) -> Wall;
 
-    /// The same in microseconds, as finely as this clock goes. All processes of a machine share it.
+    /// The time in microseconds, at this clock's resolution. Readings are comparable between processes on a host.
     fn micros(&self) -> u64 {
         self.wall().0.saturating_mul(1_000)
     }
@@ -51,10 +51,9 @@ pub trait Random: Send + Sync {
     fn next(&self) -> u64;
 }
 
-/// Sockets. Addresses are `host:port`, resolved anew at each call; TCP_NODELAY is set on every
-/// socket either way.
+/// Opens sockets. Addresses are `host:port` and are resolved on each call. All sockets have `TCP_NODELAY` set.
 pub trait Net: Send + Sync {
-    /// A listener that already listens.
+    /// Binds to `addr` and starts listening.
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>>;
 
@@ -80,5 +79,5 @@ pub trait Stream: AsyncRead + AsyncWrite + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Send> Stream for T {}
 
-/// See [`Stream`].
+/// A boxed [`Stream`].
 pub type BoxStream = Pin<Box<dyn Stream>>;

@@ -1,4 +1,4 @@
-//! The real surroundings.
+//! The production implementations of the clock, random source and network.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,9 +19,9 @@ impl Clock for SystemClock {
     }
 
     fn micros(&self) -> u64 {
-        #[allow(clippy::disallowed_methods, reason = "the one place that reads the calendar")]
+        #[allow(clippy::disallowed_methods, reason = "the only place that reads the wall clock")]
         let now = std::time::SystemTime::now();
-        // Before 1970 the clock is wrong anyway; the cluster's quorum overrules it.
+        // A time before 1970 is wrong anyway, and the quorum's clocks override it.
         let since = now.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         since.as_micros() as u64
     }
@@ -31,7 +31,7 @@ pub struct SystemRandom;
 
 impl Random for SystemRandom {
     fn next(&self) -> u64 {
-        #[allow(clippy::disallowed_methods, reason = "the one place that asks the system")]
+        #[allow(clippy::disallowed_methods, reason = "the only source of randomness")]
         rand::random()
     }
 }
@@ -41,9 +41,9 @@ pub struct Tcp;
 impl Net for Tcp {
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         async move {
-            #[allow(clippy::disallowed_methods, reason = "the one place that binds")]
+            #[allow(clippy::disallowed_methods, reason = "the only place that binds")]
             let listener = TcpListener::bind(addr).await?;
-            // It is 128 so far, and after a failover all workers come at once.
+            // Raise the default backlog of 128, because all workers reconnect at once after a failover.
             SockRef::from(&listener).listen(limits::LISTEN_BACKLOG)?;
             Ok(Box::new(listener) as Box<dyn Listener>)
         }
@@ -52,7 +52,7 @@ impl Net for Tcp {
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
         async move {
-            #[allow(clippy::disallowed_methods, reason = "the one place that dials")]
+            #[allow(clippy::disallowed_methods, reason = "the only place that connects")]
             let stream = TcpStream::connect(addr).await?;
             stream.set_nodelay(true)?;
             Ok(Box::pin(stream) as BoxStream)
@@ -85,9 +85,9 @@ mod tests {
         let listener = Tcp.bind("127.0.0.1:0").await.expect("a free port");
         let addr = listener.local_addr().expect("bound").to_string();
         for count in 0..limits::LISTEN_BACKLOG / 8 {
-            // It keeps its place when it is closed.
+            // A closed connection stays in the backlog.
             let connected = tokio::time::timeout(std::time::Duration::from_secs(10), Tcp.connect(&addr)).await;
-            assert!(matches!(connected, Ok(Ok(_))), "only {count} have room: is net.core.somaxconn that low?");
+            assert!(matches!(connected, Ok(Ok(_))), "the backlog holds only {count}; check net.core.somaxconn");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Building an attribute.
+//! The constructor of [`Attribute`].
 
 use super::v1::Attribute;
 

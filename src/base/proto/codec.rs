@@ -1,8 +1,8 @@
-//! How messages are written and read: as ever, but for requests that hold more than anybody may send, and those that hold
-//! much (`read`).
+//! The protobuf codec of the generated gRPC code. It adds a limit on items per request, and the fast decoders of
+//! `read`.
 //!
-//! An empty package takes two bytes of a message and hundreds once it is read. So a request of a few megabytes would become
-//! gigabytes before anybody sees how many there are in it: they are counted first, without reading them.
+//! An empty package takes two bytes on the wire and hundreds in memory, so a request of a few megabytes could decode to
+//! gigabytes. Its items are therefore counted before it is decoded.
 
 use std::any::TypeId;
 use std::marker::PhantomData;
@@ -14,16 +14,17 @@ use tonic::Status;
 use tonic::codec::{DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use super::{read, v1};
+pub use crate::compat::codec::*;
 use crate::types::limits;
 
-/// What a request is refused with that holds more; `api::request::oversize` gives it its reason.
+/// The error for a request with too many items. `api::request::oversize` adds the reason.
 pub const TOO_MANY: &str = "the message has too many items";
-/// The same for one that is longer than any may be, in the words of tonic.
+/// How tonic's error for an oversized message begins.
 pub const TOO_LONG: &str = "decoded message length too large";
-/// How the error for an undecodable message begins, in the words of prost.
+/// How prost's error for an undecodable message begins.
 pub const MALFORMED: &str = "failed to decode Protobuf message";
 
-/// What generated clients and services speak (`build.rs`).
+/// The codec that `build.rs` selects for generated clients and services.
 pub struct Codec<T, U>(PhantomData<fn(T) -> U>);
 
 impl<T, U> Default for Codec<T, U> {
@@ -39,23 +40,23 @@ where
 {
     type Encode = T;
     type Decode = U;
-    type Encoder = Fitting<T>;
-    type Decoder = Counting<U>;
+    type Encoder = ReservingEncoder<T>;
+    type Decoder = BoundedDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        Fitting(PhantomData)
+        ReservingEncoder(PhantomData)
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        Counting(PhantomData)
+        BoundedDecoder(PhantomData)
     }
 }
 
-/// Makes room for a message before it is written: a buffer that grew with it would copy it again and again.
+/// Reserves a message's full size before encoding it, so that the buffer is not copied as it grows.
 #[derive(Default)]
-pub struct Fitting<T>(PhantomData<fn(T)>);
+pub struct ReservingEncoder<T>(PhantomData<fn(T)>);
 
-impl<T: Message> Encoder for Fitting<T> {
+impl<T: Message> Encoder for ReservingEncoder<T> {
     type Item = T;
     type Error = Status;
 
@@ -104,49 +105,49 @@ impl Decoder for Raw {
     }
 }
 
-/// Counts what may be much, and reads it then.
-pub struct Counting<U>(PhantomData<fn() -> U>);
+/// Decodes with [`decode_bounded`].
+pub struct BoundedDecoder<U>(PhantomData<fn() -> U>);
 
-impl<U: Message + Default + 'static> Decoder for Counting<U> {
+impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
     type Item = U;
     type Error = Status;
 
     fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        counted(message.copy_to_bytes(message.remaining())).map(Some)
+        decode_bounded(message.copy_to_bytes(message.remaining())).map(Some)
     }
 }
 
-/// Reads a whole message, unless it holds too many.
-pub fn counted<U: Message + Default + 'static>(whole: Bytes) -> Result<U, Status> {
-    let mut room = limits::MAX_ITEMS_A_MESSAGE;
-    // Each takes two bytes or more: an ordinary message is too short for so many.
-    if whole.len() > 2 * room
+/// Decodes a message, unless it has more than `MAX_ITEMS_PER_MESSAGE` items.
+pub fn decode_bounded<U: Message + Default + 'static>(whole: Bytes) -> Result<U, Status> {
+    let mut budget = limits::MAX_ITEMS_PER_MESSAGE;
+    // Each item takes at least two bytes, so shorter messages need no count.
+    if whole.len() > 2 * budget
         && let Some(shape) = Shape::of::<U>()
     {
-        shape.count(&whole, &mut room)?;
+        shape.count(&whole, &mut budget)?;
     }
     super::filter::refuse_unknown_fields::<U>(&whole)?;
     read::message(&whole).map_or_else(|| U::decode(whole).map_err(malformed), Ok)
 }
 
-/// The fields of a message that hold what is counted, by number, each with what it may hold in turn.
+/// The numbers of a message's fields that count as items, each with the shape of its own contents.
 struct Shape(&'static [(u32, Shape)]);
 
 const ITEM: Shape = Shape(&[]);
 const ITEMS: Shape = Shape(&[(1, ITEM)]);
-/// With its children.
+/// A completion and its children.
 const COMPLETION: Shape = Shape(&[(6, ITEM)]);
 
 static SUBMIT: Shape = ITEMS;
 static SUBMIT_STREAM: Shape = Shape(&[(2, ITEM)]);
 static COMPLETE: Shape = Shape(&[(1, COMPLETION)]);
 static TOPOLOGY: Shape = Shape(&[(1, Shape(&[(1, ITEM), (2, ITEM), (3, ITEM)]))]);
-/// A Hello with what is held, and settlements.
+/// The leases in a Hello, and each kind of settlement.
 static WORK: Shape =
     Shape(&[(2, Shape(&[(9, ITEM)])), (3, Shape(&[(1, COMPLETION)])), (4, ITEMS), (5, ITEMS), (6, ITEMS)]);
 
 impl Shape {
-    /// That of a request which may hold many.
+    /// Returns the shape of `U`, if it is a request with repeated items.
     fn of<U: 'static>() -> Option<&'static Self> {
         let known = [
             (TypeId::of::<v1::SubmitRequest>(), &SUBMIT),
@@ -160,8 +161,8 @@ impl Shape {
         known.into_iter().find(|(id, _)| *id == TypeId::of::<U>()).map(|(_, shape)| shape)
     }
 
-    /// Takes what a message holds from the room that there is.
-    fn count(&self, mut message: &[u8], room: &mut usize) -> Result<(), Status> {
+    /// Subtracts the message's items from `budget`, and fails if that runs out.
+    fn count(&self, mut message: &[u8], budget: &mut usize) -> Result<(), Status> {
         while !message.is_empty() {
             let (number, wire_type) = decode_key(&mut message).map_err(malformed)?;
             let field = self.0.iter().find(|(known, _)| *known == number && wire_type == WireType::LengthDelimited);
@@ -169,14 +170,14 @@ impl Shape {
                 skip_field(wire_type, number, &mut message, DecodeContext::default()).map_err(malformed)?;
                 continue;
             };
-            *room = room.checked_sub(1).ok_or_else(|| Status::out_of_range(TOO_MANY))?;
+            *budget = budget.checked_sub(1).ok_or_else(|| Status::out_of_range(TOO_MANY))?;
             let len = decode_varint(&mut message).map_err(malformed)?;
-            // One that ends behind its message would be read all the same, and only then refused.
+            // prost would decode a field that overruns its message before rejecting it.
             let Some((inner, rest)) = message.split_at_checked(usize::try_from(len).unwrap_or(usize::MAX)) else {
                 return Err(Status::internal(format!("{MALFORMED}: a field is longer than its message")));
             };
             if !shape.0.is_empty() {
-                shape.count(inner, room)?;
+                shape.count(inner, budget)?;
             }
             message = rest;
         }
@@ -184,7 +185,7 @@ impl Shape {
     }
 }
 
-/// As it is told where messages are read.
+/// Converts a decoding error to the status that tonic would return.
 pub fn malformed(error: DecodeError) -> Status {
     Status::internal(error.to_string())
 }
@@ -196,17 +197,17 @@ mod tests {
     use super::*;
     use crate::proto::v1::work_request::Request;
 
-    const MOST: usize = limits::MAX_ITEMS_A_MESSAGE;
+    const MAX: usize = limits::MAX_ITEMS_PER_MESSAGE;
 
     fn count<U: Message + 'static>(request: &U) -> Result<usize, Code> {
-        let mut room = MOST;
-        let shape = Shape::of::<U>().expect("it may hold many");
-        shape.count(&request.encode_to_vec(), &mut room).map_err(|status| status.code())?;
-        Ok(MOST - room)
+        let mut budget = MAX;
+        let shape = Shape::of::<U>().expect("it has repeated items");
+        shape.count(&request.encode_to_vec(), &mut budget).map_err(|status| status.code())?;
+        Ok(MAX - budget)
     }
 
     #[test]
-    fn all_that_may_be_many_is_counted() {
+    fn every_repeated_item_is_counted() {
         let packages = || vec![v1::NewPackage { id: "a".into(), ..Default::default() }; 7];
         let held = || vec![v1::Held::default(); 7];
         assert_eq!(count(&v1::SubmitRequest { packages: packages(), atomic: true }), Ok(7));
@@ -232,16 +233,16 @@ mod tests {
     }
 
     #[test]
-    fn more_than_are_read_are_refused() {
+    fn too_many_items_are_rejected() {
         let submit = |count| v1::SubmitRequest { packages: vec![v1::NewPackage::default(); count], atomic: false };
-        assert_eq!(count(&submit(MOST)), Ok(MOST));
-        assert_eq!(count(&submit(MOST + 1)), Err(Code::OutOfRange));
+        assert_eq!(count(&submit(MAX)), Ok(MAX));
+        assert_eq!(count(&submit(MAX + 1)), Err(Code::OutOfRange));
     }
 
-    /// A message that claims to be shorter than what it holds hides nothing.
+    /// A message cannot hide items by understating its length.
     #[test]
-    fn what_ends_behind_its_message_is_refused() {
-        // `done` of one byte, which is the key of a completion; its length and its children follow.
+    fn a_field_that_overruns_its_message_is_rejected() {
+        // A `done` of one byte, the key of a completion. The completion's length and children follow outside it.
         for bytes in [&[0x1A, 1, 0x0A, 4, 0x32, 0, 0x32, 0][..], &[0x1A, 2, 0x0A, 4, 0x32, 0, 0x32, 0]] {
             assert_eq!(WORK.count(bytes, &mut 9).map_err(|status| status.code()), Err(Code::Internal), "{bytes:?}");
         }

@@ -1,5 +1,5 @@
-//! The way past tonic for the body of a stream that brings much. tonic still makes or takes its call, but sees an empty body; the real
-//! one travels among the extensions of its request or response, to [`incoming`](super::incoming).
+//! Bypasses tonic's decoder for high-volume streams. tonic still handles the call, but sees an empty body. The real
+//! body is passed to [`incoming`](super::incoming) in the extensions of the request or response.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -10,24 +10,24 @@ use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::Service;
 
-/// A body on its way. Extensions must be `Clone` and `Sync`.
+/// A body in the extensions, which must be `Clone` and `Sync`.
 #[derive(Clone)]
-pub(super) struct Aside {
-    /// Of its response, if it is that of one.
+pub(super) struct DetachedBody {
+    /// The HTTP status, if this is a response's body.
     pub status: Option<StatusCode>,
     body: Arc<Mutex<Body>>,
-    /// No message may be longer.
+    /// Size limit of one message.
     pub most_bytes: usize,
 }
 
-impl Aside {
-    /// Leaves an empty one in its place.
+impl DetachedBody {
+    /// Takes `body` and leaves an empty one in its place.
     pub fn new(status: Option<StatusCode>, body: &mut Body, most_bytes: usize) -> Self {
         Self { status, body: Arc::new(Mutex::new(std::mem::take(body))), most_bytes }
     }
 
-    pub fn put(self, among: &mut Extensions) {
-        among.insert(self);
+    pub fn put(self, extensions: &mut Extensions) {
+        extensions.insert(self);
     }
 
     pub fn take_body(&self) -> Body {
@@ -35,13 +35,13 @@ impl Aside {
     }
 }
 
-/// A service of which one method takes its requests as `Incoming`.
+/// Wraps a service so that one method can read its requests as `Incoming`.
 #[derive(Clone)]
 pub struct Direct<S> {
     pub service: S,
-    /// Its path.
+    /// The method's path.
     pub method: &'static str,
-    /// No request of it may be longer.
+    /// Size limit of one request.
     pub most_bytes: usize,
 }
 
@@ -60,7 +60,7 @@ impl<S: Service<Request<Body>>> Service<Request<Body>> for Direct<S> {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         if request.uri().path() == self.method {
-            Aside::new(None, request.body_mut(), self.most_bytes).put(request.extensions_mut());
+            DetachedBody::new(None, request.body_mut(), self.most_bytes).put(request.extensions_mut());
         }
         self.service.call(request)
     }

@@ -1,16 +1,16 @@
-//! Conversions between `std` durations and those of messages.
+//! Conversions between `std` and protobuf durations.
 
 use std::time::Duration;
 
-/// For a message. What does not fit is as long as can be.
+/// Converts to a protobuf duration, saturating at its maximum.
 pub fn duration(value: Duration) -> prost_types::Duration {
-    /// Ten thousand years, by the definition of durations in messages.
-    const MOST: Duration = Duration::from_secs(315_576_000_000);
-    let value = value.min(MOST);
+    /// 10,000 years, the maximum that protobuf defines.
+    const MAX: Duration = Duration::from_secs(315_576_000_000);
+    let value = value.min(MAX);
     prost_types::Duration { seconds: value.as_secs() as i64, nanos: value.subsec_nanos() as i32 }
 }
 
-/// From a message. What is negative or not set is zero.
+/// Converts from a protobuf duration. A negative or missing one becomes zero.
 pub fn std_duration(value: Option<prost_types::Duration>) -> Duration {
     value.and_then(|value| Duration::try_from(value).ok()).unwrap_or_default()
 }
@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_lasts_for_ever_is_as_long_as_a_message_can_say() {
+    fn long_durations_saturate() {
         let most = prost_types::Duration { seconds: 315_576_000_000, nanos: 0 };
         assert_eq!(duration(Duration::MAX), most);
         let short = Duration::from_millis(1_500);

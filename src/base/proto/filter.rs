@@ -48,7 +48,7 @@ mod tests {
 
     use super::*;
     use crate::proto::DESCRIPTOR_SET;
-    use crate::proto::codec::counted;
+    use crate::proto::codec::decode_bounded;
 
     #[test]
     fn a_filter_with_a_later_field_is_rejected() {
@@ -60,7 +60,7 @@ mod tests {
             let (mut filter, mut request) = (Vec::new(), Vec::new());
             prost::encoding::uint64::encode(number, &7, &mut filter);
             prost::encoding::bytes::encode(FILTER, &filter, &mut request);
-            counted::<v1::ChangePackagesRequest>(request.into())
+            decode_bounded::<v1::ChangePackagesRequest>(request.into())
         };
         assert_eq!(with_field(LAST_KNOWN_FIELD).unwrap().filter.unwrap().max_revision, 7);
         assert!(with_field(LAST_KNOWN_FIELD + 1).unwrap_err().message().contains("does not know field 19"));

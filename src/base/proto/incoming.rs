@@ -1,9 +1,10 @@
-//! The messages of a stream that carries much, read where they arrived. tonic makes and takes the call; but it would copy each frame
-//! of HTTP/2 into a buffer of its own, so the body goes past it (`direct`), and is taken apart here ([gRPC over HTTP/2],
+//! Decodes the messages of a high-volume stream directly from HTTP/2 frames. tonic would copy each frame into its own
+//! buffer, so the body bypasses it (`direct`) and is split into messages here ([gRPC over HTTP/2],
 //! "Length-Prefixed-Message").
 //!
-//! Invariants: messages, refusals and the end are those that tonic would give. Nothing follows an error. What waits for the rest of its
-//! message is copied, unless its sender is trusted ([`Read::IN_PIECES`]): a few bytes could pin a buffer many times their size.
+//! Invariants: messages, errors and the end of the stream are the same as with tonic. Nothing follows an error. An
+//! incomplete message is copied, because a few bytes could pin a much larger buffer, unless the sender is trusted
+//! ([`Read::IN_PIECES`]).
 //!
 //! [gRPC over HTTP/2]: https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md
 
@@ -22,61 +23,61 @@ use tonic::codec::Codec as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::codec::{self, Codec};
-use super::direct::Aside;
+use super::direct::DetachedBody;
 use super::outgoing::{LARGE_BYTES, PREFIX_BYTES};
 
-/// What such a stream brings.
+/// A message that [`Incoming`] can decode.
 pub trait Read: Sized + Send + 'static {
-    /// Large pieces stay where they arrived, also when the message has several.
+    /// Whether to keep large pieces of a message that spans several frames, instead of copying them.
     const IN_PIECES: bool = false;
 
-    /// Reads a whole message.
+    /// Decodes a complete message.
     fn read(message: Pieces) -> Result<Self, Status>;
 }
 
-/// See the module.
+/// A stream of decoded requests or responses.
 pub struct Incoming<T> {
     body: Body,
-    /// Of the response, if these are answers.
+    /// The HTTP status, if these are responses.
     status: Option<StatusCode>,
-    most_bytes: usize,
-    arrived: Arrived,
-    /// The length of the message under way. None: its prefix is.
+    max_bytes: usize,
+    unread: Unread,
+    /// The length of the current message, or `None` while its prefix is incomplete.
     len: Option<usize>,
     is_over: bool,
     messages: PhantomData<fn() -> T>,
 }
 
 impl<T: Read> Incoming<T> {
-    /// The requests of a call that a [`Direct`](super::direct::Direct) service has taken.
+    /// Returns the requests of a call to a [`Direct`](super::direct::Direct) service.
     pub fn requests<U>(request: Request<Streaming<U>>) -> Result<Self, Status> {
-        Self::among(request.extensions())
+        Self::from_extensions(request.extensions())
     }
 
-    /// The answers of a call, whose body was put [`Aside`].
+    /// Returns the responses of a call whose body was moved into its extensions.
     pub fn answers(response: Response<Streaming<()>>) -> Result<Response<Self>, Status> {
-        let answers = Self::among(response.extensions())?;
+        let answers = Self::from_extensions(response.extensions())?;
         Ok(response.map(|_| answers))
     }
 
-    fn among(extensions: &Extensions) -> Result<Self, Status> {
-        let aside = extensions
-            .get::<Aside>()
+    fn from_extensions(extensions: &Extensions) -> Result<Self, Status> {
+        let detached = extensions
+            .get::<DetachedBody>()
             .ok_or_else(|| Status::internal("internal error: the request stream is missing"))?;
-        Ok(Self::new(aside.take_body(), aside.status, aside.most_bytes))
+        Ok(Self::new(detached.take_body(), detached.status, detached.most_bytes))
     }
 
-    /// `status`: of the response, if these are answers.
-    pub fn new(body: Body, status: Option<StatusCode>, most_bytes: usize) -> Self {
-        Self { body, status, most_bytes, arrived: Arrived::default(), len: None, is_over: false, messages: PhantomData }
+    /// `status` is the HTTP status if the body is a response's.
+    pub fn new(body: Body, status: Option<StatusCode>, max_bytes: usize) -> Self {
+        Self { body, status, max_bytes, unread: Unread::default(), len: None, is_over: false, messages: PhantomData }
     }
 
     /// Bytes received of a message that is not complete yet.
     pub fn partial_bytes(&self) -> usize {
-        self.arrived.begun
+        self.unread.begun
     }
 
-    /// Waits for the next. None: the other side has said all. Cancel safe.
+    /// Waits for the next message. Returns `None` at the end of the stream. Cancel safe.
     pub async fn message(&mut self) -> Result<Option<T>, Status> {
         self.next().await.transpose()
     }
@@ -84,34 +85,34 @@ impl<T: Read> Incoming<T> {
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<T, Status>>> {
         loop {
             if self.len.is_none() {
-                self.len = self.arrived.take(PREFIX_BYTES, false).map(|prefix| self.length(prefix)).transpose()?;
+                self.len = self.unread.take(PREFIX_BYTES, false).map(|prefix| self.length(prefix)).transpose()?;
             }
-            if let Some(message) = self.len.and_then(|len| self.arrived.take(len, T::IN_PIECES)) {
+            if let Some(message) = self.len.and_then(|len| self.unread.take(len, T::IN_PIECES)) {
                 self.len = None;
                 return Poll::Ready(Some(T::read(message)));
             }
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {
-                Some(Ok(frame)) if frame.is_data() => self.arrived.frame = frame.into_data().unwrap_or_default(),
-                last => return Poll::Ready(self.verdict(last).map(Err)),
+                Some(Ok(frame)) if frame.is_data() => self.unread.frame = frame.into_data().unwrap_or_default(),
+                last => return Poll::Ready(self.end_status(last).map(Err)),
             }
         }
     }
 
     fn length(&self, mut prefix: Pieces) -> Result<usize, Status> {
-        let (flag, len, most) = (prefix.get_u8(), prefix.get_u32() as usize, self.most_bytes);
+        let (flag, len, max) = (prefix.get_u8(), prefix.get_u32() as usize, self.max_bytes);
         if flag != 0 {
             let from = self.status.map_or_else(String::new, |status| format!(" (HTTP status {status})"));
             return Err(Status::internal(format!("received a compressed or non-gRPC message{from}")));
         }
-        if len > most {
-            return Err(Status::out_of_range(format!("{}: {len} bytes, the limit is {most}", codec::TOO_LONG)));
+        if len > max {
+            return Err(Status::out_of_range(format!("{}: {len} bytes, the limit is {max}", codec::TOO_LONG)));
         }
         Ok(len)
     }
 
-    /// What it means that the body ends so. Of trailers and errors, tonic knows.
-    fn verdict(&self, last: Option<Result<Frame<Bytes>, Status>>) -> Option<Status> {
-        if last.is_none() && self.arrived.begun > 0 {
+    /// Returns the error, if any, with which the body ended. tonic interprets trailers and transport errors.
+    fn end_status(&self, last: Option<Result<Frame<Bytes>, Status>>) -> Option<Status> {
+        if last.is_none() && self.unread.begun > 0 {
             return Some(Status::internal("the stream ended in the middle of a message"));
         }
         let (nothing, end) = (Codec::<(), ()>::default().decoder(), StreamBody::new(stream::iter(last)));
@@ -133,22 +134,22 @@ impl<T: Read> Stream for Incoming<T> {
     }
 }
 
-/// Bytes that are not read yet.
+/// Received bytes that have not been decoded.
 #[derive(Default)]
-struct Arrived {
-    /// So many of what is wanted next came with earlier frames: those that are `kept`, then those that are `copied`.
+struct Unread {
+    /// Bytes of the current message or prefix from earlier frames: first those in `kept`, then those in `copied`.
     begun: usize,
     kept: VecDeque<Bytes>,
     copied: BytesMut,
-    /// What is left of the last frame.
+    /// The unread part of the latest frame.
     frame: Bytes,
 }
 
-impl Arrived {
-    /// The next so many. None: the frame is used up; ask for as many again with the next.
+impl Unread {
+    /// Takes the next `len` bytes. If the frame runs out, returns `None`; repeat the call after the next frame.
     fn take(&mut self, len: usize, in_pieces: bool) -> Option<Pieces> {
-        let lacking = len - self.begun;
-        let piece = self.frame.split_to(lacking.min(self.frame.len()));
+        let missing = len - self.begun;
+        let piece = self.frame.split_to(missing.min(self.frame.len()));
         if piece.len() == len {
             return Some(Pieces { first: piece, others: VecDeque::new(), len });
         }
@@ -157,7 +158,7 @@ impl Arrived {
             self.keep_copied();
             self.kept.push_back(piece);
         } else if !piece.is_empty() {
-            self.copied.reserve(if in_pieces { piece.len() } else { lacking });
+            self.copied.reserve(if in_pieces { piece.len() } else { missing });
             self.copied.put_slice(&piece);
         }
         if self.begun < len {
@@ -175,7 +176,7 @@ impl Arrived {
     }
 }
 
-/// The bytes of a message. What is taken of them and lies within one piece is not copied.
+/// The bytes of a message, in one or more buffers. Taking a range within one buffer does not copy it.
 pub struct Pieces {
     /// Empty only at the end.
     first: Bytes,
@@ -184,7 +185,7 @@ pub struct Pieces {
 }
 
 impl Pieces {
-    /// All of them as one.
+    /// Returns all bytes in one buffer, copying only if there are several.
     pub fn whole(mut self) -> Bytes {
         if self.others.is_empty() { self.first } else { self.copy_to_bytes(self.len) }
     }
@@ -230,12 +231,12 @@ mod tests {
     use super::*;
     use crate::proto::v1::Completion;
 
-    const MOST: usize = 4 * LARGE_BYTES;
+    const MAX: usize = 4 * LARGE_BYTES;
 
     #[derive(Debug, PartialEq)]
-    struct Heard<const IN_PIECES: bool>(Completion);
+    struct Decoded<const IN_PIECES: bool>(Completion);
 
-    impl<const PIECES: bool> Read for Heard<PIECES> {
+    impl<const PIECES: bool> Read for Decoded<PIECES> {
         const IN_PIECES: bool = PIECES;
 
         fn read(message: Pieces) -> Result<Self, Status> {
@@ -254,7 +255,7 @@ mod tests {
     fn body(frames: &[Bytes], end: End) -> Body {
         let trailers = |code: Option<Code>| {
             let mut trailers = HeaderMap::new();
-            code.inspect(|code| Status::new(*code, "said").add_header(&mut trailers).expect("it is text"));
+            code.inspect(|code| Status::new(*code, "said").add_header(&mut trailers).expect("the header is valid"));
             Frame::trailers(trailers)
         };
         let end = match end {
@@ -266,7 +267,7 @@ mod tests {
         Body::new(StreamBody::new(stream::iter(frames)))
     }
 
-    /// Messages with results of these sizes, each behind its prefix.
+    /// Encodes length-prefixed messages with results of these sizes.
     fn sent(sizes: &[usize]) -> Bytes {
         let mut sent = BytesMut::new();
         for size in sizes {
@@ -284,7 +285,7 @@ mod tests {
         begins.zip(ends).map(|(begin, end)| bytes.slice(*begin..end)).collect()
     }
 
-    /// Up to the end or the first error.
+    /// Collects messages up to the end or the first error.
     fn all<T>(mut stream: impl Stream<Item = Result<T, Status>> + Unpin) -> (Vec<T>, Option<Code>) {
         let mut messages = Vec::new();
         loop {
@@ -295,27 +296,27 @@ mod tests {
         }
     }
 
-    fn heard<const IN_PIECES: bool>(body: Body, status: Option<StatusCode>) -> (Vec<Completion>, Option<Code>) {
-        let mut incoming = Incoming::<Heard<IN_PIECES>>::new(body, status, MOST);
-        let heard = all((&mut incoming).map(|heard| heard.map(|heard| heard.0)));
+    fn decoded<const IN_PIECES: bool>(body: Body, status: Option<StatusCode>) -> (Vec<Completion>, Option<Code>) {
+        let mut incoming = Incoming::<Decoded<IN_PIECES>>::new(body, status, MAX);
+        let decoded = all((&mut incoming).map(|decoded| decoded.map(|decoded| decoded.0)));
         assert!(matches!(incoming.next().now_or_never(), Some(None)), "nothing follows");
-        heard
+        decoded
     }
 
     fn agree(frames: &[Bytes], end: End, status: Option<StatusCode>) {
         let decoder = Codec::<(), Completion>::default().decoder();
-        let known = all(match status {
-            Some(status) => Streaming::new_response(decoder, body(frames, end), status, None, Some(MOST)),
-            None => Streaming::new_request(decoder, body(frames, end), None, Some(MOST)),
+        let expected = all(match status {
+            Some(status) => Streaming::new_response(decoder, body(frames, end), status, None, Some(MAX)),
+            None => Streaming::new_request(decoder, body(frames, end), None, Some(MAX)),
         });
-        for heard in [heard::<false>(body(frames, end), status), heard::<true>(body(frames, end), status)] {
+        for decoded in [decoded::<false>(body(frames, end), status), decoded::<true>(body(frames, end), status)] {
             let sizes: Vec<_> = frames.iter().map(Bytes::len).collect();
-            assert!(heard == known, "{sizes:?}, {end:?}, {status:?}: {:?} is not {:?}", heard.1, known.1);
+            assert!(decoded == expected, "{sizes:?}, {end:?}, {status:?}: {:?} is not {:?}", decoded.1, expected.1);
         }
     }
 
     #[test]
-    fn wherever_frames_end_the_messages_are_those_of_tonic() {
+    fn messages_match_tonic_for_any_frame_boundaries() {
         let small = sent(&[0, 1, 0, 9]);
         for (one, other) in (0..=small.len()).flat_map(|one| (one..=small.len()).map(move |other| (one, other))) {
             agree(&cut(&small, &[one, other]), End::Silently, None);
@@ -330,12 +331,12 @@ mod tests {
     }
 
     #[test]
-    fn so_are_ends_and_refusals() {
+    fn ends_and_errors_match_tonic() {
         let good = sent(&[1, 2]);
         let then = |bytes: &[u8]| Bytes::from([&good, bytes, &good].concat());
         let mut bodies: Vec<_> = (0..=good.len()).map(|len| good.slice(..len)).collect();
         bodies.extend([then(&[1, 0, 0, 0, 0]), then(b"<html>"), then(&[0, 0, 0, 0, 1, 0xff])]);
-        bodies.extend([MOST, MOST + 1].map(|len| then(&[&[0], &(len as u32).to_be_bytes()[..]].concat())));
+        bodies.extend([MAX, MAX + 1].map(|len| then(&[&[0], &(len as u32).to_be_bytes()[..]].concat())));
         let codes = [Code::Ok, Code::Cancelled, Code::Unavailable];
         let ends = codes.into_iter().flat_map(|code| [End::Trailers(Some(code)), End::Error(code)]);
         for end in ends.chain([End::Silently, End::Trailers(None)]) {
@@ -346,12 +347,12 @@ mod tests {
     }
 
     #[test]
-    fn a_message_stays_in_its_frame_and_a_piece_of_one_only_if_its_sender_is_trusted() {
+    fn only_split_messages_from_untrusted_senders_are_copied() {
         let sent = sent(&[LARGE_BYTES]);
-        let stays = |(heard, _): (Vec<Completion>, _)| sent.as_ptr_range().contains(&heard[0].result.as_ptr());
+        let stays = |(decoded, _): (Vec<Completion>, _)| sent.as_ptr_range().contains(&decoded[0].result.as_ptr());
         let frames = |at| body(&cut(&sent, &[at]), End::Silently);
-        assert!(stays(heard::<false>(frames(PREFIX_BYTES), None)));
-        assert!(stays(heard::<true>(frames(sent.len() - LARGE_BYTES), None)));
-        assert!(!stays(heard::<false>(frames(sent.len() - LARGE_BYTES), None)));
+        assert!(stays(decoded::<false>(frames(PREFIX_BYTES), None)));
+        assert!(stays(decoded::<true>(frames(sent.len() - LARGE_BYTES), None)));
+        assert!(!stays(decoded::<false>(frames(sent.len() - LARGE_BYTES), None)));
     }
 }

@@ -1,6 +1,6 @@
-//! Messages with a list, in the place of what would be generated (`build.rs`): most of what a leader says is packages on their way
-//! to workers, and answers by the hundred. It writes these lists without making messages of their items first (`api::deliver`,
-//! `api::answers`).
+//! Hand-written replacements for three generated messages (see `build.rs`). Deliveries and results are most of a
+//! leader's output, so these types also accept a list that the server has already encoded, without building a message
+//! for each item.
 
 use bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType, message, skip_field, uint64};
@@ -15,14 +15,14 @@ macro_rules! with_list {
         #[derive(Clone, Debug, Default, PartialEq)]
         pub struct $name {
             $(pub $number: u64,)*
-            /// All that were read.
+            /// The decoded items.
             pub $list: Vec<$item>,
-            /// Those that are only to be sent.
+            /// Encoded items, which are only sent.
             written: Written,
         }
 
         impl $name {
-            /// Of a list that is written already, each item as a field of this message.
+            /// Wraps a list whose items are already encoded as fields of this message.
             #[doc(hidden)]
             pub fn written(written: impl Into<Written>) -> Self {
                 Self { written: written.into(), ..Self::default() }
@@ -76,12 +76,12 @@ with_list! {
 }
 
 with_list! {
-    /// What became of a worker's settlements.
+    /// The outcomes of a worker's settlements.
     Settled { outcomes: Outcome = 1 }
 }
 
 with_list! {
-    /// The answer to one request of a submit stream.
+    /// The response to one request of a submit stream.
     SubmitStreamResponse { results: SubmitResult = 2, seq = 1, revision = 3 }
 }
 
@@ -89,7 +89,7 @@ with_list! {
 mod tests {
     use super::*;
 
-    /// The same, generated.
+    /// The equivalent message, derived by prost.
     #[derive(Message)]
     struct Generated {
         #[prost(uint64, tag = "1")]
@@ -101,17 +101,17 @@ mod tests {
     }
 
     #[test]
-    fn it_reads_and_is_read_as_if_it_were_generated() {
+    fn encodes_and_decodes_like_the_generated_message() {
         let result = |id: &str| SubmitResult { queue: "jobs".into(), id: id.into(), duplicate: id == "b", error: None };
         for (seq, results, revision) in
             [(0, vec![], 0), (1, vec![result("a")], 0), (300, vec![result("a"), result("b")], 7)]
         {
-            let known = Generated { seq, results: results.clone(), revision }.encode_to_vec();
-            let read = SubmitStreamResponse::decode(&known[..]).expect("it is whole");
+            let expected = Generated { seq, results: results.clone(), revision }.encode_to_vec();
+            let read = SubmitStreamResponse::decode(&expected[..]).expect("it is valid");
             assert_eq!((read.seq, &read.results, read.revision), (seq, &results, revision));
-            assert_eq!(read.encoded_len(), known.len());
-            let again = Generated::decode(&read.encode_to_vec()[..]).expect("it is whole");
-            assert_eq!(again.encode_to_vec(), known);
+            assert_eq!(read.encoded_len(), expected.len());
+            let again = Generated::decode(&read.encode_to_vec()[..]).expect("it is valid");
+            assert_eq!(again.encode_to_vec(), expected);
         }
     }
 }

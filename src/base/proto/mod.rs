@@ -1,5 +1,5 @@
-//! Generated messages and services. Generated API types stop at `api` and `client`;
-//! the internal ones are the bytes that the log, the snapshots and the peers share.
+//! Generated protobuf messages and gRPC services, and their codecs. On a node, public types are used only at the API
+//! boundary. The internal types define the log, snapshots and peer traffic.
 
 mod attribute;
 #[doc(hidden)]

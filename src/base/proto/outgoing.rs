@@ -1,9 +1,11 @@
-//! Calls whose requests are a stream that carries much. tonic makes the call; but it would copy each request into a buffer of its own,
-//! so those are framed here ([gRPC over HTTP/2], "Length-Prefixed-Message"). The answers are [`Incoming`].
+//! Sends the requests of a high-volume bidirectional stream. tonic makes the call, but would copy each request into its
+//! own buffer, so requests are framed here ([gRPC over HTTP/2], "Length-Prefixed-Message"). Responses are read as
+//! [`Incoming`].
 //!
-//! A large piece leaves as it is, in a frame of its own: so the other end can leave it where it arrives.
+//! A large buffer is sent uncopied in its own frame, so that the receiver need not copy it either.
 //!
-//! Invariants: the bytes are those that tonic would send. Messages that wait together leave together, and nothing is waited for.
+//! Invariants: the bytes are the same as with tonic. Messages that are ready together are sent together, and none is
+//! delayed.
 //!
 //! [gRPC over HTTP/2]: https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md
 
@@ -23,27 +25,27 @@ use tonic::{Request, Response, Status, transport};
 use tower::{Service, ServiceExt};
 
 use super::codec::Codec;
-use super::direct::Aside;
+use super::direct::DetachedBody;
 use super::incoming::{Incoming, Read};
 use super::write::Written;
 
-/// A frame of this size is worth a write of its own to the socket.
+/// A frame of this size justifies a separate write to the socket.
 pub const LARGE_BYTES: usize = 32 << 10;
-/// Whether it is compressed, and its length.
+/// The gRPC message prefix: a compression flag and a 32-bit length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
-/// Calls a method of which both sides are streams. No answer may be longer than `most_bytes`; of requests the other end is the judge.
+/// Calls a bidirectional streaming RPC. `max_bytes` limits each response; the server limits the requests.
 pub async fn call<A: Read>(
     channel: impl Service<http::Request<Body>, Response = http::Response<Body>, Error = transport::Error>,
     method: &'static str,
     requests: impl Stream<Item = Written> + Send + Unpin + 'static,
-    most_bytes: usize,
+    max_bytes: usize,
 ) -> Result<Response<Incoming<A>>, Status> {
     let frames = Frames::new(requests).map(|data| Ok::<_, Infallible>(Frame::data(data)));
     let mut body = Some(Body::new(StreamBody::new(frames)));
     let channel = channel.map_request(move |head: http::Request<Body>| head.map(|_| body.take().unwrap_or_default()));
     let mut service = Grpc::new(channel.map_response(move |mut response: http::Response<Body>| {
-        Aside::new(Some(response.status()), response.body_mut(), most_bytes).put(response.extensions_mut());
+        DetachedBody::new(Some(response.status()), response.body_mut(), max_bytes).put(response.extensions_mut());
         response
     }));
     service.ready().await.map_err(|error| Status::unknown(format!("the service is not ready: {error}")))?;
@@ -51,12 +53,12 @@ pub async fn call<A: Read>(
     Incoming::answers(service.streaming(nothing, path, Codec::default()).await?)
 }
 
-/// What the frames of HTTP/2 are to hold.
+/// Turns messages into the contents of HTTP/2 data frames.
 struct Frames<S> {
     messages: Fuse<S>,
-    /// Of one message at the most, with what was copied before it.
+    /// Finished frames: those of at most one large message, and the bytes copied before it.
     ready: VecDeque<Bytes>,
-    /// What follows them.
+    /// Copied bytes that follow those frames.
     copied: BytesMut,
 }
 
@@ -70,7 +72,7 @@ impl<S: Stream<Item = Written>> Frames<S> {
         let is_large = size >= LARGE_BYTES;
         self.copied.reserve(PREFIX_BYTES + if is_large { 0 } else { size });
         self.copied.put_u8(0);
-        // Nobody takes one that long.
+        // The receiver rejects a message of that size anyway.
         self.copied.put_u32(u32::try_from(size).unwrap_or(u32::MAX));
         if !is_large {
             return message.put(&mut self.copied);
@@ -113,14 +115,14 @@ mod tests {
     use tonic::codec::EncodeBody;
 
     use super::*;
-    use crate::proto::codec::Fitting;
+    use crate::proto::codec::ReservingEncoder;
     use crate::proto::v1::Completion;
 
     fn completion(result: &Bytes) -> Completion {
         Completion { result: result.clone(), result_content_type: "a/b".into(), ..Default::default() }
     }
 
-    /// The same, with something behind what may be shared.
+    /// The same message as [`completion`], with a field after the payload that may be shared.
     fn written(result: &Bytes) -> Written {
         let mut written = Written::default();
         written.payload(4, result);
@@ -128,7 +130,7 @@ mod tests {
         written
     }
 
-    /// What leaves while the stream stays open.
+    /// The frames that are sent while the stream stays open.
     fn frames(results: &[Bytes]) -> Vec<Bytes> {
         let mut frames = Frames::new(stream::iter(results.iter().map(written)).chain(stream::pending()));
         std::iter::from_fn(|| frames.next().now_or_never().map(|frame| frame.expect("it is open"))).collect()
@@ -139,17 +141,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_bytes_are_those_of_tonic() {
+    async fn the_bytes_match_tonic() {
         let results = results([0, 1, 5_000, LARGE_BYTES - 1, LARGE_BYTES, 3 << 20, 7, 30_000, 30_000, LARGE_BYTES, 1]);
-        let known: Vec<_> = results.iter().map(completion).map(Ok).collect();
-        let known = EncodeBody::new_client(Fitting::default(), stream::iter(known), None, None);
-        let known = known.collect().await.expect("all is written").to_bytes();
+        let expected: Vec<_> = results.iter().map(completion).map(Ok).collect();
+        let expected = EncodeBody::new_client(ReservingEncoder::default(), stream::iter(expected), None, None);
+        let expected = expected.collect().await.expect("all is written").to_bytes();
         let ended: Vec<_> = Frames::new(stream::iter(results.iter().map(written))).collect().await;
-        assert!(ended.concat() == known && frames(&results).concat() == known);
+        assert!(ended.concat() == expected && frames(&results).concat() == expected);
     }
 
     #[test]
-    fn small_ones_leave_together_and_a_large_one_as_it_is() {
+    fn small_messages_share_a_frame_and_large_ones_are_not_copied() {
         let results = results([10, 20, LARGE_BYTES, 30]);
         let [before, large, behind] = &frames(&results)[..] else { panic!("three frames") };
         assert!(before.len() < 100 && behind.len() < 100);
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_taken_than_fills_a_frame() {
+    fn a_frame_stops_growing_once_it_is_full() {
         let frames = frames(&results([1_000; 100]));
         assert_eq!(frames.len(), 4);
         assert!(frames.iter().all(|frame| frame.len() < LARGE_BYTES + 1_020));

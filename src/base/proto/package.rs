@@ -1,4 +1,4 @@
-//! Building a package to submit, and what became of one.
+//! Builder methods of [`NewPackage`], and the outcome of a finished [`Package`].
 
 use std::fmt;
 use std::time::Duration;
@@ -156,7 +156,7 @@ impl NotCompleted {
         if state == State::Completed {
             return None;
         }
-        // One that expired did so for no fault of its last attempt.
+        // An expiry is unrelated to the last attempt's failure.
         let why = package.last_failure.clone().filter(|_| state != State::Expired).unwrap_or_default();
         let (queue, id) = (package.queue.clone(), package.id.clone());
         Some(Self { queue, id, state, message: why.message, code: why.code })
@@ -188,7 +188,7 @@ mod tests {
     use crate::proto::v1::Failure as LastFailure;
 
     #[test]
-    fn what_a_worker_says_against_a_package_is_an_error() {
+    fn an_uncompleted_package_converts_to_an_error() {
         let ended = |state: State| Package {
             queue: "sums".into(),
             id: "a".into(),

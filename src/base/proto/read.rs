@@ -1,5 +1,5 @@
-//! Reads what comes by the hundred in a message: submits, completions, deliveries and outcomes with the usual fields. It gives
-//! what prost would, for less. Whatever else there is, prost reads.
+//! Fast decoders for the high-volume messages: submits, completions, deliveries and outcomes. They handle the common
+//! fields and give the same result as prost. Anything else falls back to prost.
 
 use std::any::Any;
 
@@ -11,8 +11,9 @@ use prost_types::{Duration, Timestamp};
 use super::v1;
 use super::v1::work_request::Request;
 use super::v1::work_response::Response;
+pub use crate::compat::read::*;
 
-/// What [`Message::decode`] gives, with slices of `whole`. None: it is of another kind, or holds something that is left to prost.
+/// Like [`Message::decode`], with `bytes` fields as slices of `whole`. Returns `None` if prost must decode the message.
 pub fn message<U: 'static>(whole: &Bytes) -> Option<U> {
     let mut read: Option<U> = None;
     let fields = Fields { whole, left: whole };
@@ -25,19 +26,18 @@ pub fn message<U: 'static>(whole: &Bytes) -> Option<U> {
     read
 }
 
-/// The same of what a worker hears. It knows its leases by their fences: outcomes come without the names of their packages.
-pub fn heard(whole: &Bytes) -> Option<v1::WorkResponse> {
+/// Like [`message`], for a `WorkResponse`. Outcomes lack their queue and id, since workers identify leases by fence.
+pub fn work_response(whole: &Bytes) -> Option<v1::WorkResponse> {
     Fields { whole, left: whole }.response()
 }
 
-/// The value of a field, as it was written.
+/// The wire value of a field.
 enum Value<'a> {
     Number(u64),
     Bytes(&'a [u8]),
 }
 
-/// The number that comes next, as messages have two a field. Mostly it is of one byte, and the length of a package is of two.
-/// None: it is damaged.
+/// Reads a varint, or returns `None` if it is invalid. Most have one byte, and most package lengths have two.
 #[inline(always)]
 pub fn varint(left: &mut &[u8]) -> Option<u64> {
     match **left {
@@ -45,7 +45,6 @@ pub fn varint(left: &mut &[u8]) -> Option<u64> {
             *left = rest;
             Some(u64::from(first))
         }
-        // As most lengths of packages.
         [first, second, ref rest @ ..] if second < 0x80 => {
             *left = rest;
             Some(u64::from(first & 0x7f) | u64::from(second) << 7)
@@ -54,7 +53,7 @@ pub fn varint(left: &mut &[u8]) -> Option<u64> {
     }
 }
 
-/// Fences and seconds have up to five bytes, for a long time: they are read as one word, where so much is left.
+/// Fences and timestamps usually take up to five bytes. If eight bytes remain, they are decoded as one word.
 fn long_varint(left: &mut &[u8]) -> Option<u64> {
     let word = left.first_chunk().map_or(u64::MAX, |word| u64::from_le_bytes(*word));
     let ends = !word & 0x8080_8080_8080_8080;
@@ -62,21 +61,21 @@ fn long_varint(left: &mut &[u8]) -> Option<u64> {
         return decode_varint(left).ok();
     }
     *left = &left[ends.trailing_zeros() as usize / 8 + 1..];
-    // Its own bytes; then the gaps are closed, between pairs, fours and halves.
+    // Mask the varint's 7-bit groups, then pack them into pairs, fours and halves.
     let sevens = word & (ends ^ (ends - 1)) & 0x7f7f_7f7f_7f7f_7f7f;
     let pairs = (sevens & 0x007f_007f_007f_007f) | (sevens & 0x7f00_7f00_7f00_7f00) >> 1;
     let fours = (pairs & 0x0000_3fff_0000_3fff) | (pairs & 0x3fff_0000_3fff_0000) >> 2;
     Some((fours & 0x0fff_ffff) | (fours >> 32) << 28)
 }
 
-/// [`str::from_utf8`], for texts that mostly are ASCII and short, as ids: that takes four times as long with them.
+/// Like [`str::from_utf8`], but about four times faster for short ASCII strings such as ids.
 #[inline]
 #[expect(unsafe_code, reason = "ASCII is UTF-8")]
 pub fn utf8(bytes: &[u8]) -> Option<&str> {
     if bytes.is_ascii() { Some(unsafe { str::from_utf8_unchecked(bytes) }) } else { str::from_utf8(bytes).ok() }
 }
 
-/// What is left of the fields of one message.
+/// The unread fields of one message.
 #[derive(Clone, Copy)]
 struct Fields<'a> {
     whole: &'a Bytes,
@@ -84,12 +83,12 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// The fields of a message within.
+    /// The fields of a nested message.
     fn within(self, left: &'a [u8]) -> Self {
         Self { left, ..self }
     }
 
-    /// The next field's number and value, where something is left. No field has the number 0.
+    /// Reads the next field's number and value. Callers must reject the invalid number 0.
     #[inline(always)]
     fn next(&mut self) -> Option<(u32, Value<'a>)> {
         let (key, value) = match *self.left {
@@ -111,8 +110,8 @@ impl<'a> Fields<'a> {
         Some((key >> 3, value))
     }
 
-    /// How many texts, bytes or messages have this number. Nothing else counts: each gets its room at once, and `codec` bounds
-    /// only these.
+    /// Counts the length-delimited fields with this number. The count is used to preallocate, and `codec` bounds only
+    /// fields of this wire type.
     fn count(mut self, number: u32) -> Option<usize> {
         let mut count = 0;
         while !self.left.is_empty() {
@@ -121,7 +120,7 @@ impl<'a> Fields<'a> {
         Some(count)
     }
 
-    /// The items of a message that holds nothing else, each filled in where it stands: some are large.
+    /// Decodes a message that has only the repeated field 1. Items are filled in place, because some are large.
     fn list<T: Default>(mut self, mut fill: impl FnMut(Self, &mut T) -> Option<()>) -> Option<Vec<T>> {
         let mut list = Vec::with_capacity(self.count(1)?);
         while !self.left.is_empty() {
@@ -144,7 +143,7 @@ impl<'a> Fields<'a> {
                     submit.packages.push(v1::NewPackage::default());
                     if self.within(package).package(submit.packages.last_mut()?, &mut queue).is_none() {
                         submit.packages.pop();
-                        // As a part of its message, or groups might lie deeper in it than prost follows them.
+                        // Merge it as a field of the request, so that prost's recursion limit is unchanged.
                         let field = &field[..field.len() - self.left.len()];
                         submit.merge(self.whole.slice_ref(field)).ok()?;
                     }
@@ -156,11 +155,11 @@ impl<'a> Fields<'a> {
         Some(submit)
     }
 
-    /// Fills in a package, where it stands: it is large. `queue`: the last that was named.
+    /// Fills in a package in place, because it is large. `queue` caches the last validated queue name.
     fn package(mut self, package: &mut v1::NewPackage, queue: &mut &'a str) -> Option<()> {
         while !self.left.is_empty() {
             match self.next()? {
-                (1, Value::Bytes(name)) => package.queue = text_again(name, queue)?.to_owned(),
+                (1, Value::Bytes(name)) => package.queue = cached_text(name, queue)?.to_owned(),
                 (2, Value::Bytes(id)) => package.id = text(id)?,
                 (3, Value::Bytes(kind)) => package.kind = text(kind)?,
                 (4, Value::Bytes(payload)) => package.payload = self.whole.slice_ref(payload),
@@ -191,7 +190,7 @@ impl<'a> Fields<'a> {
     fn completion(mut self, completion: &mut v1::Completion, queue: &mut &'a str) -> Option<()> {
         while !self.left.is_empty() {
             match self.next()? {
-                (1, Value::Bytes(name)) => completion.queue = text_again(name, queue)?.to_owned(),
+                (1, Value::Bytes(name)) => completion.queue = cached_text(name, queue)?.to_owned(),
                 (2, Value::Bytes(id)) => completion.id = text(id)?,
                 (3, Value::Number(fence)) => completion.fence = fence,
                 (4, Value::Bytes(result)) => completion.result = self.whole.slice_ref(result),
@@ -207,22 +206,22 @@ impl<'a> Fields<'a> {
     }
 
     fn response(mut self) -> Option<v1::WorkResponse> {
-        let mut heard = v1::WorkResponse::default();
+        let mut response = v1::WorkResponse::default();
         while !self.left.is_empty() {
             match self.next()? {
-                (1, Value::Number(revision)) => heard.revision = revision,
-                (3, Value::Bytes(deliver)) if heard.response.is_none() => {
+                (1, Value::Number(revision)) => response.revision = revision,
+                (3, Value::Bytes(deliver)) if response.response.is_none() => {
                     let mut queue = "";
                     let deliveries = self.within(deliver).list(|item, to| item.delivery(to, &mut queue))?;
-                    heard.response = Some(Response::Deliver(deliveries.into()));
+                    response.response = Some(Response::Deliver(deliveries.into()));
                 }
-                (4, Value::Bytes(settled)) if heard.response.is_none() => {
-                    heard.response = Some(Response::Settled(self.within(settled).list(Self::outcome)?.into()));
+                (4, Value::Bytes(settled)) if response.response.is_none() => {
+                    response.response = Some(Response::Settled(self.within(settled).list(Self::outcome)?.into()));
                 }
                 _ => return None,
             }
         }
-        Some(heard)
+        Some(response)
     }
 
     fn delivery(mut self, delivery: &mut v1::Delivery, queue: &mut &'a str) -> Option<()> {
@@ -245,11 +244,11 @@ impl<'a> Fields<'a> {
         Some(())
     }
 
-    /// All that `api::deliver` tells of a package.
+    /// Handles the fields that the server sets in a delivered package.
     fn delivered(mut self, package: &mut v1::Package, queue: &mut &'a str) -> Option<()> {
         while !self.left.is_empty() {
             match self.next()? {
-                (1, Value::Bytes(name)) => package.queue = text_again(name, queue)?.to_owned(),
+                (1, Value::Bytes(name)) => package.queue = cached_text(name, queue)?.to_owned(),
                 (2, Value::Bytes(id)) => package.id = text(id)?,
                 (3, Value::Bytes(kind)) => package.kind = text(kind)?,
                 (4, Value::Bytes(payload)) => package.payload = self.whole.slice_ref(payload),
@@ -289,7 +288,7 @@ impl<'a> Fields<'a> {
         self.time(seconds, nanos)
     }
 
-    /// Timestamps and durations are written alike.
+    /// Timestamps and durations have the same encoding.
     #[inline(always)]
     fn time(mut self, seconds: &mut i64, nanos: &mut i32) -> Option<()> {
         while !self.left.is_empty() {
@@ -302,7 +301,7 @@ impl<'a> Fields<'a> {
         Some(())
     }
 
-    /// Of a settlement that was taken.
+    /// Handles only accepted settlements.
     fn outcome(mut self, outcome: &mut v1::Outcome) -> Option<()> {
         while !self.left.is_empty() {
             match self.next()? {
@@ -320,9 +319,9 @@ fn text(bytes: &[u8]) -> Option<String> {
     utf8(bytes).map(str::to_owned)
 }
 
-/// A text that mostly is the last one again, which is known to be one.
+/// Validates UTF-8, unless the bytes equal the `last` validated string, as they usually do.
 #[inline]
-fn text_again<'a>(bytes: &'a [u8], last: &mut &'a str) -> Option<&'a str> {
+fn cached_text<'a>(bytes: &'a [u8], last: &mut &'a str) -> Option<&'a str> {
     if bytes != last.as_bytes() {
         *last = utf8(bytes)?;
     }
@@ -335,7 +334,7 @@ mod tests {
 
     use super::*;
 
-    /// The same as the last, another or none.
+    /// Cycles through a repeated, a different and an empty queue name.
     fn queue(place: usize) -> String {
         ["jobs", "jobs", "größe", ""][place % 4].into()
     }
@@ -367,7 +366,7 @@ mod tests {
         }
     }
 
-    /// With all that a leader tells, and with nothing.
+    /// Cycles through deliveries with all fields that a leader sets, and with none.
     fn delivery(place: usize) -> v1::Delivery {
         let seconds = place as i64 * 1_000_000_000 - 1;
         let time = |nanos| Some(Timestamp { seconds, nanos });
@@ -402,7 +401,7 @@ mod tests {
         }
     }
 
-    /// What is left of a message that breaks off, and what it is with one bit another.
+    /// Every truncation of a message, and copies with one bit flipped.
     fn damaged(good: &[u8]) -> impl Iterator<Item = Bytes> {
         (0..good.len()).flat_map(move |place| {
             let flipped = [1, 8, 0x80].map(|flip| {
@@ -414,22 +413,22 @@ mod tests {
         })
     }
 
-    /// Whatever it reads, prost reads the same.
+    /// Asserts that prost agrees with whatever `read` decodes.
     fn agree<T: Message + Default + PartialEq + Debug>(read: fn(&Bytes) -> Option<T>, bytes: Bytes) {
         if let Some(read) = read(&bytes) {
             assert_eq!(Some(read), T::decode(bytes.clone()).ok(), "{bytes:?}");
         }
     }
 
-    /// Also of what is damaged.
-    fn check<T: Message + Default + PartialEq + Debug>(read: fn(&Bytes) -> Option<T>, known: &T) {
-        let good = known.encode_to_vec();
-        assert_eq!(read(&good.clone().into()).as_ref(), Some(known));
+    /// Checks a round trip, and agreement with prost on damaged copies.
+    fn check<T: Message + Default + PartialEq + Debug>(read: fn(&Bytes) -> Option<T>, expected: &T) {
+        let good = expected.encode_to_vec();
+        assert_eq!(read(&good.clone().into()).as_ref(), Some(expected));
         damaged(&good).for_each(|bytes| agree(read, bytes));
     }
 
     #[test]
-    fn numbers_of_every_length_are_read() {
+    fn varints_of_every_length_are_decoded() {
         for shift in 0..64 {
             for value in [(1 << shift) - 1, 1 << shift, u64::MAX << shift] {
                 let mut written = Vec::new();
@@ -445,12 +444,12 @@ mod tests {
                 }
             }
         }
-        // Written longer than it need be.
+        // A non-minimal encoding.
         assert_eq!(varint(&mut &[0x81, 0][..]), Some(1));
     }
 
     #[test]
-    fn a_text_is_one_wherever_its_odd_bytes_stand() {
+    fn utf8_matches_std_wherever_a_non_ascii_byte_is() {
         for (place, odd) in
             (0..80).flat_map(|place| [&b"a"[..], "ö".as_bytes(), &[0x80], &[0xc3]].map(|odd| (place, odd)))
         {
@@ -460,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn it_reads_what_prost_reads() {
+    fn decoding_matches_prost() {
         let packages = (0..9).map(package).collect();
         check(message, &v1::SubmitStreamRequest { seq: u64::MAX, packages, atomic: true });
         check(message, &v1::SubmitStreamRequest::default());
@@ -468,12 +467,12 @@ mod tests {
         check(message, &v1::WorkRequest { received_fence: 300, request: Some(Request::Done(done)) });
         check(message, &v1::WorkRequest::default());
         let deliver = (0..9).map(delivery).collect::<Vec<_>>().into();
-        check(heard, &v1::WorkResponse { revision: 300, response: Some(Response::Deliver(deliver)) });
-        check(heard, &v1::WorkResponse::default());
+        check(work_response, &v1::WorkResponse { revision: 300, response: Some(Response::Deliver(deliver)) });
+        check(work_response, &v1::WorkResponse::default());
     }
 
     #[test]
-    fn outcomes_come_without_names() {
+    fn outcomes_omit_the_queue_and_id() {
         let outcome = |place: u64| v1::Outcome {
             queue: "jobs".into(),
             id: format!("p{place}"),
@@ -482,23 +481,24 @@ mod tests {
         };
         let settled = (0..5).map(outcome).collect::<Vec<_>>().into();
         let good = v1::WorkResponse { revision: 300, response: Some(Response::Settled(settled)) }.encode_to_vec();
-        assert!(heard(&good.clone().into()).is_some());
+        assert!(work_response(&good.clone().into()).is_some());
         for bytes in damaged(&good).chain([Bytes::from(good.clone())]) {
-            // Nobody looks whether names are texts.
-            let (Some(read), Ok(mut known)) = (heard(&bytes), v1::WorkResponse::decode(bytes.clone())) else {
+            // The fast path does not check that the omitted names are UTF-8.
+            let (Some(read), Ok(mut expected)) = (work_response(&bytes), v1::WorkResponse::decode(bytes.clone()))
+            else {
                 continue;
             };
-            if let Some(Response::Settled(settled)) = &mut known.response {
+            if let Some(Response::Settled(settled)) = &mut expected.response {
                 for outcome in &mut settled.outcomes {
                     (outcome.queue, outcome.id) = (String::new(), String::new());
                 }
             }
-            assert_eq!(read, known, "{bytes:?}");
+            assert_eq!(read, expected, "{bytes:?}");
         }
     }
 
     #[test]
-    fn unknown_groups_are_followed_as_deep_as_prost_follows_them() {
+    fn unknown_groups_have_the_same_depth_limit_as_in_prost() {
         let within = |number: u32, inner: Vec<u8>| {
             let mut outer = Vec::new();
             prost::encoding::bytes::encode(number, &inner, &mut outer);
@@ -511,9 +511,9 @@ mod tests {
         }
     }
 
-    /// Numbers in the place of packages and completions, as many as a message has room for, take no room beforehand.
+    /// Varints with the field number of packages or completions must not cause a preallocation.
     #[test]
-    fn only_what_is_bounded_is_counted() {
+    fn only_length_delimited_fields_are_counted() {
         for (number, field) in [(2, [0x10_u8, 0]), (1, [0x08, 0])] {
             let whole = Bytes::from(field.repeat(1000));
             assert_eq!(Fields { whole: &whole, left: &whole }.count(number), Some(0));
@@ -521,11 +521,11 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_is_left_to_prost() {
+    fn other_messages_fall_back_to_prost() {
         let ping = v1::WorkRequest { received_fence: 1, request: Some(Request::Ping(v1::Ping {})) };
         assert_eq!(message::<v1::WorkRequest>(&ping.encode_to_vec().into()), None);
         let pong = v1::WorkResponse { revision: 1, response: Some(Response::Pong(v1::Pong::default())) };
-        assert_eq!(heard(&pong.encode_to_vec().into()), None);
+        assert_eq!(work_response(&pong.encode_to_vec().into()), None);
         let submit = v1::SubmitRequest { packages: vec![package(0)], atomic: false };
         assert_eq!(message::<v1::SubmitRequest>(&submit.encode_to_vec().into()), None);
     }

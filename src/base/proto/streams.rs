@@ -3,32 +3,32 @@
 use prost::Message;
 use tonic::Status;
 
-use super::codec::{counted, malformed};
+use super::codec::{decode_bounded, malformed};
 use super::incoming::{Pieces, Read};
 use super::{read, v1};
 
 impl Read for v1::SubmitStreamRequest {
     fn read(message: Pieces) -> Result<Self, Status> {
-        counted(message.whole())
+        decode_bounded(message.whole())
     }
 }
 
 impl Read for v1::WorkRequest {
     fn read(message: Pieces) -> Result<Self, Status> {
-        counted(message.whole())
+        decode_bounded(message.whole())
     }
 }
 
 impl Read for v1::WorkResponse {
     fn read(message: Pieces) -> Result<Self, Status> {
         let message = message.whole();
-        read::heard(&message).map_or_else(|| Self::decode(message).map_err(malformed), Ok)
+        read::work_response(&message).map_or_else(|| Self::decode(message).map_err(malformed), Ok)
     }
 }
 
 #[cfg(feature = "server")]
 impl Read for super::internal::AppendRequest {
-    /// Each large entry comes in a frame of its own.
+    /// Each large entry arrives in its own frame.
     const IN_PIECES: bool = true;
 
     fn read(message: Pieces) -> Result<Self, Status> {

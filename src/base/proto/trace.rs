@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_passed_on_where_there_is_none_and_there_is_room() {
+    fn children_inherit_it_unless_they_have_their_own_or_too_many_labels() {
         let parent = TraceContext { traceparent: "00-a".into(), tracestate: Some("k=v".into()) };
         let own = TraceContext { traceparent: "00-b".into(), tracestate: None };
         let child = || NewPackage::new("q", "");

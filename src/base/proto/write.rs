@@ -1,18 +1,20 @@
-//! Writes what goes by the hundred as prost would, for less: prost copies each byte of a number by itself. A message within
-//! begins with its length, so lengths are told, too: of fields with a number below 16.
+//! Fast protobuf encoding for high-volume messages, with the same output as prost, which writes varints byte by byte.
+//! The `*_len` functions give sizes for the length prefix of a nested message, and assume field numbers below 16.
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
 use prost::encoding::encoded_len_varint;
 
-/// What is larger is not copied until it leaves.
+pub use crate::compat::write::*;
+
+/// Payloads up to this size are copied. Larger ones are shared until the message is sent.
 pub const COPIED_BYTES: usize = 4 << 10;
 
-/// A message that is sent as it stands.
+/// An encoded message, which can refer to large payloads without copying them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Written {
     copied: Vec<u8>,
-    /// What is large, each with its place in `copied`.
+    /// The large payloads, each with its offset in `copied`.
     shared: Vec<(usize, Bytes)>,
 }
 
@@ -22,18 +24,18 @@ impl Written {
         Self { copied: Vec::with_capacity(bytes), shared: Vec::new() }
     }
 
-    /// One that prost writes.
+    /// Encodes a message with prost.
     pub fn of(message: &impl Message) -> Self {
         Self { copied: message.encode_to_vec(), shared: Vec::new() }
     }
 
-    /// Where the next fields go.
+    /// The buffer to which further fields are appended.
     #[inline]
     pub fn fields(&mut self) -> &mut Vec<u8> {
         &mut self.copied
     }
 
-    /// Adds a payload; left out if it is empty.
+    /// Appends a `bytes` field, unless it is empty.
     #[inline]
     pub fn payload(&mut self, tag: u32, payload: &Bytes) {
         if payload.len() <= COPIED_BYTES {
@@ -43,12 +45,12 @@ impl Written {
         self.share(payload.clone());
     }
 
-    /// Adds what is not copied until it leaves.
+    /// Appends raw bytes without copying them.
     pub fn share(&mut self, bytes: Bytes) {
         self.shared.push((self.copied.len(), bytes));
     }
 
-    /// Adds a message that was written by itself.
+    /// Appends a nested message.
     pub fn message(&mut self, tag: u32, message: &Self) {
         head(tag, message.size_bytes(), &mut self.copied);
         let before = self.copied.len();
@@ -72,7 +74,7 @@ impl Written {
         copy(&self.copied[from..], to);
     }
 
-    /// The same without a copy.
+    /// Returns the encoded message as a sequence of buffers, without copying.
     pub fn into_pieces(self) -> Vec<Bytes> {
         let (copied, mut from) = (Bytes::from(self.copied), 0);
         let mut pieces = Vec::with_capacity(2 * self.shared.len() + 1);
@@ -97,19 +99,19 @@ impl From<Vec<u8>> for Written {
     }
 }
 
-/// In pieces for which glibc does not use `rep movsb`. On AMD's Zen 3 that takes ten times as long when the copy lies a few
-/// bytes later in its page than the original, as a message behind its head does.
+/// Copies in chunks that are too small for glibc to use `rep movsb`. On AMD Zen 3, that is ten times slower if the
+/// destination's page offset is slightly above the source's, as it is for a message after its header.
 fn copy(bytes: &[u8], to: &mut impl BufMut) {
     bytes.chunks(2 << 10).for_each(|piece| to.put_slice(piece));
 }
 
-/// What stands before a text, bytes or a message.
+/// Writes the tag and length of a length-delimited field.
 #[inline(always)]
 pub fn head(tag: u32, len: usize, to: &mut Vec<u8>) {
     keyed(tag << 3 | 2, len as u64, to);
 }
 
-/// A text or bytes; left out if there are none.
+/// Writes a string or `bytes` field, unless it is empty.
 #[inline(always)]
 pub fn bytes(tag: u32, value: &[u8], to: &mut Vec<u8>) {
     if !value.is_empty() {
@@ -118,25 +120,25 @@ pub fn bytes(tag: u32, value: &[u8], to: &mut Vec<u8>) {
     }
 }
 
-/// What [`bytes`] takes.
+/// The size that [`bytes`] writes.
 #[inline]
 pub fn bytes_len(value: &[u8]) -> usize {
     if value.is_empty() { 0 } else { message_len(value.len()) }
 }
 
-/// What a message of this length takes in another, with its [`head`].
+/// The size of a nested message of length `len`, including its [`head`].
 #[inline]
 pub fn message_len(len: usize) -> usize {
     1 + encoded_len_varint(len as u64) + len
 }
 
-/// How much of that [`Written::payload`] copies at once.
+/// The buffer capacity that [`Written::payload`] needs.
 #[inline]
-pub fn payload_room(payload: &[u8]) -> usize {
+pub fn payload_capacity(payload: &[u8]) -> usize {
     if payload.len() <= COPIED_BYTES { bytes_len(payload) } else { bytes_len(payload) - payload.len() }
 }
 
-/// A number; left out if it is 0.
+/// Writes a varint field, unless it is 0.
 #[inline(always)]
 pub fn number(tag: u32, value: u64, to: &mut Vec<u8>) {
     if value != 0 {
@@ -144,13 +146,13 @@ pub fn number(tag: u32, value: u64, to: &mut Vec<u8>) {
     }
 }
 
-/// What [`number`] takes.
+/// The size that [`number`] writes.
 #[inline]
 pub fn number_len(value: u64) -> usize {
     if value == 0 { 0 } else { 1 + encoded_len_varint(value) }
 }
 
-/// A `Timestamp` or a `Duration`, which are written alike.
+/// Writes a `Timestamp` or a `Duration`, which have the same encoding.
 pub fn time(tag: u32, seconds: i64, nanos: i32, to: &mut Vec<u8>) {
     let (seconds, nanos) = (seconds as u64, nanos as u64);
     head(tag, number_len(seconds) + number_len(nanos), to);
@@ -158,8 +160,8 @@ pub fn time(tag: u32, seconds: i64, nanos: i32, to: &mut Vec<u8>) {
     number(2, nanos, to);
 }
 
-/// A key and the number behind it. Keys and most numbers are of one byte, and the length of a package is of two: those go at
-/// once.
+/// Writes a key and a varint. The fast paths cover one-byte keys with values of up to two bytes, such as package
+/// lengths.
 #[inline(always)]
 fn keyed(key: u32, value: u64, to: &mut Vec<u8>) {
     if key < 0x80 && value < 0x80 {
@@ -171,14 +173,14 @@ fn keyed(key: u32, value: u64, to: &mut Vec<u8>) {
     }
 }
 
-/// Apart, so that the rest is short enough to stand wherever something is written.
+/// Kept out of line, so that [`keyed`] is small enough to inline everywhere.
 #[inline(never)]
 fn long_keyed(key: u32, value: u64, to: &mut Vec<u8>) {
     varint(key.into(), to);
     varint(value, to);
 }
 
-/// A number without a key.
+/// Writes a varint without a key.
 #[inline]
 pub fn varint(mut value: u64, to: &mut Vec<u8>) {
     while value >= 0x80 {
@@ -198,38 +200,38 @@ mod tests {
     use crate::proto::v1::{Completion, Done, WorkRequest};
 
     #[test]
-    fn each_field_is_written_as_prost_writes_it() {
+    fn each_field_encodes_as_with_prost() {
         for shift in 0..64 {
             for value in [(1 << shift) - 1, 1 << shift, u64::MAX << shift] {
-                let (mut written, mut known) = (Vec::new(), Vec::new());
+                let (mut written, mut expected) = (Vec::new(), Vec::new());
                 number(15, value, &mut written);
                 assert_eq!(written.len(), number_len(value));
                 if value != 0 {
-                    uint64::encode(15, &value, &mut known);
+                    uint64::encode(15, &value, &mut expected);
                 }
                 let span = Duration { seconds: value as i64, nanos: value as i32 };
                 time(3000, span.seconds, span.nanos, &mut written);
-                message::encode(3000, &span, &mut known);
-                assert_eq!(written, known, "{value}");
+                message::encode(3000, &span, &mut expected);
+                assert_eq!(written, expected, "{value}");
             }
         }
         for len in [1, 127, 128, 16_383, 16_384] {
-            let (mut written, mut known, text) = (Vec::new(), Vec::new(), "x".repeat(len));
+            let (mut written, mut expected, text) = (Vec::new(), Vec::new(), "x".repeat(len));
             bytes(2, text.as_bytes(), &mut written);
-            string::encode(2, &text, &mut known);
-            assert_eq!((written.len(), &written), (bytes_len(text.as_bytes()), &known));
+            string::encode(2, &text, &mut expected);
+            assert_eq!((written.len(), &written), (bytes_len(text.as_bytes()), &expected));
         }
     }
 
-    /// Results of sizes on both sides of what is copied, and something behind each.
+    /// Uses results on both sides of `COPIED_BYTES`, each followed by another field.
     #[test]
-    fn what_is_shared_leaves_where_it_belongs() {
+    fn shared_payloads_are_sent_at_their_offsets() {
         let results = [0, 1, COPIED_BYTES, COPIED_BYTES + 1, 70_000].map(|size| Bytes::from(vec![7; size]));
         let mut done = Written::default();
         for result in &results {
             let mut alone = Written::default();
             alone.payload(4, result);
-            assert_eq!(alone.fields().len(), payload_room(result));
+            assert_eq!(alone.fields().len(), payload_capacity(result));
             head(1, bytes_len(result) + bytes_len(b"a/b"), done.fields());
             done.payload(4, result);
             bytes(5, b"a/b", done.fields());
@@ -240,10 +242,10 @@ mod tests {
 
         let completion = |result| Completion { result, result_content_type: "a/b".into(), ..Default::default() };
         let done = Done { completions: results.map(completion).into() };
-        let known = WorkRequest { received_fence: 300, request: Some(Request::Done(done)) };
-        for written in [request, Written::of(&known)] {
-            assert_eq!(written.size_bytes(), known.encoded_len());
-            assert!(written.to_vec() == known.encode_to_vec());
+        let expected = WorkRequest { received_fence: 300, request: Some(Request::Done(done)) };
+        for written in [request, Written::of(&expected)] {
+            assert_eq!(written.size_bytes(), expected.encoded_len());
+            assert!(written.to_vec() == expected.encode_to_vec());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Bytes that many share and nobody changes.
+//! Immutable, reference-counted bytes.
 
 use std::fmt;
 use std::ops::Deref;
@@ -6,19 +6,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// A result, a checkpoint. A clone counts a reference and never allocates; the first clone
-/// of a `Bytes` does.
+/// A result or a checkpoint. Cloning never allocates, unlike the first clone of a `Bytes`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Blob(Option<Arc<[u8]>>);
 
 impl Blob {
-    /// A copy: a slice of a message would keep the whole message in memory.
+    /// Copies the bytes, because a slice of a message would keep the whole message in memory.
     #[inline]
     pub fn copied(bytes: &[u8]) -> Self {
         Self((!bytes.is_empty()).then(|| Arc::from(bytes)))
     }
 
-    /// The same bytes, for a message.
+    /// Returns a `Bytes` that shares the allocation.
     #[inline]
     pub fn to_bytes(&self) -> Bytes {
         match &self.0 {
@@ -48,10 +47,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_blob_is_its_bytes() {
+    fn a_blob_shares_its_bytes() {
         let blob = Blob::copied(b"work");
         assert_eq!((&*blob, &blob.to_bytes()[..], blob.len()), (&b"work"[..], &b"work"[..], 4));
-        assert_eq!(blob.to_bytes().as_ptr(), blob.as_ptr(), "a message shares them");
+        assert_eq!(blob.to_bytes().as_ptr(), blob.as_ptr(), "no copy is made");
         assert_eq!(Blob::copied(b""), Blob::default());
         assert!(Blob::default().to_bytes().is_empty());
     }

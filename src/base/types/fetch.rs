@@ -1,17 +1,17 @@
-//! Asking for memory before it is wanted.
+//! CPU prefetch helpers.
 //!
-//! A read that waits for memory soon holds up all that follows. What was asked for comes meanwhile, and much of it at a time.
+//! A cache miss stalls the instructions behind it. Prefetching lets several misses overlap with other work.
 
-/// Bytes that come together.
+/// Size of a cache line.
 const LINE: usize = 64;
 
-/// Asks for all of this value's own memory.
+/// Prefetches a value, but not what it points to.
 #[inline]
 pub fn fetch<T>(value: &T) {
     fetch_bytes(std::ptr::from_ref(value).cast(), size_of::<T>());
 }
 
-/// Asks for so many bytes, whoever has them.
+/// Prefetches `size` bytes from `begin`, which need not be a valid pointer.
 #[inline]
 pub fn fetch_bytes(begin: *const u8, size: usize) {
     let mut offset = 0;
@@ -19,20 +19,20 @@ pub fn fetch_bytes(begin: *const u8, size: usize) {
         fetch_line(begin.wrapping_add(offset));
         offset += LINE;
     }
-    // It need not begin where a line does.
+    // An unaligned range can extend into one more line.
     fetch_line(begin.wrapping_add(size.saturating_sub(1)));
 }
 
-/// Asks for the line in which this address is.
+/// Prefetches the cache line that contains `address`.
 #[cfg(target_arch = "x86_64")]
-#[expect(unsafe_code, reason = "each such processor has the instruction, which reads nothing and takes any address")]
+#[expect(unsafe_code, reason = "every x86-64 CPU has this instruction, and it accepts any address without faulting")]
 #[inline]
 pub fn fetch_line<T>(address: *const T) {
     use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
     unsafe { _mm_prefetch::<_MM_HINT_T0>(address.cast()) }
 }
 
-/// Others wait when they want it.
+/// Does nothing on other architectures.
 #[cfg(not(target_arch = "x86_64"))]
 #[inline]
 pub fn fetch_line<T>(_address: *const T) {}

@@ -1,8 +1,8 @@
-//! Numbers that name things. Each is a newtype, so that a fence is never passed for a revision.
+//! Numeric identifiers. They are newtypes, so that a fence cannot be passed as a revision.
 
 use std::fmt;
 
-/// A node's number, as configured; never 0.
+/// A node's configured id. It is never 0.
 pub type NodeId = u64;
 
 macro_rules! number {
@@ -26,14 +26,14 @@ macro_rules! number {
 }
 
 number!(
-    /// A lease's number: the state's revision when it was granted. Grows with each lease. 0: none.
+    /// A lease's fencing token: the revision at which it was granted, so later leases have higher ones. 0 means none.
     Fence
 );
 number!(
-    /// The state's counter. Every change of a package bumps it.
+    /// The state's version counter. Every change to a package increments it.
     Revision
 );
 number!(
-    /// Grows with each Hello of a session.
+    /// A session's generation, which increases with each Hello.
     Epoch
 );

@@ -1,117 +1,117 @@
-//! Every bound of the product, by name. A test hits each one and reads its named reason, or sees what
-//! it does; `tests/tidy.rs` lists the paces, which bound nothing.
+//! Named size limits, timeouts and intervals of the server, the client and the command line.
 //!
-//! The machine must not read what may change between versions: numbers that apply reads are
-//! defaults here and live in the state (`SetCluster`); those marked *fixed* are part of the
-//! machine version.
+//! A test must exercise each limit; `tests/tidy.rs` lists the intervals and timeouts that are exempt.
+//!
+//! Limits marked *fixed* are part of the machine version: the state machine reads them, so changing one needs a new
+//! version. Its other limits are defaults for the replicated cluster settings (`SetCluster`).
 
-/// Bytes in a queue name's part. Fixed.
+pub use crate::compat::limits::*;
+
+/// Length of a queue's name, and of its namespace. Fixed.
 pub const MAX_NAME_BYTES: usize = 200;
-/// Bytes in a package id. Fixed.
+/// Length of a package id. Fixed.
 pub const MAX_ID_BYTES: usize = 256;
-/// Bytes in a kind, a worker's name, a session id, a content type. Fixed.
-pub const MAX_WORD_BYTES: usize = 256;
-/// Labels of a package or worker, and bytes in a key and a value. Fixed.
+/// Length of a kind, a worker name, a session id or a content type. Fixed.
+pub const MAX_IDENTIFIER_BYTES: usize = 256;
+/// Labels per package or worker, and the length of a label's key and value. Fixed.
 pub const MAX_LABELS: usize = 64;
 pub const MAX_LABEL_KEY_BYTES: usize = 128;
 pub const MAX_LABEL_VALUE_BYTES: usize = 1024;
-/// Bytes in a failure's message or a cancel's reason; longer ones are cut. Fixed.
+/// Length of a failure message or a cancellation reason. Longer ones are truncated. Fixed.
 pub const MAX_MESSAGE_BYTES: usize = 4096;
-/// Bytes in a failure's code; longer ones are cut. Fixed.
+/// Length of a failure code. Longer ones are truncated. Fixed.
 pub const MAX_CODE_BYTES: usize = 256;
-/// Bytes in a checkpoint. Fixed.
+/// Size of a checkpoint. Fixed.
 pub const MAX_CHECKPOINT_BYTES: usize = 64 * 1024;
-/// The hard upper bound of `max_payload` and `max_result`.
+/// The largest value of the settings `max_payload` and `max_result`.
 pub const MAX_PAYLOAD_CEILING_BYTES: u64 = 8 << 20;
-/// Priorities are 0 to 9, 9 first. Fixed.
+/// Priorities range from 0 to 9, and 9 is delivered first. Fixed.
 pub const MAX_PRIORITY: u32 = 9;
 
-/// Queues and routes of one declared topology.
+/// Queues, routes, alerts and schedules in one declared topology.
 pub const MAX_DECLARED: usize = 10_000;
-/// Bytes of an attribute's name.
+/// Length of an attribute's name.
 pub const MAX_ATTRIBUTE_NAME_BYTES: usize = 256;
-/// Bytes of an attribute's value.
+/// Size of an attribute's value.
 pub const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 pub const MAX_ATTRIBUTES: usize = 10_000;
-/// Names, values, content types and labels of all attributes.
+/// Total size of all attributes: names, values, content types and labels.
 pub const MAX_ATTRIBUTES_BYTES: usize = 64 << 20;
-/// Changes of attributes that a node keeps for those who watch.
+/// Attribute changes that a node buffers for watchers, and their total size.
 pub const ATTRIBUTE_CHANGES_KEPT: usize = 10_000;
-/// Their bytes.
 pub const ATTRIBUTE_CHANGES_KEPT_BYTES: usize = 16 << 20;
-/// Streams of one node that watch attributes.
+/// Attribute watches per node.
 pub const MAX_ATTRIBUTE_WATCHES: usize = 10_000;
-/// Packages that were published and not heard yet, of all listeners of a node together.
+/// Published packages that a node buffers for all of its subscribers, and their total size.
 pub const PUBLICATIONS_KEPT: usize = 4_096;
-/// Their bytes.
 pub const PUBLICATIONS_KEPT_BYTES: usize = 64 << 20;
-/// Subscriptions of one node.
+/// Live subscriptions per node.
 pub const MAX_SUBSCRIPTIONS: usize = 10_000;
-/// Packages that wait for one listener.
+/// Packages queued for one subscriber, and their total size.
 pub const SUBSCRIPTION_QUEUE: usize = 1_024;
-/// Their bytes.
 pub const SUBSCRIPTION_QUEUE_BYTES: usize = 64 << 20;
 
-/// A subject of a publish, and a pattern of words. Fixed.
+/// Length of a subject or a glob pattern. Fixed.
 pub const MAX_SUBJECT_BYTES: usize = 256;
-/// A route's regular expression, and what it may become when it is compiled. Fixed.
+/// Length of a route's regular expression, and its compiled size. Fixed.
 pub const MAX_REGEX_BYTES: usize = 512;
 pub const MAX_REGEX_PROGRAM_BYTES: usize = 32 << 10;
-/// Payloads of all copies of one publish: so much is copied in one step at most. Fixed.
+/// Total payload of all copies that one publish creates. Fixed.
 pub const MAX_PUBLISH_BYTES: usize = 64 << 20;
-/// Routes of a cluster, those with regular expressions among them, and kinds that one names. Fixed.
+/// Routes per cluster, routes with a regular expression, and kinds per route. Fixed.
 pub const MAX_ROUTES: usize = 10_000;
 pub const MAX_REGEX_ROUTES: usize = 1_000;
-pub const MAX_KINDS_A_ROUTE: usize = 64;
-/// Kinds, content types and labels that a queue's rules at the door name, each. Fixed.
-pub const MAX_NAMES_A_RULE: usize = 64;
-/// Bytes of a queue's JSON Schema. Fixed.
+pub const MAX_KINDS_PER_ROUTE: usize = 64;
+/// Kinds, content types or labels in each of a queue's admission rules. Fixed.
+pub const MAX_NAMES_PER_RULE: usize = 64;
+/// Size of a queue's JSON Schema. Fixed.
 pub const MAX_SCHEMA_BYTES: usize = 64 << 10;
-/// Patterns in a schema, and what one may become when it is compiled.
+/// Regular expressions per schema, and the compiled size of each.
 pub const MAX_SCHEMA_PATTERNS: usize = 64;
 pub const MAX_SCHEMA_PATTERN_BYTES: usize = 64 << 10;
-/// A payload that is checked against a schema.
+/// Size of a payload that is validated against a schema.
 pub const MAX_SCHEMA_PAYLOAD_BYTES: usize = 1 << 20;
-/// Steps that checking a payload may take: so many, and for each of its bytes.
+/// Work budget for validating one payload: a base number of steps, plus steps for each byte.
 pub const SCHEMA_STEPS: u64 = 4_096;
-pub const SCHEMA_STEPS_A_BYTE: u64 = 16;
-/// Schemas within each other while one payload is checked.
+pub const SCHEMA_STEPS_PER_BYTE: u64 = 16;
+/// Nesting depth of subschemas during validation.
 pub const MAX_SCHEMA_DEPTH: usize = 256;
-/// Broken rules of one package that a refusal tells.
+/// Violations reported for one rejected package.
 pub const MAX_VIOLATIONS: usize = 8;
-/// Schemas that a node keeps compiled.
+/// Compiled schemas that a node caches.
 pub const MAX_SCHEMAS_COMPILED: usize = 64;
-/// Requests whose payloads are checked at once on threads of their own; the others wait.
-pub const SCHEMA_CHECKS_AT_ONCE: usize = 4;
-/// Payloads that are checked where they are read: so many at most, of so many bytes together.
+/// Requests that are validated concurrently on separate threads. Others wait.
+pub const MAX_CONCURRENT_SCHEMA_CHECKS: usize = 4;
+/// Up to this many payloads, of this total size, are validated in the request's own task.
 pub const SCHEMA_INLINE_PACKAGES: usize = 16;
 pub const SCHEMA_INLINE_BYTES: usize = 16 << 10;
-/// Alerts of a cluster, kinds or alarms that one names, and bytes of a webhook's URL. Fixed.
+/// Alerts per cluster, kinds or alarms per alert, and the length of a webhook URL. Fixed.
 pub const MAX_ALERTS: usize = 1_000;
-pub const MAX_NAMES_AN_ALERT: usize = 64;
+pub const MAX_NAMES_PER_ALERT: usize = 64;
 pub const MAX_WEBHOOK_BYTES: usize = 2_048;
-/// An alert fires at most so often; what happens meanwhile is counted. Fixed.
+/// Minimum time between two firings of an alert. Events in between are counted. Fixed.
 pub const ALERT_PAUSE_MS: u64 = 1_000;
-/// What an alert quotes of a failure, a refusal or an alarm. Fixed.
+/// Length of the failure, rejection or alarm text that an alert quotes. Fixed.
 pub const MAX_ALERT_DETAIL_BYTES: usize = 256;
-/// Alarms of nodes that alerts hear of at once. Fixed.
+/// Raised node alarms that the state machine tracks for alerts. Fixed.
 pub const MAX_NODE_ALARMS: usize = 64;
-/// Settings of the queue whose packages call webhooks: with the default backoff, tries for a day. Fixed.
+/// Lease, attempts and capacity of the internal webhook queue. With the default backoff, retries last a day. Fixed.
 pub const WEBHOOK_LEASE_MS: u64 = 30_000;
 pub const WEBHOOK_ATTEMPTS: u32 = 300;
 pub const WEBHOOKS_WAITING: u64 = 10_000;
 /// The longest delay that a webhook's `Retry-After` header can request. Fixed.
 pub const WEBHOOK_RETRY_AFTER_MS: u64 = 3_600_000;
+/// Finished packages that the webhook queue retains.
 pub const WEBHOOKS_KEPT: u64 = 1_000;
-/// Packages in one submit call.
-pub const MAX_PACKAGES_A_SUBMIT: usize = 1000;
-/// Settlements (completions, failures, extensions, releases) in one message.
-pub const MAX_SETTLEMENTS_A_MESSAGE: usize = 1000;
-/// Packages that one command may change; more becomes a sweep. Fixed.
-pub const MAX_CHANGES_A_COMMAND: usize = 1000;
-/// Grants that the matching after one batch may make; more becomes match debt. Fixed.
-pub const MAX_GRANTS_A_BATCH: usize = 4096;
-/// Every so many grants of a queue the oldest head is taken, whatever its priority. Fixed.
+/// Packages per submit request.
+pub const MAX_PACKAGES_PER_SUBMIT: usize = 1000;
+/// Settlements (completions, failures, extensions and releases) per message.
+pub const MAX_SETTLEMENTS_PER_MESSAGE: usize = 1000;
+/// Packages that one command may change. A larger change runs as a sweep. Fixed.
+pub const MAX_CHANGES_PER_COMMAND: usize = 1000;
+/// Leases granted at the end of one log entry. The rest is deferred as match debt. Fixed.
+pub const MAX_GRANTS_PER_BATCH: usize = 4096;
+/// Every nth lease of a queue takes its oldest package regardless of priority, to prevent starvation. Fixed.
 pub const OLDEST_EVERY: u64 = 16;
 
 /// How often reconnecting can renew a lease that is not extended in between. Fixed.
@@ -125,184 +125,180 @@ pub const COMPLETION_HEADROOM_DIVISOR: u64 = 8;
 /// Memory that a node needs for buffers and threads, whatever its state holds. Fixed.
 pub const NODE_BASE_MEMORY_BYTES: u64 = 160 << 20;
 
-/// A session's `max_in_flight`: default and ceiling.
+/// The default and the largest `max_in_flight` of a session.
 pub const DEFAULT_MAX_IN_FLIGHT: u32 = 64;
 pub const MAX_IN_FLIGHT_CEILING: u32 = 1_000;
-/// Leases that a Hello may name: those in hand, and as many that were settled without an answer yet.
-pub const MAX_HELD_IN_A_HELLO: usize = 2 * MAX_IN_FLIGHT_CEILING as usize;
-/// A session's `max_in_flight_bytes` by default.
+/// Leases that a Hello may list: the worker's credit, and as many unacknowledged settlements.
+pub const MAX_LEASES_PER_HELLO: usize = 2 * MAX_IN_FLIGHT_CEILING as usize;
+/// The default `max_in_flight_bytes` of a session.
 pub const DEFAULT_MAX_IN_FLIGHT_BYTES: u64 = 16 << 20;
-/// Queues times kinds that one subscription may name. Fixed.
-pub const MAX_LANES_A_CLASS: usize = 64;
-/// Different subscriptions at once. Fixed.
+/// (Queue, kind) pairs per worker subscription. Fixed.
+pub const MAX_LANES_PER_CLASS: usize = 64;
+/// Distinct worker subscriptions per cluster. Fixed.
 pub const MAX_CLASSES: usize = 1000;
-/// Sessions at once, by default.
+/// The default limit on sessions.
 pub const DEFAULT_MAX_SESSIONS: u32 = 10_000;
-/// Queues, by default.
+/// The default limit on queues.
 pub const DEFAULT_MAX_QUEUES: u32 = 10_000;
-/// Kinds known at once in one queue. Fixed.
-pub const MAX_KINDS_A_QUEUE: usize = 10_000;
-/// Bytes of packages held in memory, by default.
+/// Distinct kinds in a queue at one time. Fixed.
+pub const MAX_KINDS_PER_QUEUE: usize = 10_000;
+/// The default memory budget for packages.
 pub const DEFAULT_MEMORY_BUDGET_BYTES: u64 = 4 << 30;
-/// Tombstones at once, by default.
+/// The default limit on tombstones.
 pub const DEFAULT_DEDUP_BUDGET: u64 = 20_000_000;
 
-/// A queue created without a name goes after so long without a worker, unless it says otherwise; so does one of
-/// such a name that is made again as it is named. Fixed.
+/// The default `expire_after_idle` of a private queue, including one that is recreated implicitly. Fixed.
 pub const PRIVATE_QUEUE_IDLE_MS: u64 = 300_000;
-/// A session without a stream is closed after this.
+/// How long a session survives without a stream.
 pub const DEFAULT_SESSION_GRACE_MS: u64 = 5_000;
-/// The same after a change of leader.
+/// How long a session survives without a stream after a leader change.
 pub const DEFAULT_FAILOVER_GRACE_MS: u64 = 15_000;
-/// The state's ticks pass the last applied ones by at most this in one batch.
+/// The most that one log entry advances cluster time.
 pub const MAX_TICK_STEP_MS: u64 = 1_000;
-/// While timers are armed the leader proposes a tick at least so often.
+/// While timers are armed, the leader proposes a tick at least this often.
 pub const TICK_EVERY_MS: u64 = 500;
-/// Timers that follow each other more closely than this share a tick.
+/// Timers that are due within this time of each other share a tick.
 pub const TICK_GAP_MS: u64 = 10;
-/// Ticks that are proposed at once while timers are overdue.
+/// Ticks proposed together while timers are overdue.
 pub const MAX_TICKS_AT_ONCE: u64 = 16;
 
-/// Bytes in one batch; a group closes when it is reached.
+/// A batch (the commands of one log entry) is closed when it reaches this size.
 pub const MAX_BATCH_BYTES: usize = 1 << 20;
-/// Commands in one batch.
+/// Commands per batch.
 pub const MAX_BATCH_COMMANDS: usize = 1024;
-/// Packages that one batch settles, or submits while none are settled: small rows would fill it with more than is applied in a moment.
+/// Packages that a batch settles or, if it settles none, submits. This bounds its apply time for small packages.
 pub const MAX_BATCH_PACKAGES: usize = 8_192;
-/// A follower that has so many committed entries yet to apply leaves the processor to nobody.
+/// A follower with this many committed but unapplied entries stops yielding the CPU to other threads.
 pub const MAX_ENTRIES_BEHIND_TO_YIELD: u64 = 16;
-/// Batches proposed and not yet answered.
+/// Batches that are proposed but not yet answered.
 pub const MAX_PROPOSALS_IN_FLIGHT: usize = 6;
-/// The same of small ones that follow each other closely.
+/// The lower limit for small batches that are proposed in quick succession.
 pub const MAX_SMALL_PROPOSALS_IN_FLIGHT: usize = 2;
-/// So long after the one before, a small one may take any slot.
+/// A small batch is exempt from that limit this long after the previous proposal.
 pub const SMALL_PROPOSAL_GAP_MS: u64 = 2;
-/// Commands that wait for a batch; more are answered `OVERLOADED`.
+/// Commands waiting for a batch. Further ones fail with `OVERLOADED`.
 pub const MAX_COMMANDS_WAITING: usize = 16 * 1024;
-/// Bytes of commands that wait for a batch.
+/// Total size of the commands waiting for a batch.
 pub const MAX_BYTES_WAITING: usize = 64 << 20;
 /// Background tasks wait this long for a proposal before they retry.
 pub const PROPOSAL_DEADLINE_MS: u64 = 5_000;
 /// A proposal that is not committed is reported as unknown after this. It allows for three flushes just short of a stall.
 pub const COMMIT_DEADLINE_MS: u64 = 15_000;
 
-/// Packages in one page of a list: by default and at most. Queues and workers: always at most.
+/// The default and the largest page of packages. Pages of queues and workers always have the largest size.
 pub const DEFAULT_LIST_PAGE: usize = 100;
 pub const MAX_LIST_PAGE: usize = 1000;
-/// Bytes in one page of a list, unless it is a single item: what most gRPC clients take without being
-/// told of more.
+/// Size of a page with more than one item. It fits the default receive limit of most gRPC clients.
 pub const MAX_LIST_BYTES: usize = 2 << 20;
-/// Packages that a list looks at while apply waits, and in one call; then the page is closed.
-pub const LIST_LOOKS_AT_ONCE: usize = 1000;
-pub const MAX_LIST_LOOKS: usize = 50_000;
-/// How long a call for work may wait.
+/// Packages that a list examines while it blocks apply, and in one call before it ends the page.
+pub const LIST_SCAN_STEP: usize = 1000;
+pub const MAX_LIST_SCAN: usize = 50_000;
+/// The longest wait of a unary lease call.
 pub const MAX_LEASE_WAIT_MS: u64 = 300_000;
-/// Bytes of packages that one call for work leases, and one package more.
-pub const MAX_LEASE_ANSWER_BYTES: u64 = 1 << 20;
+/// A unary lease call returns packages up to this size, plus one more package.
+pub const MAX_LEASE_RESPONSE_BYTES: u64 = 1 << 20;
 
-/// One gRPC message between client and node, either way.
+/// Size of a gRPC message between a client and a node, in either direction.
 pub const MAX_CLIENT_MESSAGE_BYTES: usize = 16 << 20;
-/// One gRPC message between nodes.
+/// Size of a gRPC message between nodes.
 pub const MAX_PEER_MESSAGE_BYTES: usize = 32 << 20;
-/// Packages, settlements, leases and declared things in one request; one with more is not read.
-pub const MAX_ITEMS_A_MESSAGE: usize = 65_536;
-/// Problems of one request that are looked for.
+/// Packages, settlements, leases and declarations per request. A request with more is rejected before it is decoded.
+pub const MAX_ITEMS_PER_MESSAGE: usize = 65_536;
+/// Validation stops after finding this many problems in a request.
 pub const MAX_PROBLEMS: usize = 1000;
-/// Bytes of a refusal's message, of one text that it names, and of all fields that it names: a refusal travels in
-/// headers, of which many clients take 8 KiB.
+/// Size of an error's message, of each text in its details, and of all its field violations. Errors are sent as gRPC
+/// metadata, which many clients limit to 8 KiB.
 pub const MAX_REFUSAL_BYTES: usize = 1024;
 pub const MAX_REFUSAL_TEXT_BYTES: usize = 512;
 pub const MAX_REFUSAL_FIELDS_BYTES: usize = 2048;
-/// Bytes of log entries in one append.
+/// Size of the log entries in one append request.
 pub const MAX_APPEND_BYTES: u64 = 2 << 20;
 /// Bytes of package in one `Deliver`, unless it is a single one. A worker confirms whole messages, so this bounds the time
 /// that it takes to distinguish a slow link from a worker that does not read.
 pub const MAX_DELIVER_BYTES: usize = 128 << 10;
-/// Messages queued for one stream to a client; a reader that lags further is cut off.
+/// Messages queued for one client stream. A client that lags further is disconnected.
 pub const MAX_STREAM_QUEUE: usize = 1024;
-/// Packages of one submit stream whose answers its client has not taken; an empty request counts as one.
-pub const MAX_SUBMITS_IN_FLIGHT_A_STREAM: usize = 65_536;
-/// Settling requests of one worker stream whose answer was not yet taken by its reader.
-pub const MAX_SETTLES_IN_FLIGHT_A_STREAM: usize = 256;
-/// Requests of one stream that arrived together become one command, of so many packages and bytes at most.
-pub const MAX_JOINED_PACKAGES: usize = 256;
-pub const MAX_JOINED_BYTES: usize = 128 << 10;
-/// Calls that wait for a package or queue at once, on one node.
+/// Packages per submit stream whose results the client has not read. An empty request counts as one.
+pub const MAX_SUBMITS_PER_STREAM: usize = 65_536;
+/// Settlement requests per worker stream whose responses the worker has not read.
+pub const MAX_SETTLES_PER_STREAM: usize = 256;
+/// Requests that arrive together on a stream are coalesced into one command, up to this many packages and bytes.
+pub const MAX_COALESCED_PACKAGES: usize = 256;
+pub const MAX_COALESCED_BYTES: usize = 128 << 10;
+/// Calls per node that are waiting for a package or a queue.
 pub const MAX_WAITERS: usize = 100_000;
-/// gRPC streams a connection.
-pub const MAX_STREAMS_A_CONNECTION: u32 = 16_384;
-/// Connections a listener.
+/// gRPC streams per connection.
+pub const MAX_STREAMS_PER_CONNECTION: u32 = 16_384;
+/// Connections per listening socket.
 pub const MAX_CONNECTIONS: usize = 30_000;
 /// Client connections that share their threads with Raft. Further ones get other threads.
 pub const CONNECTIONS_BESIDE_RAFT: usize = 512;
-/// Connections that wait to be accepted, as far as the system allows (`net.core.somaxconn`). More try again after a second.
+/// The listen backlog, which the system caps at `net.core.somaxconn`. Beyond it, clients retry after a second.
 pub const LISTEN_BACKLOG: i32 = 4_096;
-/// Changes of packages that a node keeps for watchers, and about how many bytes they may hold.
+/// Package changes that a node buffers for watchers, and their approximate total size.
 pub const CHANGES_KEPT: usize = 65_536;
 pub const CHANGES_KEPT_BYTES: usize = 32 << 20;
-/// Changes that a reader takes at once.
-pub const CHANGES_A_READ: usize = 1024;
-/// Watchers, and others who follow the changes, on one node.
+/// Changes that a reader takes from that buffer at a time.
+pub const CHANGES_PER_READ: usize = 1024;
+/// Watchers and other readers of changes per node.
 pub const MAX_CHANGE_READERS: usize = 10_000;
-/// Events on their way to one watcher.
+/// Events queued for one watcher, and their total size.
 pub const WATCH_QUEUE: usize = 256;
-/// Their bytes.
 pub const WATCH_QUEUE_BYTES: usize = 16 << 20;
-/// A watcher far behind that takes nothing for so long is cut off.
+/// A watcher that is far behind is disconnected after reading nothing for this long.
 pub const WATCH_STALL_MS: u64 = 1_000;
-/// An idle watcher is told so often how far it is.
+/// An idle watcher receives a bookmark with its current revision this often.
 pub const WATCH_BOOKMARK_MS: u64 = 10_000;
-/// After so many changes that were not for it a watcher is told how far it is.
+/// A watcher also receives a bookmark after this many changes that its filter excluded.
 pub const WATCH_BOOKMARK_AFTER: u64 = 10_000;
-/// Bytes of history that sled keeps in memory.
+/// Size of the history store's in-memory cache.
 pub const HISTORY_CACHE_BYTES: u64 = 8 << 20;
-/// How long and how much history is kept, by default.
+/// The default age and size limits of the history.
 pub const HISTORY_KEEP_MS: u64 = 7 * 24 * 3_600_000;
 pub const HISTORY_MAX_BYTES: u64 = 256 << 20;
-/// A result larger than this is left out of history.
+/// Larger results are omitted from the history.
 pub const HISTORY_RESULT_BYTES: usize = 64 << 10;
-/// Rows that go at once when history is trimmed.
+/// Rows deleted per step when the history is trimmed.
 pub const HISTORY_TRIM_ROWS: usize = 1_000;
-/// Packages in a page of history by default and at most, and about how many bytes.
+/// The default and the largest page of history, and its approximate size limit.
 pub const HISTORY_PAGE_DEFAULT: usize = 100;
 pub const HISTORY_PAGE: usize = 1_000;
 pub const HISTORY_PAGE_BYTES: usize = 4 << 20;
-/// The latest attempts of a package, and the latest gaps, that a page tells.
+/// A page reports this many of a package's latest attempts, and this many of the latest gaps.
 pub const HISTORY_ATTEMPTS: usize = 100;
 pub const HISTORY_GAPS: usize = 100;
-/// Writes and questions that wait for the thread that keeps history; past that its reader waits.
+/// Writes and queries queued for the history thread. When the queue is full, the recorder waits.
 pub const HISTORY_JOBS: usize = 64;
-/// Begins of leases that history remembers until they end; of more the begin is not known.
+/// Open leases whose start time the history tracks. Further ones are recorded without a start time.
 pub const HISTORY_LEASES: usize = 200_000;
-/// Written history is flushed so often, at most.
+/// Minimum time between two flushes of the history.
 pub const HISTORY_FLUSH_MS: u64 = 1_000;
-/// How far history has come is written down so often if nothing else is.
-pub const HISTORY_COVER_MS: u64 = 10_000;
-/// A history whose disk failed is tried again after this.
+/// The history saves its position this often if it has nothing else to write.
+pub const HISTORY_CHECKPOINT_MS: u64 = 10_000;
+/// Delay before the history is retried after a disk error.
 pub const HISTORY_RETRY_MS: u64 = 30_000;
-/// Damaged histories that were set aside and are kept.
+/// Damaged history stores that are kept after being moved aside.
 pub const HISTORY_DAMAGED_KEPT: usize = 2;
-/// A history that could not be opened so often is set aside, though nobody knows why.
+/// A history store that fails to open this many times is moved aside, even if the cause is unknown.
 pub const HISTORY_OPEN_TRIES: u64 = 2;
-/// Batches of effects between apply and dispatch; past that each worker says Hello again.
+/// Batches of effects queued between apply and dispatch. On overflow, every worker must reconnect.
 pub const MAX_EFFECT_BATCHES: usize = 4096;
 
-/// The stream of a worker that pings is silent for so long: cut off. With the looks in between, the commands that
-/// follow and a busy machine, less than 5 s pass, so that what a worker held is elsewhere within its
-/// grace and 5 s.
+/// A worker that sends pings is disconnected after this much silence. With polling and commit delays, this stays under
+/// 5 s, so its packages are reassigned within the session grace period plus 5 s.
 pub const WORKER_SILENCE_MS: u64 = 4_000;
-/// Silence and lag of worker streams are looked at so often.
+/// How often worker streams are checked for silence and lag.
 pub const LIVENESS_EVERY_MS: u64 = 100;
-/// Prefetch that others could work on is looked for so often.
+/// How often the leader looks for prefetched packages that other workers could run.
 pub const RECALL_EVERY_MS: u64 = 100;
-/// A recall that brought nothing for so long becomes a reclaim.
-pub const RECALL_ANSWER_MS: u64 = 1_000;
-/// A worker sends a settlement that found no room again within this, twice what `DISK_FULL` bids it wait. Until then
-/// nothing is reclaimed from it.
+/// If a worker releases nothing this long after a recall, the leader reclaims the packages.
+pub const RECALL_TIMEOUT_MS: u64 = 1_000;
+/// A worker resends a settlement that was refused for lack of space within this time, which is twice the retry delay of
+/// `DISK_FULL`. Until then, nothing is reclaimed from it.
 pub const RESULT_KEPT_MS: u64 = 10_000;
-/// HTTP/2 pings on an idle connection of a client or peer, and how long their answer may take.
+/// How often a node pings an idle client connection, and how long it waits for a response.
 pub const KEEPALIVE_EVERY_MS: u64 = 2_000;
-pub const KEEPALIVE_ANSWER_MS: u64 = 3_000;
+pub const KEEPALIVE_TIMEOUT_MS: u64 = 3_000;
 /// The largest `Hello.max_silence`.
 pub const MAX_WORKER_SILENCE_MS: u64 = 3_600_000;
 /// Timeouts allow for transfers at these rates. They leave a margin below 1 Mbit/s for clients, and below 1 MiB/s shared
@@ -317,19 +313,19 @@ pub const CLIENT_FRAME_BYTES: u32 = 128 << 10;
 /// A worker may release and request work this many times in a row without delay. Then the delay doubles up to the maximum.
 pub const FREE_RELEASE_ROUNDS: u32 = 3;
 pub const MAX_RELEASE_DELAY_MS: u64 = 1_000;
-/// A call without a deadline of its own has this one, unless it waits for a package or queue.
+/// The deadline of a call that has none, unless it waits for a package or a queue.
 pub const DEFAULT_CALL_DEADLINE_MS: u64 = 10_000;
-/// A call waits for a leader at most so long, within its deadline.
+/// How long a call waits for a leader, within its deadline.
 pub const LEADER_WAIT_MS: u64 = 10_000;
-/// Calls that wait for packages look so many at once; the others look next.
-pub const WAIT_LOOKS_AT_ONCE: usize = 64;
-/// While calls wait for packages, a node looks so often whether it still hears the leader.
+/// Waiting calls that read their package's state concurrently. Others queue.
+pub const MAX_CONCURRENT_WAIT_READS: usize = 64;
+/// While calls wait for packages, the node checks this often that it is still in contact with the leader.
 pub const WAIT_CHECK_MS: u64 = 5_000;
-/// The ends of so many sweeps are remembered for calls that come to ask.
+/// Finished sweeps whose results are kept for later calls.
 pub const MAX_SWEEPS_REMEMBERED: usize = 1024;
-/// Past so many queues, rates are no longer sampled.
+/// Rates are not sampled if there are more queues than this.
 pub const MAX_RATED_QUEUES: usize = 10_000;
-/// Group keys and unique keys.
+/// Length of a group key or a unique key.
 pub const MAX_KEY_BYTES: usize = 256;
 /// Packages that one package can wait for, and the total size of their results that it gets.
 pub const MAX_DEPENDENCIES: usize = 256;
@@ -365,201 +361,198 @@ pub const MAX_PROGRESS_BYTES: usize = 200;
 pub const MAX_JSON_BYTES: usize = 24 << 20;
 pub const MAX_JSON_DEPTH: usize = 32;
 pub const MAX_JSON_VALUES: usize = 262_144;
-/// Log bytes after which a snapshot is taken.
+/// A snapshot is taken after this much log has been written.
 pub const SNAPSHOT_EVERY_LOG_BYTES: u64 = 256 << 20;
-/// While a snapshot would be larger than that log, it waits for up to so many times as much.
+/// If the snapshot would be larger than that log, it is deferred until up to this many times as much is written.
 pub const MAX_SNAPSHOT_DEFERRAL: u64 = 4;
-/// A log segment; the very first one is smaller, so that a new node starts at once, and those behind it grow.
+/// Size of a log segment. The first is smaller, so that a new node starts quickly, and later ones grow to full size.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
 pub const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
-/// So many zeros are written ahead of small flushes at a time, and read at a time to see whether a segment is blank.
+/// Chunk size for writing zeros ahead of small flushes, and for checking that a segment is blank.
 pub const SEGMENT_PIECE_BYTES: usize = 128 << 10;
-/// A freed segment waits so long to be written again, unless the disk has less room than this.
+/// A freed segment is kept this long for reuse, provided that the disk has this much free space.
 pub const FREED_SEGMENT_KEPT_MS: u64 = 6_000;
-pub const FREED_SEGMENT_ROOM_BYTES: u64 = 4 * DISK_RESERVE_BYTES;
-/// Large files are removed in such pieces; between those of a segment the disk is left to the log for so long.
-pub const REMOVED_AT_ONCE_BYTES: u64 = 4 << 20;
-pub const SEGMENT_REMOVAL_REST_MS: u64 = 12;
-/// Bytes of appended entries that wait for the flush thread; past that `append` waits.
+pub const FREED_SEGMENT_MIN_FREE_BYTES: u64 = 4 * DISK_RESERVE_BYTES;
+/// Large files are removed in steps of this size. For segments, a pause between steps lets the log use the disk.
+pub const REMOVAL_STEP_BYTES: u64 = 4 << 20;
+pub const SEGMENT_REMOVAL_PAUSE_MS: u64 = 12;
+/// Size of the appended entries waiting for the flush thread. Beyond it, `append` waits.
 pub const LOG_QUEUE_BYTES: usize = 64 << 20;
-/// Bytes in one write of the log; a longer queue takes several.
+/// Size of one write to the log. A longer queue is written in several.
 pub const MAX_FLUSH_BYTES: usize = 8 << 20;
-/// Bytes read from a segment at once.
+/// Size of one read from a segment.
 pub const LOG_READ_BYTES: u64 = 1 << 20;
-/// At a start, about so many bytes of entries are read ahead of apply, and at most as many wait to be named as committed.
+/// At startup, about this much log is read ahead of apply, and at most as much waits to be confirmed as committed.
 pub const REPLAY_AHEAD_BYTES: usize = 32 << 20;
-/// On a full disk the log looks for room for its next segment this often.
+/// On a full disk, the log retries allocating its next segment this often.
 pub const LOG_RETRY_MS: u64 = 1_000;
-/// Snapshots kept on disk, and bytes in a frame of one.
+/// Snapshots kept on disk, and the size of a frame in a snapshot file.
 pub const SNAPSHOTS_KEPT: usize = 2;
 pub const SNAPSHOT_FRAME_BYTES: usize = 256 << 10;
-/// So many tombstones of a queue are written once, for all snapshots that have them.
-pub const TOMBSTONES_A_STRETCH: u64 = 1 << 16;
-/// While a snapshot is written or removed, the disk is left to others for so long at the most, again and again.
-pub const SNAPSHOT_REST_MS: u64 = 8;
-/// Bytes of the log's tail that stay in memory, at the most.
+/// Consecutive tombstones of a queue that are written once and then shared between snapshots.
+pub const TOMBSTONES_PER_STRETCH: u64 = 1 << 16;
+/// The longest of the pauses that let other writers use the disk while a snapshot is written or removed.
+pub const SNAPSHOT_PAUSE_MS: u64 = 8;
+/// Size of the in-memory cache of the log's tail.
 pub const LOG_CACHE_BYTES: usize = 8 << 20;
-/// The same while apply and all followers keep up.
+/// The cache shrinks to this size while apply and all followers keep up.
 pub const LOG_CACHE_LEAN_BYTES: usize = 1 << 20;
-/// After a reader had to go to the disk, the whole cache is used for so many entries.
+/// After a cache miss, the cache keeps its full size for this many entries.
 pub const LOG_CACHE_FULL_FOR_ENTRIES: u64 = 4_096;
 /// Payloads up to this size stay in the state. Larger ones can move to disk, and do not count against the memory budget. Fixed.
 pub const INLINE_PAYLOAD_BYTES: usize = 64;
-/// Bytes of larger payloads that a node keeps in memory, by default.
+/// The default size of a node's cache of larger payloads.
 pub const PAYLOAD_CACHE_BYTES: u64 = 64 << 20;
 /// The default of `limits.scrub_rate`.
 pub const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
-/// Disk space set aside for completions and snapshots, at least.
+/// Minimum disk space reserved for completions and snapshots.
 pub const DISK_RESERVE_BYTES: u64 = 256 << 20;
 
-/// Queues that metrics name; more are only counted.
+/// Queues that get their own metrics. Further ones are only counted.
 pub const MAX_QUEUES_IN_METRICS: usize = 500;
-// The SDK (`client`).
 
-/// Addresses that one client may be given.
+// The Rust SDK.
+
+/// Seed addresses per client.
 pub const CLIENT_MAX_ADDRESSES: usize = 64;
-/// A call's deadline, unless its caller sets another.
+/// The default deadline of a call.
 pub const CLIENT_CALL_DEADLINE_MS: u64 = 30_000;
-/// A call, a wait or a drain that is given more time than this, 30 years, has this.
+/// Longer timeouts of calls, waits and drains are clamped to this (30 years), so that deadlines cannot overflow.
 pub const CLIENT_FOREVER_MS: u64 = 30 * 365 * 24 * 3_600_000;
-/// One try of a call that is safe to repeat waits so long before another node is asked.
+/// Timeout of one attempt of an idempotent call, after which another node is tried.
 pub const CLIENT_TRY_MS: u64 = 2_500;
-/// One try of a wait; each longer wait is several. Long, so that many idle waits cost nothing: a node
-/// that dies is noticed by its connection.
+/// Timeout of one attempt of a wait. It is long so that idle waits are cheap; keepalives detect a dead node.
 pub const CLIENT_WAIT_TRY_MS: u64 = 300_000;
-/// Pause before a node that lags is asked again for the same page.
+/// Delay before a page is requested again from a lagging node.
 pub const CLIENT_LIST_PAUSE_MS: u64 = 50;
 /// The command line gives up after this if every address refuses the connection.
 pub const CLIENT_REFUSED_MS: u64 = 1_000;
-/// A connection is up after this, or another address is tried.
+/// Time to wait for a connection before another address is tried.
 pub const CLIENT_CONNECT_MS: u64 = 1_000;
-/// The first and the longest pause between tries.
+/// The first and the longest delay between attempts.
 pub const CLIENT_BACKOFF_FIRST_MS: u64 = 5;
 pub const CLIENT_BACKOFF_MAX_MS: u64 = 1_000;
-/// For so long after a break pauses stay short: a failover is over by then.
+/// For this long after a failure, which covers a failover, delays are capped at the second value.
 pub const CLIENT_BACKOFF_QUICK_FOR_MS: u64 = 2_000;
 pub const CLIENT_BACKOFF_QUICK_MAX_MS: u64 = 40;
-/// HTTP/2 windows of the SDK's connections.
+/// HTTP/2 flow-control windows of the SDK's connections.
 pub const CLIENT_STREAM_WINDOW_BYTES: u32 = 8 << 20;
 pub const CLIENT_CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// A leader that was named but cannot be reached is not tried again for so long: briefly if the
-/// client was given its address, else long, for then it probably never can be.
+/// How long the client ignores hints to a leader that it could not reach. The time is short for a seed address, and
+/// long for any other, which is probably never reachable from this client.
 pub const CLIENT_AVOID_SEED_MS: u64 = 1_000;
 pub const CLIENT_AVOID_LEADER_MS: u64 = 30_000;
-/// Bytes of packages or results that the SDK puts into one message, unless it is a single one.
+/// Size of the packages or results in one message, unless it has only one.
 pub const CLIENT_MESSAGE_BYTES: usize = 512 << 10;
-/// Messages that wait for the network on one of the SDK's streams; more where each may hold only a few packages.
+/// Outgoing messages buffered per stream. A stream with a small batch size buffers more.
 pub const CLIENT_STREAM_QUEUE: usize = 16;
-/// Packages submitted by a `Submitter` and not yet confirmed, unless its owner sets another number.
+/// The default number of unconfirmed packages of a `Submitter`.
 pub const CLIENT_SUBMIT_WINDOW: usize = 4_096;
-/// A worker sends a sign of life so often, and takes its stream for dead after so long a silence.
+/// How often a worker pings, and how much silence makes it consider its stream dead.
 pub const CLIENT_PING_EVERY_MS: u64 = 1_000;
 pub const CLIENT_SILENCE_MS: u64 = 3_000;
-/// Who owes an answer and is silent for so long is doubted: the other nodes are asked who leads, and
-/// again after the second.
-pub const CLIENT_DOUBT_MS: u64 = 300;
-pub const CLIENT_DOUBT_AGAIN_MS: u64 = 100;
-/// The response to a Hello begins within this, or another node is tried.
+/// When a response is this late, the client asks the other nodes who leads, and repeats that at the second interval.
+pub const CLIENT_PROBE_AFTER_MS: u64 = 300;
+pub const CLIENT_PROBE_INTERVAL_MS: u64 = 100;
+/// If the response to a Hello does not begin within this time, another node is tried.
 pub const CLIENT_WELCOME_MS: u64 = 2_500;
 /// In a fleet of more workers than this, each waits for a random time before it reconnects.
 pub const CLIENT_LARGE_FLEET: u32 = 250;
 /// The longest such wait.
 pub const CLIENT_RECONNECT_SPREAD_MS: u64 = 3_000;
-/// A worker gives up when it could not attach for so long: the first time, and later.
+/// How long a worker tries to attach before it gives up: initially, and after a disconnect.
 pub const CLIENT_ATTACH_MS: u64 = 60_000;
 pub const CLIENT_REATTACH_MS: u64 = 600_000;
-/// A handler that was cancelled is dropped after this.
+/// A cancelled handler is dropped after this long.
 pub const CLIENT_CANCEL_GRACE_MS: u64 = 5_000;
-/// A draining worker waits so long for its handlers.
+/// How long a draining worker waits for its handlers.
 pub const CLIENT_DRAIN_MS: u64 = 300_000;
-/// A worker that leaves waits so long for the cluster's goodbye.
-pub const CLIENT_GOODBYE_MS: u64 = 1_000;
-/// A settlement that the cluster could not take now is sent again after this.
+/// How long a drained worker waits for the server to close its stream.
+pub const CLIENT_CLOSE_TIMEOUT_MS: u64 = 1_000;
+/// Delay before a temporarily refused settlement is resent.
 pub const CLIENT_RESEND_MS: u64 = 50;
-/// A watch that hears nothing for so long goes on elsewhere.
+/// A watch reconnects after receiving nothing for this long.
 pub const CLIENT_WATCH_SILENCE_MS: u64 = 3 * WATCH_BOOKMARK_MS;
 /// By default a worker prefetches as many packages as it finishes in this time.
 pub const CLIENT_PREFETCH_MS: u64 = 100;
-/// Extensions of one lease that wait for their turn.
+/// Pending extensions per lease.
 pub const CLIENT_MAX_EXTENSIONS_WAITING: usize = 16;
 
-// The command line (`cli`).
+// The command line.
 
-/// Packages that `wharf persist` has under way at once, unless it is told another number.
+/// The default number of packages that `wharf persist` has in flight.
 pub const PERSIST_IN_FLIGHT: u32 = 256;
-/// Lines that it remembers, so that none is written twice, and bytes of files that it reads back for them.
+/// Lines that it remembers for deduplication, and how much of its files it reads back to find them.
 pub const PERSIST_LINES_REMEMBERED: usize = 100_000;
 pub const PERSIST_READ_BACK_BYTES: u64 = 256 << 20;
-/// Components of a manifest, and instances of one.
+/// Components per manifest, and instances per component.
 pub const MONITOR_MAX_COMPONENTS: usize = 1_000;
 pub const MONITOR_MAX_INSTANCES: u32 = 1_000;
-/// The pause before a component is started again: the first, the longest, and how long it must have run for the
-/// next to be the first.
+/// The first and the longest delay before a component is restarted, and the uptime that resets the delay.
 pub const MONITOR_RESTART_FIRST_MS: u64 = 500;
 pub const MONITOR_RESTART_MAX_MS: u64 = 30_000;
-pub const MONITOR_RAN_WELL_MS: u64 = 60_000;
-/// A line that a component writes is broken after this.
+pub const MONITOR_STABLE_UPTIME_MS: u64 = 60_000;
+/// Longer lines of a component's output are split.
 pub const MONITOR_LINE_BYTES: usize = 16 << 10;
-/// What a component wrote last is waited for so long once it has ended: a child of its own may hold the other end.
-pub const MONITOR_LAST_WORDS_MS: u64 = 1_000;
+/// How long to wait for remaining output after a component exits. One of its children may keep the pipe open.
+pub const MONITOR_OUTPUT_DRAIN_MS: u64 = 1_000;
 
-/// The leader speaks at least so often.
+/// The leader's heartbeat interval.
 pub const HEARTBEAT_MS: u64 = 200;
-/// A leader's lease lasts for the second of these. A follower that hears nothing stands for election
-/// after the lease and a random time between the two.
+/// The leader's lease lasts for the maximum. A follower that receives nothing starts an election after the lease plus a
+/// random time in this range.
 pub const ELECTION_MIN_MS: u64 = 300;
 pub const ELECTION_MAX_MS: u64 = 500;
-/// A follower that nothing has connected to its leader for so long names none.
-pub const LEADER_UNHEARD_MS: u64 = 2_000;
-/// A node that has named none for so long sends its watchers and listeners away. No ordinary election takes that long.
+/// A follower stops reporting a leader after this long without contact.
+pub const LEADER_SILENCE_MS: u64 = 2_000;
+/// A node disconnects its watchers and subscribers after this long without a leader. Normal elections are faster.
 pub const LEADERLESS_MS: u64 = 2_000;
-/// A connection to a peer is made within this.
+/// Timeout for connecting to a peer.
 pub const PEER_CONNECT_MS: u64 = 1_000;
-/// A silent connection to a peer is probed after this, and given up after that.
+/// A silent peer connection is pinged after the first time, and closed after the second has also passed.
 pub const PEER_KEEPALIVE_MS: u64 = 1_000;
 pub const PEER_KEEPALIVE_TIMEOUT_MS: u64 = 3_000;
-/// An append that waits for its answer longer than this ends the stream.
-pub const PEER_ANSWER_MS: u64 = 5_000;
-/// While entries follow each other by less than this, a follower hears of a commit with the next ones; no later
-/// than this.
+/// The replication stream is closed if an append is not answered within this time.
+pub const PEER_APPEND_TIMEOUT_MS: u64 = 5_000;
+/// The longest delay of a commit notification. If entries follow each other faster, the next ones carry it.
 pub const PEER_NOTICE_MS: u64 = 3;
-/// A follower that the quorum does without gets small entries together: so much later, and of so many bytes, at most.
-pub const SPARE_HOLD_MS: u64 = 8;
-pub const SPARE_HOLD_BYTES: usize = 32 << 10;
-/// An entry that the others have not committed within this goes to it at once, as do all for so long after that.
-pub const SPARE_HEDGE_MS: u64 = 2;
-pub const SPARE_AGAIN_MS: u64 = 100;
-/// Under a load of large entries it gets them so much later, committed or not, and of so many bytes, at most.
-pub const SPARE_HEAVY_HOLD_MS: u64 = 12;
-pub const SPARE_HEAVY_HOLD_BYTES: usize = 1 << 20;
-/// HTTP/2 between nodes.
+/// Lazy replication: the longest time and the most bytes for which a follower outside the quorum gets no entries.
+pub const LAZY_HOLD_MS: u64 = 8;
+pub const LAZY_HOLD_BYTES: usize = 32 << 10;
+/// An entry that is not committed within the first time is sent at once, and lazy replication pauses for the second.
+pub const LAZY_HEDGE_MS: u64 = 2;
+pub const LAZY_RESUME_MS: u64 = 100;
+/// The hold limits under a load of large entries, which apply whether or not those are committed.
+pub const LAZY_HEAVY_HOLD_MS: u64 = 12;
+pub const LAZY_HEAVY_HOLD_BYTES: usize = 1 << 20;
+/// HTTP/2 flow-control windows and frame size between nodes.
 pub const PEER_STREAM_WINDOW_BYTES: u32 = 8 << 20;
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 pub const PEER_FRAME_BYTES: u32 = 1 << 20;
-/// A snapshot travels in pieces of this size, within this time.
+/// Chunk size and timeout of a snapshot transfer.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 pub const SNAPSHOT_TRANSFER_MS: u64 = 600_000;
-/// Log bytes kept behind a snapshot, so that a follower that was away briefly needs none.
+/// Log retained behind a snapshot, so that a follower can catch up from the log after a short absence.
 pub const LOG_KEEP_BYTES: u64 = 64 << 20;
-/// Bytes of one command; what the API lets through is smaller.
+/// Size of one command. The API's own limits keep commands smaller.
 pub const MAX_COMMAND_BYTES: usize = 24 << 20;
-/// While completions come in, as many packages are submitted as are settled (so many of them may have come
-/// before), or this many a millisecond, if that is more.
-pub const MAX_SUBMITS_EARNED: usize = MAX_BATCH_COMMANDS;
-pub const SUBMITS_A_MS_WHILE_BUSY: usize = 64;
-/// Workers are behind while more packages than this are ready in the queues that they complete.
+/// While completions arrive, submits are paced. Each settled package earns credit for one submit, and this much credit
+/// can be saved. The second value is the rate that is allowed regardless of credit.
+pub const MAX_SUBMIT_CREDIT: usize = MAX_BATCH_COMMANDS;
+pub const SUBMITS_PER_MS_WHILE_BUSY: usize = 64;
+/// Workers count as behind while their queues have more ready packages than this.
 pub const BACKLOG_BEFORE_HOLD: u64 = 512;
-/// While completions come in, a batch takes so many bytes of submits.
+/// Size of the submits in one batch while completions arrive.
 pub const MAX_SUBMIT_BYTES_WHILE_BUSY: usize = MAX_BATCH_BYTES / 4;
-/// Submits that wait before `ready` holds further ones back.
+/// With this many submits waiting, `ready` holds back further ones.
 pub const SUBMITS_WAITING_BEFORE_HOLD: usize = 2 * MAX_BATCH_COMMANDS;
-/// Read barriers that wait for the next round; more wait outside.
+/// Read barriers queued for the next round. Further callers wait to join the queue.
 pub const MAX_BARRIERS_WAITING: usize = 1024;
-/// What was proposed by a leader that lost its office may still be answered within this.
+/// After a leader steps down, its pending proposals can still be answered for this long.
 pub const STEP_DOWN_GRACE_MS: u64 = 300;
-/// A peer's clock that was not heard for so long does not count.
+/// A peer's clock reading is ignored once it is this old.
 pub const PEER_CLOCK_STALE_MS: u64 = 5_000;
-/// Clocks further than this from the quorum's raise CLOCK_SKEW.
+/// A clock that differs from the quorum's by more than this raises CLOCK_SKEW.
 pub const CLOCK_SKEW_MS: u64 = 2_000;
 /// A node follows a step of its system clock only once the step has lasted this long.
 pub const CLOCK_JUMP_HOLD_MS: u64 = 30_000;
@@ -569,58 +562,58 @@ pub const DISK_STALL_MS: u64 = 5_000;
 pub const EVENT_ALARM_MS: u64 = 300_000;
 /// The shortest interval at which replicas compare their state hashes.
 pub const STATE_CHECK_MS: u64 = 60_000;
-/// A peer that answered within this is reachable.
+/// A peer counts as reachable for this long after its last response.
 pub const PEER_REACHABLE_MS: u64 = 1_500;
-/// Fast failover: a node starts at most one election in this time.
+/// Fast failover: minimum time between two elections started by one node.
 pub const FAILOVER_EVERY_MS: u64 = 2_000;
-/// Fast failover: the node next in rank waits so long for the one before it.
+/// Fast failover: how long each candidate waits for the one ranked before it.
 pub const FAILOVER_STAGGER_MS: u64 = 40;
-/// Fast failover: a peer is given so long to notice the loss itself.
+/// Fast failover: how long a peer has to detect the leader's loss itself.
 pub const FAILOVER_ASK_MS: u64 = 60;
-/// Whether a lost leader is gone is asked again for so long; then the election timeout covers it.
+/// Fast failover: how long a node keeps asking whether the leader is gone. After that, the election timeout applies.
 pub const FAILOVER_TRY_MS: u64 = 400;
-/// Fast failover: a vote carries the word that the leader is gone for so long.
+/// Fast failover: for this long, vote requests state that the leader is gone.
 pub const FAILOVER_VOTE_MS: u64 = 400;
-/// Pause between the rounds of a bootstrap.
+/// Delay between bootstrap rounds.
 pub const BOOTSTRAP_RETRY_MS: u64 = 150;
-/// A probe is answered within this.
+/// Timeout of a probe.
 pub const PROBE_MS: u64 = 1_000;
-/// A node that has not answered lately has so long to say whether anybody listens there.
-pub const ASK_THE_SILENT_MS: u64 = 50;
-/// Whoever is to take leadership over does so within this.
+/// Timeout for asking a recently unresponsive node whether it has subscribers.
+pub const UNRESPONSIVE_PROBE_MS: u64 = 50;
+/// Timeout of a leadership transfer.
 pub const TRANSFER_MS: u64 = 5_000;
-/// Members of a cluster, learners included: each gets the whole log from the leader.
+/// Members per cluster, including learners. The leader sends the whole log to each.
 pub const MAX_MEMBERS: usize = 16;
-/// A learner that is no more log entries behind may become a voter; a voter that is further behind
-/// does not count where others are about to stop.
+/// A member within this many entries of the leader is caught up. Only then can a learner be promoted, or a voter count
+/// towards the quorum that makes it safe to stop another node.
 pub const CAUGHT_UP_ENTRIES: u64 = 1_000;
-/// A peer address, `host:port`.
+/// Length of a peer address (`host:port`).
 pub const MAX_ADDR_BYTES: usize = 300;
-/// Leadership is handed over within this at shutdown.
+/// Timeout of the leadership transfer at shutdown.
 pub const SHUTDOWN_TRANSFER_MS: u64 = 2_000;
-/// Raft ends within this at shutdown, or the log is closed first: Raft may wait for it.
+/// How long shutdown waits for Raft before it closes the log, on which Raft may be blocked.
 pub const SHUTDOWN_RAFT_MS: u64 = 1_000;
 
-/// Webhooks called at once, by the leader.
+/// Concurrent webhook requests of the leader.
 pub const NOTIFY_IN_FLIGHT: u32 = 16;
-/// A webhook answers within this, or is called again.
-pub const NOTIFY_ANSWER_MS: u64 = 5_000;
-/// Bytes of the head of a webhook's answer; its body is not read.
+/// Timeout of a webhook request, after which it is retried.
+pub const NOTIFY_TIMEOUT_MS: u64 = 5_000;
+/// Size of a webhook response's status line and headers. The body is not read.
 pub const NOTIFY_HEAD_BYTES: usize = 16 << 10;
-/// Whom the system trusts is read anew for a webhook's certificate after this.
-pub const NOTIFY_TRUST_MS: u64 = 5_000;
-/// Whether there are webhooks to call, and alarms to report, is looked at so often.
-pub const NOTIFY_LOOK_MS: u64 = 500;
-/// A settlement of a called webhook that the cluster could not take now is sent again after this.
+/// The system's trusted CAs for webhooks are reloaded after this long.
+pub const NOTIFY_CA_RELOAD_MS: u64 = 5_000;
+/// How often the leader checks for webhooks to call and alarms to report.
+pub const NOTIFY_POLL_MS: u64 = 500;
+/// Delay before a temporarily refused settlement of a webhook call is resent.
 pub const NOTIFY_RESEND_MS: u64 = 200;
-/// Submits that were refused are reported for so many queues one by one, for the others together.
+/// Queues whose rejected submits are reported individually. The rest are reported together.
 pub const MAX_REFUSING_QUEUES: usize = 64;
 
-/// A node that stops lets calls under way finish for so long.
+/// How long a stopping node waits for calls in progress.
 pub const SHUTDOWN_CALLS_MS: u64 = 3_000;
 
-/// What the command line reads of a node's answer about its health.
-pub const MAX_HEALTH_ANSWER_BYTES: u64 = 4 << 10;
+/// Size of a health check response that the command line reads.
+pub const MAX_HEALTH_RESPONSE_BYTES: u64 = 4 << 10;
 
 /// Principals in a cluster.
 pub const MAX_PRINCIPALS: usize = 1_000;

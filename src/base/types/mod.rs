@@ -1,7 +1,7 @@
-//! The words everybody shares: ids, times, names, settings, limits. Pure data.
+//! Plain data types that all crates share: ids, times, names, permissions and limits.
 //!
-//! Invariants: nothing here does IO or reads a clock. A value of one of these types is valid:
-//! what came from outside was checked when it was made.
+//! Invariants: nothing here does I/O or reads a clock. External input is validated when a value is constructed, so
+//! every value is valid.
 
 pub mod alarms;
 pub mod blob;

@@ -1,9 +1,9 @@
-//! Planted faults: ways in which the program would break a promise, to see that some test catches each
-//! (docs/TESTING.md). One may be chosen for a process of a build with the `faults` feature; other builds have none of them.
+//! Deliberate bugs for mutation testing, which checks that some test catches each one (`docs/TESTING.md`). In a build
+//! with the `faults` feature, a process can enable one. Other builds contain none.
 
 macro_rules! mutants {
     ($($name:ident),* $(,)?) => {
-        /// One planted fault. The test kit's table says which promise it breaks and who catches it.
+        /// A deliberate bug. The test kit lists the guarantee that each one breaks and the test that catches it.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Mutant {
             $($name),*

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use super::limits;
 use crate::proto::text::escape;
 
-/// A checked queue name in its canonical form: `name` in the namespace `default`, else
-/// `namespace/name`. Cheap to clone.
+/// A validated queue name in canonical form: `name` in the namespace `default`, and otherwise `namespace/name`. Cheap
+/// to clone.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueName(Arc<str>);
 
-/// What names that nobody chose begin with.
+/// The prefix of generated queue names.
 pub const PRIVATE: &str = "private/";
 
-/// Why a text is no queue name.
+/// Why a string is not a valid queue name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("a queue name must not be empty")]
@@ -31,17 +31,17 @@ pub enum Error {
 }
 
 impl QueueName {
-    /// Checks and canonicalizes.
+    /// Validates a name and converts it to canonical form.
     pub fn parse(text: &str) -> Result<Self, Error> {
         Self::canonical(text).map(|canonical| Self(canonical.into()))
     }
 
-    /// The same, for who needs only the text: it is the end of what was given.
+    /// Like [`Self::parse`], but returns the canonical name as a suffix of `text`, without allocating.
     pub fn canonical(text: &str) -> Result<&str, Error> {
         if text.is_empty() {
             return Err(Error::Empty);
         }
-        // Most have no namespace.
+        // Most names have no namespace.
         if text.len() <= limits::MAX_NAME_BYTES && is_part(text) {
             return Ok(text);
         }
@@ -63,17 +63,17 @@ impl QueueName {
         Ok(canonical)
     }
 
-    /// The name of a private queue, by an id that nobody else has; canonical.
+    /// Returns the canonical name of the private queue with this unique id.
     pub fn private(id: &str) -> String {
         format!("{PRIVATE}{id}")
     }
 
-    /// The cluster made it for itself.
+    /// Whether this is one of the cluster's internal queues.
     pub fn is_own(&self) -> bool {
         self.0.starts_with("wharf/")
     }
 
-    /// Nobody chose it: [`Self::private`] made it.
+    /// Whether the name is in the namespace of [`Self::private`].
     pub fn is_private(&self) -> bool {
         self.0.starts_with(PRIVATE)
     }
@@ -85,14 +85,14 @@ impl QueueName {
     }
 }
 
-/// Whether a namespace, or a name in one, may be spelled so. No text here is long.
+/// Whether `text` is valid as a namespace or as a name within one. Callers check the length first.
 fn is_part(text: &str) -> bool {
     let first_ok = text.bytes().next().is_some_and(|b| b.is_ascii_alphanumeric());
-    // Not `all`: where nothing ends the search, several bytes are looked up at once.
+    // Unlike `all`, `fold` does not short-circuit, so several bytes can be looked up in parallel.
     first_ok && text.bytes().fold(true, |ok, b| ok & IN_NAMES[usize::from(b)])
 }
 
-/// The bytes that a name may have, by their numbers.
+/// Whether each byte value is allowed in a name.
 static IN_NAMES: [bool; 256] = {
     let mut in_names = [false; 256];
     let mut b = 0;
@@ -103,7 +103,7 @@ static IN_NAMES: [bool; 256] = {
     in_names
 };
 
-/// Names compare as their texts do.
+/// Names compare like their strings.
 impl Borrow<str> for QueueName {
     #[inline]
     fn borrow(&self) -> &str {
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_queue_has_one_name() {
+    fn names_are_validated_and_canonicalized() {
         let name = |text| QueueName::parse(text).map(|n| n.as_str().to_owned());
         assert_eq!(name("jobs").as_deref(), Ok("jobs"));
         assert_eq!(name("default/jobs").as_deref(), Ok("jobs"));

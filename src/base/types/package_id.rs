@@ -1,4 +1,4 @@
-//! Package ids, small: there are millions of them.
+//! A compact representation of package ids, of which a node stores millions.
 
 use std::fmt;
 use std::num::NonZero;
@@ -8,40 +8,40 @@ use std::sync::Arc;
 use uuid::Uuid;
 use uuid::fmt::Hyphenated;
 
-/// Bytes of an id that are kept in place, behind one that tells how many they are.
-const IN_PLACE: usize = 23;
-/// In the place of that one.
+/// Ids up to this length are stored inline, after a length byte.
+const INLINE_BYTES: usize = 23;
+/// The value of the length byte that marks a UUID.
 const UUID: NonZero<u64> = NonZero::new(0xff).expect("it is not 0");
 
-/// A package's id as its client gave it, in 24 bytes for most. A UUID in its canonical text, which is what SDKs mint, is
-/// kept as its 16 bytes.
+/// A package id. Most take 24 bytes and no allocation. A canonical UUID, as the SDKs generate, is stored as its 16
+/// bytes.
 ///
-/// Invariant: one text has one form, so that equality of forms is equality of texts.
+/// Invariant: each string has exactly one representation, so representations can be compared for equality directly.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct PackageId(Form);
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Form {
-    /// [`UUID`] and its upper and lower half; or the bytes of a short text behind one more than their count, lowest first. Ids are copied
-    /// all the time: anything but whole words is read back in other pieces than it was written in, and the processor waits for that.
+    /// Either [`UUID`] and the upper and lower halves, or a short string's length plus one and its bytes, in
+    /// little-endian order. Ids are copied constantly, and whole words avoid store-forwarding stalls.
     Words(NonZero<u64>, u64, u64),
     Long(Arc<str>),
 }
 
 impl PackageId {
-    /// The bytes of the UUID whose canonical text this is.
+    /// Returns the bytes of the UUID, if `text` is a canonical one.
     pub fn uuid_of(text: &str) -> Option<[u8; 16]> {
         canonical_uuid(text.as_bytes()).map(|(high, low)| Uuid::from_u64_pair(high, low).into_bytes())
     }
 
-    /// Of what [`Self::uuid_of`] gave.
+    /// Creates an id from the result of [`Self::uuid_of`].
     #[inline]
     pub fn uuid(bytes: [u8; 16]) -> Self {
         let uuid = u128::from_be_bytes(bytes);
         Self(Form::Words(UUID, (uuid >> 64) as u64, uuid as u64))
     }
 
-    /// Of a text that is no canonical UUID.
+    /// Creates an id from a string that is not a canonical UUID.
     #[inline]
     fn other(text: &str) -> Self {
         let mut words = [[0; 8]; 3];
@@ -63,23 +63,23 @@ impl PackageId {
             }
             Form::Words(first, second, third) => {
                 let words = [first.get(), second, third].map(u64::to_le_bytes);
-                bytes[..IN_PLACE].copy_from_slice(&words.as_flattened()[1..]);
+                bytes[..INLINE_BYTES].copy_from_slice(&words.as_flattened()[1..]);
             }
             Form::Long(ref text) => return Text::Kept(text),
         }
         Text::Made { bytes, len: self.len() }
     }
 
-    /// Shows what tells it from all others: the number of its form, and the bytes of that.
+    /// Calls `visit` with a tag and bytes that together identify this id: 1 and a UUID's 16 bytes, or 0 and the text.
     #[inline(always)]
-    pub fn show<R>(&self, look: impl FnOnce(u64, &[u8]) -> R) -> R {
+    pub fn show<R>(&self, visit: impl FnOnce(u64, &[u8]) -> R) -> R {
         match self.0 {
-            Form::Words(UUID, high, low) => look(1, Uuid::from_u64_pair(high, low).as_bytes()),
-            _ => look(0, self.text().as_ref()),
+            Form::Words(UUID, high, low) => visit(1, Uuid::from_u64_pair(high, low).as_bytes()),
+            _ => visit(0, self.text().as_ref()),
         }
     }
 
-    /// Bytes of its text.
+    /// The length of the id's text in bytes.
     #[inline]
     pub fn len(&self) -> usize {
         match &self.0 {
@@ -89,7 +89,7 @@ impl PackageId {
         }
     }
 
-    /// It has no memory but its own.
+    /// Whether the id has no heap allocation.
     #[inline]
     pub fn is_in_place(&self) -> bool {
         !matches!(self.0, Form::Long(_))
@@ -111,7 +111,7 @@ impl From<&str> for PackageId {
     }
 }
 
-/// Only the text that the UUID itself would give: with hyphens, and in lower case.
+/// Parses a UUID only in its canonical form: hyphenated and in lower case.
 #[inline]
 fn canonical_uuid(text: &[u8]) -> Option<(u64, u64)> {
     let text: &[u8; Hyphenated::LENGTH] = text.try_into().ok()?;
@@ -125,14 +125,14 @@ fn canonical_uuid(text: &[u8]) -> Option<(u64, u64)> {
     Some(((one.0 << 32) | two.0, (three.0 << 32) | last.0))
 }
 
-/// The number that eight digits make, all read at once; and 0, or else they are no digits of lower case.
+/// Decodes eight hexadecimal digits in parallel. The second value is 0 only if all are valid and in lower case.
 #[inline]
 fn hexadecimal(digits: u64) -> (u64, u64) {
     const EACH: u64 = 0x0101_0101_0101_0101;
-    // Letters have this bit. The first, 0x61, ends in 1 and means 10.
+    // Letters have bit 6 set. `a` is 0x61, so its low nibble plus 9 is its value.
     let letters = (digits >> 6) & EACH;
     let values = (digits & (0x0f * EACH)) + 9 * letters;
-    // What is written for these values must be what was read. Nothing here goes beyond its byte.
+    // Validate by encoding the values again and comparing. No operation carries into the next byte.
     let letters = ((values + 6 * EACH) >> 4) & EACH;
     let written = values + 0x30 * EACH + 0x27 * letters;
     let wrong = (written ^ digits) | (values & (0xf0 * EACH));
@@ -153,13 +153,13 @@ impl Deref for Text<'_> {
     #[inline]
     fn deref(&self) -> &str {
         match self {
-            Self::Made { .. } => std::str::from_utf8(self.as_ref()).expect("it was made of a text"),
+            Self::Made { .. } => std::str::from_utf8(self.as_ref()).expect("the bytes came from a str"),
             Self::Kept(text) => text,
         }
     }
 }
 
-/// Without a look at whether it is UTF-8, which it is.
+/// Skips the UTF-8 check of `deref`.
 impl AsRef<[u8]> for Text<'_> {
     #[inline]
     fn as_ref(&self) -> &[u8] {
@@ -170,7 +170,7 @@ impl AsRef<[u8]> for Text<'_> {
     }
 }
 
-/// As their texts do.
+/// Ids are ordered like their strings.
 impl Ord for PackageId {
     #[inline]
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_its_text_whatever_its_form() {
+    fn every_representation_behaves_like_its_string() {
         let uuid = "01a20e32-c931-7b7d-adb0-6221947be5b6";
         let near_misses = ["01A20E32-C931-7B7D-ADB0-6221947BE5B6", "01a20e32c931-7b7d-adb0-6221947be5b6-", &uuid[1..]];
         let texts =
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_are_no_id() {
+    fn non_ascii_bytes_are_never_a_uuid() {
         let uuid = "01a20e32-c931-7b7d-adb0-6221947be5b6";
         for text in ["order-1", uuid, "x".repeat(100).as_str()] {
             for place in 0..text.len() {
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_text_that_a_uuid_gives_is_kept_as_one() {
+    fn only_canonical_uuids_are_parsed() {
         let uuids = ["01a20e32-c931-7b7d-adb0-6221947be5b6", "fedcba98-7654-3210-0123-456789abcdef"];
         for uuid in uuids {
             for place in 0..uuid.len() {

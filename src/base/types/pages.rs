@@ -1,56 +1,56 @@
-//! Memory in huge pages, for the few places that gain by it and use all of it.
+//! A growable byte buffer in huge pages, for the few large buffers that benefit from them and are fully used.
 //!
-//! A write past the system's cache goes to the disk as a list of the pieces of physical memory that hold it. Ordinary memory lies
-//! in pieces of 4 KiB, each of which is pinned, listed and fetched by itself; a huge page is one piece (`docs/adr/0002`). And who
-//! looks into a large table at random waits for the processor to find the page, before it waits for what is there (`docs/adr/performance.md#id-table-and-prefetching`).
+//! Direct I/O pins and lists each physical page of a buffer, so one huge page is much cheaper than 512 small ones
+//! (`docs/adr/0002`). Random lookups in a large table also cause fewer TLB misses
+//! (`docs/adr/performance.md#id-table-and-prefetching`).
 //!
-//! Invariant: the bytes begin at a page.
+//! Invariant: the buffer starts at a page boundary.
 
 use std::alloc::{Layout, handle_alloc_error};
 use std::ops::{Deref, DerefMut};
 
 use memmap2::MmapMut;
 
-/// No more than this takes no huge page.
+/// Buffers up to this size use ordinary pages.
 const SMALL_BYTES: usize = 64 << 10;
 pub const HUGE_PAGE_BYTES: usize = 2 << 20;
 
-/// Bytes that grow at their end, as those of a `Vec` do.
+/// A page-aligned counterpart of `Vec<u8>`.
 #[derive(Debug)]
 pub struct Pages {
     map: MmapMut,
-    /// Where they begin in it.
+    /// Offset of the first byte in `map`.
     begin: usize,
     len: usize,
 }
 
 impl Default for Pages {
     fn default() -> Self {
-        Self::with_room(0)
+        Self::with_capacity(0)
     }
 }
 
 impl Clone for Pages {
     fn clone(&self) -> Self {
-        let mut copy = Self::with_room(self.len);
+        let mut copy = Self::with_capacity(self.len);
         copy.extend_from_slice(self);
         copy
     }
 }
 
 impl Pages {
-    /// So many zeros, as the system gives them.
+    /// Returns `len` zero bytes, without writing to them.
     pub fn zeros(len: usize) -> Self {
-        Self { len, ..Self::with_room(len) }
+        Self { len, ..Self::with_capacity(len) }
     }
 
-    fn with_room(bytes: usize) -> Self {
+    fn with_capacity(bytes: usize) -> Self {
         if bytes <= SMALL_BYTES {
             return Self { map: map(SMALL_BYTES), begin: 0, len: 0 };
         }
-        // One more, to begin where one does. What is never touched takes no memory.
+        // Map one extra huge page for alignment. Untouched pages use no memory.
         let map = map(bytes.next_multiple_of(HUGE_PAGE_BYTES) + HUGE_PAGE_BYTES);
-        // A system without huge pages gives ordinary ones.
+        // Without huge pages, the system falls back to ordinary ones.
         #[cfg(target_os = "linux")]
         if !crate::platform::is_portable() {
             let _ = map.advise(memmap2::Advice::HugePage);
@@ -59,21 +59,21 @@ impl Pages {
     }
 
     #[inline]
-    fn room(&self) -> usize {
+    fn capacity(&self) -> usize {
         self.map.len() - self.begin
     }
 
-    fn move_to_room(&mut self, bytes: usize) {
-        let before = std::mem::replace(self, Self::with_room(bytes));
+    fn reallocate(&mut self, bytes: usize) {
+        let before = std::mem::replace(self, Self::with_capacity(bytes));
         self.extend_from_slice(&before);
     }
 
-    /// So many more, of any content.
+    /// Appends `bytes` bytes of unspecified content and returns them.
     #[inline]
     fn grow(&mut self, bytes: usize) -> &mut [u8] {
         let (from, to) = (self.len, self.len + bytes);
-        if to > self.room() {
-            self.move_to_room(to.max(2 * from));
+        if to > self.capacity() {
+            self.reallocate(to.max(2 * from));
         }
         self.len = to;
         &mut self[from..]
@@ -84,7 +84,7 @@ impl Pages {
         self.grow(bytes.len()).copy_from_slice(bytes);
     }
 
-    /// Cuts them off there, or adds zeros up to there.
+    /// Truncates to `len`, or pads with zeros.
     pub fn resize(&mut self, len: usize) {
         match len.checked_sub(self.len) {
             Some(more) => self.grow(more).fill(0),
@@ -92,17 +92,17 @@ impl Pages {
         }
     }
 
-    /// Gives back room that is much more than `bytes`.
+    /// Releases capacity if it is far above both `bytes` and the length.
     pub fn shrink_to(&mut self, bytes: usize) {
-        if self.room() > bytes.max(self.len) + 2 * HUGE_PAGE_BYTES {
-            self.move_to_room(bytes.max(self.len));
+        if self.capacity() > bytes.max(self.len) + 2 * HUGE_PAGE_BYTES {
+            self.reallocate(bytes.max(self.len));
         }
     }
 }
 
-/// Without memory a node ends, here as anywhere.
+/// Aborts if the mapping fails, like any other allocation.
 fn map(bytes: usize) -> MmapMut {
-    let layout = Layout::array::<u8>(bytes).expect("it is far smaller than memory");
+    let layout = Layout::array::<u8>(bytes).expect("the size fits in isize");
     MmapMut::map_anon(bytes).unwrap_or_else(|_| handle_alloc_error(layout))
 }
 
@@ -129,7 +129,7 @@ mod tests {
     const PAGE_BYTES: usize = 4 << 10;
 
     #[test]
-    fn they_hold_what_a_vec_would_and_begin_at_a_page_of_their_size() {
+    fn behaves_like_a_vec_and_is_page_aligned() {
         let (mut pages, mut model) = (Pages::default(), Vec::new());
         let steps =
             [(10, 5), (100, 200), (SMALL_BYTES, 7), (HUGE_PAGE_BYTES + 1, 99), (5 * HUGE_PAGE_BYTES, 3), (1, 50)];
@@ -141,7 +141,7 @@ mod tests {
             model.resize(left, 0);
             pages.resize(left);
             pages.shrink_to(HUGE_PAGE_BYTES);
-            assert!(*pages == model && pages.room() <= 3 * HUGE_PAGE_BYTES, "with {left} left");
+            assert!(*pages == model && pages.capacity() <= 3 * HUGE_PAGE_BYTES, "with {left} left");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! The states of a package and the causes that end a lease. Numbers are those of the public API.
+//! Package states and the causes that end a lease. The discriminants match the public API.
 
-/// Where a package stands.
+/// The state of a package.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum State {
@@ -8,17 +8,17 @@ pub enum State {
     Scheduled = 1,
     /// Waiting for a worker.
     Ready = 2,
-    /// In a worker's hands.
+    /// Held by a worker.
     Leased = 3,
     Completed = 4,
-    /// Out of attempts or failed for good; never evicted.
+    /// Out of attempts, or failed permanently. It is never evicted.
     Dead = 5,
     Cancelled = 6,
     Expired = 7,
 }
 
 impl State {
-    /// By number, lowest first.
+    /// All states, in numeric order.
     pub const ALL: [State; 7] = [
         State::Scheduled,
         State::Ready,
@@ -29,12 +29,12 @@ impl State {
         State::Expired,
     ];
 
-    /// A terminal state.
+    /// Whether the state is terminal.
     pub const fn is_finished(self) -> bool {
         matches!(self, State::Completed | State::Dead | State::Cancelled | State::Expired)
     }
 
-    /// As in the API, the command line and metrics labels.
+    /// The name used in the API, the command line and metric labels.
     pub const fn as_str(self) -> &'static str {
         match self {
             State::Scheduled => "SCHEDULED",
@@ -47,7 +47,7 @@ impl State {
         }
     }
 
-    /// None: no such state.
+    /// Returns `None` for an unknown number.
     pub fn from_number(number: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|state| *state as u32 == number)
     }
@@ -66,11 +66,11 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// By number, lowest first.
+    /// All causes, in numeric order.
     pub const ALL: [Cause; 6] =
         [Cause::Failed, Cause::TimedOut, Cause::WorkerLost, Cause::Released, Cause::Drained, Cause::Reclaimed];
 
-    /// As in the API, the command line and metrics labels.
+    /// The name used in the API, the command line and metric labels.
     pub const fn as_str(self) -> &'static str {
         match self {
             Cause::Failed => "FAILED",
@@ -82,7 +82,7 @@ impl Cause {
         }
     }
 
-    /// None: no such cause.
+    /// Returns `None` for an unknown number.
     pub fn from_number(number: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|cause| *cause as u32 == number)
     }

@@ -1,24 +1,24 @@
-//! The two clocks of the state. Both pass only through the log.
+//! The state machine's two clocks. Both advance only through the log.
 
 use std::fmt;
 
-/// Cluster time in milliseconds: passes only while a leader lives. Leases, backoff, windows.
+/// Cluster time in milliseconds, which advances only while there is a leader. Used for leases, backoff and windows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticks(pub u64);
 
-/// Calendar time in milliseconds since the Unix epoch. `not_before`, expiry, what people read.
+/// Wall-clock time in milliseconds since the Unix epoch. Used for `not_before`, expiry and displayed times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Wall(pub u64);
 
 macro_rules! arithmetic {
     ($name:ident) => {
         impl $name {
-            /// `ms` later, at the end of time if that overflows.
+            /// Adds `ms` milliseconds, saturating on overflow.
             pub const fn plus(self, ms: u64) -> Self {
                 Self(self.0.saturating_add(ms))
             }
 
-            /// Milliseconds since `earlier`; 0 if it lies ahead.
+            /// Milliseconds since `earlier`, or 0 if that is in the future.
             pub const fn since(self, earlier: Self) -> u64 {
                 self.0.saturating_sub(earlier.0)
             }

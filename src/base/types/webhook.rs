@@ -1,8 +1,8 @@
-//! Where a webhook is called: an `http://` or `https://` URL in its parts.
+//! Parses and redacts the `http://` and `https://` URLs of webhooks.
 
 use std::fmt;
 
-/// A checked URL. It may carry a secret in its path or query, so it shows itself as its host and port alone.
+/// A validated webhook URL. Its path or query can contain a secret, so `Debug` shows only the host and port.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Webhook {
     is_secure: bool,
@@ -11,7 +11,7 @@ pub struct Webhook {
     target: String,
 }
 
-/// Why a text is no webhook's URL.
+/// Why a string is not a valid webhook URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("must start with http:// or https://")]
@@ -41,7 +41,7 @@ impl Webhook {
         if authority.contains('@') {
             return Err(Error::Credentials);
         }
-        // The colons of an IPv6 address stand in brackets.
+        // Colons inside brackets belong to an IPv6 address.
         let port = authority.rsplit_once(':').filter(|(_, port)| !port.contains(']'));
         let host = port.map_or(authority, |(host, _)| host);
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
@@ -56,24 +56,24 @@ impl Webhook {
         Ok(Self { is_secure, authority: authority.to_owned(), has_port: port.is_some(), target })
     }
 
-    /// By TLS.
+    /// Whether the URL uses HTTPS.
     pub fn is_secure(&self) -> bool {
         self.is_secure
     }
 
-    /// To connect to, and to show: `host:port`.
+    /// The `host:port` to connect to. It is safe to display.
     pub fn addr(&self) -> String {
         let usual = if self.is_secure { 443 } else { 80 };
         if self.has_port { self.authority.clone() } else { format!("{}:{usual}", self.authority) }
     }
 
-    /// For whom its certificate must be: a name, or an IP address without brackets.
+    /// The name that the server's certificate must have: a host name, or an IP address without brackets.
     pub fn name(&self) -> &str {
         let port = self.authority.rsplit_once(':').filter(|_| self.has_port);
         port.map_or(self.authority.as_str(), |(host, _)| host).trim_start_matches('[').trim_end_matches(']')
     }
 
-    /// For the header `Host`.
+    /// The value of the `Host` header.
     pub fn host(&self) -> &str {
         &self.authority
     }
@@ -91,7 +91,7 @@ impl Webhook {
         }
     }
 
-    /// Path and query. Not for logs.
+    /// The path and query, which must not be logged.
     pub fn target(&self) -> &str {
         &self.target
     }
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_is_taken_apart() {
+    fn urls_are_parsed_or_rejected() {
         let parts =
             |text| Webhook::parse(text).map(|hook| (hook.addr(), hook.host().to_owned(), hook.target().to_owned()));
         let ok = |addr: &str, host: &str, target: &str| Ok((addr.to_owned(), host.to_owned(), target.to_owned()));
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_for_the_host_alone() {
+    fn the_certificate_name_is_the_bare_host() {
         for (text, is_secure, name) in [
             ("http://ops", false, "ops"),
             ("https://ops.example:8443/a:b", true, "ops.example"),

@@ -10,12 +10,12 @@ use tokio::time::Instant;
 use wharf_base::proto::write::Written;
 use wharf_base::types::limits;
 
-use super::inbox::Outlet;
+use super::inbox::Receiver;
 use super::order::{Key, Stopped};
 use super::waiting::{Arrived, Waiting};
 use super::wire;
 use crate::Error;
-use crate::call::fits_a_message;
+use crate::call::check_message_size;
 use crate::packages::retry_margin;
 
 /// Upper bound on the encoding overhead of a package in a request.
@@ -23,7 +23,7 @@ const FRAMING_BYTES: usize = 32;
 
 /// The submitter's window bounds the total number of packages here.
 pub(super) struct Backlog {
-    pub inbox: Outlet<Arrived>,
+    pub inbox: Receiver<Arrived>,
     /// Buffer for reading the inbox.
     arrived: VecDeque<Arrived>,
     /// In submission order.
@@ -49,7 +49,7 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    pub fn new(inbox: Outlet<Arrived>, timeout: Duration, stay_stopped: bool) -> Self {
+    pub fn new(inbox: Receiver<Arrived>, timeout: Duration, stay_stopped: bool) -> Self {
         Self {
             inbox,
             arrived: VecDeque::new(),
@@ -96,9 +96,9 @@ impl Backlog {
         {
             let size = next.package.size_bytes() + FRAMING_BYTES;
             // An oversized package would break every stream that it is sent on.
-            if let Err(error) = fits_a_message(size).and_then(|()| self.stopped.check(&next.keys)) {
+            if let Err(error) = check_message_size(size).and_then(|()| self.stopped.check(&next.keys)) {
                 next.answer(Err(error));
-                self.inbox.make_room(1);
+                self.inbox.free_slots(1);
             } else if next.keys.awaited().iter().any(|key| self.busy().contains(key)) {
                 self.busy().extend(next.keys.owned());
                 self.held.push(next);
@@ -197,7 +197,7 @@ impl Backlog {
             self.queue_arrived();
         }
         self.unsent = kept.into();
-        self.inbox.make_room(failed);
+        self.inbox.free_slots(failed);
         if !self.stay_stopped {
             self.stopped = Stopped::default();
         }

@@ -1,5 +1,5 @@
-//! The way from whoever submits to the submitter's task: one lock to hand in, and one wake-up for all that arrives while the
-//! task is busy. The submitter's window bounds what it holds.
+//! The queue from submitting callers to the submitter's task. Adding an item takes one lock, and all items that arrive
+//! while the task is busy share one wake-up. The submitter's window bounds its length.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -10,22 +10,22 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-/// Where things are handed in.
+/// The sending side.
 pub struct Inbox<T> {
-    /// Whoever hands something in takes room here, and who is done with it gives the room back. Closed once nobody takes any more.
+    /// Each item takes a permit, which the receiver returns when done. Closed when the receiver is dropped.
     pub window: Semaphore,
-    /// None: nobody takes any more.
+    /// `None` once the receiver is dropped.
     arrived: Mutex<Option<VecDeque<T>>>,
-    taker: AtomicWaker,
+    waker: AtomicWaker,
 }
 
-/// Where they are taken. Once it is dropped, whatever is handed in is dropped, too.
-pub struct Outlet<T>(Arc<Inbox<T>>);
+/// The receiving side. After it is dropped, new items are discarded.
+pub struct Receiver<T>(Arc<Inbox<T>>);
 
-pub fn new<T>(window: usize) -> (Arc<Inbox<T>>, Outlet<T>) {
+pub fn new<T>(window: usize) -> (Arc<Inbox<T>>, Receiver<T>) {
     let (window, arrived) = (Semaphore::new(window), Mutex::new(Some(VecDeque::new())));
-    let inbox = Arc::new(Inbox { window, arrived, taker: AtomicWaker::new() });
-    (inbox.clone(), Outlet(inbox))
+    let inbox = Arc::new(Inbox { window, arrived, waker: AtomicWaker::new() });
+    (inbox.clone(), Receiver(inbox))
 }
 
 impl<T> Inbox<T> {
@@ -36,13 +36,13 @@ impl<T> Inbox<T> {
         let is_first = items.len() == 1;
         drop(arrived);
         if is_first {
-            self.taker.wake();
+            self.waker.wake();
         }
     }
 }
 
-impl<T> Outlet<T> {
-    /// Appends all that arrived. False: there is nothing.
+impl<T> Receiver<T> {
+    /// Moves all queued items to `to`. Returns false if there were none.
     pub fn take(&self, to: &mut VecDeque<T>) -> bool {
         match &mut *self.0.arrived.lock() {
             Some(items) if !items.is_empty() => {
@@ -57,23 +57,23 @@ impl<T> Outlet<T> {
         }
     }
 
-    /// Appends all that arrived, once there is something. Cancel safe.
+    /// Waits for at least one item, and moves all queued items to `to`. Cancel safe.
     pub async fn wait(&self, to: &mut VecDeque<T>) {
         poll_fn(|context| {
-            // Before it looks, or what arrives in between would wake nobody.
-            self.0.taker.register(context.waker());
+            // Register before checking, or an item that arrives in between would not wake the task.
+            self.0.waker.register(context.waker());
             if self.take(to) { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
     }
 
-    /// So many of the things that were taken are done with: others have room.
-    pub fn make_room(&self, things: usize) {
-        self.0.window.add_permits(things);
+    /// Returns the permits of `count` finished items.
+    pub fn free_slots(&self, count: usize) {
+        self.0.window.add_permits(count);
     }
 }
 
-impl<T> Drop for Outlet<T> {
+impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         self.0.window.close();
         let left = self.0.arrived.lock().take();
@@ -88,36 +88,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_room_again_for_what_is_done_with() {
-        let (inbox, outlet) = new::<()>(2);
-        inbox.window.try_acquire_many(2).expect("there is room at first").forget();
+    fn freed_slots_can_be_reused() {
+        let (inbox, inbox_rx) = new::<()>(2);
+        inbox.window.try_acquire_many(2).expect("the window is empty").forget();
         assert!(inbox.window.try_acquire().is_err());
-        outlet.make_room(1);
+        inbox_rx.free_slots(1);
         assert!(inbox.window.try_acquire().is_ok());
     }
 
     #[tokio::test]
-    async fn all_is_taken_in_order_and_nothing_stays_when_nobody_takes() {
-        let (inbox, outlet) = new(1000);
+    async fn items_arrive_in_order_and_are_dropped_with_the_receiver() {
+        let (inbox, inbox_rx) = new(1000);
         let mut taken = VecDeque::new();
-        assert!(outlet.wait(&mut taken).now_or_never().is_none());
+        assert!(inbox_rx.wait(&mut taken).now_or_never().is_none());
         let item = Arc::new(());
-        let putter = tokio::spawn({
+        let sender = tokio::spawn({
             let (inbox, item) = (inbox.clone(), item.clone());
             async move { (0..1000).for_each(|number| inbox.put((number, item.clone()))) }
         });
         while taken.len() < 1000 {
-            outlet.wait(&mut taken).await;
+            inbox_rx.wait(&mut taken).await;
         }
         assert!(taken.iter().map(|(number, _)| *number).eq(0..1000));
-        assert!(!outlet.take(&mut taken));
-        putter.await.expect("no panic");
+        assert!(!inbox_rx.take(&mut taken));
+        sender.await.expect("no panic");
 
         taken.clear();
         inbox.put((0, item.clone()));
-        drop(outlet);
+        drop(inbox_rx);
         inbox.put((1, item.clone()));
         assert_eq!(Arc::strong_count(&item), 1);
-        assert!(inbox.window.acquire().await.is_err(), "there is no room any more");
+        assert!(inbox.window.acquire().await.is_err(), "the window is closed");
     }
 }

@@ -1,8 +1,8 @@
-//! How long a node that owes answers may say nothing.
+//! Adaptive timeouts for a submit stream with unanswered requests.
 //!
-//! A leader with more producers than it can serve answers each of them rarely. To ask the other nodes about it all the time, or
-//! to send everything again, would only slow it further. So the times follow what answers have been taking, and double after
-//! each stream that was given up, as TCP's do (RFC 6298). A connection that is dead is found by its own pings.
+//! An overloaded leader answers each producer rarely. Constant leader probes or resends would slow it further, so the
+//! timeouts follow the last round trip and double after each abandoned stream, as TCP's do (RFC 6298). Keepalive pings
+//! detect dead connections independently.
 
 use std::time::Duration;
 
@@ -10,73 +10,73 @@ use tokio::time::Instant;
 use wharf_base::env::link::Rate;
 use wharf_base::types::limits;
 
-use crate::doubt::{DOUBT, LOOK_AGAIN};
+use crate::probe::{PROBE_AFTER, PROBE_INTERVAL};
 
-const LEAST: Duration = Duration::from_millis(limits::CLIENT_SILENCE_MS);
-const MOST: Duration = LEAST.saturating_mul(8);
+const MIN_TIMEOUT: Duration = Duration::from_millis(limits::CLIENT_SILENCE_MS);
+const MAX_TIMEOUT: Duration = MIN_TIMEOUT.saturating_mul(8);
 
-/// See the module. Of one submitter, from stream to stream.
+/// One submitter's timeouts. They carry over from one stream to the next.
 pub struct Silence {
-    /// What the last answer took.
-    usual: Duration,
-    /// So much longer than that a stream may be silent.
+    /// The last round trip.
+    round_trip: Duration,
+    /// How much longer than `round_trip` a stream may be silent.
     limit: Duration,
-    doubted_at: Instant,
+    suspect_at: Instant,
     dead_at: Instant,
     /// How long the largest unanswered request may take on a slow link.
     transfer: Duration,
 }
 
-/// What a silence means by now.
+/// What to do about the silence so far.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
-    Usual,
-    /// The other nodes are to be asked who leads.
-    Doubted,
+    Normal,
+    /// Ask the other nodes who leads.
+    Suspect,
     Dead,
 }
 
 impl Silence {
     pub fn new(now: Instant) -> Self {
         Self {
-            usual: Duration::ZERO,
-            limit: LEAST,
-            doubted_at: now + DOUBT,
-            dead_at: now + LEAST,
+            round_trip: Duration::ZERO,
+            limit: MIN_TIMEOUT,
+            suspect_at: now + PROBE_AFTER,
+            dead_at: now + MIN_TIMEOUT,
             transfer: Duration::ZERO,
         }
     }
 
-    /// An answer is owed from now on.
+    /// Restarts the timeouts from `now`.
     pub fn begin(&mut self, now: Instant) {
-        (self.doubted_at, self.dead_at) = (now + self.usual + DOUBT, now + self.usual + self.limit);
+        (self.suspect_at, self.dead_at) = (now + self.round_trip + PROBE_AFTER, now + self.round_trip + self.limit);
     }
 
-    /// A request of this size is sent. `alone`: all earlier ones are answered.
+    /// Allows for the transfer of a request. `alone` is true if no other request is in flight.
     pub fn sending(&mut self, bytes: usize, alone: bool) {
         let earlier = if alone { Duration::ZERO } else { self.transfer };
         self.transfer = earlier.max(Rate::CLIENT.time_for(bytes as u64));
     }
 
     pub fn answered(&mut self, took: Duration, now: Instant) {
-        (self.usual, self.limit) = (took.min(MOST), LEAST);
+        (self.round_trip, self.limit) = (took.min(MAX_TIMEOUT), MIN_TIMEOUT);
         self.begin(now);
     }
 
-    /// When it is to be judged next.
+    /// When to call [`Self::check`] next.
     pub fn due(&self) -> Instant {
-        self.doubted_at.min(self.dead_at + self.transfer)
+        self.suspect_at.min(self.dead_at + self.transfer)
     }
 
-    pub fn judge(&mut self, now: Instant) -> Verdict {
+    pub fn check(&mut self, now: Instant) -> Verdict {
         if self.dead_at + self.transfer <= now {
-            self.limit = (2 * self.limit).min(MOST);
+            self.limit = (2 * self.limit).min(MAX_TIMEOUT);
             Verdict::Dead
-        } else if self.doubted_at <= now {
-            self.doubted_at = now + LOOK_AGAIN;
-            Verdict::Doubted
+        } else if self.suspect_at <= now {
+            self.suspect_at = now + PROBE_INTERVAL;
+            Verdict::Suspect
         } else {
-            Verdict::Usual
+            Verdict::Normal
         }
     }
 }
@@ -85,30 +85,30 @@ impl Silence {
 mod tests {
     use super::*;
 
-    /// After how long a silence is doubted, and after how long it is dead.
+    /// Returns the silence after which probing starts, and after which the stream is dead.
     fn times(silence: &mut Silence) -> (Duration, Duration) {
         let began = Instant::now();
         silence.begin(began);
-        assert_eq!(silence.judge(began), Verdict::Usual);
-        let doubted = silence.due() - began;
-        while silence.judge(silence.due()) == Verdict::Doubted {}
-        (doubted, silence.due() - began)
+        assert_eq!(silence.check(began), Verdict::Normal);
+        let suspect = silence.due() - began;
+        while silence.check(silence.due()) == Verdict::Suspect {}
+        (suspect, silence.due() - began)
     }
 
     #[test]
-    fn a_node_that_has_been_slow_is_given_as_much_longer() {
+    fn timeouts_grow_by_the_last_round_trip() {
         let mut silence = Silence::new(Instant::now());
         for took in [2_000, 5, 9_000, 0].map(Duration::from_millis) {
             silence.answered(took, Instant::now());
-            assert_eq!(times(&mut silence), (took + DOUBT, took + LEAST));
+            assert_eq!(times(&mut silence), (took + PROBE_AFTER, took + MIN_TIMEOUT));
         }
     }
 
     #[test]
-    fn after_each_silent_stream_the_next_has_twice_the_time() {
+    fn the_timeout_doubles_after_each_silent_stream() {
         let mut silence = Silence::new(Instant::now());
         for factor in [1, 2, 4, 8, 8] {
-            assert_eq!(times(&mut silence), (DOUBT, factor * LEAST));
+            assert_eq!(times(&mut silence), (PROBE_AFTER, factor * MIN_TIMEOUT));
         }
     }
 }

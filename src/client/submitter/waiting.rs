@@ -1,4 +1,4 @@
-//! A package between its caller and its answer.
+//! An unconfirmed package of a submitter, and the way its outcome returns to the caller.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -7,28 +7,28 @@ use tokio::time::Instant;
 use wharf_base::types::fetch::fetch_line;
 
 use super::order::{Keys, Stopped};
-use super::wire::Kept;
-use crate::{Error, Submitted, Taken};
+use super::wire::EncodedPackage;
+use crate::{Error, Submitted, SubmittedRef};
 
 /// Callback that receives the outcome in the submitter's task.
-pub(super) type Then = Box<dyn FnOnce(Result<Taken<'_>, Error>) + Send>;
+pub(super) type Then = Box<dyn FnOnce(Result<SubmittedRef<'_>, Error>) + Send>;
 
-/// Where an answer goes.
+/// Where to deliver a package's outcome.
 pub(super) enum Answer {
     Ticket(oneshot::Sender<Result<Submitted, Error>>),
     Then(Then),
 }
 
-/// A package that was handed in.
+/// A package in the inbox.
 pub(super) struct Arrived {
-    pub package: Kept,
+    pub package: EncodedPackage,
     pub keys: Keys,
     pub answer: Answer,
 }
 
-/// An unconfirmed package. Code that drops one must free its window slot with `Outlet::make_room`.
+/// An unconfirmed package. Code that drops one must free its window slot with `Receiver::free_slots`.
 pub(super) struct Waiting {
-    pub package: Kept,
+    pub package: EncodedPackage,
     pub keys: Keys,
     /// Position in submission order.
     pub position: u64,
@@ -42,10 +42,10 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    pub fn answer(&mut self, result: Result<Taken<'_>, Error>) {
+    pub fn answer(&mut self, result: Result<SubmittedRef<'_>, Error>) {
         let result = result.map_err(|error| error.or_unknown(self.unknown));
         match self.answer.take() {
-            // Whoever dropped the ticket does not want to know.
+            // The caller may have dropped the ticket.
             Some(Answer::Ticket(answer)) => drop(answer.send(result.map(Submitted::from))),
             Some(Answer::Then(then)) => catch_unwind(AssertUnwindSafe(|| then(result))).unwrap_or_else(|_| {
                 // The panic hook has reported the message and location.

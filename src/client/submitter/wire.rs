@@ -1,6 +1,7 @@
-//! What a submitter says and hears. A package is written once, where it is handed in, and waits for its answer as a piece of a
-//! message: the parts that it was made of would have to be fetched from far away by then. Of an answer no more is read than it
-//! tells.
+//! Encodes a submitter's requests and decodes its responses.
+//!
+//! A package is encoded once, in the caller's task, while its fields are still in the CPU cache. It stays encoded until
+//! it is confirmed. Successful results are decoded without allocating.
 
 use std::ops::Range;
 
@@ -18,11 +19,11 @@ use wharf_base::types::limits;
 
 use crate::error::malformed;
 use crate::packages::submitted;
-use crate::{Error, NewPackage, Taken, ids};
+use crate::{Error, NewPackage, SubmittedRef, ids};
 
 pub const METHOD: &str = "/wharf.v1.PackageService/SubmitStream";
 
-/// Fields of `SubmitStreamRequest`, `NewPackage`, `SubmitStreamResponse` and `SubmitResult`.
+/// Field numbers of `SubmitStreamRequest`, `NewPackage`, `SubmitStreamResponse` and `SubmitResult`.
 const SEQ: u32 = 1;
 const PACKAGES: u32 = 2;
 const PAYLOAD: u32 = 4;
@@ -30,19 +31,19 @@ const RESULTS: u32 = 2;
 const QUEUE: u32 = 1;
 const ID: u32 = 2;
 
-/// A `SubmitStreamRequest`, written with room for so many bytes.
-pub fn request<'a>(seq: u64, packages: impl Iterator<Item = &'a Kept>, room: usize) -> Written {
-    let mut request = Written::with_capacity(room);
+/// Encodes a `SubmitStreamRequest` into a buffer of the given initial capacity.
+pub fn request<'a>(seq: u64, packages: impl Iterator<Item = &'a EncodedPackage>, capacity: usize) -> Written {
+    let mut request = Written::with_capacity(capacity);
     write::number(SEQ, seq, request.fields());
     packages.for_each(|package| request.message(PACKAGES, &package.0));
     request
 }
 
-/// A package as it is sent, kept for another try.
-pub struct Kept(Written);
+/// An encoded `NewPackage`, kept for retries.
+pub struct EncodedPackage(Written);
 
-impl Kept {
-    /// Takes the package apart. One without an id gets a new one.
+impl EncodedPackage {
+    /// Encodes the package, moving some fields out of it. Generates an id if it has none.
     pub fn new(package: &mut NewPackage, env: &Env) -> Self {
         let (queue, own_id) = (std::mem::take(&mut package.queue), std::mem::take(&mut package.id));
         let payload = std::mem::take(&mut package.payload);
@@ -50,25 +51,25 @@ impl Kept {
         let id: &str = if own_id.is_empty() { ids::mint_in(&mut minted, env) } else { &own_id };
         let rest = if has_options(package) { package.encoded_len() } else { 0 };
         let names = write::bytes_len(queue.as_bytes()) + write::bytes_len(id.as_bytes());
-        let mut written = Written::with_capacity(names + rest + write::payload_room(&payload));
+        let mut written = Written::with_capacity(names + rest + write::payload_capacity(&payload));
         let fields = written.fields();
         write::bytes(QUEUE, queue.as_bytes(), fields);
         write::bytes(ID, id.as_bytes(), fields);
         if rest > 0 {
             package.encode_raw(fields);
         }
-        // Fields may stand in any order.
+        // Protobuf allows fields in any order.
         written.payload(PAYLOAD, &payload);
         Self(written)
     }
 
-    /// In a message, but for what stands before it.
+    /// The encoded size, without the field's tag and length.
     pub fn size_bytes(&self) -> usize {
         self.0.size_bytes()
     }
 }
 
-/// Whether a package says more than its names and its payload: few do, and to measure what it says takes longer.
+/// Whether a field besides the queue, id and payload is set. That is rare, and this is faster than `encoded_len`.
 fn has_options(package: &NewPackage) -> bool {
     let NewPackage {
         queue: _,
@@ -108,14 +109,14 @@ fn has_options(package: &NewPackage) -> bool {
 pub struct Answer {
     pub seq: u64,
     message: Bytes,
-    /// Where each result stands, with its length before it.
+    /// The position of each result in `message`, including its length prefix.
     results: Vec<Range<usize>>,
 }
 
 impl Answer {
-    /// For [`became`].
+    /// The encoded results, for [`outcome`].
     pub fn results(&self) -> impl ExactSizeIterator<Item = &[u8]> {
-        self.results.iter().map(move |place| &self.message[place.clone()])
+        self.results.iter().map(move |range| &self.message[range.clone()])
     }
 
     fn of(message: Bytes) -> Result<Self, DecodeError> {
@@ -132,8 +133,8 @@ impl Answer {
             if (field, wire_type) == (RESULTS, WireType::LengthDelimited) {
                 let end = message.len() - left.len();
                 if results.is_empty() {
-                    // The others are about as long.
-                    results.reserve(limits::MAX_PACKAGES_A_SUBMIT.min(message.len() / (end - begin)));
+                    // Assume that the other results have a similar size.
+                    results.reserve(limits::MAX_PACKAGES_PER_SUBMIT.min(message.len() / (end - begin)));
                 }
                 results.push(begin..end);
             }
@@ -148,23 +149,23 @@ impl Read for Answer {
     }
 }
 
-/// What became of a package, by its result.
-pub fn became(result: &[u8]) -> Result<Taken<'_>, Error> {
-    if let Some(taken) = taken(result) {
-        return Ok(taken);
+/// Decodes the outcome of one package.
+pub fn outcome(result: &[u8]) -> Result<SubmittedRef<'_>, Error> {
+    if let Some(accepted) = accepted(result) {
+        return Ok(accepted);
     }
     let result = SubmitResult::decode_length_delimited(result);
-    result.map_err(|_| malformed("a result cannot be decoded")).and_then(submitted).map(Taken::from)
+    result.map_err(|_| malformed("a result cannot be decoded")).and_then(submitted).map(SubmittedRef::from)
 }
 
-/// Nearly always a result holds the package's names, and nothing else.
-fn taken(mut result: &[u8]) -> Option<Taken<'_>> {
+/// The fast path for a result that has only a queue and an id.
+fn accepted(mut result: &[u8]) -> Option<SubmittedRef<'_>> {
     varint(&mut result)?;
     let (queue, id) = (next_text(&mut result, QUEUE)?, next_text(&mut result, ID)?);
-    result.is_empty().then(|| Taken { queue: queue.into(), id: id.into(), duplicate: false })
+    result.is_empty().then(|| SubmittedRef { queue: queue.into(), id: id.into(), duplicate: false })
 }
 
-/// The text that comes next, if it is that of this field; then it is passed.
+/// Consumes the next field if it is the string field `field`.
 fn next_text<'a>(message: &mut &'a [u8], field: u32) -> Option<&'a str> {
     let key = varint(message)?;
     let len = usize::try_from(varint(message)?).ok()?;
@@ -183,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_reads_what_it_knows_also_when_it_is_sent_again() {
+    fn requests_decode_with_prost_also_when_resent() {
         let packages = [
             NewPackage::new("jobs", "x").with_label("size", "small"),
             NewPackage::new("mails", vec![7; 300]).with_priority(3),
@@ -202,25 +203,26 @@ mod tests {
             NewPackage::default(),
         ];
         let packages: Vec<_> = packages.into_iter().map(|package| package.with_id("a")).collect();
-        let kept: Vec<_> = packages.iter().cloned().map(|mut package| Kept::new(&mut package, &Env::real())).collect();
-        let known = SubmitStreamRequest { seq: 9, packages, atomic: false };
+        let kept: Vec<_> =
+            packages.iter().cloned().map(|mut package| EncodedPackage::new(&mut package, &Env::real())).collect();
+        let expected = SubmitStreamRequest { seq: 9, packages, atomic: false };
         for _ in 0..2 {
             let written = request(9, kept.iter(), 0).to_vec();
-            assert_eq!(written.len(), known.encoded_len());
-            assert!(SubmitStreamRequest::decode(&*written) == Ok(known.clone()));
+            assert_eq!(written.len(), expected.encoded_len());
+            assert!(SubmitStreamRequest::decode(&*written) == Ok(expected.clone()));
         }
     }
 
     #[test]
-    fn a_package_without_an_id_is_sent_with_a_new_one() {
-        let kept = [(); 2].map(|()| Kept::new(&mut NewPackage::new("jobs", "x"), &Env::real()));
-        let request = SubmitStreamRequest::decode(&*request(1, kept.iter(), 0).to_vec()).expect("a node can read it");
+    fn a_missing_id_is_generated() {
+        let kept = [(); 2].map(|()| EncodedPackage::new(&mut NewPackage::new("jobs", "x"), &Env::real()));
+        let request = SubmitStreamRequest::decode(&*request(1, kept.iter(), 0).to_vec()).expect("it decodes");
         let [one, other] = &request.packages[..] else { panic!("two were sent: {request:?}") };
         assert!(one.id.len() == ids::BYTES && one.id != other.id, "{request:?}");
     }
 
     #[test]
-    fn a_result_is_what_it_was_told_to_be() {
+    fn results_decode_as_with_prost() {
         let result = |queue: &str, id: &str| SubmitResult { queue: queue.into(), id: id.into(), ..Default::default() };
         let long = "x".repeat(200);
         let error = Some(tonic_types::pb::Status { code: 5, message: "no such queue".into(), details: Vec::new() });
@@ -237,12 +239,12 @@ mod tests {
         let answer = Answer::of(response.encode_to_vec().into()).expect("it is well formed");
         assert_eq!((answer.seq, answer.results().len()), (300, results.len()));
         for (read, result) in answer.results().zip(results) {
-            let (read, known) = (became(read).map(Submitted::from), submitted(result));
-            assert_eq!(read.map_err(|error| error.code()), known.map_err(|error| error.code()));
+            let (read, expected) = (outcome(read).map(Submitted::from), submitted(result));
+            assert_eq!(read.map_err(|error| error.code()), expected.map_err(|error| error.code()));
         }
-        // A queue's name that is no text, and one that is longer than its result.
+        // A queue name that is not UTF-8, and one that extends past the end of its result.
         for broken in [&[4, 0x0A, 2, 0xFF, 0xFF][..], &[4, 0x0A, 9, b'a', b'b']] {
-            assert!(became(broken).is_err_and(|error| error.is_unknown()), "{broken:?}");
+            assert!(outcome(broken).is_err_and(|error| error.is_unknown()), "{broken:?}");
         }
     }
 }

@@ -54,6 +54,6 @@ impl Net for Memory {
 async fn refused_connections_are_reported_long_before_the_call_deadline() {
     let within = Duration::from_millis(wharf_base::types::limits::CLIENT_REFUSED_MS);
     let began = tokio::time::Instant::now();
-    Memory::default().client("nobody:1").check_reachable(within).await.expect_err("nobody listens");
+    Memory::default().client("closed:1").check_reachable(within).await.expect_err("nothing listens");
     assert!(began.elapsed() <= within * 2, "{:?}", began.elapsed());
 }

@@ -1,9 +1,9 @@
-//! Workers whose streams break, move and end.
+//! Workers whose streams break, move to another node or end.
 
 use super::*;
 
 #[tokio::test]
-async fn a_worker_reattaches_with_all_it_holds_and_settles_once_more() {
+async fn a_worker_reattaches_with_its_leases_and_resends_settlements() {
     let mut fake = Fake::start().await;
     let gate = Arc::new(tokio::sync::Semaphore::new(0));
     let handler_gate = gate.clone();
@@ -11,9 +11,9 @@ async fn a_worker_reattaches_with_all_it_holds_and_settles_once_more() {
     let run = tokio::spawn(worker.run(move |delivery: worker::Delivery| {
         let gate = handler_gate.clone();
         async move {
-            // The first ends at once, the others when the test lets them.
+            // The first finishes at once, and the others when the test allows it.
             if delivery.fence != 10 {
-                gate.acquire().await.expect("the gate stays").forget();
+                gate.acquire().await.expect("the gate is not closed").forget();
             }
             Ok::<_, Failure>(delivery.id.clone())
         }
@@ -25,7 +25,7 @@ async fn a_worker_reattaches_with_all_it_holds_and_settles_once_more() {
     stream.welcome(&hello, &[]).await;
     stream.deliver(&[10, 11, 12, 13]).await;
     assert_eq!(stream.done().await, [10]);
-    // The answer is lost with the stream.
+    // The acknowledgement is lost with the stream.
     stream.cut().await;
 
     let mut stream = fake.stream().await;
@@ -35,7 +35,7 @@ async fn a_worker_reattaches_with_all_it_holds_and_settles_once_more() {
     assert_eq!(held, [10, 11, 12, 13], "done, running and unstarted are all held");
     use verdict::Kind::{Gone, Keep};
     stream.welcome(&again, &[Keep, Keep, Keep, Gone]).await;
-    // What the cluster thinks did not arrive comes again, with the same fence.
+    // The cluster redelivers, with the same fence, what it believes was not received.
     stream.deliver(&[11]).await;
     assert_eq!(stream.done().await, [10], "the unanswered completion is sent again");
     stream.settled(&[10]).await;
@@ -47,10 +47,10 @@ async fn a_worker_reattaches_with_all_it_holds_and_settles_once_more() {
     finished.sort();
     assert_eq!(finished, [11, 12]);
     stream.settled(&[11, 12]).await;
-    stream.tell(Tell::EndOfWork(EndOfWork { queue: "jobs".into() })).await;
-    assert!(matches!(stream.next().await, (13, Ask::Drain(_))));
+    stream.respond(ToWorker::EndOfWork(EndOfWork { queue: "jobs".into() })).await;
+    assert!(matches!(stream.next().await, (13, FromWorker::Drain(_))));
     drop(stream);
-    let summary = run.await.expect("no panic").expect("the worker ends well");
+    let summary = run.await.expect("no panic").expect("the worker succeeds");
     assert_eq!(
         summary,
         worker::Summary { delivered: 4, completed: 3, lost: 1, reattached: 1, end_of_work: true, ..Default::default() }
@@ -58,7 +58,7 @@ async fn a_worker_reattaches_with_all_it_holds_and_settles_once_more() {
 }
 
 #[tokio::test]
-async fn a_worker_goes_on_without_a_queue_that_was_deleted_while_it_was_away() {
+async fn a_worker_continues_without_a_queue_deleted_during_a_disconnect() {
     let mut fake = Fake::start().await;
     let gate = Arc::new(tokio::sync::Semaphore::new(0));
     let handler_gate = gate.clone();
@@ -66,7 +66,7 @@ async fn a_worker_goes_on_without_a_queue_that_was_deleted_while_it_was_away() {
     let run = tokio::spawn(worker.run(move |_| {
         let gate = handler_gate.clone();
         async move {
-            gate.acquire().await.expect("the gate stays").forget();
+            gate.acquire().await.expect("the gate is not closed").forget();
             Ok::<_, Failure>(())
         }
     }));
@@ -80,7 +80,7 @@ async fn a_worker_goes_on_without_a_queue_that_was_deleted_while_it_was_away() {
     refused.hello().await;
     let mut details = ErrorDetails::new();
     details.set_error_info("QUEUE_NOT_FOUND", "wharf", [("queue".to_owned(), "gone".to_owned())]);
-    let status = Status::with_error_details(Code::NotFound, "told", details);
+    let status = Status::with_error_details(Code::NotFound, "refused", details);
     refused.to_worker.send(Err(status)).await.expect("the worker listens");
 
     let mut stream = fake.stream().await;
@@ -88,37 +88,37 @@ async fn a_worker_goes_on_without_a_queue_that_was_deleted_while_it_was_away() {
     assert_eq!(hello.queues, ["jobs"]);
     stream.welcome(&hello, &[verdict::Kind::Keep]).await;
     gate.add_permits(1);
-    assert_eq!(stream.done().await, [1], "its handler went on");
+    assert_eq!(stream.done().await, [1], "the handler kept running");
     stream.settled(&[1]).await;
-    stream.tell(Tell::EndOfWork(EndOfWork { queue: "jobs".into() })).await;
-    assert!(matches!(stream.next().await.1, Ask::Drain(_)));
+    stream.respond(ToWorker::EndOfWork(EndOfWork { queue: "jobs".into() })).await;
+    assert!(matches!(stream.next().await.1, FromWorker::Drain(_)));
     drop(stream);
-    let summary = run.await.expect("no panic").expect("it ends well");
+    let summary = run.await.expect("no panic").expect("the worker succeeds");
     assert!(summary.end_of_work && summary.completed == 1, "{summary:?}");
 }
 
 #[tokio::test]
-async fn a_worker_moves_on_from_a_dead_node_and_follows_goaway() {
+async fn a_worker_skips_a_dead_node_and_follows_goaway() {
     let (mut first, mut leader) = (Fake::start().await, Fake::start().await);
-    let addrs = format!("{NOBODY},{}", first.addr);
-    let client = Client::new(&addrs).expect("the addresses are good");
+    let addrs = format!("{CLOSED_ADDR},{}", first.addr);
+    let client = Client::new(&addrs).expect("the addresses are valid");
     let run = tokio::spawn(client.worker(["jobs"]).run(|_| async { Ok::<_, Failure>(()) }));
     let mut stream = first.stream().await;
     let hello = stream.hello().await;
     stream.welcome(&hello, &[]).await;
     let goaway = Goaway { leader: leader.addr.clone(), reason: "another leads".into() };
-    stream.tell(Tell::Goaway(goaway)).await;
+    stream.respond(ToWorker::Goaway(goaway)).await;
     let mut stream = leader.stream().await;
     let hello = stream.hello().await;
     stream.welcome(&hello, &[]).await;
-    stream.tell(Tell::EndOfWork(EndOfWork { queue: "default/jobs".into() })).await;
-    assert!(matches!(stream.next().await.1, Ask::Drain(_)));
+    stream.respond(ToWorker::EndOfWork(EndOfWork { queue: "default/jobs".into() })).await;
+    assert!(matches!(stream.next().await.1, FromWorker::Drain(_)));
     drop(stream);
-    assert!(run.await.expect("no panic").expect("it ends well").end_of_work);
+    assert!(run.await.expect("no panic").expect("the worker succeeds").end_of_work);
 }
 
 #[tokio::test]
-async fn a_worker_goes_on_at_the_leader_but_stays_if_that_cannot_be_reached() {
+async fn a_worker_moves_to_the_leader_unless_it_is_unreachable() {
     let (mut follower, mut leader) = (Fake::start().await, Fake::start().await);
     *follower.node.leader.lock() = Some(leader.addr.clone());
     let run = tokio::spawn(follower.client().worker(["jobs"]).run(|_| async { Ok::<_, Failure>(()) }));
@@ -129,23 +129,23 @@ async fn a_worker_goes_on_at_the_leader_but_stays_if_that_cannot_be_reached() {
     assert_eq!(stream.hello().await.session, hello.session);
     stream.welcome(&hello, &[]).await;
 
-    // From now on the follower names a leader behind a wall.
-    *follower.node.leader.lock() = Some(NOBODY.to_owned());
-    stream.tell(Tell::Goaway(Goaway { leader: String::new(), reason: "leadership ended".into() })).await;
+    // From now on, the follower reports an unreachable leader.
+    *follower.node.leader.lock() = Some(CLOSED_ADDR.to_owned());
+    stream.respond(ToWorker::Goaway(Goaway { leader: String::new(), reason: "leadership ended".into() })).await;
     let mut stream = follower.stream().await;
     let hello = stream.hello().await;
     stream.welcome(&hello, &[]).await;
     let mut stream = follower.stream().await;
     let hello = stream.hello().await;
     stream.welcome(&hello, &[]).await;
-    stream.tell(Tell::EndOfWork(EndOfWork { queue: "jobs".into() })).await;
-    assert!(matches!(stream.next().await.1, Ask::Drain(_)), "it stays on the follower's stream");
+    stream.respond(ToWorker::EndOfWork(EndOfWork { queue: "jobs".into() })).await;
+    assert!(matches!(stream.next().await.1, FromWorker::Drain(_)), "it stays on the follower's stream");
     drop(stream);
-    assert!(run.await.expect("no panic").expect("it ends well").end_of_work);
+    assert!(run.await.expect("no panic").expect("the worker succeeds").end_of_work);
 }
 
 #[tokio::test]
-async fn a_drained_worker_gives_back_what_it_did_not_start() {
+async fn a_draining_worker_releases_prefetched_packages() {
     let mut fake = Fake::start().await;
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let gate = Arc::new(tokio::sync::Semaphore::new(0));
@@ -156,7 +156,7 @@ async fn a_drained_worker_gives_back_what_it_did_not_start() {
         let (gate, started) = (handler_gate.clone(), started.clone());
         async move {
             started.send(()).await.expect("the test waits for it");
-            gate.acquire().await.expect("the gate stays").forget();
+            gate.acquire().await.expect("the gate is not closed").forget();
             Err::<(), _>(Failure::permanent("no good"))
         }
     }));
@@ -167,17 +167,17 @@ async fn a_drained_worker_gives_back_what_it_did_not_start() {
     starts.recv().await.expect("the first is started");
     stop.send(()).expect("the worker listens");
     let (received, release) = stream.next().await;
-    let Ask::Release(release) = release else { panic!("expected a Release, got {release:?}") };
+    let FromWorker::Release(release) = release else { panic!("expected a Release, got {release:?}") };
     assert_eq!(release.held.iter().map(|held| held.fence).collect::<Vec<_>>(), [2, 3]);
     assert_eq!(received, 3);
-    assert!(matches!(stream.next().await.1, Ask::Drain(_)));
+    assert!(matches!(stream.next().await.1, FromWorker::Drain(_)));
     stream.settled(&[2, 3]).await;
     gate.add_permits(1);
-    let Ask::Fail(fail) = stream.next().await.1 else { panic!("expected a Fail") };
+    let FromWorker::Fail(fail) = stream.next().await.1 else { panic!("expected a Fail") };
     assert!(fail.failed[0].permanent);
     stream.settled(&[1]).await;
     drop(stream);
-    let summary = run.await.expect("no panic").expect("it ends well");
+    let summary = run.await.expect("no panic").expect("the worker succeeds");
     assert_eq!(summary, worker::Summary { delivered: 3, failed: 1, released: 2, ..Default::default() });
 }
 
@@ -189,14 +189,14 @@ async fn a_fast_handler_raises_the_default_credit_before_its_completion() {
     let hello = stream.hello().await;
     stream.welcome(&hello, &[]).await;
     stream.deliver(&[1]).await;
-    let Ask::SetCredit(credit) = stream.next_with_credit().await.1 else { panic!("expected a SetCredit") };
+    let FromWorker::SetCredit(credit) = stream.next_with_credit().await.1 else { panic!("expected a SetCredit") };
     assert!(credit.max_in_flight > hello.max_in_flight, "{credit:?} after {hello:?}");
     assert_eq!(stream.done().await, [1]);
     run.abort();
 }
 
 #[tokio::test]
-async fn a_session_that_was_closed_settles_what_is_left_and_ends() {
+async fn a_worker_whose_session_was_closed_settles_the_rest_and_stops() {
     let mut fake = Fake::start().await;
     let worker = fake.client().worker(["jobs"]).max_in_flight(64).build();
     let run = tokio::spawn(worker.run(|_| async { Ok::<_, Failure>(()) }));
@@ -205,15 +205,15 @@ async fn a_session_that_was_closed_settles_what_is_left_and_ends() {
     stream.welcome(&hello, &[]).await;
     stream.deliver(&[1]).await;
     assert_eq!(stream.done().await, [1]);
-    // An operator drained it; the end of the stream overtakes the outcome.
+    // An operator drained the session, and the stream ends before the outcome arrives.
     drop(stream);
     let mut stream = fake.stream().await;
     let hello = stream.hello().await;
     assert_eq!(hello.held.len(), 1);
     stream.welcome(&hello, &[verdict::Kind::Settled]).await;
-    assert!(matches!(stream.next().await.1, Ask::Drain(_)));
+    assert!(matches!(stream.next().await.1, FromWorker::Drain(_)));
     drop(stream);
-    let summary = run.await.expect("no panic").expect("it ends well");
+    let summary = run.await.expect("no panic").expect("the worker succeeds");
     assert_eq!(summary, worker::Summary { delivered: 1, completed: 1, reattached: 1, ..Default::default() });
 }
 
@@ -236,23 +236,27 @@ async fn a_revoked_handler_is_cancelled_and_a_panic_is_a_failure() {
     stream.welcome(&hello, &[]).await;
     stream.deliver(&[1, 2]).await;
     let held = vec![Held { queue: "jobs".into(), id: "p1".into(), fence: 1 }];
-    stream.tell(Tell::Revoke(Revoke { held, reason: "cancelled".into() })).await;
-    let Ask::Fail(fail) = stream.next().await.1 else { panic!("expected a Fail") };
+    stream.respond(ToWorker::Revoke(Revoke { held, reason: "cancelled".into() })).await;
+    let FromWorker::Fail(fail) = stream.next().await.1 else { panic!("expected a Fail") };
     assert_eq!((fail.failed[0].fence, fail.failed[0].code.as_str()), (2, "PANIC"));
     stream.settled(&[2]).await;
-    stream.tell(Tell::EndOfWork(EndOfWork { queue: "jobs".into() })).await;
-    assert!(matches!(stream.next_with_credit().await.1, Ask::Drain(_) | Ask::SetCredit(_)));
+    stream.respond(ToWorker::EndOfWork(EndOfWork { queue: "jobs".into() })).await;
+    assert!(matches!(stream.next_with_credit().await.1, FromWorker::Drain(_) | FromWorker::SetCredit(_)));
     drop(stream);
-    // The stream broke before its goodbye was seen or after: either way nothing is held.
-    let summary = tokio::time::timeout(SOON, run).await.expect("it ends").expect("no panic").expect("it ends well");
+    // The stream may break before or after the worker has drained. Either way, it holds nothing.
+    let summary = tokio::time::timeout(SOON, run)
+        .await
+        .expect("the worker stops")
+        .expect("no panic")
+        .expect("the worker succeeds");
     assert_eq!((summary.lost, summary.failed), (1, 1));
 }
 
 #[tokio::test]
-async fn a_worker_that_nobody_will_ever_take_says_so() {
-    let client = Client::new(NOBODY).expect("the address is good");
+async fn a_worker_fails_if_it_cannot_attach_in_time() {
+    let client = Client::new(CLOSED_ADDR).expect("the address is valid");
     let worker = client.worker(["jobs"]).attach_timeout(Duration::from_millis(50));
-    let error = worker.run(|_| async { Ok::<_, Failure>(()) }).await.expect_err("nobody listens");
+    let error = worker.run(|_| async { Ok::<_, Failure>(()) }).await.expect_err("nothing listens");
     assert_eq!(error.code(), Code::Unavailable);
     assert!(!error.is_unknown());
 }

@@ -1,4 +1,4 @@
-//! A worker's options.
+//! [`Worker`] and its [`Builder`].
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -17,7 +17,7 @@ use super::run::{Handle, Runner};
 use crate::call::FOREVER;
 use crate::{Client, Error};
 
-/// A program that works packages. Build one with [`Client::worker`], then [`Worker::run`] it.
+/// Runs a handler for each package of its queues. Build one with [`Client::worker`], then call [`Worker::run`].
 pub struct Worker {
     pub(super) client: Client,
     pub(super) options: Options,
@@ -30,7 +30,7 @@ pub(super) type Observer = Arc<dyn Fn(&Event) + Send + Sync>;
 /// See [`Builder::on_completion_retry`].
 pub(super) type RetryObserver = Box<dyn Fn(&Lease, &Error) + Send + Sync>;
 
-/// See [`Builder`].
+/// The settings of [`Builder`].
 pub(super) struct Options {
     pub name: String,
     pub session: String,
@@ -39,7 +39,7 @@ pub(super) struct Options {
     pub queue_kinds: Vec<(String, Vec<String>)>,
     pub labels: BTreeMap<String, String>,
     pub concurrency: u32,
-    /// None: see [`Self::credit`].
+    /// `None` selects adaptive prefetch, up to [`Self::credit`].
     pub max_in_flight: Option<u32>,
     pub max_in_flight_bytes: u64,
     pub batch: usize,
@@ -74,7 +74,7 @@ impl Worker {
             concurrency: 1,
             max_in_flight: None,
             max_in_flight_bytes: limits::DEFAULT_MAX_IN_FLIGHT_BYTES,
-            batch: limits::MAX_SETTLEMENTS_A_MESSAGE,
+            batch: limits::MAX_SETTLEMENTS_PER_MESSAGE,
             extend: true,
             max_silence: None,
             cancel_grace: Duration::from_millis(limits::CLIENT_CANCEL_GRACE_MS),
@@ -87,12 +87,12 @@ impl Worker {
         Builder { worker: Worker { client, options, drain: futures::future::pending().boxed() } }
     }
 
-    /// The session's id.
+    /// Returns the session id.
     pub fn session(&self) -> &str {
         &self.options.session
     }
 
-    /// How many completions were accepted, told while it runs.
+    /// Returns a live counter of accepted completions.
     #[doc(hidden)]
     pub fn completed(&self) -> Arc<AtomicU64> {
         self.options.completed.clone()
@@ -154,17 +154,18 @@ pub struct Builder {
 }
 
 impl Builder {
+    /// Returns the worker. It connects when it is run.
     pub fn build(self) -> Worker {
         self.worker
     }
 
-    /// The program's name, for people.
+    /// Sets the name that operators see in worker lists.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.worker.options.name = name.into();
         self
     }
 
-    /// Only packages of this kind; may be called several times. All kinds if never called.
+    /// Receives only packages of this kind. If called repeatedly, any of the kinds matches. Default: all kinds.
     pub fn kind(mut self, kind: impl Into<String>) -> Self {
         self.worker.options.kinds.push(kind.into());
         self
@@ -183,12 +184,13 @@ impl Builder {
         self
     }
 
+    /// Adds a label to the worker's session.
     pub fn label(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.worker.options.labels.insert(key.into(), value.into());
         self
     }
 
-    /// How many handlers run at once; at least 1, which is the default.
+    /// Sets how many handlers run concurrently. Default and minimum: 1.
     pub fn concurrency(mut self, handlers: u32) -> Self {
         self.worker.options.concurrency = handlers.max(1);
         self
@@ -202,19 +204,19 @@ impl Builder {
         self
     }
 
-    /// How many bytes of packages are held at once; 16 MiB by default.
+    /// Limits the total size of the packages that the worker holds. Default: 16 MiB.
     pub fn max_in_flight_bytes(mut self, bytes: u64) -> Self {
         self.worker.options.max_in_flight_bytes = bytes;
         self
     }
 
-    /// At most so many settlements in one message; 1000 by default. Fewer cost more messages.
+    /// Sets the maximum number of settlements in one message. Default and maximum: 1,000.
     pub fn batch(mut self, settlements: usize) -> Self {
-        self.worker.options.batch = settlements.clamp(1, limits::MAX_SETTLEMENTS_A_MESSAGE);
+        self.worker.options.batch = settlements.clamp(1, limits::MAX_SETTLEMENTS_PER_MESSAGE);
         self
     }
 
-    /// False: leases are not extended while handlers run, so a handler has one lease's time.
+    /// Sets whether leases are extended while handlers run. If not, a handler has one lease's time. Default: `true`.
     pub fn auto_extend(mut self, extend: bool) -> Self {
         self.worker.options.extend = extend;
         self
@@ -227,25 +229,25 @@ impl Builder {
         self
     }
 
-    /// A handler whose lease is gone is dropped so long after its token was cancelled; 5 s by default.
+    /// Sets how long a handler may keep running after its lease is lost, before it is dropped. Default: 5 seconds.
     pub fn cancel_grace(mut self, grace: Duration) -> Self {
         self.worker.options.cancel_grace = grace;
         self
     }
 
-    /// A draining worker waits so long for its handlers; 5 min by default.
+    /// Sets how long a draining worker waits for its handlers. Default: 5 minutes.
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
         self.worker.options.drain_timeout = timeout.min(FOREVER);
         self
     }
 
-    /// How long the first attach may take until [`Worker::run`] gives up; 60 s by default.
+    /// Sets how long [`Worker::run`] tries to make its first connection before it fails. Default: 60 seconds.
     pub fn attach_timeout(mut self, timeout: Duration) -> Self {
         self.worker.options.attach_timeout = timeout.min(FOREVER);
         self
     }
 
-    /// Drains once this future is done: gives back what was not started, ends what runs, and goes.
+    /// Drains when `signal` resolves: the worker releases prefetched packages, finishes running ones and returns.
     pub fn drain_on(mut self, signal: impl Future<Output = ()> + Send + 'static) -> Self {
         self.worker.drain = signal.boxed();
         self
@@ -256,7 +258,7 @@ impl Builder {
         self.drain_on(termination())
     }
 
-    /// Called with everything that happens. It runs in the worker's loop: it must not block.
+    /// Sets a callback for every [`Event`]. It runs in the worker's loop and must not block.
     pub fn on_event(mut self, observer: impl Fn(&Event) + Send + Sync + 'static) -> Self {
         self.worker.options.on_event = Some(Arc::new(observer));
         self
@@ -269,7 +271,7 @@ impl Builder {
         self
     }
 
-    /// Builds and runs; see [`Worker::run`].
+    /// Builds the worker and calls [`Worker::run`].
     pub async fn run<H, R, C, F>(self, handler: H) -> Result<Summary, Error>
     where
         H: Fn(Delivery) -> R + Send + Sync + 'static,

@@ -1,14 +1,13 @@
-//! A map whose keys are fences; with `()` for values, a set of them.
+//! An ordered map keyed by fence, or a set if the values are `()`.
 //!
-//! The fences of a session grow, and its packages end about in the order in which they came. So nearly everything is put in at
-//! the end and taken out at the front, where a sorted queue does in a step what a tree does with searches and moves.
+//! A session's fences increase, and its packages finish roughly in that order. Most inserts are therefore at the back
+//! and most removals at the front, where a sorted deque is faster than a tree.
 
 use std::collections::VecDeque;
 
-/// See the module.
 pub(super) struct ByFence<V = ()> {
     items: VecDeque<(u64, V)>,
-    /// The place behind the one that was asked for last: whoever asks for many asks in order.
+    /// The index after the last `get_mut`, because consecutive lookups are usually in order.
     next: usize,
 }
 
@@ -31,7 +30,7 @@ impl<V> ByFence<V> {
         self.items.clear();
     }
 
-    /// Where it stands, or belongs.
+    /// Like `binary_search`, with fast paths for both ends.
     #[inline]
     fn find(&self, fence: u64) -> Result<usize, usize> {
         match (self.items.front(), self.items.back()) {
@@ -58,7 +57,7 @@ impl<V> ByFence<V> {
         self.items.get_mut(at).map(|(_, value)| value)
     }
 
-    /// None: there is one already, and it stays.
+    /// Inserts a value. If the fence is already present, returns `None` and keeps the old value.
     #[inline]
     pub fn add(&mut self, fence: u64, value: V) -> Option<&mut V> {
         let at = self.find(fence).err()?;
@@ -98,9 +97,9 @@ mod tests {
 
     use super::*;
 
-    /// Against a tree, with fences that mostly grow and mostly end in order.
+    /// Uses fences that mostly increase.
     #[test]
-    fn it_is_a_map_in_order() {
+    fn behaves_like_a_btree_map() {
         let (mut ours, mut tree) = (ByFence::default(), BTreeMap::new());
         let mut seed = 7_u64;
         for step in 0..20_000_u64 {

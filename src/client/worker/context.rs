@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use super::delivery::Ask;
+use super::delivery::ExtendRequest;
 use super::steps::{Execution, Recorder};
 use crate::Client;
 
@@ -16,7 +16,7 @@ pub(super) type Executions = Mutex<BTreeMap<u64, Arc<Execution>>>;
 
 pub(super) struct Context {
     pub client: Client,
-    pub asks: mpsc::Sender<Ask>,
+    pub extend_requests: mpsc::Sender<ExtendRequest>,
     /// A handler can report progress from any thread.
     pub runtime: Handle,
     executions: Weak<Executions>,
@@ -24,9 +24,9 @@ pub(super) struct Context {
 }
 
 impl Context {
-    pub fn new(client: Client, asks: mpsc::Sender<Ask>, executions: &Arc<Executions>) -> Self {
+    pub fn new(client: Client, extend_requests: mpsc::Sender<ExtendRequest>, executions: &Arc<Executions>) -> Self {
         let executions = Arc::downgrade(executions);
-        Self { client, asks, runtime: Handle::current(), executions, recorder: OnceLock::new() }
+        Self { client, extend_requests, runtime: Handle::current(), executions, recorder: OnceLock::new() }
     }
 
     pub fn register(&self, fence: u64, execution: Arc<Execution>) {

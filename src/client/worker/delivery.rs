@@ -1,4 +1,4 @@
-//! What a handler gets and what it answers.
+//! A handler's input ([`Delivery`]) and its outcomes ([`Completion`] and [`Failure`]).
 
 use std::fmt;
 use std::ops::Deref;
@@ -21,7 +21,7 @@ use crate::{Error, NewPackage, Package, PackageRef, TraceContext};
 
 /// A leased package. Dereferences to the [`Package`].
 pub struct Delivery {
-    /// Boxed as it was read: it is large, and deliveries are moved from hand to hand.
+    /// The package, with its payload. It is boxed so that a delivery is cheap to move.
     pub package: Box<Package>,
     /// The fencing token to pass to other systems. A later lease of the same package always has a higher one.
     pub fence: u64,
@@ -33,9 +33,9 @@ pub struct Delivery {
     pub lease: Duration,
     /// The checkpoint that an earlier attempt saved with [`Self::extend`]. Empty if there is none.
     pub checkpoint: Bytes,
-    /// Made when it is asked for, if nobody will cancel it.
+    /// Created lazily for inline handlers, which are never cancelled.
     cancelled: OnceLock<CancellationToken>,
-    /// None: its lease ends when its handler returns.
+    /// `None` for inline handlers, which cannot extend leases or use steps.
     pub(super) context: Option<Arc<Context>>,
     pub(super) steps: Vec<v1::Step>,
     pub(super) run_id: String,
@@ -95,20 +95,20 @@ impl Delivery {
         self.cancelled.get_or_init(CancellationToken::new)
     }
 
-    /// Extends the lease now, to end `by` from now (None: the queue's lease), and keeps `checkpoint`
-    /// with the package for whoever holds it next (at most 64 KiB; empty: unchanged).
+    /// Extends the lease to `by` from now, or by the queue's `lease` setting if `by` is `None`. A non-empty
+    /// `checkpoint`, of at most 64 KiB, is saved for the next attempt.
     ///
-    /// The worker extends by itself while the handler runs; this is for checkpoints and for other
-    /// lengths.
+    /// The worker already extends leases automatically. Use this to save a checkpoint or to change the lease's
+    /// duration.
     pub async fn extend(&self, by: Option<Duration>, checkpoint: impl Into<Bytes>) -> Result<(), Error> {
         let Some(context) = &self.context else {
             return Err(Error::refused(Code::FailedPrecondition, "the lease ends when this handler returns"));
         };
-        let gone = || Error::refused(Code::Cancelled, "the worker has ended");
+        let stopped = || Error::refused(Code::Cancelled, "the worker has ended");
         let (reply, answer) = oneshot::channel();
-        let ask = Ask { fence: self.fence, by, checkpoint: checkpoint.into(), reply };
-        context.asks.send(ask).await.map_err(|_| gone())?;
-        answer.await.unwrap_or_else(|_| Err(gone()))
+        let request = ExtendRequest { fence: self.fence, by, checkpoint: checkpoint.into(), reply };
+        context.extend_requests.send(request).await.map_err(|_| stopped())?;
+        answer.await.unwrap_or_else(|_| Err(stopped()))
     }
 }
 
@@ -120,8 +120,8 @@ impl Deref for Delivery {
     }
 }
 
-/// A handler's wish for an extension.
-pub(super) struct Ask {
+/// A handler's request to extend its lease.
+pub(super) struct ExtendRequest {
     pub fence: u64,
     pub by: Option<Duration>,
     pub checkpoint: Bytes,
@@ -204,7 +204,7 @@ impl Failure {
         Self { message: message.into(), code: String::new(), then: Then::Retry(None), child: None }
     }
 
-    /// No retry: the package is dead.
+    /// Makes the package DEAD without further attempts.
     pub fn permanent(message: impl Into<String>) -> Self {
         Self { then: Then::Die, ..Self::new(message) }
     }

@@ -1,4 +1,4 @@
-//! What a worker tells about itself while it runs, and at the end.
+//! The events that a running worker reports, and its final summary.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::Error;
 
-/// A lease, as it is named everywhere.
+/// Identifies a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
     pub queue: Arc<str>,
@@ -20,8 +20,8 @@ impl fmt::Display for Lease {
     }
 }
 
-/// The same for the ledger, made for less: of most leases nobody wants to be told. It shares no text with others: to count who
-/// shares it would take longer than to copy it.
+/// The ledger's cheaper form of a [`Lease`], which is built only if it is reported. Copying short strings inline is
+/// faster than reference counting.
 #[derive(Clone, Debug)]
 pub(super) struct Name {
     pub queue: Text,
@@ -30,18 +30,18 @@ pub(super) struct Name {
 }
 
 impl Name {
-    pub fn told(&self) -> Lease {
+    pub fn to_lease(&self) -> Lease {
         Lease { queue: Arc::from(&*self.queue.text()), id: Arc::from(&*self.id.text()), fence: self.fence }
     }
 }
 
-/// Bytes of a text that are kept in place. The ids that SDKs mint have room.
-const IN_PLACE: usize = 38;
+/// Strings up to this length, which includes generated ids, are stored inline.
+const INLINE_BYTES: usize = 38;
 
-/// A queue's name or a package's id.
+/// A queue name or a package id.
 #[derive(Clone, Debug)]
 pub(super) enum Text {
-    Short { len: u8, bytes: [u8; IN_PLACE] },
+    Short { len: u8, bytes: [u8; INLINE_BYTES] },
     Long(Box<str>),
 }
 
@@ -53,7 +53,7 @@ impl Text {
         }
     }
 
-    /// Nothing is lost: it was made of a text.
+    /// The conversion is lossless, because the bytes came from a `str`.
     pub fn text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(self.bytes())
     }
@@ -61,10 +61,10 @@ impl Text {
 
 impl From<&str> for Text {
     fn from(text: &str) -> Self {
-        let mut bytes = [0; IN_PLACE];
+        let mut bytes = [0; INLINE_BYTES];
         match bytes.get_mut(..text.len()) {
-            Some(place) => {
-                place.copy_from_slice(text.as_bytes());
+            Some(prefix) => {
+                prefix.copy_from_slice(text.as_bytes());
                 Self::Short { len: text.len() as u8, bytes }
             }
             None => Self::Long(text.into()),
@@ -81,45 +81,45 @@ pub enum Kind {
     Release,
 }
 
-/// What happens to a worker; see [`super::Builder::on_event`].
+/// An event of a running worker; see [`super::Builder::on_event`].
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The session has a stream. `reattached`: it had one before.
+    /// The worker has connected. `reattached` is true if it had been connected before.
     Attached { session: Arc<str>, epoch: u64, term: u64, node: Arc<str>, reattached: bool },
-    /// The stream broke; the worker connects again.
+    /// The stream broke, and the worker is reconnecting.
     Detached { error: Error },
     /// A package arrived.
     Delivered { lease: Lease, attempt: u32 },
-    /// Its handler starts.
+    /// A package's handler is starting.
     Started { lease: Lease },
-    /// The cluster answered a completion, failure or release. An error: refused, the package is
-    /// somebody else's.
+    /// The cluster responded to a completion, failure or release. An error means that it was rejected, because the
+    /// worker no longer holds the package.
     Settled { lease: Lease, kind: Kind, result: Result<(), Error> },
-    /// The lease ended without the worker's doing; its handler is cancelled.
+    /// The lease expired or was revoked, and its handler is cancelled.
     Lost { lease: Lease, why: String },
-    /// A queue is sealed and has nothing left, or it was deleted.
+    /// A queue is sealed and has no work left, or it was deleted.
     EndOfWork { queue: String },
 }
 
-/// What a worker did; the result of [`super::Worker::run`].
+/// The totals that [`super::Worker::run`] returns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Packages that arrived; one that came twice with the same fence counts once.
+    /// Packages received. A repeated delivery with the same fence counts once.
     pub delivered: u64,
     /// Completions accepted.
     pub completed: u64,
     /// Failures accepted.
     pub failed: u64,
-    /// Leases given back, including by a snooze or a suspension.
+    /// Leases released, including by a snooze or a suspension.
     pub released: u64,
     /// Settlements refused because the lease had ended.
     pub refused: u64,
-    /// Leases that ended without the worker's doing.
+    /// Leases that expired or were revoked.
     pub lost: u64,
-    /// Handlers that were dropped because they did not end in time after a drain.
+    /// Handlers that were dropped at the drain timeout.
     pub abandoned: u64,
-    /// Times that the session got a new stream.
+    /// Number of reconnects.
     pub reattached: u64,
-    /// All its queues ended. False: it was drained.
+    /// True if the worker stopped because all of its queues ended, and false if it was drained.
     pub end_of_work: bool,
 }

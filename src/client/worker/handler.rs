@@ -8,8 +8,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::delivery::{Completion, Failure};
 
-/// Runs a handler; drops it some time after its lease was lost.
-pub(super) async fn work_on(
+/// Runs a handler, and drops it `grace` after its lease is lost.
+pub(super) async fn run_handler(
     work: impl Future<Output = Result<Completion, Failure>>,
     cancelled: CancellationToken,
     grace: Duration,
@@ -19,7 +19,7 @@ pub(super) async fn work_on(
         tokio::time::sleep(grace).await;
     };
     tokio::select! {
-        // In this order, so that a simulation repeats: what is finished counts.
+        // A fixed polling order keeps simulations deterministic, and prefers a finished result.
         biased;
         result = AssertUnwindSafe(work).catch_unwind() => result.unwrap_or_else(|panic| Err(panicked(&*panic))),
         () = too_late => Err(Failure::release()),

@@ -1,9 +1,8 @@
-//! The leases that a worker holds, by fence. Pure: time comes in as an argument, messages go out as
-//! values.
+//! Tracks the leases that a worker holds, by fence. It does no I/O: callers pass in the time and send the messages.
 //!
-//! A lease goes `Queued` (arrived) → `Running` (its handler works) → `Settling` (its settlement is
-//! to be sent, or sent and unanswered) → gone. A revoked lease is gone from anywhere but `Settling`:
-//! there the settlement's own outcome tells.
+//! A lease moves from `Queued` (prefetched) to `Running` to `Settling` (its settlement is unsent or unacknowledged),
+//! and is then removed. A revocation removes a lease at once unless it is `Settling`, where the settlement's outcome
+//! decides.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -30,27 +29,25 @@ use crate::error::reason;
 /// Minimum time between two warnings about refused completions.
 const REFUSAL_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct Ledger {
     leases: ByFence<Box<Entry>>,
-    /// Arrived and not started.
+    /// Prefetched and not started.
     queued: ByFence,
-    /// Settling, and their settlement is to be sent now.
+    /// Leases whose settlement is ready to send.
     unsent: ByFence,
-    /// Settling, and refused for the moment.
-    later: ByFence,
+    /// Leases whose settlement was temporarily refused, and is resent at `resend_at`.
+    refused_for_now: ByFence,
     resend_at: Option<Instant>,
-    /// Running, or finished and refused for the moment, by when they are to be extended.
+    /// When to extend each lease that is running or whose settlement was temporarily refused.
     due: BTreeSet<(Instant, u64)>,
-    /// Leases with an extension to be sent.
+    /// Leases with an extension to send.
     extend: ByFence,
-    /// The highest fence that arrived.
+    /// The highest fence received.
     received_fence: u64,
-    /// The cluster keeps back credit until the next Done, Fail or SetCredit.
-    credit_kept_back: bool,
-    /// How many packages may be worked on at once.
-    hands: usize,
+    /// The cluster withholds credit until the next Done, Fail or SetCredit.
+    credit_withheld: bool,
+    concurrency: usize,
     /// See [`Self::take_warning`].
     warning: Option<(Name, Error)>,
     warned_at: Option<Instant>,
@@ -59,16 +56,16 @@ pub(super) struct Ledger {
 struct Entry {
     name: Name,
     length: Duration,
-    /// Its handler has the time of one lease.
-    left_alone: bool,
-    /// What the handler asked for last; None: the queue's lease.
+    /// The lease is not extended automatically while its handler runs.
+    manual: bool,
+    /// The duration that the handler last requested. `None` means the queue's setting.
     by: Option<Duration>,
     stage: Stage,
-    /// Sent, and not answered. Few leases have one, so it takes no room in the others.
-    asked: Option<Box<Wish>>,
-    /// To be sent after that.
-    wishes: VecDeque<Wish>,
-    /// When it is extended next, while it runs or waits to be taken.
+    /// The extension in flight. It is boxed because few leases have one.
+    in_flight: Option<Box<Renewal>>,
+    /// Extensions to send after that one.
+    pending: VecDeque<Renewal>,
+    /// When to extend the lease next.
     due: Option<Instant>,
 }
 
@@ -78,27 +75,27 @@ enum Stage {
     Settling { result: Result<Completion, Failure>, sent: bool },
 }
 
-/// An extension: the worker's own (no reply) or its handler's.
-pub(super) struct Wish {
+/// A lease extension. Automatic ones have no `reply`.
+pub(super) struct Renewal {
     pub by: Option<Duration>,
     pub checkpoint: Bytes,
     pub reply: Option<oneshot::Sender<Result<(), Error>>>,
 }
 
-impl Wish {
-    fn own(by: Option<Duration>) -> Self {
+impl Renewal {
+    fn automatic(by: Option<Duration>) -> Self {
         Self { by, checkpoint: Bytes::new(), reply: None }
     }
 
     fn answer(self, result: Result<(), Error>) {
         if let Some(reply) = self.reply {
-            // A handler that no longer waits does not want to know.
+            // The handler may have stopped waiting.
             let _ = reply.send(result);
         }
     }
 }
 
-/// What became of a lease.
+/// How a lease ended.
 #[derive(Debug)]
 pub(super) enum Change {
     Settled { lease: Name, kind: Kind, result: Result<(), Error> },
@@ -106,8 +103,8 @@ pub(super) enum Change {
 }
 
 impl Ledger {
-    pub fn new(hands: usize) -> Self {
-        Self { hands, ..Self::default() }
+    pub fn new(concurrency: usize) -> Self {
+        Self { concurrency, ..Self::default() }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -127,12 +124,12 @@ impl Ledger {
         self.leases.get(fence).map(|entry| &entry.name)
     }
 
-    /// All that is held, for a Hello.
+    /// Lists all leases, for a Hello.
     pub fn held(&self) -> Vec<Held> {
         self.leases.values().map(|entry| held(&entry.name)).collect()
     }
 
-    /// A package arrived. None: it is held already, under this very fence.
+    /// Records a delivery. Returns `None` if the fence is already held.
     pub fn deliver(&mut self, delivery: Delivery) -> Option<&Name> {
         let fence = delivery.fence;
         self.received_fence = self.received_fence.max(fence);
@@ -140,15 +137,22 @@ impl Ledger {
         let name = Name { queue: package.queue.as_str().into(), id: package.id.as_str().into(), fence };
         let length = std_duration(delivery.lease);
         let stage = Stage::Queued(delivery);
-        let entry =
-            Entry { name, length, left_alone: false, by: None, stage, asked: None, wishes: VecDeque::new(), due: None };
+        let entry = Entry {
+            name,
+            length,
+            manual: false,
+            by: None,
+            stage,
+            in_flight: None,
+            pending: VecDeque::new(),
+            due: None,
+        };
         let entry = self.leases.add(fence, Box::new(entry))?;
         self.queued.add(fence, ());
         Some(&entry.name)
     }
 
-    /// Takes the oldest unstarted package to be worked on.
-    /// Without `extend` its lease is left alone while it runs.
+    /// Starts the oldest prefetched package. If `extend` is false, its lease is not extended automatically.
     pub fn start(&mut self, now: Instant, extend: bool) -> Option<(Name, Delivery, CancellationToken)> {
         let fence = self.queued.pop_first()?;
         let entry = self.leases.get_mut(fence)?;
@@ -156,18 +160,18 @@ impl Ledger {
         let stage = std::mem::replace(&mut entry.stage, Stage::Running(token.clone()));
         let Stage::Queued(delivery) = stage else { return None };
         let name = entry.name.clone();
-        entry.left_alone = !extend;
+        entry.manual = !extend;
         self.set_due(fence, now, 3);
         Some((name, delivery, token))
     }
 
-    /// Works the oldest unstarted package here and now: its lease goes from arrived to settling, or to running if it snoozes.
-    /// False: none is unstarted.
+    /// Runs `work` inline on the oldest prefetched package, and returns false if there is none. The lease becomes
+    /// `Settling`, or `Running` if the package snoozes.
     pub fn work_next(&mut self, work: impl FnOnce(&Name, Delivery) -> Result<Completion, Failure>) -> bool {
         let Some(fence) = self.queued.pop_first() else { return false };
         let Some(entry) = self.leases.get_mut(fence) else { return true };
         let Stage::Queued(delivery) = &mut entry.stage else { return true };
-        let result = settle::fitting(work(&entry.name, std::mem::take(delivery)));
+        let result = settle::within_limits(work(&entry.name, std::mem::take(delivery)));
         if result.as_ref().is_err_and(Failure::is_suspension) {
             entry.stage = Stage::Running(CancellationToken::new());
             return true;
@@ -177,26 +181,26 @@ impl Ledger {
         true
     }
 
-    /// A handler ended. False: its lease is gone, and its result with it.
+    /// Records a handler's result. Returns false, and discards the result, if the lease has ended.
     pub fn finish(&mut self, fence: u64, result: Result<Completion, Failure>) -> bool {
         let Some(entry) = self.leases.get_mut(fence) else { return false };
         if !matches!(entry.stage, Stage::Running(_)) {
             return false;
         }
-        entry.stage = Stage::Settling { result: settle::fitting(result), sent: false };
-        for wish in entry.wishes.drain(..) {
-            wish.answer(Err(Error::refused(Code::Cancelled, "the handler has already returned")));
+        entry.stage = Stage::Settling { result: settle::within_limits(result), sent: false };
+        for renewal in entry.pending.drain(..) {
+            renewal.answer(Err(Error::refused(Code::Cancelled, "the handler has already returned")));
         }
-        let may_go = entry.asked.is_none();
+        let can_send = entry.in_flight.is_none();
         self.clear_due(fence);
         self.extend.remove(fence);
-        if may_go {
+        if can_send {
             self.unsent.add(fence, ());
         }
         true
     }
 
-    /// Gives back the youngest unstarted packages, at most `count`.
+    /// Releases up to `count` prefetched packages, newest first.
     pub fn recall(&mut self, count: usize) {
         for _ in 0..count {
             let Some(fence) = self.queued.pop_last() else { return };
@@ -207,54 +211,54 @@ impl Ledger {
         }
     }
 
-    /// A handler wants its lease extended.
-    pub fn wish(&mut self, fence: u64, wish: Wish) {
+    /// Queues a handler's extension.
+    pub fn queue_renewal(&mut self, fence: u64, renewal: Renewal) {
         match self.leases.get_mut(fence) {
-            Some(entry) if entry.wishes.len() >= limits::CLIENT_MAX_EXTENSIONS_WAITING => {
-                wish.answer(Err(Error::refused(
+            Some(entry) if entry.pending.len() >= limits::CLIENT_MAX_EXTENSIONS_WAITING => {
+                renewal.answer(Err(Error::refused(
                     Code::ResourceExhausted,
                     "too many lease extensions are pending; await each one before the next",
                 )));
             }
-            // Whatever fits no message would break stream after stream.
-            Some(_) if wish.checkpoint.len() > limits::MAX_CHECKPOINT_BYTES => {
-                let (len, most) = (wish.checkpoint.len(), limits::MAX_CHECKPOINT_BYTES);
-                let message = format!("the checkpoint is {len} bytes; the limit is {most}");
-                wish.answer(Err(Error::refused(Code::InvalidArgument, message)));
+            // An oversized message would break every stream that it is sent on.
+            Some(_) if renewal.checkpoint.len() > limits::MAX_CHECKPOINT_BYTES => {
+                let (len, max) = (renewal.checkpoint.len(), limits::MAX_CHECKPOINT_BYTES);
+                let message = format!("the checkpoint is {len} bytes; the limit is {max}");
+                renewal.answer(Err(Error::refused(Code::InvalidArgument, message)));
             }
             Some(entry) if matches!(entry.stage, Stage::Running(_)) => {
-                entry.wishes.push_back(wish);
-                if entry.asked.is_none() {
+                entry.pending.push_back(renewal);
+                if entry.in_flight.is_none() {
                     self.extend.add(fence, ());
                 }
             }
-            _ => wish.answer(Err(Error::refused(Code::FailedPrecondition, "the lease was lost"))),
+            _ => renewal.answer(Err(Error::refused(Code::FailedPrecondition, "the lease was lost"))),
         }
     }
 
-    /// Leases that the cluster took away.
+    /// Handles a revocation by the cluster.
     pub fn revoke(&mut self, fence: u64, why: &str) -> Option<Change> {
         let settling = matches!(self.leases.get(fence)?.stage, Stage::Settling { .. });
         if settling {
             return None;
         }
-        self.credit_kept_back = true;
+        self.credit_withheld = true;
         self.remove(fence, why).map(|lease| Change::Lost { lease, why: why.to_owned() })
     }
 
-    /// The answer to one settlement or extension.
+    /// Handles the response to one settlement or extension.
     pub fn outcome(&mut self, outcome: Outcome, now: Instant) -> Option<Change> {
         let result = match outcome.status.filter(|status| status.code != 0) {
             Some(status) => Err(Error::from_rpc(&status)),
             None => Ok(()),
         };
-        // It is the stream that is over, not the lease: the next one is asked again.
+        // The stream was superseded, but the lease is intact. The request is resent on the next stream.
         if result.as_ref().is_err_and(|error| error.reason() == reason::EPOCH_OVER) {
             return None;
         }
         let entry = self.leases.get_mut(outcome.fence)?;
-        match entry.asked.take() {
-            Some(wish) => self.extended(outcome.fence, *wish, result, now),
+        match entry.in_flight.take() {
+            Some(renewal) => self.extended(outcome.fence, *renewal, result, now),
             None => self.settled(outcome.fence, result, now, false),
         }
     }
@@ -264,28 +268,27 @@ impl Ledger {
         self.warning.take()
     }
 
-    /// A Hello was answered: takes the verdicts, and makes ready to send again whatever has no
-    /// outcome.
+    /// Applies the verdicts of a Welcome, and queues all unacknowledged requests for resending.
     pub fn reattached(&mut self, verdicts: Vec<Verdict>, now: Instant) -> Vec<Change> {
         self.unsent.clear();
-        self.later.clear();
+        self.refused_for_now.clear();
         self.extend.clear();
         self.resend_at = None;
         let mut running = Vec::new();
         for (fence, entry) in self.leases.iter_mut() {
-            if let Some(wish) = entry.asked.take() {
-                entry.wishes.push_front(*wish);
+            if let Some(renewal) = entry.in_flight.take() {
+                entry.pending.push_front(*renewal);
             }
             match &mut entry.stage {
                 Stage::Queued(_) => {}
                 Stage::Running(_) => running.push(fence),
                 Stage::Settling { sent, .. } => {
                     *sent = false;
-                    entry.wishes.drain(..).for_each(|wish| wish.answer(Err(unanswered())));
+                    entry.pending.drain(..).for_each(|renewal| renewal.answer(Err(unanswered())));
                     self.unsent.add(fence, ());
                 }
             }
-            if !entry.wishes.is_empty() {
+            if !entry.pending.is_empty() {
                 self.extend.add(fence, ());
             }
         }
@@ -321,26 +324,26 @@ impl Ledger {
         }
     }
 
-    fn extended(&mut self, fence: u64, wish: Wish, result: Result<(), Error>, now: Instant) -> Option<Change> {
+    fn extended(&mut self, fence: u64, renewal: Renewal, result: Result<(), Error>, now: Instant) -> Option<Change> {
         let entry = self.leases.get_mut(fence)?;
         if let Stage::Settling { .. } = entry.stage {
             self.unsent.add(fence, ());
-            wish.answer(result);
+            renewal.answer(result);
             return None;
         }
-        if !entry.wishes.is_empty() {
+        if !entry.pending.is_empty() {
             self.extend.add(fence, ());
         }
         let refusal = result.as_ref().err().map(Refusal::of);
-        let handlers_own = wish.reply.is_some();
+        let is_from_handler = renewal.reply.is_some();
         let is_due_later = entry.due.is_some();
-        let asked_for = wish.by;
+        let requested = renewal.by;
         let why = result.as_ref().err().map(ToString::to_string);
-        wish.answer(result);
+        renewal.answer(result);
         match refusal {
             None => {
                 if let Some(entry) = self.leases.get_mut(fence)
-                    && let Some(by) = asked_for
+                    && let Some(by) = requested
                 {
                     (entry.length, entry.by) = (by, Some(by));
                 }
@@ -348,17 +351,17 @@ impl Ledger {
             }
             Some(Refusal::Final) => {
                 let why = why.unwrap_or_default();
-                self.credit_kept_back = true;
+                self.credit_withheld = true;
                 return self.remove(fence, &why).map(|lease| Change::Lost { lease, why });
             }
-            // A handler's bad wish says nothing about the lease. The worker's own may have fallen due meanwhile.
-            Some(Refusal::FailInstead) if handlers_own && is_due_later => {}
+            // A handler's invalid extension does not affect the lease. An automatic one may have become due meanwhile.
+            Some(Refusal::FailInstead) if is_from_handler && is_due_later => {}
             Some(Refusal::Again | Refusal::FailInstead) => self.set_due(fence, now, 12),
         }
         None
     }
 
-    /// `recorded`: the answer of an earlier time, so the refusal stands.
+    /// `recorded` means that the outcome was stored earlier and came with a Welcome, so a refusal is final.
     fn settled(&mut self, fence: u64, result: Result<(), Error>, now: Instant, recorded: bool) -> Option<Change> {
         let entry = self.leases.get_mut(fence)?;
         let Stage::Settling { result: ended, sent } = &mut entry.stage else { return None };
@@ -377,11 +380,11 @@ impl Ledger {
                     self.warning = Some((entry.name.clone(), error));
                 }
                 *sent = false;
-                self.later.add(fence, ());
+                self.refused_for_now.add(fence, ());
                 let at = now + Duration::from_millis(limits::CLIENT_RESEND_MS);
                 self.resend_at.get_or_insert(at);
-                // There may be no room for longer than the lease lasts; one that was left alone may end any moment.
-                let wait = if std::mem::take(&mut entry.left_alone) { Duration::ZERO } else { entry.length / 12 };
+                // Refusals may outlast the lease, so extend it, and at once if it was not being extended.
+                let wait = if std::mem::take(&mut entry.manual) { Duration::ZERO } else { entry.length / 12 };
                 let due = *entry.due.get_or_insert(now + wait);
                 self.due.insert((due, fence));
                 return None;
@@ -402,110 +405,108 @@ impl Ledger {
         Some(Change::Settled { lease: entry.name, kind, result })
     }
 
-    /// When something is due by itself: an extension or a settlement to be sent again.
+    /// When the next extension or resend is due.
     pub fn next_due(&self) -> Option<Instant> {
         let extension = self.due.first().map(|(at, _)| *at);
         extension.into_iter().chain(self.resend_at).min()
     }
 
-    /// Lets time act.
+    /// Queues the extensions and resends that are due.
     pub fn tick(&mut self, now: Instant) {
         while let Some(&(at, fence)) = self.due.first()
             && at <= now
         {
             self.due.pop_first();
             if let Some(entry) = self.leases.get_mut(fence) {
-                // A settlement under way does as well. If it is refused, this is still due.
+                // A settlement in flight makes the extension unnecessary. If it is refused, the extension is still due.
                 if matches!(entry.stage, Stage::Settling { sent: true, .. }) {
                     continue;
                 }
                 entry.due = None;
-                // So does an extension; its answer sets the next time.
-                if entry.asked.is_none() && entry.wishes.is_empty() {
-                    entry.wishes.push_back(Wish::own(entry.by));
+                // If another extension is pending, its response schedules the next one.
+                if entry.in_flight.is_none() && entry.pending.is_empty() {
+                    entry.pending.push_back(Renewal::automatic(entry.by));
                     self.extend.add(fence, ());
-                    // A settlement waits for the answer.
+                    // The settlement waits for the extension's response.
                     self.unsent.remove(fence);
-                    self.later.remove(fence);
+                    self.refused_for_now.remove(fence);
                 }
             }
         }
         if self.resend_at.is_some_and(|at| at <= now) {
             self.resend_at = None;
-            while let Some(fence) = self.later.pop_first() {
+            while let Some(fence) = self.refused_for_now.pop_first() {
                 self.unsent.add(fence, ());
             }
         }
     }
 
-    /// Something is to be sent.
     pub fn has_messages(&self) -> bool {
         !self.unsent.is_empty() || !self.extend.is_empty() || self.wants_credit()
     }
 
-    /// The next message, with as much as fits in it and at most `most` settlements. None: nothing is to be
-    /// sent.
-    pub fn next_message(&mut self, max_in_flight: u32, most: usize) -> Option<Written> {
+    /// Returns the next message to send, if any, with at most `max` settlements.
+    pub fn next_message(&mut self, max_in_flight: u32, max: usize) -> Option<Written> {
         if let Some(extend) = self.next_extend() {
             return Some(self.message(extend));
         }
-        if let Some(settlements) = self.next_settlements(most) {
+        if let Some(settlements) = self.next_settlements(max) {
             return Some(settlements);
         }
         if self.wants_credit() {
-            self.credit_kept_back = false;
+            self.credit_withheld = false;
             return Some(self.message(Request::SetCredit(SetCredit { max_in_flight })));
         }
         None
     }
 
-    /// Says with it what has arrived.
+    /// Encodes a request together with the highest fence received.
     pub fn message(&self, request: Request) -> Written {
         Written::of(&WorkRequest { received_fence: self.received_fence, request: Some(request) })
     }
 
-    /// Nothing in hand would bring the credit back.
+    /// Credit is withheld, and no lease is left whose settlement would restore it.
     fn wants_credit(&self) -> bool {
-        self.credit_kept_back && self.leases.is_empty()
+        self.credit_withheld && self.leases.is_empty()
     }
 
-    /// To be asked now and then: what is in hand may take long to bring the credit back, while other hands are free.
-    pub fn credit_for_free_hands(&mut self, max_in_flight: u32) -> Option<Request> {
-        if !self.credit_kept_back || self.leases.len() >= self.hands {
+    /// Called periodically. Requests withheld credit if handler slots are idle, since running packages may take long.
+    pub fn credit_for_idle_slots(&mut self, max_in_flight: u32) -> Option<Request> {
+        if !self.credit_withheld || self.leases.len() >= self.concurrency {
             return None;
         }
-        self.credit_kept_back = false;
+        self.credit_withheld = false;
         Some(Request::SetCredit(SetCredit { max_in_flight }))
     }
 
     fn next_extend(&mut self) -> Option<Request> {
         let (mut extensions, mut bytes) = (Vec::new(), 0);
-        while extensions.len() < limits::MAX_SETTLEMENTS_A_MESSAGE && bytes < limits::CLIENT_MESSAGE_BYTES {
+        while extensions.len() < limits::MAX_SETTLEMENTS_PER_MESSAGE && bytes < limits::CLIENT_MESSAGE_BYTES {
             let Some(fence) = self.extend.pop_first() else { break };
             let Some(entry) = self.leases.get_mut(fence) else { continue };
-            let Some(wish) = entry.wishes.pop_front() else { continue };
-            bytes += wish.checkpoint.len();
+            let Some(renewal) = entry.pending.pop_front() else { continue };
+            bytes += renewal.checkpoint.len();
             extensions.push(Extension {
                 queue: entry.name.queue.text().into_owned(),
                 id: entry.name.id.text().into_owned(),
                 fence,
-                by: wish.by.map(duration),
-                checkpoint: wish.checkpoint.clone(),
+                by: renewal.by.map(duration),
+                checkpoint: renewal.checkpoint.clone(),
             });
-            entry.asked = Some(Box::new(wish));
+            entry.in_flight = Some(Box::new(renewal));
         }
         (!extensions.is_empty()).then_some(Request::Extend(Extend { extensions }))
     }
 
-    /// Settlements of one kind: that of the oldest unsent.
-    fn next_settlements(&mut self, most: usize) -> Option<Written> {
-        /// A completion without a result takes about this.
+    /// Encodes the unsent settlements that have the same kind as the oldest one.
+    fn next_settlements(&mut self, max: usize) -> Option<Written> {
+        /// Approximate size of a completion without a result.
         const USUAL_BYTES: usize = 96;
-        let mut settlements = Written::with_capacity(self.unsent.len().min(most) * USUAL_BYTES);
+        let mut settlements = Written::with_capacity(self.unsent.len().min(max) * USUAL_BYTES);
         let mut kind = None;
         let (mut bytes, mut count, mut children) = (0, 0, 0);
         let mut left = Vec::new();
-        while count < most
+        while count < max
             && let Some(fence) = self.unsent.pop_first()
         {
             let Some(entry) = self.leases.get_mut(fence) else { continue };
@@ -516,7 +517,7 @@ impl Ledger {
             }
             bytes += settle::size_bytes(&entry.name, result);
             children += result.as_ref().map_or(0, |completion| completion.children.len());
-            let full = bytes > limits::CLIENT_MESSAGE_BYTES || children > limits::MAX_PACKAGES_A_SUBMIT;
+            let full = bytes > limits::CLIENT_MESSAGE_BYTES || children > limits::MAX_PACKAGES_PER_SUBMIT;
             if count > 0 && full {
                 left.push(fence);
                 break;
@@ -525,11 +526,11 @@ impl Ledger {
             *sent = true;
             settle::add(&entry.name, result, &mut settlements);
         }
-        // Each in front of all the others.
+        // In reverse, so that each insert is at the front.
         for fence in left.into_iter().rev() {
             self.unsent.add(fence, ());
         }
-        self.credit_kept_back = kind? == Kind::Release;
+        self.credit_withheld = kind? == Kind::Release;
         // A `WorkRequest`.
         let mut message = Written::default();
         write::number(1, self.received_fence, message.fields());
@@ -537,21 +538,26 @@ impl Ledger {
         Some(message)
     }
 
-    /// The lease is gone before it was settled.
+    /// Removes a lease that ended without a settlement, and cancels its handler.
     pub fn remove(&mut self, fence: u64, why: &str) -> Option<Name> {
         self.clear_due(fence);
         self.queued.remove(fence);
         self.extend.remove(fence);
         let entry = *self.leases.remove(fence)?;
         let gone = || Error::refused(Code::FailedPrecondition, format!("the lease was lost: {why}"));
-        entry.asked.map(|wish| *wish).into_iter().chain(entry.wishes).for_each(|wish| wish.answer(Err(gone())));
+        entry
+            .in_flight
+            .map(|renewal| *renewal)
+            .into_iter()
+            .chain(entry.pending)
+            .for_each(|renewal| renewal.answer(Err(gone())));
         if let Stage::Running(token) = entry.stage {
             token.cancel();
         }
         Some(entry.name)
     }
 
-    /// Cancels every handler: the worker ends.
+    /// Cancels every running handler, because the worker is stopping.
     pub fn cancel_all(&mut self) {
         for entry in self.leases.values() {
             if let Stage::Running(token) = &entry.stage {
@@ -560,12 +566,12 @@ impl Ledger {
         }
     }
 
-    /// Extends after a `part`th of the lease.
+    /// Schedules an extension after 1/`part` of the lease's duration.
     fn set_due(&mut self, fence: u64, now: Instant, part: u32) {
         self.clear_due(fence);
         if let Some(entry) = self.leases.get_mut(fence)
             && matches!(entry.stage, Stage::Running(_))
-            && !entry.left_alone
+            && !entry.manual
         {
             let at = now + entry.length / part;
             entry.due = Some(at);

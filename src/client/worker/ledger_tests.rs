@@ -1,4 +1,4 @@
-//! The ledger's stories: what is started, sent, answered and sent again.
+//! Tests of the ledger: which packages start, and which messages are sent and resent.
 
 use prost::Message;
 use tonic_types::{ErrorDetails, StatusExt};
@@ -24,8 +24,8 @@ fn ledger(fences: &[u64]) -> Ledger {
 fn status(code: Code, reason: &str) -> tonic_types::pb::Status {
     let mut details = ErrorDetails::new();
     details.set_error_info(reason, "wharf", std::collections::HashMap::new());
-    let status = tonic::Status::with_error_details(code, "told", details);
-    Message::decode(status.details()).expect("tonic writes what prost reads")
+    let status = tonic::Status::with_error_details(code, "refused", details);
+    Message::decode(status.details()).expect("the details are a status")
 }
 
 fn outcome(fence: u64, status: Option<tonic_types::pb::Status>) -> Outcome {
@@ -40,15 +40,15 @@ fn held(ledger: &Ledger) -> Vec<u64> {
     ledger.held().iter().map(|held| held.fence).collect()
 }
 
-/// The next message, as a node reads it.
+/// Decodes the next message.
 fn next(ledger: &mut Ledger) -> Option<Request> {
-    let message = ledger.next_message(64, limits::MAX_SETTLEMENTS_A_MESSAGE)?;
-    let message = WorkRequest::decode(&*message.to_vec()).expect("a node can read it");
+    let message = ledger.next_message(64, limits::MAX_SETTLEMENTS_PER_MESSAGE)?;
+    let message = WorkRequest::decode(&*message.to_vec()).expect("it decodes");
     assert_eq!(message.received_fence, ledger.received_fence());
     message.request
 }
 
-/// All that the ledger wants to send, in short.
+/// Summarizes all pending messages.
 fn messages(ledger: &mut Ledger) -> Vec<String> {
     let mut texts = Vec::new();
     while let Some(message) = next(ledger) {
@@ -105,19 +105,19 @@ async fn completions_share_a_message_and_stay_until_answered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_result_that_no_queue_can_take_fails_its_package_alone() {
+async fn an_oversized_result_fails_only_its_own_package() {
     let now = Instant::now();
     let mut ledger = ledger(&[1, 2]);
     start(&mut ledger, now);
     start(&mut ledger, now);
-    let most = limits::MAX_PAYLOAD_CEILING_BYTES as usize;
-    ledger.finish(1, Ok(Completion::new(vec![0; most])));
-    ledger.finish(2, Ok(Completion::new(vec![0; most + 1])));
+    let max = limits::MAX_PAYLOAD_CEILING_BYTES as usize;
+    ledger.finish(1, Ok(Completion::new(vec![0; max])));
+    ledger.finish(2, Ok(Completion::new(vec![0; max + 1])));
     assert_eq!(messages(&mut ledger), ["done [1]", "fail [2]"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_has_no_more_children_than_a_cluster_takes() {
+async fn children_per_message_are_limited() {
     let now = Instant::now();
     let mut ledger = ledger(&[1, 2, 3, 4, 5]);
     for _ in 0..5 {
@@ -127,17 +127,17 @@ async fn a_message_has_no_more_children_than_a_cluster_takes() {
         let child = || NewPackage::new("jobs", vec![0; bytes]);
         Ok((0..children).fold(Completion::default(), |completion, _| completion.with_child(child())))
     };
-    const MOST: usize = limits::MAX_PACKAGES_A_SUBMIT;
-    ledger.finish(1, with(MOST / 2, 0));
-    ledger.finish(2, with(MOST / 2, 0));
+    const MAX: usize = limits::MAX_PACKAGES_PER_SUBMIT;
+    ledger.finish(1, with(MAX / 2, 0));
+    ledger.finish(2, with(MAX / 2, 0));
     ledger.finish(3, with(1, 0));
-    ledger.finish(4, with(MOST + 1, 0));
+    ledger.finish(4, with(MAX + 1, 0));
     ledger.finish(5, with(16, 1 << 20));
     assert_eq!(messages(&mut ledger), ["done [1, 2]", "done [3]", "fail [4, 5]"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_break_unanswered_settlements_go_again_with_the_same_fence() {
+async fn unacknowledged_settlements_are_resent_after_a_reconnect() {
     let now = Instant::now();
     let mut ledger = ledger(&[1, 2, 3, 4, 5]);
     for _ in 0..4 {
@@ -167,7 +167,7 @@ async fn after_a_break_unanswered_settlements_go_again_with_the_same_fence() {
         ),
         "{changes:?}"
     );
-    // What the cluster calls gone is asked for once more: only its outcome says what was recorded.
+    // A settlement is resent despite a Gone verdict, because only its outcome shows what was recorded.
     assert_eq!(messages(&mut ledger), ["done [2, 3]"]);
     assert!(matches!(
         ledger.outcome(outcome(3, Some(status(Code::FailedPrecondition, "LEASE_LOST"))), now),
@@ -200,22 +200,22 @@ async fn a_revoked_lease_cancels_its_handler_and_is_never_settled() {
     ledger.finish(2, Ok(Completion::default()));
     assert!(matches!(ledger.revoke(1, "cancelled"), Some(Change::Lost { .. })));
     assert!(token.is_cancelled());
-    assert!(!ledger.finish(1, Ok(Completion::default())), "its result goes nowhere");
-    assert!(ledger.revoke(2, "cancelled").is_none(), "its own outcome tells");
+    assert!(!ledger.finish(1, Ok(Completion::default())), "the result is discarded");
+    assert!(ledger.revoke(2, "cancelled").is_none(), "the settlement's outcome decides");
     assert!(matches!(ledger.revoke(3, "cancelled"), Some(Change::Lost { .. })));
     assert!(ledger.start(now, true).is_none());
     assert_eq!(messages(&mut ledger), ["done [2]"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recall_gives_back_the_youngest_unstarted() {
+async fn a_recall_releases_the_newest_prefetched_packages() {
     let now = Instant::now();
     let mut ledger = ledger(&[1, 2, 3, 4]);
     start(&mut ledger, now);
     ledger.recall(2);
     assert_eq!(messages(&mut ledger), ["release [3, 4]"]);
     ledger.recall(100);
-    assert_eq!(messages(&mut ledger), ["release [2]"], "never what runs");
+    assert_eq!(messages(&mut ledger), ["release [2]"], "a running package is not released");
     for fence in 2..=4 {
         assert!(matches!(
             ledger.outcome(outcome(fence, None), now),
@@ -223,13 +223,13 @@ async fn a_recall_gives_back_the_youngest_unstarted() {
         ));
     }
     ledger.finish(1, Ok(Completion::default()));
-    assert_eq!(messages(&mut ledger), ["done [1]"], "the Done brings the credit back");
+    assert_eq!(messages(&mut ledger), ["done [1]"], "the Done restores the credit");
     ledger.outcome(outcome(1, None), now);
     assert_eq!(messages(&mut ledger), [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn credit_that_nothing_would_bring_back_is_asked_for() {
+async fn withheld_credit_is_requested_when_no_lease_is_left() {
     let now = Instant::now();
     let mut ledger = ledger(&[1, 2]);
     start(&mut ledger, now);
@@ -242,17 +242,17 @@ async fn credit_that_nothing_would_bring_back_is_asked_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_free_hand_asks_for_credit_though_another_works_on() {
+async fn withheld_credit_is_requested_when_a_slot_is_idle() {
     let now = Instant::now();
-    let mut ledger = Ledger { hands: 2, ..ledger(&[1, 2]) };
+    let mut ledger = Ledger { concurrency: 2, ..ledger(&[1, 2]) };
     start(&mut ledger, now);
     start(&mut ledger, now);
     ledger.finish(2, Err(Failure::release()));
     assert_eq!(messages(&mut ledger), ["release [2]"]);
-    assert!(ledger.credit_for_free_hands(64).is_none(), "both are full until that is answered");
+    assert!(ledger.credit_for_idle_slots(64).is_none(), "both slots are in use until the release is acknowledged");
     ledger.outcome(outcome(2, None), now);
-    assert!(matches!(ledger.credit_for_free_hands(64), Some(Request::SetCredit(SetCredit { max_in_flight: 64 }))));
-    assert!(ledger.credit_for_free_hands(64).is_none(), "once");
+    assert!(matches!(ledger.credit_for_idle_slots(64), Some(Request::SetCredit(SetCredit { max_in_flight: 64 }))));
+    assert!(ledger.credit_for_idle_slots(64).is_none(), "once");
 }
 
 #[tokio::test(start_paused = true)]
@@ -260,26 +260,26 @@ async fn running_leases_are_extended_after_a_third_and_settlements_wait_for_the_
     let now = Instant::now();
     let mut ledger = ledger(&[1, 2]);
     start(&mut ledger, now);
-    let due = ledger.next_due().expect("what runs is extended");
+    let due = ledger.next_due().expect("a running lease is extended");
     assert_eq!(due - now, Duration::from_secs(20));
     ledger.tick(due);
     assert_eq!(messages(&mut ledger), ["extend [1]"]);
     ledger.finish(1, Ok(Completion::default()));
-    assert_eq!(messages(&mut ledger), [""; 0], "else one outcome could be taken for the other");
+    assert_eq!(messages(&mut ledger), [""; 0], "their outcomes could be confused");
     assert!(ledger.outcome(outcome(1, None), due).is_none());
     assert_eq!(messages(&mut ledger), ["done [1]"]);
     assert!(ledger.outcome(outcome(1, None), due).is_some());
     assert_eq!(held(&ledger), [2]);
-    assert_eq!(ledger.next_due(), None, "what is not started has no deadline");
+    assert_eq!(ledger.next_due(), None, "a prefetched lease has no deadline");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_length_that_the_handler_asked_for_is_kept_up() {
+async fn automatic_extensions_use_the_duration_that_the_handler_requested() {
     let now = Instant::now();
     let mut ledger = ledger(&[1]);
     start(&mut ledger, now);
     let long = Duration::from_secs(600);
-    ledger.wish(1, Wish { by: Some(long), checkpoint: Bytes::new(), reply: None });
+    ledger.queue_renewal(1, Renewal { by: Some(long), checkpoint: Bytes::new(), reply: None });
     assert_eq!(messages(&mut ledger), ["extend [1]"]);
     ledger.outcome(outcome(1, None), now);
     let due = ledger.next_due().expect("it is extended again");
@@ -290,37 +290,37 @@ async fn a_length_that_the_handler_asked_for_is_kept_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_so_many_extensions_of_a_lease_wait() {
+async fn pending_extensions_per_lease_are_limited() {
     let now = Instant::now();
     let mut ledger = ledger(&[1]);
     start(&mut ledger, now);
-    let mut wish = || {
+    let mut renewal = || {
         let (reply, answer) = oneshot::channel();
-        ledger.wish(1, Wish { by: None, checkpoint: Bytes::new(), reply: Some(reply) });
+        ledger.queue_renewal(1, Renewal { by: None, checkpoint: Bytes::new(), reply: Some(reply) });
         answer
     };
-    let mut waiting: Vec<_> = (0..limits::CLIENT_MAX_EXTENSIONS_WAITING).map(|_| wish()).collect();
-    let refused = wish().await.expect("answered at once").expect_err("refused");
+    let mut waiting: Vec<_> = (0..limits::CLIENT_MAX_EXTENSIONS_WAITING).map(|_| renewal()).collect();
+    let refused = renewal().await.expect("answered at once").expect_err("refused");
     assert_eq!((refused.code(), refused.reason()), (Code::ResourceExhausted, "CLIENT"));
-    assert!(waiting.iter_mut().all(|answer| answer.try_recv().is_err()), "the others wait for their turn");
+    assert!(waiting.iter_mut().all(|answer| answer.try_recv().is_err()), "the others are still pending");
 }
 
 #[tokio::test(start_paused = true)]
-async fn checkpoints_go_in_messages_that_fit_and_none_is_too_large() {
+async fn checkpoints_are_limited_in_size_and_split_across_messages() {
     let now = Instant::now();
-    const MOST: usize = limits::MAX_CHECKPOINT_BYTES;
-    let full = (limits::CLIENT_MESSAGE_BYTES / MOST) as u64;
+    const MAX: usize = limits::MAX_CHECKPOINT_BYTES;
+    let full = (limits::CLIENT_MESSAGE_BYTES / MAX) as u64;
     let all: Vec<u64> = (1..=full + 1).collect();
     let mut ledger = ledger(&all);
     for &fence in &all {
         start(&mut ledger, now);
-        ledger.wish(fence, Wish { by: None, checkpoint: vec![0; MOST].into(), reply: None });
+        ledger.queue_renewal(fence, Renewal { by: None, checkpoint: vec![0; MAX].into(), reply: None });
     }
     let extend = |fences: &[u64]| format!("extend {fences:?}");
     assert_eq!(messages(&mut ledger), [extend(&all[..full as usize]), extend(&[full + 1])]);
 
     let (reply, answer) = oneshot::channel();
-    ledger.wish(1, Wish { by: None, checkpoint: vec![0; MOST + 1].into(), reply: Some(reply) });
+    ledger.queue_renewal(1, Renewal { by: None, checkpoint: vec![0; MAX + 1].into(), reply: Some(reply) });
     assert_eq!(answer.await.expect("answered at once").expect_err("refused").code(), Code::InvalidArgument);
 }
 
@@ -330,7 +330,7 @@ async fn a_refused_extension_loses_the_lease() {
     let mut ledger = ledger(&[1]);
     let (_, token) = start(&mut ledger, now);
     let (reply, answer) = oneshot::channel();
-    ledger.wish(1, Wish { by: None, checkpoint: Bytes::from_static(b"half"), reply: Some(reply) });
+    ledger.queue_renewal(1, Renewal { by: None, checkpoint: Bytes::from_static(b"half"), reply: Some(reply) });
     assert_eq!(messages(&mut ledger), ["extend [1]"]);
     let lost = ledger.outcome(outcome(1, Some(status(Code::FailedPrecondition, "LEASE_LOST"))), now);
     assert!(matches!(lost, Some(Change::Lost { .. })), "{lost:?}");
@@ -338,14 +338,14 @@ async fn a_refused_extension_loses_the_lease() {
     assert_eq!(answer.await.expect("it is answered").expect_err("refused").reason(), "LEASE_LOST");
 }
 
-/// A Hello that was held up on its way takes the session from the stream in force, and the leases stay.
+/// A delayed Hello takes the session over from the current stream, but the leases remain.
 #[tokio::test(start_paused = true)]
 async fn a_stream_that_was_taken_over_loses_no_lease() {
     let now = Instant::now();
     let mut ledger = ledger(&[1, 2]);
     let (_, token) = start(&mut ledger, now);
     ledger.recall(1);
-    let due = ledger.next_due().expect("what runs is extended");
+    let due = ledger.next_due().expect("a running lease is extended");
     ledger.tick(due);
     assert_eq!(messages(&mut ledger), ["extend [1]", "release [2]"]);
     for fence in [1, 2] {
@@ -360,16 +360,16 @@ async fn a_stream_that_was_taken_over_loses_no_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_checkpoint_leaves_the_workers_own_extensions_as_they_are() {
+async fn a_refused_checkpoint_does_not_stop_automatic_extensions() {
     let now = Instant::now();
     let mut ledger = ledger(&[1]);
     start(&mut ledger, now);
     let (reply, answer) = oneshot::channel();
-    ledger.wish(1, Wish { by: None, checkpoint: Bytes::from_static(b"too large"), reply: Some(reply) });
+    ledger.queue_renewal(1, Renewal { by: None, checkpoint: Bytes::from_static(b"too large"), reply: Some(reply) });
     assert_eq!(messages(&mut ledger), ["extend [1]"]);
-    let due = ledger.next_due().expect("what runs is extended");
+    let due = ledger.next_due().expect("a running lease is extended");
     ledger.tick(due);
-    assert_eq!(messages(&mut ledger), [""; 0], "one is under way");
+    assert_eq!(messages(&mut ledger), [""; 0], "an extension is in flight");
     assert!(ledger.outcome(outcome(1, Some(status(Code::InvalidArgument, "BAD_FIELD"))), due).is_none());
     assert!(answer.await.expect("it is answered").is_err());
     let due = ledger.next_due().expect("its lease still runs");
@@ -378,7 +378,7 @@ async fn a_refused_checkpoint_leaves_the_workers_own_extensions_as_they_are() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_finished_and_finds_no_room_keeps_its_lease() {
+async fn a_lease_is_extended_while_its_completion_is_refused() {
     let now = Instant::now();
     let mut ledger = ledger(&[1]);
     start(&mut ledger, now);
@@ -394,7 +394,7 @@ async fn what_is_finished_and_finds_no_room_keeps_its_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_extension_that_falls_due_while_there_is_no_room_is_not_put_off() {
+async fn repeated_refusals_do_not_postpone_an_extension() {
     let now = Instant::now();
     let mut ledger = ledger(&[1]);
     start(&mut ledger, now);
@@ -406,14 +406,14 @@ async fn an_extension_that_falls_due_while_there_is_no_room_is_not_put_off() {
     assert_eq!(messages(&mut ledger), ["done [1]"]);
     let due = now + Duration::from_secs(5);
     ledger.tick(due);
-    assert_eq!(messages(&mut ledger), [""; 0], "a completion is under way");
+    assert_eq!(messages(&mut ledger), [""; 0], "a completion is in flight");
     ledger.outcome(full(), due);
     ledger.tick(due);
     assert_eq!(messages(&mut ledger), ["extend [1]"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_was_left_alone_is_kept_once_its_package_is_finished() {
+async fn a_refused_completion_is_extended_even_without_auto_extend() {
     let now = Instant::now();
     let mut ledger = ledger(&[1]);
     assert!(ledger.start(now, false).is_some());
@@ -429,7 +429,7 @@ async fn a_lease_that_was_left_alone_is_kept_once_its_package_is_finished() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unknown_outcome_is_asked_for_again_and_a_bad_result_fails_the_package() {
+async fn an_unknown_outcome_is_resent_and_an_invalid_result_fails_the_package() {
     let now = Instant::now();
     let mut ledger = ledger(&[1]);
     start(&mut ledger, now);
@@ -451,7 +451,7 @@ async fn an_unknown_outcome_is_asked_for_again_and_a_bad_result_fails_the_packag
 #[tokio::test(start_paused = true)]
 async fn messages_are_bounded_by_bytes_and_by_count() {
     let now = Instant::now();
-    let count = limits::MAX_SETTLEMENTS_A_MESSAGE as u64 + 1;
+    let count = limits::MAX_SETTLEMENTS_PER_MESSAGE as u64 + 1;
     let all: Vec<u64> = (1..=count).collect();
     let mut ledger = ledger(&all);
     for fence in &all {

@@ -1,4 +1,4 @@
-//! The stream to the cluster: attaching, and what comes in.
+//! A worker's stream to the cluster: the Hello and Welcome handshake, and receiving responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,39 +16,39 @@ use wharf_base::proto::write::Written;
 use wharf_base::types::limits;
 
 use super::spread::in_turn;
-use crate::doubt::DOUBT;
 use crate::nodes::Node;
+use crate::probe::PROBE_AFTER;
 use crate::{Client, Error, stream};
 
 const METHOD: &str = "/wharf.v1.WorkerService/Work";
 const WELCOME: Duration = Duration::from_millis(limits::CLIENT_WELCOME_MS);
 
-/// A stream, or the attempt to get one.
+/// A connected stream, or an attempt to open one.
 pub(super) enum Link {
     Down(BoxFuture<'static, Result<Box<Attached>, Error>>),
     Up(Box<Up>),
 }
 
-/// What a stream is opened with.
+/// The parameters for opening a stream.
 #[derive(Clone)]
 pub(super) struct Greeting {
     pub hello: Hello,
     pub received_fence: u64,
-    /// Settlements in one of its messages, at most.
+    /// Maximum number of settlements per message.
     pub batch: usize,
 }
 
-/// What an attempt brings when it succeeds.
+/// The result of a successful attempt.
 pub(super) type Attached = (Box<Up>, Welcome);
 
 /// An attached stream.
 pub(super) struct Up {
     pub node: Node,
     pub requests: mpsc::Sender<Written>,
-    pub heard: Instant,
-    /// What was heard then was work, or an answer to some: if silence follows, it is asked about at once.
+    pub last_response: Instant,
+    /// The last response was a delivery or an outcome, so silence after it triggers an early ping.
     busy: bool,
-    /// When a ping is due for that, beside the regular ones.
+    /// When that early ping is due.
     pub probe_at: Option<Instant>,
     /// How much longer the leader of a large fleet may be silent. See `spread`.
     pub patience: Duration,
@@ -58,39 +58,38 @@ pub(super) struct Up {
 }
 
 impl Up {
-    fn hear(&mut self, busy: bool) {
+    fn note_response(&mut self, busy: bool) {
         let busy = busy && self.patience.is_zero();
-        (self.heard, self.busy) = (Instant::now(), busy);
-        self.probe_at = busy.then(|| self.heard + DOUBT);
+        (self.last_response, self.busy) = (Instant::now(), busy);
+        self.probe_at = busy.then(|| self.last_response + PROBE_AFTER);
     }
 
     /// Counts part of a large response as a sign of life.
     pub fn note_progress(&mut self) {
         let partial = self.responses.partial_bytes();
         if std::mem::replace(&mut self.partial_bytes, partial) != partial && partial > 0 {
-            self.hear(false);
+            self.note_response(false);
         }
     }
 
-    /// When even the answer to a ping is late.
-    pub fn doubted_at(&self) -> Instant {
-        let ping = if self.busy { DOUBT } else { Duration::from_millis(limits::CLIENT_PING_EVERY_MS) };
+    /// When the response to a ping is overdue, and leader probes start.
+    pub fn suspect_at(&self) -> Instant {
+        let ping = if self.busy { PROBE_AFTER } else { Duration::from_millis(limits::CLIENT_PING_EVERY_MS) };
         // The largest fleets never ask the other nodes: their connections time out first.
-        self.heard + ping + DOUBT + 3 * self.patience
+        self.last_response + ping + PROBE_AFTER + 3 * self.patience
     }
 }
 
-/// What a link brings.
-pub(super) enum News {
+pub(super) enum LinkEvent {
     Attached(Result<Box<Attached>, Error>),
     Response(Box<Response>),
-    /// The cluster ended the stream in good order: the session was closed.
+    /// The cluster closed the session and ended the stream without an error.
     Ended,
     Broken(Error),
 }
 
 impl Link {
-    /// Begins to attach, after a pause. `patience` is zero unless the fleet is large.
+    /// Starts attaching after `pause`. `patience` is zero unless the fleet is large.
     pub fn attach(client: &Client, pause: Duration, patience: Duration, greeting: Greeting) -> Self {
         let client = client.clone();
         Self::Down(Box::pin(async move {
@@ -101,20 +100,20 @@ impl Link {
         }))
     }
 
-    /// The next thing that happens. Cancel safe.
-    pub async fn next(&mut self) -> News {
+    /// Waits for the next event. Cancel safe.
+    pub async fn next(&mut self) -> LinkEvent {
         match self {
-            Self::Down(attaching) => News::Attached(attaching.await),
+            Self::Down(attaching) => LinkEvent::Attached(attaching.await),
             Self::Up(up) => loop {
                 match up.responses.next().await {
                     Some(Ok(WorkResponse { response: Some(response), .. })) => {
-                        up.hear(matches!(response, Response::Deliver(_) | Response::Settled(_)));
-                        return News::Response(Box::new(response));
+                        up.note_response(matches!(response, Response::Deliver(_) | Response::Settled(_)));
+                        return LinkEvent::Response(Box::new(response));
                     }
-                    // A kind of message that this SDK does not know yet.
-                    Some(Ok(_)) => up.hear(false),
-                    Some(Err(status)) => return News::Broken(Error::from_status(&status)),
-                    None => return News::Ended,
+                    // A response type from a newer server.
+                    Some(Ok(_)) => up.note_response(false),
+                    Some(Err(status)) => return LinkEvent::Broken(Error::from_status(&status)),
+                    None => return LinkEvent::Ended,
                 }
             },
         }
@@ -128,25 +127,27 @@ impl Link {
     }
 }
 
-/// One try: at the node that is preferred now, and then at the leader if that names another.
+/// Attaches to the preferred node, and then to the leader if that node reports a different one.
 async fn attach(client: &Client, greeting: Greeting, patience: Duration) -> Result<Attached, Error> {
     if !patience.is_zero() && client.nodes.seeks_leader() {
         // This costs the cluster much less than a session that is opened through a follower first.
         let node = client.nodes.pick().await?;
-        let status =
-            client.status_of(&node.addr, WELCOME + 3 * patience).await.inspect_err(|_| client.nodes.lost(&node))?;
-        client.nodes.led_by(&status.leader_client_addr);
+        let status = client
+            .status_of(&node.addr, WELCOME + 3 * patience)
+            .await
+            .inspect_err(|_| client.nodes.drop_connection(&node))?;
+        client.nodes.set_leader(&status.leader_client_addr);
     }
     let (up, welcome) = attach_once(client, greeting.clone(), patience).await?;
-    if client.nodes.better_than(&up.node) {
-        // Through a follower each message makes a hop. What came on its stream is sent again.
+    if client.nodes.other_leads(&up.node) {
+        // A follower adds a hop to each message. Deliveries on the dropped stream are sent again.
         drop(up);
         return attach_once(client, greeting, patience).await;
     }
     Ok((up, welcome))
 }
 
-/// Connect, Hello, Welcome.
+/// Connects, sends a Hello and waits for the Welcome.
 async fn attach_once(client: &Client, greeting: Greeting, patience: Duration) -> Result<Attached, Error> {
     let node = client.nodes.pick().await?;
     // Opening a session takes a commit, which may be slow. A node that has begun its response is alive.
@@ -156,11 +157,11 @@ async fn attach_once(client: &Client, greeting: Greeting, patience: Duration) ->
     match greeted {
         Ok(Ok(attached)) => Ok(attached),
         Ok(Err(error)) => {
-            client.complain(&node, &error);
+            client.report_error(&node, &error);
             Err(error)
         }
         Err(_) => {
-            client.nodes.lost(&node);
+            client.nodes.drop_connection(&node);
             Err(Error::deadline(format!("{} did not accept the worker within {bound:?}", node.addr)))
         }
     }
@@ -169,7 +170,7 @@ async fn attach_once(client: &Client, greeting: Greeting, patience: Duration) ->
 async fn greet(client: &Client, node: Node, greeting: Greeting, headers_within: Duration) -> Result<Attached, Error> {
     let Greeting { hello, received_fence, batch } = greeting;
     let (requests, receiver) = stream::queue(batch);
-    // The Hello goes ahead: the node reads it before it answers with headers. Silence it minds only of who has pinged.
+    // The node reads the Hello before it sends response headers. It detects silence only after a first ping.
     for request in [Request::Hello(hello), Request::Ping(Ping {})] {
         let first = Written::of(&WorkRequest { received_fence, request: Some(request) });
         requests.try_send(first).map_err(|_| Error::unreachable("the new stream's send buffer is full"))?;
@@ -178,14 +179,14 @@ async fn greet(client: &Client, node: Node, greeting: Greeting, headers_within: 
     let Ok(answer) =
         timeout(headers_within, stream::open::<WorkResponse>(node.channel.clone(), METHOD, receiver)).await
     else {
-        client.nodes.lost(&node);
+        client.nodes.drop_connection(&node);
         return Err(Error::deadline(format!("{} did not accept the worker within {headers_within:?}", node.addr)));
     };
     let answer = match answer {
         Ok(answer) => answer,
         Err(status) => {
             let error = refused(&status);
-            client.complain(&node, &error);
+            client.report_error(&node, &error);
             client.nodes.learn(status.metadata());
             return Err(error);
         }
@@ -196,12 +197,12 @@ async fn greet(client: &Client, node: Node, greeting: Greeting, headers_within: 
         Some(Ok(first)) => first.response,
         Some(Err(status)) => {
             let error = refused(&status);
-            client.complain(&node, &error);
+            client.report_error(&node, &error);
             client.nodes.learn(status.metadata());
             return Err(error);
         }
         None => {
-            client.nodes.elsewhere(&node);
+            client.nodes.leave(&node);
             return Err(Error::unreachable(format_args!("{} closed the stream before sending Welcome", node.addr)));
         }
     };
@@ -211,7 +212,7 @@ async fn greet(client: &Client, node: Node, greeting: Greeting, headers_within: 
                 node,
                 requests,
                 responses,
-                heard: Instant::now(),
+                last_response: Instant::now(),
                 busy: false,
                 probe_at: None,
                 patience: Duration::ZERO,
@@ -220,12 +221,12 @@ async fn greet(client: &Client, node: Node, greeting: Greeting, headers_within: 
             welcome,
         )),
         Some(Response::Goaway(goaway)) => {
-            client.nodes.elsewhere(&node);
-            client.nodes.led_by(&goaway.leader);
+            client.nodes.leave(&node);
+            client.nodes.set_leader(&goaway.leader);
             Err(Error::unreachable(format_args!("{} is not accepting workers: {}", node.addr, goaway.reason)))
         }
         _ => {
-            client.nodes.elsewhere(&node);
+            client.nodes.leave(&node);
             Err(Error::unreachable(format_args!("{} sent an unexpected response to Hello", node.addr)))
         }
     }

@@ -1,16 +1,17 @@
-//! Workers: programs that get packages over one stream, work on them and settle them.
+//! Workers, which receive packages over one stream, run a handler for each and report the outcome.
 //!
-//! [`Worker::run`] is the shell: a loop that owns the stream, the handlers' tasks and the timers. The
-//! `ledger` is the core: which leases are held, what is to be sent, and what each answer means;
-//! it does no IO and reads no clock.
+//! [`Worker::run`] is a loop that owns the stream, the handlers' tasks and the timers. The private `ledger` module
+//! tracks the leases, decides what to send and interprets responses. It does no I/O and reads no clock.
 //!
-//! Invariants
-//! - A lease is known by its fence. The same fence delivered twice starts one handler.
+//! # Invariants
+//!
+//! - A lease is identified by its fence. The same fence delivered twice starts one handler.
 //! - Handlers start oldest lease first, `concurrency` at a time.
-//! - Every Hello names all that is held: unstarted, running, and finished without an outcome.
-//! - A settlement leaves the ledger only by its outcome. It waits for an unanswered extension of the
-//!   same lease, so that an outcome is never mistaken for the other's.
-//! - A lease that was revoked is never settled; its handler's token is cancelled at once.
+//! - Every Hello lists all held leases: prefetched, running, and finished but unacknowledged.
+//! - A settlement stays in the ledger until it is acknowledged. It is not sent while an extension of the same lease is
+//! in
+//!   flight, so that their responses cannot be confused.
+//! - A revoked lease is never settled, and its handler's token is cancelled at once.
 //! - A suspension is a unary call, made after the handler has returned. Only its response decides the lease's outcome.
 
 mod builder;

@@ -14,12 +14,11 @@ const MAX_WAIT: Duration = Duration::from_secs(1);
 /// Each change of credit is a log entry, so the credit does not grow again this soon after it shrank.
 const HOLD: Duration = Duration::from_millis(500);
 
-/// See the module.
 pub(super) struct Prefetch {
     concurrency: u32,
-    /// The most packages beyond the running ones.
-    most: u32,
-    /// The current number.
+    /// The maximum number of packages to prefetch.
+    max: u32,
+    /// The current number of packages to prefetch.
     ahead: u32,
     /// A moving average of the handler's time.
     average: Option<Duration>,
@@ -27,22 +26,22 @@ pub(super) struct Prefetch {
 }
 
 impl Prefetch {
-    /// `max_credit`: the credit for the fastest handlers.
+    /// `max_credit` is the credit for the fastest handlers.
     pub fn new(concurrency: u32, max_credit: u32) -> Self {
         let concurrency = concurrency.min(max_credit);
-        let most = max_credit - concurrency;
-        Self { concurrency, most, ahead: most.min(1), average: None, grows_after: None }
+        let max = max_credit - concurrency;
+        Self { concurrency, max, ahead: max.min(1), average: None, grows_after: None }
     }
 
     pub fn credit(&self) -> u32 {
         self.concurrency + self.ahead
     }
 
-    /// A handler has returned. True: the credit has changed.
+    /// Records how long a handler took. Returns true if the credit changed.
     pub fn finished(&mut self, took: Duration, now: Instant) -> bool {
         self.average = Some(self.average.map_or(took, |average| (average * 3 + took) / 4));
-        let wanted = self.finishes_in(AHEAD).max(1).min(self.most);
-        let grows = wanted >= 2 * self.ahead || wanted == self.most;
+        let wanted = self.finishes_in(AHEAD).max(1).min(self.max);
+        let grows = wanted >= 2 * self.ahead || wanted == self.max;
         if wanted > self.ahead && grows && self.grows_after.is_none_or(|at| at <= now) {
             self.ahead = wanted.min(8 * self.ahead);
         } else if wanted < self.ahead && 2 * wanted <= self.ahead {

@@ -1,4 +1,4 @@
-//! The worker's loop.
+//! The worker's event loop, which owns the stream, starts handlers, sends the ledger's messages, reconnects and drains.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -20,26 +20,26 @@ use wharf_base::types::limits;
 
 use super::builder::{Options, Worker};
 use super::context::{Context, Executions};
-use super::delivery::{Ask, Completion, Delivery, Failure};
+use super::delivery::{Completion, Delivery, ExtendRequest, Failure};
 use super::event::{Event, Kind, Name, Summary};
-use super::handler::{panicked, work_on};
-use super::ledger::{Change, Ledger, Wish, held};
-use super::link::{Greeting, Link, News, Up};
+use super::handler::{panicked, run_handler};
+use super::ledger::{Change, Ledger, Renewal, held};
+use super::link::{Greeting, Link, LinkEvent, Up};
 use super::prefetch::Prefetch;
 use super::progress::Reporter;
 use super::spread::Spread;
 use super::steps;
 use super::subscription::Subscription;
 use crate::backoff::Backoff;
-use crate::doubt::LOOK_AGAIN;
 use crate::error::reason;
+use crate::probe::PROBE_INTERVAL;
 use crate::{Client, Error};
 
-/// What works a package.
+/// The user's handler.
 pub(super) enum Handle {
-    /// Each in a task of its own.
+    /// Runs in a separate task for each package.
     Spawned(Box<dyn Fn(Delivery) -> BoxFuture<'static, Result<Completion, Failure>> + Send + Sync>),
-    /// In the worker's loop.
+    /// Runs in the worker's loop.
     Inline(Box<dyn FnMut(Delivery) -> Result<Completion, Failure> + Send>),
 }
 
@@ -49,23 +49,22 @@ type Finished = (u64, Result<Completion, Failure>, Duration);
 /// The fence, and the response to its suspension.
 type Suspended = (u64, Result<(), Error>);
 
-/// See the module.
 pub(super) struct Runner {
     client: Client,
     options: Options,
     handle: Handle,
     ledger: Ledger,
-    /// None: the credit is fixed.
+    /// `None` if the credit is fixed.
     prefetch: Option<Prefetch>,
     /// The cluster has not been sent the current credit.
     credit_changed: bool,
     tasks: JoinSet<Finished>,
-    /// What the running handlers see as their cancellation, by fence.
+    /// The cancellation tokens of the running handlers, by fence.
     signals: BTreeMap<u64, CancellationToken>,
     link: Link,
     backoff: Backoff,
     spread: Spread,
-    asks: mpsc::Receiver<Ask>,
+    extend_requests: mpsc::Receiver<ExtendRequest>,
     context: Arc<Context>,
     executions: Arc<Executions>,
     /// Leases whose suspension has no response yet. The ledger still extends them.
@@ -73,39 +72,39 @@ pub(super) struct Runner {
     suspensions: JoinSet<Suspended>,
     subscription: Subscription,
     drain: BoxFuture<'static, ()>,
-    leaving: Option<Leaving>,
+    draining: Option<Draining>,
     next_ping: Instant,
-    /// Give up if not attached by then. None: attached.
+    /// When to stop trying to attach. `None` while attached.
     give_up_at: Option<Instant>,
-    /// When it was attached last.
+    /// When the worker last attached.
     attached_at: Option<Instant>,
     /// When the cluster last responded.
     contact: Instant,
-    /// The stream had no room for the next message.
+    /// The stream's send queue was full.
     blocked: bool,
-    /// Nothing more will come: return.
-    over: bool,
+    /// The loop should return.
+    is_done: bool,
     summary: Summary,
 }
 
-/// The worker takes nothing new.
-struct Leaving {
-    /// Handlers that still run then are dropped.
+/// The state of a draining worker, which starts no new packages.
+struct Draining {
+    /// Handlers that are still running at this time are dropped.
     handlers_until: Instant,
-    /// Nothing is held any more: wait so long for the end of the stream.
-    goodbye_until: Option<Instant>,
-    /// The cluster was told on this stream.
-    told: bool,
+    /// Once nothing is held: how long to wait for the server to close the stream.
+    close_by: Option<Instant>,
+    /// Whether Drain was sent on the current stream.
+    drain_sent: bool,
 }
 
 enum Step {
-    News(News),
+    LinkEvent(LinkEvent),
     Finished(Result<Finished, JoinError>),
     Suspended(Suspended),
     QueueBack(String),
-    Ask(Ask),
+    ExtendRequest(ExtendRequest),
     Drain,
-    /// A timer, or there is room in the stream again.
+    /// A timer fired, or the send queue has capacity again.
     Wake,
 }
 
@@ -117,7 +116,7 @@ impl Runner {
         let capacity = options.concurrency.min(limits::MAX_IN_FLIGHT_CEILING) as usize;
         let ledger = Ledger::new(options.concurrency as usize);
         let prefetch = options.max_in_flight.is_none().then(|| Prefetch::new(options.concurrency, options.credit()));
-        let (ask, asks) = mpsc::channel(capacity.max(1));
+        let (extend_request, extend_requests) = mpsc::channel(capacity.max(1));
         let (executions, subscription) = (Arc::default(), Subscription::new(&options));
         let greeting = greeting(&options, &subscription, prefetch.as_ref(), &ledger);
         Self {
@@ -130,20 +129,20 @@ impl Runner {
             signals: BTreeMap::new(),
             backoff,
             spread: Spread::new(client.nodes.env().random.clone()),
-            asks,
-            context: Arc::new(Context::new(client.clone(), ask, &executions)),
+            extend_requests,
+            context: Arc::new(Context::new(client.clone(), extend_request, &executions)),
             executions,
             suspending: BTreeMap::new(),
             suspensions: JoinSet::new(),
             subscription,
             drain,
-            leaving: None,
+            draining: None,
             next_ping: now,
             give_up_at: Some(now + options.attach_timeout),
             attached_at: None,
             contact: now,
             blocked: false,
-            over: false,
+            is_done: false,
             summary: Summary::default(),
             client,
             options,
@@ -155,7 +154,7 @@ impl Runner {
             let step = self.step().await;
             let now = Instant::now();
             match step {
-                Step::News(news) => self.news(news, now)?,
+                Step::LinkEvent(link_event) => self.link_event(link_event, now)?,
                 Step::Finished(finished) => self.finished(finished),
                 Step::Suspended(suspended) => self.suspended(suspended),
                 Step::QueueBack(queue) => {
@@ -163,13 +162,12 @@ impl Runner {
                     self.give_up_at.get_or_insert(now + Duration::from_millis(limits::CLIENT_REATTACH_MS));
                     self.attach_after(self.spread.pause());
                 }
-                Step::Ask(ask) => self.asked(ask),
-                Step::Drain => self.leave(now),
+                Step::ExtendRequest(extend_request) => self.on_extend_request(extend_request),
+                Step::Drain => self.start_draining(now),
                 Step::Wake => {}
             }
             self.options.completed.store(self.summary.completed, Relaxed);
-            // Whatever else is ready goes into the same messages: handlers that are about to end
-            // get their turn first.
+            // Let handlers that are about to finish run first, so that their results share a message.
             if !self.tasks.is_empty() {
                 tokio::task::yield_now().await;
             }
@@ -181,11 +179,11 @@ impl Runner {
             {
                 self.suspended(suspended);
             }
-            while let Ok(ask) = self.asks.try_recv() {
-                self.asked(ask);
+            while let Ok(extend_request) = self.extend_requests.try_recv() {
+                self.on_extend_request(extend_request);
             }
             self.ledger.tick(now);
-            self.contact = self.link.up().map_or(self.contact, |up| up.heard);
+            self.contact = self.link.up().map_or(self.contact, |up| up.last_response);
             match now.saturating_duration_since(self.contact) {
                 silence if silence < self.spread.start_within() => self.start_handlers(now),
                 silence if silence >= self.spread.cancel_after() && self.link.up().is_none() => {
@@ -194,8 +192,8 @@ impl Runner {
                 _ => {}
             }
             self.watch_silence(now);
-            self.end_or_go_on(now);
-            if self.over {
+            self.check_finished(now);
+            if self.is_done {
                 self.tasks.abort_all();
                 return Ok(self.summary);
             }
@@ -206,51 +204,51 @@ impl Runner {
     async fn step(&mut self) -> Step {
         let wake = self.wake_at();
         let requests = self.link.up().filter(|_| self.blocked).map(|up| up.requests.clone());
-        let room = async {
+        let permit = async {
             match &requests {
-                // A closed stream is told by its other half.
+                // A closed stream is reported by its receiving half.
                 Some(requests) => drop(requests.reserve().await),
                 None => futures::future::pending().await,
             }
         };
-        let is_polling = self.leaving.is_none() && self.subscription.is_polling();
+        let is_polling = self.draining.is_none() && self.subscription.is_polling();
         tokio::select! {
-            // In this order, so that a simulation repeats. Nobody starves: each turn of the loop
-            // takes what is ready of the rest, and looks at the clock.
+            // A fixed polling order keeps simulations deterministic. No branch starves, because each iteration of the
+            // loop also drains the other sources and checks the timers.
             biased;
-            () = &mut self.drain, if self.leaving.is_none() => Step::Drain,
+            () = &mut self.drain, if self.draining.is_none() => Step::Drain,
             Some(queue) = self.subscription.next_back(), if is_polling => Step::QueueBack(queue),
-            news = self.link.next() => Step::News(news),
+            link_event = self.link.next() => Step::LinkEvent(link_event),
             Some(finished) = self.tasks.join_next() => Step::Finished(finished),
             Some(Ok(ended)) = self.suspensions.join_next(), if !self.suspensions.is_empty() => Step::Suspended(ended),
-            Some(ask) = self.asks.recv() => Step::Ask(ask),
-            () = room => Step::Wake,
+            Some(extend_request) = self.extend_requests.recv() => Step::ExtendRequest(extend_request),
+            () = permit => Step::Wake,
             () = sleep_until(wake) => Step::Wake,
         }
     }
 
-    /// When something is due by itself.
+    /// When the next timer is due.
     fn wake_at(&self) -> Instant {
         let mut wake = self.next_ping;
         let mut sooner = |at: Option<Instant>| wake = at.map_or(wake, |at| wake.min(at));
         sooner(self.ledger.next_due());
         sooner(self.link.up().and_then(|up| up.probe_at));
-        sooner(self.link.up().map(|up| up.doubted_at().max(Instant::now() + LOOK_AGAIN)));
-        sooner(self.leaving.as_ref().map(|leaving| leaving.goodbye_until.unwrap_or(leaving.handlers_until)));
+        sooner(self.link.up().map(|up| up.suspect_at().max(Instant::now() + PROBE_INTERVAL)));
+        sooner(self.draining.as_ref().map(|draining| draining.close_by.unwrap_or(draining.handlers_until)));
         wake
     }
 
-    fn news(&mut self, news: News, now: Instant) -> Result<(), Error> {
-        match news {
-            News::Attached(Ok(attached)) => self.attached(attached.0, attached.1, now),
-            News::Attached(Err(error)) => return self.attach_failed(error, now),
-            News::Response(response) => self.response(*response, now),
-            News::Ended => self.closed(now),
-            News::Broken(error) => {
+    fn link_event(&mut self, link_event: LinkEvent, now: Instant) -> Result<(), Error> {
+        match link_event {
+            LinkEvent::Attached(Ok(attached)) => self.attached(attached.0, attached.1, now),
+            LinkEvent::Attached(Err(error)) => return self.attach_failed(error, now),
+            LinkEvent::Response(response) => self.response(*response, now),
+            LinkEvent::Ended => self.closed(now),
+            LinkEvent::Broken(error) => {
                 if let Some(up) = self.link.up() {
-                    self.client.complain(&up.node, &error);
+                    self.client.report_error(&up.node, &error);
                 }
-                if is_for_good(&error) {
+                if is_fatal(&error) {
                     self.ledger.cancel_all();
                     return Err(error);
                 }
@@ -260,15 +258,15 @@ impl Runner {
         Ok(())
     }
 
-    /// The session was closed: it was drained, by this worker or by an operator. What has no outcome
-    /// yet is settled under a new one, which gets nothing.
+    /// Handles a session that this worker or an operator drained. Unacknowledged settlements are resent in a new
+    /// session, which takes no deliveries.
     fn closed(&mut self, now: Instant) {
-        self.leave(now);
+        self.start_draining(now);
         for fence in self.suspending.keys() {
             self.ledger.remove(*fence, "the session was closed");
         }
         if self.holds_nothing() {
-            self.over = true;
+            self.is_done = true;
         } else if self.ledger.is_empty() && self.tasks.is_empty() {
             // Only responses to suspensions are outstanding, and they need no session.
             self.link = Link::Down(Box::pin(futures::future::pending()));
@@ -295,8 +293,8 @@ impl Runner {
         self.give_up_at = None;
         self.blocked = false;
         self.next_ping = now + Duration::from_millis(limits::CLIENT_PING_EVERY_MS);
-        if let Some(leaving) = &mut self.leaving {
-            leaving.told = false;
+        if let Some(draining) = &mut self.draining {
+            draining.drain_sent = false;
         }
         for change in self.ledger.reattached(welcome.verdicts, now) {
             self.changed(change);
@@ -304,13 +302,13 @@ impl Runner {
     }
 
     fn attach_failed(&mut self, error: Error, now: Instant) -> Result<(), Error> {
-        if self.goes_on_without(&error) {
+        if self.drop_deleted_queue(&error) {
             self.attach_after(Duration::ZERO);
             return Ok(());
         }
         // Later, it may be a certificate that is being replaced.
         let is_misconfigured = self.attached_at.is_none() && error.reason() == reason::TLS_FAILED;
-        if is_for_good(&error) || is_misconfigured || self.give_up_at.is_some_and(|at| at <= now) {
+        if is_fatal(&error) || is_misconfigured || self.give_up_at.is_some_and(|at| at <= now) {
             self.ledger.cancel_all();
             return Err(error);
         }
@@ -320,9 +318,9 @@ impl Runner {
         Ok(())
     }
 
-    /// A queue was deleted while the worker was away: it has ended, and the others are still worked on. False: that is
-    /// not what the error says, or no other is left.
-    fn goes_on_without(&mut self, error: &Error) -> bool {
+    /// Drops a queue that was deleted while the worker was disconnected. Returns false if the error is about something
+    /// else, or if no other queue remains.
+    fn drop_deleted_queue(&mut self, error: &Error) -> bool {
         let deleted = self.attached_at.is_some() && error.reason() == reason::QUEUE_NOT_FOUND;
         let Some(queue) = error.metadata().get("queue").filter(|_| deleted) else { return false };
         if !self.subscription.omit(queue) {
@@ -332,7 +330,7 @@ impl Runner {
         true
     }
 
-    /// The stream is of no use any more: get another one. At once, unless this one did not last.
+    /// Replaces the stream. It reconnects at once, unless this stream was short-lived.
     fn detach(&mut self, error: Error, now: Instant) {
         tracing::debug!(error = %error, "worker detached");
         self.event(|| Event::Detached { error });
@@ -355,9 +353,9 @@ impl Runner {
 
     fn response(&mut self, response: Response, now: Instant) {
         match response {
-            // A second welcome means nothing.
+            // A repeated Welcome is ignored.
             Response::Welcome(_) => {}
-            Response::Pong(pong) => self.fleet_has(pong.workers),
+            Response::Pong(pong) => self.set_fleet_size(pong.workers),
             Response::Deliver(deliver) => {
                 for delivery in deliver.deliveries {
                     self.delivered(delivery);
@@ -382,24 +380,27 @@ impl Runner {
             Response::EndOfWork(end) => self.queue_ended(end.queue),
             Response::Goaway(goaway) => {
                 if let Some(up) = self.link.up() {
-                    self.client.nodes.elsewhere(&up.node);
+                    self.client.nodes.leave(&up.node);
                 }
-                self.client.nodes.led_by(&goaway.leader);
-                self.detach(Error::unreachable(format_args!("sent away: {}", goaway.reason)), now);
+                self.client.nodes.set_leader(&goaway.leader);
+                self.detach(
+                    Error::unreachable(format_args!("the node asked the worker to reconnect: {}", goaway.reason)),
+                    now,
+                );
             }
         }
     }
 
     fn warn_of_refusal(&mut self) {
         let Some((lease, error)) = self.ledger.take_warning() else { return };
-        let lease = lease.told();
+        let lease = lease.to_lease();
         match &self.options.on_completion_retry {
             Some(observer) => observer(&lease, &error),
             None => tracing::warn!(package = %lease, %error, "the completion was refused; retrying"),
         }
     }
 
-    fn fleet_has(&mut self, workers: u32) {
+    fn set_fleet_size(&mut self, workers: u32) {
         // After a failover, the fleet looks small until it has reconnected.
         self.spread.workers = workers.max(self.spread.workers - self.spread.workers / 16);
         *self.client.nodes.fleet_window.lock() = self.spread.window();
@@ -415,14 +416,14 @@ impl Runner {
         let attempt = delivery.attempt;
         let Some(lease) = self.ledger.deliver(delivery) else { return };
         self.summary.delivered += 1;
-        // Whatever had ended was unsealed.
+        // A delivery from an ended queue means that it was unsealed.
         if self.subscription.any_ended() {
             self.subscription.reopen(&lease.queue.text());
         }
         if let Some(observer) = &self.options.on_event {
-            observer(&Event::Delivered { lease: lease.told(), attempt });
+            observer(&Event::Delivered { lease: lease.to_lease(), attempt });
         }
-        if self.leaving.is_some() {
+        if self.draining.is_some() {
             self.ledger.recall(usize::MAX);
         }
     }
@@ -442,13 +443,13 @@ impl Runner {
                     (Ok(()), Kind::Release) => &mut self.summary.released,
                 };
                 *counter += 1;
-                self.event(|| Event::Settled { lease: lease.told(), kind, result });
+                self.event(|| Event::Settled { lease: lease.to_lease(), kind, result });
             }
             // The suspension itself may have ended the lease.
             Change::Lost { lease, .. } if self.suspending.contains_key(&lease.fence) => {}
             Change::Lost { lease, why } => {
                 self.summary.lost += 1;
-                let lease = lease.told();
+                let lease = lease.to_lease();
                 tracing::debug!(package = %lease, why, "lease lost");
                 self.event(|| Event::Lost { lease, why });
             }
@@ -457,11 +458,11 @@ impl Runner {
 
     fn finished(&mut self, finished: Result<Finished, JoinError>) {
         match finished {
-            // The result of a lost lease goes nowhere.
+            // The ledger discards the result of a lost lease.
             Ok((fence, result, took)) => {
                 self.conclude(fence, result);
                 // A draining worker takes no more packages, so its credit is irrelevant.
-                if let Some(prefetch) = self.prefetch.as_mut().filter(|_| self.leaving.is_none()) {
+                if let Some(prefetch) = self.prefetch.as_mut().filter(|_| self.draining.is_none()) {
                     self.credit_changed |= prefetch.finished(took, Instant::now());
                     self.ledger.recall(prefetch.surplus(self.ledger.waiting()));
                 }
@@ -518,9 +519,10 @@ impl Runner {
         self.changed(Change::Settled { lease, kind: Kind::Release, result });
     }
 
-    fn asked(&mut self, ask: Ask) {
-        let wish = Wish { by: ask.by, checkpoint: ask.checkpoint, reply: Some(ask.reply) };
-        self.ledger.wish(ask.fence, wish);
+    fn on_extend_request(&mut self, extend_request: ExtendRequest) {
+        let renewal =
+            Renewal { by: extend_request.by, checkpoint: extend_request.checkpoint, reply: Some(extend_request.reply) };
+        self.ledger.queue_renewal(extend_request.fence, renewal);
     }
 
     fn start_handlers(&mut self, now: Instant) {
@@ -529,7 +531,7 @@ impl Runner {
                 let observer = self.options.on_event.as_deref();
                 let mut snoozes = Vec::new();
                 while self.ledger.work_next(|lease, delivery| {
-                    observer.inspect(|observe| observe(&Event::Started { lease: lease.told() }));
+                    observer.inspect(|observe| observe(&Event::Started { lease: lease.to_lease() }));
                     let delivery = Delivery::new(delivery, OnceLock::new(), None);
                     let result = std::panic::catch_unwind(AssertUnwindSafe(|| handle(delivery)))
                         .unwrap_or_else(|panic| Err(panicked(&*panic)));
@@ -550,22 +552,22 @@ impl Runner {
         while self.tasks.len() < self.options.concurrency as usize {
             let Some((lease, delivery, cancelled)) = self.ledger.start(now, self.options.extend) else { return };
             if let Some(observer) = &self.options.on_event {
-                observer(&Event::Started { lease: lease.told() });
+                observer(&Event::Started { lease: lease.to_lease() });
             }
             let fence = delivery.fence;
             let signal = cancelled.child_token();
             self.signals.insert(fence, signal.clone());
             let work = handle(Delivery::new(delivery, signal.into(), Some(self.context.clone())));
             let grace = self.options.cancel_grace;
-            self.tasks.spawn(async move { (fence, work_on(work, cancelled, grace).await, now.elapsed()) });
+            self.tasks.spawn(async move { (fence, run_handler(work, cancelled, grace).await, now.elapsed()) });
         }
     }
 
-    /// Starts to leave: nothing new, and what was not started goes back.
-    fn leave(&mut self, now: Instant) {
-        if self.leaving.is_none() {
+    /// Starts draining, and releases the prefetched packages.
+    fn start_draining(&mut self, now: Instant) {
+        if self.draining.is_none() {
             let handlers_until = now + self.options.drain_timeout;
-            self.leaving = Some(Leaving { handlers_until, goodbye_until: None, told: false });
+            self.draining = Some(Draining { handlers_until, close_by: None, drain_sent: false });
             self.ledger.recall(usize::MAX);
         }
     }
@@ -573,35 +575,35 @@ impl Runner {
     fn watch_silence(&mut self, now: Instant) {
         let Link::Up(up) = &mut self.link else { return };
         up.note_progress();
-        let silent = now.saturating_duration_since(up.heard);
+        let silent = now.saturating_duration_since(up.last_response);
         if silent >= self.client.nodes.keepalive.timeout + up.patience {
-            self.client.nodes.lost(&up.node);
+            self.client.nodes.drop_connection(&up.node);
             self.detach(Error::unreachable("the node stopped responding"), now);
-        } else if now >= up.doubted_at() && self.client.doubt(&up.node) {
-            self.client.nodes.lost(&up.node);
+        } else if now >= up.suspect_at() && self.client.probe_leader(&up.node) {
+            self.client.nodes.drop_connection(&up.node);
             self.detach(Error::unreachable("the node stopped responding, and another node is the leader"), now);
         }
     }
 
-    /// Notices the end of all queues, and the end of leaving.
-    fn end_or_go_on(&mut self, now: Instant) {
+    /// Starts draining once all queues have ended, and finishes once draining is complete.
+    fn check_finished(&mut self, now: Instant) {
         let holds_nothing = self.holds_nothing();
-        if self.subscription.all_ended() && holds_nothing && self.leaving.is_none() {
+        if self.subscription.all_ended() && holds_nothing && self.draining.is_none() {
             self.summary.end_of_work = true;
-            self.leave(now);
+            self.start_draining(now);
         }
-        let Some(leaving) = &mut self.leaving else { return };
+        let Some(draining) = &mut self.draining else { return };
         if holds_nothing {
-            let goodbye = now + Duration::from_millis(limits::CLIENT_GOODBYE_MS);
-            let until = *leaving.goodbye_until.get_or_insert(goodbye);
-            // Without a stream there is nobody to say goodbye to: the session ends by itself.
-            self.over |= until <= now || self.link.up().is_none();
+            let close_deadline = now + Duration::from_millis(limits::CLIENT_CLOSE_TIMEOUT_MS);
+            let until = *draining.close_by.get_or_insert(close_deadline);
+            // Without a stream, Drain cannot be sent. The session then expires on its own.
+            self.is_done |= until <= now || self.link.up().is_none();
         } else {
-            leaving.goodbye_until = None;
-            if leaving.handlers_until <= now {
+            draining.close_by = None;
+            if draining.handlers_until <= now {
                 self.ledger.cancel_all();
                 self.summary.abandoned = self.tasks.len() as u64;
-                self.over = true;
+                self.is_done = true;
             }
         }
     }
@@ -610,27 +612,27 @@ impl Runner {
         self.ledger.is_empty() && self.tasks.is_empty() && self.suspensions.is_empty()
     }
 
-    /// Sends all that is to be sent, as far as there is room.
+    /// Sends pending messages until the send queue is full.
     fn flush(&mut self, now: Instant) {
-        // A pause while nothing is attached: the attempt itself is watched by its own timeout.
+        // There are no pings while disconnected. The attempt to attach has its own timeout.
         if self.next_ping <= now && self.link.up().is_none() {
             self.next_ping = now + Duration::from_millis(limits::CLIENT_PING_EVERY_MS);
         }
         let Link::Up(up) = &mut self.link else { return };
         if up.probe_at.take_if(|at| *at <= now).is_some() {
-            // Where there is no room, enough waits for an answer.
+            // If the queue is full, enough requests already await a response.
             let _ = up.requests.try_send(self.ledger.message(Request::Ping(Ping {})));
         }
         self.blocked = false;
         let credit = credit(&self.options, self.prefetch.as_ref());
         loop {
-            let tell = self.leaving.as_ref().is_some_and(|leaving| !leaving.told);
-            if !tell && !self.credit_changed && self.next_ping > now && !self.ledger.has_messages() {
+            let must_send_drain = self.draining.as_ref().is_some_and(|draining| !draining.drain_sent);
+            if !must_send_drain && !self.credit_changed && self.next_ping > now && !self.ledger.has_messages() {
                 return;
             }
-            let Ok(room) = up.requests.try_reserve() else {
+            let Ok(permit) = up.requests.try_reserve() else {
                 self.blocked = true;
-                // What waits serves as a ping.
+                // The queued messages serve as a ping.
                 self.next_ping = now + Duration::from_millis(limits::CLIENT_PING_EVERY_MS);
                 return;
             };
@@ -639,24 +641,24 @@ impl Runner {
                 self.ledger.message(Request::SetCredit(SetCredit { max_in_flight: credit }))
             } else if let Some(message) = self.ledger.next_message(credit, self.options.batch) {
                 message
-            } else if tell {
+            } else if must_send_drain {
                 // After the releases, so that they count as released and not as drained.
-                self.leaving.iter_mut().for_each(|leaving| leaving.told = true);
+                self.draining.iter_mut().for_each(|draining| draining.drain_sent = true);
                 self.ledger.message(Request::Drain(Drain {}))
             } else if self.next_ping > now {
                 return;
-            } else if let Some(request) = self.ledger.credit_for_free_hands(credit) {
+            } else if let Some(request) = self.ledger.credit_for_idle_slots(credit) {
                 self.ledger.message(request)
             } else {
                 self.next_ping =
                     now + Duration::from_millis(limits::CLIENT_PING_EVERY_MS) + up.node.ping_delay + up.patience / 12;
                 self.ledger.message(Request::Ping(Ping {}))
             };
-            room.send(message);
+            permit.send(message);
         }
     }
 
-    /// Tells what happened, if anybody listens.
+    /// Builds and reports an event if there is an observer.
     fn event(&self, event: impl FnOnce() -> Event) {
         if let Some(observer) = &self.options.on_event {
             observer(&event());
@@ -664,8 +666,8 @@ impl Runner {
     }
 }
 
-/// Trying again would bring the same.
-fn is_for_good(error: &Error) -> bool {
+/// Whether reconnecting would fail in the same way.
+fn is_fatal(error: &Error) -> bool {
     match error.code() {
         Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated | Code::Unimplemented => true,
         Code::NotFound => error.reason() == reason::QUEUE_NOT_FOUND,

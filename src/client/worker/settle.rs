@@ -1,4 +1,4 @@
-//! Settlements: what a lease ends with, and what each refusal of one means.
+//! Encodes a handler's outcome as a settlement (Done, Fail or Release), and classifies the server's refusals.
 
 use prost::encoding::message;
 use tonic::Code;
@@ -12,7 +12,7 @@ use super::event::{Kind, Name};
 use crate::Error;
 use crate::error::reason;
 
-/// A handler's answer, as it travels.
+/// A handler's outcome as a protobuf message.
 #[derive(Clone, Debug)]
 pub(crate) enum Settlement {
     Done(v1::Completion),
@@ -33,7 +33,7 @@ impl Settlement {
                 children: completion.children,
             }),
             Err(failure) => {
-                let Failure { message, code, then, child: _ } = shortened(failure);
+                let Failure { message, code, then, child: _ } = truncated(failure);
                 let (permanent, retry_delay) = match then {
                     Then::Release | Then::Suspend(_) => return Self::Release(v1::Held { queue, id, fence }),
                     Then::Die => (true, None),
@@ -48,7 +48,7 @@ impl Settlement {
 /// The field of `Done`, `Fail` and `Release` that holds settlements.
 const SETTLEMENTS: u32 = 1;
 
-/// Adds a settlement to others of its kind.
+/// Appends a settlement to an encoded list of the same kind.
 pub(super) fn add(lease: &Name, result: &Result<Completion, Failure>, others: &mut Written) {
     let failure = match result {
         Ok(completion) => return add_done(lease, completion, others),
@@ -62,7 +62,7 @@ pub(super) fn add(lease: &Name, result: &Result<Completion, Failure>, others: &m
     }
 }
 
-/// The same of a completion, of which there are many: it makes no message first.
+/// The fast path for completions, which encodes the fields without building a message.
 fn add_done(lease: &Name, completion: &Completion, others: &mut Written) {
     let Completion { result, content_type, children } = completion;
     let (queue, id, content_type) = (lease.queue.bytes(), lease.id.bytes(), content_type.as_bytes());
@@ -83,16 +83,15 @@ fn add_done(lease: &Name, completion: &Completion, others: &mut Written) {
     message::encode_repeated(6, children, fields);
 }
 
-/// About how many bytes a settlement takes in a message.
+/// The approximate encoded size of a settlement.
 pub(super) fn size_bytes(lease: &Name, result: &Result<Completion, Failure>) -> usize {
-    let said = match result {
+    let content = match result {
         Ok(completion) => completion.result.len() + children_bytes(&completion.children),
         Err(failure) => failure.message.len() + failure.code.len(),
     };
-    lease.queue.bytes().len() + lease.id.bytes().len() + said + 32
+    lease.queue.bytes().len() + lease.id.bytes().len() + content + 32
 }
 
-/// How a handler's answer settles its lease.
 pub(super) fn kind(result: &Result<Completion, Failure>) -> Kind {
     match result {
         Ok(_) => Kind::Done,
@@ -101,7 +100,7 @@ pub(super) fn kind(result: &Result<Completion, Failure>) -> Kind {
     }
 }
 
-/// The field of `WorkRequest` with the settlements of a kind.
+/// The field number in `WorkRequest` for settlements of this kind.
 pub(super) fn field(kind: Kind) -> u32 {
     match kind {
         Kind::Done => 3,
@@ -113,11 +112,11 @@ pub(super) fn field(kind: Kind) -> u32 {
 /// What to do about a refused settlement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// The cluster could not take it now: send it again in a moment.
+    /// The refusal is temporary: resend the settlement shortly.
     Again,
-    /// The lease stands, but this completion cannot be taken: the package fails instead.
+    /// The lease is valid but the completion is not: fail the package instead.
     FailInstead,
-    /// The lease is gone; that was it.
+    /// The lease has ended.
     Final,
 }
 
@@ -133,21 +132,21 @@ impl Refusal {
     }
 }
 
-/// What no cluster can take may not even fit a message, and would break stream after stream: its package
-/// fails instead.
-pub(super) fn fitting(result: Result<Completion, Failure>) -> Result<Completion, Failure> {
-    const MOST: usize = limits::MAX_PAYLOAD_CEILING_BYTES as usize;
-    /// What stands around children and result in a message.
-    const AROUND: usize = 64 << 10;
-    const MOST_IN_ALL: usize = limits::MAX_CLIENT_MESSAGE_BYTES - AROUND;
-    const CHILDREN: usize = limits::MAX_PACKAGES_A_SUBMIT;
-    let completion = result.map_err(shortened)?;
+/// Turns a completion that exceeds the hard limits into a failure. It might not fit a message, and would then break
+/// every stream that it is sent on.
+pub(super) fn within_limits(result: Result<Completion, Failure>) -> Result<Completion, Failure> {
+    const MAX: usize = limits::MAX_PAYLOAD_CEILING_BYTES as usize;
+    /// Allowance for the rest of the message.
+    const OVERHEAD: usize = 64 << 10;
+    const MAX_TOTAL: usize = limits::MAX_CLIENT_MESSAGE_BYTES - OVERHEAD;
+    const CHILDREN: usize = limits::MAX_PACKAGES_PER_SUBMIT;
+    let completion = result.map_err(truncated)?;
     let (size, children) = (completion.result.len(), completion.children.len());
-    let (why, code) = if size > MOST {
-        (format!("the result is {size} bytes; the limit for any queue is {MOST}"), "RESULT_TOO_LARGE")
+    let (why, code) = if size > MAX {
+        (format!("the result is {size} bytes; the limit for any queue is {MAX}"), "RESULT_TOO_LARGE")
     } else if children > CHILDREN {
         (format!("the completion has {children} children; the limit is {CHILDREN}"), "TOO_MANY_CHILDREN")
-    } else if size + children_bytes(&completion.children) > MOST_IN_ALL {
+    } else if size + children_bytes(&completion.children) > MAX_TOTAL {
         let why = format!(
             "the children and the result exceed the message limit of {} bytes",
             limits::MAX_CLIENT_MESSAGE_BYTES
@@ -159,16 +158,16 @@ pub(super) fn fitting(result: Result<Completion, Failure>) -> Result<Completion,
     Err(Failure::new(why).with_code(code))
 }
 
-/// With the tag and length of each.
+/// Includes the tag and length of each child.
 fn children_bytes(children: &[v1::NewPackage]) -> usize {
     children.iter().map(|child| prost::Message::encoded_len(child) + 8).sum()
 }
 
-/// With as much of its texts as a cluster takes.
-pub(super) fn shortened(mut failure: Failure) -> Failure {
-    for (text, most) in [(&mut failure.message, limits::MAX_MESSAGE_BYTES), (&mut failure.code, limits::MAX_CODE_BYTES)]
+/// Truncates the message and the code to the server's limits.
+pub(super) fn truncated(mut failure: Failure) -> Failure {
+    for (text, max) in [(&mut failure.message, limits::MAX_MESSAGE_BYTES), (&mut failure.code, limits::MAX_CODE_BYTES)]
     {
-        let mut end = most.min(text.len());
+        let mut end = max.min(text.len());
         while !text.is_char_boundary(end) {
             end -= 1;
         }
@@ -186,9 +185,9 @@ mod tests {
     use super::super::super::NewPackage;
     use super::*;
 
-    /// Each way to end, with all that may be said of it and with nothing.
+    /// Covers each kind of settlement, with all fields set and with none.
     #[test]
-    fn a_node_reads_what_was_settled() {
+    fn settlements_encode_as_with_prost() {
         let lease = Name { queue: "jobs".into(), id: "a".repeat(200).as_str().into(), fence: 1 << 40 };
         let settled = |result| Settlement::of(&lease.queue.text(), &lease.id.text(), lease.fence, result);
         let full = Completion::new("done").with_content_type("text/plain");
@@ -224,16 +223,16 @@ mod tests {
     }
 
     #[test]
-    fn an_id_leaves_as_it_came() {
+    fn ids_of_any_length_round_trip() {
         let minted = "01a20e32-c931-7b7d-adb0-6221947be5b6";
         let others = ["order-1".to_owned(), minted.to_uppercase(), "ö".repeat(19), "ö".repeat(20)];
         for id in others.iter().map(String::as_str).chain([minted]) {
             let lease = Name { queue: "jobs".into(), id: id.into(), fence: 7 };
             let mut written = Written::default();
             add(&lease, &Ok(Completion::default()), &mut written);
-            let done = v1::Done::decode(&*written.to_vec()).expect("a node can read it");
+            let done = v1::Done::decode(&*written.to_vec()).expect("it decodes");
             assert_eq!(done.completions[0].id, id);
-            assert_eq!(lease.told().to_string(), format!("jobs/{id}#7"));
+            assert_eq!(lease.to_lease().to_string(), format!("jobs/{id}#7"));
         }
     }
 }

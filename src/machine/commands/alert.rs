@@ -125,7 +125,7 @@ impl Machine {
                     EventDetail { queue, id: String::new(), detail },
                 );
             }
-            Some(Reported::NodeAlarm(report)) if report.name.len() <= limits::MAX_WORD_BYTES => {
+            Some(Reported::NodeAlarm(report)) if report.name.len() <= limits::MAX_IDENTIFIER_BYTES => {
                 self.note_node_alarm(&report.name, report.raised, &report.detail);
             }
             Some(Reported::Test(name)) => {
@@ -181,12 +181,12 @@ pub(crate) fn check_alert(alert: &mut Stored) -> Result<QueueName> {
         _ => (&[][..], ""),
     };
     let list_field = format!("{field}.{list_field}");
-    if list.len() > limits::MAX_NAMES_AN_ALERT {
-        let problem = format!("has {} items; the limit is {}", list.len(), limits::MAX_NAMES_AN_ALERT);
+    if list.len() > limits::MAX_NAMES_PER_ALERT {
+        let problem = format!("has {} items; the limit is {}", list.len(), limits::MAX_NAMES_PER_ALERT);
         return Err(bad(&list_field, problem));
     }
-    if let Some(item) = list.iter().find(|item| item.len() > limits::MAX_WORD_BYTES) {
-        let problem = format!("has an item of {} bytes; the limit is {}", item.len(), limits::MAX_WORD_BYTES);
+    if let Some(item) = list.iter().find(|item| item.len() > limits::MAX_IDENTIFIER_BYTES) {
+        let problem = format!("has an item of {} bytes; the limit is {}", item.len(), limits::MAX_IDENTIFIER_BYTES);
         return Err(bad(&list_field, problem));
     }
     if matches!(when, When::QueueAge(when) if when.above_ms == 0) {

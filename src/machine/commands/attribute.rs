@@ -82,10 +82,10 @@ fn check(attribute: &Attribute) -> Result<()> {
     if value.len() > limits::MAX_ATTRIBUTE_BYTES {
         return bad("value", format!("is {} bytes; the limit is {}", value.len(), limits::MAX_ATTRIBUTE_BYTES));
     }
-    if content_type.len() > limits::MAX_WORD_BYTES {
+    if content_type.len() > limits::MAX_IDENTIFIER_BYTES {
         return bad(
             "content_type",
-            format!("is {} bytes; the limit is {}", content_type.len(), limits::MAX_WORD_BYTES),
+            format!("is {} bytes; the limit is {}", content_type.len(), limits::MAX_IDENTIFIER_BYTES),
         );
     }
     check_labels(labels).or_else(|problem| bad("labels", problem))

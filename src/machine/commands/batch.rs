@@ -57,7 +57,7 @@ impl Machine {
         self.check_template("callback", &callback, &*self.settings_for(&callback.queue)?)?;
         // The batch keeps its callback's queue, so that must exist from the start.
         let missing = match self.queue_no(&callback.queue) {
-            Err(not_found) if self.state.has(version::LIFE_CYCLE) => {
+            Err(not_found) if self.state.has(version::CALLBACK_QUEUES) => {
                 self.check_queue_count(0)?;
                 self.check_queue_quotas(&callback.queue, &Added::new())?;
                 Some(

@@ -47,8 +47,8 @@ impl Machine {
     pub(crate) fn on_resolve_dead(&mut self, op: &ResolveDead) -> Result<Reply> {
         let queue = self.queue_no(&op.queue)?;
         let (mut count, mut stopped_groups) = (0, BTreeSet::new());
-        let mut seqs: Vec<_> = op.seqs.iter().take(limits::MAX_CHANGES_A_COMMAND).collect();
-        if self.state.has(version::LIFE_CYCLE) {
+        let mut seqs: Vec<_> = op.seqs.iter().take(limits::MAX_CHANGES_PER_COMMAND).collect();
+        if self.state.has(version::ORDERED_SWEEPS) {
             seqs.sort_unstable();
         }
         for seq in seqs {
@@ -70,7 +70,7 @@ impl Machine {
         let queue = self.queue_no(&op.queue)?;
         let (mut count, mut skipped, mut stopped_groups) =
             (0, Vec::new(), op.stopped_groups.iter().copied().collect::<BTreeSet<_>>());
-        for seq in op.seqs.iter().take(limits::MAX_CHANGES_A_COMMAND) {
+        for seq in op.seqs.iter().take(limits::MAX_CHANGES_PER_COMMAND) {
             let Some(slot) = self.index.of_queue(queue).by_seq.get(*seq) else { continue };
             let package = self.state.packages.at(slot);
             let id = package.body.id().clone();

@@ -84,7 +84,8 @@ impl Machine {
         self.index.schemas -= u64::from(before.has_schema());
         self.index.schemas += u64::from(has_schema);
         self.apply_scheduling_settings(number, &before);
-        if self.state.has(version::LIFE_CYCLE) && self.state.queues.at(number).settings.restricts_starts_beyond(&before)
+        if self.state.has(version::SETTINGS_RECLAIM)
+            && self.state.queues.at(number).settings.restricts_starts_beyond(&before)
         {
             self.reclaim_queue(number);
         }

@@ -18,8 +18,8 @@ use crate::model::{QueueNo, version};
 
 impl Machine {
     pub(crate) fn on_restore(&mut self, op: &Restore) -> Result<Reply> {
-        let mut packages: Vec<_> = op.packages.iter().take(limits::MAX_PACKAGES_A_SUBMIT).cloned().collect();
-        let mut details = if self.state.has(version::LIFE_CYCLE) { op.details.clone() } else { Vec::new() };
+        let mut packages: Vec<_> = op.packages.iter().take(limits::MAX_PACKAGES_PER_SUBMIT).cloned().collect();
+        let mut details = if self.state.has(version::RETURNING_PACKAGES) { op.details.clone() } else { Vec::new() };
         details.resize_with(packages.len(), RestoreDetails::default);
         self.check_details(&mut packages, &mut details);
         let (packages, mut refused) = (written::<_, WrittenPackage<'_>>(&packages), Refused::default());
@@ -42,7 +42,8 @@ impl Machine {
                 return Ok(Some(Skipped::Unaffected));
             }
             let position = op.details.get(index).and_then(|details| details.seq);
-            if let Some(reason) = self.why_futile(queue, new, position).filter(|_| self.state.has(version::LIFE_CYCLE))
+            if let Some(reason) =
+                self.why_futile(queue, new, position).filter(|_| self.state.has(version::RETURNING_PACKAGES))
             {
                 return Ok(Some(reason));
             }

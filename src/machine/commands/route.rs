@@ -84,14 +84,14 @@ pub(crate) fn check_route(route: &Stored, version: u32) -> Result<QueueName> {
     if !is_checked {
         pattern::check(route.pattern.as_ref()).map_err(|(field, problem)| bad(field, problem))?;
     }
-    if route.kinds.len() > limits::MAX_KINDS_A_ROUTE {
-        let problem = format!("has {} items; the limit is {}", route.kinds.len(), limits::MAX_KINDS_A_ROUTE);
+    if route.kinds.len() > limits::MAX_KINDS_PER_ROUTE {
+        let problem = format!("has {} items; the limit is {}", route.kinds.len(), limits::MAX_KINDS_PER_ROUTE);
         return Err(bad("kinds", problem));
     }
-    if let Some(kind) = route.kinds.iter().find(|kind| kind.len() > limits::MAX_WORD_BYTES) {
+    if let Some(kind) = route.kinds.iter().find(|kind| kind.len() > limits::MAX_IDENTIFIER_BYTES) {
         return Err(bad(
             "kinds",
-            format!("has an item of {} bytes; the limit is {}", kind.len(), limits::MAX_WORD_BYTES),
+            format!("has an item of {} bytes; the limit is {}", kind.len(), limits::MAX_IDENTIFIER_BYTES),
         ));
     }
     check_labels(&route.labels).map_err(|problem| bad("labels", problem))?;

@@ -1,7 +1,7 @@
 //! Schedules. The leader evaluates cron expressions and time zones, and logs the occurrences that it finds.
 //!
 //! A firing names the time up to which the schedule had been handled when it was computed. It applies only if that is
-//! still so, which makes each occurrence run once whoever proposes it, and however often.
+//! unchanged, so each occurrence runs once, however many times and by whichever leader it is proposed.
 
 use std::sync::Arc;
 
@@ -170,7 +170,7 @@ impl Machine {
     /// Returns how many of the firings applied.
     pub(crate) fn on_fire_schedules(&mut self, op: &FireSchedules) -> Result<Reply> {
         Ok(Reply::Count(
-            op.firings.iter().take(limits::MAX_CHANGES_A_COMMAND).filter(|firing| self.run_firing(firing)).count()
+            op.firings.iter().take(limits::MAX_CHANGES_PER_COMMAND).filter(|firing| self.run_firing(firing)).count()
                 as u64,
         ))
     }
@@ -183,7 +183,7 @@ impl Machine {
         }
         let is_repeat = schedule.handled_spans.iter().any(|span| (span.first..=span.last).contains(until));
         let (name, skips) = (name.clone(), is_repeat || self.overlaps(name, schedule));
-        let keeps_spans = self.state.has(version::LIFE_CYCLE);
+        let keeps_spans = self.state.has(version::SCHEDULE_TRACKING);
         let outcome = match time.as_str() {
             "" => None,
             _ if skips => Some(Ok(true)),
@@ -247,7 +247,7 @@ impl Machine {
             let (running, now) = (
                 [package.id.clone()]
                     .into_iter()
-                    .filter(|_| !self.state.has(version::LIFE_CYCLE))
+                    .filter(|_| !self.state.has(version::SCHEDULE_TRACKING))
                     .chain(running)
                     .collect(),
                 self.state.wall,

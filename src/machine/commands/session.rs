@@ -60,11 +60,11 @@ impl Machine {
     /// Validates a Hello and returns its subscription.
     fn check_hello(&self, op: &OpenSession) -> Result<ClassKey> {
         let bad = |field: &str, problem: String| Reject::BadField { field: format!("hello.{field}"), problem };
-        if op.session.is_empty() || op.session.len() > limits::MAX_WORD_BYTES {
-            return Err(bad("session", format!("must be 1 to {} bytes", limits::MAX_WORD_BYTES)));
+        if op.session.is_empty() || op.session.len() > limits::MAX_IDENTIFIER_BYTES {
+            return Err(bad("session", format!("must be 1 to {} bytes", limits::MAX_IDENTIFIER_BYTES)));
         }
-        if op.worker.len() > limits::MAX_WORD_BYTES {
-            return Err(bad("worker", format!("must be at most {} bytes", limits::MAX_WORD_BYTES)));
+        if op.worker.len() > limits::MAX_IDENTIFIER_BYTES {
+            return Err(bad("worker", format!("must be at most {} bytes", limits::MAX_IDENTIFIER_BYTES)));
         }
         if op.queues.is_empty() {
             return Err(bad("queues", "at least one queue is required".to_owned()));
@@ -73,17 +73,17 @@ impl Machine {
             let problem = format!("must be at most {}, got {}", limits::MAX_IN_FLIGHT_CEILING, op.max_in_flight);
             return Err(bad("max_in_flight", problem));
         }
-        if let Some(kind) = op.kinds.iter().find(|kind| kind.len() > limits::MAX_WORD_BYTES) {
+        if let Some(kind) = op.kinds.iter().find(|kind| kind.len() > limits::MAX_IDENTIFIER_BYTES) {
             return Err(bad(
                 "kinds",
-                format!("has an item of {} bytes; the limit is {}", kind.len(), limits::MAX_WORD_BYTES),
+                format!("has an item of {} bytes; the limit is {}", kind.len(), limits::MAX_IDENTIFIER_BYTES),
             ));
         }
         check_labels(&op.labels).map_err(|problem| bad("labels", problem))?;
         let lanes = op.queues.len().saturating_mul(op.kinds.len().max(1));
-        if lanes > limits::MAX_LANES_A_CLASS {
+        if lanes > limits::MAX_LANES_PER_CLASS {
             let problem =
-                format!("has {lanes} combinations of queue and kind; the limit is {}", limits::MAX_LANES_A_CLASS);
+                format!("has {lanes} combinations of queue and kind; the limit is {}", limits::MAX_LANES_PER_CLASS);
             return Err(bad("queues", problem));
         }
         let mut queues = op.queues.iter().map(|name| self.queue_no(name)).collect::<Result<Vec<QueueNo>>>()?;

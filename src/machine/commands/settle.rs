@@ -111,7 +111,7 @@ impl Machine {
     ) -> Result<()> {
         let left = remaining.children.checked_sub(children.len()).ok_or_else(|| Reject::BadField {
             field: format!("completions[{position}].children"),
-            problem: format!("exceeds the limit of {} per message", limits::MAX_PACKAGES_A_SUBMIT),
+            problem: format!("exceeds the limit of {} per message", limits::MAX_PACKAGES_PER_SUBMIT),
         })?;
         let children = self.in_batch_of(parent, children);
         let children: Vec<WrittenPackage<'_>> = written(&children);
@@ -278,19 +278,19 @@ impl Machine {
 }
 
 pub(super) fn check_count(field: &str, count: usize) -> Result<()> {
-    if count <= limits::MAX_SETTLEMENTS_A_MESSAGE {
+    if count <= limits::MAX_SETTLEMENTS_PER_MESSAGE {
         return Ok(());
     }
     Err(Reject::BadField {
         field: field.to_owned(),
-        problem: format!("has {count} items; the limit is {} per message", limits::MAX_SETTLEMENTS_A_MESSAGE),
+        problem: format!("has {count} items; the limit is {} per message", limits::MAX_SETTLEMENTS_PER_MESSAGE),
     })
 }
 
 fn check_length(text: &str, field: impl FnOnce() -> String) -> Result<()> {
-    if text.len() <= limits::MAX_WORD_BYTES {
+    if text.len() <= limits::MAX_IDENTIFIER_BYTES {
         return Ok(());
     }
-    let problem = format!("is {} bytes; the limit is {}", text.len(), limits::MAX_WORD_BYTES);
+    let problem = format!("is {} bytes; the limit is {}", text.len(), limits::MAX_IDENTIFIER_BYTES);
     Err(Reject::BadField { field: field(), problem })
 }

@@ -18,8 +18,8 @@ use crate::tables::ids::HashedId;
 
 impl Machine {
     pub(crate) fn on_submit(&mut self, packages: &[WrittenPackage<'_>], atomic: bool) -> Result<Reply> {
-        if packages.len() > limits::MAX_PACKAGES_A_SUBMIT {
-            let (max, count) = (limits::MAX_PACKAGES_A_SUBMIT, packages.len());
+        if packages.len() > limits::MAX_PACKAGES_PER_SUBMIT {
+            let (max, count) = (limits::MAX_PACKAGES_PER_SUBMIT, packages.len());
             return Err(Reject::BadField {
                 field: "packages".to_owned(),
                 problem: format!("has {count} items; the limit is {max}"),

@@ -90,7 +90,7 @@ impl Machine {
         let begin = self.state.revision;
         let end = self.state.packages.slots();
         let progress = SweepProgress { end_seq: self.state.next_seq, revision: begin.0, ..SweepProgress::default() };
-        let progress = self.state.has(version::LIFE_CYCLE).then_some(progress);
+        let progress = self.state.has(version::ORDERED_SWEEPS).then_some(progress);
         self.state.sweeps.insert(
             sweep,
             Sweep { progress, work, queue, begin, cursor: 0, end, changed: 0, stopped_groups: BTreeSet::new() },
@@ -115,7 +115,7 @@ impl Machine {
         }
         let over_retention: Vec<QueueNo> = self.index.over_retention.iter().copied().collect();
         for queue in over_retention {
-            if self.pending.work >= limits::MAX_CHANGES_A_COMMAND {
+            if self.pending.work >= limits::MAX_CHANGES_PER_COMMAND {
                 break;
             }
             self.trim(queue);
@@ -150,9 +150,9 @@ impl Machine {
             progress.yield_until = self.state.ticks.0 + YIELD_MS;
         }
         let budget =
-            if self.state.ticks.0 < progress.yield_until { YIELDING_STEP } else { limits::MAX_CHANGES_A_COMMAND };
+            if self.state.ticks.0 < progress.yield_until { YIELDING_STEP } else { limits::MAX_CHANGES_PER_COMMAND };
         let only_dead = sweep.work == SweepKind::Purge { phases: 1 << Phase::Dead as u32 };
-        for _ in 0..budget * VISITS_PER_STEP as usize / limits::MAX_CHANGES_A_COMMAND {
+        for _ in 0..budget * VISITS_PER_STEP as usize / limits::MAX_CHANGES_PER_COMMAND {
             let QueueIndex { by_seq, dead, kept, .. } = self.index.of_queue(sweep.queue);
             // `dead` lacks packages that have moved to a dead-letter queue.
             let order = if only_dead && kept[Phase::Dead as usize] == dead.len() as u64 { dead } else { by_seq };
@@ -179,7 +179,7 @@ impl Machine {
     fn scan_slots(&mut self, sweep: &mut Sweep) -> bool {
         let is_deletion = sweep.work == SweepKind::Delete;
         while is_deletion
-            && self.pending.work < limits::MAX_CHANGES_A_COMMAND
+            && self.pending.work < limits::MAX_CHANGES_PER_COMMAND
             && let Some((_, slot)) = self.index.of_queue(sweep.queue).by_seq.first()
         {
             sweep.changed += u64::from(self.sweep_one(slot, sweep));
@@ -188,7 +188,7 @@ impl Machine {
             return true;
         }
         let stop = sweep.end.min(sweep.cursor.saturating_add(VISITS_PER_STEP));
-        while !is_deletion && sweep.cursor < stop && self.pending.work < limits::MAX_CHANGES_A_COMMAND {
+        while !is_deletion && sweep.cursor < stop && self.pending.work < limits::MAX_CHANGES_PER_COMMAND {
             self.visit(sweep.cursor, sweep);
             sweep.cursor += 1;
         }

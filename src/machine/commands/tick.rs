@@ -13,7 +13,7 @@ use crate::tables::ids::IdTarget;
 
 impl Machine {
     pub(crate) fn on_tick(&mut self) -> Result<Reply> {
-        while self.pending.work < limits::MAX_CHANGES_A_COMMAND {
+        while self.pending.work < limits::MAX_CHANGES_PER_COMMAND {
             if let Some((due, timer)) = self.index.timers.first().copied()
                 && due <= self.state.ticks
             {
@@ -67,7 +67,7 @@ impl Machine {
         // early only rearms, so that leases expire in the same order on every node.
         self.index.arm_lease_timer(number, first);
         for (_, slot) in ends.into_iter().filter(|(end, _)| *end == due) {
-            if self.pending.work < limits::MAX_CHANGES_A_COMMAND {
+            if self.pending.work < limits::MAX_CHANGES_PER_COMMAND {
                 self.time_out(slot);
             }
         }
@@ -91,7 +91,7 @@ impl Machine {
     fn finished_due(&mut self, queue: QueueNo) {
         self.index.of_queue_mut(queue).finished_timer = None;
         let keep = self.state.queues.at(queue).settings.keep_finished_ms;
-        while self.pending.work < limits::MAX_CHANGES_A_COMMAND {
+        while self.pending.work < limits::MAX_CHANGES_PER_COMMAND {
             let Some((_, slot)) = self.index.of_queue(queue).finished.first() else { break };
             if self.state.packages.at(slot).ticks.plus(keep) > self.state.ticks {
                 break;
@@ -104,7 +104,7 @@ impl Machine {
     fn tombstones_due(&mut self, number: QueueNo) {
         self.index.of_queue_mut(number).tombstone_timer = None;
         self.index.mark_usage(number);
-        while self.pending.work < limits::MAX_CHANGES_A_COMMAND {
+        while self.pending.work < limits::MAX_CHANGES_PER_COMMAND {
             let queue = self.state.queues.at_mut(number);
             if queue.next_tombstone_expiry().is_none_or(|until| until > self.state.ticks) {
                 break;
@@ -131,7 +131,7 @@ impl Machine {
     /// Closes sessions that did not reconnect after a leader change, without counting attempts.
     pub(crate) fn close_stale(&mut self) {
         while let Some(number) = self.state.stale_cursor
-            && self.pending.work < limits::MAX_CHANGES_A_COMMAND
+            && self.pending.work < limits::MAX_CHANGES_PER_COMMAND
         {
             let next: SessionNo = number + 1;
             self.state.stale_cursor = (next < self.state.sessions.slots()).then_some(next);

@@ -22,7 +22,7 @@ impl References {
         let all =
             self.0.range((queue.clone(), Referrer::Route, "".into())..).take_while(move |(target, ..)| target == queue);
         all.map(|(_, referrer, name)| (*referrer, &**name))
-            .filter(move |(referrer, _)| *referrer != Referrer::Batch || in_force >= version::LIFE_CYCLE)
+            .filter(move |(referrer, _)| *referrer != Referrer::Batch || in_force >= version::CALLBACK_QUEUES)
     }
 
     pub fn set_route(&mut self, route: &Route, present: bool) {

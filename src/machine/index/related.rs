@@ -89,7 +89,7 @@ impl Index {
     /// Returns whether they have changed.
     pub fn update_served_kinds(&mut self, state: &State, queue: QueueNo) -> bool {
         let is_selective =
-            state.has(version::LIFE_CYCLE) && self.classes_of(queue).all(|class| !class.kinds(queue).is_empty());
+            state.has(version::GROUP_TURNS) && self.classes_of(queue).all(|class| !class.kinds(queue).is_empty());
         let kinds =
             self.classes_of(queue).filter(|_| is_selective).flat_map(|class| class.kinds(queue)).cloned().collect();
         let served = &mut self.of_queue_mut(queue).served_kinds;

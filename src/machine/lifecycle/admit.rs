@@ -96,7 +96,7 @@ impl Machine {
             None => Cow::Owned(QueueName::parse(new.queue).map_err(|_| not_found())?),
         };
         let validation = match origin.rules().validation {
-            Validation::Relaxed if !self.state.has(version::LIFE_CYCLE) => Validation::Full,
+            Validation::Relaxed if !self.state.has(version::RETURNING_PACKAGES) => Validation::Full,
             validation => validation,
         };
         check_fields(origin, validation, new)?;
@@ -173,7 +173,7 @@ impl Machine {
     pub(crate) fn gives_up_id(&self, slot: Slot, origin: Origin<'_>) -> bool {
         let stored = self.state.packages.at(slot);
         let failure = stored.carried().and_then(|carried| carried.failure.as_deref());
-        self.state.has(version::LIFE_CYCLE)
+        self.state.has(version::RETURNING_PACKAGES)
             && match origin {
                 Origin::Redrive(_) => stored.moved(),
                 _ => {

@@ -112,7 +112,7 @@ impl Machine {
 
     pub(super) fn add_to_plan<'a>(&self, new: &'a WrittenPackage<'a>, decision: &Decision, plan: &mut Plan<'a>) {
         let flow =
-            new.more.flow.as_deref().filter(|flow| !flow.unique.is_empty() && self.state.has(version::LIFE_CYCLE));
+            new.more.flow.as_deref().filter(|flow| !flow.unique.is_empty() && self.state.has(version::NET_LIMITS));
         let (name, is_known_kind, size) = match decision {
             Decision::Duplicate => return,
             Decision::KeyHeld(_) => return plan.duplicates.extend(flow.map(|_| (new.queue, &new.named))),
@@ -153,7 +153,7 @@ impl Machine {
             return Ok(Size::default());
         }
         // The queue may have held a larger package that was exempt, such as a dead letter.
-        let is_exempt = origin.rules().validation == Validation::Relaxed && self.state.has(version::LIFE_CYCLE);
+        let is_exempt = origin.rules().validation == Validation::Relaxed && self.state.has(version::RETURNING_PACKAGES);
         if new.payload.len() as u64 > if is_exempt { limits::MAX_PAYLOAD_CEILING_BYTES } else { settings.max_payload } {
             return Err(Reject::BadField {
                 field: format!("{origin}.payload"),
@@ -162,7 +162,7 @@ impl Machine {
         }
         let (mut size, planned) = (self.size_of(new), plan.queues.get(name));
         if let Some(flow) = &new.more.flow
-            && self.state.has(version::LIFE_CYCLE)
+            && self.state.has(version::NET_LIMITS)
         {
             size = self.net_size(size, number, flow, planned);
             size.memory += number.map_or(0, |queue| self.restored_result_bytes(queue, flow));
@@ -191,11 +191,11 @@ impl Machine {
         }
         let (kinds, new_kinds) =
             (number.map(|number| &self.index.of_queue(number).kinds), planned.map(|planned| &planned.new_kinds));
-        if kinds.map_or(0, BTreeMap::len) + new_kinds.map_or(0, BTreeSet::len) >= limits::MAX_KINDS_A_QUEUE
+        if kinds.map_or(0, BTreeMap::len) + new_kinds.map_or(0, BTreeSet::len) >= limits::MAX_KINDS_PER_QUEUE
             && !kinds.is_some_and(|kinds| kinds.contains_key(new.kind))
             && !new_kinds.is_some_and(|kinds| kinds.contains(new.kind))
         {
-            return Err(Reject::TooManyKinds { queue: name.to_string(), limit: limits::MAX_KINDS_A_QUEUE as u64 });
+            return Err(Reject::TooManyKinds { queue: name.to_string(), limit: limits::MAX_KINDS_PER_QUEUE as u64 });
         }
         if self.index.tombstones >= self.dedup_budget() {
             return Err(Reject::DedupBudget { limit: self.dedup_budget() });

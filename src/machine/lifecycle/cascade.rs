@@ -39,7 +39,7 @@ impl Machine {
 
     /// Takes a bounded number of steps. `Advance` continues with the rest.
     pub(crate) fn run_cascades(&mut self) {
-        for _ in 0..limits::MAX_CHANGES_A_COMMAND {
+        for _ in 0..limits::MAX_CHANGES_PER_COMMAND {
             let Some(cascade) = self.state.cascades.front().cloned() else { return };
             if let Some(child) = &cascade.orphan {
                 self.state.cascades.pop_front();

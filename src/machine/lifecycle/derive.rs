@@ -57,12 +57,12 @@ impl Machine {
             return self.end_batch(name, BatchStatus::Finished, callback.id);
         }
         let queue = QueueName::parse(&callback.queue).ok().and_then(|queue| self.destination_queue(&queue));
-        if let Some(queue) = queue.filter(|_| self.state.has(version::LIFE_CYCLE)) {
+        if let Some(queue) = queue.filter(|_| self.state.has(version::CALLBACK_QUEUES)) {
             self.reset_idle_timer(queue);
         }
         let id = queue.and_then(|queue| self.admit_derived(Origin::Callback, queue, &callback, batch.revision.0).ok());
         // Only an earlier machine version can have deleted the queue.
-        let status = if id.is_none() && self.state.has(version::LIFE_CYCLE) {
+        let status = if id.is_none() && self.state.has(version::CALLBACK_QUEUES) {
             BatchStatus::Expired
         } else {
             BatchStatus::Finished

@@ -35,7 +35,7 @@ pub(crate) struct CompletionLimits {
 
 impl Default for CompletionLimits {
     fn default() -> Self {
-        let max = limits::MAX_PACKAGES_A_SUBMIT;
+        let max = limits::MAX_PACKAGES_PER_SUBMIT;
         Self { children: max, copies: max, copied_bytes: limits::MAX_PUBLISH_BYTES as u64 }
     }
 }

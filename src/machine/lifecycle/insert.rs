@@ -148,7 +148,7 @@ impl Machine {
                     carried.failure = source.carried().and_then(|carried| carried.failure.clone());
                 }
                 authority = source.authority().map(|authority| Authority { forged_labels: false, ..authority });
-                if self.state.has(version::LIFE_CYCLE) && !mutant::is(Mutant::DropCheckpoint) {
+                if self.state.has(version::RETURNING_PACKAGES) && !mutant::is(Mutant::DropCheckpoint) {
                     carried.checkpoint = source.checkpoint();
                 }
                 former_batch =
@@ -172,7 +172,7 @@ impl Machine {
             _ => self.body_of(new, profile),
         };
         let carried = (carried != Carried::default()).then(|| Arc::new(carried));
-        from_schedule &= self.state.has(version::LIFE_CYCLE);
+        from_schedule &= self.state.has(version::SCHEDULE_TRACKING);
         (
             body,
             Extra {

@@ -32,7 +32,7 @@ impl Machine {
     pub(crate) fn match_packages(&mut self, mut expected: usize) {
         let mut lookahead = Lookahead::default();
         let mut deliveries: BTreeMap<SessionNo, Vec<Delivery>> = BTreeMap::new();
-        let mut budget = limits::MAX_GRANTS_A_BATCH;
+        let mut budget = limits::MAX_GRANTS_PER_BATCH;
         self.update_groups();
         self.apply_subscription_changes();
         self.index.candidates.extend(self.state.sweeps.values().map(|sweep| sweep.queue));

@@ -54,7 +54,7 @@ impl Machine {
             | Reject::MemoryBudget { .. }
             | Reject::DedupBudget { .. }),
         ) = &result
-            && self.state.has(version::LIFE_CYCLE)
+            && self.state.has(version::ORDERED_REFUSALS)
         {
             let links = keys(new).chain([(new.queue, Link::Id(new.named.id.clone()))]);
             refused.0.extend(links.map(|link| (link, reject.clone())));

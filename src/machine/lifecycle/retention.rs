@@ -52,7 +52,8 @@ impl Machine {
     /// Removes finished packages beyond the queue's retention limits, earliest first. The work per command is bounded.
     pub(crate) fn trim(&mut self, queue: QueueNo) {
         let mut lookahead = Lookahead::default();
-        while self.index.exceeds_retention(&self.state, queue) && self.pending.work < limits::MAX_CHANGES_A_COMMAND * 2
+        while self.index.exceeds_retention(&self.state, queue)
+            && self.pending.work < limits::MAX_CHANGES_PER_COMMAND * 2
         {
             if lookahead.is_over() {
                 lookahead = self.preload_trim(queue);
@@ -74,13 +75,13 @@ impl Machine {
     pub(crate) fn reserve_memory(&mut self, bytes: u64) -> bool {
         self.memory_used().saturating_add(bytes) <= self.memory_budget()
             || self.evict(bytes)
-            || (bytes == 0 && self.state.has(version::LIFE_CYCLE))
+            || (bytes == 0 && self.state.has(version::NET_LIMITS))
     }
 
     #[cold]
     fn evict(&mut self, bytes: u64) -> bool {
         let budget = self.memory_budget();
-        let mut left = limits::MAX_CHANGES_A_COMMAND;
+        let mut left = limits::MAX_CHANGES_PER_COMMAND;
         while self.memory_used().saturating_add(bytes) > budget && left > 0 {
             let Some(queue) = self.index.with_finished.first().copied() else { break };
             let Some((_, slot)) = self.index.of_queue(queue).finished.first() else { break };

@@ -59,9 +59,9 @@ impl Machine {
                 check_fields(Origin::Publish, Validation::Full, &package.into()).map(|()| Vec::new())
             }
             0 => Err(Reject::Unroutable { subject: op.subject.clone() }),
-            _ if count > limits::MAX_PACKAGES_A_SUBMIT => Err(Reject::BadField {
+            _ if count > limits::MAX_PACKAGES_PER_SUBMIT => Err(Reject::BadField {
                 field: "subject".to_owned(),
-                problem: format!("matches {count} queues; the limit is {}", limits::MAX_PACKAGES_A_SUBMIT),
+                problem: format!("matches {count} queues; the limit is {}", limits::MAX_PACKAGES_PER_SUBMIT),
             }),
             _ if count * bytes > limits::MAX_PUBLISH_BYTES => Err(Reject::BadField {
                 field: "package.payload".to_owned(),

@@ -153,8 +153,8 @@ pub(crate) fn check_fields(origin: Origin<'_>, validation: Validation, new: &Wri
         return bad("id", format!("must be 1 to {} bytes, got {}", limits::MAX_ID_BYTES, id.len()));
     }
     for (field, text) in [("kind", new.kind), ("content_type", new.content_type)] {
-        if text.len() > limits::MAX_WORD_BYTES {
-            return bad(field, format!("is {} bytes; the limit is {}", text.len(), limits::MAX_WORD_BYTES));
+        if text.len() > limits::MAX_IDENTIFIER_BYTES {
+            return bad(field, format!("is {} bytes; the limit is {}", text.len(), limits::MAX_IDENTIFIER_BYTES));
         }
     }
     if let Some(priority) = more.priority

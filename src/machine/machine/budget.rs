@@ -163,7 +163,7 @@ impl Machine {
     #[inline(always)]
     pub(crate) fn queue_bytes(&self, queue: QueueNo) -> u64 {
         let QueueIndex { bytes, finished_bytes, repeated_result_bytes, .. } = self.index.of_queue(queue);
-        match self.state.has(version::LIFE_CYCLE) && !mutant::is(Mutant::CountFinishedBytes) {
+        match self.state.has(version::NET_LIMITS) && !mutant::is(Mutant::CountFinishedBytes) {
             true => bytes - finished_bytes - repeated_result_bytes,
             false => *bytes,
         }
@@ -172,12 +172,12 @@ impl Machine {
     /// The part of the packages' bytes that is further references to a shared result.
     #[inline(always)]
     pub(crate) fn repeated_result_bytes(&self) -> u64 {
-        if self.state.has(version::LIFE_CYCLE) { self.index.repeated_result_bytes } else { 0 }
+        if self.state.has(version::SHARED_RESULTS) { self.index.repeated_result_bytes } else { 0 }
     }
 
     /// The bytes that removing a package is certain to free.
     pub(crate) fn unshared_bytes(&self, package: &Package) -> u64 {
-        let shared = package.shared_results().filter(|_| self.state.has(version::LIFE_CYCLE));
+        let shared = package.shared_results().filter(|_| self.state.has(version::SHARED_RESULTS));
         package.bytes() - shared.map(|result| result.0.len() as u64).sum::<u64>()
     }
 

@@ -150,7 +150,7 @@ fn add_origin(labels: &mut Labels, package: &Package, has_failed: bool) {
 /// The labels that a package had before it became a dead letter.
 fn original_labels(package: &Package, in_force: u32) -> Labels {
     let body = &package.body;
-    if in_force < version::LIFE_CYCLE {
+    if in_force < version::RETURNING_PACKAGES {
         let is_scheduling = |key: &str| key.starts_with(SCHEDULE) || key.starts_with("wharf.batch");
         return labels_where(body, |key| is_user_label(key) || (in_force >= version::SCHEDULING && is_scheduling(key)));
     }

@@ -217,12 +217,12 @@ impl Settings {
             return bad("payload_schema", format!("is {schema} bytes; the limit is {}", limits::MAX_SCHEMA_BYTES));
         }
         for (field, Names { names }, longest) in [
-            ("allowed_kinds", &self.allowed_kinds, limits::MAX_WORD_BYTES),
-            ("allowed_content_types", &self.allowed_content_types, limits::MAX_WORD_BYTES),
+            ("allowed_kinds", &self.allowed_kinds, limits::MAX_IDENTIFIER_BYTES),
+            ("allowed_content_types", &self.allowed_content_types, limits::MAX_IDENTIFIER_BYTES),
             ("required_labels", &self.required_labels, limits::MAX_LABEL_KEY_BYTES),
         ] {
-            if names.len() > limits::MAX_NAMES_A_RULE {
-                return bad(field, format!("has {} items; the limit is {}", names.len(), limits::MAX_NAMES_A_RULE));
+            if names.len() > limits::MAX_NAMES_PER_RULE {
+                return bad(field, format!("has {} items; the limit is {}", names.len(), limits::MAX_NAMES_PER_RULE));
             }
             if let Some(name) = names.iter().find(|name| name.len() > longest) {
                 return bad(field, format!("has an item of {} bytes; the limit is {longest}", name.len()));

@@ -36,9 +36,27 @@ pub const FULL_ACCOUNTING: u32 = 6;
 /// transfers.
 pub const SHARED_PAYLOADS: u32 = 6;
 
-/// From this version on, sweeps take turns and follow their queue's order, limits count a command's net effect,
-/// dependents share results, returning packages keep their checkpoints and batches, groups keep their turns and skip
-/// kinds without workers, a batch keeps its callback's queue, and a schedule remembers which occurrences have fired.
+/// From this version on, sweeps take turns, and sweeps and redrives follow their queue's order.
+pub const ORDERED_SWEEPS: u32 = 6;
+/// From this version on, limits count a command's net effect, and a queue's `max_bytes` excludes finished packages.
+pub const NET_LIMITS: u32 = 6;
+/// From this version on, a result that several dependents share is counted, and stored in a snapshot, once.
+pub const SHARED_RESULTS: u32 = 6;
+/// From this version on, packages that are retried, redriven or restored keep their checkpoints, labels and batches,
+/// can take back their ids and keys, and are validated less strictly.
+pub const RETURNING_PACKAGES: u32 = 6;
+/// From this version on, groups keep their turns and skip kinds without workers.
+pub const GROUP_TURNS: u32 = 6;
+/// From this version on, a batch keeps its callback's queue from being deleted.
+pub const CALLBACK_QUEUES: u32 = 6;
+/// From this version on, a schedule remembers which occurrences have fired, and its packages are marked as its own.
+pub const SCHEDULE_TRACKING: u32 = 6;
+/// From this version on, settings that restrict a queue's starts further reclaim its prefetched packages.
+pub const SETTINGS_RECLAIM: u32 = 6;
+/// From this version on, a package that is refused for lack of capacity also fails those behind it in its request that
+/// must follow it.
+pub const ORDERED_REFUSALS: u32 = 6;
+/// The name under which earlier releases exported all of [`ORDERED_SWEEPS`] to [`ORDERED_REFUSALS`].
 pub const LIFE_CYCLE: u32 = 6;
 
 /// From this version on there are quotas and owners, packages record what their submitter was permitted to do, and a token

@@ -175,7 +175,7 @@ impl Machine {
             expired: queue.expired,
             submitted: queue.submitted,
             bytes: queue_index.bytes
-                - if self.state.has(version::LIFE_CYCLE) { queue_index.repeated_result_bytes } else { 0 },
+                - if self.state.has(version::SHARED_RESULTS) { queue_index.repeated_result_bytes } else { 0 },
             oldest_ready_age_ms: oldest.map_or(0, |since| self.state.wall.since(since)),
             workers: queue_index.sessions,
             lease_ends: queue.lease_ends,

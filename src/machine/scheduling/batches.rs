@@ -138,7 +138,7 @@ impl Machine {
     pub(crate) fn batch_to_rejoin(&self, package: &Package) -> Option<&Arc<BatchView>> {
         let own = self.batch_of(package).filter(|_| matches!(package.phase, Phase::Leased | Phase::Dead));
         own.or_else(|| self.active_batch(package.extra.as_ref()?.former_batch))
-            .filter(|_| self.state.has(version::LIFE_CYCLE))
+            .filter(|_| self.state.has(version::RETURNING_PACKAGES))
     }
 
     /// A member has come back as a new package, so its earlier outcome no longer counts. None: that outcome is

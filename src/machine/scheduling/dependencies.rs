@@ -87,7 +87,7 @@ impl Machine {
         input.content_type.clone_from(&outcome.content_type);
         let known = SharedResult::of(&outcome.result)
             .and_then(|result| self.index.of_queue(queue).results.get_key_value(&result));
-        let needed = if known.is_some() && self.state.has(version::LIFE_CYCLE) { 0 } else { outcome.result.len() };
+        let needed = if known.is_some() && self.state.has(version::SHARED_RESULTS) { 0 } else { outcome.result.len() };
         match space.package.checked_sub(outcome.result.len()).zip(space.memory.checked_sub(needed)) {
             Some((package, memory)) => {
                 input.result = known.map_or(&outcome.result, |(shared, _)| &shared.0).clone();

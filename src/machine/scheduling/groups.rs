@@ -33,7 +33,7 @@ impl Machine {
         // The queue may have been deleted.
         let Some(group) = queue_index.groups.get_mut(key) else { return };
         group.dirty = false;
-        let keeps_turns = self.state.has(version::LIFE_CYCLE);
+        let keeps_turns = self.state.has(version::GROUP_TURNS);
         let queue = self.state.queues.at_mut(number);
         let unused = Some(std::mem::take(&mut group.unused_turn)).filter(|turn| *turn != 0 && keeps_turns);
         let saved = queue.saved_turns.remove(key).or(unused);

@@ -50,7 +50,7 @@ impl Machine {
 
     pub(crate) fn buckets_due(&mut self, number: QueueNo) {
         self.index.of_queue_mut(number).bucket_timer = None;
-        while self.pending.work < limits::MAX_CHANGES_A_COMMAND
+        while self.pending.work < limits::MAX_CHANGES_PER_COMMAND
             && let Some((_, key)) =
                 self.index.of_queue(number).buckets.first().filter(|(due, _)| *due <= self.state.ticks)
         {

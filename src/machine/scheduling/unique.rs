@@ -66,7 +66,7 @@ impl Machine {
         let mut holders = self.holders_of(dead.queue, dead.body.unique_key()).map(|slot| self.state.packages.at(slot));
         // They would mistake the unfinished cascade of its death for the end of the retry.
         let is_cascading = self.is_cascading(dead);
-        self.state.has(version::LIFE_CYCLE)
+        self.state.has(version::RETURNING_PACKAGES)
             && blocks
             && !is_cascading
             && holders
@@ -76,7 +76,7 @@ impl Machine {
     /// Records that a package was not created because `holder` has its key. Its dependents in this command wait for the
     /// holder.
     pub(crate) fn note_duplicate(&mut self, new: &WrittenPackage<'_>, holder: PackageId) -> Submitted {
-        if let Some(queue) = self.index.queue(new.queue).filter(|_| self.state.has(version::LIFE_CYCLE)) {
+        if let Some(queue) = self.index.queue(new.queue).filter(|_| self.state.has(version::NET_LIMITS)) {
             self.pending.duplicates.insert((queue, new.named.id.clone()), holder.clone());
         }
         Submitted { duplicate: true, holder: Some(holder) }

@@ -185,7 +185,7 @@ impl Frozen {
             match slot {
                 Slot::Used(package) => {
                     let mut record = store(package);
-                    if self.state.has(version::LIFE_CYCLE) {
+                    if self.state.has(version::SHARED_RESULTS) {
                         results.deduplicate(package, &mut record);
                     }
                     out.put_package(&record)?;

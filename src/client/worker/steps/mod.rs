@@ -371,7 +371,7 @@ impl Execution {
 }
 
 fn failed(failure: &Failure) -> StepRecord {
-    let Failure { message: error, code: error_code, .. } = super::settle::shortened(failure.clone());
+    let Failure { message: error, code: error_code, .. } = super::settle::truncated(failure.clone());
     StepRecord { error, error_code, ..Default::default() }
 }
 

@@ -1,4 +1,4 @@
-//! A node that owes an answer and is silent: the others are asked who leads.
+//! Leader probes: while a node is silent, the client asks the others who leads.
 //!
 //! These tests run on a paused clock, so the durations that they assert do not depend on the machine.
 
@@ -16,13 +16,14 @@ use wharf_base::types::limits;
 use super::memory::Memory;
 use super::*;
 
-/// Less than a silent node is given if nobody replaced it.
+/// Less than the timeout for a silent node that is still the leader.
 const QUICKLY: Duration = Duration::from_millis(limits::CLIENT_SILENCE_MS - 500);
-/// What a client asks about leaders, and nothing else.
+
+/// Implements only the status call that leader probes use.
 #[tonic::async_trait]
 impl ClusterService for FakeNode {
     async fn get_status(&self, _: Request<GetStatusRequest>) -> Result<Response<GetStatusResponse>, Status> {
-        self.asked.fetch_add(1, Ordering::Relaxed);
+        self.status_requests.fetch_add(1, Ordering::Relaxed);
         let leader_client_addr = self.leader.lock().clone().unwrap_or_default();
         Ok(Response::new(GetStatusResponse { term: 2, leader_client_addr, ..Default::default() }))
     }
@@ -73,7 +74,7 @@ impl ClusterService for FakeNode {
     }
 }
 
-/// A node that is silent, another one that says who leads, and a client that asks the silent one first.
+/// Returns a silent node, a node that reports the leader, and a client that tries the silent one first.
 fn silent_and_other() -> (Fake, Fake, Client) {
     let net = Memory::default();
     let (silent, other) = (net.node("silent:1"), net.node("other:1"));
@@ -92,13 +93,13 @@ async fn within(bound: Duration, what: impl AsyncFnOnce() -> Duration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_node_is_left_as_soon_as_another_leads() {
+async fn a_submitter_leaves_a_silent_node_once_another_leads() {
     quickly(async || {
         let (silent, other, client) = silent_and_other();
         *other.node.leader.lock() = Some(other.addr.clone());
         let submitter = client.submitter().build();
         let began = Instant::now();
-        let ticket = submitter.submit(NewPackage::new("jobs", "streamed")).await.expect("taken");
+        let ticket = submitter.submit(NewPackage::new("jobs", "streamed")).await.expect("accepted");
         ticket.await.expect("confirmed");
         assert_eq!(other.node.submits.load(Ordering::Relaxed), 1);
         assert_eq!(silent.node.submits.load(Ordering::Relaxed), 0);
@@ -107,7 +108,7 @@ async fn a_silent_node_is_left_as_soon_as_another_leads() {
     .await;
 }
 
-/// A node whose system still takes connections, another one that leads, and a client that asks the frozen one first.
+/// Returns a frozen node that still accepts connections, a leader, and a client that tries the frozen one first.
 fn frozen_and_leader() -> (impl Sized, Fake, Client) {
     let net = Memory::default();
     let (frozen, leader) = (net.listen("frozen:1"), net.node("leader:1"));
@@ -116,12 +117,15 @@ fn frozen_and_leader() -> (impl Sized, Fake, Client) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_submitter_does_not_wait_for_a_frozen_node_to_take_its_stream() {
+async fn a_submitter_does_not_wait_for_a_frozen_node_to_accept_its_stream() {
     within(Duration::from_millis(limits::CLIENT_TRY_MS / 2), async || {
         let (_frozen, _leader, client) = frozen_and_leader();
         let (submitter, began) = (client.submitter().build(), Instant::now());
-        submitter.submit(NewPackage::new("jobs", "first")).await.expect("taken").await.expect("confirmed");
-        assert!(began.elapsed() >= Duration::from_millis(limits::CLIENT_DOUBT_MS), "it asked the frozen one first");
+        submitter.submit(NewPackage::new("jobs", "first")).await.expect("accepted").await.expect("confirmed");
+        assert!(
+            began.elapsed() >= Duration::from_millis(limits::CLIENT_PROBE_AFTER_MS),
+            "it asked the frozen one first"
+        );
         began.elapsed()
     })
     .await;
@@ -135,27 +139,30 @@ async fn a_worker_does_not_wait_for_the_welcome_of_a_frozen_node() {
         let run = tokio::spawn(client.worker(["jobs"]).run(|_| async { Ok::<_, Failure>(()) }));
         let _moved = leader.stream().await;
         run.abort();
-        assert!(began.elapsed() >= Duration::from_millis(limits::CLIENT_DOUBT_MS), "it asked the frozen one first");
+        assert!(
+            began.elapsed() >= Duration::from_millis(limits::CLIENT_PROBE_AFTER_MS),
+            "it asked the frozen one first"
+        );
         began.elapsed()
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_silent_node_has_is_unknown_when_its_time_is_over() {
+async fn a_submit_to_a_silent_node_times_out_with_an_unknown_outcome() {
     quickly(async || {
         let (_silent, _other, client) = silent_and_other();
         let submitter = client.submitter().timeout(Duration::from_millis(500)).build();
         let began = Instant::now();
-        let ticket = submitter.submit(NewPackage::new("jobs", "late")).await.expect("taken");
-        assert!(ticket.await.expect_err("nobody answers").is_unknown());
+        let ticket = submitter.submit(NewPackage::new("jobs", "late")).await.expect("accepted");
+        assert!(ticket.await.expect_err("the node does not respond").is_unknown());
         began.elapsed()
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_leaves_it_too() {
+async fn a_unary_call_leaves_a_silent_node_once_another_leads() {
     quickly(async || {
         let (_silent, other, client) = silent_and_other();
         *other.node.leader.lock() = Some(other.addr.clone());
@@ -174,8 +181,8 @@ async fn a_leader_that_is_only_slow_keeps_its_callers() {
         *other.node.leader.lock() = Some(slow.addr.clone());
         let submitter = client.submitter().build();
         let began = Instant::now();
-        let ticket = submitter.submit(NewPackage::new("jobs", "patient")).await.expect("taken");
-        while other.node.asked.load(Ordering::Relaxed) < 3 && began.elapsed() < QUICKLY {
+        let ticket = submitter.submit(NewPackage::new("jobs", "patient")).await.expect("accepted");
+        while other.node.status_requests.load(Ordering::Relaxed) < 3 && began.elapsed() < QUICKLY {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let took = began.elapsed();
@@ -189,11 +196,11 @@ async fn a_leader_that_is_only_slow_keeps_its_callers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_without_an_answer_to_its_ping_goes_where_another_leads() {
+async fn a_worker_moves_to_the_new_leader_after_an_unanswered_ping() {
     quickly(async || {
         let (mut silent, mut other, client) = silent_and_other();
         let run = tokio::spawn(client.worker(["jobs"]).run(|_| async { Ok::<_, Failure>(()) }));
-        // Its pings stay unread, so unanswered.
+        // The test does not read the pings, so they stay unanswered.
         let mut stream = silent.stream().await;
         let hello = stream.hello().await;
         stream.welcome(&hello, &[]).await;
@@ -203,16 +210,16 @@ async fn a_worker_without_an_answer_to_its_ping_goes_where_another_leads() {
         let took = began.elapsed();
         let hello = stream.hello().await;
         stream.welcome(&hello, &[]).await;
-        stream.tell(Tell::EndOfWork(EndOfWork { queue: "jobs".into() })).await;
-        run.await.expect("no panic").expect("it ends with the work");
+        stream.respond(ToWorker::EndOfWork(EndOfWork { queue: "jobs".into() })).await;
+        run.await.expect("no panic").expect("the queue has ended");
         took
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_whose_work_breaks_off_does_not_wait_for_its_next_ping() {
-    within(Duration::from_millis(limits::CLIENT_PING_EVERY_MS + limits::CLIENT_DOUBT_MS), async || {
+async fn a_busy_worker_detects_silence_before_its_next_regular_ping() {
+    within(Duration::from_millis(limits::CLIENT_PING_EVERY_MS + limits::CLIENT_PROBE_AFTER_MS), async || {
         let (mut silent, mut other, client) = silent_and_other();
         let run = tokio::spawn(client.worker(["jobs"]).run(|_| async { Ok::<_, Failure>(()) }));
         let mut stream = silent.stream().await;
