@@ -516,7 +516,7 @@ pub const PEER_KEEPALIVE_TIMEOUT_MS: u64 = 3_000;
 pub const PEER_APPEND_TIMEOUT_MS: u64 = 5_000;
 /// The longest delay of a commit notification. If entries follow each other faster, the next ones carry it.
 pub const PEER_NOTICE_MS: u64 = 3;
-/// Lazy replication: the longest time and the most bytes for which a follower outside the quorum gets no entries.
+/// Lazy replication: small entries for a follower that the quorum does not need wait up to this time and size.
 pub const LAZY_HOLD_MS: u64 = 8;
 pub const LAZY_HOLD_BYTES: usize = 32 << 10;
 /// An entry that is not committed within the first time is sent at once, and lazy replication pauses for the second.

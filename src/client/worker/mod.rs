@@ -9,8 +9,7 @@
 //! - Handlers start oldest lease first, `concurrency` at a time.
 //! - Every Hello lists all held leases: prefetched, running, and finished but unacknowledged.
 //! - A settlement stays in the ledger until it is acknowledged. It is not sent while an extension of the same lease is
-//! in
-//!   flight, so that their responses cannot be confused.
+//!   in flight, so that their responses cannot be confused.
 //! - A revoked lease is never settled, and its handler's token is cancelled at once.
 //! - A suspension is a unary call, made after the handler has returned. Only its response decides the lease's outcome.
 
