@@ -1,12 +1,12 @@
-//! A node's configuration: read once, checked whole, then shared unchanged.
+//! A node's configuration, which is loaded and validated once at startup and never changes.
 //!
-//! Precedence: command-line flag, environment (`WHARF_LISTEN_CLIENT` for `listen.client`), file,
-//! default. A `WHARF_*` variable that names no key is ignored: Kubernetes sets such variables for
-//! a service called wharf, and the command line has its own (`WHARF_ADDR`).
+//! Precedence, highest first: command-line flag, environment (`WHARF_LISTEN_CLIENT` for `listen.client`), file, default. A
+//! `WHARF_*` variable that matches no key is ignored, because Kubernetes sets such variables for a service called wharf, and the
+//! command line has its own (`WHARF_ADDR`).
 //!
-//! Invariants: no other module reads the environment for a node. A [`Config`] that came from
-//! [`Config::load`] passed [`Config::validate`]: its addresses parse, its timings agree, it listens
-//! beyond loopback only if that was asked for.
+//! Invariants: no other module of a node reads the environment. A [`Config`] from [`Config::load`] has passed
+//! [`Config::validate`]: its addresses parse, its timeouts are consistent, and it listens beyond loopback only with TLS or
+//! `insecure`.
 
 mod check;
 mod layers;
@@ -32,10 +32,12 @@ use wharf_base::env::link;
 use wharf_base::input::{self, TextFile, de, quote};
 use wharf_base::types::{NodeId, limits};
 
-/// Where `serve` looks when no file is named.
+pub use crate::compat::config::*;
+
+/// The file that `serve` reads if none is given.
 pub const DEFAULT_FILE: &str = "/etc/wharf/wharf.toml";
 
-/// Every key, as in the file. The environment's names are made from these.
+/// Every key, as written in the file. The names of the environment variables are derived from these.
 pub const KEYS: &[&str] = &[
     "node",
     "data_dir",
@@ -87,13 +89,13 @@ pub const KEYS: &[&str] = &[
     "recovery.skip_entry",
 ];
 
-/// See the module.
+/// The settings of one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// This node's number in the cluster, 1 or more. Never changes for a data directory.
+    /// This node's id in the cluster, 1 or greater. It never changes for a data directory.
     pub node: NodeId,
-    /// Log, snapshots and identity. One node a directory.
+    /// Holds the log, snapshots and identity. Each node needs its own.
     pub data_dir: PathBuf,
     /// Allows listeners beyond loopback without TLS.
     pub insecure: bool,
@@ -114,7 +116,7 @@ pub struct Config {
     pub recovery: Recovery,
 }
 
-/// Addresses to bind, `host:port`. Port 0 takes a free one.
+/// Addresses to bind, as `host:port`. Port 0 picks a free port.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Listen {
@@ -126,8 +128,8 @@ pub struct Listen {
     pub admin: String,
 }
 
-/// Addresses under which others reach this node, where they differ from what it binds. Names are
-/// resolved anew at each connect.
+/// The addresses at which others reach this node, if they differ from the bound ones. Host names are resolved for each
+/// connection.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Advertise {
@@ -136,47 +138,47 @@ pub struct Advertise {
     pub admin: Option<String>,
 }
 
-/// Which nodes form the cluster, the first time.
+/// How the node bootstraps or joins a cluster on its first start.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Cluster {
-    /// `"1=host:7412"`: node and peer address, the same list on every node. Empty: this node alone.
+    /// Node ids and peer addresses (`"1=host:7412"`), the same list on every node. Empty for a single-node cluster.
     #[serde(deserialize_with = "list_or_commas")]
     pub nodes: Vec<String>,
-    /// Forms no cluster, and waits to be added to one.
+    /// Wait to be added to an existing cluster, instead of forming one.
     pub join: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Raft {
-    /// How often a leader that is idle tells so.
+    /// The interval between an idle leader's heartbeats.
     #[serde(serialize_with = "compact", deserialize_with = "de::duration")]
     pub heartbeat: Duration,
-    /// A follower that hears nothing for `election_max`, and then for a random time between these two,
-    /// stands for election.
+    /// A follower starts an election after no contact with the leader for `election_max`, plus a random time between
+    /// `election_min` and `election_max`.
     #[serde(serialize_with = "compact", deserialize_with = "de::duration")]
     pub election_min: Duration,
     #[serde(serialize_with = "compact", deserialize_with = "de::duration")]
     pub election_max: Duration,
-    /// Log bytes after which a snapshot is taken; up to four times as many beside a large state.
+    /// Log bytes after which a snapshot is taken. A large state raises this by up to four times.
     #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub snapshot_every: ByteSize,
-    /// Log bytes that stay behind a snapshot. A node that was away for longer gets the snapshot.
+    /// Log bytes that are retained before a snapshot. A follower that lags further is sent the snapshot.
     #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub log_keep: ByteSize,
 }
 
-/// Bounds of one node. What the replicated state is bounded by is changed with `SetCluster`.
+/// Per-node limits. The limits of the replicated state are changed with `SetCluster`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// Connections a listener.
+    /// Connections per listener.
     pub connections: usize,
-    /// Bytes of a log file.
+    /// The size of a log segment.
     #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub log_segment: ByteSize,
-    /// Bytes of the log's tail that stay in memory while a follower is behind. While all keep up, 1 MiB of what is applied stays.
+    /// Bytes of the log's tail that are cached while a follower lags. Otherwise only 1 MiB of applied entries is cached.
     #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub log_cache: ByteSize,
     /// Bytes of payloads that stay in memory. The others wait on disk.
@@ -226,15 +228,15 @@ impl Default for Keepalive {
     }
 }
 
-/// What this node remembers of finished packages. Queues say which (`history` in their settings).
+/// This node's history of finished packages. Each queue's `history` setting selects which packages are recorded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct History {
     pub enabled: bool,
-    /// How long after its end.
+    /// How long a package stays in the history after it has finished.
     #[serde(serialize_with = "compact", deserialize_with = "de::duration")]
     pub keep: Duration,
-    /// Bytes of rows; past that the oldest go. On disk they take about five times as much.
+    /// Bytes of rows, beyond which the oldest are deleted. On disk they take about five times as much.
     #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub max_size: ByteSize,
 }
@@ -251,9 +253,9 @@ pub struct Log {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// Lines for people.
+    /// Human-readable lines.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -267,11 +269,11 @@ pub struct Upgrade {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Recovery {
-    /// The way out of a log entry that halts every node: skip it, on all nodes alike.
+    /// Skips a log entry that halts every node. It must be set to the same value on all nodes.
     pub skip_entry: Option<SkipEntry>,
 }
 
-/// Names one log entry by its index and its checksum, as the halted node printed them.
+/// Identifies a log entry by the index and checksum that the halted node printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SkipEntry {
@@ -351,7 +353,7 @@ impl Default for Log {
     }
 }
 
-/// One thing wrong, with the key and what to do.
+/// One invalid setting. The message says how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     pub key: String,
@@ -364,7 +366,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The configuration cannot be used. Lists everything wrong with it at once.
+/// An invalid configuration, with all of its problems.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Error {
     pub problems: Vec<Problem>,
@@ -381,8 +383,7 @@ impl fmt::Display for Error {
 pub type Flags = Vec<(&'static str, Value)>;
 
 impl Config {
-    /// Reads file, environment and flags, and checks the whole. Without `file`, [`DEFAULT_FILE`]
-    /// is read if it is there.
+    /// Loads and validates the file, the environment and the flags. Without `file`, [`DEFAULT_FILE`] is read if it exists.
     pub fn load(file: Option<&Path>, flags: Flags) -> Result<Self, Error> {
         let file = read_file(file)?;
         let vars = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
@@ -400,10 +401,10 @@ impl Config {
             file.toml::<serde::de::IgnoredAny>().map_err(file_problem)?;
             figment = figment.merge(Toml::string(file.text()));
         }
-        figment = figment.merge(Layer::of_environment(vars)).merge(Layer::of_flags(flags));
+        figment = figment.merge(Layer::from_environment(vars)).merge(Layer::from_flags(flags));
         let origins = Origins { figment: &figment, file: file.as_ref() };
         // Lossy extraction reads `TRUE`, `yes` and `1` as booleans, and quoted numbers as numbers.
-        let mut config: Self = figment.extract_lossy().map_err(|error| origins.unreadable(error))?;
+        let mut config: Self = figment.extract_lossy().map_err(|error| origins.invalid(error))?;
         config.normalize();
         config.validate().map_err(|error| origins.locate(error))?;
         Ok(config)
@@ -438,29 +439,29 @@ impl Config {
         log.level = log.level.split(',').map(directive).collect::<Vec<_>>().join(",");
     }
 
-    /// The nodes that form the cluster, by number, with their peer addresses. A node without a list
-    /// is a cluster of itself; empty for one that joins.
+    /// The peer addresses of the initial members, by node id. Without `cluster.nodes` that is only this node, and with
+    /// `cluster.join` it is empty.
     pub fn peers(&self) -> BTreeMap<NodeId, String> {
         if self.cluster.join {
             return BTreeMap::new();
         }
         if self.cluster.nodes.is_empty() {
-            return BTreeMap::from([(self.node, self.advertised(Face::Peer))]);
+            return BTreeMap::from([(self.node, self.advertised(ListenerKind::Peer))]);
         }
         self.cluster.nodes.iter().filter_map(|entry| parse_node(entry).ok()).collect()
     }
 
-    /// Under which address others reach this node: as told, else its entry in the list of nodes,
-    /// else what it binds; on a wildcard, the host of its entry in the list.
-    pub fn advertised(&self, face: Face) -> String {
-        let (told, listen) = self.face(face);
-        if let Some(told) = told {
-            return told.clone();
+    /// The address at which others reach a listener: the `advertise` setting, else this node's entry in `cluster.nodes` (peer
+    /// listener only), else the bound address. A wildcard host is replaced with the host from `cluster.nodes`.
+    pub fn advertised(&self, kind: ListenerKind) -> String {
+        let (configured, listen) = self.addresses(kind);
+        if let Some(configured) = configured {
+            return configured.clone();
         }
         let listed = self.cluster.nodes.iter().filter_map(|entry| parse_node(entry).ok());
         let own = listed.into_iter().find(|(node, _)| *node == self.node).map(|(_, addr)| addr);
-        match (own, face) {
-            (Some(own), Face::Peer) => own,
+        match (own, kind) {
+            (Some(own), ListenerKind::Peer) => own,
             (Some(own), _) if is_wildcard(listen) => match (split_addr(&own), split_addr(listen)) {
                 (Some((host, _)), Some((_, port))) => format!("{host}:{port}"),
                 _ => listen.to_owned(),
@@ -469,16 +470,16 @@ impl Config {
         }
     }
 
-    /// The same once the listener is bound: fills in a port that was 0.
-    pub fn advertised_at(&self, face: Face, bound: SocketAddr) -> String {
-        let addr = self.advertised(face);
+    /// Like [`Config::advertised`], with port 0 replaced by the port that was bound.
+    pub fn advertised_at(&self, kind: ListenerKind, bound: SocketAddr) -> String {
+        let addr = self.advertised(kind);
         match split_addr(&addr) {
             Some((host, 0)) => format!("{host}:{}", bound.port()),
             _ => addr,
         }
     }
 
-    /// Every key with its value in force, as lines of a configuration file.
+    /// Renders every key with its effective value, as a configuration file.
     pub fn render(&self) -> String {
         let root = serde_json::to_value(self).unwrap_or_default();
         let line = |key: &str| {
@@ -496,37 +497,37 @@ impl Config {
         KEYS.iter().filter_map(|key| line(key)).collect()
     }
 
-    fn face(&self, face: Face) -> (Option<&String>, &str) {
-        match face {
-            Face::Client => (self.advertise.client.as_ref(), &self.listen.client),
-            Face::Peer => (self.advertise.peer.as_ref(), &self.listen.peer),
-            Face::Admin => (self.advertise.admin.as_ref(), &self.listen.admin),
+    fn addresses(&self, kind: ListenerKind) -> (Option<&String>, &str) {
+        match kind {
+            ListenerKind::Client => (self.advertise.client.as_ref(), &self.listen.client),
+            ListenerKind::Peer => (self.advertise.peer.as_ref(), &self.listen.peer),
+            ListenerKind::Admin => (self.advertise.admin.as_ref(), &self.listen.admin),
         }
     }
 }
 
-/// Who a listener is for.
+/// One of a node's three listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Face {
+pub enum ListenerKind {
     Client,
     Peer,
     Admin,
 }
 
-impl Face {
-    pub const ALL: [Face; 3] = [Face::Client, Face::Peer, Face::Admin];
+impl ListenerKind {
+    pub const ALL: [ListenerKind; 3] = [ListenerKind::Client, ListenerKind::Peer, ListenerKind::Admin];
 
     /// As in the keys below `listen` and `advertise`.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Face::Client => "client",
-            Face::Peer => "peer",
-            Face::Admin => "admin",
+            ListenerKind::Client => "client",
+            ListenerKind::Peer => "peer",
+            ListenerKind::Admin => "admin",
         }
     }
 }
 
-/// `"1=host:7412"`.
+/// Parses `"1=host:7412"`.
 fn parse_node(entry: &str) -> Result<(NodeId, String), String> {
     let invalid = || format!("{} is not a valid node: expected ID=HOST:PORT, such as `1=host:7412`", quote(entry));
     let (node, addr) = entry.split_once('=').ok_or_else(invalid)?;
@@ -584,7 +585,7 @@ fn size_if_set<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ByteSize>, D
     de::size(from).map(Some)
 }
 
-/// A list, or one text with commas, as the environment gives it.
+/// Accepts a list, or a comma-separated string as in an environment variable.
 fn list_or_commas<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a list of strings, or one string with commas")]

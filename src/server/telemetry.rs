@@ -1,7 +1,7 @@
-//! Logs: how they are set up, and the names of fields and metrics, each spelled in one place.
+//! Logging setup, and the names of log fields and metrics.
 //!
-//! Levels: error = somebody must act, warn = degraded, info = lifecycle, debug = a package.
-//! Never payloads or secrets.
+//! Use `error` when an operator must act, `warn` for degraded service, `info` for lifecycle events and `debug` for single
+//! packages. Never log payloads or secrets.
 
 use std::io::IsTerminal;
 
@@ -22,12 +22,12 @@ pub enum Error {
     Gone,
 }
 
-/// openraft tells each try to reach a dead peer, its whole state at the start, and as an error each
-/// caller that went away; what matters of it is told by `wharf::raft`. A level that names it brings it back: `info,openraft=info`.
+/// The default filter for openraft. It logs every attempt to reach a dead peer, its whole state at startup, and an error for each
+/// caller that has gone away. `wharf::raft` logs what matters of that. `info,openraft=info` overrides this.
 const QUIET: &str = "openraft=error,openraft::raft=off";
 
-/// Sends the process's logs to standard error: those of `level` (`info`, or by module
-/// `info,wharf::raft=debug`), as JSON lines or as text. Once a process; the level may change later.
+/// Sends the process's logs to standard error, as text or JSON lines. `level` is a filter such as `info` or
+/// `info,wharf::raft=debug`. It can be called once per process, and returns a handle for changing the level.
 pub fn init(level: &str, json: bool) -> Result<Level, Error> {
     let filter = filter(level)?;
     let stderr = std::io::stderr;
@@ -60,11 +60,11 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     }
 }
 
-/// The level of a process's logs, to be changed while it runs.
+/// Changes the log level at runtime.
 pub struct Level(Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>);
 
 impl Level {
-    /// Logs from now on are those of `level`. On an error nothing has changed.
+    /// Replaces the filter. After an error, the previous one stays.
     pub fn set(&self, level: &str) -> Result<(), Error> {
         (self.0)(filter(level)?).map_err(|_| Error::Gone)
     }
@@ -75,7 +75,7 @@ fn filter(level: &str) -> Result<EnvFilter, Error> {
     Ok(EnvFilter::try_new(format!("{QUIET},{}", directives.join(",")))?)
 }
 
-/// The `wharf::` paths that a level can name, each with the module that has its code. The first match counts.
+/// Maps the `wharf::` paths that `log.level` accepts to the modules that log. The first match wins.
 const MODULES: &[(&str, &str)] = &[
     ("api::health", "server::api::services::health"),
     ("api::package", "server::api::services::package"),
@@ -126,7 +126,7 @@ pub mod field {
     pub const ERROR: &str = "error";
 }
 
-/// Names of metrics, without the prefix `wharf_` that all have. Counters get `_total` when written.
+/// Metric names, without their common prefix `wharf_`. The encoder appends `_total` to counters.
 pub mod metric {
     pub const PREFIX: &str = "wharf";
 

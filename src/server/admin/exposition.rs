@@ -1,32 +1,31 @@
-//! The two forms of `/metrics`. Who asks for OpenMetrics gets it; everybody else gets the older
-//! text, in which a counter's family has the name of its samples.
+//! Content negotiation for `/metrics`. Clients that accept OpenMetrics get it. Others get the Prometheus text format, in which a
+//! counter's `HELP` and `TYPE` lines include the `_total` suffix.
 
 use std::collections::HashSet;
 
-/// See the module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum Format {
     OpenMetrics,
     Text,
 }
 
-impl Form {
-    /// What an `Accept` header asks for.
-    pub fn asked(accept: &str) -> Self {
-        if accept.contains("application/openmetrics-text") { Form::OpenMetrics } else { Form::Text }
+impl Format {
+    /// Chooses the format from an `Accept` header.
+    pub fn from_accept(accept: &str) -> Self {
+        if accept.contains("application/openmetrics-text") { Format::OpenMetrics } else { Format::Text }
     }
 
     pub const fn content_type(self) -> &'static str {
         match self {
-            Form::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            Form::Text => "text/plain; version=0.0.4; charset=utf-8",
+            Format::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            Format::Text => "text/plain; version=0.0.4; charset=utf-8",
         }
     }
 
-    pub fn of(self, openmetrics: String) -> String {
+    pub fn render(self, openmetrics: String) -> String {
         match self {
-            Form::OpenMetrics => openmetrics,
-            Form::Text => text(&openmetrics),
+            Format::OpenMetrics => openmetrics,
+            Format::Text => text(&openmetrics),
         }
     }
 }
@@ -36,10 +35,10 @@ fn text(openmetrics: &str) -> String {
     let counters: HashSet<String> = openmetrics.lines().filter_map(counter).collect();
     let mut out = String::with_capacity(openmetrics.len() + 64 * counters.len());
     for line in openmetrics.lines().filter(|line| *line != "# EOF") {
-        let mut words = line.splitn(4, ' ');
-        match (words.next(), words.next(), words.next(), words.next()) {
-            (Some("#"), Some(what), Some(name), Some(rest)) if counters.contains(name) => {
-                out.extend(["# ", what, " ", name, "_total ", rest]);
+        let mut fields = line.splitn(4, ' ');
+        match (fields.next(), fields.next(), fields.next(), fields.next()) {
+            (Some("#"), Some(keyword), Some(name), Some(rest)) if counters.contains(name) => {
+                out.extend(["# ", keyword, " ", name, "_total ", rest]);
             }
             _ => out.push_str(line),
         }
@@ -56,17 +55,17 @@ mod tests {
                                # HELP b Counts a counter\n# TYPE b gauge\nb 2\n# EOF\n";
 
     #[test]
-    fn who_asks_for_openmetrics_gets_it() {
+    fn openmetrics_is_served_when_accepted() {
         let prometheus = "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1";
-        assert_eq!(Form::asked(prometheus), Form::OpenMetrics);
-        assert_eq!(Form::OpenMetrics.of(OPENMETRICS.to_owned()), OPENMETRICS);
-        assert_eq!((Form::asked("*/*"), Form::asked("")), (Form::Text, Form::Text));
+        assert_eq!(Format::from_accept(prometheus), Format::OpenMetrics);
+        assert_eq!(Format::OpenMetrics.render(OPENMETRICS.to_owned()), OPENMETRICS);
+        assert_eq!((Format::from_accept("*/*"), Format::from_accept("")), (Format::Text, Format::Text));
     }
 
     #[test]
-    fn in_the_older_text_a_counter_has_the_name_of_its_samples() {
+    fn text_format_adds_the_total_suffix_to_counter_metadata() {
         let expected = "# HELP a_total Takes a while\n# TYPE a_total counter\na_total{q=\"# HELP a\"} 1\n\
                         # HELP b Counts a counter\n# TYPE b gauge\nb 2\n";
-        assert_eq!(Form::Text.of(OPENMETRICS.to_owned()), expected);
+        assert_eq!(Format::Text.render(OPENMETRICS.to_owned()), expected);
     }
 }

@@ -1,4 +1,4 @@
-//! A sample as OpenMetrics text. One registry a node; names are in `telemetry::metric`.
+//! Encodes a [`Sample`] as OpenMetrics text. The metric names are in `telemetry::metric`.
 
 use std::fmt;
 
@@ -19,9 +19,9 @@ use crate::telemetry::metric;
 /// Upper bounds of [`Metrics::group_sizes`]; the last bucket has none.
 const GROUP_BUCKETS: [u64; 6] = [1, 4, 16, 64, 256, 1024];
 
-/// See the module.
+/// A node's metrics registry.
 pub struct Registry {
-    /// Held over a whole scrape, so that each tells its own sample.
+    /// Locked for a whole scrape, so that concurrent scrapes each encode their own sample.
     text: Mutex<Text>,
     latest: std::sync::Arc<Latest>,
 }
@@ -34,7 +34,7 @@ impl Registry {
         Self { text: Mutex::new(text), latest }
     }
 
-    /// None: the node still recovers; only the build is told.
+    /// Without a sample (during recovery), only the build info is encoded.
     pub fn encode(&self, sample: Option<Sample>) -> String {
         let mut out = String::new();
         let text = self.text.lock();
@@ -45,7 +45,7 @@ impl Registry {
     }
 }
 
-/// The sample to be written.
+/// The sample that is being encoded.
 struct Latest(Mutex<Option<Sample>>);
 
 impl fmt::Debug for Latest {
@@ -56,7 +56,7 @@ impl fmt::Debug for Latest {
 
 impl Collector for Latest {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
-        let mut write = Write(encoder);
+        let mut write = Encoder(encoder);
         let labels = [("version", env!("CARGO_PKG_VERSION"))];
         write.gauges(metric::BUILD_INFO, "Version of the binary", [(labels, 1)])?;
         match &*self.0.lock() {
@@ -66,9 +66,9 @@ impl Collector for Latest {
     }
 }
 
-struct Write<'a>(DescriptorEncoder<'a>);
+struct Encoder<'a>(DescriptorEncoder<'a>);
 
-impl Write<'_> {
+impl Encoder<'_> {
     fn sample(&mut self, sample: &Sample) -> fmt::Result {
         self.gauge(metric::UPTIME_SECONDS, "Seconds since this node started", sample.uptime.as_secs())?;
         self.queues(sample)?;
@@ -79,7 +79,7 @@ impl Write<'_> {
         self.alerts(sample)?;
         self.quotas(sample)?;
         self.scheduling(sample)?;
-        self.past(sample)?;
+        self.history(sample)?;
         self.security(sample)?;
         self.disk(sample)
     }
@@ -239,7 +239,7 @@ impl Write<'_> {
         self.counter(metric::WEBHOOKS_FAILED, "Failed webhook calls", failed)
     }
 
-    fn past(&mut self, sample: &Sample) -> fmt::Result {
+    fn history(&mut self, sample: &Sample) -> fmt::Result {
         self.gauge(metric::WATCHERS, "Open watch streams, plus one if history is enabled", sample.watchers)?;
         let (count, bytes) = sample.changes_kept;
         self.gauge(metric::CHANGES_KEPT, "Package changes buffered for watchers", count)?;
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scrape_tells_what_operators_watch() {
+    fn scrape_contains_the_main_metrics() {
         let lines = lines(sample(vec![queue("jobs")]));
         for expected in [
             "wharf_queue_packages{queue=\"jobs\",state=\"ready\"} 2",

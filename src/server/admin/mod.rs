@@ -1,16 +1,15 @@
-//! HTTP for operators: health, metrics and statistics of one node.
+//! The admin HTTP listener: health checks, metrics and statistics of one node.
 //!
-//! | path | answer |
+//! | Path | Response |
 //! |---|---|
-//! | `/livez` | 200 while the process runs. Never depends on a quorum: a restart heals no partition |
-//! | `/readyz` | 200 while the node leads, or is a caught-up follower; else 503 and why (or how to join) |
-//! | `/metrics` | OpenMetrics text where it is asked for, else the older text of Prometheus |
-//! | `/stats.json` | the same numbers as one JSON object |
-//! | any other | the HTTP API and the console (`gateway`) where they are enabled, else 404 |
+//! | `/livez` | 200 while the process runs. It does not depend on a quorum, because a restart cannot fix a partition. |
+//! | `/readyz` | 200 on the leader and on caught-up followers. Otherwise 503 with the reason, or with how to join. |
+//! | `/metrics` | OpenMetrics if the client accepts it, otherwise the Prometheus text format |
+//! | `/stats.json` | The same numbers as one JSON object |
+//! | Any other | The HTTP API and the console (`gateway`) if they are enabled, otherwise 404 |
 //!
-//! Invariants: nothing here changes state or waits for the cluster; all answers come from this
-//! node's own view. Labels are bounded: queues past a limit are counted, not named, and no label
-//! carries an id.
+//! Invariants: the four endpoints only read this node's local state, and never wait for the cluster. Label cardinality is
+//! bounded: queues beyond a limit are only counted, and no label contains a package id.
 
 mod exposition;
 mod metrics;
@@ -39,7 +38,7 @@ use wharf_base::env::link::Link;
 use wharf_base::env::{BoxStream, Listener};
 use wharf_base::types::permission::Action;
 
-use self::exposition::Form;
+use self::exposition::Format;
 use self::metrics::Registry;
 use self::sample::Sample;
 use crate::auth::audit::Record;
@@ -48,25 +47,25 @@ use crate::gateway::Gateway;
 use crate::tls::Tls;
 use crate::{history, notify, raft};
 
-/// How long accepting pauses after it failed, as it does without file descriptors.
+/// The pause after a failed `accept`, for example when file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A connection is closed if the headers of its next request take longer, or are larger.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const HEADER_BYTES: usize = 64 << 10;
 
-/// What is told of.
+/// The components whose state the endpoints report.
 #[derive(Clone)]
 pub struct Sources {
     pub raft: raft::Handle,
     pub history: history::Handle,
     pub notified: notify::Counts,
-    /// The node stops: it takes no new clients.
+    /// Cancelled when the node starts to shut down and should get no new clients.
     pub leaving: CancellationToken,
 }
 
-/// Serves until `shutdown`. `ready` carries the handle once the node has recovered and its other
-/// listeners listen: before that the node is alive and not ready.
+/// Serves until `shutdown`. `ready` is set once the node has recovered and its other listeners are up. Until then the node
+/// reports itself as alive but not ready.
 pub async fn serve(
     listener: Box<dyn Listener>,
     ready: watch::Receiver<Option<Sources>>,
@@ -87,7 +86,7 @@ pub async fn serve(
     Ok(())
 }
 
-/// [`Sources`], and the node's security.
+/// [`Sources`], plus the node's authenticator, TLS state and gateway.
 #[derive(Clone)]
 pub(crate) struct Served {
     pub sources: Sources,
@@ -130,7 +129,7 @@ impl Node {
         (self.ready)().map(|served| served.sources)
     }
 
-    /// None: the node is recovering. Callers without credentials see the node's own figures, but no queues or alerts.
+    /// Returns `None` during recovery. Callers without credentials see the node's own figures, but no queues or alerts.
     fn sample(&self, remote: &Remote, headers: &HeaderMap) -> Result<Option<Sample>, (StatusCode, &'static str)> {
         let Some(Served { sources, auth, tls, gateway }) = (self.ready)() else { return Ok(None) };
         let mut sample = Sample::take(&sources, self.started.elapsed());
@@ -140,7 +139,7 @@ impl Node {
         (sample.auth_enabled, (sample.denials, sample.audit_lost)) = (auth.is_enforced(), auth.audit.counts());
         let certificate = if let Proof::Client(certificate) = &remote.proof { Some(certificate) } else { None };
         match auth.authenticate_now(&Credential::of(headers, certificate)) {
-            // Its permissions may be out of date.
+            // This node's copy of the permissions may be stale.
             _ if sources.raft.freshness() == raft::handle::Freshness::Behind => sample.retain(|_| false),
             Ok(grant) => sample.retain(|name| grant.allows(Action::Read, name)),
             Err(Failure::Missing | Failure::UnknownCertificate(_)) => sample.retain(|_| false),
@@ -166,11 +165,11 @@ fn router(node: Arc<Node>) -> Router {
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .route("/stats.json", get(stats))
-        .fallback(others)
+        .fallback(fallback)
         .with_state(node)
 }
 
-async fn others(State(node): State<Arc<Node>>, request: Request) -> Response {
+async fn fallback(State(node): State<Arc<Node>>, request: Request) -> Response {
     let Some(served) = (node.ready)() else { return crate::gateway::recovering(request) };
     let why = match served.gateway {
         Some(gateway) => match gateway.disabled() {
@@ -193,7 +192,7 @@ async fn readyz(State(node): State<Arc<Node>>) -> Response {
     if leaving.is_cancelled() {
         return not_ready("stopping\n");
     }
-    // A node knows a new leader a moment before that has committed anything.
+    // A node learns of a new leader shortly before that leader's first commit, so wait for one heartbeat.
     if raft.why_not_ready().is_some() && raft.standing().borrow().leader.is_some() {
         tokio::time::sleep(Duration::from_millis(wharf_base::types::limits::HEARTBEAT_MS)).await;
     }
@@ -206,9 +205,9 @@ async fn metrics(State(node): State<Arc<Node>>, Extension(remote): Extension<Rem
         Err(error) => return error.into_response(),
     };
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
-    let form = Form::asked(accept.unwrap_or_default());
-    let text = form.of(node.registry.encode(sample));
-    ([(header::CONTENT_TYPE, form.content_type())], text).into_response()
+    let format = Format::from_accept(accept.unwrap_or_default());
+    let text = format.render(node.registry.encode(sample));
+    ([(header::CONTENT_TYPE, format.content_type())], text).into_response()
 }
 
 async fn stats(State(node): State<Arc<Node>>, Extension(remote): Extension<Remote>, headers: HeaderMap) -> Response {
@@ -231,7 +230,7 @@ mod tests {
     use super::*;
     use crate::raft::tests::alone;
 
-    /// Whoever sends clients to nodes that are ready sends it no more.
+    /// Load balancers must stop sending clients to it.
     #[tokio::test]
     async fn a_node_that_stops_is_not_ready() {
         let leaving = CancellationToken::new();
@@ -246,9 +245,9 @@ mod tests {
             started: Instant::now(),
         });
         leaving.cancel();
-        let answer = readyz(State(node)).await;
-        assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(axum::body::to_bytes(answer.into_body(), 100).await.unwrap(), "stopping\n");
+        let response = readyz(State(node)).await;
+        assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(axum::body::to_bytes(response.into_body(), 100).await.unwrap(), "stopping\n");
     }
 
     #[tokio::test]
@@ -272,9 +271,12 @@ mod tests {
             let mut stream = env.net.connect(&addr).await.unwrap();
             let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
             stream.write_all(request.as_bytes()).await.unwrap();
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).await.unwrap();
-            assert!(answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains(body), "{path}: {answer}");
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.unwrap();
+            assert!(
+                response.starts_with(&format!("HTTP/1.1 {status}")) && response.contains(body),
+                "{path}: {response}"
+            );
         }
         shutdown.cancel();
         serving.await.unwrap().unwrap();

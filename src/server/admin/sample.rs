@@ -1,4 +1,4 @@
-//! One look at a node: everything that metrics and statistics are made of, taken at once.
+//! A point-in-time sample of a node's state, from which `/metrics` and `/stats.json` are rendered.
 
 use std::time::Duration;
 
@@ -11,26 +11,26 @@ use super::Sources;
 use crate::history;
 use crate::raft::handle::{MemberStatus, Status};
 
-/// See the module.
 pub struct Sample {
     pub status: Status,
     pub summary: Summary,
-    /// In the order of their names.
+    /// Sorted by name.
     pub queues: Vec<QueueView>,
-    /// In the order of their names.
+    /// Sorted by name.
     pub alerts: Vec<AlertView>,
-    /// The first ones by name.
+    /// The first `MAX_QUEUES_IN_METRICS` by name.
     pub schedules: Vec<std::sync::Arc<ScheduleView>>,
     pub schedule_count: usize,
     pub quotas: Vec<QuotaView>,
     pub batch_count: usize,
-    /// Webhooks that answered well, and calls that failed.
+    /// Successful and failed webhook calls.
     pub notified: (u64, u64),
-    /// This node leads and serves.
+    /// Whether this node is the leader and serves requests.
     pub leads: bool,
     pub history: history::Snapshot,
-    /// Who follows the changes, and how many changes and bytes are kept for them.
+    /// Readers of the change buffer.
     pub watchers: u64,
+    /// The changes in that buffer, and their bytes.
     pub changes_kept: (u64, u64),
     pub uptime: Duration,
     pub resident_bytes: Option<u64>,
@@ -49,9 +49,9 @@ impl Sample {
         let Sources { raft: handle, history, notified, .. } = sources;
         let changes = handle.changes();
         let (count, bytes) = changes.kept();
-        let look =
+        let read =
             |machine: &Machine| (machine.summary(), machine.queues(""), machine.alerts_after("", None, usize::MAX));
-        let (summary, queues, alerts) = handle.view(look);
+        let (summary, queues, alerts) = handle.view(read);
         let leads = handle.standing().borrow().leading.is_some();
         let (schedule_count, batch_count) = handle.view(Machine::scheduling_counts);
         Self {
@@ -88,12 +88,12 @@ impl Sample {
         self.status.metrics.refused.retain(|refused| visible(&refused.queue));
     }
 
-    /// A queue's packages by state, as far as it keeps them.
+    /// A queue's package counts for the states that it tracks.
     pub fn depths(queue: &QueueView) -> [(&'static str, u64); 4] {
         [("scheduled", queue.scheduled), ("ready", queue.ready), ("leased", queue.leased), ("dead", queue.dead)]
     }
 
-    /// A queue's ended leases by cause, over its life.
+    /// A queue's ended leases by cause, since its creation.
     pub fn lease_ends(queue: &QueueView) -> impl Iterator<Item = (Cause, u64)> {
         Cause::ALL.into_iter().zip(queue.lease_ends.into_iter().skip(1))
     }
@@ -103,12 +103,12 @@ impl Sample {
         self.status.committed_index.saturating_sub(self.status.applied_index)
     }
 
-    /// Entries that a member lacks; only the leader knows.
+    /// A member's replication lag in entries. Only the leader knows it.
     pub fn lag(&self, member: &MemberStatus) -> Option<u64> {
         Some(self.status.last_log_index.saturating_sub(member.matched_index?))
     }
 
-    /// All of it for programs.
+    /// The body of `/stats.json`.
     pub fn to_json(&self) -> Value {
         let Self { status, summary, .. } = self;
         json!({

@@ -37,7 +37,7 @@ pub struct Record<'a> {
     pub changes: &'a [serde_json::Value],
 }
 
-/// See the module. The default only counts.
+/// The handle for writing audit records. The default value writes nothing and only counts.
 #[derive(Default)]
 pub struct Audit {
     output: Option<Output>,
@@ -113,7 +113,7 @@ impl Audit {
     }
 }
 
-/// Callers choose these texts.
+/// Truncates a text, because the caller controls its length.
 fn shortened(text: &str) -> String {
     text.char_indices()
         .nth(limits::MAX_PERMISSIONS_BYTES)
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_flood_of_denials_is_counted_instead_of_written() {
+    async fn denials_above_the_rate_limit_are_only_counted() {
         let (lines, written) = sync_channel(limits::AUDIT_QUEUE);
         let output = Some(Output { lines, node: 1, clock: Env::real().clock, always: true });
         let audit = Audit { output, ..Audit::default() };

@@ -1,4 +1,4 @@
-//! What an authenticated caller may do, for as long as its credential is valid.
+//! Grants: the permissions of an authenticated caller, valid for as long as its credential is.
 
 use std::sync::{Arc, OnceLock};
 
@@ -31,7 +31,7 @@ pub enum Failure {
     Unverified,
 }
 
-/// See the module.
+/// A caller's principal and permissions. It ends when the credential expires or is revoked, or the permissions change.
 #[derive(Debug)]
 pub struct Grant {
     name: String,
@@ -39,7 +39,7 @@ pub struct Grant {
     is_admin: bool,
     is_enforced: bool,
     pub(super) private_queues: Option<watch::Receiver<Arc<PrivateQueues>>>,
-    why: OnceLock<Failure>,
+    end_reason: OnceLock<Failure>,
     ended: CancellationToken,
 }
 
@@ -53,7 +53,7 @@ impl Grant {
             is_admin,
             is_enforced,
             private_queues: None,
-            why: OnceLock::new(),
+            end_reason: OnceLock::new(),
             ended: CancellationToken::new(),
         }
     }
@@ -106,32 +106,32 @@ impl Grant {
 
     /// Fails once the grant has ended.
     pub fn check(&self) -> Result<(), Failure> {
-        self.why.get().cloned().map_or(Ok(()), Err)
+        self.end_reason.get().cloned().map_or(Ok(()), Err)
     }
 
     /// Waits until the grant ends.
     pub async fn ended(&self) -> Failure {
         self.ended.cancelled().await;
-        self.why.get().cloned().unwrap_or(Failure::Changed)
+        self.end_reason.get().cloned().unwrap_or(Failure::Changed)
     }
 
-    pub(super) fn end(&self, why: Failure) {
-        self.why.get_or_init(|| why);
+    pub(super) fn end(&self, end_reason: Failure) {
+        self.end_reason.get_or_init(|| end_reason);
         self.ended.cancel();
     }
 
-    pub(super) fn is_like(&self, other: &Self) -> bool {
+    pub(super) fn is_equivalent(&self, other: &Self) -> bool {
         (&self.name, &self.permissions, self.is_enforced) == (&other.name, &other.permissions, other.is_enforced)
     }
 
     /// Whether its principal is still valid, with another token or a renewed certificate.
     pub(super) fn outlives_credential(&self, access: &Access, now: Wall) -> bool {
         self.name != ANONYMOUS
-            && access.principals.get(&self.name).is_some_and(|principal| now < time(principal.expire))
+            && access.principals.get(&self.name).is_some_and(|principal| now < expiry(principal.expire))
     }
 }
 
-fn time(expire: u64) -> Wall {
+fn expiry(expire: u64) -> Wall {
     if expire == 0 { NEVER } else { Wall(expire) }
 }
 
@@ -160,7 +160,7 @@ pub(super) fn resolve(
                     .into_iter()
                     .chain(principal.older.iter().map(|token| (&token.hash, token.expire)))
                     .find(|(stored, _)| stored[..] == hash[..])
-                    .map(|(_, expire)| (of(principal), time(expire)))
+                    .map(|(_, expire)| (of(principal), expiry(expire)))
             });
             by_hash.ok_or(Failure::Unknown)
         }
@@ -168,7 +168,7 @@ pub(super) fn resolve(
             let principal = access.principals.get(&certificate.common_name).filter(|found| {
                 found.name != ANONYMOUS && certificates.is_none_or(|policy| policy.allows(&found.name))
             });
-            let found = principal.map(|principal| (of(principal), time(principal.expire).min(certificate.expires)));
+            let found = principal.map(|principal| (of(principal), expiry(principal.expire).min(certificate.expires)));
             found.ok_or_else(|| Failure::UnknownCertificate(certificate.common_name.clone()))
         }
     };

@@ -36,7 +36,7 @@ use crate::raft::handle::Lane;
 
 const SYNC: Duration = Duration::from_millis(limits::ACCESS_SYNC_MS);
 
-/// See the module.
+/// Resolves credentials to grants, caches the grants, and ends those that become invalid.
 pub struct Authenticator {
     raft: raft::Handle,
     clock: Arc<dyn Clock>,
@@ -67,7 +67,7 @@ impl Grants {
                 return true;
             }
             let why = match resolve(&access, &self.local, self.certificates.as_ref(), credential, now) {
-                Ok((current, later)) if current.is_like(grant) => {
+                Ok((current, later)) if current.is_equivalent(grant) => {
                     *until = later;
                     return Arc::strong_count(grant) > 1;
                 }
@@ -126,7 +126,7 @@ impl Authenticator {
         grants.local.is_enforced(&grants.access.borrow())
     }
 
-    /// Authenticates by what this node has applied.
+    /// Authenticates against this node's applied state, without contacting the leader.
     pub fn authenticate_now(&self, credential: &Credential) -> Result<Arc<Grant>, Failure> {
         let (mut grants, now) = (self.grants.lock(), self.clock.wall());
         let is_due = grants.by_credential.get(credential).is_some_and(|(_, until)| now >= *until);
@@ -151,7 +151,7 @@ impl Authenticator {
         if !matches!(first, Err(Failure::Unknown | Failure::UnknownCertificate(_))) || standing.leading.is_some() {
             return first;
         }
-        let Ok(_turn) = self.unverified.try_acquire() else { return Err(Failure::Unverified) };
+        let Ok(_permit) = self.unverified.try_acquire() else { return Err(Failure::Unverified) };
         let leader = standing.leader.and_then(|leader| self.raft.peer_channel(leader.node));
         // Boxed, because this future is part of every call, and the RPC is large and rare.
         let revision = Box::pin(applied_at(leader.ok_or(Failure::Unverified)?, 0)).await.ok_or(Failure::Unverified)?;

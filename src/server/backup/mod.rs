@@ -86,7 +86,7 @@ fn read_with(
         let (needs, knows) = (header.machine_version, version::CURRENT);
         return Err(Error::Newer(format!("machine version {needs}; this binary supports {knows}")));
     }
-    // The seed of a recovery lacks its payloads anywhere else.
+    // A seed from `cluster recover` refers to its directory's payload files, so it is unusable as a backup.
     if header.keeps_payload_files != payloads.is_none() {
         return Err(Error::NotABackup);
     }
@@ -101,7 +101,7 @@ fn read_with(
         }
     };
     drop(decoder);
-    // What is wrong with the file explains what is wrong with its content.
+    // Report damage to the file first, because it is the cause of any error in the content.
     frames.finish()?;
     Ok((header, restored.map_err(|broken| Error::Damaged(broken.to_string()))?))
 }
@@ -204,12 +204,12 @@ struct FrameReader<R> {
 impl<R: Read> FrameReader<R> {
     fn open(from: R) -> Result<(Header, Self), Error> {
         let mut reader = Self { from, offset: 0, hash: blake3::Hasher::new(), frame: io::Cursor::default(), end: None };
-        match reader.exactly(MAGIC.len()) {
+        match reader.read_bytes(MAGIC.len()) {
             Ok(magic) if magic == MAGIC => {}
             Ok(_) | Err(Error::Truncated(_)) => return Err(Error::NotABackup),
             Err(error) => return Err(error),
         }
-        match reader.number()? {
+        match reader.read_u32()? {
             FORMAT => {}
             0 => return Err(Error::NotABackup),
             format => return Err(Error::Newer(format!("backup format {format}; this binary reads {FORMAT}"))),
@@ -218,27 +218,27 @@ impl<R: Read> FrameReader<R> {
         Ok((header.ok_or_else(|| Error::Damaged("its header is invalid".to_owned()))?, reader))
     }
 
-    fn exactly(&mut self, len: usize) -> Result<Vec<u8>, Error> {
+    fn read_bytes(&mut self, len: usize) -> Result<Vec<u8>, Error> {
         let mut bytes = Vec::with_capacity(len);
         self.offset += (&mut self.from).take(len as u64).read_to_end(&mut bytes)? as u64;
         self.hash.update(&bytes);
         if bytes.len() < len { Err(Error::Truncated(self.offset)) } else { Ok(bytes) }
     }
 
-    fn number(&mut self) -> Result<u32, Error> {
-        Ok(self.exactly(4)?.iter().rev().fold(0, |number, byte| number << 8 | u32::from(*byte)))
+    fn read_u32(&mut self) -> Result<u32, Error> {
+        Ok(self.read_bytes(4)?.iter().rev().fold(0, |number, byte| number << 8 | u32::from(*byte)))
     }
 
     /// None: the file has ended, and is intact.
     fn next_frame(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let at = self.offset;
         let damaged = |what| Err(Error::Damaged(format!("{what} at byte {at}")));
-        let (len, crc) = (self.number()? as usize, self.number()?);
+        let (len, crc) = (self.read_u32()? as usize, self.read_u32()?);
         if len > BACKUP_FRAME_BYTES {
             return damaged("invalid frame length");
         }
         if len > 0 {
-            let frame = self.exactly(len)?;
+            let frame = self.read_bytes(len)?;
             return if crc32c::crc32c(&frame) == crc {
                 Ok(Some(frame))
             } else {
@@ -246,7 +246,7 @@ impl<R: Read> FrameReader<R> {
             };
         }
         let expected = self.hash.finalize();
-        match (self.exactly(blake3::OUT_LEN)? == expected.as_bytes(), self.exactly(1).is_ok()) {
+        match (self.read_bytes(blake3::OUT_LEN)? == expected.as_bytes(), self.read_bytes(1).is_ok()) {
             (false, _) => damaged("mismatch of the file's checksum"),
             (true, true) => damaged("extra data after the end marker"),
             (true, false) => Ok(None),
@@ -260,7 +260,7 @@ impl<R: Read> FrameReader<R> {
     }
 }
 
-/// An error reads as the end; [`FrameReader::finish`] reports it.
+/// A read error appears as the end of the file. [`FrameReader::finish`] reports it.
 impl<R: Read> Read for FrameReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.frame.position() == self.frame.get_ref().len() as u64 && self.end.is_none() {
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_backup_and_an_oversized_frame_are_named() {
+    fn newer_versions_and_oversized_frames_are_reported() {
         assert!(matches!(read(&file(version::CURRENT + 1)[..]), Err(Error::Newer(_))));
         let patched = |at: usize, number: u32| {
             let mut bytes = file(1);

@@ -144,7 +144,7 @@ impl Change for Extract {
             return Ok(true);
         }
         if package.payload.len() <= limits::INLINE_PAYLOAD_BYTES {
-            // Another node's location means nothing here.
+            // A location in another node's files is invalid on this node.
             package.stored = package.stored.map(|at| missing(at.len, at.crc));
             return Ok(package.stored.is_some());
         }

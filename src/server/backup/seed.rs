@@ -50,7 +50,7 @@ pub enum Error {
     Io(#[from] io::Error),
 }
 
-/// See the module.
+/// The seed file of a data directory.
 #[derive(Clone, Debug)]
 pub struct Seed {
     path: PathBuf,
@@ -99,7 +99,7 @@ impl Seed {
         machine.reseeded(now, header.paused).map_err(|broken| Error::State(broken.to_string()))
     }
 
-    /// The node has the state in its own files now.
+    /// Removes the seed, once the node has stored the state in its own files.
     pub fn remove(&self) {
         let dir = self.path.parent().unwrap_or(Path::new("."));
         if let Err(error) = fs::remove_file(&self.path).and_then(|()| RealDisk.sync_dir(dir)) {

@@ -143,13 +143,13 @@ impl Survivor {
 
     /// Reads every payload that is in a file, and the previous snapshot. `progress` gets the length of each package's payload.
     pub fn verify(&self, mut progress: impl FnMut(u64)) -> Damage {
-        let place = |body: &PackageBody| body.stored().map(StoredPayload::location).map(|at| (at.file, at.offset));
+        let location = |body: &PackageBody| body.stored().map(StoredPayload::location).map(|at| (at.file, at.offset));
         let mut bodies: Vec<_> =
             self.state.freeze().payloads(|body| body.stored().is_some()).map(|found| found.body).collect();
-        bodies.sort_by_key(place);
+        bodies.sort_by_key(location);
         let (snapshots, payloads) = self.source.files();
         let (mut damage, mut reader, mut files) = (Damage::default(), payloads.reader(), BTreeMap::new());
-        for copies in bodies.chunk_by(|one, other| place(one) == place(other)) {
+        for copies in bodies.chunk_by(|one, other| location(one) == location(other)) {
             let Some(stored) = copies[0].stored() else { continue };
             if stored.file().is_released() {
                 damage.finished_elsewhere += copies.len() as u64;
@@ -197,7 +197,7 @@ impl Survivor {
         if !dir.join(PAYLOADS).exists() {
             let owner = fs::metadata(dir)?;
             RealDisk.create_dir(&dir.join(PAYLOADS))?;
-            // It matters, and succeeds, only for root.
+            // Only root needs this, and only root can do it.
             let _ = lchown(dir.join(PAYLOADS), Some(owner.uid()), Some(owner.gid()));
         }
         let files = PayloadFiles::open(Arc::new(RealDisk), &dir.join(PAYLOADS), known.file_bytes())?;

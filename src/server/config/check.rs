@@ -1,4 +1,4 @@
-//! Whether a configuration can be: every problem at once, each with its key and what to write instead.
+//! Validates a configuration. All problems are reported together, each with its key and a fix.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,10 +6,12 @@ use std::time::Duration;
 use tracing::level_filters::LevelFilter;
 use wharf_base::input::{self, quote};
 
-use super::{Config, Error, Face, Keepalive, Limits, Problem, Raft, TlsMode, ip, is_wildcard, parse_node, split_addr};
+use super::{
+    Config, Error, Keepalive, Limits, ListenerKind, Problem, Raft, TlsMode, ip, is_wildcard, parse_node, split_addr,
+};
 
 impl Config {
-    /// Everything that is wrong, at once.
+    /// Checks every setting, and returns all problems together.
     pub fn validate(&self) -> Result<(), Error> {
         let mut check = Check::default();
         self.check_identity(&mut check);
@@ -24,7 +26,7 @@ impl Config {
     }
 
     fn check_log(&self, check: &mut Check) {
-        /// Crates that log. A filter reads any other word as a module too, and then logs nothing.
+        /// The crates that log. `EnvFilter` would take any other word for a module name, and then log nothing.
         const CRATES: &[&str] =
             &["wharf", "openraft", "h2", "hyper", "tonic", "tower", "axum", "rustls", "sled", "tokio"];
         let is_module = |word: &str| word.contains(['=', '[']) || CRATES.iter().any(|name| word.starts_with(name));
@@ -73,8 +75,8 @@ impl Config {
 
     fn check_listen(&self, check: &mut Check) {
         let mut seen = BTreeSet::new();
-        for face in Face::ALL {
-            let (key, (_, addr)) = (format!("listen.{}", face.as_str()), self.face(face));
+        for kind in ListenerKind::ALL {
+            let (key, (_, addr)) = (format!("listen.{}", kind.as_str()), self.addresses(kind));
             let Some((host, port)) = split_addr(addr) else {
                 check.fail(key, not_an_address(addr));
                 continue;
@@ -97,19 +99,24 @@ impl Config {
     }
 
     fn check_advertise(&self, check: &mut Check) {
-        for face in Face::ALL {
-            let key = format!("advertise.{}", face.as_str());
-            match self.face(face) {
-                (Some(told), _) if split_addr(told).is_none() => check.fail(key, not_an_address(told)),
-                (Some(told), _) if is_wildcard(told) => {
-                    check.fail(key, format!("`{told}` is a wildcard address; use this node's host name or IP address"));
+        for kind in ListenerKind::ALL {
+            let key = format!("advertise.{}", kind.as_str());
+            match self.addresses(kind) {
+                (Some(configured), _) if split_addr(configured).is_none() => {
+                    check.fail(key, not_an_address(configured))
                 }
-                (None, listen) if is_wildcard(&self.advertised(face)) => {
+                (Some(configured), _) if is_wildcard(configured) => {
+                    check.fail(
+                        key,
+                        format!("`{configured}` is a wildcard address; use this node's host name or IP address"),
+                    );
+                }
+                (None, listen) if is_wildcard(&self.advertised(kind)) => {
                     check.fail(
                         key,
                         format!(
                             "is required because `listen.{}` is the wildcard address `{listen}`; set it to an address that others can reach",
-                            face.as_str()
+                            kind.as_str()
                         ),
                     );
                 }

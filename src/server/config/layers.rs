@@ -1,4 +1,4 @@
-//! Where values come from: a file, the environment, the command line.
+//! The sources of settings (file, environment and command line), and errors that name the source of a bad value.
 
 use std::path::Path;
 
@@ -11,24 +11,24 @@ use super::{DEFAULT_FILE, Error, Flags, KEYS, Problem};
 const ENVIRONMENT: &str = "the environment";
 const COMMAND_LINE: &str = "the command line";
 
-/// Values of one origin, so that an error can name it.
+/// The values from one source. Errors report its name.
 pub struct Layer {
     name: &'static str,
     values: Flags,
 }
 
 impl Layer {
-    pub fn of_flags(values: Flags) -> Self {
+    pub fn from_flags(values: Flags) -> Self {
         Self { name: COMMAND_LINE, values }
     }
 
-    pub fn of_environment(vars: impl IntoIterator<Item = (String, String)>) -> Self {
+    pub fn from_environment(vars: impl IntoIterator<Item = (String, String)>) -> Self {
         let mut values = Vec::new();
         for (name, text) in vars {
             let Some(key) = KEYS.iter().find(|key| env_name(key) == name) else { continue };
             // An empty variable is unset, except where it is an empty list.
             if !text.trim().is_empty() || *key == "cluster.nodes" {
-                // Infallible: what is no TOML value is a string.
+                // A value that is not valid TOML is a string.
                 values.push((*key, text.parse().unwrap_or_else(|_| Value::from(text))));
             }
         }
@@ -82,8 +82,8 @@ pub struct Origins<'a> {
 }
 
 impl Origins<'_> {
-    /// Problems with unknown keys and values of the wrong type.
-    pub fn unreadable(&self, error: figment::Error) -> Error {
+    /// Converts figment's errors about unknown keys and values of the wrong type.
+    pub fn invalid(&self, error: figment::Error) -> Error {
         let problems =
             error.into_iter().map(|error| Problem { key: error.path.join("."), message: error.kind.to_string() });
         self.locate(Error { problems: problems.collect() })
@@ -92,7 +92,7 @@ impl Origins<'_> {
     pub fn locate(&self, error: Error) -> Error {
         let locate = |Problem { key, message }| {
             let message = input::Error::new("", None, message).message;
-            let message = match self.of(&key) {
+            let message = match self.origin(&key) {
                 Some(origin) => format!("{message} ({origin})"),
                 None => message,
             };
@@ -101,7 +101,7 @@ impl Origins<'_> {
         Error { problems: error.problems.into_iter().map(locate).collect() }
     }
 
-    fn of(&self, key: &str) -> Option<String> {
+    fn origin(&self, key: &str) -> Option<String> {
         match self.figment.find_metadata(key).map(|metadata| &*metadata.name) {
             Some(ENVIRONMENT) => Some(format!("{} in {ENVIRONMENT}", env_name(key))),
             Some(COMMAND_LINE) => Some(format!("--{} on {COMMAND_LINE}", flag_name(key))),

@@ -1,4 +1,4 @@
-//! The sections `tls`, `auth`, `audit`, `webhooks` and `http`.
+//! The `tls`, `auth`, `audit`, `webhooks` and `http` sections of the configuration.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -33,7 +33,7 @@ pub struct Tls {
     pub admin: bool,
 }
 
-/// The stages of a move to TLS. A node can talk to nodes that are one stage away.
+/// The stages of a rolling migration to TLS. Nodes in adjacent stages can communicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TlsMode {

@@ -1,4 +1,4 @@
-//! What is read, from where, and what is refused.
+//! Tests for loading, validating and rendering the configuration.
 
 use super::*;
 
@@ -80,14 +80,14 @@ fn the_environment_may_list_nodes_with_commas() {
 }
 
 #[test]
-fn unknown_keys_are_refused_with_their_place() {
+fn unknown_keys_are_rejected_with_their_location() {
     let found = problems("nodes = 1");
     assert!(found[0].contains("unknown field") && found[0].contains("wharf.toml"), "{found:?}");
     assert!(problems("[raft]\nbeat = '1s'")[0].contains("raft"), "{found:?}");
 }
 
 #[test]
-fn a_value_of_the_wrong_kind_names_its_key_and_origin() {
+fn a_value_of_the_wrong_type_names_its_key_and_origin() {
     let error = read("", &[("WHARF_NODE", "one")], vec![]).unwrap_err();
     assert_eq!(error.problems[0].key, "node");
     assert!(error.problems[0].message.contains("the environment"), "{error}");
@@ -95,7 +95,7 @@ fn a_value_of_the_wrong_kind_names_its_key_and_origin() {
 }
 
 #[test]
-fn all_problems_are_told_at_once() {
+fn all_problems_are_reported_together() {
     let file = "node = 0\ncluster.nodes = ['1=a:1', '1=b:1', 'x', '2=a:1', '3=0.0.0.0:1']\n[listen]\nclient = '0.0.0.0:7411'\npeer = 'nowhere'\n\
                 [raft]\nheartbeat = '1ms'\nelection_min = '1ms'\nelection_max = '1ms'\nsnapshot_every = '1kB'\n[log]\nlevel = 'a=b=c'\n[limits]\nconnections = 0";
     let found = problems(file);
@@ -118,9 +118,9 @@ fn all_problems_are_told_at_once() {
     assert_eq!(found.iter().filter(|p| p.starts_with("cluster.nodes: ")).count(), 5, "{found:#?}");
 }
 
-/// A node would panic with the first two, and tell nothing with the last.
+/// The first two values would make the node panic, and the last would disable logging.
 #[test]
-fn what_no_node_can_run_with_is_refused() {
+fn unusable_values_are_rejected() {
     for (file, key) in [
         ("[limits]\nconnections = 9223372036854775807", "limits.connections"),
         ("[raft]\nheartbeat = '9000000000000000000s'", "raft.election_min"),
@@ -132,7 +132,7 @@ fn what_no_node_can_run_with_is_refused() {
 }
 
 #[test]
-fn a_follower_misses_four_heartbeats_before_it_stands() {
+fn the_election_timeout_must_cover_four_heartbeats() {
     let raft = |max| format!("[raft]\nheartbeat = '200ms'\nelection_min = '300ms'\nelection_max = '{max}'");
     assert!(read(&raft("500ms"), &[], vec![]).is_ok());
     let found = problems(&raft("400ms"));
@@ -150,18 +150,18 @@ fn listening_beyond_loopback_needs_insecure() {
 }
 
 #[test]
-fn what_others_are_told() {
+fn advertised_addresses_fall_back_to_the_node_list() {
     let file = "insecure = true\nnode = 2\ncluster.nodes = ['1=a:7412', '2=b:9412']\n[listen]\nclient = '0.0.0.0:0'\npeer = '0.0.0.0:7412'\nadmin = '127.0.0.1:7413'\n";
     let config = read(file, &[], vec![]).unwrap();
-    assert_eq!(config.advertised(Face::Peer), "b:9412");
-    assert_eq!(config.advertised_at(Face::Client, ([0, 0, 0, 0], 5001).into()), "b:5001");
-    assert_eq!(config.advertised(Face::Admin), "127.0.0.1:7413");
+    assert_eq!(config.advertised(ListenerKind::Peer), "b:9412");
+    assert_eq!(config.advertised_at(ListenerKind::Client, ([0, 0, 0, 0], 5001).into()), "b:5001");
+    assert_eq!(config.advertised(ListenerKind::Admin), "127.0.0.1:7413");
     let alone = read("insecure = true\n[listen]\npeer = '0.0.0.0:7412'", &[], vec![]).unwrap_err();
     assert_eq!(alone.problems[0].key, "advertise.peer");
 }
 
 #[test]
-fn what_is_rendered_reads_back_the_same() {
+fn a_rendered_configuration_round_trips() {
     let file = "node = 2\ncluster.nodes = ['1=a:1', '2=b:2']\n[recovery]\nskip_entry = { index = 7, crc = 9 }\n[raft]\nheartbeat = '150ms'\nsnapshot_every = '100000001B'\n";
     let config = read(file, &[], vec![]).unwrap();
     assert_eq!(read(&config.render(), &[], vec![]).unwrap(), config);
@@ -189,11 +189,11 @@ fn every_key_is_known() {
     for value in serde_json::to_value(&config).unwrap().as_object().unwrap().values() {
         leaves += value.as_object().map_or(1, serde_json::Map::len);
     }
-    assert_eq!(leaves, KEYS.len(), "a field without its entry in KEYS");
+    assert_eq!(leaves, KEYS.len(), "a field is missing from KEYS");
 }
 
 #[test]
-fn the_bounds_and_paces_of_a_node_are_those_that_are_named() {
+fn defaults_match_the_named_limits() {
     let Config { limits: bounds, raft, .. } = read("", &[], vec![]).unwrap();
     assert_eq!(bounds.connections, limits::MAX_CONNECTIONS);
     assert_eq!(bounds.log_segment.as_u64(), limits::SEGMENT_BYTES);
@@ -202,6 +202,6 @@ fn the_bounds_and_paces_of_a_node_are_those_that_are_named() {
     assert_eq!(raft.log_keep.as_u64(), limits::LOG_KEEP_BYTES);
     assert_eq!(Config::default().limits.payload_cache.as_u64(), limits::PAYLOAD_CACHE_BYTES);
     assert_eq!(Config::default().limits.scrub_rate.as_u64(), limits::SCRUB_BYTES_PER_SECOND);
-    let paces = [raft.heartbeat, raft.election_min, raft.election_max].map(|pace| pace.as_millis() as u64);
-    assert_eq!(paces, [limits::HEARTBEAT_MS, limits::ELECTION_MIN_MS, limits::ELECTION_MAX_MS]);
+    let timings = [raft.heartbeat, raft.election_min, raft.election_max].map(|timing| timing.as_millis() as u64);
+    assert_eq!(timings, [limits::HEARTBEAT_MS, limits::ELECTION_MIN_MS, limits::ELECTION_MAX_MS]);
 }

@@ -1,4 +1,5 @@
-//! When a schedule occurs. croner matches expressions in civil time, and this file maps that to instants as Debian's cron does.
+//! Computes when a schedule occurs. croner matches expressions in civil time, and this file maps the matches to instants,
+//! handling daylight saving as Debian's cron does.
 
 use std::sync::LazyLock;
 
@@ -13,8 +14,8 @@ use wharf_machine::command::Schedule;
 
 /// Bundled, so that all nodes of a release agree, whatever their hosts have installed.
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
-/// One search passes at most so many occurrences, or changes of a zone's offset.
-const MOST_STEPS: u64 = 200;
+/// The most occurrences, or offset changes of a time zone, that one search examines.
+const MAX_STEPS: u64 = 200;
 const SYNTAX: &str = "The fields are minute (0-59), hour (0-23), day of month (1-31), month (1-12 or JAN-DEC) and day of \
     week (0-7 or SUN-SAT), with ascending ranges. The shortcuts are @hourly, @daily, @weekly, @monthly and @yearly. For an \
     interval, use `every`";
@@ -65,7 +66,7 @@ impl Calendar {
             return Err(format!("{} has {} fields, but needs 5: {expected}", quote(expression), fields.len()));
         }
         let has_star =
-            |places: [usize; 2]| places.iter().any(|at| fields.get(*at).is_some_and(|field| field.starts_with('*')));
+            |indexes: [usize; 2]| indexes.iter().any(|at| fields.get(*at).is_some_and(|field| field.starts_with('*')));
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).sloppy_ranges(true);
         let cron = parser.dom_and_dow(has_star([2, 4])).build().parse(expression);
         let cron = cron.map_err(|_| format!("{} is not a valid cron expression. {SYNTAX}", quote(expression)))?;
@@ -78,7 +79,7 @@ impl Calendar {
         let next = match self {
             Self::Every(every) => return (after.0 / every + 1).checked_mul(*every).map(Wall),
             Self::Cron { cron, zone, is_fixed: true } => next_fixed(cron, zone, second),
-            Self::Cron { cron, zone, is_fixed: false } => next_on_the_clock(cron, zone, second),
+            Self::Cron { cron, zone, is_fixed: false } => next_wildcard(cron, zone, second),
         };
         next.map(|second| Wall(second as u64 * 1000))
     }
@@ -90,7 +91,7 @@ impl Calendar {
             return (count, (count > 0).then_some(Wall(until.0 / every * every)), self.next(until.max(from)));
         }
         let (mut count, mut latest, mut next) = (0, None, self.next(from));
-        while let Some(time) = next.filter(|time| *time <= until && count < MOST_STEPS) {
+        while let Some(time) = next.filter(|time| *time <= until && count < MAX_STEPS) {
             (count, latest, next) = (count + 1, next, self.next(time));
         }
         (count, latest, next)
@@ -127,10 +128,10 @@ fn next_fixed(cron: &Cron, zone: &TimeZone, after: i64) -> Option<i64> {
     instants.find(|instant| *instant > after)
 }
 
-/// Whenever the clock shows a matching time: never in a skipped hour, and twice in a repeated one.
-fn next_on_the_clock(cron: &Cron, zone: &TimeZone, after: i64) -> Option<i64> {
+/// Matches the local clock: never in a skipped hour, and twice in a repeated one.
+fn next_wildcard(cron: &Cron, zone: &TimeZone, after: i64) -> Option<i64> {
     let mut from = after + 1;
-    for _ in 0..MOST_STEPS {
+    for _ in 0..MAX_STEPS {
         let offset = offset_at(zone, from)?;
         let instant = next_civil(cron, from - 1 + offset)? - offset;
         match next_change(zone, from).filter(|change| *change <= instant) {

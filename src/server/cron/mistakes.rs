@@ -1,4 +1,4 @@
-//! Finds the parts of a valid cron expression that do not mean what they seem to.
+//! Finds probable mistakes in a valid cron expression, such as `*/90` in the minute field.
 
 /// The name of each field, and the number of its values.
 const FIELDS: [(&str, u32); 5] =
@@ -10,7 +10,7 @@ pub fn find(expression: &str) -> impl Iterator<Item = String> {
     let mut found = Vec::new();
     let [minute, hour, day, month, weekday] = fields[..] else { return found.into_iter() };
     for (field, (name, size)) in fields.iter().zip(FIELDS) {
-        found.extend(field.split(',').find_map(|part| in_step(part, name, size)));
+        found.extend(field.split(',').find_map(|part| step_mistake(part, name, size)));
     }
     if minute == "*" && (hour.parse::<u32>().is_ok() || (hour.starts_with("*/") && hour != "*/1")) {
         found.push("the minute `*` runs 60 times in each matching hour; to run once, use `0`".to_owned());
@@ -24,7 +24,7 @@ pub fn find(expression: &str) -> impl Iterator<Item = String> {
     found.into_iter()
 }
 
-fn in_step(part: &str, name: &str, size: u32) -> Option<String> {
+fn step_mistake(part: &str, name: &str, size: u32) -> Option<String> {
     let (range, step) = part.split_once('/')?;
     let step: u32 = step.parse().ok()?;
     let span = range.split_once('-').and_then(|(from, to)| to.parse::<u32>().ok()?.checked_sub(from.parse().ok()?));

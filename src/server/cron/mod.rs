@@ -1,6 +1,6 @@
 //! The leader's task that finds the occurrences of schedules which are due, and proposes them.
 //!
-//! Invariants: it reads the quorum's clock, which also stamps the log entry, and never this node's own.
+//! Invariants: it uses the cluster's wall clock, which also stamps log entries, and never this node's own clock.
 
 pub mod calendar;
 pub mod mistakes;
@@ -20,21 +20,21 @@ use crate::raft::Handle;
 use crate::raft::handle::Lane;
 
 /// How soon a new schedule or a new leader is noticed.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-const PROPOSE_WITHIN: Duration = Duration::from_millis(limits::PROPOSAL_DEADLINE_MS);
-/// About what the packages of one command may weigh.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const PROPOSE_TIMEOUT: Duration = Duration::from_millis(limits::PROPOSAL_DEADLINE_MS);
+/// The approximate size limit for the packages of one command.
 const COMMAND_BYTES: u64 = 4 << 20;
-/// A schedule that this release cannot evaluate is looked at again after this, perhaps by another leader.
+/// The delay before a schedule that this release cannot evaluate is tried again, perhaps by another leader.
 const RETRY_MS: u64 = 60_000;
 
-/// Never returns.
+/// Proposes due occurrences whenever this node is the leader. Never returns.
 pub async fn run(raft: &Handle) {
     loop {
         let now = raft.wall();
         let leads = raft.standing().borrow().leading.is_some();
         let (due, next) = if leads { raft.view(|machine| due(machine, now)) } else { Default::default() };
         if due.is_empty() {
-            sleep(next.map_or(LOOK_EVERY, |next| LOOK_EVERY.min(Duration::from_millis(next.since(now))))).await;
+            sleep(next.map_or(POLL_INTERVAL, |next| POLL_INTERVAL.min(Duration::from_millis(next.since(now))))).await;
             continue;
         }
         let mut firings = Vec::with_capacity(due.len());
@@ -43,14 +43,14 @@ pub async fn run(raft: &Handle) {
             tokio::task::coop::consume_budget().await;
         }
         let command = Command { op: Some(Op::FireSchedules(FireSchedules { firings })) };
-        let outcome = raft.propose(Lane::Submit, command, PROPOSE_WITHIN).await;
+        let outcome = raft.propose(Lane::Submit, command, PROPOSE_TIMEOUT).await;
         if !matches!(outcome, Ok(Outcome { result: Ok(Reply::Count(1..)), .. })) {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// The schedules for one command, and when the first schedule is due.
+/// Returns the due schedules that fit in one command, and the earliest due time of all schedules.
 fn due(machine: &Machine, now: Wall) -> (Vec<Arc<ScheduleView>>, Option<Wall>) {
     let mut bytes = 0;
     let due = machine.schedules_by_time().take(limits::MAX_CHANGES_A_COMMAND).take_while(|schedule| {

@@ -1,8 +1,11 @@
-//! Who is silent, who lags, and whose prefetch others could be working on. Decisions only.
+//! Detects silent and lagging workers, and decides when to take prefetched packages back from a worker while others are idle. The
+//! pump acts on these decisions.
 //!
-//! Invariants: a node that lay frozen itself judges nobody. A recall becomes a reclaim only if it
-//! brought nothing for `RECALL_ANSWER_MS`, and never while the worker keeps results that found no room.
-//! It is repeated instead if the worker has received newer leases, or if its answer may be waiting for a commit.
+//! A *recall* asks a worker to return prefetched packages. A *reclaim* takes them without its consent.
+//!
+//! Invariants: a node that was itself stalled ends no stream. A recall becomes a reclaim only if it had no effect for
+//! `RECALL_ANSWER_MS`, and never while the worker holds results that were refused for lack of capacity. It is repeated instead if
+//! the worker has received newer leases, or if its response may be waiting for a commit.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,46 +17,46 @@ use wharf_machine::effect::SessionId;
 use super::outbox::End;
 use super::stream::Stream;
 
-const RECALL_ANSWER: Duration = Duration::from_millis(limits::RECALL_ANSWER_MS);
-/// A look that comes later than this was not the streams' fault.
-const ASLEEP: Duration = Duration::from_millis(4 * limits::LIVENESS_EVERY_MS);
+const RECALL_TIMEOUT: Duration = Duration::from_millis(limits::RECALL_ANSWER_MS);
+/// A longer gap between two checks means that this node was stalled.
+const STALL_THRESHOLD: Duration = Duration::from_millis(4 * limits::LIVENESS_EVERY_MS);
 
-/// Looks at streams one after the other, at each tick.
-pub(super) struct Watch {
+/// Detects that this node was stalled, from the time between liveness checks.
+pub(super) struct StallDetector {
     last: Instant,
 }
 
-impl Watch {
+impl StallDetector {
     pub fn new(now: Instant) -> Self {
         Self { last: now }
     }
 
-    /// Begins a round. True: this node was asleep, so excuse everybody.
-    pub fn round(&mut self, now: Instant) -> bool {
-        let asleep = now.saturating_duration_since(self.last) > ASLEEP;
+    /// Records a check. Returns true if the node was stalled since the previous one.
+    pub fn check(&mut self, now: Instant) -> bool {
+        let stalled = now.saturating_duration_since(self.last) > STALL_THRESHOLD;
         self.last = now;
-        asleep
+        stalled
     }
 }
 
-/// Why this stream must be cut off, if it must. `extra` is added to its limit.
-pub(super) fn judge(stream: &Stream, now: Instant, extra: Duration) -> Option<End> {
+/// Returns the reason to end a stream, if it is lagging or silent. `extra` extends its timeout.
+pub(super) fn check_stream(stream: &Stream, now: Instant, extra: Duration) -> Option<End> {
     let limit = Duration::from_millis(stream.max_silence_ms()) + extra;
-    // A slow link takes nothing new until it has delivered what it has.
+    // A slow link accepts no more data until it has delivered what is buffered.
     if stream.outbox.lag(now) > limit && stream.arrives_by().is_none_or(|by| by + limit < now) {
         return Some(End::Lagging);
     }
     (stream.silence_ms(now) > limit.as_millis() as u64).then_some(End::Silent)
 }
 
-/// What to do about a session that sits on prefetch while others idle.
+/// An action against a session that holds prefetched packages while other sessions are idle.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Nudge {
+pub(super) enum RecallAction {
     Recall { session: SessionId, count: u32 },
     Reclaim { session: SessionId, epoch: Epoch, count: u32 },
 }
 
-/// A session that `Machine::recallable` names.
+/// A session returned by `Machine::recallable`.
 pub(super) struct Recallable {
     pub session: SessionId,
     pub epoch: Epoch,
@@ -63,13 +66,13 @@ pub(super) struct Recallable {
     pub unanswered: Range<u64>,
 }
 
-/// Recalls that wait for their effect.
+/// The recalls that have been sent and have had no effect yet.
 #[derive(Default)]
 pub(super) struct Recalls {
-    asked: BTreeMap<SessionId, Asked>,
+    pending: BTreeMap<SessionId, PendingRecall>,
 }
 
-struct Asked {
+struct PendingRecall {
     epoch: Epoch,
     count: u32,
     since: Instant,
@@ -81,41 +84,42 @@ struct Asked {
 }
 
 impl Recalls {
-    /// Takes what is recallable now.
-    pub fn nudge(&mut self, recallable: Vec<Recallable>, now: Instant) -> Vec<Nudge> {
-        let mut before = std::mem::take(&mut self.asked);
-        let mut nudges = Vec::new();
+    /// Returns the recalls and reclaims to issue, given the sessions that are recallable now.
+    pub fn decide(&mut self, recallable: Vec<Recallable>, now: Instant) -> Vec<RecallAction> {
+        let mut before = std::mem::take(&mut self.pending);
+        let mut actions = Vec::new();
         for Recallable { session, epoch, count, newest_lease, unanswered } in recallable {
-            let asked = before.remove(&session).filter(|asked| asked.epoch == epoch && asked.count <= count);
-            let asked = asked.map(|asked| {
-                let commit_lags = unanswered.start < asked.proposed;
-                let inconclusive = asked.inconclusive || commit_lags || newest_lease > asked.newest_lease;
-                Asked { proposed: unanswered.end, inconclusive, ..asked }
+            let pending = before.remove(&session).filter(|pending| pending.epoch == epoch && pending.count <= count);
+            let pending = pending.map(|pending| {
+                let commit_lags = unanswered.start < pending.proposed;
+                let inconclusive = pending.inconclusive || commit_lags || newest_lease > pending.newest_lease;
+                PendingRecall { proposed: unanswered.end, inconclusive, ..pending }
             });
-            match asked {
-                Some(asked) if now.saturating_duration_since(asked.since) < RECALL_ANSWER => {
-                    self.asked.insert(session, asked);
+            match pending {
+                Some(pending) if now.saturating_duration_since(pending.since) < RECALL_TIMEOUT => {
+                    self.pending.insert(session, pending);
                 }
-                Some(asked) if !asked.inconclusive => nudges.push(Nudge::Reclaim { session, epoch, count }),
-                // Not asked yet, or it gave some back and others still idle, or the last recall was inconclusive.
+                Some(pending) if !pending.inconclusive => actions.push(RecallAction::Reclaim { session, epoch, count }),
+                // There is no pending recall, the worker returned only some packages, or the last recall was inconclusive.
                 _ => {
-                    nudges.push(Nudge::Recall { session: session.clone(), count });
+                    actions.push(RecallAction::Recall { session: session.clone(), count });
                     let proposed = unanswered.end;
-                    let asked = Asked { epoch, count, since: now, newest_lease, proposed, inconclusive: false };
-                    self.asked.insert(session, asked);
+                    let pending =
+                        PendingRecall { epoch, count, since: now, newest_lease, proposed, inconclusive: false };
+                    self.pending.insert(session, pending);
                 }
             }
         }
-        nudges
+        actions
     }
 
     /// The answers to the pending recalls may be waiting to be read, so none becomes a reclaim.
     pub fn excuse(&mut self) {
-        self.asked.values_mut().for_each(|asked| asked.inconclusive = true);
+        self.pending.values_mut().for_each(|pending| pending.inconclusive = true);
     }
 
     pub fn clear(&mut self) {
-        self.asked.clear();
+        self.pending.clear();
     }
 }
 
@@ -130,22 +134,22 @@ mod tests {
     const SILENCE: Duration = Duration::from_millis(limits::WORKER_SILENCE_MS);
 
     #[tokio::test(start_paused = true)]
-    async fn a_worker_may_neither_send_nor_read_for_as_long_as_it_declared() {
-        let (stream, most) = (Stream::new(1, 1, 1, "s".into()), Duration::from_millis(limits::MAX_WORKER_SILENCE_MS));
-        stream.allow_silence(most);
+    async fn a_worker_may_be_silent_for_its_declared_timeout() {
+        let (stream, max) = (Stream::new(1, 1, 1, "s".into()), Duration::from_millis(limits::MAX_WORKER_SILENCE_MS));
+        stream.allow_silence(max);
         stream.pinged();
         stream.reading();
         stream.push(Message::Pong);
-        tokio::time::advance(most).await;
-        assert!(judge(&stream, Instant::now()).is_none());
+        tokio::time::advance(max).await;
+        assert!(check_stream(&stream, Instant::now()).is_none());
         tokio::time::advance(Duration::from_millis(2)).await;
-        assert!(judge(&stream, Instant::now()).is_some());
+        assert!(check_stream(&stream, Instant::now()).is_some());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_who_is_waited_for_is_silent() {
+    async fn silence_counts_only_while_the_reader_waits_for_a_pinging_worker() {
         let stream = Stream::new(1, 1, 1, "s".into());
-        let silent = || judge(&stream, Instant::now()).is_some_and(|end| matches!(end, End::Silent));
+        let silent = || check_stream(&stream, Instant::now()).is_some_and(|end| matches!(end, End::Silent));
         stream.reading();
         tokio::time::advance(SILENCE * 2).await;
         assert!(!silent(), "it has not pinged");
@@ -166,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_result_that_found_no_room_is_kept_for_a_while() {
+    async fn a_result_refused_for_capacity_is_assumed_held_for_a_while() {
         let stream = Stream::new(1, 1, 1, "s".into());
         let refused = |refusal| {
             let mut settled = Settled { count: 1, ..Settled::default() };
@@ -182,11 +186,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_writer_that_takes_nothing_lags() {
+    async fn a_stalled_writer_is_lagging() {
         let stream = Stream::new(1, 1, 1, "s".into());
         stream.push(Message::Pong);
         tokio::time::advance(SILENCE + Duration::from_millis(1)).await;
-        assert!(matches!(judge(&stream, Instant::now()), Some(End::Lagging)));
+        assert!(matches!(check_stream(&stream, Instant::now()), Some(End::Lagging)));
     }
 
     #[tokio::test(start_paused = true)]
@@ -196,17 +200,17 @@ mod tests {
         stream.push(Message::Pong);
         for fence in 1..=10 {
             tokio::time::advance(Duration::from_secs(5)).await;
-            assert!(judge(&stream, Instant::now()).is_none());
+            assert!(check_stream(&stream, Instant::now()).is_none());
             if fence % 2 == 0 { stream.received(fence) } else { stream.made_progress() }
         }
         tokio::time::advance(Duration::from_millis(5_400)).await;
         stream.received(10);
-        assert!(matches!(judge(&stream, Instant::now()), Some(End::Lagging)));
-        assert!(super::judge(&stream, Instant::now(), SILENCE).is_none(), "the leader is overloaded");
+        assert!(matches!(check_stream(&stream, Instant::now()), Some(End::Lagging)));
+        assert!(super::check_stream(&stream, Instant::now(), SILENCE).is_none(), "the leader is overloaded");
     }
 
-    fn judge(stream: &Stream, now: Instant) -> Option<End> {
-        super::judge(stream, now, Duration::ZERO)
+    fn check_stream(stream: &Stream, now: Instant) -> Option<End> {
+        super::check_stream(stream, now, Duration::ZERO)
     }
 
     fn recallable(count: u32) -> Recallable {
@@ -215,8 +219,8 @@ mod tests {
 
     #[test]
     fn an_inconclusive_recall_is_repeated_before_it_becomes_a_reclaim() {
-        let recall = || [Nudge::Recall { session: "s".into(), count: 5 }];
-        let reclaim = || [Nudge::Reclaim { session: "s".into(), epoch: Epoch(1), count: 5 }];
+        let recall = || [RecallAction::Recall { session: "s".into(), count: 5 }];
+        let reclaim = || [RecallAction::Reclaim { session: "s".into(), epoch: Epoch(1), count: 5 }];
         let start = Instant::now();
         // The newest fence and the unanswered requests at three checks within the time to answer.
         for (checks, repeated) in [
@@ -228,48 +232,48 @@ mod tests {
             let mut recalls = Recalls::default();
             let mut check = |(fence, unanswered), after| {
                 let recallable = Recallable { newest_lease: Some(Fence(fence)), unanswered, ..recallable(5) };
-                recalls.nudge(vec![recallable], start + after)
+                recalls.decide(vec![recallable], start + after)
             };
             let [first, second, third] = checks;
             assert_eq!(check(first, Duration::ZERO), recall());
-            assert_eq!(check(second, RECALL_ANSWER / 2), []);
-            assert_eq!(check(third.clone(), RECALL_ANSWER), if repeated { recall() } else { reclaim() });
-            assert_eq!(check(third, RECALL_ANSWER * 2), if repeated { reclaim() } else { recall() });
+            assert_eq!(check(second, RECALL_TIMEOUT / 2), []);
+            assert_eq!(check(third.clone(), RECALL_TIMEOUT), if repeated { recall() } else { reclaim() });
+            assert_eq!(check(third, RECALL_TIMEOUT * 2), if repeated { reclaim() } else { recall() });
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_unanswered_recall_becomes_a_reclaim_once() {
         let mut recalls = Recalls::default();
-        let sits = || vec![recallable(5)];
-        let recall = Nudge::Recall { session: "s".into(), count: 5 };
-        assert_eq!(recalls.nudge(sits(), Instant::now()), [recall]);
-        tokio::time::advance(RECALL_ANSWER / 2).await;
-        assert_eq!(recalls.nudge(sits(), Instant::now()), []);
+        let sessions = || vec![recallable(5)];
+        let recall = RecallAction::Recall { session: "s".into(), count: 5 };
+        assert_eq!(recalls.decide(sessions(), Instant::now()), [recall]);
+        tokio::time::advance(RECALL_TIMEOUT / 2).await;
+        assert_eq!(recalls.decide(sessions(), Instant::now()), []);
         tokio::time::advance(Duration::from_millis(limits::RECALL_ANSWER_MS / 2)).await;
-        let reclaim = Nudge::Reclaim { session: "s".into(), epoch: Epoch(1), count: 5 };
-        assert_eq!(recalls.nudge(sits(), Instant::now()), [reclaim]);
-        assert_eq!(recalls.nudge(vec![], Instant::now()), []);
+        let reclaim = RecallAction::Reclaim { session: "s".into(), epoch: Epoch(1), count: 5 };
+        assert_eq!(recalls.decide(sessions(), Instant::now()), [reclaim]);
+        assert_eq!(recalls.decide(vec![], Instant::now()), []);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_session_that_gives_back_is_asked_again_instead() {
+    async fn a_session_that_returns_some_packages_is_recalled_again() {
         let mut recalls = Recalls::default();
-        let sits = |count| vec![recallable(count)];
-        recalls.nudge(sits(5), Instant::now());
-        tokio::time::advance(RECALL_ANSWER).await;
-        let recall = Nudge::Recall { session: "s".into(), count: 3 };
-        assert_eq!(recalls.nudge(sits(3), Instant::now()), [recall]);
-        tokio::time::advance(RECALL_ANSWER / 2).await;
-        assert_eq!(recalls.nudge(sits(3), Instant::now()), []);
+        let sessions = |count| vec![recallable(count)];
+        recalls.decide(sessions(5), Instant::now());
+        tokio::time::advance(RECALL_TIMEOUT).await;
+        let recall = RecallAction::Recall { session: "s".into(), count: 3 };
+        assert_eq!(recalls.decide(sessions(3), Instant::now()), [recall]);
+        tokio::time::advance(RECALL_TIMEOUT / 2).await;
+        assert_eq!(recalls.decide(sessions(3), Instant::now()), []);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_was_frozen_notices() {
-        let mut watch = Watch::new(Instant::now());
+    async fn a_stall_of_this_node_is_detected() {
+        let mut detector = StallDetector::new(Instant::now());
         tokio::time::advance(Duration::from_millis(limits::LIVENESS_EVERY_MS)).await;
-        assert!(!watch.round(Instant::now()));
+        assert!(!detector.check(Instant::now()));
         tokio::time::advance(Duration::from_secs(20)).await;
-        assert!(watch.round(Instant::now()));
+        assert!(detector.check(Instant::now()));
     }
 }

@@ -1,17 +1,20 @@
-//! Leader only, disposable: the live worker streams, what the machine's effects bring to them, and
-//! who fell silent. Also the calls that wait for a package, a queue or a sweep.
+//! Delivers the state machine's effects to worker streams on the leader, and detects unresponsive workers. It also wakes the
+//! calls that wait for a package, a queue or a sweep. The state machine decides which worker gets a package, and `api` converts
+//! the messages.
 //!
-//! Invariants: nothing here is truth. Whatever is lost (an overflowed effect feed, a crash, a change
-//! of leader) is made up for by the workers' next Hello, so every stream gets `Goaway` then. A worker that
-//! gets what it holds once more knows it by its fence. A stream lives in one office. A session's newest
-//! epoch has at most one stream. A session that the state takes for attached but that has no stream here is
-//! detached by a proposal, which is repeated until it is answered; a new one whose client was gone before its welcome
-//! is closed. Everything is bounded: outboxes, waiters, remembered sweeps.
+//! A worker's `Hello` registers a [`Stream`] through [`Handle::attach`]. Once its `OpenSession` command is applied, the [`Pump`]
+//! binds the stream to the session. The pump then puts each effect for that session in the stream's [`Outbox`], from which `api`
+//! writes to the connection. Dropping the [`Attachment`] proposes to detach the session.
 //!
-//! Absent on purpose: which package goes to whom (the machine decides), and the public messages
-//! (`api` converts).
+//! Invariants:
+//! - All state here is disposable. When effects are lost or the leader changes, every stream gets `Goaway`, and the worker's next
+//!   `Hello` restores it. A worker recognizes a repeated delivery by its fence.
+//! - A stream belongs to one period of leadership. A session has at most one stream, that of its newest epoch.
+//! - An attached session without a stream is detached by a proposal, which is retried until it gets a result. A new session whose
+//!   client left before its `Welcome` is closed instead.
+//! - Outboxes, waiters and remembered sweeps are bounded.
 
-mod ends;
+mod completions;
 mod liveness;
 mod outbox;
 mod overload;
@@ -48,70 +51,70 @@ struct Shared {
     raft: raft::Handle,
     registry: Mutex<Registry>,
     waiters: Arc<Waiters>,
-    /// Numbers streams. Begins at random, so that an attach number in a log entry of another
-    /// leader never names a stream here.
+    /// The next stream number. It starts at a random value, so that a number in another leader's log entry matches no local
+    /// stream.
     next_attach: AtomicU64,
-    overload: overload::Signs,
+    overload: overload::Signals,
     pacer: Arc<pacer::Pacer>,
 }
 
-/// This node does not lead: no stream can be attached here.
+/// The error for attaching a stream on a node that is not the leader.
 #[derive(Clone, Debug)]
 pub struct NotLeading {
     pub leader: Option<Leader>,
 }
 
-/// Makes dispatch for a node. The composition root runs the pump for as long as the node lives.
+/// Creates a node's dispatcher. The caller runs the pump for the lifetime of the node.
 pub fn new(raft: raft::Handle, env: &Env) -> (Handle, Pump) {
     let shared = Arc::new(Shared {
         raft,
         registry: Mutex::new(Registry::default()),
         waiters: Arc::new(Waiters::new(limits::MAX_WAITERS)),
         next_attach: AtomicU64::new(env.random.next() | 1),
-        overload: overload::Signs::default(),
+        overload: overload::Signals::default(),
         pacer: Arc::default(),
     });
     (Handle { shared: shared.clone() }, Pump::new(shared))
 }
 
 impl Handle {
-    /// Takes in a worker stream that said Hello. Its `attach` number goes into `OpenSession`; the
-    /// stream is bound when the effect comes back.
+    /// Registers a worker stream that has sent `Hello`. The caller proposes `OpenSession` with its `attach` number, and the
+    /// resulting effect binds the stream.
     pub fn attach(&self, session: &str) -> Result<Attachment, NotLeading> {
-        // The registry is locked first: a loss of leadership that this look misses finds the stream.
+        // Lock first, so that the pump finds this stream if leadership is lost just after the check.
         let mut registry = self.shared.registry.lock();
         let standing = self.shared.raft.standing().borrow().clone();
-        let (Some(term), Some(office)) = (standing.leading, standing.office()) else {
+        let (Some(term), Some(period)) = (standing.leading, standing.office()) else {
             return Err(NotLeading { leader: standing.leader });
         };
         let attach = self.shared.next_attach.fetch_add(1, Ordering::Relaxed);
-        let stream = Arc::new(Stream::new(attach, term, office, session.into()));
+        let stream = Arc::new(Stream::new(attach, term, period, session.into()));
         registry.insert(stream.clone());
         self.shared.overload.new_streams.fetch_add(1, Ordering::Relaxed);
         Ok(Attachment { stream, shared: self.shared.clone() })
     }
 
-    /// Registers for the end of a package. Look at the state after [`Self::following`], not before.
+    /// Registers a waiter for a package to finish. Await [`Self::following`] before reading the state.
     pub fn wait_package(&self, queue: QueueName, id: &str) -> Result<Waiter, Full> {
         self.shared.waiters.wait_package(queue, id.into())
     }
 
-    /// Ends of packages are followed on this node, whether it leads or not.
+    /// Waits until this node is reading package changes. It need not be the leader.
     pub async fn following(&self) {
         self.shared.waiters.followed().await;
     }
 
-    /// [`Self::wait_package`] and [`Self::following`] together, also if leadership changes in between.
+    /// Combines [`Self::wait_package`] and [`Self::following`], and tolerates a leader change between the two.
     pub(crate) async fn follow_package(&self, queue: &QueueName, id: &str) -> Result<Waiter, Full> {
         self.shared.waiters.follow_package(queue, id).await
     }
 
-    /// Registers for the end of a queue. Look at the state after this, not before.
+    /// Registers a waiter for the end of a queue. Call it before reading the state.
     pub fn wait_queue(&self, queue: QueueName) -> Result<Waiter, Full> {
         self.shared.waiters.wait_queue(queue)
     }
 
-    /// Registers for the end of a sweep, which may have come already.
+    /// Registers a waiter for the end of a sweep. It is woken at once if the sweep has already ended.
     pub fn wait_sweep(&self, sweep: u64) -> Result<Waiter, Full> {
         self.shared.waiters.wait_sweep(sweep)
     }
@@ -121,23 +124,23 @@ impl Handle {
         stream.outbox.pace(&self.shared.pacer, credit);
     }
 
-    /// Tasks are queueing on the threads that serve clients.
+    /// Reports that tasks are queueing on the threads that serve clients.
     pub(crate) fn report_delay(&self) {
         self.shared.overload.is_delayed.store(true, Ordering::Relaxed);
     }
 
-    /// Live worker streams, for metrics.
+    /// The number of open worker streams.
     pub fn streams(&self) -> usize {
         self.shared.registry.lock().len()
     }
 
-    /// Calls that wait, for metrics.
+    /// The number of waiting calls.
     pub fn waiters(&self) -> usize {
         self.shared.waiters.len()
     }
 }
 
-/// A live stream's place in dispatch. Dropping it says that the stream broke or ended.
+/// A stream's registration. Dropping it detaches the session.
 pub struct Attachment {
     stream: Arc<Stream>,
     shared: Arc<Shared>,
@@ -149,7 +152,7 @@ impl Attachment {
         &self.stream
     }
 
-    /// The state knows already that the stream is over.
+    /// Unregisters the stream without proposing a detach, because the state machine has already detached the session.
     pub fn let_go(self) {
         self.shared.registry.lock().forget(&self.stream);
     }
@@ -157,9 +160,9 @@ impl Attachment {
 
 impl Drop for Attachment {
     fn drop(&mut self) {
-        let gone = self.shared.registry.lock().remove(&self.stream);
-        if let Some(gone) = gone {
-            pump::propose_detach(&self.shared, gone);
+        let detach = self.shared.registry.lock().remove(&self.stream);
+        if let Some(detach) = detach {
+            pump::propose_detach(&self.shared, detach);
         }
     }
 }

@@ -34,37 +34,37 @@ pub enum Message {
     Pong,
 }
 
-/// The answers to settlements, in their order.
+/// The responses to a worker's settlements, in request order.
 #[derive(Debug, Default)]
 pub struct Settled {
     pub count: usize,
-    /// All of them, as if each settlement had been taken: `api::answers` writes them.
+    /// The encoded responses, written as if every settlement had been accepted.
     pub written: Vec<u8>,
-    /// Why some were not taken, or may not have been, each with its place.
+    /// The settlements that were refused or have an unknown outcome, by index.
     pub refused: Vec<(usize, Arc<Refusal>)>,
 }
 
 impl Settled {
-    /// None was taken, for one reason.
+    /// Refuses all settlements for the same reason.
     pub fn refuse(&mut self, refusal: Refusal) {
         let refusal = Arc::new(refusal);
-        self.refused = (0..self.count).map(|place| (place, refusal.clone())).collect();
+        self.refused = (0..self.count).map(|index| (index, refusal.clone())).collect();
     }
 
     fn append(&mut self, next: Self) {
         let before = self.count;
         self.count += next.count;
         self.written.extend_from_slice(&next.written);
-        self.refused.extend(next.refused.into_iter().map(|(place, refusal)| (before + place, refusal)));
+        self.refused.extend(next.refused.into_iter().map(|(index, refusal)| (before + index, refusal)));
     }
 }
 
-/// Why a settlement was not taken, or may not have been.
+/// Why a settlement was refused, or why its outcome is unknown.
 #[derive(Clone, Debug)]
 pub enum Refusal {
     Reject(Reject),
     Propose(ProposeError),
-    /// Fields that cannot be (or not yet): (path, problem). Never reached the machine.
+    /// Invalid fields as (path, problem), or with `not_yet`, fields that the cluster does not support yet. Nothing was proposed.
     Fields {
         fields: Vec<(String, String)>,
         not_yet: bool,
@@ -72,7 +72,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Nothing is wrong with the settlement, but there is no capacity for it: its worker keeps it and sends it again.
+    /// Whether a valid settlement was refused for lack of capacity. The worker keeps it and retries.
     pub fn lacks_room(&self) -> bool {
         matches!(
             self,
@@ -92,17 +92,17 @@ impl Refusal {
 pub enum End {
     /// The session has drained, or the client ended the stream.
     Clean,
-    /// The worker shall connect again, with what it holds.
+    /// The worker should reconnect and report the leases that it holds.
     Goaway { leader: String, reason: &'static str },
-    /// Its reader is too slow: what waited was thrown away.
+    /// The worker reads too slowly.
     Lagging,
-    /// Nothing came from the client for too long.
+    /// The worker sent nothing for too long.
     Silent,
-    /// The reader of the stream gave up and knows why.
+    /// The stream's reader rejected a request, and has the error to report.
     Refused,
 }
 
-/// What the writer gets.
+/// The next item for the stream's writer.
 #[derive(Debug)]
 pub enum Taken {
     Message(Message),
@@ -111,7 +111,7 @@ pub enum Taken {
     End(End),
 }
 
-/// See the module.
+/// The queue of outgoing messages for one worker stream.
 #[derive(Default)]
 pub struct Outbox {
     inner: Mutex<Inner>,
@@ -119,22 +119,21 @@ pub struct Outbox {
 
 struct Queued {
     message: Message,
-    /// It leaves when so many answers came.
+    /// The message is held back until this many requests have been answered.
     after: u64,
 }
 
 #[derive(Default)]
 struct Inner {
     messages: VecDeque<Queued>,
-    /// With the permit that lets the reader take one request more once the answer has left.
+    /// Each has a permit, whose release lets the reader accept another request.
     settled: VecDeque<(Settled, Option<OwnedSemaphorePermit>)>,
-    /// Requests that went to the machine, and those of them whose answers came: a clean end waits
-    /// until they are equal.
-    owed: u64,
-    paid: u64,
+    /// Counts of the requests that were proposed, and of those answered. A clean end waits until they are equal.
+    proposed: u64,
+    answered: u64,
     end: Option<End>,
     writer: Option<Waker>,
-    /// Since when the writer has taken nothing of what waits.
+    /// Since when the writer has made no progress on a non-empty outbox.
     waiting_since: Option<Instant>,
     pacer: Option<Arc<Pacer>>,
     /// The worker's `max_in_flight`.
@@ -155,13 +154,13 @@ impl Outbox {
         (inner.pacer, inner.credit) = (Some(pacer.clone()), credit as usize);
     }
 
-    /// Queues a message. False: the outbox was full and the stream has ended, or it had already.
+    /// Queues a message. Returns false if the stream has ended, which a full outbox also causes.
     pub fn push(&self, message: Message) -> bool {
         let mut inner = self.inner.lock();
         if inner.end.is_some() {
             return false;
         }
-        // A client that pings without reading makes one Pong, not many.
+        // Collapse the pongs for a client that pings without reading.
         if matches!(message, Message::Pong)
             && inner.messages.back().is_some_and(|last| matches!(last.message, Message::Pong))
         {
@@ -173,10 +172,10 @@ impl Outbox {
             inner.finish(End::Lagging);
             return false;
         }
-        let after = if matches!(message, Message::EndOfWork { .. }) { inner.owed } else { 0 };
+        let after = if matches!(message, Message::EndOfWork { .. }) { inner.proposed } else { 0 };
         match &message {
             Message::Deliver(all) if all.iter().all(|one| one.lease_ms >= MIN_PACED_LEASE_MS) => {
-                inner.wake_in_turn(all.len(), 0)
+                inner.wake_paced(all.len(), 0)
             }
             _ => inner.wake(),
         }
@@ -184,41 +183,41 @@ impl Outbox {
         true
     }
 
-    /// Queues the answers of one request. Bounded by the reader's permits.
-    pub fn push_settled(&self, answers: Settled, permit: Option<OwnedSemaphorePermit>) {
+    /// Queues the responses to one request. The reader's permits bound how many are queued.
+    pub fn push_settled(&self, responses: Settled, permit: Option<OwnedSemaphorePermit>) {
         let mut inner = self.inner.lock();
-        if answers.count > 0 && matches!(inner.end, None | Some(End::Clean)) {
-            if answers.refused.is_empty() {
-                inner.wake_in_turn(0, answers.count)
+        if responses.count > 0 && matches!(inner.end, None | Some(End::Clean)) {
+            if responses.refused.is_empty() {
+                inner.wake_paced(0, responses.count)
             } else {
                 inner.wake()
             }
-            inner.settled.push_back((answers, permit));
+            inner.settled.push_back((responses, permit));
         }
     }
 
-    /// A request went to the machine; [`Self::pay`] follows once its answers were queued.
+    /// Records that a request was proposed. Call [`Self::pay`] once its responses are queued.
     pub fn owe(&self) {
-        self.inner.lock().owed += 1;
+        self.inner.lock().proposed += 1;
     }
 
-    /// The answers of a request that [`Self::owe`] announced were queued.
+    /// Records that the responses to a request counted by [`Self::owe`] are queued.
     pub fn pay(&self) {
         let mut inner = self.inner.lock();
-        inner.paid += 1;
+        inner.answered += 1;
         let held = |queued: &Queued| queued.after > 0;
-        if inner.paid == inner.owed && inner.end.is_some() || inner.messages.front().is_some_and(held) {
+        if inner.answered == inner.proposed && inner.end.is_some() || inner.messages.front().is_some_and(held) {
             inner.wake();
         }
     }
 
-    /// The sequence numbers of the requests that went to the machine and have no answer yet.
+    /// The sequence numbers of the proposed requests that have no response yet.
     pub(super) fn unanswered(&self) -> Range<u64> {
         let inner = self.inner.lock();
-        inner.paid..inner.owed
+        inner.answered..inner.proposed
     }
 
-    /// Ends the stream once what waits has left. Only the first end counts.
+    /// Ends the stream after the queued messages. Only the first call has an effect.
     pub fn end(&self, end: End) {
         self.inner.lock().finish(end);
     }
@@ -228,24 +227,24 @@ impl Outbox {
         self.inner.lock().end.is_some()
     }
 
-    /// How long the writer has taken nothing of what waits.
+    /// How long the writer has made no progress on a non-empty outbox.
     pub fn lag(&self, now: Instant) -> Duration {
         self.inner.lock().waiting_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 
-    /// Forgets how long the writer has been waited for: this node was asleep itself.
+    /// Restarts the lag timer, because this node itself was stalled.
     pub fn excuse(&self, now: Instant) {
         if let Some(since) = &mut self.inner.lock().waiting_since {
             *since = now;
         }
     }
 
-    /// Waits for the next message. After `Taken::End` nothing more comes.
+    /// Waits for the next item. `Taken::End` is the last.
     pub async fn taken(&self) -> Taken {
         std::future::poll_fn(|cx| self.poll_take(cx)).await
     }
 
-    /// The writer's side: all that waits and fits one message. After `Taken::End` nothing more comes.
+    /// Polls for the next item, coalescing as much as fits in one message. `Taken::End` is the last.
     pub fn poll_take(&self, cx: &mut Context<'_>) -> Poll<Taken> {
         let mut inner = self.inner.lock();
         (inner.deferred, inner.writer) = (None, None);
@@ -254,8 +253,8 @@ impl Outbox {
             inner.writer = Some(cx.waker().clone());
             inner.waiting_since = None;
             return match &inner.end {
-                // The answer to the last settlement may come after the session's end.
-                Some(End::Clean) if inner.owed > inner.paid => Poll::Pending,
+                // The response to the last settlement can arrive after the session has closed.
+                Some(End::Clean) if inner.proposed > inner.answered => Poll::Pending,
                 Some(end) => Poll::Ready(Taken::End(end.clone())),
                 None => Poll::Pending,
             };
@@ -279,8 +278,8 @@ impl Inner {
         }
     }
 
-    /// Leaves it to the pacer to wake the writer, unless the worker's credit allows nothing more to join the write.
-    fn wake_in_turn(&mut self, deliveries: usize, responses: usize) {
+    /// Lets the pacer wake the writer, unless the worker's credit is used up and waiting could not enlarge the write.
+    fn wake_paced(&mut self, deliveries: usize, responses: usize) {
         let pacer = self.pacer.as_ref().filter(|pacer| pacer.is_needed() && self.end.is_none());
         let (Some(pacer), Some(writer)) = (pacer, &self.writer) else { return self.wake() };
         let is_enqueued = self.deferred.is_some();
@@ -303,10 +302,10 @@ impl Inner {
 
     fn take(&mut self) -> Option<Taken> {
         let welcome_first = self.messages.front().is_some_and(|first| matches!(first.message, Message::Welcome { .. }));
-        if !welcome_first && let Some(answers) = self.take_settled() {
-            return Some(Taken::Settled(answers));
+        if !welcome_first && let Some(responses) = self.take_settled() {
+            return Some(Taken::Settled(responses));
         }
-        let at = self.messages.iter().position(|queued| queued.after <= self.paid)?;
+        let at = self.messages.iter().position(|queued| queued.after <= self.answered)?;
         let mut first = self.messages.remove(at)?.message;
         if let Message::Deliver(deliveries) = &mut first {
             self.coalesce(deliveries);
@@ -314,38 +313,38 @@ impl Inner {
         Some(Taken::Message(first))
     }
 
-    /// The permits are given back here: the answers are on their way.
+    /// Merges queued responses, and releases their permits.
     fn take_settled(&mut self) -> Option<Settled> {
-        let (mut answers, _permit) = self.settled.pop_front()?;
+        let (mut responses, _permit) = self.settled.pop_front()?;
         while let Some((next, _)) = self.settled.front()
-            && answers.count + next.count <= limits::MAX_SETTLEMENTS_A_MESSAGE
+            && responses.count + next.count <= limits::MAX_SETTLEMENTS_A_MESSAGE
         {
             let (next, _permit) = self.settled.pop_front()?;
-            answers.append(next);
+            responses.append(next);
         }
-        Some(answers)
+        Some(responses)
     }
 
-    /// Fills `deliveries` up to [`limits::MAX_DELIVER_BYTES`] from what follows, or cuts it there.
+    /// Extends `deliveries` from the following messages up to [`limits::MAX_DELIVER_BYTES`], or splits it at that size.
     fn coalesce(&mut self, deliveries: &mut Vec<Delivery>) {
-        let mut room = limits::MAX_DELIVER_BYTES;
+        let mut remaining = limits::MAX_DELIVER_BYTES;
         for (at, delivery) in deliveries.iter().enumerate() {
             let bytes = delivery.weight();
-            if bytes > room && at > 0 {
+            if bytes > remaining && at > 0 {
                 let rest = deliveries.split_off(at);
                 self.messages.push_front(Queued { message: Message::Deliver(rest), after: 0 });
                 return;
             }
-            room = room.saturating_sub(bytes);
+            remaining = remaining.saturating_sub(bytes);
         }
         while let Some(Queued { message: Message::Deliver(next), .. }) = self.messages.front_mut() {
             let mut fits = 0;
             for delivery in next.iter() {
                 let bytes = delivery.weight();
-                if bytes > room {
+                if bytes > remaining {
                     break;
                 }
-                room -= bytes;
+                remaining -= bytes;
                 fits += 1;
             }
             let whole = fits == next.len();
@@ -402,8 +401,8 @@ pub(super) mod tests {
         outbox.push(Message::Deliver(vec![delivery(1, 10), delivery(2, 10)]));
         outbox.push(Message::Deliver(vec![delivery(3, 10)]));
         outbox.push(Message::Recall { count: 1 });
-        const MOST: usize = limits::MAX_DELIVER_BYTES;
-        let large = vec![delivery(4, MOST * 2 / 3), delivery(5, MOST * 2 / 3), delivery(6, MOST * 3)];
+        const MAX: usize = limits::MAX_DELIVER_BYTES;
+        let large = vec![delivery(4, MAX * 2 / 3), delivery(5, MAX * 2 / 3), delivery(6, MAX * 3)];
         outbox.push(Message::Deliver(large));
         assert_eq!(fences(take(&outbox)), [1, 2, 3]);
         assert!(matches!(take(&outbox), Some(Taken::Message(Message::Recall { count: 1 }))));
@@ -414,7 +413,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn a_lagging_reader_is_cut_off_and_what_waited_is_let_go() {
+    async fn an_overflow_ends_the_stream_and_discards_its_messages() {
         let outbox = Outbox::default();
         for _ in 0..limits::MAX_STREAM_QUEUE {
             assert!(outbox.push(Message::Recall { count: 1 }));
@@ -424,7 +423,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn the_end_comes_after_what_waited_and_settlements_overtake_all_but_the_welcome() {
+    async fn settlements_overtake_all_but_the_welcome_and_the_end_comes_last() {
         let outbox = Outbox::default();
         let settled = || Settled { count: 1, ..Settled::default() };
         outbox.push(Message::Welcome {
@@ -447,7 +446,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn a_clean_end_waits_for_the_answers_that_are_owed() {
+    async fn a_clean_end_waits_for_outstanding_responses() {
         let outbox = Outbox::default();
         outbox.owe();
         outbox.end(End::Clean);
@@ -459,21 +458,21 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_keeps_to_its_settlement_when_answers_share_a_message() {
+    async fn refusal_indexes_are_adjusted_when_responses_are_merged() {
         let outbox = Outbox::default();
         let settled = |written: &[u8], refused: &[usize]| {
             let lost = || Arc::new(Refusal::Propose(ProposeError::ShuttingDown));
-            let refused = refused.iter().map(|place| (*place, lost())).collect();
+            let refused = refused.iter().map(|index| (*index, lost())).collect();
             outbox.push_settled(Settled { count: written.len(), written: written.into(), refused }, None);
         };
         settled(b"abc", &[1]);
         settled(b"", &[]);
         settled(b"de", &[0, 1]);
         let Some(Taken::Settled(Settled { count, written, refused })) = take(&outbox) else {
-            panic!("answers wait");
+            panic!("expected settlement responses");
         };
         assert_eq!((count, &written[..]), (5, &b"abcde"[..]));
-        assert_eq!(refused.into_iter().map(|(place, _)| place).collect::<Vec<_>>(), [1, 3, 4]);
+        assert_eq!(refused.into_iter().map(|(index, _)| index).collect::<Vec<_>>(), [1, 3, 4]);
         assert!(take(&outbox).is_none());
     }
 }

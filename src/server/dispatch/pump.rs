@@ -1,5 +1,5 @@
-//! The one consumer of the effect feed: brings effects to streams and waiters, follows the
-//! leadership, and looks after the streams' liveness.
+//! The task that consumes the effect feed. It routes effects to streams and waiters, reacts to leader changes, and periodically
+//! checks that the streams are alive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,27 +15,28 @@ use wharf_machine::view::SessionStatus;
 use wharf_machine::{Effect, Outcome};
 
 use super::Shared;
-use super::liveness::{self, Nudge, Recallable, Recalls, Watch};
+use super::liveness::{self, RecallAction, Recallable, Recalls, StallDetector};
 use super::outbox::{End, Message};
 use super::overload::Overload;
-use super::registry::Gone;
+use super::registry::Detach;
 use super::waiters::Wake;
 use crate::raft::handle::{EffectBatch, Feed, Lane, ProposeError, Responder, Sink, Standing};
 
-/// Streams are looked after this often; without any, it is seldom looked whether there are some. The
-/// first look after such a pause excuses their silence, as after a sleep.
-const LOOK: Duration = Duration::from_millis(limits::LIVENESS_EVERY_MS);
-const IDLE_LOOK: Duration = Duration::from_secs(1);
+/// The interval between liveness checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(limits::LIVENESS_EVERY_MS);
+/// The interval while there are no streams. The first check after it counts as a stall, and restarts the silence timers.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// See the module. Run it once, for as long as the node lives.
+/// The dispatch task. A node runs exactly one.
 pub struct Pump {
     shared: Arc<Shared>,
-    office: Option<u64>,
+    /// The current period of leadership, if this node is the leader.
+    period: Option<u64>,
     recalls: Recalls,
-    watch: Watch,
+    stalls: StallDetector,
     overload: Overload,
-    recalled: Instant,
-    /// Sessions that had no stream when the state was last looked through after a gap.
+    last_recall: Instant,
+    /// The attached sessions that had no stream after the last gap in the feed.
     orphans: BTreeMap<SessionId, Epoch>,
 }
 
@@ -44,17 +45,16 @@ impl Pump {
         let now = Instant::now();
         Self {
             shared,
-            office: None,
+            period: None,
             recalls: Recalls::default(),
-            watch: Watch::new(now),
+            stalls: StallDetector::new(now),
             overload: Overload::new(now),
-            recalled: now,
+            last_recall: now,
             orphans: BTreeMap::new(),
         }
     }
 
-    /// Pumps until `stop`, then sends every stream away. Ends early only if the feed ends or was
-    /// taken by somebody else.
+    /// Runs until `stop`, and then sends `Goaway` to every stream. It returns early if the feed ends or is already in use.
     pub async fn run(self, stop: CancellationToken) {
         match self.shared.raft.take_effects() {
             Some(feed) => self.run_on(feed, stop).await,
@@ -62,15 +62,15 @@ impl Pump {
         }
     }
 
-    /// The same, on a feed that came some other way.
+    /// Like [`Self::run`], with a given feed.
     pub(crate) async fn run_on(mut self, mut feed: mpsc::Receiver<Feed>, stop: CancellationToken) {
-        tokio::spawn(super::ends::follow(self.shared.clone(), stop.clone()));
+        tokio::spawn(super::completions::follow(self.shared.clone(), stop.clone()));
         let _pacer = AbortOnDropHandle::new(tokio::spawn(self.shared.pacer.clone().run()));
         let mut standing = self.shared.raft.standing();
-        let look = sleep_until(Instant::now());
-        tokio::pin!(look);
+        let timer = sleep_until(Instant::now());
+        tokio::pin!(timer);
         let first = standing.borrow_and_update().clone();
-        self.follow(&first);
+        self.update_leadership(&first);
         loop {
             tokio::select! {
                 biased;
@@ -80,58 +80,58 @@ impl Pump {
                         break;
                     }
                     let now = standing.borrow_and_update().clone();
-                    self.follow(&now);
+                    self.update_leadership(&now);
                 }
-                fed = feed.recv() => match fed {
-                    Some(Feed::Batch(batch)) => self.bring(batch),
-                    Some(Feed::Gap) => self.rebuild(),
+                item = feed.recv() => match item {
+                    Some(Feed::Batch(batch)) => self.route(batch),
+                    Some(Feed::Gap) => self.handle_gap(),
                     None => break,
                 },
-                () = &mut look => {
-                    self.look_after(&feed);
-                    look.as_mut().reset(Instant::now() + self.pace());
+                () = &mut timer => {
+                    self.check_streams(&feed);
+                    timer.as_mut().reset(Instant::now() + self.check_interval());
                 }
             }
         }
         let leader = standing.borrow().leader.as_ref().map(|leader| leader.member.client_addr.clone());
-        self.shared.registry.lock().leading(None, &leader.unwrap_or_default(), "the node is stopping");
+        self.shared.registry.lock().set_leadership(None, &leader.unwrap_or_default(), "the node is stopping");
         self.shared.waiters.wake_all(Wake::LeaderLost);
     }
 
-    /// Leadership is gained, lost or unchanged.
-    fn follow(&mut self, standing: &Standing) {
-        // Not the term: this may be the first look since the end of one office and the start of another.
-        if standing.office() == self.office {
+    /// Ends the streams and wakes the waiters if leadership has changed.
+    fn update_leadership(&mut self, standing: &Standing) {
+        // Comparing terms is not enough: a leader can lose and regain its quorum within one term, and between two calls.
+        if standing.office() == self.period {
             return;
         }
-        self.office = standing.office();
+        self.period = standing.office();
         let leader = standing.leader.as_ref().map(|leader| leader.member.client_addr.as_str()).unwrap_or_default();
-        self.shared.registry.lock().leading(self.office, leader, "the leader changed");
+        self.shared.registry.lock().set_leadership(self.period, leader, "the leader changed");
         self.shared.waiters.wake_all(Wake::LeaderLost);
         self.overload = Overload::new(Instant::now());
         self.recalls.clear();
         self.orphans.clear();
     }
 
-    fn bring(&mut self, batch: EffectBatch) {
-        let mut gone = Vec::new();
+    fn route(&mut self, batch: EffectBatch) {
+        let mut detaches = Vec::new();
         let mut registry = self.shared.registry.lock();
         for effect in batch.effects {
             match effect {
                 Effect::QueueEnded { queue } => self.shared.waiters.queue_ended(queue),
                 Effect::SweepFinished { sweep, changed } => self.shared.waiters.sweep_finished(sweep, changed),
-                effect => gone.extend(registry.deliver(effect, batch.revision)),
+                effect => detaches.extend(registry.deliver(effect, batch.revision)),
             }
         }
         drop(registry);
-        for gone in gone {
-            propose_detach(&self.shared, gone);
+        for detach in detaches {
+            propose_detach(&self.shared, detach);
         }
     }
 
-    /// Effects were lost: each worker is to say Hello again, and the state tells it what it has. What still waits here
-    /// for its older epoch reaches nobody. Also finds sessions without a stream.
-    fn rebuild(&mut self) {
+    /// Handles lost effects. Every worker is asked to reconnect, and gets its leases from the state. Effects still queued for its
+    /// old epoch are dropped. Sessions without a stream are recorded as orphans.
+    fn handle_gap(&mut self) {
         let streams: Vec<_> = self.shared.registry.lock().streams().cloned().collect();
         if !streams.is_empty() {
             tracing::warn!(streams = streams.len(), "dispatch fell behind; asking workers to reconnect");
@@ -143,56 +143,56 @@ impl Pump {
         let attached = self.shared.raft.view(|machine| {
             let sessions = machine.sessions(None).into_iter();
             let attached = sessions.filter(|session| {
-                // A draining one may be detached already; its leases end by themselves.
+                // A draining session may already be detached, and its leases expire anyway.
                 matches!(session.status, SessionStatus::Attached | SessionStatus::Silent)
             });
             attached.map(|session| (session.session, session.epoch)).collect::<Vec<_>>()
         });
         let registry = self.shared.registry.lock();
-        // The stream of an older epoch is about to go, and nobody would miss the newer one.
+        // Compare epochs, because the end of an older epoch's stream does not detach the newer epoch.
         self.orphans = attached.into_iter().filter(|(session, epoch)| !registry.serves(session, *epoch)).collect();
     }
 
-    fn pace(&self) -> Duration {
+    fn check_interval(&self) -> Duration {
         let idle = self.orphans.is_empty() && self.shared.registry.lock().is_idle();
-        if idle { IDLE_LOOK } else { LOOK }
+        if idle { IDLE_CHECK_INTERVAL } else { CHECK_INTERVAL }
     }
 
-    fn look_after(&mut self, feed: &mpsc::Receiver<Feed>) {
+    fn check_streams(&mut self, feed: &mpsc::Receiver<Feed>) {
         let now = Instant::now();
-        let asleep = self.watch.round(now);
+        let stalled = self.stalls.check(now);
         let allowance = self.overload.check(&self.shared.overload, now);
-        if self.office.is_none() {
+        if self.period.is_none() {
             return self.shared.registry.lock().forget_detachments();
         }
         self.shared.raft.discount_time(allowance.discount);
         if !allowance.silence.is_zero() {
             self.recalls.excuse();
         }
-        let (streams, again) = {
+        let (streams, retry) = {
             let mut registry = self.shared.registry.lock();
-            (registry.streams().cloned().collect::<Vec<_>>(), registry.detach_again())
+            (registry.streams().cloned().collect::<Vec<_>>(), registry.detaches_to_retry())
         };
-        for (token, gone) in again {
-            send_detach(&self.shared, token, gone);
+        for (token, detach) in retry {
+            send_detach(&self.shared, token, detach);
         }
         for stream in &streams {
-            if asleep {
+            if stalled {
                 stream.excuse(now);
-            } else if let Some(end) = liveness::judge(stream, now, allowance.silence) {
+            } else if let Some(end) = liveness::check_stream(stream, now, allowance.silence) {
                 tracing::info!(session = %stream.session, ?end, "closing an unresponsive worker stream");
-                // Its reader stops and drops the attachment, which detaches the session.
+                // The reader then drops the attachment, which detaches the session.
                 stream.end(end);
             }
         }
-        // While effects wait, a session without a stream may be about to get one.
+        // A queued effect may be about to bind a stream to one of these sessions.
         if !self.orphans.is_empty() && feed.is_empty() {
             self.detach_orphans();
         }
         if streams.len() > 1
-            && now.saturating_duration_since(self.recalled).as_millis() as u64 >= limits::RECALL_EVERY_MS
+            && now.saturating_duration_since(self.last_recall).as_millis() as u64 >= limits::RECALL_EVERY_MS
         {
-            self.recalled = now;
+            self.last_recall = now;
             self.recall(now);
         }
     }
@@ -201,7 +201,7 @@ impl Pump {
         for (session, epoch) in std::mem::take(&mut self.orphans) {
             if !self.shared.registry.lock().serves(&session, epoch) {
                 let session = session.to_string();
-                propose_detach(&self.shared, Gone::Left(Speaker { session, epoch: epoch.0, received_fence: 0 }));
+                propose_detach(&self.shared, Detach::Resumable(Speaker { session, epoch: epoch.0, received_fence: 0 }));
             }
         }
     }
@@ -215,22 +215,22 @@ impl Pump {
             let unanswered = stream.map(|stream| stream.outbox.unanswered()).unwrap_or_default();
             Recallable { session, epoch, count, newest_lease, unanswered }
         });
-        for nudge in self.recalls.nudge(recallable.collect(), now) {
-            match nudge {
-                Nudge::Recall { session, count } => {
+        for action in self.recalls.decide(recallable.collect(), now) {
+            match action {
+                RecallAction::Recall { session, count } => {
                     if let Some(stream) = self.shared.registry.lock().serving(&session) {
                         stream.push(Message::Recall { count });
                     }
                 }
-                Nudge::Reclaim { session, epoch, count } => {
-                    // What is finished would be worked again.
+                RecallAction::Reclaim { session, epoch, count } => {
+                    // A reclaim would run finished packages again.
                     let stream = self.shared.registry.lock().serving(&session).cloned();
                     if stream.is_some_and(|stream| stream.keeps_results(now)) {
                         continue;
                     }
                     let reclaim = Reclaim { session: session.to_string(), epoch: epoch.0, count };
                     let command = Command { op: Some(Op::Reclaim(reclaim)) };
-                    // If it does not come through, the next look begins again.
+                    // If the proposal fails, a later check starts over.
                     self.shared.raft.send(Lane::Settle, command, Responder::None);
                 }
             }
@@ -238,33 +238,33 @@ impl Pump {
     }
 }
 
-/// Proposes that the session is without a stream, until that is answered.
-pub(super) fn propose_detach(shared: &Arc<Shared>, gone: Gone) {
-    let token = shared.registry.lock().detaching(gone.clone());
-    send_detach(shared, token, gone);
+/// Proposes to detach or close a session, and retries until the proposal gets a result.
+pub(super) fn propose_detach(shared: &Arc<Shared>, detach: Detach) {
+    let token = shared.registry.lock().begin_detach(detach.clone());
+    send_detach(shared, token, detach);
 }
 
-fn send_detach(shared: &Arc<Shared>, token: u64, gone: Gone) {
-    let op = match gone {
-        Gone::Left(speaker) => Op::DetachSession(DetachSession { speaker: Some(speaker) }),
-        Gone::NeverCame(close) => Op::CloseSession(close),
+fn send_detach(shared: &Arc<Shared>, token: u64, detach: Detach) {
+    let op = match detach {
+        Detach::Resumable(speaker) => Op::DetachSession(DetachSession { speaker: Some(speaker) }),
+        Detach::Abandoned(close) => Op::CloseSession(close),
     };
     let command = Command { op: Some(op) };
     let sink: Arc<dyn Sink> = shared.clone();
     shared.raft.send(Lane::Settle, command, Responder::Sink(sink, token));
 }
 
-/// Answers of detachments.
+/// Receives the results of detach proposals.
 impl Sink for Shared {
     fn answer(&self, token: u64, result: Result<Outcome, ProposeError>) {
         let mut registry = self.registry.lock();
-        let again = match result {
-            // `NotLeader` too: only the end of the office detaches everybody, and that may not come.
+        let retry = match result {
+            // Also retry on `NotLeader`: only a leader change detaches all sessions, and this node may remain the leader.
             Err(ProposeError::Overloaded | ProposeError::DiskFull | ProposeError::NotLeader { .. }) => true,
             Err(ProposeError::Unknown { .. }) => registry.may_repeat(token),
             _ => false,
         };
-        registry.detached(token, !again);
+        registry.finish_detach(token, !retry);
     }
 }
 
@@ -276,37 +276,37 @@ mod tests {
     use super::*;
     use crate::raft::tests::alone;
 
-    /// What happened: a worker died while the leader had no word of its quorum for a second. The leader stayed, and so did the
-    /// session, with its packages, until their leases ran out.
+    /// A leader can lose its quorum briefly and remain leader. If the detach were dropped then, a dead worker's session would
+    /// keep its packages until their leases expired.
     #[tokio::test]
-    async fn a_detachment_that_raft_refuses_is_kept_for_as_long_as_the_office_lasts() {
-        // It refuses as such a leader does.
+    async fn a_refused_detach_is_retried_until_leadership_ends() {
+        // This node refuses proposals, like a leader without a quorum.
         let (handle, mut pump) = super::super::new(alone().await, &Env::real());
         let (_effects, feed) = mpsc::channel(1);
         for (leading, kept) in [(Some(7), 1), (None, 0)] {
-            pump.follow(&Standing { leading, terms_of_office: 1, leader: None });
-            propose_detach(&handle.shared, Gone::Left(Speaker::default()));
-            pump.look_after(&feed);
-            assert_eq!(handle.shared.registry.lock().detach_again().len(), kept);
+            pump.update_leadership(&Standing { leading, terms_of_office: 1, leader: None });
+            propose_detach(&handle.shared, Detach::Resumable(Speaker::default()));
+            pump.check_streams(&feed);
+            assert_eq!(handle.shared.registry.lock().detaches_to_retry().len(), kept);
         }
     }
 
     #[tokio::test]
-    async fn an_office_that_ended_and_began_again_between_two_looks_sends_its_streams_away() {
+    async fn losing_and_regaining_leadership_between_checks_ends_the_streams() {
         let (handle, mut pump) = super::super::new(alone().await, &Env::real());
-        // One term all the time: a leader that lost its quorum and has it back.
-        let office = |terms_of_office| Standing { leading: Some(7), terms_of_office, leader: None };
-        let stream = |attach, office| {
-            let stream = Arc::new(Stream::new(attach, 7, office, "s".into()));
+        // The term stays the same, as for a leader that loses and regains its quorum.
+        let period = |terms_of_office| Standing { leading: Some(7), terms_of_office, leader: None };
+        let stream = |attach, period| {
+            let stream = Arc::new(Stream::new(attach, 7, period, "s".into()));
             handle.shared.registry.lock().insert(stream.clone());
             stream
         };
-        pump.follow(&office(1));
+        pump.update_leadership(&period(1));
         let older = stream(1, 1);
-        let mut waiting = handle.wait_sweep(9).expect("room");
-        pump.follow(&office(1));
+        let mut waiting = handle.wait_sweep(9).expect("below the waiter limit");
+        pump.update_leadership(&period(1));
         assert!(!older.outbox.ended(), "nothing has changed");
-        pump.follow(&office(2));
+        pump.update_leadership(&period(2));
         assert!(older.outbox.ended());
         assert_eq!(handle.streams(), 0);
         assert_eq!(waiting.woken().await, Wake::LeaderLost);

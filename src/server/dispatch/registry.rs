@@ -1,7 +1,7 @@
-//! Which streams live here and which session each serves. Plain data behind a short lock.
+//! The table of open worker streams and the sessions that they serve. It is plain data, used under a short-held lock.
 //!
-//! Invariants: a session is served by at most one stream, the one of its newest epoch. Every bound
-//! stream that leaves without the state knowing gives a [`Gone`], which becomes `DetachSession`, or `CloseSession`.
+//! Invariants: a session is served by at most one stream, that of its newest epoch. Removing a bound stream whose session is
+//! still attached returns a [`Detach`], which is proposed as `DetachSession` or `CloseSession`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,40 +14,39 @@ use wharf_machine::effect::SessionId;
 use super::outbox::{End, Message};
 use super::stream::Stream;
 
-/// A session whose stream is gone.
+/// What to propose for a session that has lost its stream.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Gone {
-    /// It may come back, for what it holds.
-    Left(Speaker),
-    /// The stream that made the session ended before its welcome, as that of a Hello does which comes late from a client that
-    /// is gone: the session got nothing, and nobody is to miss it.
-    NeverCame(CloseSession),
+pub(super) enum Detach {
+    /// Detach the session. The worker may reconnect and keep its leases.
+    Resumable(Speaker),
+    /// Close the session. The stream that created it ended before its `Welcome`, so it received nothing. This happens when a
+    /// `Hello` is applied after its client has gone.
+    Abandoned(CloseSession),
 }
 
-impl Gone {
-    /// Of a Hello that was taken when its stream had ended. One that makes a session begins its epochs, with 1.
-    fn unwelcomed(session: &str, epoch: Epoch) -> Self {
+impl Detach {
+    /// For a `Hello` that was applied after its stream had ended. Epoch 1 means that it created the session.
+    fn before_welcome(session: &str, epoch: Epoch) -> Self {
         let session = session.to_owned();
         match epoch.0 {
-            1 => Self::NeverCame(CloseSession { session, epoch: 1 }),
-            epoch => Self::Left(Speaker { session, epoch, received_fence: 0 }),
+            1 => Self::Abandoned(CloseSession { session, epoch: 1 }),
+            epoch => Self::Resumable(Speaker { session, epoch, received_fence: 0 }),
         }
     }
 }
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct Registry {
     streams: BTreeMap<u64, Arc<Stream>>,
     /// The stream (by attach number) that serves the session.
     sessions: BTreeMap<SessionId, u64>,
-    /// Detachments on their way, by their token; proposed again until answered.
-    detaching: BTreeMap<u64, Detaching>,
+    /// Pending detach proposals, by token.
+    pending: BTreeMap<u64, PendingDetach>,
     next_token: u64,
 }
 
-struct Detaching {
-    gone: Gone,
+struct PendingDetach {
+    detach: Detach,
     proposed: bool,
 }
 
@@ -56,9 +55,9 @@ impl Registry {
         self.streams.insert(stream.attach, stream);
     }
 
-    /// Nothing here needs to be looked after.
+    /// Whether there are no streams and no pending detaches.
     pub fn is_idle(&self) -> bool {
-        self.streams.is_empty() && self.detaching.is_empty()
+        self.streams.is_empty() && self.pending.is_empty()
     }
 
     pub fn len(&self) -> usize {
@@ -77,20 +76,20 @@ impl Registry {
 
     /// Whether the session has its stream, in this epoch.
     pub fn serves(&self, session: &str, epoch: Epoch) -> bool {
-        self.addressed(session, epoch).is_some()
+        self.stream_at_epoch(session, epoch).is_some()
     }
 
-    /// Takes a stream out. Its session must be detached, if it still served one.
-    pub fn remove(&mut self, stream: &Stream) -> Option<Gone> {
+    /// Removes a stream. Returns what to propose if it still served a session.
+    pub fn remove(&mut self, stream: &Stream) -> Option<Detach> {
         self.streams.remove(&stream.attach)?;
         if self.sessions.get(&stream.session) != Some(&stream.attach) {
             return None;
         }
         self.sessions.remove(&stream.session);
-        stream.epoch().map(|_| Gone::Left(stream.speaker()))
+        stream.epoch().map(|_| Detach::Resumable(stream.speaker()))
     }
 
-    /// Takes a stream out whose session the state itself let go of.
+    /// Removes a stream whose session needs no detach.
     pub fn forget(&mut self, stream: &Stream) {
         self.streams.remove(&stream.attach);
         if self.sessions.get(&stream.session) == Some(&stream.attach) {
@@ -98,27 +97,26 @@ impl Registry {
         }
     }
 
-    /// Ends every stream of another office than this one. Leaves none behind if it is `None`.
-    pub fn leading(&mut self, office: Option<u64>, leader: &str, reason: &'static str) {
-        let gone: Vec<_> = self.streams.values().filter(|stream| Some(stream.office) != office).cloned().collect();
-        for stream in gone {
+    /// Ends and removes the streams of other leadership periods, or all streams if `period` is `None`.
+    pub fn set_leadership(&mut self, period: Option<u64>, leader: &str, reason: &'static str) {
+        let stale: Vec<_> = self.streams.values().filter(|stream| Some(stream.office) != period).cloned().collect();
+        for stream in stale {
             stream.end(End::Goaway { leader: leader.to_owned(), reason });
             self.forget(&stream);
         }
         self.forget_detachments();
     }
 
-    /// The next leader's state takes every session of an older office for detached.
+    /// Drops the pending detaches. The next leader detaches all sessions when it starts.
     pub fn forget_detachments(&mut self) {
-        self.detaching.clear();
+        self.pending.clear();
     }
 
-    /// Brings an effect to its stream. Gives a session that the state takes for attached, while
-    /// the stream that opened it is gone.
-    pub fn deliver(&mut self, effect: Effect, revision: Revision) -> Option<Gone> {
+    /// Routes an effect to its stream. Returns what to propose if a session was opened for a stream that has already ended.
+    pub fn deliver(&mut self, effect: Effect, revision: Revision) -> Option<Detach> {
         match effect {
             Effect::SessionOpened { session, epoch, attach, verdicts, session_grace_ms } => {
-                // The state gives it nothing more, be the newer one still here or not.
+                // The older stream gets no more effects, even if the newer one has already ended.
                 if let Some(older) = self.serving(&session).filter(|older| older.attach != attach).cloned() {
                     older.end(End::Goaway {
                         leader: String::new(),
@@ -127,7 +125,7 @@ impl Registry {
                     self.forget(&older);
                 }
                 let stream = self.streams.get(&attach).filter(|stream| !stream.outbox.ended());
-                let Some(stream) = stream.cloned() else { return Some(Gone::unwelcomed(&session, epoch)) };
+                let Some(stream) = stream.cloned() else { return Some(Detach::before_welcome(&session, epoch)) };
                 self.sessions.insert(session.clone(), attach);
                 let term = stream.term;
                 stream.reached(revision);
@@ -135,21 +133,21 @@ impl Registry {
                 stream.bind(epoch);
             }
             Effect::Deliver { session, epoch, deliveries } => {
-                if let Some(stream) = self.addressed(&session, epoch) {
+                if let Some(stream) = self.stream_at_epoch(&session, epoch) {
                     stream.reached(revision);
                     stream.push(Message::Deliver(deliveries));
                 }
             }
             Effect::Revoke { session, epoch, leases, reason } => {
-                if let Some(stream) = self.addressed(&session, epoch) {
-                    // After a lease that ran out the session gets nothing until it is heard from.
+                if let Some(stream) = self.stream_at_epoch(&session, epoch) {
+                    // A session whose lease has expired gets no deliveries until its worker shows activity.
                     stream.mind_signs_of_life();
                     stream.reached(revision);
                     stream.push(Message::Revoke { leases, reason });
                 }
             }
             Effect::EndOfWork { session, epoch, queue } => {
-                if let Some(stream) = self.addressed(&session, epoch) {
+                if let Some(stream) = self.stream_at_epoch(&session, epoch) {
                     stream.reached(revision);
                     stream.push(Message::EndOfWork { queue });
                 }
@@ -163,47 +161,47 @@ impl Registry {
                     self.forget(&stream);
                 }
             }
-            // The machine gives it nothing more; the end comes with `SessionClosed`.
+            // Deliveries stop, and the stream ends with `SessionClosed`.
             Effect::SessionDraining { .. } => {}
             Effect::QueueEnded { .. } | Effect::SweepFinished { .. } | Effect::Fingerprint => {}
         }
         None
     }
 
-    fn addressed(&self, session: &str, epoch: Epoch) -> Option<&Arc<Stream>> {
+    fn stream_at_epoch(&self, session: &str, epoch: Epoch) -> Option<&Arc<Stream>> {
         self.serving(session).filter(|stream| stream.epoch() == Some(epoch))
     }
 
-    /// Notes a detachment that is about to be proposed under the token.
-    pub fn detaching(&mut self, gone: Gone) -> u64 {
+    /// Records a detach that is about to be proposed, and returns its token.
+    pub fn begin_detach(&mut self, detach: Detach) -> u64 {
         self.next_token += 1;
-        self.detaching.insert(self.next_token, Detaching { gone, proposed: true });
+        self.pending.insert(self.next_token, PendingDetach { detach, proposed: true });
         self.next_token
     }
 
-    /// The proposal was answered: for good, or it must be made again.
-    pub fn detached(&mut self, token: u64, for_good: bool) {
-        if for_good {
-            self.detaching.remove(&token);
-        } else if let Some(detaching) = self.detaching.get_mut(&token) {
-            detaching.proposed = false;
+    /// Records the result of a detach proposal. Unless it is final, the detach is retried.
+    pub fn finish_detach(&mut self, token: u64, is_final: bool) {
+        if is_final {
+            self.pending.remove(&token);
+        } else if let Some(pending) = self.pending.get_mut(&token) {
+            pending.proposed = false;
         }
     }
 
-    /// Whether what is proposed under the token may reach the state twice. A session that is closed and comes anew has the
-    /// same epoch, so the second time would close that.
+    /// Whether the proposal is safe to apply twice. `CloseSession` is not: a recreated session has the same epoch, and would be
+    /// closed too.
     pub fn may_repeat(&self, token: u64) -> bool {
-        self.detaching.get(&token).is_some_and(|detaching| matches!(detaching.gone, Gone::Left(_)))
+        self.pending.get(&token).is_some_and(|pending| matches!(pending.detach, Detach::Resumable(_)))
     }
 
-    /// Detachments to propose again.
-    pub fn detach_again(&mut self) -> Vec<(u64, Gone)> {
-        let mut again = Vec::new();
-        for (token, detaching) in self.detaching.iter_mut().filter(|(_, detaching)| !detaching.proposed) {
-            detaching.proposed = true;
-            again.push((*token, detaching.gone.clone()));
+    /// Returns the detaches to propose again, and marks them as proposed.
+    pub fn detaches_to_retry(&mut self) -> Vec<(u64, Detach)> {
+        let mut retries = Vec::new();
+        for (token, pending) in self.pending.iter_mut().filter(|(_, pending)| !pending.proposed) {
+            pending.proposed = true;
+            retries.push((*token, pending.detach.clone()));
         }
-        again
+        retries
     }
 }
 
@@ -230,7 +228,7 @@ mod tests {
         }
     }
 
-    fn took(stream: &Stream) -> String {
+    fn drain(stream: &Stream) -> String {
         let mut all = Vec::new();
         while let Poll::Ready(taken) = stream.outbox.poll_take(&mut Context::from_waker(Waker::noop())) {
             let text = format!("{taken:?}");
@@ -243,22 +241,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_session_resumed_elsewhere_sends_the_older_stream_away_and_is_not_detached() {
+    async fn resuming_a_session_ends_its_older_stream_without_a_detach() {
         let mut registry = Registry::default();
         let older = stream(&mut registry, 1, "s");
         assert_eq!(registry.deliver(opened("s", 1, 1), Revision(1)), None);
         let newer = stream(&mut registry, 2, "s");
         assert_eq!(registry.deliver(opened("s", 2, 2), Revision(1)), None);
-        assert_eq!(took(&older), "Message(Welcome, End(Goaway");
+        assert_eq!(drain(&older), "Message(Welcome, End(Goaway");
         assert_eq!(registry.remove(&older), None);
         registry
             .deliver(Effect::Revoke { session: "s".into(), epoch: Epoch(1), leases: vec![], reason: "" }, Revision(1));
         registry
             .deliver(Effect::Revoke { session: "s".into(), epoch: Epoch(2), leases: vec![], reason: "" }, Revision(1));
-        assert_eq!(took(&newer), "Message(Welcome, Message(Revoke");
+        assert_eq!(drain(&newer), "Message(Welcome, Message(Revoke");
         newer.received(9);
         let speaker = Speaker { session: "s".into(), epoch: 2, received_fence: 9 };
-        assert_eq!(registry.remove(&newer), Some(Gone::Left(speaker)));
+        assert_eq!(registry.remove(&newer), Some(Detach::Resumable(speaker)));
     }
 
     #[tokio::test]
@@ -266,15 +264,15 @@ mod tests {
         let mut registry = Registry::default();
         let broken = stream(&mut registry, 1, "s");
         assert_eq!(registry.remove(&broken), None);
-        let gone = registry.deliver(opened("s", 4, 1), Revision(1)).expect("the session has no stream");
-        assert_eq!(gone, Gone::Left(Speaker { session: "s".into(), epoch: 4, received_fence: 0 }));
-        let token = registry.detaching(gone.clone());
+        let detach = registry.deliver(opened("s", 4, 1), Revision(1)).expect("the session has no stream");
+        assert_eq!(detach, Detach::Resumable(Speaker { session: "s".into(), epoch: 4, received_fence: 0 }));
+        let token = registry.begin_detach(detach.clone());
         assert!(registry.may_repeat(token));
-        assert!(registry.detach_again().is_empty());
-        registry.detached(token, false);
-        assert_eq!(registry.detach_again(), [(token, gone)]);
-        registry.detached(token, true);
-        assert!(registry.detach_again().is_empty());
+        assert!(registry.detaches_to_retry().is_empty());
+        registry.finish_detach(token, false);
+        assert_eq!(registry.detaches_to_retry(), [(token, detach)]);
+        registry.finish_detach(token, true);
+        assert!(registry.detaches_to_retry().is_empty());
     }
 
     #[tokio::test]
@@ -282,35 +280,35 @@ mod tests {
         let mut registry = Registry::default();
         let hung_up = stream(&mut registry, 1, "s");
         hung_up.end(End::Clean);
-        let gone = registry.deliver(opened("s", 1, 1), Revision(1)).expect("nobody hears the welcome");
-        assert_eq!(gone, Gone::NeverCame(CloseSession { session: "s".into(), epoch: 1 }));
+        let detach = registry.deliver(opened("s", 1, 1), Revision(1)).expect("the stream has ended");
+        assert_eq!(detach, Detach::Abandoned(CloseSession { session: "s".into(), epoch: 1 }));
         assert_eq!(registry.remove(&hung_up), None);
-        let token = registry.detaching(gone);
+        let token = registry.begin_detach(detach);
         assert!(!registry.may_repeat(token));
     }
 
     #[tokio::test]
-    async fn a_stream_that_came_for_a_moment_sends_the_older_one_away_all_the_same() {
+    async fn the_older_stream_ends_even_if_the_newer_one_is_already_gone() {
         let mut registry = Registry::default();
         let older = stream(&mut registry, 1, "s");
         assert_eq!(registry.deliver(opened("s", 1, 1), Revision(1)), None);
-        let gone = registry.deliver(opened("s", 2, 99), Revision(1)).expect("the session has no stream");
-        assert_eq!(gone, Gone::Left(Speaker { session: "s".into(), epoch: 2, received_fence: 0 }));
-        assert_eq!(took(&older), "Message(Welcome, End(Goaway");
+        let detach = registry.deliver(opened("s", 2, 99), Revision(1)).expect("the session has no stream");
+        assert_eq!(detach, Detach::Resumable(Speaker { session: "s".into(), epoch: 2, received_fence: 0 }));
+        assert_eq!(drain(&older), "Message(Welcome, End(Goaway");
     }
 
     #[tokio::test]
-    async fn the_end_of_leadership_sends_everybody_away() {
+    async fn losing_leadership_ends_all_streams() {
         let mut registry = Registry::default();
         let bound = stream(&mut registry, 1, "s");
         let unbound = stream(&mut registry, 2, "t");
         registry.deliver(opened("s", 1, 1), Revision(1));
-        registry.leading(Some(3), "", "");
+        registry.set_leadership(Some(3), "", "");
         assert_eq!(registry.len(), 2);
-        registry.leading(Some(4), "other:7411", "the leader changed");
+        registry.set_leadership(Some(4), "other:7411", "the leader changed");
         assert_eq!(registry.len(), 0);
-        assert_eq!(took(&bound), "Message(Welcome, End(Goaway");
-        assert_eq!(took(&unbound), "End(Goaway");
+        assert_eq!(drain(&bound), "Message(Welcome, End(Goaway");
+        assert_eq!(drain(&unbound), "End(Goaway");
     }
 
     #[tokio::test]
@@ -320,7 +318,7 @@ mod tests {
         registry.deliver(opened("s", 1, 1), Revision(1));
         registry
             .deliver(Effect::SessionClosed { session: "s".into(), epoch: Epoch(1), reason: "drained" }, Revision(1));
-        assert_eq!(took(&drained), "Message(Welcome, End(Clean)");
+        assert_eq!(drain(&drained), "Message(Welcome, End(Clean)");
         assert_eq!(registry.remove(&drained), None);
     }
 }

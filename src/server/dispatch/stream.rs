@@ -1,4 +1,4 @@
-//! One live worker stream, as its reader, its writer and the pump share it.
+//! The state of one worker stream, shared by its reader, its writer and the pump.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -13,13 +13,13 @@ use wharf_machine::effect::{Delivery, SessionId};
 
 use super::outbox::{End, Message, Outbox, Settled};
 
-/// See the module.
+/// One open worker stream.
 pub struct Stream {
-    /// The leader's number for it.
+    /// The number that identifies this stream in `OpenSession`.
     pub attach: u64,
-    /// The leader's term, for the worker to know.
+    /// The leader's term, which `Welcome` reports to the worker.
     pub term: u64,
-    /// The office in which it may live; see `Standing::office`.
+    /// The period of leadership in which the stream was opened. It ends with that period.
     pub office: u64,
     pub session: SessionId,
     pub outbox: Outbox,
@@ -27,18 +27,18 @@ pub struct Stream {
     /// 0 until the session was opened.
     epoch: AtomicU64,
     bound: Notify,
-    /// The highest fence that the worker says has arrived.
+    /// The highest fence that the worker has confirmed receiving.
     received: AtomicU64,
-    /// The latest revision known here.
+    /// The latest revision seen on this stream.
     revision: AtomicU64,
-    /// Microseconds after `began`, plus 1, since which the reader waits for the client; 0: it does not.
+    /// When the reader started to wait for the client, in microseconds after `began` plus 1. 0 if it is not waiting.
     reading_since: AtomicU64,
-    /// The client pings, so its silence means something.
+    /// Whether the client sends pings. Only then does silence indicate a failure.
     pings: AtomicBool,
-    /// Microseconds after `began`, plus 1, when a settlement found no room last; 0: never.
-    no_room: AtomicU64,
-    /// A lease may have timed out in the worker's hands: the next sign of life matters to the state.
-    heard_matters: AtomicBool,
+    /// When a settlement was last refused for lack of capacity, in the same unit. 0 if never.
+    refused_at: AtomicU64,
+    /// Set when a lease may have timed out, so the worker's next activity must be reported to the state machine.
+    report_activity: AtomicBool,
     max_silence_ms: AtomicU64,
     in_transit: Mutex<Option<InTransit>>,
     ended: CancellationToken,
@@ -70,8 +70,8 @@ impl Stream {
             revision: AtomicU64::new(0),
             reading_since: AtomicU64::new(0),
             pings: AtomicBool::new(false),
-            no_room: AtomicU64::new(0),
-            heard_matters: AtomicBool::new(false),
+            refused_at: AtomicU64::new(0),
+            report_activity: AtomicBool::new(false),
             max_silence_ms: AtomicU64::new(limits::WORKER_SILENCE_MS),
             in_transit: Mutex::new(None),
             ended: CancellationToken::new(),
@@ -101,7 +101,7 @@ impl Stream {
         }
     }
 
-    /// Who speaks, for the next command.
+    /// Identifies this session and epoch in a command.
     pub fn speaker(&self) -> Speaker {
         Speaker {
             session: self.session.to_string(),
@@ -110,7 +110,7 @@ impl Stream {
         }
     }
 
-    /// The worker says that everything up to this fence has arrived.
+    /// Records that the worker has received all deliveries up to this fence.
     pub fn received(&self, fence: u64) {
         if self.received.fetch_max(fence, Ordering::Relaxed) < fence {
             self.in_transit.lock().take_if(|transit| transit.last_fence <= fence);
@@ -123,12 +123,12 @@ impl Stream {
         self.in_transit.lock().iter_mut().for_each(|transit| transit.last_progress = Instant::now());
     }
 
-    /// A revision was seen.
+    /// Advances the latest revision seen on this stream.
     pub fn reached(&self, revision: Revision) {
         self.revision.fetch_max(revision.0, Ordering::Relaxed);
     }
 
-    /// The latest revision known here.
+    /// The latest revision seen on this stream.
     pub fn revision(&self) -> u64 {
         self.revision.load(Ordering::Relaxed)
     }
@@ -142,7 +142,7 @@ impl Stream {
         self.max_silence_ms.load(Ordering::Relaxed)
     }
 
-    /// These deliveries were handed to the connection.
+    /// Records that these deliveries were written to the connection.
     pub fn sent(&self, deliveries: &[Delivery]) {
         let Some(fence) = deliveries.iter().map(|delivery| delivery.fence.0).max() else { return };
         self.sent_bytes(fence, deliveries.iter().map(Delivery::weight).sum::<usize>() as u64);
@@ -165,23 +165,22 @@ impl Stream {
         self.in_transit.lock().map(|transit| transit.all_by.min(transit.last_progress + transit.per_message))
     }
 
-    /// The reader begins to wait for the client.
+    /// Records that the reader has started to wait for the client.
     pub fn reading(&self) {
         self.reading_since.store(self.micros(Instant::now()), Ordering::Relaxed);
     }
 
-    /// The client was heard.
+    /// Records that a message has arrived from the client.
     pub fn heard(&self) {
         self.reading_since.store(0, Ordering::Relaxed);
     }
 
-    /// The client sent a ping: from now on it is to be heard.
+    /// Records a ping, which enables the silence timeout.
     pub fn pinged(&self) {
         self.pings.store(true, Ordering::Relaxed);
     }
 
-    /// For how many milliseconds the reader has waited for a client that pings. Whether another lives, only its
-    /// connection tells.
+    /// How long the reader has waited for the client. It is 0 for clients that do not ping, which rely on connection keepalives.
     pub(super) fn silence_ms(&self, now: Instant) -> u64 {
         match self.reading_since.load(Ordering::Relaxed) {
             0 => 0,
@@ -190,24 +189,24 @@ impl Stream {
         }
     }
 
-    /// This node was asleep itself: counts the silence from now.
+    /// Restarts the silence and lag timers, because this node itself was stalled.
     pub(super) fn excuse(&self, now: Instant) {
         let since = self.reading_since.load(Ordering::Relaxed);
         if since != 0 {
-            let _lost_race_means_heard =
-                self.reading_since.compare_exchange(since, self.micros(now), Ordering::Relaxed, Ordering::Relaxed);
+            // If the exchange fails, a message has just arrived.
+            let _ = self.reading_since.compare_exchange(since, self.micros(now), Ordering::Relaxed, Ordering::Relaxed);
         }
         self.outbox.excuse(now);
     }
 
-    /// The next sign of life matters to the state.
+    /// Requests that the worker's next activity be reported to the state machine.
     pub fn mind_signs_of_life(&self) {
-        self.heard_matters.store(true, Ordering::Relaxed);
+        self.report_activity.store(true, Ordering::Relaxed);
     }
 
-    /// True once after each time that a sign of life came to matter.
+    /// Returns and clears the request made by [`Self::mind_signs_of_life`].
     pub fn sign_of_life_matters(&self) -> bool {
-        self.heard_matters.load(Ordering::Relaxed) && self.heard_matters.swap(false, Ordering::Relaxed)
+        self.report_activity.load(Ordering::Relaxed) && self.report_activity.swap(false, Ordering::Relaxed)
     }
 
     /// Queues a message; a full outbox ends the stream.
@@ -217,23 +216,23 @@ impl Stream {
         }
     }
 
-    /// Queues the answers of one request.
-    pub fn settled(&self, answers: Settled, permit: Option<OwnedSemaphorePermit>) {
-        if answers.refused.iter().any(|(_, refusal)| refusal.lacks_room()) {
-            self.no_room.store(self.micros(Instant::now()), Ordering::Relaxed);
+    /// Queues the responses to one request.
+    pub fn settled(&self, responses: Settled, permit: Option<OwnedSemaphorePermit>) {
+        if responses.refused.iter().any(|(_, refusal)| refusal.lacks_room()) {
+            self.refused_at.store(self.micros(Instant::now()), Ordering::Relaxed);
         }
-        self.outbox.push_settled(answers, permit);
+        self.outbox.push_settled(responses, permit);
     }
 
-    /// Some of what the worker holds is finished and waits for room. Which, the state cannot tell.
+    /// Whether the worker probably holds results that were refused for lack of capacity. The state does not show which.
     pub(super) fn keeps_results(&self, now: Instant) -> bool {
-        match self.no_room.load(Ordering::Relaxed) {
+        match self.refused_at.load(Ordering::Relaxed) {
             0 => false,
             since => self.micros(now).saturating_sub(since) / 1000 <= limits::RESULT_KEPT_MS,
         }
     }
 
-    /// Ends the stream: the reader stops, the writer says what waits and then why.
+    /// Ends the stream. The reader stops, and the writer sends the queued messages and then the reason.
     pub fn end(&self, end: End) {
         self.outbox.end(end);
         self.ended.cancel();

@@ -1,9 +1,7 @@
-//! Calls that wait for the end of a package, a queue or a sweep. Woken by effects and by changes: no poll,
-//! no thread.
+//! The table of calls that wait for a package, a queue or a sweep to end. Effects and package changes wake them.
 //!
-//! Invariants: at most `limit` waiters, but for those of sweeps: these have begun, so it is too late to refuse their
-//! callers, of whom each has one. Who registers before it looks at the state misses no wake-up. A waiter that is
-//! dropped is gone from the table.
+//! Invariants: there are at most `limit` waiters. Sweep waiters are exempt, because their sweep has already started and has only
+//! one caller. A call that registers before it reads the state misses no wake-up. Dropping a waiter removes it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,21 +13,21 @@ use wharf_base::types::{PackageId, QueueName, limits};
 /// Why a waiter was woken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wake {
-    /// It happened, or may have: look again.
+    /// The event happened, or may have. Read the state again.
     Look,
-    /// The sweep ended after so many packages.
+    /// The sweep ended after changing this many packages.
     Swept(u64),
-    /// This node no longer leads, or stops: ask the leader.
+    /// This node lost leadership or is stopping. Retry on the leader.
     LeaderLost,
 }
 
-/// Too many wait already.
+/// The waiter limit has been reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Full {
     pub limit: usize,
 }
 
-/// Packages come first.
+/// The order matters: package keys sort first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
     Package(QueueName, PackageId),
@@ -37,13 +35,12 @@ enum Key {
     Sweep(u64),
 }
 
-/// See the module.
 pub(super) struct Waiters {
     limit: usize,
     inner: Mutex<Inner>,
-    /// A package is waited for, and nobody follows.
+    /// Signals the `completions` task to start reading package changes.
     wanted: Notify,
-    /// The ends of packages are followed.
+    /// Whether that task is reading them.
     followed: watch::Sender<bool>,
 }
 
@@ -58,13 +55,13 @@ struct Inner {
 
 /// One registered call.
 pub struct Waiter {
-    place: Option<(Key, u64)>,
+    entry_key: Option<(Key, u64)>,
     wake: oneshot::Receiver<Wake>,
     waiters: Arc<Waiters>,
 }
 
 impl Waiter {
-    /// Resolves once.
+    /// Waits for the wake-up, which happens only once.
     pub async fn woken(&mut self) -> Wake {
         (&mut self.wake).await.unwrap_or(Wake::LeaderLost)
     }
@@ -72,8 +69,8 @@ impl Waiter {
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        if let Some(place) = self.place.take() {
-            self.waiters.inner.lock().waiting.remove(&place);
+        if let Some(entry_key) = self.entry_key.take() {
+            self.waiters.inner.lock().waiting.remove(&entry_key);
         }
     }
 }
@@ -118,9 +115,9 @@ impl Waiters {
         if let Key::Sweep(sweep) = key
             && let Some(&(_, changed)) = inner.swept.iter().rev().find(|(number, _)| *number == sweep)
         {
-            // The receiver is right here.
+            // The receiver is still in scope, so this cannot fail.
             let _ = sender.send(Wake::Swept(changed));
-            return Ok(Waiter { place: None, wake, waiters: self.clone() });
+            return Ok(Waiter { entry_key: None, wake, waiters: self.clone() });
         }
         if inner.waiting.len() >= self.limit && !matches!(key, Key::Sweep(_)) {
             return Err(Full { limit: self.limit });
@@ -129,23 +126,22 @@ impl Waiters {
         if matches!(key, Key::Package(..)) && !*self.followed.borrow() {
             self.wanted.notify_one();
         }
-        let place = (key, inner.next);
-        inner.waiting.insert(place.clone(), sender);
-        Ok(Waiter { place: Some(place), wake, waiters: self.clone() })
+        let entry_key = (key, inner.next);
+        inner.waiting.insert(entry_key.clone(), sender);
+        Ok(Waiter { entry_key: Some(entry_key), wake, waiters: self.clone() })
     }
 
-    /// Resolves when somebody must follow the ends of packages.
+    /// Waits until a package waiter registers while changes are not being read.
     pub async fn wanted(&self) {
         self.wanted.notified().await;
     }
 
-    /// Whether they are followed from now on. Who is woken after a no says again that it wants it.
+    /// Sets whether changes are being read. After `false`, the next package waiter signals [`Self::wanted`] again.
     pub fn follow(&self, follows: bool) {
         self.followed.send_replace(follows);
     }
 
-    /// Whether a package is waited for. If not, their ends are not followed any more: decided under the
-    /// lock, so who registers later says that it wants them.
+    /// Whether any package waiter is left. If not, it clears `followed` under the lock, so that a later waiter signals again.
     pub fn still_wanted(&self) -> bool {
         let inner = self.inner.lock();
         let wanted = inner.waiting.first_key_value().is_some_and(|((key, _), _)| matches!(key, Key::Package(..)));
@@ -155,9 +151,9 @@ impl Waiters {
         wanted
     }
 
-    /// Resolves while the ends of packages are followed.
+    /// Waits until changes are being read.
     pub async fn followed(&self) {
-        // The sender lives as long as this.
+        // `self` owns the sender, so this cannot fail.
         let _ = self.followed.subscribe().wait_for(|followed| *followed).await;
     }
 
@@ -180,22 +176,21 @@ impl Waiters {
         self.wake(Key::Sweep(sweep), Wake::Swept(changed));
     }
 
-    /// Ends of packages may have been missed: sends all who wait for some to look. The others wait for effects.
+    /// Wakes all package waiters, because changes may have been missed. The other waiters depend on effects only.
     pub fn packages_missed(&self) {
         let mut inner = self.inner.lock();
         while let Some(first) = inner.waiting.first_entry()
             && matches!(first.key().0, Key::Package(..))
         {
-            // As in `wake_all`.
             let _ = first.remove().send(Wake::Look);
         }
     }
 
-    /// Wakes everybody: effects were lost, or leadership was.
+    /// Wakes all waiters, after a loss of effects or of leadership.
     pub fn wake_all(&self, wake: Wake) {
         let waiting = std::mem::take(&mut self.inner.lock().waiting);
         for sender in waiting.into_values() {
-            // A waiter that just went away needs nothing.
+            // The waiter may just have been dropped.
             let _ = sender.send(wake);
         }
     }
@@ -206,10 +201,10 @@ impl Waiters {
             return;
         }
         let from = (key.clone(), 0);
-        while let Some(place) =
+        while let Some(entry_key) =
             inner.waiting.range(from.clone()..=(key.clone(), u64::MAX)).next().map(|(p, _)| p.clone())
         {
-            if let Some(sender) = inner.waiting.remove(&place) {
+            if let Some(sender) = inner.waiting.remove(&entry_key) {
                 let _ = sender.send(wake);
             }
         }
@@ -225,7 +220,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_who_waits_for_it_is_woken_and_who_leaves_is_forgotten() {
+    async fn only_matching_waiters_are_woken_and_dropped_ones_are_removed() {
         let waiters = Arc::new(Waiters::new(3));
         let mut first = waiters.wait_package(queue("q"), "a".into()).unwrap();
         let mut second = waiters.wait_package(queue("q"), "a".into()).unwrap();
@@ -241,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_sweep_that_ended_before_the_question_is_still_told() {
+    async fn a_sweep_that_ended_before_the_wait_is_reported() {
         let waiters = Arc::new(Waiters::new(3));
         waiters.sweep_finished(7, 42);
         assert_eq!(waiters.wait_sweep(7).unwrap().woken().await, Wake::Swept(42));
@@ -253,7 +248,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn missed_ends_of_packages_are_no_news_of_a_sweep() {
+    async fn missed_package_changes_do_not_wake_sweep_waiters() {
         let waiters = Arc::new(Waiters::new(3));
         let mut package = waiters.wait_package(queue("q"), "a".into()).unwrap();
         let mut sweep = waiters.wait_sweep(7).unwrap();
@@ -266,13 +261,13 @@ mod tests {
     #[tokio::test]
     async fn only_the_latest_sweeps_are_remembered() {
         let waiters = Arc::new(Waiters::new(3));
-        let most = limits::MAX_SWEEPS_REMEMBERED as u64;
-        (0..=most).for_each(|sweep| waiters.sweep_finished(sweep, sweep * 10));
-        for sweep in [1, most] {
+        let max = limits::MAX_SWEEPS_REMEMBERED as u64;
+        (0..=max).for_each(|sweep| waiters.sweep_finished(sweep, sweep * 10));
+        for sweep in [1, max] {
             assert_eq!(waiters.wait_sweep(sweep).unwrap().woken().await, Wake::Swept(sweep * 10));
         }
         let _forgotten = waiters.wait_sweep(0).unwrap();
-        assert_eq!(waiters.len(), 1, "it waits, as for one that goes on");
+        assert_eq!(waiters.len(), 1, "a forgotten sweep is treated as still running");
     }
 
     #[test]

@@ -51,9 +51,9 @@ pub struct Call {
 }
 
 impl Bridge {
-    pub fn begin(self, request: Request) -> Result<(Call, Unread), Error> {
+    pub fn begin(self, request: Request) -> Result<(Call, UnreadBody), Error> {
         let (head, body) = request.into_parts();
-        let body = Unread::new(body);
+        let body = UnreadBody::new(body);
         let permit = self.calls.try_acquire_owned().map_err(|_| {
             let message = "this node has too many HTTP requests in progress. Retry, or raise `limits.connections`";
             Error::new(Code::ResourceExhausted, "OVERLOADED", message)
@@ -159,12 +159,12 @@ impl Call {
 }
 
 /// A request body that has not been read to its end.
-pub struct Unread {
+pub struct UnreadBody {
     announced: u64,
     chunks: Option<BodyDataStream>,
 }
 
-impl Unread {
+impl UnreadBody {
     pub fn new(body: Body) -> Self {
         Self { announced: body.size_hint().lower(), chunks: (!body.is_end_stream()).then(|| body.into_data_stream()) }
     }
@@ -187,7 +187,7 @@ impl Unread {
     }
 }
 
-impl Drop for Unread {
+impl Drop for UnreadBody {
     /// Closing a connection with unread data resets it, and a client that is still sending would miss the error.
     fn drop(&mut self) {
         if let (Some(mut chunks), Ok(runtime)) = (self.chunks.take(), tokio::runtime::Handle::try_current()) {

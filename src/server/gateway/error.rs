@@ -29,7 +29,7 @@ impl Error {
     }
 
     pub fn bad_field(field: &str, problem: impl ToString) -> Self {
-        let short = |text: &str, most| wharf_base::input::shorten(text, most).into_owned();
+        let short = |text: &str, max| wharf_base::input::shorten(text, max).into_owned();
         Status::from(Refusal::BadFields(vec![(short(field, 200), short(&problem.to_string(), 600))])).into()
     }
 
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_that_the_leader_lacks_has_a_message() {
+    fn an_rpc_unknown_to_the_leader_gets_an_error_message() {
         assert!(Error::from(Status::unimplemented("")).to_json()["message"].to_string().contains("older release"));
     }
 }

@@ -46,7 +46,7 @@ fn error_event(error: &Error) -> Event {
 
 async fn open(bridge: Bridge, request: Request) -> Result<Response, Error> {
     let (call, _) = bridge.begin(request)?;
-    let updates = call.stream("/wharf.v1.PackageService/Watch", describe(&call)?.encode_to_vec().into()).await?;
+    let updates = call.stream("/wharf.v1.PackageService/Watch", watch_request(&call)?.encode_to_vec().into()).await?;
     // The stream owns the call, and with it a permit.
     let events = futures::stream::unfold(Some((updates, call)), async |open| {
         let (mut updates, call) = open?;
@@ -63,7 +63,7 @@ async fn open(bridge: Bridge, request: Request) -> Result<Response, Error> {
     Ok(([("x-accel-buffering", "no")], Sse::new(events)).into_response())
 }
 
-fn describe(call: &Call) -> Result<v1::WatchRequest, Error> {
+fn watch_request(call: &Call) -> Result<v1::WatchRequest, Error> {
     let revision = |field: &str, text: &str| {
         text.parse::<u64>().map_err(|_| Error::bad_field(field, format!("{} is not a revision", quote(text))))
     };

@@ -1,4 +1,5 @@
-//! Keeps an empty selection from acting on a whole queue. Unlike protobuf, JSON can tell an empty value from an absent one.
+//! Rejects filters whose conditions are all empty, which would act on a whole queue. Unlike protobuf, JSON distinguishes an empty
+//! value from an absent one.
 
 use serde_json::Value;
 

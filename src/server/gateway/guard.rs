@@ -1,4 +1,4 @@
-//! Keeps web pages of other sites from using an operator's browser to reach the API.
+//! Protects the HTTP API against cross-site requests and DNS rebinding, by checking `Host`, `Origin` and `Sec-Fetch-Site`.
 
 use std::net::IpAddr;
 
@@ -9,7 +9,7 @@ use tonic::Code;
 use wharf_base::input::quote;
 
 use super::error::Error;
-use crate::config::{Config, Face};
+use crate::config::{Config, ListenerKind};
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
@@ -26,7 +26,8 @@ fn host_name(host: &str) -> String {
 
 impl Guard {
     pub fn new(config: &Config) -> Self {
-        let advertised = Face::ALL.into_iter().filter_map(|face| config.advertised(face).parse::<Authority>().ok());
+        let advertised =
+            ListenerKind::ALL.into_iter().filter_map(|kind| config.advertised(kind).parse::<Authority>().ok());
         Self {
             allowed: config.http.allowed_hosts.iter().map(|host| host_name(host)).collect(),
             advertised: advertised.map(|addr| host_name(addr.host())).collect(),

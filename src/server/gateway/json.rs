@@ -1,4 +1,4 @@
-//! ProtoJSON, driven by the API's descriptors.
+//! Converts between JSON and protobuf messages (ProtoJSON), using the API's descriptors.
 
 use std::sync::LazyLock;
 
@@ -41,7 +41,7 @@ pub fn response(json: Vec<u8>) -> Response {
 
 /// JSON to protobuf. An empty body is an empty message.
 pub async fn parse(descriptor: MessageDescriptor, body: Bytes) -> Result<Bytes, Error> {
-    by_size(body.len(), move || {
+    convert_by_size(body.len(), move || {
         let text = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&body).trim_ascii();
         if text.is_empty() {
             return Ok(Bytes::new());
@@ -72,7 +72,7 @@ pub async fn parse(descriptor: MessageDescriptor, body: Bytes) -> Result<Bytes, 
 
 /// Protobuf to JSON, including fields that have their default value.
 pub async fn render(descriptor: MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Error> {
-    by_size(message.len(), move || {
+    convert_by_size(message.len(), move || {
         let message = DynamicMessage::decode(descriptor, message).map_err(internal)?;
         let mut json = serde_json::Serializer::new(Vec::new());
         message
@@ -87,7 +87,7 @@ pub fn internal(error: impl std::fmt::Display) -> Error {
     Error::new(Code::Internal, "INTERNAL", format!("cannot convert a message: {error}"))
 }
 
-async fn by_size<T: Send + 'static>(
+async fn convert_by_size<T: Send + 'static>(
     bytes: usize,
     convert: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

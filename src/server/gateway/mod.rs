@@ -40,7 +40,7 @@ use self::guard::Guard;
 use crate::auth::Authenticator;
 use crate::config::Config;
 
-/// See the module.
+/// The router and access checks of the HTTP API and the console.
 pub struct Gateway {
     router: Router,
     guard: Guard,
@@ -51,7 +51,8 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// `routes` are the client listener's services. The admin listener is `bound` and takes so many `connections`.
+    /// `routes` are the client listener's services. `bound` and `connections` are the admin listener's address and connection
+    /// limit.
     pub fn new(
         routes: Routes,
         auth: Arc<Authenticator>,
@@ -77,7 +78,7 @@ impl Gateway {
         Self { router, guard: Guard::new(config), auth, enabled, is_loopback, responses: Mutex::default() }
     }
 
-    /// Why nothing may be served at the moment.
+    /// Returns the reason if the gateway is currently disabled.
     pub fn disabled(&self) -> Option<&'static str> {
         match self.enabled {
             Some(false) => Some("`http.enabled` is false"),
@@ -112,10 +113,10 @@ impl Gateway {
     }
 }
 
-/// The answer of a node that is still reading its log.
+/// The response while the node is still recovering its log.
 pub fn recovering(request: Request) -> Response {
     let (head, body) = request.into_parts();
-    drop(bridge::Unread::new(body));
+    drop(bridge::UnreadBody::new(body));
     let error = Error::recovering();
     if head.uri.path() == "/v1/watch" { events::retry_later(&error) } else { error.into_response() }
 }

@@ -65,8 +65,8 @@ fn error() -> Value {
     content("An error.", "application/json", &json!({"$ref": "#/components/schemas/Error"}))
 }
 
-fn parameter(place: &str, (name, description): (&str, &str)) -> Value {
-    json!({"in": place, "name": name, "description": description, "required": place == "path", "schema": {"type": "string"}})
+fn parameter(location: &str, (name, description): (&str, &str)) -> Value {
+    json!({"in": location, "name": name, "description": description, "required": location == "path", "schema": {"type": "string"}})
 }
 
 fn timeout() -> Value {

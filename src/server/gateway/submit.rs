@@ -44,7 +44,7 @@ pub async fn submit(
 ) -> Result<Response, Error> {
     let (call, body) = bridge.begin(request)?;
     let Path(path) = path.map_err(|_| Error::bad_field("queue", "must be UTF-8"))?;
-    let (package, wait) = describe(&call, &path.queue())?;
+    let (package, wait) = parse_request(&call, &path.queue())?;
     let whole = Arc::new(OnceLock::new());
     let read = {
         let whole = whole.clone();
@@ -71,7 +71,7 @@ pub async fn submit(
 }
 
 /// The package without its payload, and how long to wait for it.
-fn describe(call: &Call, queue: &str) -> Result<(v1::NewPackage, Option<Duration>), Error> {
+fn parse_request(call: &Call, queue: &str) -> Result<(v1::NewPackage, Option<Duration>), Error> {
     // The header's specification puts the key in quotes, but few clients do.
     let key = bridge::text(&call.head, IDEMPOTENCY_KEY)?;
     let key = key.map(|key| key.strip_prefix('"').and_then(|key| key.strip_suffix('"')).unwrap_or(key));

@@ -1,49 +1,50 @@
-//! Keeps what became of packages: follows the changes that this node applies, and hands what is worth
-//! keeping to the store on a thread of its own.
+//! This node's history of finished packages and their attempts, for operators to query.
 //!
-//! Invariants: apply never waits for history; history that falls behind loses changes, counts them and
-//! says which. Nothing that goes wrong here, a damaged disk and a panic of the store included, stops a
-//! node: what is damaged is set aside, and history begins anew. Queues say what is kept.
+//! `recorder` reads the changes that the node applies, and turns those that a queue's `history` setting selects into rows.
+//! `runner` writes the rows to the store (`wharf_storage::history`) and serves queries, on its own thread. History is local:
+//! nodes do not reconcile theirs, and a node has none for the entries that it received in a snapshot.
 //!
-//! Absent on purpose: history of before this node's snapshot, agreement between nodes, any decision.
+//! Invariants: `apply` never waits for history, and no decision depends on it. If recording falls behind, the missed revisions
+//! are counted and stored as a gap. No failure here stops the node: a corrupt store is set aside and replaced by an empty one.
 
-mod begins;
-mod keeper;
+mod lease_starts;
 mod recorder;
+mod runner;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use keeper::{Job, Keeper};
+use runner::{Job, Runner};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use wharf_base::env::Env;
 use wharf_base::types::{NodeId, limits};
 pub use wharf_storage::history::{Attempt, Failure, Finished, Gap, Keep, Page, Place, Query};
 
+pub use crate::compat::history::*;
 use crate::raft;
 
-/// Where history is kept.
+/// Where history is stored.
 #[derive(Clone, Debug)]
-pub enum Home {
-    /// In this directory, on a thread of its own.
+pub enum Location {
+    /// In this directory, served by a dedicated thread.
     Disk(PathBuf),
-    /// In memory, in a task: for simulations, which have one thread.
+    /// In memory, served by a task. Simulations use this because they are single-threaded.
     Memory,
 }
 
-/// The door to a node's history. Cheap to clone.
+/// A handle to a node's history. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     node: NodeId,
-    /// None: switched off.
+    /// `None` if history is disabled.
     jobs: Option<mpsc::Sender<Job>>,
     stats: Arc<Stats>,
 }
 
-/// Why there is no answer.
+/// Why a query failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     #[error("history is disabled on this node")]
@@ -52,13 +53,12 @@ pub enum Refused {
     Unavailable,
 }
 
-/// For the panic hook: whether this thread's panic is caught here. sled's own threads only write what
-/// history's thread asked them to.
-pub fn is_its_panic() -> bool {
-    std::thread::current().name().is_some_and(|name| name == keeper::THREAD || name.starts_with("sled"))
+/// Whether the current thread belongs to history, so that the panic hook should not abort. sled's threads only do its I/O.
+pub fn is_history_thread() -> bool {
+    std::thread::current().name().is_some_and(|name| name == runner::THREAD || name.starts_with("sled"))
 }
 
-/// What a node's history is like, for metrics.
+/// Live counters for the metrics.
 #[derive(Debug, Default)]
 pub struct Stats {
     enabled: AtomicBool,
@@ -71,53 +71,52 @@ pub struct Stats {
     set_aside: AtomicU64,
 }
 
-/// The same at one moment.
+/// A copy of [`Stats`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
     pub enabled: bool,
-    /// It can be written and read.
+    /// Whether the store is open.
     pub ready: bool,
-    /// Finished packages kept.
+    /// The number of finished packages stored.
     pub rows: u64,
     pub bytes: u64,
     pub disk_bytes: u64,
-    /// The revision up to which it has come.
+    /// The last revision that has been recorded.
     pub covered: u64,
-    /// Revisions of which nothing is known, because history fell behind or was damaged.
+    /// Revisions that are missing because recording fell behind or the store was corrupt.
     pub dropped: u64,
-    /// Histories that were damaged.
+    /// The number of corrupt stores that were set aside.
     pub set_aside: u64,
 }
 
-/// To the keeper. While it is full, whoever has more waits.
-fn queue() -> (mpsc::Sender<Job>, mpsc::Receiver<Job>) {
+/// The bounded channel to the runner. Senders wait while it is full.
+fn job_channel() -> (mpsc::Sender<Job>, mpsc::Receiver<Job>) {
     mpsc::channel(limits::HISTORY_JOBS)
 }
 
 impl Handle {
-    /// History that keeps nothing.
+    /// A handle for a node without history.
     pub fn disabled(node: NodeId) -> Self {
         Self { node, jobs: None, stats: Arc::default() }
     }
 
-    /// Follows the node's changes until `stop`, then writes what it has.
-    pub fn start(raft: &raft::Handle, home: Home, keep: Keep, env: &Env, stop: CancellationToken) -> Self {
+    /// Starts recording the node's changes. On `stop`, it writes and flushes what it has read.
+    pub fn start(raft: &raft::Handle, location: Location, keep: Keep, env: &Env, stop: CancellationToken) -> Self {
         let stats = Arc::new(Stats::default());
         stats.enabled.store(true, Ordering::Relaxed);
-        let (jobs, todo) = queue();
-        Keeper::new(home, keep, env.clone(), stats.clone()).start(todo);
+        let (jobs, receiver) = job_channel();
+        Runner::new(location, keep, env.clone(), stats.clone()).start(receiver);
         tokio::spawn(recorder::run(raft.changes().clone(), jobs.clone(), stop));
         Self { node: raft.node(), jobs: Some(jobs), stats }
     }
 
-    /// Whose history it is.
     pub fn node(&self) -> NodeId {
         self.node
     }
 
-    /// A page, within this time.
+    /// Returns one page of results, or fails after `within`.
     pub async fn list(&self, query: Query, within: Duration) -> Result<Page, Refused> {
-        self.ask(|answer| Job::List { query, answer }, within).await
+        self.request(|reply| Job::List { query, reply }, within).await
     }
 
     /// The recorded leases of the package that was created at this revision.
@@ -128,25 +127,25 @@ impl Handle {
         create_revision: u64,
         within: Duration,
     ) -> Result<Vec<Attempt>, Refused> {
-        self.ask(|answer| Job::Attempts { queue, id, create_revision, answer }, within).await
+        self.request(|reply| Job::Attempts { queue, id, create_revision, reply }, within).await
     }
 
-    async fn ask<T>(&self, job: impl FnOnce(oneshot::Sender<T>) -> Job, within: Duration) -> Result<T, Refused> {
+    async fn request<T>(&self, job: impl FnOnce(oneshot::Sender<T>) -> Job, within: Duration) -> Result<T, Refused> {
         let jobs = self.jobs.as_ref().ok_or(Refused::Disabled)?;
-        let (answer, answered) = oneshot::channel();
-        let ask = async {
-            jobs.send(job(answer)).await.map_err(|_| Refused::Unavailable)?;
-            answered.await.map_err(|_| Refused::Unavailable)
+        let (reply, response) = oneshot::channel();
+        let request = async {
+            jobs.send(job(reply)).await.map_err(|_| Refused::Unavailable)?;
+            response.await.map_err(|_| Refused::Unavailable)
         };
-        tokio::time::timeout(within, ask).await.unwrap_or(Err(Refused::Unavailable))
+        tokio::time::timeout(within, request).await.unwrap_or(Err(Refused::Unavailable))
     }
 
-    /// Waits until everything up to this revision is written and flushed.
+    /// Flushes the store, and returns the last revision that it covers.
     pub async fn flushed(&self) -> Result<u64, Refused> {
         let jobs = self.jobs.as_ref().ok_or(Refused::Disabled)?;
-        let (answer, answered) = oneshot::channel();
-        jobs.send(Job::Flush { answer: Some(answer) }).await.map_err(|_| Refused::Unavailable)?;
-        answered.await.map_err(|_| Refused::Unavailable)
+        let (reply, response) = oneshot::channel();
+        jobs.send(Job::Flush { reply: Some(reply) }).await.map_err(|_| Refused::Unavailable)?;
+        response.await.map_err(|_| Refused::Unavailable)
     }
 
     pub fn snapshot(&self) -> Snapshot {

@@ -1,7 +1,6 @@
-//! Reads along with the changes that this node applies, and makes rows of what is worth keeping.
+//! Reads the changes that this node applies, and converts those that history keeps into rows.
 //!
-//! The ring of changes is its buffer: it is only read as fast as the store takes rows, and what the ring
-//! lets go meanwhile becomes a gap.
+//! It reads the change ring buffer only as fast as the store accepts rows. Changes that the buffer drops meanwhile become a gap.
 
 use std::sync::Arc;
 
@@ -13,51 +12,51 @@ use wharf_machine::Change;
 use wharf_machine::view::FailureView;
 use wharf_storage::history::{Attempt, Failure, Finished, Row};
 
-use super::begins::Begins;
-use super::keeper::Job;
+use super::lease_starts::LeaseStarts;
+use super::runner::Job;
 use crate::raft::apply::changes::{Changes, Compacted, Reader};
 
 const FLUSH_EVERY: Duration = Duration::from_millis(limits::HISTORY_FLUSH_MS);
 const COVER_EVERY: Duration = Duration::from_millis(limits::HISTORY_COVER_MS);
 
-/// As in a queue's settings: what its history keeps.
+/// Values of a queue's `history` setting.
 const NONE: u32 = 1;
 const FAILURES: u32 = 2;
 
-/// Until `stop`; then what was read is written.
+/// Records until `stop`, and then flushes.
 pub async fn run(changes: Arc<Changes>, jobs: mpsc::Sender<Job>, stop: CancellationToken) {
-    let recorder = Recorder { jobs, begins: Begins::default(), written: 0 };
-    // Errors: nobody keeps history any more.
+    let recorder = Recorder { jobs, lease_starts: LeaseStarts::default(), written: 0 };
+    // An error means that recording cannot continue.
     let _ = recorder.run(changes, stop).await;
 }
 
-struct Gone;
+struct Stopped;
 
 struct Recorder {
     jobs: mpsc::Sender<Job>,
-    begins: Begins,
-    /// The revision up to which the store was told.
+    lease_starts: LeaseStarts,
+    /// The last revision sent to the store.
     written: u64,
 }
 
 impl Recorder {
-    async fn run(mut self, changes: Arc<Changes>, stop: CancellationToken) -> Result<(), Gone> {
-        let (answer, begin) = oneshot::channel();
-        self.tell(Job::Begin { answer }).await?;
-        let begin = begin.await.map_err(|_| Gone)?;
+    async fn run(mut self, changes: Arc<Changes>, stop: CancellationToken) -> Result<(), Stopped> {
+        let (reply, begin) = oneshot::channel();
+        self.send_job(Job::Begin { reply }).await?;
+        let begin = begin.await.map_err(|_| Stopped)?;
         self.written = begin - 1;
         let Ok(mut reader) = changes.read(None, Revision(begin)).map(Reader::patient) else {
             tracing::error!("history will not be recorded: the node has too many watchers");
-            return Err(Gone);
+            return Err(Stopped);
         };
         let (mut flush_at, mut cover_at) = (None, Instant::now() + COVER_EVERY);
         loop {
             match reader.take() {
                 Err(Compacted { oldest }) => {
                     let (from, to) = (reader.next().0, oldest.0 - 1);
-                    self.tell(Job::Gap { from, to }).await?;
+                    self.send_job(Job::Gap { from, to }).await?;
                     self.written = to;
-                    self.begins.clear();
+                    self.lease_starts.clear();
                     reader.go_on_at(oldest);
                     continue;
                 }
@@ -80,8 +79,8 @@ impl Recorder {
                 biased;
                 () = stop.cancelled() => {
                     self.write(Vec::new(), covered).await?;
-                    let (answer, flushed) = oneshot::channel();
-                    self.tell(Job::Flush { answer: Some(answer) }).await?;
+                    let (reply, flushed) = oneshot::channel();
+                    self.send_job(Job::Flush { reply: Some(reply) }).await?;
                     // A store that hangs must not keep the node from stopping.
                     let _ = timeout(FLUSH_EVERY, flushed).await;
                     return Ok(());
@@ -90,7 +89,7 @@ impl Recorder {
                     if covered > self.written {
                         self.write(Vec::new(), covered).await?;
                     }
-                    self.tell(Job::Flush { answer: None }).await?;
+                    self.send_job(Job::Flush { reply: None }).await?;
                     (flush_at, cover_at) = (None, Instant::now() + COVER_EVERY);
                 }
                 () = reader.changed() => {}
@@ -98,62 +97,62 @@ impl Recorder {
         }
     }
 
-    async fn write(&mut self, rows: Vec<Row>, covered: u64) -> Result<(), Gone> {
+    async fn write(&mut self, rows: Vec<Row>, covered: u64) -> Result<(), Stopped> {
         self.written = covered;
-        self.tell(Job::Write { rows, covered }).await
+        self.send_job(Job::Write { rows, covered }).await
     }
 
-    async fn tell(&self, job: Job) -> Result<(), Gone> {
-        self.jobs.send(job).await.map_err(|_| Gone)
+    async fn send_job(&self, job: Job) -> Result<(), Stopped> {
+        self.jobs.send(job).await.map_err(|_| Stopped)
     }
 
-    /// What is worth keeping of all these.
+    /// Converts the changes that are to be kept into rows.
     fn rows<'a>(&mut self, batches: impl Iterator<Item = impl Iterator<Item = Change<'a>> + Clone>) -> Vec<Row> {
         let (mut rows, mut kept) = (Vec::new(), Vec::new());
         for mut batch in batches {
-            // Most changes leave nothing, and only the few fields that tell so are read of them: `for` would copy all.
+            // Most changes produce no row. `for_each` reads only the fields that decide this, while `for` would copy them all.
             batch.clone().for_each(|change| {
-                if let Some(worth) = self.judge(&change) {
-                    kept.push((change.revision, worth));
+                if let Some(selection) = self.select(&change) {
+                    kept.push((change.revision, selection));
                 }
             });
-            for (revision, worth) in kept.drain(..) {
-                let change = batch.find(|change| change.revision == revision).expect("it was judged");
-                rows.extend(worth.attempt.then(|| attempt(change, worth.begin_ms)));
-                rows.extend(worth.end.then(|| finished(change)));
+            for (revision, selection) in kept.drain(..) {
+                let change = batch.find(|change| change.revision == revision).expect("it is in this batch");
+                rows.extend(selection.attempt.then(|| attempt(change, selection.begin_ms)));
+                rows.extend(selection.end.then(|| finished(change)));
             }
         }
         rows
     }
 
-    /// Notes when a lease begins. None: nothing of this change is worth keeping.
+    /// Decides which rows a change produces, and tracks the start times of leases.
     #[inline(always)]
-    fn judge(&mut self, change: &Change<'_>) -> Option<Worth> {
+    fn select(&mut self, change: &Change<'_>) -> Option<Selection> {
         let leased = change.from == Some(State::Leased);
-        // Also where nothing is kept any more: it may have been when the lease began.
-        let begin_ms = if leased { self.begins.remove(&change.fence.0) } else { None };
+        // Do this even if history is off for the queue, since it may have been on when the lease began.
+        let begin_ms = if leased { self.lease_starts.remove(&change.fence.0) } else { None };
         if change.history == NONE {
             return None;
         }
         if change.to == State::Leased {
-            if self.begins.len() < limits::HISTORY_LEASES {
-                self.begins.insert(change.fence.0, change.time.0);
+            if self.lease_starts.len() < limits::HISTORY_LEASES {
+                self.lease_starts.insert(change.fence.0, change.time.0);
             }
             return None;
         }
         let all = change.history != FAILURES;
         let end = change.to.is_finished() && (all || change.to != State::Completed || change.failure().is_some());
         let attempt = leased && (all || end || change.lease_end.is_some_and(|end| end.charged));
-        (attempt || end).then_some(Worth { attempt, begin_ms, end })
+        (attempt || end).then_some(Selection { attempt, begin_ms, end })
     }
 }
 
-/// What is kept of a change.
-struct Worth {
-    /// The lease that ended, and when it began.
+/// The rows to write for one change.
+struct Selection {
+    /// A row for the lease that ended.
     attempt: bool,
     begin_ms: Option<u64>,
-    /// The package's end.
+    /// A row for the finished package.
     end: bool,
 }
 

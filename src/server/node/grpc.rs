@@ -22,7 +22,7 @@ use wharf_base::env::link::{Keepalive, NO_PING_TIMEOUT, Rate};
 use wharf_base::types::limits;
 
 use super::listen::{Accepted, Port};
-use crate::config::Face;
+use crate::config::ListenerKind;
 use crate::dispatch;
 
 /// Connections that wait for the overflow threads. More wait in the kernel's backlog.
@@ -78,46 +78,46 @@ pub(super) struct Service {
     pub server: Server,
     pub routes: Routes,
     pub keepalive: Keepalive,
-    /// Connections are to finish.
+    /// Cancelled to close the connections gracefully.
     pub closing: CancellationToken,
 }
 
 impl Service {
     /// Returns the listener's name and its task.
     pub fn spawn(self, port: Port, overflow: Option<Overflow>) -> (&'static str, JoinHandle<()>) {
-        let (face, keepalive) = (port.face, self.keepalive);
-        let rate = if face == Face::Peer { Rate::PEER } else { Rate::CLIENT };
+        let (kind, keepalive) = (port.kind, self.keepalive);
+        let rate = if kind == ListenerKind::Peer { Rate::PEER } else { Rate::CLIENT };
         let handshakes = overflow.as_ref().map(|overflow| overflow.handshakes.clone());
         let connections = Port { handshakes, ..port }.connections();
         let Some(overflow) = overflow else {
             let connections = connections.map(move |new| Accepted::new(new, keepalive, rate, None));
-            return (face.as_str(), tokio::spawn(self.serve(face, connections)));
+            return (kind.as_str(), tokio::spawn(self.serve(kind, connections)));
         };
         let (hand_over, handed_over) = mpsc::channel(HANDED_OVER);
         let others = ReceiverStream::new(handed_over).map(move |new| Accepted::new(new, keepalive, rate, None));
-        let others = overflow.connections.spawn(self.clone().serve(face, others));
-        let places = Arc::new(Semaphore::new(limits::CONNECTIONS_BESIDE_RAFT));
+        let others = overflow.connections.spawn(self.clone().serve(kind, others));
+        let permits = Arc::new(Semaphore::new(limits::CONNECTIONS_BESIDE_RAFT));
         let first = connections.filter_map(move |new| {
-            let (place, hand_over) = (Arc::clone(&places).try_acquire_owned(), hand_over.clone());
+            let (permit, hand_over) = (Arc::clone(&permits).try_acquire_owned(), hand_over.clone());
             async move {
-                match place {
-                    Ok(place) => Some(Accepted::new(new, keepalive, rate, Some(place))),
+                match permit {
+                    Ok(permit) => Some(Accepted::new(new, keepalive, rate, Some(permit))),
                     Err(_) => hand_over.send(new).await.map_or(None, |()| None),
                 }
             }
         });
         let task = tokio::spawn(async move {
             tokio::select! {
-                () = self.serve(face, first) => {}
+                () = self.serve(kind, first) => {}
                 () = overflow.report_delays() => {}
             }
-            // It logs its own failure.
+            // That task logs its own failure.
             let _ = others.await;
         });
-        (face.as_str(), task)
+        (kind.as_str(), task)
     }
 
-    async fn serve(self, face: Face, connections: impl Stream<Item = Accepted>) {
+    async fn serve(self, kind: ListenerKind, connections: impl Stream<Item = Accepted>) {
         let server = self
             .server
             .http2_keepalive_interval(Some(self.keepalive.interval))
@@ -125,7 +125,7 @@ impl Service {
             .add_routes(self.routes);
         let connections = connections.map(io::Result::Ok);
         if let Err(error) = server.serve_with_incoming_shutdown(connections, self.closing.cancelled_owned()).await {
-            tracing::error!(listener = face.as_str(), %error, "the listener failed");
+            tracing::error!(listener = kind.as_str(), %error, "the listener failed");
         }
     }
 }

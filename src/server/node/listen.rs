@@ -1,4 +1,4 @@
-//! Listeners: connections from `env::Net` as tonic wants them, counted and limited.
+//! Accepts connections for the node's listeners: limits their number, runs TLS handshakes, and adapts them for tonic.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,11 +17,11 @@ use wharf_base::env::link::{Keepalive, Link, Rate};
 use wharf_base::env::{BoxStream, Listener};
 
 use crate::auth::{Proof, Remote};
-use crate::config::Face;
+use crate::config::ListenerKind;
 use crate::tls::Tls;
 
-/// After a failed accept (no file handles left, say) the listener rests for so long.
-const ACCEPT_REST: Duration = Duration::from_millis(50);
+/// The pause after a failed `accept`, for example when file descriptors have run out.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A connection that has waited this long for its handshake to start is closed, so that CPU time goes to handshakes that can
 /// finish before their clients give up.
@@ -52,40 +52,40 @@ pub(super) fn connection_limits(configured: usize) -> (usize, usize) {
     (client, other)
 }
 
-/// The connections of a listener, at most `most` at once; more wait in the kernel's backlog.
+/// The connections of a listener, at most `limit` at a time. Further ones wait in the kernel's backlog.
 pub fn incoming(
     listener: Box<dyn Listener>,
     name: &'static str,
-    most: usize,
+    limit: usize,
 ) -> impl Stream<Item = io::Result<Connection>> {
-    futures::stream::unfold(Limited::new(listener, most), move |mut listener| async move {
+    futures::stream::unfold(Limited::new(listener, limit), move |mut listener| async move {
         loop {
             match listener.connection().await {
                 Ok(connection) => return Some((Ok(connection), listener)),
                 Err(error) => {
                     tracing::warn!(listener = name, %error, "could not accept a connection");
-                    tokio::time::sleep(ACCEPT_REST).await;
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
         }
     })
 }
 
-/// A listener with at most so many connections at once: each takes a file handle, which the log needs as well.
+/// A listener with a connection limit, so that clients cannot use up the file descriptors that the log needs.
 pub struct Limited {
     listener: Box<dyn Listener>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Limited {
-    pub fn new(listener: Box<dyn Listener>, most: usize) -> Self {
-        Self { listener, places: Arc::new(Semaphore::new(most)) }
+    pub fn new(listener: Box<dyn Listener>, limit: usize) -> Self {
+        Self { listener, permits: Arc::new(Semaphore::new(limit)) }
     }
 
     async fn connection(&mut self) -> io::Result<Connection> {
-        let place = self.places.clone().acquire_owned().await.map_err(io::Error::other)?;
+        let permit = self.permits.clone().acquire_owned().await.map_err(io::Error::other)?;
         let (stream, peer) = self.listener.accept().await?;
-        Ok(Connection { stream, local: self.listener.local_addr().ok(), peer, _place: place })
+        Ok(Connection { stream, local: self.listener.local_addr().ok(), peer, _permit: permit })
     }
 }
 
@@ -106,9 +106,9 @@ impl Listener for Limited {
 
 /// A listener, and how its connections are secured and limited.
 pub(super) struct Port {
-    pub face: Face,
+    pub kind: ListenerKind,
     pub listener: Box<dyn Listener>,
-    pub most: usize,
+    pub limit: usize,
     pub tls: Option<Arc<Tls>>,
     /// Runs TLS handshakes, if they are not to run on the caller's threads.
     pub handshakes: Option<tokio::runtime::Handle>,
@@ -117,11 +117,11 @@ pub(super) struct Port {
 impl Port {
     /// The connections that have passed the handshake, if there is one.
     pub fn connections(self) -> Pin<Box<dyn Stream<Item = (BoxStream, Remote)> + Send>> {
-        let Self { face, listener, most, tls, handshakes: runtime } = self;
+        let Self { kind, listener, limit, tls, handshakes: runtime } = self;
         let remote = |addr, proof| Remote { addr, link: Link::default(), proof };
-        let accepted = incoming(listener, face.as_str(), most).filter_map(|connection| ready(connection.ok()));
+        let accepted = incoming(listener, kind.as_str(), limit).filter_map(|connection| ready(connection.ok()));
         let accepted = accepted.map(|connection| (connection.peer, Box::pin(connection) as BoxStream));
-        let Some(tls) = tls.filter(|tls| tls.covers(face)) else {
+        let Some(tls) = tls.filter(|tls| tls.covers(kind)) else {
             return accepted.map(move |(addr, stream)| (stream, remote(addr, Proof::Nothing))).boxed();
         };
         let handshakes = accepted.map(move |(addr, stream)| {
@@ -130,10 +130,10 @@ impl Port {
                 if accepted.elapsed() > MAX_HANDSHAKE_QUEUE {
                     return None;
                 }
-                tls.accept(face, stream, addr).await.map(|(stream, proof)| (stream, remote(addr, proof)))
+                tls.accept(kind, stream, addr).await.map(|(stream, proof)| (stream, remote(addr, proof)))
             })
         });
-        handshakes.buffer_unordered(most).filter_map(|secured| ready(secured.ok().flatten())).boxed()
+        handshakes.buffer_unordered(limit).filter_map(|secured| ready(secured.ok().flatten())).boxed()
     }
 }
 
@@ -142,7 +142,7 @@ pub(super) struct Accepted {
     stream: BoxStream,
     remote: Remote,
     /// Held while it is one of the connections that share their threads with Raft.
-    _place: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Accepted {
@@ -150,9 +150,9 @@ impl Accepted {
         (stream, remote): (BoxStream, Remote),
         keepalive: Keepalive,
         rate: Rate,
-        place: Option<OwnedSemaphorePermit>,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> Self {
-        Self { stream: remote.link.watch(stream, keepalive, rate), remote, _place: place }
+        Self { stream: remote.link.watch(stream, keepalive, rate), remote, _permit: permit }
     }
 }
 
@@ -164,12 +164,12 @@ impl Connected for Accepted {
     }
 }
 
-/// An accepted connection; gives its place back when dropped.
+/// An accepted connection, which counts against the limit until it is dropped.
 pub struct Connection {
     stream: BoxStream,
     local: Option<SocketAddr>,
     peer: SocketAddr,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Connected for Connection {
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_past_the_most_waits_until_another_ends() {
+    async fn a_connection_over_the_limit_waits_until_another_closes() {
         let env = Env::real();
         let listener = env.net.bind("127.0.0.1:0").await.expect("a free port");
         let addr = listener.local_addr().expect("bound").to_string();
@@ -249,21 +249,22 @@ mod tests {
         for _ in 0..3 {
             clients.push(env.net.connect(&addr).await.expect("the backlog has room"));
         }
-        let one = connections.next().await.expect("accepted").expect("whole");
-        let _two = connections.next().await.expect("accepted").expect("whole");
-        assert!(connections.next().now_or_never().is_none(), "no place is left");
+        let one = connections.next().await.expect("accepted").expect("no error");
+        let _two = connections.next().await.expect("accepted").expect("no error");
+        assert!(connections.next().now_or_never().is_none(), "the limit is reached");
         drop(one);
-        connections.next().await.expect("accepted").expect("whole");
+        connections.next().await.expect("accepted").expect("no error");
     }
 
     #[tokio::test]
-    async fn so_does_one_of_a_listener_that_somebody_else_serves() {
+    async fn the_limit_also_applies_through_the_listener_trait() {
         let env = Env::real();
         let mut listener = Limited::new(env.net.bind("127.0.0.1:0").await.expect("a free port"), 1);
         let addr = listener.local_addr().expect("bound").to_string();
-        let _clients = [env.net.connect(&addr).await, env.net.connect(&addr).await].map(|client| client.expect("room"));
+        let _clients =
+            [env.net.connect(&addr).await, env.net.connect(&addr).await].map(|client| client.expect("connected"));
         let one = listener.accept().await.expect("accepted");
-        assert!(listener.accept().now_or_never().is_none(), "no place is left");
+        assert!(listener.accept().now_or_never().is_none(), "the limit is reached");
         drop(one);
         listener.accept().await.expect("accepted");
     }

@@ -1,13 +1,16 @@
-//! The composition root: builds a node from its configuration and runs it until it is told to stop.
+//! Builds a node from its configuration, and runs it until it is stopped.
 //!
-//! Order of start: bind, so that a taken port is told before the log is touched; recover; take part;
-//! serve. Order of stop: hand leadership over, say "not ready", let calls finish for a while, stop
-//! Raft, let go of the disk.
+//! Startup binds the listeners first, so that a port conflict is reported before the log is touched. It then recovers the data
+//! directory, starts Raft, and serves. Shutdown transfers leadership, reports "not ready", gives calls some time to finish, stops
+//! Raft, and releases the data directory.
 //!
-//! Invariants: a node is ready (for whoever started it) once it recovered and listens, not when a
-//! leader exists, or a rolling start would wait for itself. Everything from outside comes through
-//! [`Surroundings`], so that a whole node runs inside a simulation. No panic is survived but
-//! history's: [`run`] ends the process, and the log tells the next one all it needs.
+//! The public async functions delegate to non-generic functions that return boxed futures. An `async fn` is compiled in the crate
+//! that awaits it, so without these boundaries most of the server and openraft would be compiled in each caller.
+//!
+//! Invariants:
+//! - Startup completes once the node has recovered and listens. It does not wait for a leader, or a rolling start would deadlock.
+//! - The clock, network, randomness and disk come from a [`Platform`], so that a whole node can run in a simulation.
+//! - Under [`run`], a panic outside history's threads aborts the process. The next start recovers from the log.
 
 mod grpc;
 pub mod listen;
@@ -20,9 +23,9 @@ use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::OptionFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
@@ -39,7 +42,8 @@ use crate::api::{self, Api, Mode};
 use crate::auth::Authenticator;
 use crate::auth::audit::Audit;
 use crate::backup::seed::{self, Seed};
-use crate::config::{self, Config, Face};
+pub use crate::compat::node::*;
+use crate::config::{self, Config, ListenerKind};
 use crate::gateway::Gateway;
 use crate::notify::Notifier;
 use crate::raft::membership::bootstrap::BootstrapNode;
@@ -49,7 +53,7 @@ use crate::raft::{self, Fatal, Handle, SkipEntry, Tuning};
 use crate::telemetry::{self, field};
 use crate::{admin, dispatch, history, notify};
 
-/// Why a node did not start, or stopped by itself.
+/// Why a node failed to start, or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot listen on {addr} ({key}): {error}")]
@@ -68,17 +72,17 @@ pub enum Error {
     System(#[from] std::io::Error),
 }
 
-/// What a node takes from outside.
-pub struct Surroundings {
+/// A node's external dependencies, real or simulated.
+pub struct Platform {
     pub env: Env,
     pub disk: Arc<dyn Disk>,
     pub flusher: Flusher,
     pub blocking: Blocking,
-    /// See [`Tuning::stretch_len`]: a simulation has few tombstones.
+    /// See [`Tuning::stretch_len`]. Simulations lower it because they have few tombstones.
     pub stretch_len: u64,
 }
 
-impl Surroundings {
+impl Platform {
     pub fn real() -> Self {
         Self {
             env: Env::real(),
@@ -95,49 +99,81 @@ pub fn check_files(config: &Config) -> Result<(), config::Error> {
     secrets::load(config, Env::real().clock.wall()).map(drop)
 }
 
-/// Runs a node until SIGTERM or SIGINT has drained it. A second signal ends it at once. At SIGHUP the
-/// configuration is read `again`, for what may change while it runs: the log level, certificates and token files.
+/// Runs a node until SIGTERM or SIGINT, and then stops it gracefully. A second signal stops it at once. SIGHUP calls
+/// `load_config`, and applies the settings that can change at runtime: the log level, certificates and token files.
 pub async fn run(
     config: Config,
     level: telemetry::Level,
-    again: impl Fn() -> Result<Config, config::Error>,
+    load_config: impl Fn() -> Result<Config, config::Error>,
 ) -> Result<(), Error> {
-    run_in(Surroundings::real(), config, level, again).await
+    run_in(Platform::real(), config, level, load_config).await
 }
 
-/// The same, wherever it is.
+/// Like [`run`], on a given platform.
 async fn run_in(
-    around: Surroundings,
+    platform: Platform,
     config: Config,
     level: telemetry::Level,
-    again: impl Fn() -> Result<Config, config::Error>,
+    load_config: impl Fn() -> Result<Config, config::Error>,
 ) -> Result<(), Error> {
-    die_of_panics();
+    // `load_config` stays in this small future, so that the boxed one is neither generic nor requires it to be `Send`.
+    let (requests, mut pending) = mpsc::channel(1);
+    let mut running = run_boxed(platform, config, level, requests);
+    loop {
+        tokio::select! {
+            result = &mut running => return result,
+            Some(reply) = pending.recv() => drop(reply.send(load_config())),
+        }
+    }
+}
+
+/// Asks [`run_in`] to load the configuration again.
+type ConfigRequests = mpsc::Sender<oneshot::Sender<Result<Config, config::Error>>>;
+
+#[inline(never)]
+fn run_boxed(
+    platform: Platform,
+    config: Config,
+    level: telemetry::Level,
+    requests: ConfigRequests,
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(supervise(platform, config, level, requests))
+}
+
+async fn supervise(
+    platform: Platform,
+    config: Config,
+    level: telemetry::Level,
+    requests: ConfigRequests,
+) -> Result<(), Error> {
+    abort_on_panic();
     listen::raise_open_file_limit();
     let mut signals = Signals::new()?;
     let mut hangup = signal(SignalKind::hangup())?;
-    machine::salt([around.env.random.next(), around.env.random.next()]);
+    machine::salt([platform.env.random.next(), platform.env.random.next()]);
     let mut certificates = CertificateFiles::new(config.clone());
     let mut node = tokio::select! {
-        started = Node::start(&config, around) => started?,
-        // It serves nobody yet, and recovers from any end.
+        started = Node::start(&config, platform) => started?,
+        // The node serves nobody yet, and startup is safe to interrupt.
         () = signals.next() => return Ok(()),
     };
-    // Without a service manager there is nobody to tell.
+    // There may be no service manager to notify.
     let _ = sd_notify::notify(false, &[sd_notify::NotifyState::Ready]);
-    let mut in_force = config.log.level.clone();
+    let mut current_level = config.log.level.clone();
     let has_tls = node.secrets.tls.is_some();
     let stopped = loop {
         tokio::select! {
             error = node.failed() => break Err(error),
             () = signals.next() => break Ok(()),
             Some(()) = hangup.recv() => {
-                let read = again();
+                let (reply, loaded) = oneshot::channel();
+                let _ = requests.send(reply).await;
+                let Ok(read) = loaded.await else { continue };
                 if let Ok(read) = &read {
                     certificates = CertificateFiles::new(read.clone());
                     node.reload(read);
                 }
-                reload(&config, &mut in_force, &level, read);
+                reload(&config, &mut current_level, &level, read);
             }
             () = certificates.changed(), if has_tls => certificates.reload(&node.secrets),
         }
@@ -158,9 +194,14 @@ async fn run_in(
     Ok(())
 }
 
-/// What SIGHUP does with the configuration that was read again.
-fn reload(started: &Config, in_force: &mut String, level: &telemetry::Level, again: Result<Config, config::Error>) {
-    let read = match again {
+/// Applies a reloaded log level, and warns about changed settings that need a restart.
+fn reload(
+    started: &Config,
+    current_level: &mut String,
+    level: &telemetry::Level,
+    loaded: Result<Config, config::Error>,
+) {
+    let read = match loaded {
         Ok(read) => read,
         Err(error) => return tracing::error!(%error, "SIGHUP: nothing was changed"),
     };
@@ -169,18 +210,18 @@ fn reload(started: &Config, in_force: &mut String, level: &telemetry::Level, aga
     if others != *started || (read.tls.mode(), read.tls.admin) != (started.tls.mode(), started.tls.admin) {
         tracing::warn!("SIGHUP: some changed settings take effect only after a restart");
     }
-    let tell = || tracing::info!(from = *in_force, to = read.log.level, "SIGHUP: reloaded log.level");
-    // Said while it can be heard: before a quieter level, after a louder one.
-    let heard = tracing::enabled!(tracing::Level::INFO);
-    if heard {
-        tell();
+    let log_change = || tracing::info!(from = *current_level, to = read.log.level, "SIGHUP: reloaded log.level");
+    // Log the change while INFO is enabled: before switching to a quieter level, or after switching to a more verbose one.
+    let is_logged = tracing::enabled!(tracing::Level::INFO);
+    if is_logged {
+        log_change();
     }
     match level.set(&read.log.level) {
-        Ok(()) if !heard => tell(),
+        Ok(()) if !is_logged => log_change(),
         Ok(()) => {}
         Err(error) => return tracing::error!(%error, "SIGHUP: nothing was changed"),
     }
-    *in_force = read.log.level;
+    *current_level = read.log.level;
 }
 
 /// A running node. Dropping it leaves its tasks to the runtime; see [`Node::stop`].
@@ -188,32 +229,41 @@ pub struct Node {
     handle: Handle,
     secrets: Secrets,
     fatal: mpsc::Receiver<Fatal>,
-    /// Listeners that serve; one ends only when it is told to.
+    /// The listeners' tasks, which end only on shutdown or failure.
     listeners: Vec<(&'static str, JoinHandle<()>)>,
     pump: JoinHandle<()>,
     services: JoinHandle<()>,
     notifier: JoinHandle<()>,
-    /// No new work: streams are sent away, health says so.
+    /// Cancelled first on shutdown: health checks fail, and worker streams get `Goaway`.
     leaving: CancellationToken,
-    /// Connections are to finish.
+    /// Cancelled to close gRPC connections gracefully.
     closing: CancellationToken,
-    /// The latest of all: health and metrics over HTTP.
+    /// Cancelled last, to stop the admin listener.
     ended: CancellationToken,
 }
 
 impl Node {
-    /// Binds, recovers, takes part and serves.
-    pub async fn start(config: &Config, around: Surroundings) -> Result<Self, Error> {
-        let Surroundings { env, disk, flusher, blocking, stretch_len } = around;
+    /// Binds the listeners, recovers the data directory, starts Raft, and begins to serve.
+    pub async fn start(config: &Config, platform: Platform) -> Result<Self, Error> {
+        Self::start_boxed(config, platform).await
+    }
+
+    #[inline(never)]
+    fn start_boxed(config: &Config, platform: Platform) -> BoxFuture<'_, Result<Self, Error>> {
+        Box::pin(Self::assemble(config, platform))
+    }
+
+    async fn assemble(config: &Config, platform: Platform) -> Result<Self, Error> {
+        let Platform { env, disk, flusher, blocking, stretch_len } = platform;
         let (tls, tokens) = secrets::load(config, env.clock.wall())?;
         let client = bind(&env, "listen.client", &config.listen.client).await?;
         let peer = bind(&env, "listen.peer", &config.listen.peer).await?;
         let admin = bind(&env, "listen.admin", &config.listen.admin).await?;
         let admin_bound = admin.local_addr()?;
         let member = Member {
-            peer_addr: config.advertised_at(Face::Peer, peer.local_addr()?),
-            client_addr: config.advertised_at(Face::Client, client.local_addr()?),
-            admin_addr: config.advertised_at(Face::Admin, admin_bound),
+            peer_addr: config.advertised_at(ListenerKind::Peer, peer.local_addr()?),
+            client_addr: config.advertised_at(ListenerKind::Client, client.local_addr()?),
+            admin_addr: config.advertised_at(ListenerKind::Admin, admin_bound),
             incarnation: 0,
         };
         tracing::info!(
@@ -227,16 +277,18 @@ impl Node {
 
         let (leaving, closing, ended) = (CancellationToken::new(), CancellationToken::new(), CancellationToken::new());
         let (ready, is_ready) = watch::channel(None);
-        let (most_clients, most) = listen::connection_limits(config.limits.connections);
-        let port = |face, listener, most| Port { face, listener, most, tls: tls.clone(), handshakes: None };
-        let mut listeners =
-            vec![("admin", tokio::spawn(serve_admin(port(Face::Admin, admin, most), is_ready, ended.clone())))];
+        let (client_limit, limit) = listen::connection_limits(config.limits.connections);
+        let port = |kind, listener, limit| Port { kind, listener, limit, tls: tls.clone(), handshakes: None };
+        let mut listeners = vec![(
+            "admin",
+            tokio::spawn(serve_admin(port(ListenerKind::Admin, admin, limit), is_ready, ended.clone())),
+        )];
 
         let seed = match blocking {
             Blocking::Threads => Seed::find(&config.data_dir)?,
             Blocking::Inline => None,
         };
-        let claim = claim_home(config, &env, disk, flusher, blocking).await?;
+        let claim = lock_data_dir(config, &env, disk, flusher, blocking).await?;
         let audit = start_audit(config, &env, blocking)?;
         let options = raft::Options {
             node: config.node,
@@ -252,11 +304,11 @@ impl Node {
         let detected_limit = detects_memory_limit(config, blocking).then_some(options.tuning.memory_limit_bytes);
         let started = raft::start_seeded(options, seed).await?;
 
-        let (to_dispatch, pump) = dispatch::new(started.handle.clone(), &env);
+        let (dispatcher, pump) = dispatch::new(started.handle.clone(), &env);
         let pump = tokio::spawn(pump.run(leaving.clone()));
         let history = start_history(config, &started.handle, &env, blocking, &leaving);
         let notified = notify::Counts::default();
-        let notifier = Notifier::new(started.handle.clone(), to_dispatch.clone(), env.clone(), notified.clone());
+        let notifier = Notifier::new(started.handle.clone(), dispatcher.clone(), env.clone(), notified.clone());
         let notifier = tokio::spawn(notifier.allowing(config.webhooks.allow.clone()).run(leaving.clone()));
         let mut auth = Authenticator::new(started.handle.clone(), env.clock.clone(), tokens, audit);
         auth.peers_authenticated = tls.as_ref().is_some_and(|tls| tls.is_required());
@@ -264,7 +316,7 @@ impl Node {
         secrets.set_certificate_policy(config);
         let api = Api::with_auth(
             started.handle.clone(),
-            to_dispatch.clone(),
+            dispatcher.clone(),
             history.clone(),
             env.clone(),
             secrets.auth.clone(),
@@ -272,11 +324,13 @@ impl Node {
         let routes = api.routes(Mode::Peer).add_service(started.peer);
         let server = raft::peer_server::configure(Server::builder());
         let service = |server, routes, keepalive| grpc::Service { server, routes, keepalive, closing: closing.clone() };
-        listeners.push(service(server, routes, config.keepalive.to_peers()).spawn(port(Face::Peer, peer, most), None));
-        let (client, routes) = (port(Face::Client, client, most_clients), api.routes(Mode::Client));
-        let gateway = Arc::new(Gateway::new(routes.clone(), secrets.auth.clone(), config, admin_bound, most));
+        listeners.push(
+            service(server, routes, config.keepalive.to_peers()).spawn(port(ListenerKind::Peer, peer, limit), None),
+        );
+        let (client, routes) = (port(ListenerKind::Client, client, client_limit), api.routes(Mode::Client));
+        let gateway = Arc::new(Gateway::new(routes.clone(), secrets.auth.clone(), config, admin_bound, limit));
         // A simulation has one thread.
-        let overflow = (blocking == Blocking::Threads).then(|| grpc::Overflow::new(to_dispatch)).transpose()?;
+        let overflow = (blocking == Blocking::Threads).then(|| grpc::Overflow::new(dispatcher)).transpose()?;
         listeners.push(service(api::server(), routes, config.keepalive.to_clients()).spawn(client, overflow));
         let services = tokio::spawn({
             let (leaving, tls, raft) = (leaving.clone(), tls.clone(), started.handle.clone());
@@ -291,7 +345,7 @@ impl Node {
         });
         let sources = admin::Sources { raft: started.handle.clone(), history, notified, leaving: leaving.clone() };
         let sources = admin::Served { sources, auth: Some(secrets.auth.clone()), tls, gateway: Some(gateway) };
-        // Nobody listens only when the admin listener failed, which `failed` tells.
+        // This fails only if the admin listener has ended, which `failed` reports.
         let _ = ready.send(Some(sources));
         tracing::info!({ field::NODE } = config.node, "recovered and listening");
         Ok(Self {
@@ -318,11 +372,11 @@ impl Node {
         &self.handle
     }
 
-    /// Waits until the node cannot go on, and tells why.
+    /// Waits for a fatal error.
     pub async fn failed(&mut self) -> Error {
         let ended = futures::future::select_all(self.listeners.iter_mut().map(|(name, task)| {
             Box::pin(async move {
-                // Why a task ended was told where it ended.
+                // The task has logged its own error.
                 let _ = task.await;
                 *name
             })
@@ -336,39 +390,52 @@ impl Node {
         }
     }
 
-    /// Leaves as a good neighbour: hands leadership over, lets calls finish, flushes.
+    /// Stops gracefully: transfers leadership, lets calls finish, and flushes the log.
     pub async fn stop(self) {
-        // First, so that streams are sent to who leads next.
+        self.stop_boxed().await;
+    }
+
+    #[inline(never)]
+    fn stop_boxed(self) -> BoxFuture<'static, ()> {
+        Box::pin(self.drain())
+    }
+
+    async fn drain(self) {
+        // Transfer first, so that `Goaway` can name the new leader.
         self.handle.hand_over().await;
         self.leaving.cancel();
         self.closing.cancel();
         let deadline = tokio::time::Instant::now() + Duration::from_millis(limits::SHUTDOWN_CALLS_MS);
-        // Calls finish while Raft still runs. What peers stream to it ends only with it.
-        let (of_clients, others): (Vec<_>, Vec<_>) =
-            self.listeners.into_iter().partition(|(name, _)| *name == "client");
-        end(of_clients, deadline).await;
+        // Client calls need Raft in order to finish. Peer streams end only once Raft has stopped.
+        let (clients, others): (Vec<_>, Vec<_>) = self.listeners.into_iter().partition(|(name, _)| *name == "client");
+        join_listeners(clients, deadline).await;
         self.services.abort();
         self.notifier.abort();
         self.pump.abort();
         self.handle.halt().await;
         self.ended.cancel();
-        end(others, deadline).await;
+        join_listeners(others, deadline).await;
     }
 
-    /// Stops as it is.
+    /// Stops at once, without transferring leadership or waiting for calls.
     pub async fn halt(self) {
+        self.halt_boxed().await;
+    }
+
+    #[inline(never)]
+    fn halt_boxed(self) -> BoxFuture<'static, ()> {
         for (_, task) in &self.listeners {
             task.abort();
         }
         self.services.abort();
         self.notifier.abort();
         self.pump.abort();
-        self.handle.halt().await;
+        Box::pin(async move { self.handle.halt().await })
     }
 }
 
-/// Waits for the listeners' last connections.
-async fn end(listeners: Vec<(&'static str, JoinHandle<()>)>, deadline: tokio::time::Instant) {
+/// Waits for the listeners' connections to close, and aborts them at the deadline.
+async fn join_listeners(listeners: Vec<(&'static str, JoinHandle<()>)>, deadline: tokio::time::Instant) {
     for (name, task) in listeners {
         let abort = task.abort_handle();
         if tokio::time::timeout_at(deadline, task).await.is_err() {
@@ -382,7 +449,7 @@ async fn bind(env: &Env, key: &'static str, addr: &str) -> Result<Box<dyn Listen
     env.net.bind(addr).await.map_err(|error| Error::Bind { key, addr: addr.to_owned(), error })
 }
 
-async fn claim_home(
+async fn lock_data_dir(
     config: &Config,
     env: &Env,
     disk: Arc<dyn Disk>,
@@ -401,18 +468,18 @@ async fn claim_home(
 }
 
 fn bootstrap_list(config: &Config, member: &Member) -> Vec<BootstrapNode> {
-    let of = |(node, peer_addr): (u64, String)| {
+    let entry = |(node, peer_addr): (u64, String)| {
         let own = node == config.node;
-        // The addresses of the others are learned when they answer.
-        let told = |addr: &String| if own { addr.clone() } else { String::new() };
+        // The other nodes' addresses are learned from their responses.
+        let if_own = |addr: &String| if own { addr.clone() } else { String::new() };
         BootstrapNode {
             node,
             peer_addr: if own { member.peer_addr.clone() } else { peer_addr },
-            client_addr: told(&member.client_addr),
-            admin_addr: told(&member.admin_addr),
+            client_addr: if_own(&member.client_addr),
+            admin_addr: if_own(&member.admin_addr),
         }
     };
-    config.peers().into_iter().map(of).collect()
+    config.peers().into_iter().map(entry).collect()
 }
 
 /// A simulation must not depend on the host.
@@ -442,7 +509,7 @@ fn tuning(config: &Config, stretch_len: u64, blocking: Blocking) -> Tuning {
     }
 }
 
-/// A simulation has one thread and no disk of its own kind: history is in memory there.
+/// A simulation keeps history in memory, because the store needs a thread and a real disk.
 fn start_history(
     config: &Config,
     raft: &Handle,
@@ -453,13 +520,13 @@ fn start_history(
     if !config.history.enabled {
         return history::Handle::disabled(config.node);
     }
-    let home = match blocking {
-        Blocking::Threads => history::Home::Disk(config.data_dir.join("history")),
-        Blocking::Inline => history::Home::Memory,
+    let location = match blocking {
+        Blocking::Threads => history::Location::Disk(config.data_dir.join("history")),
+        Blocking::Inline => history::Location::Memory,
     };
     let keep =
         history::Keep { age_ms: config.history.keep.as_millis() as u64, bytes: config.history.max_size.as_u64() };
-    history::Handle::start(raft, home, keep, env, leaving.clone())
+    history::Handle::start(raft, location, keep, env, leaving.clone())
 }
 
 /// A simulation writes no real files.
@@ -494,18 +561,17 @@ impl Signals {
     }
 }
 
-/// A task that panicked would leave a node that looks alive. The process ends instead, before a
-/// half-made step can be acted on; the cluster and the log cover it. Only history's own threads may
-/// panic: what they do is derived, caught and begun anew.
-fn die_of_panics() {
+/// Makes a panic abort the process. Otherwise a panicked task would leave a node that looks healthy, and could act on a partial
+/// update. History's threads are exempt, because their data is derived and their panics are caught.
+fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         print(info);
-        if history::is_its_panic() {
+        if history::is_history_thread() {
             return;
         }
         if let Some(fatal) = raft::died_applying() {
-            // Straight to stderr, like the panic itself: nothing buffers on the way to the abort.
+            // Write directly to stderr, because buffered output is lost in the abort.
             let _ = writeln!(std::io::stderr(), "{fatal}");
         }
         std::process::abort();

@@ -13,7 +13,7 @@ use crate::auth::{self, Authenticator, CertificatePolicy, LocalTokens, TokenHash
 use crate::config::{self, Config, Problem};
 use crate::tls::Tls;
 
-/// Reads and validates them.
+/// Reads and validates the certificates and token files.
 pub(super) fn load(config: &Config, now: Wall) -> Result<(Option<Arc<Tls>>, LocalTokens), config::Error> {
     match (Tls::load(config, now), tokens(config)) {
         (Ok(tls), Ok(tokens)) => Ok((tls, tokens)),

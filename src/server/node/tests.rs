@@ -1,4 +1,4 @@
-//! What a whole process does, tried out in a child of this one.
+//! Tests of process-wide behaviour, which run this test binary again as a child process.
 
 use std::future::pending;
 use std::io;
@@ -12,79 +12,79 @@ use futures::future::BoxFuture;
 use rustix::process::{Signal, getpid, kill_process};
 use wharf_base::env::{BoxStream, Env, Listener, Net};
 
-use super::{Surroundings, die_of_panics, run_in};
+use super::{Platform, abort_on_panic, run_in};
 use crate::config::Config;
 use crate::{raft, telemetry};
 
-/// Makes this test's process the child that panics, and says where.
+/// Set in the child process. Its value says where to panic.
 const CHILD: &str = "WHARF_TEST_PANICS";
-const THIS: &str = "node::tests::a_panic_in_a_task_ends_the_process_and_names_the_log_entry_it_came_from";
+const THIS: &str = "node::tests::a_panic_aborts_the_process_and_names_the_log_entry";
 const SIGABRT: i32 = 6;
 const ENTRY: Bytes = Bytes::from_static(b"an entry");
 
 #[test]
-fn a_panic_in_a_task_ends_the_process_and_names_the_log_entry_it_came_from() {
-    if let Ok(place) = std::env::var(CHILD) {
-        return panic_in_a_task(&place);
+fn a_panic_aborts_the_process_and_names_the_log_entry() {
+    if let Ok(location) = std::env::var(CHILD) {
+        return panic_in_a_task(&location);
     }
     let crc = crc32c::crc32c(&ENTRY);
-    for (place, names_it) in [("applying", true), ("elsewhere", false)] {
-        let program = std::env::current_exe().expect("this program has a file");
-        let mut child = Command::new(program);
-        let child = child.args(["--exact", THIS, "--nocapture"]).env(CHILD, place).output().expect("it runs");
-        let said = String::from_utf8_lossy(&child.stderr);
-        assert_eq!(child.status.signal(), Some(SIGABRT), "{place}: {:?}, {said}", child.status);
-        assert!(said.contains("planted"), "{place}: {said}");
+    for (location, names_it) in [("applying", true), ("elsewhere", false)] {
+        let binary = std::env::current_exe().expect("the path of this binary");
+        let mut child = Command::new(binary);
+        let child = child.args(["--exact", THIS, "--nocapture"]).env(CHILD, location).output().expect("the child runs");
+        let stderr = String::from_utf8_lossy(&child.stderr);
+        assert_eq!(child.status.signal(), Some(SIGABRT), "{location}: {:?}, {stderr}", child.status);
+        assert!(stderr.contains("planted"), "{location}: {stderr}");
         let entry = "log entry 7 cannot be applied";
-        let way_out = format!("recovery.skip_entry = {{ index = 7, crc = {crc} }}");
-        assert_eq!(said.contains(entry) && said.contains(&way_out), names_it, "{place}: {said}");
+        let advice = format!("recovery.skip_entry = {{ index = 7, crc = {crc} }}");
+        assert_eq!(stderr.contains(entry) && stderr.contains(&advice), names_it, "{location}: {stderr}");
     }
 }
 
-/// Survived, it would exit in good order.
-fn panic_in_a_task(place: &str) {
-    die_of_panics();
-    let applying = place == "applying";
+/// If the panic did not abort, the child would exit successfully.
+fn panic_in_a_task(location: &str) {
+    abort_on_panic();
+    let applying = location == "applying";
     let plant = || -> () { panic!("planted") };
     let task = async move { if applying { raft::applying(7, &ENTRY, plant) } else { plant() } };
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    // Without the hook the panic ends here, as an error that somebody may overlook.
+    // Without the hook, the panic would only become this `JoinError`.
     let _ = runtime.block_on(async { tokio::spawn(task).await });
 }
 
-/// Makes this test's process the node that is stopped.
+/// Set in the child process that runs the node.
 const NODE: &str = "WHARF_TEST_STOPS";
 
 #[test]
-fn a_node_that_is_still_starting_stops_when_it_is_told() {
+fn sigterm_stops_a_node_during_startup() {
     if std::env::var_os(NODE).is_some() {
-        return stop_while_it_starts();
+        return stop_during_startup();
     }
-    let program = std::env::current_exe().expect("this program has a file");
-    let this = "node::tests::a_node_that_is_still_starting_stops_when_it_is_told";
-    let mut child = Command::new(program);
-    let child = child.args(["--exact", this, "--nocapture"]).env(NODE, "1").output().expect("it runs");
+    let binary = std::env::current_exe().expect("the path of this binary");
+    let this = "node::tests::sigterm_stops_a_node_during_startup";
+    let mut child = Command::new(binary);
+    let child = child.args(["--exact", this, "--nocapture"]).env(NODE, "1").output().expect("the child runs");
     assert!(child.status.success(), "{:?}, {}", child.status, String::from_utf8_lossy(&child.stderr));
 }
 
-fn stop_while_it_starts() {
-    let env = Env { net: Arc::new(Slow), ..Env::real() };
-    let around = Surroundings { env, ..Surroundings::real() };
-    let level = telemetry::init("info", false).expect("this process has no logs yet");
+fn stop_during_startup() {
+    let env = Env { net: Arc::new(HangingNet), ..Env::real() };
+    let platform = Platform { env, ..Platform::real() };
+    let level = telemetry::init("info", false).expect("logging is not initialized yet");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let stopped = runtime.block_on(async {
-        let run = run_in(around, Config::default(), level, || Ok(Config::default()));
+        let run = run_in(platform, Config::default(), level, || Ok(Config::default()));
         tokio::time::timeout(Duration::from_secs(20), run).await
     });
-    stopped.expect("it does not wait for its start").expect("an end in good order");
+    stopped.expect("it stops without finishing its startup").expect("a clean exit");
 }
 
-/// A start without end, in which SIGTERM comes.
-struct Slow;
+/// A network whose `bind` raises SIGTERM and never returns.
+struct HangingNet;
 
-impl Net for Slow {
+impl Net for HangingNet {
     fn bind<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        kill_process(getpid(), Signal::TERM).expect("this process is there");
+        kill_process(getpid(), Signal::TERM).expect("the signal is sent");
         Box::pin(pending())
     }
 

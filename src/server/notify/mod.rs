@@ -1,14 +1,14 @@
-//! What the leader does for alerts beside the state: calls webhooks, and reports the nodes' alarms.
+//! The leader's side effects for alerts: calling webhooks, and reporting node alarms.
 //!
-//! Invariants: a firing is a package in the queue `wharf/alerts` before anybody calls anything, and it is completed only
-//! after its webhook answered 2xx; so it is delivered at least once, whoever dies. There is one session for the whole
-//! cluster, which the next leader takes up with all that the last one had under way. At most `NOTIFY_IN_FLIGHT` calls are under way,
-//! each bounded in time and in bytes; redirects are not followed. No log tells a webhook's path or query. Without
-//! alerts that call webhooks or mind alarms nothing is proposed and nobody is dialled. By https:// nothing is told to a
-//! host before its certificate is found good.
+//! The state machine decides when an alert fires, and puts each webhook call in the queue `wharf/alerts` as a package. The
+//! [`Notifier`] is an in-process worker for that queue, so retries follow from the queue's leases, attempts and backoff.
 //!
-//! Absent on purpose: when an alert fires, and when a call is tried again (the machine: a queue's leases, attempts and
-//! backoff), and certificates of its own.
+//! Invariants:
+//! - A package is completed only after a 2xx response, so each firing is delivered at least once.
+//! - The cluster has one notifier session. A new leader resumes it, with the calls that were in flight.
+//! - At most `NOTIFY_IN_FLIGHT` calls run at once, each limited in time and size. Redirects are not followed.
+//! - A webhook's path and query are never logged. Over HTTPS, nothing is sent before the server's certificate is verified.
+//! - Unless an alert has a webhook or watches alarms, nothing is proposed and no connection is made.
 
 mod alarms;
 mod post;
@@ -36,9 +36,9 @@ use crate::dispatch::{Message, Stream, Taken};
 use crate::raft::handle::{Lane, ProposeError};
 use crate::{dispatch, raft};
 
-const LOOK: Duration = Duration::from_millis(limits::NOTIFY_LOOK_MS);
+const CHECK_INTERVAL: Duration = Duration::from_millis(limits::NOTIFY_LOOK_MS);
 
-/// What a node counts since it started. Cheap to clone.
+/// Webhook counters since the node started. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Counts(Arc<Counters>);
 
@@ -49,18 +49,18 @@ struct Counters {
 }
 
 impl Counts {
-    /// Webhooks that answered 2xx.
+    /// Calls that returned 2xx.
     pub fn delivered(&self) -> u64 {
         self.0.delivered.load(Ordering::Relaxed)
     }
 
-    /// Calls of webhooks that did not.
+    /// Calls that failed.
     pub fn failed(&self) -> u64 {
         self.0.failed.load(Ordering::Relaxed)
     }
 }
 
-/// See the module. Run it for as long as the node lives.
+/// The task that calls webhooks and reports alarms. A node runs exactly one.
 pub struct Notifier {
     raft: raft::Handle,
     dispatch: dispatch::Handle,
@@ -68,7 +68,7 @@ pub struct Notifier {
     counts: Counts,
     trust: tls::Trust,
     allow: Vec<ipnet::IpNet>,
-    /// Alerts whose webhook did not answer well the last time, and the session if it was refused: told once.
+    /// The alerts whose last call failed, and the session if it was rejected. Used to log each failure only once.
     failing: Mutex<BTreeSet<String>>,
 }
 
@@ -82,7 +82,7 @@ impl Notifier {
         Self { allow, ..self }
     }
 
-    /// Calls and reports while this node leads, until `stop`.
+    /// Runs until `stop`. It is idle while this node is not the leader.
     pub async fn run(self, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
@@ -97,18 +97,18 @@ impl Notifier {
             if standing.wait_for(|standing| standing.leading.is_some()).await.is_err() {
                 return;
             }
-            if self.wanted() {
+            if self.has_webhooks() {
                 self.serve().await;
             }
-            sleep(LOOK).await;
+            sleep(CHECK_INTERVAL).await;
         }
     }
 
-    fn wanted(&self) -> bool {
+    fn has_webhooks(&self) -> bool {
         self.raft.view(|machine| machine.calls_webhooks())
     }
 
-    /// Works the queue of webhooks until this node leads no more, or nothing is to be called.
+    /// Works the webhook queue until this node loses leadership or no webhooks are left.
     async fn serve(&self) {
         let Ok(attachment) = self.dispatch.attach(NOTIFIER) else { return };
         let stream = attachment.stream().clone();
@@ -128,41 +128,41 @@ impl Notifier {
                 }
                 return;
             }
-            // Whoever leads next opens it.
+            // The next attempt, or the next leader, opens it.
             Err(_) => return,
         }
-        let mut under_way = BTreeSet::new();
-        let (mut calls, mut words) = (FuturesUnordered::new(), FuturesUnordered::new());
-        let mut look = interval(LOOK);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut in_flight = BTreeSet::new();
+        let (mut calls, mut heartbeats) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut timer = interval(CHECK_INTERVAL);
+        timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
-                Some(fence) = calls.next() => drop(under_way.remove(&fence)),
-                Some(()) = words.next() => {}
+                Some(fence) = calls.next() => drop(in_flight.remove(&fence)),
+                Some(()) = heartbeats.next() => {}
                 taken = stream.outbox.taken() => match taken {
                     Taken::Message(Message::Deliver(deliveries)) => {
                         for delivery in self.raft.load_deliveries(deliveries).await {
                             let fence = delivery.fence.0;
                             stream.received(fence);
-                            if under_way.insert(fence) {
+                            if in_flight.insert(fence) {
                                 calls.push(self.call(&stream, delivery));
                             }
                         }
                     }
-                    // A lease ran out: nothing more comes until the session is heard from.
+                    // A lease expired, so the session gets no deliveries until it reports activity.
                     Taken::Message(Message::Revoke { .. }) => {
-                        words.push(self.settle(Op::Heard(Heard { speaker: Some(stream.speaker()) })));
+                        heartbeats.push(self.settle(Op::Heard(Heard { speaker: Some(stream.speaker()) })));
                     }
                     Taken::Message(_) | Taken::Settled(_) => {}
-                    // The next leader, or the next round, takes the session up, and calls again what is not settled.
+                    // Whoever resumes the session repeats the calls that were not settled.
                     Taken::End(_) => {
                         while calls.next().await.is_some() {}
                         return;
                     }
                 },
-                _ = look.tick() => {
-                    if under_way.is_empty() && !self.wanted() {
+                _ = timer.tick() => {
+                    if in_flight.is_empty() && !self.has_webhooks() {
                         let epoch = stream.epoch().map_or(0, |epoch| epoch.0);
                         let close = CloseSession { session: NOTIFIER.to_owned(), epoch };
                         self.propose(Op::CloseSession(close)).await;
@@ -173,14 +173,14 @@ impl Notifier {
         }
     }
 
-    /// Calls the webhook of one firing and settles it; gives its fence.
+    /// Calls the webhook for one firing, and settles its package. Returns the fence.
     async fn call(&self, stream: &Stream, delivery: Delivery) -> u64 {
         let body = &delivery.body;
         let alert = body.labels().iter().find(|(key, _)| **key == *ALERT).map_or("", |(_, alert)| alert);
         let (queue, id, fence) = (body.queue().to_string(), body.id().to_string(), delivery.fence.0);
         let speaker = || Some(stream.speaker());
-        let answer = self.post(alert, &id, &delivery).await;
-        let op = match &answer {
+        let response = self.post(alert, &id, &delivery).await;
+        let op = match &response {
             Ok(code) => {
                 self.counts.0.delivered.fetch_add(1, Ordering::Relaxed);
                 let result = format!("HTTP {code}").into();
@@ -198,15 +198,15 @@ impl Notifier {
                 Op::Fail(Fail { speaker: speaker(), failed: vec![failed] })
             }
         };
-        self.tell(alert, answer);
+        self.log_result(alert, response);
         self.settle(op).await;
         fence
     }
 
-    /// Only the first failure of a row, and the end of the row.
-    fn tell(&self, alert: &str, answer: Result<u16, post::Failure>) {
+    /// Above debug level, it logs only an alert's first failure and its recovery.
+    fn log_result(&self, alert: &str, response: Result<u16, post::Failure>) {
         let mut failing = self.failing.lock();
-        match answer {
+        match response {
             Ok(code) => {
                 tracing::debug!(alert, code, "webhook delivered");
                 if failing.remove(alert) {
@@ -221,11 +221,11 @@ impl Notifier {
     }
 
     async fn post(&self, alert: &str, id: &str, delivery: &Delivery) -> Result<u16, post::Failure> {
-        // As the alert is now: one that was made anew with another URL gets what waited for it.
+        // Use the alert's current settings, so that pending firings follow a changed URL.
         let view = self.raft.view(|machine| machine.alert_named(alert));
         let alert = view.map(|view| view.alert).unwrap_or_default();
         let hook = Webhook::parse(&alert.webhook).map_err(|_| post::Failure::NoWebhook)?;
-        // An alert that is deleted and made anew counts from 1 again.
+        // A recreated alert numbers its firings from 1 again, so add the creation time.
         let id = format!("{id}@{}", delivery.body.create().0);
         let firing = post::Firing {
             id: &id,
@@ -238,7 +238,7 @@ impl Notifier {
         post::post(&self.env, &self.trust, &hook, firing).await
     }
 
-    /// Says it until it is known, for as long as the lease may last.
+    /// Retries a proposal until it gets a result, for at most the length of a lease.
     async fn settle(&self, op: Op) {
         let until = Instant::now() + Duration::from_millis(limits::WEBHOOK_LEASE_MS);
         while Instant::now() < until {
@@ -250,7 +250,7 @@ impl Notifier {
         }
     }
 
-    /// What becomes of it the state tells.
+    /// Proposes once. A failure shows in the state, and the caller tries again.
     async fn propose(&self, op: Op) {
         if let Ok(Err(reject)) = self.try_propose(op).await {
             tracing::debug!(?reject, "notifier command rejected");

@@ -1,4 +1,4 @@
-//! One call of a webhook.
+//! Makes one webhook call: connects, signs, sends the POST and interprets the status.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,21 +18,21 @@ use wharf_base::types::{Wall, Webhook, limits};
 use super::targets::Targets;
 use super::tls::{self, Trust};
 
-/// What is told.
+/// The content of a call.
 #[derive(Default)]
 pub struct Firing<'a> {
-    /// The same each time that it is called, and no other's ever, so that a receiver knows a repeat.
+    /// Unique to the firing and the same for each attempt, so that the receiver can deduplicate.
     pub id: &'a str,
-    /// 1 for the first.
+    /// Starts at 1.
     pub attempt: u32,
     pub payload: Bytes,
     pub headers: BTreeMap<String, String>,
-    /// The key of its signature. Empty: none.
+    /// The HMAC key. If it is empty, the call is not signed.
     pub secret: &'a str,
     pub targets: Targets<'a>,
 }
 
-/// Why a call did not count. Shows no more of the URL than its host.
+/// Why a call failed. The messages include only the host and port of the URL.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     #[error("the alert was deleted or no longer has a webhook")]
@@ -44,9 +44,9 @@ pub enum Failure {
     #[error("TLS handshake with {addr} failed: {error}")]
     Tls { addr: String, error: tls::Error },
     #[error("request to {addr} failed: {error}")]
-    Broken { addr: String, error: hyper::Error },
+    Request { addr: String, error: hyper::Error },
     #[error("{addr} did not respond within {ms} ms")]
-    Late { addr: String, ms: u64 },
+    Timeout { addr: String, ms: u64 },
     #[error("{addr} returned HTTP {code}{}", redirect(*code))]
     Refused { addr: String, code: u16, retry_after_ms: Option<u64> },
     #[error("cannot build the HTTP request: {0}")]
@@ -57,15 +57,15 @@ fn redirect(code: u16) -> &'static str {
     if (300..400).contains(&code) { ": redirects are not followed" } else { "" }
 }
 
-/// POSTs it; gives the code of an answer that is 2xx. The answer's body is not read.
+/// Sends the firing, and returns the status code if it is 2xx. The response body is not read.
 pub async fn post(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) -> Result<u16, Failure> {
     let (ms, attempt) = (limits::NOTIFY_ANSWER_MS, u64::from(firing.attempt));
-    let answer = timeout(Duration::from_millis(ms), exchange(env, trust, hook, firing)).await;
-    let answer = answer.map_err(|_| Failure::Late { addr: hook.addr(), ms })??;
-    match answer.status.as_u16() {
+    let response = timeout(Duration::from_millis(ms), exchange(env, trust, hook, firing)).await;
+    let response = response.map_err(|_| Failure::Timeout { addr: hook.addr(), ms })??;
+    match response.status.as_u16() {
         code @ 200..300 => Ok(code),
         code => {
-            let header = answer.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
+            let header = response.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
             let requested = header.and_then(|value| retry_after_ms(value, env.clock.wall()));
             // At least a second per attempt so far: `Retry-After: 0` must not use up all attempts at once.
             let retry_after_ms = requested.map(|ms| ms.max(attempt * 1_000).min(limits::WEBHOOK_RETRY_AFTER_MS));
@@ -126,19 +126,19 @@ async fn exchange(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) 
         let secure = trust.secure(hook.name(), stream).await;
         stream = secure.map_err(|error| Failure::Tls { addr: addr.clone(), error })?;
     }
-    let broken = |error| Failure::Broken { addr: addr.clone(), error };
+    let request_failed = |error| Failure::Request { addr: addr.clone(), error };
     let mut builder = http1::Builder::new();
     builder.max_buf_size(limits::NOTIFY_HEAD_BYTES);
-    let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    let answer = sender.send_request(request);
-    tokio::pin!(answer, connection);
-    // The connection moves only while it is polled; it may end when the answer is there already.
-    let answer = tokio::select! {
+    let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(request_failed)?;
+    let response = sender.send_request(request);
+    tokio::pin!(response, connection);
+    // The connection must be polled to make progress, and can end before the response has been taken.
+    let response = tokio::select! {
         biased;
-        answer = &mut answer => answer,
-        _ = &mut connection => answer.await,
+        response = &mut response => response,
+        _ = &mut connection => response.await,
     };
-    Ok(answer.map_err(broken)?.into_parts().0)
+    Ok(response.map_err(request_failed)?.into_parts().0)
 }
 
 #[cfg(test)]
@@ -147,44 +147,44 @@ mod tests {
 
     use super::*;
 
-    /// Takes one call, answers with this, and gives what it was asked.
-    async fn answer(with: impl Into<Vec<u8>>) -> (Result<u16, Failure>, String) {
+    /// Serves one call with this response. Returns the call's result and the request.
+    async fn call_with_response(reply: impl Into<Vec<u8>>) -> (Result<u16, Failure>, String) {
         let env = Env::real();
         let mut listener = env.net.bind("127.0.0.1:0").await.unwrap();
         let hook = Webhook::parse(&format!("http://{}/hook?key=secret", listener.local_addr().unwrap())).unwrap();
-        let with = with.into();
+        let reply = reply.into();
         let serving = tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
-            let mut asked = vec![0; 4096];
+            let mut received = vec![0; 4096];
             let mut len = 0;
-            while !asked[..len].ends_with(b"{}") {
-                len += stream.read(&mut asked[len..]).await.unwrap();
+            while !received[..len].ends_with(b"{}") {
+                len += stream.read(&mut received[len..]).await.unwrap();
             }
-            // Whoever has read enough may have gone.
-            let _ = stream.write_all(&with).await;
-            String::from_utf8_lossy(&asked[..len]).into_owned()
+            // The client may have closed the connection already.
+            let _ = stream.write_all(&reply).await;
+            String::from_utf8_lossy(&received[..len]).into_owned()
         });
         let firing = Firing { id: "a#1", attempt: 2, payload: Bytes::from_static(b"{}"), ..Firing::default() };
-        let answer = post(&env, &Trust::default(), &hook, firing).await;
-        (answer, serving.await.unwrap())
+        let response = post(&env, &Trust::default(), &hook, firing).await;
+        (response, serving.await.unwrap())
     }
 
     #[tokio::test]
-    async fn a_webhook_gets_a_post_and_its_code_counts() {
-        let (code, asked) = answer("HTTP/1.1 204 No Content\r\n\r\n").await;
+    async fn a_firing_is_posted_and_only_2xx_succeeds() {
+        let (code, received) = call_with_response("HTTP/1.1 204 No Content\r\n\r\n").await;
         assert_eq!(code.unwrap(), 204);
-        assert!(asked.starts_with("POST /hook?key=secret HTTP/1.1\r\n"), "{asked}");
+        assert!(received.starts_with("POST /hook?key=secret HTTP/1.1\r\n"), "{received}");
         for line in ["content-type: application/json", "wharf-firing: a#1", "wharf-attempt: 2", "content-length: 2"] {
-            assert!(asked.contains(line), "{asked}");
+            assert!(received.contains(line), "{received}");
         }
-        for (answered, says) in [
+        for (raw, expected) in [
             ("HTTP/1.1 500 Oh\r\ncontent-length: 3\r\n\r\noh!", "returned HTTP 500"),
             ("HTTP/1.1 302 Found\r\nlocation: http://elsewhere/\r\n\r\n", "redirects are not followed"),
             ("nonsense\r\n\r\n", "request to "),
             ("", "request to "),
         ] {
-            let told = answer(answered).await.0.unwrap_err().to_string();
-            assert!(told.contains(says) && !told.contains("secret"), "{told}");
+            let message = call_with_response(raw).await.0.unwrap_err().to_string();
+            assert!(message.contains(expected) && !message.contains("secret"), "{message}");
         }
     }
 
@@ -208,16 +208,17 @@ mod tests {
 
     #[tokio::test]
     async fn retry_after_sets_the_delay_within_bounds() {
-        let most = Some(limits::WEBHOOK_RETRY_AFTER_MS);
+        let max = Some(limits::WEBHOOK_RETRY_AFTER_MS);
         for (value, expected) in [
             ("60", Some(60_000)),
             ("0", Some(2_000)),
-            ("18446744073709551615", most),
+            ("18446744073709551615", max),
             ("Sun, 06 Nov 1994 08:49:37 GMT", Some(2_000)),
-            ("Thu, 01 Jan 2099 00:00:00 GMT", most),
+            ("Thu, 01 Jan 2099 00:00:00 GMT", max),
             ("soon", None),
         ] {
-            let failure = answer(format!("HTTP/1.1 429 Busy\r\nRetry-After: {value}\r\n\r\n")).await.0.unwrap_err();
+            let failure =
+                call_with_response(format!("HTTP/1.1 429 Busy\r\nRetry-After: {value}\r\n\r\n")).await.0.unwrap_err();
             assert!(
                 matches!(failure, Failure::Refused { retry_after_ms, .. } if retry_after_ms == expected),
                 "{value}"
@@ -226,22 +227,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_has_bounds() {
-        // A body without end is not read.
+    async fn the_response_size_is_limited() {
+        // The body is not read.
         let endless = [b"HTTP/1.1 200 OK\r\n\r\n".to_vec(), vec![b'x'; 1 << 20]].concat();
-        assert_eq!(answer(endless).await.0.unwrap(), 200);
+        assert_eq!(call_with_response(endless).await.0.unwrap(), 200);
         let head = format!("HTTP/1.1 200 OK\r\nx: {}\r\n\r\n", "x".repeat(2 * limits::NOTIFY_HEAD_BYTES));
-        assert!(matches!(answer(head).await.0, Err(Failure::Broken { .. })));
+        assert!(matches!(call_with_response(head).await.0, Err(Failure::Request { .. })));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_does_not_answer_is_late() {
+    async fn an_unresponsive_server_times_out() {
         let env = Env::real();
         let listener = env.net.bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let hook = Webhook::parse(&url).unwrap();
         let firing = Firing { id: "a#1", attempt: 1, ..Firing::default() };
-        let late = post(&env, &Trust::default(), &hook, firing).await;
-        assert!(matches!(late, Err(Failure::Late { ms: limits::NOTIFY_ANSWER_MS, .. })), "{late:?}");
+        let result = post(&env, &Trust::default(), &hook, firing).await;
+        assert!(matches!(result, Err(Failure::Timeout { ms: limits::NOTIFY_ANSWER_MS, .. })), "{result:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! TLS with webhooks. Whom a node trusts is its system's matter.
+//! TLS for webhook calls, verified against the system's trust store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +13,10 @@ use wharf_base::env::BoxStream;
 use wharf_base::types::limits;
 use wharf_machine::alerts::detail;
 
-const FRESH: Duration = Duration::from_millis(limits::NOTIFY_TRUST_MS);
+/// How long the loaded CA certificates are reused.
+const RELOAD_INTERVAL: Duration = Duration::from_millis(limits::NOTIFY_TRUST_MS);
 
-/// Why there is no TLS.
+/// Why a TLS connection could not be established.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("`{0}` is not a valid TLS server name")]
@@ -34,22 +35,22 @@ pub enum Error {
     Failed(String),
 }
 
-/// The authorities that this node trusts: those of its system, or of SSL_CERT_FILE and SSL_CERT_DIR. They are read when
-/// they are needed, and anew after a while, so that a new one counts without a restart.
+/// The trusted CAs: those of the system, or of `SSL_CERT_FILE` and `SSL_CERT_DIR`. They are loaded on first use and reloaded
+/// periodically, so that a new CA takes effect without a restart.
 #[derive(Default)]
 pub struct Trust(Mutex<Option<(Instant, TlsConnector)>>);
 
 impl Trust {
-    /// Speaks TLS over a connection to the host of this name or IP address, if it proves to be that.
+    /// Performs the TLS handshake, and verifies the certificate for this host name or IP address.
     pub async fn secure(&self, name: &str, stream: BoxStream) -> Result<BoxStream, Error> {
         handshake(&self.connector().await?, name, stream).await
     }
 
     async fn connector(&self) -> Result<TlsConnector, Error> {
-        // Whoever comes meanwhile waits, and takes what was read.
-        let mut kept = self.0.lock().await;
-        if let Some((read, connector)) = &*kept
-            && read.elapsed() < FRESH
+        // Concurrent callers wait for the lock, and reuse the result.
+        let mut cached = self.0.lock().await;
+        if let Some((read, connector)) = &*cached
+            && read.elapsed() < RELOAD_INTERVAL
         {
             return Ok(connector.clone());
         }
@@ -61,14 +62,14 @@ impl Trust {
             let why = found.errors.first().map_or_else(|| "none found".to_owned(), ToString::to_string);
             return Err(Error::NoAuthorities(why));
         }
-        let connector = trusting(roots);
-        *kept = Some((Instant::now(), connector.clone()));
+        let connector = connector_for(roots);
+        *cached = Some((Instant::now(), connector.clone()));
         Ok(connector)
     }
 }
 
-#[expect(deprecated, reason = "ring knows no post-quantum algorithms yet; the other provider wants cmake")]
-fn trusting(roots: RootCertStore) -> TlsConnector {
+#[expect(deprecated, reason = "ring has no post-quantum algorithms yet, and the other provider needs cmake")]
+fn connector_for(roots: RootCertStore) -> TlsConnector {
     let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     TlsConnector::from(Arc::new(config))
 }
@@ -78,11 +79,11 @@ async fn handshake(connector: &TlsConnector, name: &str, stream: BoxStream) -> R
     let stream = connector.connect(host, stream).await.map_err(|error| {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
         match cause {
-            // The second: another authority of the same name has signed it.
+            // `BadSignature` means that a different CA with the same name signed it.
             Some(rustls::Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             )) => Error::Untrusted,
-            // It may quote the certificate, which has no bound.
+            // Truncate the message, which can quote the certificate.
             _ => Error::Failed(detail(&error.to_string())),
         }
     })?;
@@ -97,7 +98,7 @@ mod tests {
 
     use super::*;
 
-    /// What comes of calling `ops.example` by this name.
+    /// Connects to a server whose certificate is for `ops.example`, expecting this name.
     #[expect(deprecated, reason = "see above")]
     async fn call(name: &str, is_trusted: bool) -> Result<(), Error> {
         let certificate = || generate_simple_self_signed(["ops.example".to_owned()]).unwrap();
@@ -109,20 +110,23 @@ mod tests {
             .with_no_client_auth()
             .with_single_cert(vec![cert.der().clone()], signing_key.into())
             .unwrap();
-        let (near, far) = tokio::io::duplex(1 << 16);
-        let serving = TlsAcceptor::from(Arc::new(config)).accept(far);
-        let connector = trusting(roots);
-        let (answer, _) = tokio::join!(handshake(&connector, name, Box::pin(near)), serving);
-        answer.map(drop)
+        let (client, server) = tokio::io::duplex(1 << 16);
+        let serving = TlsAcceptor::from(Arc::new(config)).accept(server);
+        let connector = connector_for(roots);
+        let (result, _) = tokio::join!(handshake(&connector, name, Box::pin(client)), serving);
+        result.map(drop)
     }
 
     #[tokio::test]
-    async fn only_who_proves_to_be_the_host_is_spoken_to() {
+    async fn the_certificate_must_be_trusted_and_match_the_host() {
         call("ops.example", true).await.unwrap();
         let untrusted = call("ops.example", false).await;
         assert!(matches!(untrusted, Err(Error::Untrusted)), "{untrusted:?}");
-        let told = call("other.example", true).await.unwrap_err().to_string();
-        assert!(told.contains("not valid for name \"other.example\"") && told.contains("ops.example"), "{told}");
+        let message = call("other.example", true).await.unwrap_err().to_string();
+        assert!(
+            message.contains("not valid for name \"other.example\"") && message.contains("ops.example"),
+            "{message}"
+        );
         let nameless = call("-", true).await;
         assert!(matches!(nameless, Err(Error::Name(_))), "{nameless:?}");
     }

@@ -14,7 +14,7 @@ use wharf_base::types::{Wall, limits};
 
 use super::peer::{Members, Verifier};
 use crate::auth::Certificate;
-use crate::config::{Config, Face, Problem};
+use crate::config::{Config, ListenerKind, Problem};
 
 /// One consistent set of TLS configurations.
 pub struct Certificates {
@@ -37,8 +37,8 @@ impl Certificates {
         let unusable = |error: Error| on("tls.cert")(tls::unusable(&cert, &key, &error));
         let provider = tls::provider();
 
-        // Its peers will check it in the same way.
-        let own = config.advertised(Face::Peer);
+        // Verify the certificate now, as the peers will.
+        let own = config.advertised(ListenerKind::Peer);
         let hosts = config.peers().into_values().chain([own.clone()]).map(|addr| tls::host(&addr).to_owned());
         let peers = Verifier {
             roots: roots.clone(),
@@ -98,11 +98,11 @@ impl Certificates {
         })
     }
 
-    pub fn listener(&self, face: Face) -> Arc<ServerConfig> {
-        match face {
-            Face::Client => self.client.clone(),
-            Face::Peer => self.peer.clone(),
-            Face::Admin => self.admin.clone(),
+    pub fn listener(&self, kind: ListenerKind) -> Arc<ServerConfig> {
+        match kind {
+            ListenerKind::Client => self.client.clone(),
+            ListenerKind::Peer => self.peer.clone(),
+            ListenerKind::Admin => self.admin.clone(),
         }
     }
 }
@@ -116,7 +116,7 @@ pub struct Expiry {
 
 impl Expiry {
     fn of(file: &Path, certificate: &CertificateDer<'_>) -> Option<Self> {
-        let Facts { starts, expires, .. } = inspect(certificate)?;
+        let CertificateInfo { starts, expires, .. } = inspect(certificate)?;
         Some(Self { file: file.to_owned(), at: expires, lifetime_ms: expires.since(starts) })
     }
 
@@ -129,8 +129,8 @@ impl Expiry {
     }
 }
 
-/// What Wharf reads from a certificate.
-pub struct Facts {
+/// The fields that Wharf reads from a certificate.
+pub struct CertificateInfo {
     common_name: String,
     /// `wharf tls` issued it to a node.
     pub is_node: bool,
@@ -138,12 +138,12 @@ pub struct Facts {
     expires: Wall,
 }
 
-pub fn inspect(certificate: &CertificateDer<'_>) -> Option<Facts> {
+pub fn inspect(certificate: &CertificateDer<'_>) -> Option<CertificateInfo> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let wall = |time: x509_parser::time::ASN1Time| Wall(u64::try_from(time.timestamp()).unwrap_or(0) * 1_000);
     let names: Vec<_> = parsed.subject().iter_common_name().collect();
-    Some(Facts {
-        // Several would be ambiguous.
+    Some(CertificateInfo {
+        // A subject with several common names is ambiguous, so it gets none.
         common_name: if let [name] = names[..] { name.as_str().unwrap_or_default() } else { "" }.to_owned(),
         is_node: parsed.subject().iter_organizational_unit().any(|unit| unit.as_str() == Ok(tls::NODE_UNIT)),
         starts: wall(parsed.validity().not_before),
@@ -151,9 +151,9 @@ pub fn inspect(certificate: &CertificateDer<'_>) -> Option<Facts> {
     })
 }
 
-impl From<Facts> for Certificate {
-    fn from(facts: Facts) -> Self {
-        Self { common_name: facts.common_name, expires: facts.expires }
+impl From<CertificateInfo> for Certificate {
+    fn from(info: CertificateInfo) -> Self {
+        Self { common_name: info.common_name, expires: info.expires }
     }
 }
 

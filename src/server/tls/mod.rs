@@ -27,13 +27,13 @@ use wharf_base::types::{Wall, limits};
 use self::certificates::{Certificates, inspect};
 use self::peer::Members;
 use crate::auth::Proof;
-use crate::config::{Config, Face, Problem, TlsMode};
+use crate::config::{Config, ListenerKind, Problem, TlsMode};
 use crate::raft;
 
 /// The first byte of a TLS connection.
 const HANDSHAKE: u8 = 0x16;
 
-/// See the module.
+/// A node's TLS mode and its reloadable certificates.
 pub struct Tls {
     mode: TlsMode,
     admin: bool,
@@ -69,8 +69,8 @@ impl Tls {
         self.mode == TlsMode::Require
     }
 
-    pub fn covers(&self, face: Face) -> bool {
-        face != Face::Admin || self.admin
+    pub fn covers(&self, kind: ListenerKind) -> bool {
+        kind != ListenerKind::Admin || self.admin
     }
 
     /// When this node's certificate, or the last of its CAs, expires.
@@ -84,17 +84,17 @@ impl Tls {
     }
 
     /// Performs the handshake of a new connection. None: it has been closed.
-    pub async fn accept(&self, face: Face, stream: BoxStream, from: SocketAddr) -> Option<(BoxStream, Proof)> {
+    pub async fn accept(&self, kind: ListenerKind, stream: BoxStream, from: SocketAddr) -> Option<(BoxStream, Proof)> {
         let handshake =
-            timeout(Duration::from_millis(limits::TLS_HANDSHAKE_MS), self.handshake(face, stream, from)).await;
+            timeout(Duration::from_millis(limits::TLS_HANDSHAKE_MS), self.handshake(kind, stream, from)).await;
         let result = handshake.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         // Port scans and health probes just connect and leave.
-        result.map_err(|error| explain(&error).map(|why| self.warn(face.as_str(), &from.to_string(), &why))).ok()?
+        result.map_err(|error| explain(&error).map(|why| self.warn(kind.as_str(), &from.to_string(), &why))).ok()?
     }
 
     async fn handshake(
         &self,
-        face: Face,
+        kind: ListenerKind,
         stream: BoxStream,
         from: SocketAddr,
     ) -> io::Result<Option<(BoxStream, Proof)>> {
@@ -104,17 +104,17 @@ impl Tls {
             Some(&HANDSHAKE) => {}
             Some(_) if !self.is_required() => return Ok(Some((Box::pin(stream), Proof::Nothing))),
             Some(_) => {
-                self.warn(face.as_str(), &from.to_string(), "it sent plaintext, but this node requires TLS");
+                self.warn(kind.as_str(), &from.to_string(), "it sent plaintext, but this node requires TLS");
                 plaintext::reject(Box::pin(stream)).await;
                 return Ok(None);
             }
         }
-        let config = self.current.read().listener(face);
+        let config = self.current.read().listener(kind);
         let stream = TlsAcceptor::from(config).accept(stream).await?;
-        let proof = match (face, stream.get_ref().1.peer_certificates().and_then(<[_]>::first)) {
+        let proof = match (kind, stream.get_ref().1.peer_certificates().and_then(<[_]>::first)) {
             (_, None) => Proof::Nothing,
-            (Face::Peer, Some(_)) => Proof::Node,
-            (_, Some(certificate)) => inspect(certificate).map_or(Proof::Nothing, |facts| Proof::Client(facts.into())),
+            (ListenerKind::Peer, Some(_)) => Proof::Node,
+            (_, Some(certificate)) => inspect(certificate).map_or(Proof::Nothing, |info| Proof::Client(info.into())),
         };
         Ok(Some((Box::pin(stream), proof)))
     }

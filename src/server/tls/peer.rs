@@ -28,7 +28,7 @@ impl Members {
     }
 }
 
-/// See the module.
+/// Accepts only node certificates as client certificates on the peer port.
 #[derive(Debug)]
 pub struct Verifier {
     pub roots: Arc<RootCertStore>,
@@ -59,7 +59,7 @@ impl ClientCertVerifier for Verifier {
         };
         let is_node = match &self.names[..] {
             [] => {
-                let is_marked = inspect(certificate).is_some_and(|facts| facts.is_node);
+                let is_marked = inspect(certificate).is_some_and(|info| info.is_node);
                 is_marked || names_any(&self.configured) || names_any(&self.members.0.read())
             }
             names => names_any(names),

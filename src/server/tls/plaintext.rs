@@ -17,7 +17,7 @@ pub async fn reject(stream: BoxStream) {
     server.http1().keep_alive(false).max_buf_size(16 << 10);
     server.http2().initial_connection_window_size(64 << 10).max_concurrent_streams(16);
     let service = hyper::service::service_fn(|request| std::future::ready(Ok::<_, Infallible>(response(&request))));
-    // It was only a courtesy.
+    // The response is best effort.
     let _ = server.serve_connection(TokioIo::new(stream), service).await;
 }
 

@@ -1,9 +1,8 @@
-//! The one who touches the store: on a thread of its own, whose panics are caught.
+//! Runs all operations on the history store, on a dedicated thread, and recovers from the store's failures.
 //!
-//! sled panics on some of what it finds on a damaged disk, sometimes only when a page is read. Whatever
-//! it does, the directory is set aside under another name, a new one is begun, and the node learns of it by
-//! a warning and a metric. A process that dies while it opens the directory, twice, sets it aside at the
-//! third try: so a damage that cannot be caught stops a node no more than that.
+//! sled panics on some kinds of corruption, sometimes only when a page is read. Such a panic is caught: the directory is renamed,
+//! a new store is created, and a warning and a metric report it. If the process dies twice while opening the directory, the third
+//! start renames it too, so corruption that cannot be caught does not cause a crash loop.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -17,18 +16,18 @@ use wharf_base::env::Env;
 use wharf_base::types::{Wall, limits};
 use wharf_storage::history::{Error, Gap, History, Keep, Page, Query, Row};
 
-use super::{Home, Stats};
+use super::{Location, Stats};
 
-const RETRY: Duration = Duration::from_millis(limits::HISTORY_RETRY_MS);
+const RETRY_DELAY: Duration = Duration::from_millis(limits::HISTORY_RETRY_MS);
 
-/// The thread's name. A panic there is caught.
+/// The thread's name, by which the panic hook recognizes it.
 pub const THREAD: &str = "wharf-history";
 
-/// What there is to do.
+/// A request to the store thread.
 pub enum Job {
-    /// Where to begin: the revision after the last that is covered.
+    /// Returns the revision at which recording resumes: the one after the last covered.
     Begin {
-        answer: oneshot::Sender<u64>,
+        reply: oneshot::Sender<u64>,
     },
     Write {
         rows: Vec<Row>,
@@ -39,54 +38,54 @@ pub enum Job {
         to: u64,
     },
     Flush {
-        answer: Option<oneshot::Sender<u64>>,
+        reply: Option<oneshot::Sender<u64>>,
     },
     List {
         query: Query,
-        answer: oneshot::Sender<Page>,
+        reply: oneshot::Sender<Page>,
     },
     Attempts {
         queue: String,
         id: String,
         create_revision: u64,
-        answer: oneshot::Sender<Vec<super::Attempt>>,
+        reply: oneshot::Sender<Vec<super::Attempt>>,
     },
 }
 
-/// See the module.
-pub struct Keeper {
-    home: Home,
+/// Owns the history store.
+pub struct Runner {
+    location: Location,
     keep: Keep,
     env: Env,
     stats: Arc<Stats>,
-    /// None: it cannot be used now.
+    /// `None` while the store is unavailable.
     history: Option<History>,
     retry_at: Instant,
-    /// The revision up to which it was told what happened. What the history lacks of that is a gap.
-    told: u64,
+    /// The last revision that the recorder has sent. Anything up to it that the store lacks is a gap.
+    received: u64,
 }
 
-impl Keeper {
-    pub fn new(home: Home, keep: Keep, env: Env, stats: Arc<Stats>) -> Self {
-        Self { home, keep, env, stats, history: None, retry_at: Instant::now(), told: 0 }
+impl Runner {
+    pub fn new(location: Location, keep: Keep, env: Env, stats: Arc<Stats>) -> Self {
+        Self { location, keep, env, stats, history: None, retry_at: Instant::now(), received: 0 }
     }
 
-    /// Works until everybody who could ask is gone.
-    pub fn start(mut self, mut todo: mpsc::Receiver<Job>) {
-        match self.home {
-            Home::Memory => drop(tokio::spawn(async move {
-                while let Some(job) = todo.recv().await {
+    /// Processes jobs until all senders are dropped.
+    pub fn start(mut self, mut jobs: mpsc::Receiver<Job>) {
+        match self.location {
+            Location::Memory => drop(tokio::spawn(async move {
+                while let Some(job) = jobs.recv().await {
                     self.work(job);
                 }
             })),
-            Home::Disk(_) => {
+            Location::Disk(_) => {
                 let work = move || {
-                    while let Some(job) = todo.blocking_recv() {
+                    while let Some(job) = jobs.blocking_recv() {
                         self.work(job);
                     }
                     self.guarded("close", |history| history.flush());
                 };
-                // Without a thread nothing is kept, and nobody is answered.
+                // Without the thread, nothing is recorded and queries fail.
                 if let Err(error) = std::thread::Builder::new().name(THREAD.to_owned()).spawn(work) {
                     tracing::error!(%error, "cannot start the history thread; history will not be recorded");
                 }
@@ -97,35 +96,35 @@ impl Keeper {
     fn work(&mut self, job: Job) {
         self.open();
         match job {
-            Job::Begin { answer } => {
+            Job::Begin { reply } => {
                 let covered = self.history.as_ref().map_or(0, History::covered);
-                self.told = covered;
-                // Whoever asked may be gone, here and below.
-                let _ = answer.send(covered + 1);
+                self.received = covered;
+                // The receiver may have been dropped, here and below.
+                let _ = reply.send(covered + 1);
             }
             Job::Write { rows, covered } => self.write(&rows, covered),
             Job::Gap { from, to } => {
-                // What is not worth keeping is no gap.
+                // The revisions before the gap produced no rows, so mark them as covered.
                 self.write(&[], from - 1);
-                self.told = to;
+                self.received = to;
                 self.fill_gap();
             }
-            Job::Flush { answer } => {
+            Job::Flush { reply } => {
                 self.guarded("flush", |history| history.flush());
                 self.trim();
-                self.tell_stats();
-                if let Some(answer) = answer {
-                    let _ = answer.send(self.history.as_ref().map_or(0, History::covered));
+                self.update_stats();
+                if let Some(reply) = reply {
+                    let _ = reply.send(self.history.as_ref().map_or(0, History::covered));
                 }
             }
-            Job::List { query, answer } => {
+            Job::List { query, reply } => {
                 if let Some(page) = self.guarded("read", |history| history.list(&query)) {
-                    let _ = answer.send(page);
+                    let _ = reply.send(page);
                 }
             }
-            Job::Attempts { queue, id, create_revision, answer } => {
+            Job::Attempts { queue, id, create_revision, reply } => {
                 if let Some(found) = self.guarded("read", |history| history.attempts_of(&queue, &id, create_revision)) {
-                    let _ = answer.send(found);
+                    let _ = reply.send(found);
                 }
             }
         }
@@ -134,14 +133,14 @@ impl Keeper {
     fn write(&mut self, rows: &[Row], covered: u64) {
         self.fill_gap();
         self.guarded("write", |history| history.write(rows, covered));
-        self.told = covered;
+        self.received = covered;
     }
 
-    /// Notes what the history lacks: it was left behind, out of order, or begins anew. While it cannot be written,
-    /// the gap stays as it is, and grows.
+    /// Records a gap for the revisions that the store lacks, because it fell behind, failed or was replaced. While the store
+    /// cannot be written, the pending gap grows.
     fn fill_gap(&mut self) {
         let Some(history) = &self.history else { return };
-        let (from, to) = (history.covered() + 1, self.told);
+        let (from, to) = (history.covered() + 1, self.received);
         if from > to {
             return;
         }
@@ -157,7 +156,7 @@ impl Keeper {
         while self.guarded("trim", |history| history.trim(now)) == Some(true) {}
     }
 
-    fn tell_stats(&self) {
+    fn update_stats(&self) {
         let Some(history) = &self.history else { return };
         let sums = history.sums();
         self.stats.rows.store(sums.rows, Ordering::Relaxed);
@@ -166,10 +165,10 @@ impl Keeper {
         self.stats.covered.store(history.covered(), Ordering::Relaxed);
     }
 
-    /// Does something with the store, whatever the store does. None: it did not work out.
+    /// Runs an operation on the store, and handles its errors and panics. Returns `None` if it failed.
     fn guarded<T>(&mut self, what: &str, work: impl FnOnce(&mut History) -> Result<T, Error>) -> Option<T> {
         let mut history = self.history.take()?;
-        match caught(|| work(&mut history)) {
+        match catch_panic(|| work(&mut history)) {
             Ok(done) => {
                 self.history = Some(history);
                 Some(done)
@@ -184,45 +183,45 @@ impl Keeper {
 
     fn failed(&mut self, what: &str, error: Error) {
         self.stats.ready.store(false, Ordering::Relaxed);
-        match (error, self.home.clone()) {
-            (Error::Damaged(why), Home::Disk(dir)) => self.set_aside(&dir, &why),
+        match (error, self.location.clone()) {
+            (Error::Damaged(why), Location::Disk(dir)) => self.set_aside(&dir, &why),
             (error, _) => {
                 tracing::warn!(%error, what, "history store failed; it will be reopened later");
-                self.retry_at = Instant::now() + RETRY;
+                self.retry_at = Instant::now() + RETRY_DELAY;
             }
         }
     }
 
-    /// Makes it usable, if it is not and may be.
+    /// Opens the store if it is closed and the retry delay has passed.
     fn open(&mut self) {
         if self.history.is_some() || Instant::now() < self.retry_at {
             return;
         }
-        let opened = match self.home.clone() {
-            Home::Memory => Ok(History::in_memory(self.keep)),
-            Home::Disk(dir) => self.open_dir(&dir),
+        let opened = match self.location.clone() {
+            Location::Memory => Ok(History::in_memory(self.keep)),
+            Location::Disk(dir) => self.open_dir(&dir),
         };
         match opened {
             Ok(history) => {
                 self.history = Some(history);
                 self.stats.ready.store(true, Ordering::Relaxed);
-                self.tell_stats();
+                self.update_stats();
             }
             Err(error) => self.failed("open", error),
         }
     }
 
     fn open_dir(&mut self, dir: &Path) -> Result<History, Error> {
-        let tries = Tries::of(dir);
-        if tries.made() >= limits::HISTORY_OPEN_TRIES && dir.exists() {
+        let attempts = OpenAttempts::of(dir);
+        if attempts.count() >= limits::HISTORY_OPEN_TRIES && dir.exists() {
             self.set_aside(dir, "the process repeatedly exited while opening the history store");
         }
-        tries.begin()?;
+        attempts.begin()?;
         let keep = self.keep;
-        // Reads where it stopped, and a little of what there is.
-        let opened = caught(|| History::open(dir, keep)).and_then(|history| {
-            let little = Query { queue: "default".to_owned(), page_size: 1, ..Query::default() };
-            match caught(|| history.list(&little)) {
+        // A small read finds some corruption early.
+        let opened = catch_panic(|| History::open(dir, keep)).and_then(|history| {
+            let probe = Query { queue: "default".to_owned(), page_size: 1, ..Query::default() };
+            match catch_panic(|| history.list(&probe)) {
                 Ok(_) => Ok(history),
                 Err(error) => {
                     close(history);
@@ -230,18 +229,18 @@ impl Keeper {
                 }
             }
         });
-        tries.end();
+        attempts.end();
         if let Err(Error::Damaged(why)) = &opened {
             self.set_aside(dir, why);
-            return caught(|| History::open(dir, keep));
+            return catch_panic(|| History::open(dir, keep));
         }
         opened
     }
 
-    /// Gives the directory another name, and lets the oldest of those go. A new one may be begun at once.
+    /// Renames a corrupt directory, so that a new store can be created at once, and deletes older corrupt ones.
     fn set_aside(&mut self, dir: &Path, why: &str) {
         self.stats.set_aside.fetch_add(1, Ordering::Relaxed);
-        let aside = aside(dir, self.env.clock.wall());
+        let aside = damaged_path(dir, self.env.clock.wall());
         self.retry_at = Instant::now();
         match fs::rename(dir, &aside) {
             Ok(()) => {
@@ -249,32 +248,31 @@ impl Keeper {
             }
             Err(error) => {
                 tracing::warn!(why, %error, dir = %dir.display(), "history store is corrupt and cannot be moved aside");
-                self.retry_at += RETRY;
+                self.retry_at += RETRY_DELAY;
             }
         }
-        if let Err(error) = let_go(dir) {
+        if let Err(error) = remove_old_damaged(dir) {
             tracing::warn!(%error, "cannot remove an old corrupt history store");
         }
     }
 }
 
-/// What the store panics at is damage.
-fn caught<T>(work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+/// Treats a panic of the store as corruption.
+fn catch_panic<T>(work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
     let done = catch_unwind(AssertUnwindSafe(work));
     done.unwrap_or_else(|_| Err(Error::Damaged("the store panicked".to_owned())))
 }
 
-/// Closing makes sled flush, which may panic as well. That must not be while the first panic unwinds: two at once end
-/// the process.
+/// Closing flushes sled, which can panic too. This must not run while another panic unwinds, which would abort the process.
 fn close(history: History) {
-    let _ = caught(|| {
+    let _ = catch_panic(|| {
         drop(history);
         Ok(())
     });
 }
 
-/// `history.damaged-20300131T080000.123Z`.
-fn aside(dir: &Path, now: Wall) -> PathBuf {
+/// Returns a path such as `history.damaged-20300131T080000.123Z`.
+fn damaged_path(dir: &Path, now: Wall) -> PathBuf {
     let now = jiff::Timestamp::from_millisecond(now.0 as i64).unwrap_or_default();
     let mut name = dir.as_os_str().to_owned();
     name.push(format!("{DAMAGED}{}", now.strftime("%Y%m%dT%H%M%S%.3fZ")));
@@ -283,44 +281,44 @@ fn aside(dir: &Path, now: Wall) -> PathBuf {
 
 const DAMAGED: &str = ".damaged-";
 
-/// Only the latest damaged ones stay.
-fn let_go(dir: &Path) -> io::Result<()> {
+/// Deletes all but the newest corrupt directories.
+fn remove_old_damaged(dir: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (dir.parent(), dir.file_name()) else { return Ok(()) };
-    let begin = format!("{}{DAMAGED}", name.to_string_lossy());
+    let prefix = format!("{}{DAMAGED}", name.to_string_lossy());
     let mut damaged: Vec<_> = fs::read_dir(parent)?
         .filter_map(|entry| Some(entry.ok()?.file_name()))
-        .filter(|name| name.to_string_lossy().starts_with(&begin))
+        .filter(|name| name.to_string_lossy().starts_with(&prefix))
         .collect();
-    // Their names are in the order of time.
+    // The names sort by time.
     damaged.sort();
-    let stay = damaged.len().saturating_sub(limits::HISTORY_DAMAGED_KEPT);
-    damaged.into_iter().take(stay).try_for_each(|name| fs::remove_dir_all(parent.join(name)))
+    let excess = damaged.len().saturating_sub(limits::HISTORY_DAMAGED_KEPT);
+    damaged.into_iter().take(excess).try_for_each(|name| fs::remove_dir_all(parent.join(name)))
 }
 
-/// Counts, on disk, how often the directory was to be opened without an end.
-struct Tries(PathBuf);
+/// A file that counts the attempts to open the store which did not return.
+struct OpenAttempts(PathBuf);
 
-impl Tries {
+impl OpenAttempts {
     fn of(dir: &Path) -> Self {
         let mut name = dir.as_os_str().to_owned();
         name.push(".opening");
         Self(name.into())
     }
 
-    fn made(&self) -> u64 {
+    fn count(&self) -> u64 {
         fs::read_to_string(&self.0).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
     }
 
     fn begin(&self) -> io::Result<()> {
-        fs::write(&self.0, (self.made() + 1).to_string())
+        fs::write(&self.0, (self.count() + 1).to_string())
     }
 
     fn end(&self) {
-        // If it stays, a later open sets aside what was whole: history only, and no harm to the node.
+        // A leftover file can at worst make a later start set an intact history aside.
         let _ = fs::remove_file(&self.0);
     }
 }
 
 #[cfg(test)]
-#[path = "keeper_tests.rs"]
+#[path = "runner_tests.rs"]
 mod tests;

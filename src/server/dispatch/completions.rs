@@ -1,9 +1,8 @@
-//! Wakes calls that wait for packages, on whichever node they wait: by the changes that this node
-//! itself applies. A follower asks nobody while a call waits there, so an idle wait costs its own
-//! memory and nothing else.
+//! Wakes the calls that wait for a package to finish. Every node does this from the changes that it applies itself, so a call
+//! that waits on a follower causes no traffic to the leader.
 //!
-//! Invariants: while a package is waited for, the changes are read from before the waiter looks at the
-//! state. A node that is cut off sends its waiters to look, by which they learn that there is no leader.
+//! Invariants: the change reader is open before a waiter reads the state, so no completion is missed. A node that loses contact
+//! with the leader wakes its waiters, which then find that there is no leader.
 
 use std::sync::Arc;
 
@@ -16,25 +15,25 @@ use super::waiters::Wake;
 use crate::raft;
 use crate::raft::apply::changes::Reader;
 
-const CHECK: Duration = Duration::from_millis(limits::WAIT_CHECK_MS);
+const CHECK_INTERVAL: Duration = Duration::from_millis(limits::WAIT_CHECK_MS);
 
-/// Until `stop`.
+/// Runs until `stop`.
 pub(super) async fn follow(shared: Arc<Shared>, stop: CancellationToken) {
     tokio::select! {
         () = stop.cancelled() => {}
-        () = follow_on(&shared) => {}
+        () = follow_changes(&shared) => {}
     }
 }
 
-async fn follow_on(shared: &Shared) {
+async fn follow_changes(shared: &Shared) {
     let waiters = &shared.waiters;
     loop {
         waiters.wanted().await;
-        let Some(mut reader) = read(&shared.raft) else {
-            // As many watch as may: those who wait look again from time to time.
+        let Some(mut reader) = open_reader(&shared.raft) else {
+            // All reader slots are taken, so fall back to polling.
             waiters.follow(true);
             while waiters.still_wanted() {
-                sleep(CHECK).await;
+                sleep(CHECK_INTERVAL).await;
                 waiters.packages_missed();
             }
             continue;
@@ -43,14 +42,14 @@ async fn follow_on(shared: &Shared) {
         let mut checked = Instant::now();
         while waiters.still_wanted() {
             match reader.take() {
-                Ok(taken) if !taken.is_empty() => {
-                    for change in taken.iter().filter(|change| change.to.is_finished()) {
+                Ok(changes) if !changes.is_empty() => {
+                    for change in changes.iter().filter(|change| change.to.is_finished()) {
                         waiters.package_finished(change.queue().clone(), change.id.clone());
                     }
                     continue;
                 }
                 Ok(_) => {}
-                // The ring went on without it, or began anew.
+                // The reader fell behind the ring buffer, or the buffer was reset.
                 Err(_) => {
                     waiters.follow(false);
                     waiters.packages_missed();
@@ -59,11 +58,11 @@ async fn follow_on(shared: &Shared) {
             }
             tokio::select! {
                 () = reader.changed() => {}
-                () = sleep(CHECK) => {}
+                () = sleep(CHECK_INTERVAL) => {}
             }
-            if checked.elapsed() >= CHECK {
+            if checked.elapsed() >= CHECK_INTERVAL {
                 checked = Instant::now();
-                if !hears_the_leader(&shared.raft) {
+                if !is_leader_reachable(&shared.raft) {
                     waiters.wake_all(Wake::LeaderLost);
                 }
             }
@@ -71,12 +70,12 @@ async fn follow_on(shared: &Shared) {
     }
 }
 
-/// Reads along from the next change on, if there is a place.
-fn read(raft: &raft::Handle) -> Option<Reader> {
+/// Opens a reader at the next change, unless all reader slots are taken.
+fn open_reader(raft: &raft::Handle) -> Option<Reader> {
     raft.changes().read(None, Revision(0)).ok()
 }
 
-fn hears_the_leader(raft: &raft::Handle) -> bool {
+fn is_leader_reachable(raft: &raft::Handle) -> bool {
     let status = raft.status();
     let leader = status.leader.map(|leader| leader.node);
     leader == Some(status.node) || status.members.iter().any(|member| Some(member.node) == leader && member.reachable)
