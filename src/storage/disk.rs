@@ -51,7 +51,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Makes the names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// How long a flush takes, for a disk that takes no time by itself.
+    /// The simulated duration of a flush. It is zero for a real disk.
     fn pause(&self) -> Duration {
         Duration::ZERO
     }
@@ -59,12 +59,11 @@ pub trait Disk: Send + Sync + 'static {
     /// The free and total space of the file system that holds `dir`.
     fn space(&self, dir: &Path) -> io::Result<Space>;
 
-    /// Takes the exclusive lock of `path`, or fails with `WouldBlock` at once. Held until the
-    /// guard drops.
+    /// Takes an exclusive lock on `path`, or fails at once with `WouldBlock`. Dropping the guard releases it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
 }
 
-/// An open file. Reads and writes name their offset, so that readers and the writer share it.
+/// An open file. Reads and writes take an offset, so that readers and the writer can share it.
 pub trait File: Send + Sync {
     fn size(&self) -> io::Result<u64>;
 
@@ -97,7 +96,7 @@ pub struct Space {
     pub total_bytes: u64,
 }
 
-/// Reads until `buf` is full or the file ends; the number of bytes read.
+/// Reads until `buf` is full or the file ends. Returns the number of bytes read.
 pub fn read_full(file: &dyn File, buf: &mut [u8], offset: u64) -> io::Result<usize> {
     let mut read = 0;
     while read < buf.len() {
@@ -109,18 +108,18 @@ pub fn read_full(file: &dyn File, buf: &mut [u8], offset: u64) -> io::Result<usi
     Ok(read)
 }
 
-/// Removes a large file in steps, because one large discard delays every sync. If others hold `file` too, it is removed at
-/// once. `rest` is called before each step, and returns whether to continue slowly.
+/// Removes a large file by truncating it in steps, because one large discard delays every sync. If others hold `file` too, it is
+/// removed at once. `pause` is called before each step, and returns whether to continue slowly.
 pub fn remove_slowly(
     disk: &dyn Disk,
     path: &Path,
     file: Arc<dyn File>,
-    mut rest: impl FnMut() -> bool,
+    mut pause: impl FnMut() -> bool,
 ) -> io::Result<()> {
-    let pieces = if Arc::strong_count(&file) == 1 { file.size()? / limits::REMOVED_AT_ONCE_BYTES } else { 0 };
-    for left in (1..pieces).rev() {
-        // What cannot be shortened can perhaps be removed.
-        if !rest() || file.shorten(left * limits::REMOVED_AT_ONCE_BYTES).is_err() {
+    let steps = if Arc::strong_count(&file) == 1 { file.size()? / limits::REMOVED_AT_ONCE_BYTES } else { 0 };
+    for left in (1..steps).rev() {
+        // If truncating fails, still try to remove the file.
+        if !pause() || file.shorten(left * limits::REMOVED_AT_ONCE_BYTES).is_err() {
             break;
         }
     }
@@ -146,7 +145,7 @@ pub(crate) fn is_listed(names: &[String], path: &Path) -> bool {
     names.binary_search_by(|listed| listed.as_str().cmp(&name)).is_ok()
 }
 
-/// Writes a small file whole: temporary name, sync, rename, sync of the directory.
+/// Atomically replaces a small file: writes a temporary file, syncs it, renames it, and syncs the directory.
 pub fn write_whole(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let file = disk.create(&temporary)?;
@@ -156,7 +155,7 @@ pub fn write_whole(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()>
     disk.sync_dir(path.parent().unwrap_or(Path::new(".")))
 }
 
-/// Reads a small file whole, refusing one larger than `max_bytes`.
+/// Reads a whole file. Fails if it is larger than `max_bytes`.
 pub fn read_whole(disk: &dyn Disk, path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     let file = disk.open(path)?;
     let size = file.size()?;

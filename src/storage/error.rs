@@ -1,9 +1,9 @@
-//! Why storage cannot be opened. Each tells what to do.
+//! The errors from opening a data directory. Each message includes a remedy.
 
 use std::io;
 use std::path::PathBuf;
 
-/// What to do about damage: said once, so that every message says the same.
+/// The remedy that all errors about damage share.
 const REJOIN: &str = "Nothing was changed. If the other nodes are healthy, replace this one: empty its data directory, \
                       start it and run `wharf cluster replace`. Otherwise keep a copy of the directory, and restore from a backup \
                       or see what `wharf cluster recover --dry-run` can salvage";
@@ -15,20 +15,20 @@ pub fn without_advice(message: &str) -> String {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Stored bytes are not what was written.
+    /// Stored bytes are corrupt.
     #[error("{} is damaged at offset {offset}: {what}. {REJOIN}", file.display())]
     Damaged { file: PathBuf, offset: u64, what: String },
-    /// A file of a later program.
+    /// A file was written by a newer release.
     #[error("{} has format version {found}, but this binary supports up to {known}: upgrade this node", file.display())]
     NewerFormat { file: PathBuf, found: u32, known: u32 },
-    /// The node was there before, its log is not.
+    /// The directory has an identity, but its log is missing.
     #[error(
         "{} has an identity but no log: this node has lost writes that it acknowledged, so it must not vote under its old \
          identity. {REJOIN}",
         dir.display()
     )]
     NoLog { dir: PathBuf },
-    /// The identity was lost, the log or a snapshot was not.
+    /// The directory has a log or a snapshot, but its identity is missing.
     #[error(
         "{} has a log or a snapshot but no identity: restore the identity file, or empty the directory to start as a new node",
         dir.display()
@@ -37,7 +37,7 @@ pub enum Error {
     /// The directory belongs to another node or cluster.
     #[error("{} belongs to {found}, but the configuration says {wanted}: check the data directory and the node id", dir.display())]
     OtherNode { dir: PathBuf, found: String, wanted: String },
-    /// Another process has it.
+    /// Another process holds the directory's lock.
     #[error("{} is in use by another process: stop it first", dir.display())]
     InUse { dir: PathBuf },
     #[error(transparent)]

@@ -1,4 +1,4 @@
-//! Stored bytes are a promise: what the first version wrote opens in every later one.
+//! Format compatibility tests: files from the first release must still open, and this release must write the same bytes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::snapshots::{Meta, Snapshots};
 use super::wal::{Flusher, Options, Wal};
 use super::*;
 
-/// As it was before segments told their size.
+/// A segment from before the state record included the file's size.
 const FIRST_SEGMENT: &[u8] = include_bytes!("../../tests/fixtures/storage/log-format-1.wal");
 const SEGMENT: &[u8] = include_bytes!("../../tests/fixtures/storage/log-format-1-sized.wal");
 const SNAPSHOT: &[u8] = include_bytes!("../../tests/fixtures/storage/snapshot-format-1.snap");
@@ -19,7 +19,7 @@ const PART: &[u8] = include_bytes!("../../tests/fixtures/storage/snapshot-format
 const IDENTITY: &[u8] = include_bytes!("../../tests/fixtures/storage/identity-1");
 const INCARNATION: u64 = 0x0123_4567_89ab_cdef;
 
-fn place(disk: &SimDisk, path: &str, bytes: &[u8]) {
+fn write_file(disk: &SimDisk, path: &str, bytes: &[u8]) {
     let file = disk.create(Path::new(path)).expect("created");
     file.write_at(bytes, 0).expect("written");
 }
@@ -42,8 +42,8 @@ fn options() -> Options {
     }
 }
 
-/// Every type of record that a node writes while it lives.
-fn live(log: &Wal) {
+/// Writes every type of record that a running node writes.
+fn write_records(log: &Wal) {
     let done = || Box::new(|_| {});
     log.save_vote(Vote { term: 3, node: 2, committed: true }, done()).expect("saved");
     let entries = vec![
@@ -63,14 +63,14 @@ fn meta() -> Meta {
 }
 
 #[test]
-fn the_first_logs_open() {
-    opens(FIRST_SEGMENT);
-    opens(SEGMENT);
+fn old_log_segments_open() {
+    assert_log_opens(FIRST_SEGMENT);
+    assert_log_opens(SEGMENT);
 }
 
-fn opens(segment: &[u8]) {
+fn assert_log_opens(segment: &[u8]) {
     let disk = SimDisk::new();
-    place(&disk, "/log/0000000001.wal", segment);
+    write_file(&disk, "/log/0000000001.wal", segment);
     let log = Wal::open(Arc::new(disk), Path::new("/log"), INCARNATION, options()).expect("opened");
     assert_eq!(log.vote(), Some(Vote { term: 3, node: 2, committed: true }));
     assert_eq!(log.committed(), Some(id(3, 1)));
@@ -80,38 +80,38 @@ fn opens(segment: &[u8]) {
 }
 
 #[test]
-fn the_first_snapshots_open() {
-    has_the_state(SNAPSHOT);
-    has_the_state(SNAPSHOT_WITH_PART);
+fn old_snapshots_open() {
+    assert_snapshot_opens(SNAPSHOT);
+    assert_snapshot_opens(SNAPSHOT_WITH_PART);
 }
 
-fn has_the_state(snapshot: &[u8]) {
+fn assert_snapshot_opens(snapshot: &[u8]) {
     let disk = SimDisk::new();
-    place(&disk, "/snapshots/00000000000000000002-00000000000000000003.snap", snapshot);
-    place(&disk, "/snapshots/0000000001.part", PART);
+    write_file(&disk, "/snapshots/00000000000000000002-00000000000000000003.snap", snapshot);
+    write_file(&disk, "/snapshots/0000000001.part", PART);
     let (snapshot, damaged) = Snapshots::open(Arc::new(disk), Path::new("/snapshots")).expect("opened").latest_valid();
     assert!(damaged.is_empty(), "{damaged:?}");
     let snapshot = snapshot.expect("one");
     let mut state = Vec::new();
-    std::io::copy(&mut snapshot.body(), &mut state).expect("whole");
+    std::io::copy(&mut snapshot.body(), &mut state).expect("intact");
     assert_eq!((snapshot.meta, state), (meta(), b"the state".to_vec()));
 }
 
 #[test]
-fn the_first_identity_opens() {
+fn an_old_identity_opens() {
     let disk = SimDisk::new();
-    place(&disk, "/data/identity", IDENTITY);
+    write_file(&disk, "/data/identity", IDENTITY);
     let found = Identity::read(&disk, Path::new("/data")).expect("readable");
     let cluster = Some(ClusterId(*b"0123456789abcdef"));
     assert_eq!(found, Some(Identity { node: 2, incarnation: INCARNATION, cluster }));
 }
 
-/// This version writes what the fixtures hold: a change of format needs a new number and fixture.
+/// A change of format needs a new format number and a new fixture.
 #[test]
 fn the_formats_are_unchanged() {
     let disk = SimDisk::new();
     Wal::create(&disk, Path::new("/log"), INCARNATION, &options()).expect("created");
-    live(&Wal::open(Arc::new(disk.clone()), Path::new("/log"), INCARNATION, options()).expect("opened"));
+    write_records(&Wal::open(Arc::new(disk.clone()), Path::new("/log"), INCARNATION, options()).expect("opened"));
     let snapshots = Snapshots::open(Arc::new(disk.clone()), Path::new("/snapshots")).expect("opened");
     let mut builder = snapshots.build(meta()).expect("begun");
     std::io::Write::write_all(&mut builder, b"the state").expect("written");

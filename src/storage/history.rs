@@ -1,12 +1,11 @@
-//! What became of packages, for people to look up later: a node's own memory of the past, derived from
-//! what it applied, best effort.
+//! The store for a node's history of finished packages and their attempts, on an ordered key-value store.
 //!
-//! Invariants: every row has one key, made of what happened, so that writing it again changes nothing;
-//! rows and how far they reach go together or not at all. What is missing is told: a gap names the
-//! revisions. Age and bytes are bounded, the oldest goes first. Nothing here is truth: nobody decides
-//! anything by it, and it may be thrown away at any time.
+//! History is derived from the entries that the node has applied, and is best effort: it makes no guarantee about a power loss
+//! (`docs/adr/0003`), no decision depends on it, and it can be deleted at any time. The server's `history` module chooses what to
+//! record.
 //!
-//! Absent on purpose: what is worth keeping (`history`), and any promise about a power cut (docs/adr/0003).
+//! Invariants: a row's key is derived from its event, so writes are idempotent. Rows and the covered revision are written
+//! atomically. Missing revisions are recorded as gaps. Age and size are bounded, and the oldest rows are deleted first.
 
 mod failing;
 mod kv;
@@ -19,27 +18,29 @@ pub use rows::{Attempt, Failure, Finished, Gap, Row};
 use rows::{Bounds, Key};
 use wharf_base::types::{Wall, limits};
 
+pub use crate::compat::history::*;
+
 /// Why history cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// What is on disk cannot be: it must go.
+    /// The store is corrupt and must be replaced.
     #[error("damaged: {0}")]
     Damaged(String),
     #[error("{0}")]
     Io(#[from] std::io::Error),
 }
 
-/// How long and how much is kept.
+/// The limits on the age and total size of the rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Keep {
+pub struct Retention {
     pub age_ms: u64,
     pub bytes: u64,
 }
 
-/// What is looked for.
+/// A query for finished packages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
-    /// Canonical.
+    /// The queue's canonical name.
     pub queue: String,
     /// Empty: every package of the queue.
     pub id: String,
@@ -48,74 +49,74 @@ pub struct Query {
     /// Finished before this time.
     pub until: Option<Wall>,
     pub page_size: usize,
-    /// Where the page before ended.
-    pub after: Option<Place>,
+    /// The previous page's [`Page::next`].
+    pub after: Option<Cursor>,
 }
 
-/// A row's place in its queue: newest first.
+/// A finished package's position in its queue's history, for paging.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct Cursor {
     pub finish: Wall,
     pub revision: u64,
 }
 
-/// Some of what was found, newest first.
+/// One page of results, newest first.
 #[derive(Debug, Default, PartialEq)]
 pub struct Page {
     pub entries: Vec<(Finished, Vec<Attempt>)>,
-    /// There may be more after this.
-    pub next: Option<Place>,
+    /// Set if there may be another page.
+    pub next: Option<Cursor>,
     pub gaps: Vec<Gap>,
     pub covered: u64,
 }
 
-/// The rows of one node.
+/// One node's history store.
 pub struct History {
     kv: Box<dyn Kv>,
-    keep: Keep,
+    keep: Retention,
     covered: u64,
-    sums: Sums,
+    sums: Totals,
     unflushed: bool,
 }
 
-/// What is kept, as counted while it is written.
+/// The size of the store's content, maintained on each write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sums {
+pub struct Totals {
     /// Finished packages.
     pub rows: u64,
-    /// Of keys and rows; the disk may need more.
+    /// Bytes of keys and values. The store takes more on disk.
     pub bytes: u64,
 }
 
 impl History {
-    /// Opens, or makes, the history in this directory.
-    pub fn open(dir: &Path, keep: Keep) -> Result<Self, Error> {
-        Self::of(Box::new(Sled::open(dir)?), keep)
+    /// Opens or creates the store in this directory.
+    pub fn open(dir: &Path, keep: Retention) -> Result<Self, Error> {
+        Self::with_store(Box::new(Sled::open(dir)?), keep)
     }
 
-    /// The same without a disk: for simulations and tests.
-    pub fn in_memory(keep: Keep) -> Self {
-        let (kv, sums) = (Box::new(Memory::default()), Sums::default());
+    /// An in-memory store, for simulations and tests.
+    pub fn in_memory(keep: Retention) -> Self {
+        let (kv, sums) = (Box::new(Memory::default()), Totals::default());
         Self { kv, keep, covered: 0, sums, unflushed: false }
     }
 
-    fn of(kv: Box<dyn Kv>, keep: Keep) -> Result<Self, Error> {
+    fn with_store(kv: Box<dyn Kv>, keep: Retention) -> Result<Self, Error> {
         let number = |name: &str| -> Result<u64, Error> {
             let Some(bytes) = kv.get(&Key::meta(name))? else { return Ok(0) };
             let bytes = bytes.try_into().map_err(|_| Error::Damaged(format!("`{name}` is not a number")))?;
             Ok(u64::from_be_bytes(bytes))
         };
         let covered = number(COVERED)?;
-        let sums = Sums { rows: number(ROWS)?, bytes: number(BYTES)? };
+        let sums = Totals { rows: number(ROWS)?, bytes: number(BYTES)? };
         Ok(Self { kv, keep, covered, sums, unflushed: false })
     }
 
-    /// Everything up to this revision is kept, or was not worth it, or lies in a told gap. 0: nothing yet.
+    /// The last revision that has been recorded, skipped or included in a gap. 0 for an empty store.
     pub fn covered(&self) -> u64 {
         self.covered
     }
 
-    pub fn sums(&self) -> Sums {
+    pub fn sums(&self) -> Totals {
         self.sums
     }
 
@@ -123,7 +124,7 @@ impl History {
         self.kv.disk_bytes()
     }
 
-    /// Writes rows, and that everything up to `covered` is here, in one step.
+    /// Atomically writes rows and advances the covered revision.
     pub fn write(&mut self, rows: &[Row], covered: u64) -> Result<(), Error> {
         let mut writes = Writes::new();
         let mut sums = self.sums;
@@ -133,9 +134,9 @@ impl History {
         self.commit(writes, sums, self.covered.max(covered))
     }
 
-    fn put(&self, row: &Row, writes: &mut Writes, sums: &mut Sums) -> Result<(), Error> {
+    fn put(&self, row: &Row, writes: &mut Writes, sums: &mut Totals) -> Result<(), Error> {
         let (key, value) = (row.key(), row.to_bytes());
-        // Two rows of one key may come in one batch; the second replaces the first.
+        // A batch can have two rows with the same key. The second replaces the first.
         let before = match writes.get(&key) {
             Some(pending) => pending.clone(),
             None => self.kv.get(&key)?,
@@ -148,9 +149,9 @@ impl History {
         sums.rows += u64::from(matches!(row, Row::Finished(_)) && before.is_none());
         for index in row.indexes() {
             let bytes = (index.len() + key.len()) as u64;
-            // What is written again in other words may stand where it stood.
-            let stands = before.is_some() && self.kv.get(&index)?.is_some();
-            if writes.insert(index, Some(key.clone())).is_none() && !stands {
+            // A replaced row may already have this index entry.
+            let exists = before.is_some() && self.kv.get(&index)?.is_some();
+            if writes.insert(index, Some(key.clone())).is_none() && !exists {
                 sums.bytes += bytes;
             }
         }
@@ -158,7 +159,7 @@ impl History {
         Ok(())
     }
 
-    fn commit(&mut self, mut writes: Writes, sums: Sums, covered: u64) -> Result<(), Error> {
+    fn commit(&mut self, mut writes: Writes, sums: Totals, covered: u64) -> Result<(), Error> {
         for (name, number) in [(COVERED, covered), (ROWS, sums.rows), (BYTES, sums.bytes)] {
             writes.insert(Key::meta(name), Some(number.to_be_bytes().to_vec()));
         }
@@ -167,12 +168,12 @@ impl History {
         Ok(())
     }
 
-    /// Tells that nothing is known of these revisions, both included.
+    /// Records a range of missing revisions.
     pub fn write_gap(&mut self, gap: Gap) -> Result<(), Error> {
         self.write(&[Row::Gap(gap)], gap.to)
     }
 
-    /// Asks the disk to have it all. As far as the store can promise anything.
+    /// Flushes any writes since the last flush.
     pub fn flush(&mut self) -> Result<(), Error> {
         if std::mem::take(&mut self.unflushed) {
             self.kv.flush()?;
@@ -180,7 +181,7 @@ impl History {
         Ok(())
     }
 
-    /// Lets go of what is too old or too much, a bounded number at a time. True: there is more to do.
+    /// Deletes a bounded number of rows that exceed the age or size limit. Returns true if there may be more to delete.
     pub fn trim(&mut self, now: Wall) -> Result<bool, Error> {
         let mut writes = Writes::new();
         let mut sums = self.sums;
@@ -191,13 +192,13 @@ impl History {
         })?;
         let mut more = oldest.len() == limits::HISTORY_TRIM_ROWS;
         for (index, key) in oldest {
-            let place =
-                Key::place_of(&index).ok_or_else(|| Error::Damaged("an index entry has no timestamp".to_owned()))?;
-            if place.finish.plus(self.keep.age_ms) > now && sums.bytes <= self.keep.bytes {
+            let cursor =
+                Key::cursor_of(&index).ok_or_else(|| Error::Damaged("an index entry has no timestamp".to_owned()))?;
+            if cursor.finish.plus(self.keep.age_ms) > now && sums.bytes <= self.keep.bytes {
                 more = false;
                 break;
             }
-            self.drop_row(&index, &key, place, &mut writes, &mut sums)?;
+            self.drop_row(&index, &key, cursor, &mut writes, &mut sums)?;
         }
         if !writes.is_empty() {
             self.commit(writes, sums, self.covered)?;
@@ -205,14 +206,14 @@ impl History {
         Ok(more)
     }
 
-    /// Drops a row of any kind, and what leads to it.
+    /// Deletes a row and its index entries.
     fn drop_row(
         &self,
         index: &[u8],
         key: &[u8],
-        place: Place,
+        cursor: Cursor,
         writes: &mut Writes,
-        sums: &mut Sums,
+        sums: &mut Totals,
     ) -> Result<(), Error> {
         let mut drop = |key: Vec<u8>, len: usize| {
             let bytes = (key.len() + len) as u64;
@@ -221,59 +222,59 @@ impl History {
             }
         };
         drop(index.to_vec(), key.len());
-        let is_end = Key::is_end(key);
-        if is_end {
-            drop(Key::time_of_age(index, key), key.len());
+        let is_finished = Key::is_finished(key);
+        if is_finished {
+            drop(Key::time_key_from_age_key(index, key), key.len());
         }
         let Some(value) = self.kv.get(key)? else { return Ok(()) };
-        if is_end && Finished::from_bytes(&value)?.revision != place.revision {
-            // It finished again later; that row has its own place.
+        if is_finished && Finished::from_bytes(&value)?.revision != cursor.revision {
+            // The package finished again later, and the newer row has its own index entries.
             return Ok(());
         }
         drop(key.to_vec(), value.len());
-        sums.rows = sums.rows.saturating_sub(u64::from(is_end));
+        sums.rows = sums.rows.saturating_sub(u64::from(is_finished));
         Ok(())
     }
 
-    /// A page of what is kept.
+    /// Returns one page of finished packages, with their attempts.
     pub fn list(&self, query: &Query) -> Result<Page, Error> {
         let mut page = Page { covered: self.covered, gaps: self.gaps()?, ..Page::default() };
         let since = query.since.unwrap_or(Wall(0));
-        let before = query.after.unwrap_or(Place { finish: query.until.unwrap_or(Wall(u64::MAX)), revision: 0 });
+        let before = query.after.unwrap_or(Cursor { finish: query.until.unwrap_or(Wall(u64::MAX)), revision: 0 });
         let mut keys = Vec::new();
         if query.id.is_empty() {
             let bounds = Bounds::by_time(&query.queue, since, before);
             let mut scan = |index: &[u8], key: &[u8]| {
-                keys.push((Key::place_of(index), key.to_vec()));
+                keys.push((Key::cursor_of(index), key.to_vec()));
                 keys.len() <= query.page_size
             };
             self.kv.scan(&bounds, true, &mut scan)?;
         } else {
-            // A package has few ends.
-            let mut problem = None;
+            // One id has few rows, so filter and sort them in memory.
+            let mut failure = None;
             self.kv.scan(&Bounds::package(&query.queue, &query.id), true, &mut |key, value| {
                 match Finished::from_bytes(value).map(|finished| finished.place()) {
-                    Ok(place) if place.finish >= since && place < before => keys.push((Some(place), key.to_vec())),
+                    Ok(cursor) if cursor.finish >= since && cursor < before => keys.push((Some(cursor), key.to_vec())),
                     Ok(_) => {}
-                    Err(error) => problem = Some(error),
+                    Err(error) => failure = Some(error),
                 }
                 keys.len() < limits::HISTORY_PAGE
             })?;
-            if let Some(problem) = problem {
-                return Err(problem);
+            if let Some(failure) = failure {
+                return Err(failure);
             }
-            keys.sort_by_key(|(place, _)| std::cmp::Reverse(*place));
+            keys.sort_by_key(|(cursor, _)| std::cmp::Reverse(*cursor));
         }
         let mut bytes = 0;
-        for (at, (place, key)) in keys.iter().enumerate() {
-            let place = place.ok_or_else(|| Error::Damaged("an index entry has no timestamp".to_owned()))?;
+        for (at, (cursor, key)) in keys.iter().enumerate() {
+            let cursor = cursor.ok_or_else(|| Error::Damaged("an index entry has no timestamp".to_owned()))?;
             if at == query.page_size || bytes > limits::HISTORY_PAGE_BYTES {
                 page.next = at.checked_sub(1).and_then(|last| keys[last].0);
                 break;
             }
             let Some(value) = self.kv.get(key)? else { continue };
             let finished = Finished::from_bytes(&value)?;
-            if finished.revision != place.revision {
+            if finished.revision != cursor.revision {
                 continue;
             }
             bytes += value.len();
@@ -289,33 +290,33 @@ impl History {
         self.attempts(&Bounds::attempts(queue, id, create_revision, u64::MAX), &mut 0)
     }
 
-    /// The latest, in order; adds up their bytes.
+    /// The latest attempts in the range, oldest first. Adds their size to `bytes`.
     fn attempts(&self, leases: &Bounds, bytes: &mut usize) -> Result<Vec<Attempt>, Error> {
-        let (mut found, mut problem) = (Vec::new(), None);
+        let (mut found, mut failure) = (Vec::new(), None);
         self.kv.scan(leases, true, &mut |_, value| {
             *bytes += value.len();
             match Attempt::from_bytes(value) {
                 Ok(attempt) => found.push(attempt),
-                Err(error) => problem = Some(error),
+                Err(error) => failure = Some(error),
             }
-            found.len() < limits::HISTORY_ATTEMPTS && problem.is_none()
+            found.len() < limits::HISTORY_ATTEMPTS && failure.is_none()
         })?;
         found.reverse();
-        problem.map_or(Ok(found), Err)
+        failure.map_or(Ok(found), Err)
     }
 
-    /// The latest, in order.
+    /// The latest gaps, oldest first.
     fn gaps(&self) -> Result<Vec<Gap>, Error> {
-        let (mut gaps, mut problem) = (Vec::new(), None);
+        let (mut gaps, mut failure) = (Vec::new(), None);
         self.kv.scan(&Bounds::gaps(), true, &mut |_, value| {
             match Gap::from_bytes(value) {
                 Ok(gap) => gaps.push(gap),
-                Err(error) => problem = Some(error),
+                Err(error) => failure = Some(error),
             }
-            gaps.len() < limits::HISTORY_GAPS && problem.is_none()
+            gaps.len() < limits::HISTORY_GAPS && failure.is_none()
         })?;
         gaps.reverse();
-        problem.map_or(Ok(gaps), Err)
+        failure.map_or(Ok(gaps), Err)
     }
 }
 

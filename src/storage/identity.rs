@@ -1,5 +1,5 @@
-//! Who a data directory belongs to. One small file, the last thing that a new directory gets: a
-//! directory without it was never in use, one with it must have its log.
+//! The identity file, which says which node and cluster a data directory belongs to. It is written last when a directory is
+//! created, so a directory without it was never in use, and one with it must have a log.
 
 use std::path::Path;
 use std::{fmt, io};
@@ -11,7 +11,7 @@ const NAME: &str = "identity";
 const TITLE: &str = "wharf identity 1";
 const MAX_BYTES: u64 = 4096;
 
-/// A cluster's name for itself, made at random when it forms.
+/// A random id that a cluster gets when it is formed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ClusterId(pub [u8; 16]);
 
@@ -35,18 +35,18 @@ impl TryFrom<&[u8]> for ClusterId {
     }
 }
 
-/// See the module.
+/// The content of the identity file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub node: u64,
-    /// Random, made with the directory: a wiped node is another node.
+    /// A random number that is chosen when the directory is created, so that a wiped node counts as a different node.
     pub incarnation: u64,
     /// None until the node belongs to a cluster.
     pub cluster: Option<ClusterId>,
 }
 
 impl Identity {
-    /// What the directory says; None if it is new.
+    /// Reads the identity. Returns `None` for a new directory.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, Error> {
         let path = dir.join(NAME);
         let bytes = match read_whole(disk, &path, MAX_BYTES) {
@@ -58,7 +58,7 @@ impl Identity {
         Self::parse(&bytes).map(Some).ok_or_else(damaged)
     }
 
-    /// Writes it, durable when this returns.
+    /// Writes the identity atomically and durably.
     pub fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         write_whole(disk, &dir.join(NAME), self.text().as_bytes())
     }
@@ -91,7 +91,7 @@ mod tests {
     use crate::disk::{Crash, Fault, SimDisk};
 
     #[test]
-    fn it_is_the_old_or_the_new_one_whatever_fails() {
+    fn a_write_is_atomic_under_any_failure() {
         let dir = Path::new("/data");
         let old = Identity { node: 2, incarnation: 0xfeed, cluster: None };
         let new = Identity { cluster: Some(ClusterId([7; 16])), ..old.clone() };
@@ -103,7 +103,7 @@ mod tests {
                 disk.fail(operation, Fault::Halt);
                 let written = new.write(&disk, dir).is_ok();
                 disk.crash(crash);
-                let found = Identity::read(&disk, dir).expect("readable").expect("there");
+                let found = Identity::read(&disk, dir).expect("readable").expect("it exists");
                 assert!(found == new || (found == old && !written), "operation {operation}: {found:?}");
             }
         }

@@ -1,10 +1,10 @@
-//! A node's files: the log, snapshots, payloads and its identity, and the free space for them.
+//! A node's persistent storage: the write-ahead log ([`wal`]), [`snapshots`], [`payloads`], its [`identity`] and its [`history`].
+//! [`data_dir`] opens them together. Entries and snapshots are opaque bytes here, and the server decides when to take a snapshot
+//! and purge the log.
 //!
 //! Invariants: nothing here depends on openraft, the network or the wall clock. All I/O except that of `history` goes through
 //! [`disk::Disk`], so that tests can inject faults. Data that was reported as durable survives a crash, or opening fails with the
 //! file, the offset and a remedy. A failed sync is never retried.
-//!
-//! Absent on purpose: what entries mean (the machine), when to snapshot and to purge (raft).
 
 pub mod acknowledged;
 pub mod disk;
@@ -29,4 +29,4 @@ pub use home::Home;
 pub use identity::{ClusterId, Identity};
 pub use log::{Entry, Kind, Log, LogId, Vote};
 pub use snapshots::Snapshots;
-pub use space::Room;
+pub use space::SpaceStatus;

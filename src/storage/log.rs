@@ -1,5 +1,4 @@
-//! What every log store is: the words of the log and the [`Log`] trait that the WAL and its memory
-//! twin share. `raft::log_store` puts openraft's traits on top.
+//! The Raft log's types, and the [`Log`] trait that the WAL and the in-memory log implement. The server adapts it to openraft.
 
 use std::io;
 use std::ops::Range;
@@ -7,14 +6,14 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-/// Where an entry stands. Ordered by term, then index.
+/// Identifies an entry. Ordered by term, then index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogId {
     pub term: u64,
     pub index: u64,
 }
 
-/// A vote as it is stored: whom this node stands by in which term.
+/// The node that this node voted for, or follows, in a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Vote {
     pub term: u64,
@@ -22,14 +21,14 @@ pub struct Vote {
     pub committed: bool,
 }
 
-/// What an entry's payload is.
+/// The type of an entry's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// No payload: a leader's first entry.
     Blank,
-    /// A stored `Batch`, written as it is.
+    /// An encoded `Batch`.
     Normal,
-    /// A stored `Membership`.
+    /// An encoded `Membership`.
     Membership,
 }
 
@@ -42,38 +41,38 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// What the entry counts for in budgets of memory and messages.
+    /// The entry's size for memory and message limits.
     pub fn cost_bytes(&self) -> usize {
         self.payload.len() + ENTRY_OVERHEAD_BYTES
     }
 }
 
-/// An entry's frame, in memory and in a message, is about this large.
+/// The approximate overhead of an entry, in memory and in a message.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// The two ends of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ends {
-    /// Everything up to here was dropped: a snapshot covers it.
+    /// The last entry that was removed because a snapshot covers it.
     pub purged: Option<LogId>,
     /// The last entry, or `purged` if there is none.
     pub last: Option<LogId>,
 }
 
-/// Called once, when an operation is durable or certainly is not. Callbacks come in the order of
-/// their operations and from one thread; they must not block.
+/// Called once, when an operation has become durable or has failed. Callbacks run in the order of their operations, on one
+/// thread, and must not block.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// What a read gives.
+/// The result of [`Log::read`].
 pub enum Read {
-    /// The entries.
+    /// The entries are available now.
     Ready(Vec<Entry>),
-    /// Part of them is on disk only: call this where blocking is allowed.
+    /// Some entries must be read from disk. Call this where blocking is allowed.
     Blocking(Box<dyn FnOnce() -> io::Result<Vec<Entry>> + Send>),
 }
 
 impl Read {
-    /// The entries, reading files on this thread if need be.
+    /// Returns the entries, blocking on file reads if necessary.
     pub fn wait(self) -> io::Result<Vec<Entry>> {
         match self {
             Read::Ready(entries) => Ok(entries),
@@ -82,10 +81,10 @@ impl Read {
     }
 }
 
-/// A Raft log with its vote. All writes, of votes and entries alike, take effect in the order of
-/// the calls, in memory and on disk; a read sees every write that returned before it.
+/// A Raft log and its vote. Writes of votes and entries take effect in the order of the calls, both in memory and on disk. A read
+/// sees every write that returned before it.
 ///
-/// After a write failed, everything fails: the store is poisoned until it is opened anew.
+/// After a failed write, all operations fail until the log is reopened.
 pub trait Log: Send + Sync + 'static {
     fn ends(&self) -> Ends;
 
@@ -94,12 +93,12 @@ pub trait Log: Send + Sync + 'static {
     /// What [`Log::save_committed`] saved last.
     fn committed(&self) -> Option<LogId>;
 
-    /// Adds entries at the end, without a hole.
+    /// Appends entries. Their indexes must continue the log without a gap.
     fn append(&self, entries: Vec<Entry>, done: Done) -> io::Result<()>;
 
     fn save_vote(&self, vote: Vote, done: Done) -> io::Result<()>;
 
-    /// Remembers a hint for the next start. Reaches the disk with whatever is written next.
+    /// Stores the commit index as a hint for the next start. It is written with the next flush.
     fn save_committed(&self, committed: Option<LogId>) -> io::Result<()>;
 
     /// Drops every entry after `last` (`None`: all).
@@ -108,16 +107,15 @@ pub trait Log: Send + Sync + 'static {
     /// Drops every entry up to and including `upto`. The caller holds a durable snapshot of it.
     fn purge(&self, upto: LogId) -> io::Result<()>;
 
-    /// The entries with these indexes that the log has, from the first on until `max_bytes` are
-    /// reached; one at least, if there is one.
+    /// Reads the entries in this range that the log has, up to `max_bytes`. The first one is returned even if it is larger.
     fn read(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Read>;
 
-    /// The entries before this one are applied. A hint: they may be read as before, but need not be at hand.
+    /// Hints that the entries before this index are applied, and can be evicted from the cache.
     fn applied_before(&self, index: u64);
 
-    /// Bytes of log after this index: what a restart would replay on top of a snapshot there.
+    /// The bytes of log after this index, which a restart would replay on top of a snapshot at that index.
     fn bytes_after(&self, index: Option<u64>) -> u64;
 
-    /// Resolves once the queue of unwritten operations has room. Backpressure for `append`.
+    /// Waits until the queue of unwritten operations is below its limit. This is the backpressure for `append`.
     fn room(&self) -> BoxFuture<'_, ()>;
 }

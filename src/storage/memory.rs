@@ -1,4 +1,4 @@
-//! The log's memory twin: the same contract without a disk, for tests and simulations.
+//! An in-memory [`Log`], for tests and simulations. It is also the model that the WAL is tested against.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::log::{Done, Ends, Entry, Log, LogId, Read, Vote};
 
-/// A log that is as durable as the process.
+/// A log that is lost when the process exits.
 #[derive(Default)]
 pub struct MemoryLog {
     inner: Mutex<Inner>,
@@ -35,7 +35,7 @@ impl Inner {
         self.entries.back().map(|entry| entry.id).or(self.purged)
     }
 
-    /// Where in `entries` an index stands, clamped to both ends.
+    /// The position of an index in `entries`, clamped to both ends.
     fn position(&self, index: u64) -> usize {
         let Some(first) = self.entries.front().map(|entry| entry.id.index) else { return 0 };
         (index.saturating_sub(first) as usize).min(self.entries.len())
@@ -122,7 +122,7 @@ impl Log for MemoryLog {
     }
 }
 
-/// Refuses a hole. A log that never held anything may begin anywhere.
+/// Rejects a gap in the indexes. An empty log can start at any index.
 pub(super) fn check_next(last: Option<LogId>, next: LogId) -> io::Result<()> {
     match last {
         Some(last) if last.index + 1 != next.index => Err(io::Error::new(

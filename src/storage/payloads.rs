@@ -44,7 +44,7 @@ struct Inner {
     dir: PathBuf,
     file_bytes: u64,
     files: Mutex<BTreeMap<u64, Arc<PayloadFile>>>,
-    /// Stands for the file of discarded payloads, which need no repair.
+    /// A placeholder file for discarded payloads, which need no repair.
     discarded: Arc<PayloadFile>,
     /// See [`PayloadFiles::protect`].
     protected: Mutex<Vec<Arc<PayloadFile>>>,

@@ -1,4 +1,4 @@
-//! Snapshots as files: a header, then the state in checked frames.
+//! Snapshot files. Each has a header, followed by the state in checksummed frames.
 //!
 //! ```text
 //! "WHARFSNP" | format u32 | header length u32 | header | crc32c u32
@@ -14,10 +14,10 @@
 //! Invariants: a snapshot is synced before it is named, and used only once its name is synced. Every read verifies checksums.
 //! The caller purges the log only after `finish`.
 
-mod ahead;
 mod body;
-mod pace;
 mod parts;
+mod read_ahead;
+mod throttle;
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ use wharf_base::types::pages::Pages;
 use wharf_base::types::stored::Pins;
 
 pub use self::body::Body;
-use self::pace::{Pace, rest};
+use self::throttle::{Throttle, pause};
 pub use self::parts::Part;
 use self::parts::{Parts, Reference};
 use super::disk::{self, Disk, File, PAGE_BYTES, read_full};
@@ -49,24 +49,24 @@ const FIRST_FORMAT: u32 = 1;
 const SHARD: u32 = 0;
 const SUFFIX: &str = ".snap";
 const TEMPORARY: &str = ".tmp";
-/// Membership and parts are all that grows in a header.
+/// The header has two variable parts, the membership and the list of parts.
 const MAX_HEADER_BYTES: u32 = 1 << 20;
 const FRAME_HEAD_BYTES: usize = 8;
 const END_BYTES: usize = 16;
-/// The length of a frame that stands for a part.
+/// The frame length that marks a part's position.
 const PART: u32 = u32::MAX;
 
 /// What a snapshot covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Meta {
-    /// The last entry in it.
+    /// The last entry that it includes.
     pub last: Option<LogId>,
-    /// Where the membership was logged, and its stored form.
+    /// The entry that set the membership, and the encoded membership.
     pub membership_at: Option<LogId>,
     pub membership: Bytes,
 }
 
-/// A snapshot on disk. Stays readable while it is held, also when a newer one replaced it.
+/// A snapshot on disk. It stays readable while it is held, even after a newer one has replaced it.
 #[derive(Clone)]
 pub struct Snapshot {
     pub meta: Meta,
@@ -78,11 +78,11 @@ pub struct Snapshot {
     pub payloads: Arc<Pins>,
     path: PathBuf,
     file: Arc<dyn File>,
-    /// Where the frames begin, and the header's checksum.
+    /// The offset of the first frame, and the header's checksum.
     body: (u64, u32),
     parts: Vec<Arc<Part>>,
     /// Shared by its clones.
-    failed_a_read: Arc<AtomicBool>,
+    read_failed: Arc<AtomicBool>,
 }
 
 /// The snapshots of a node. Cheap to clone.
@@ -96,7 +96,7 @@ pub struct Snapshots {
 struct Inner {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// Ascending by what they cover.
+    /// Oldest first.
     stored: Mutex<Vec<Snapshot>>,
     /// Files that could not be opened, with the reasons. The next snapshot removes them.
     damaged: Mutex<Vec<(PathBuf, String)>>,
@@ -115,7 +115,7 @@ impl Snapshots {
             if name.ends_with(TEMPORARY) {
                 disk.remove(&path)?;
             } else if name.ends_with(SUFFIX) {
-                match Snapshot::open(&*disk, path.clone(), |reference| parts.of(reference)) {
+                match Snapshot::open(&*disk, path.clone(), |reference| parts.get_or_insert(reference)) {
                     Ok(snapshot) => stored.push(snapshot),
                     Err(error @ Error::Damaged { .. }) => damaged.push((path, error.to_string())),
                     Err(error) => return Err(error),
@@ -125,7 +125,7 @@ impl Snapshots {
         // A rename just before a crash may not be durable yet.
         disk.sync_dir(dir)?;
         stored.sort_by_key(|snapshot| snapshot.meta.last);
-        parts.note_others(&names);
+        parts.add_unreferenced(&names);
         let (stored, damaged, temporaries) = (Mutex::new(stored), Mutex::new(damaged), AtomicU64::new(0));
         let inner = Inner { disk, dir: dir.to_path_buf(), stored, damaged, temporaries, parts };
         Ok(Self { inner: Arc::new(inner), log: Arc::default() })
@@ -165,7 +165,7 @@ impl Snapshots {
     pub(crate) fn check_files(&self) -> io::Result<()> {
         let before = self.inner.stored.lock().clone();
         let names = disk::list_or_create(&*self.inner.disk, &self.inner.dir)?;
-        // One that was replaced meanwhile is not missing.
+        // A snapshot that was pruned in the meantime is not missing.
         let stored = self.inner.stored.lock().clone();
         for snapshot in stored.iter().filter(|now| now.is_trusted() && before.iter().any(|was| was.path == now.path)) {
             let mut paths = snapshot.parts.iter().map(|part| part.path()).chain([snapshot.path()]);
@@ -194,10 +194,10 @@ impl Snapshots {
         let stored = self.inner.stored.lock().clone();
         for snapshot in stored.into_iter().rev() {
             let mut body = snapshot.body();
-            let is_large = snapshot.state_bytes >= ahead::LARGE_BYTES;
-            let made = if is_large { ahead::read(&mut body, &read) } else { read(&mut body) };
+            let is_large = snapshot.state_bytes >= read_ahead::LARGE_BYTES;
+            let result = if is_large { read_ahead::read(&mut body, &read) } else { read(&mut body) };
             match body.check_rest() {
-                Ok(()) => return (Some((snapshot, made)), errors),
+                Ok(()) => return (Some((snapshot, result)), errors),
                 Err(error) => errors.push(error.to_string()),
             }
         }
@@ -240,7 +240,7 @@ impl Snapshots {
         write(&mut builder)?;
         builder.end()?;
         builder.temporary.named = true;
-        Ok(self.inner.parts.of(Reference { number, state_bytes: builder.state_bytes, digest: builder.digest }))
+        Ok(self.inner.parts.get_or_insert(Reference { number, state_bytes: builder.state_bytes, digest: builder.digest }))
     }
 
     /// Removes unreferenced parts. Finishing a snapshot does so too.
@@ -266,11 +266,11 @@ impl Snapshots {
             digest: 0,
             parts: 0,
             state_bytes: 0,
-            pace: Pace::new(Arc::clone(&self.log)),
+            throttle: Throttle::new(Arc::clone(&self.log)),
         })
     }
 
-    /// What the snapshots take on disk.
+    /// The total size of the snapshots and their parts.
     pub fn disk_bytes(&self) -> u64 {
         let own: u64 = self.inner.stored.lock().iter().map(|snapshot| snapshot.file_bytes).sum();
         own + self.inner.parts.bytes()
@@ -303,9 +303,9 @@ impl Inner {
         }
         drop(stored);
         for Snapshot { path, file, .. } in surplus {
-            // What is left is removed at the next start.
+            // After a failure, the next start removes the file.
             let _ = disk::remove_slowly(&*self.disk, &path, file, || {
-                rest(Duration::MAX);
+                pause(Duration::MAX);
                 true
             });
         }
@@ -313,7 +313,7 @@ impl Inner {
     }
 }
 
-/// A file without a final name; removed unless it gets one.
+/// A snapshot file under a temporary name. It is removed on drop, unless it was published.
 struct Temporary {
     inner: Arc<Inner>,
     path: PathBuf,
@@ -325,10 +325,10 @@ struct Temporary {
 
 impl Temporary {
     fn open(&self) -> Result<Snapshot, Error> {
-        Snapshot::open(&*self.inner.disk, self.path.clone(), |reference| self.inner.parts.of(reference))
+        Snapshot::open(&*self.inner.disk, self.path.clone(), |reference| self.inner.parts.get_or_insert(reference))
     }
 
-    /// Names and registers the file.
+    /// Renames the file to its final name, and registers the snapshot.
     fn publish(mut self) -> io::Result<Snapshot> {
         let Inner { disk, dir, parts, .. } = &*self.inner;
         let mut snapshot = self.open()?;
@@ -362,7 +362,7 @@ impl Temporary {
 impl Drop for Temporary {
     fn drop(&mut self) {
         if !self.named {
-            // What is left is removed at the next start.
+            // After a failure, the next start removes the file.
             let _ = self.inner.disk.remove(&self.path);
         }
     }
@@ -385,7 +385,7 @@ pub struct Builder {
     /// The number of parts that have been placed.
     parts: usize,
     state_bytes: u64,
-    pace: Pace,
+    throttle: Throttle,
 }
 
 fn frame_crc(header_crc: u32, frame: u64, bytes: &[u8]) -> u32 {
@@ -410,7 +410,7 @@ impl Builder {
         Ok(())
     }
 
-    /// Makes the snapshot durable; it is the latest from now on if it is the newest.
+    /// Makes the snapshot durable, and registers it.
     pub fn finish(self) -> io::Result<Snapshot> {
         self.complete()?.keep()
     }
@@ -468,7 +468,7 @@ impl Builder {
         let begin = Instant::now();
         self.temporary.file.write_at(&self.unwritten[..pages], self.at)?;
         self.temporary.file.sync()?;
-        self.pace.wrote_frame(begin.elapsed());
+        self.throttle.wrote_frame(begin.elapsed());
         self.at += pages as u64;
         self.body -= pages;
         self.unwritten.copy_within(pages.., 0);
@@ -481,7 +481,7 @@ impl Builder {
 pub struct Complete(Temporary, Pins);
 
 impl Complete {
-    /// It refers to these payload files.
+    /// Records the payload files that the snapshot refers to.
     pub fn pinning(self, payloads: Pins) -> Self {
         Self(self.0, payloads)
     }
@@ -491,7 +491,7 @@ impl Complete {
         Ok(self.0.open()?.body())
     }
 
-    /// Names the snapshot durably.
+    /// Durably renames the file to its final name.
     pub fn keep(self) -> io::Result<Snapshot> {
         Ok(self.0.publish()?.pinning(self.1))
     }
@@ -499,11 +499,11 @@ impl Complete {
 
 impl Write for Builder {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = limits::SNAPSHOT_FRAME_BYTES - self.frame_bytes();
-        let taken = room.min(bytes.len());
+        let remaining = limits::SNAPSHOT_FRAME_BYTES - self.frame_bytes();
+        let taken = remaining.min(bytes.len());
         self.unwritten.extend_from_slice(&bytes[..taken]);
-        self.pace.made(taken);
-        if taken == room {
+        self.throttle.serialized(taken);
+        if taken == remaining {
             self.write_frame()?;
         }
         Ok(taken)
@@ -544,8 +544,8 @@ fn encode_header(meta: &Meta, parts: &[Arc<Part>]) -> Vec<u8> {
 /// None if the header is too short.
 fn decode_header(mut header: Bytes, format: u32) -> Option<(Meta, Vec<Reference>)> {
     let take_id = |header: &mut Bytes| {
-        let (there, id) = (header.get_u8() == 1, LogId { term: header.get_u64_le(), index: header.get_u64_le() });
-        there.then_some(id)
+        let (is_set, id) = (header.get_u8() == 1, LogId { term: header.get_u64_le(), index: header.get_u64_le() });
+        is_set.then_some(id)
     };
     if header.remaining() < 4 + 17 + 17 {
         return None;
@@ -592,23 +592,23 @@ impl Snapshot {
         }
         let state_bytes = u64::from_le_bytes(end[FRAME_HEAD_BYTES..].try_into().expect("eight bytes"));
         let parts = parts.into_iter().map(part_of).collect();
-        let (payloads, failed_a_read) = Default::default();
-        Ok(Self { meta, state_bytes, file_bytes, payloads, path, file, body, parts, failed_a_read })
+        let (payloads, read_failed) = Default::default();
+        Ok(Self { meta, state_bytes, file_bytes, payloads, path, file, body, parts, read_failed })
     }
 
-    /// It refers to these payload files.
+    /// Records the payload files that the snapshot refers to.
     pub fn pinning(self, payloads: Pins) -> Self {
         Self { payloads: Arc::new(payloads), ..self }
     }
 
     /// False once a read of this snapshot or of one of its parts has failed. It should then be replaced.
     pub fn is_trusted(&self) -> bool {
-        !self.failed_a_read.load(Ordering::Relaxed) && self.parts.iter().all(|part| part.is_trusted())
+        !self.read_failed.load(Ordering::Relaxed) && self.parts.iter().all(|part| part.is_trusted())
     }
 
     /// Marks the parts too, because a read stops at the first damage and there may be more.
     fn distrust(&self) {
-        self.failed_a_read.store(true, Ordering::Relaxed);
+        self.read_failed.store(true, Ordering::Relaxed);
         self.parts.iter().for_each(|part| part.distrust());
     }
 
@@ -617,7 +617,7 @@ impl Snapshot {
         let (mut header, end) = (vec![0; self.body.0 as usize], self.body.0 as usize - 4);
         let is_intact = read_full(&*self.file, &mut header, 0).is_ok()
             && [crc32c::crc32c(&header[..end]), u32_at(&header, end)] == [self.body.1; 2];
-        self.failed_a_read.fetch_or(!is_intact, Ordering::Relaxed);
+        self.read_failed.fetch_or(!is_intact, Ordering::Relaxed);
         is_intact
     }
 
@@ -626,12 +626,12 @@ impl Snapshot {
         self.file.uncache(0, self.file_bytes);
     }
 
-    /// Where it is, for messages.
+    /// The file's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The state's bytes, checked as they come.
+    /// A reader of the state, which verifies checksums as it reads.
     pub fn body(&self) -> Body {
         Body::new(self.clone())
     }

@@ -4,34 +4,35 @@
 use wharf_base::types::limits;
 
 use super::disk::Space;
+pub use crate::compat::space::*;
 
 /// The disk's status. Peers exchange the numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u32)]
-pub enum Room {
+pub enum SpaceStatus {
     #[default]
     Ok = 0,
-    /// The reserve is in use: no submits.
+    /// The reserve is in use, so submits are refused.
     Reserve = 1,
-    /// The reserve is gone: no leading.
+    /// The reserve is used up, so the node cannot be the leader.
     Full = 2,
 }
 
-impl Room {
+impl SpaceStatus {
     /// An unknown number counts as full.
     pub fn of(number: u32) -> Self {
         match number {
-            0 => Room::Ok,
-            1 => Room::Reserve,
-            _ => Room::Full,
+            0 => SpaceStatus::Ok,
+            1 => SpaceStatus::Reserve,
+            _ => SpaceStatus::Full,
         }
     }
 
     pub fn as_str(self) -> &'static str {
         match self {
-            Room::Ok => "OK",
-            Room::Reserve => "RESERVE",
-            Room::Full => "FULL",
+            SpaceStatus::Ok => "OK",
+            SpaceStatus::Reserve => "RESERVE",
+            SpaceStatus::Full => "FULL",
         }
     }
 
@@ -39,10 +40,10 @@ impl Room {
     /// `log_full`: the log is already waiting for space.
     pub fn next(self, space: Space, snapshot_bytes: u64, log_full: bool) -> Self {
         let status = |free: u64| match free {
-            _ if log_full => Room::Full,
-            free if free < limits::SEGMENT_BYTES => Room::Full,
-            free if free < reserve_bytes(snapshot_bytes) => Room::Reserve,
-            _ => Room::Ok,
+            _ if log_full => SpaceStatus::Full,
+            free if free < limits::SEGMENT_BYTES => SpaceStatus::Full,
+            free if free < reserve_bytes(snapshot_bytes) => SpaceStatus::Reserve,
+            _ => SpaceStatus::Ok,
         };
         let now = status(space.free_bytes);
         match now < self {
@@ -65,21 +66,21 @@ mod tests {
     fn submits_stop_before_the_node_does_and_both_recover() {
         let space = |free_bytes| Space { free_bytes, total_bytes: 1 << 40 };
         let (segment, reserve) = (limits::SEGMENT_BYTES, limits::DISK_RESERVE_BYTES);
-        let mut room = Room::Ok;
-        let story = [
-            (reserve, Room::Ok),
-            (reserve - 1, Room::Reserve),
-            (reserve, Room::Reserve),
-            (segment - 1, Room::Full),
-            (segment, Room::Full),
-            (2 * segment, Room::Reserve),
-            (reserve + limits::FIRST_SEGMENT_BYTES, Room::Ok),
+        let mut status = SpaceStatus::Ok;
+        let steps = [
+            (reserve, SpaceStatus::Ok),
+            (reserve - 1, SpaceStatus::Reserve),
+            (reserve, SpaceStatus::Reserve),
+            (segment - 1, SpaceStatus::Full),
+            (segment, SpaceStatus::Full),
+            (2 * segment, SpaceStatus::Reserve),
+            (reserve + limits::FIRST_SEGMENT_BYTES, SpaceStatus::Ok),
         ];
-        for (free, wanted) in story {
-            room = room.next(space(free), 0, false);
-            assert_eq!(room, wanted, "{free} bytes free");
+        for (free, wanted) in steps {
+            status = status.next(space(free), 0, false);
+            assert_eq!(status, wanted, "{free} bytes free");
         }
-        assert_eq!(room.next(space(1 << 40), 0, true), Room::Full, "the log knows better");
-        assert_eq!(room.next(space(3 << 30), 2 << 30, false), Room::Reserve, "two snapshots are set aside");
+        assert_eq!(status.next(space(1 << 40), 0, true), SpaceStatus::Full, "a full log overrides the free space");
+        assert_eq!(status.next(space(3 << 30), 2 << 30, false), SpaceStatus::Reserve, "two snapshots are set aside");
     }
 }

@@ -1,4 +1,4 @@
-//! What the log did to the disk, counted as it goes and read by whoever asks.
+//! Counters for the log's writes and syncs, which feed the metrics and the snapshot throttle.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,30 +1,33 @@
-//! The write-ahead log: Raft's entries and votes in segments of their own format.
+//! The write-ahead log: Raft's entries and votes, in preallocated segment files.
 //!
-//! Invariants
-//! - One queue, one writer: the order of the calls is the order on disk, in memory and of the
-//!   callbacks, for entries, votes, truncations and purges alike.
-//! - A callback fires after the sync of the write that holds its records. A flush is written only
-//!   after the one before it was synced; recovery stands on that (see `recover`).
-//! - Each segment begins with a state record that replaces everything before it, and a segment is
-//!   removed or recycled only once a later one with its state record is on disk.
+//! An append updates the in-memory `index`, so that readers see it at once, and joins a queue. The `writer` encodes everything in
+//! the queue as `record`s, writes and syncs them together (a *flush*), and runs the callbacks. The segment `manager` prepares the
+//! next file and recycles purged ones in the background. On open, `recover` rebuilds the index from the records.
+//!
+//! Entries are not compressed or batched here, since the leader's batch is already one entry. The vote has no second copy.
+//!
+//! Invariants:
+//! - There is one queue and one writer. Entries, votes, truncations and purges take effect in call order: in memory, on disk and
+//!   in their callbacks.
+//! - A callback runs after its records have been synced. A flush is written only after the previous one was synced, which
+//!   `recover` relies on.
+//! - Each segment starts with a state record that summarizes everything before it. A segment is removed or recycled only once a
+//!   later segment's state record is durable.
 //! - A segment that is found damaged gets no more writes, and is removed once a purge covers it (see `scrub`).
-//! - After any failed write or sync nothing is accepted any more, and nothing is tried again, but a
-//!   full disk: a segment that could not be made yet is asked for again.
-//!
-//! Absent on purpose: compression and entry batching (the leader's batch is one entry), a second
-//! copy of the vote.
+//! - A failed write or sync is never retried, and the log accepts nothing afterwards. Only the creation of a segment on a full
+//!   disk is retried.
 
-mod house;
 mod index;
+mod manager;
 mod record;
 mod recover;
 mod replay;
-mod runway;
 mod salvage;
 mod scrub;
 mod segment;
 mod shared;
 mod writer;
+mod zero_fill;
 
 #[cfg(test)]
 mod tests;
@@ -43,8 +46,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use wharf_base::types::limits;
 
-use self::house::{House, Plot};
-use self::index::{Place, Plan};
+use self::manager::{SegmentManager, SegmentConfig};
+use self::index::{Location, Plan};
 use self::record::{Encoder, Seed, State};
 use self::recover::Skipped;
 pub use self::replay::Replay;
@@ -59,26 +62,26 @@ use super::log::{Done, Ends, Entry, Log, LogId, Read, Vote};
 use super::stats::{IoCounts, IoStats};
 use super::watermark::WatermarkFile;
 
-/// Who writes and syncs.
+/// Where the log's writes and syncs run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flusher {
-    /// A thread, and another that makes segments ahead. The real thing.
+    /// On a dedicated thread, with a second one that prepares segments. Production uses this.
     Thread,
-    /// A task of the current runtime, which pauses before each flush as its disk says. For simulations: no
-    /// threads.
+    /// In a task of the current runtime, which sleeps for the disk's simulated latency before each flush. For simulations.
     Task,
-    /// The caller, before its call returns. For tests and offline tools.
+    /// In the caller, before the call returns. For tests and offline tools.
     Inline,
 }
 
-/// How a log is kept.
+/// The log's settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub flusher: Flusher,
     pub segment_bytes: u64,
     pub first_segment_bytes: u64,
     pub cache_bytes: usize,
-    /// A random number that no client learns, for a log that is made. One that was made without recycles no segments.
+    /// A random number from which a new log derives its flush numbers. Clients must not learn it. A log that was created without
+    /// one never recycles segments.
     pub secret: Option<u64>,
 }
 
@@ -94,11 +97,11 @@ impl Default for Options {
     }
 }
 
-/// See the module. One owner; `raft::log_store` shares it by `Arc`.
+/// An open write-ahead log.
 pub struct Wal {
     skipped: Option<Skipped>,
     shared: Arc<Shared>,
-    house: Arc<House>,
+    manager: Arc<SegmentManager>,
     writer: Arc<Mutex<Writer>>,
     flusher: Flusher,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -106,8 +109,8 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Makes an empty log, durable. Replaces what an unfinished creation left, and refuses to
-    /// replace a log that was ever written to: the caller has no identity for it.
+    /// Durably creates an empty log. It overwrites the remains of an interrupted creation, but fails if there is a log that has
+    /// been written to, because the caller then has lost that log's identity.
     pub fn create(disk: &dyn Disk, dir: &Path, incarnation: u64, options: &Options) -> Result<(), Error> {
         disk.create_dir(dir)?;
         let mut encoder = Encoder::new(Seed::new(1, incarnation), options.secret.map_or(1, record::first_flush));
@@ -127,13 +130,13 @@ impl Wal {
         Ok(())
     }
 
-    /// Opens the log of this incarnation: all that was ever reported durable, or an error that says
-    /// what is wrong. With [`Flusher::Task`], call it in the runtime that shall flush.
+    /// Opens this incarnation's log. It recovers everything that was reported as durable, or fails with the reason. With
+    /// [`Flusher::Task`], call it in the runtime that should run the flushes.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, incarnation: u64, options: Options) -> Result<Self, Error> {
         Self::open_with(disk, dir, incarnation, options, Replay::default())
     }
 
-    /// The same, for one who wants the committed entries meanwhile.
+    /// Like [`Wal::open`], and passes committed entries to `replay` as recovery finds them.
     pub fn open_with(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -164,33 +167,33 @@ impl Wal {
             last: ends.last,
             size_bytes: 0,
         };
-        // The writer's state goes on with the stored hint: the next segment's head must match it.
+        // The writer's state keeps the stored hint unchanged, because the next segment's state record must match it.
         found.index.committed = found.index.committed_held();
         let index = std::mem::take(&mut found.index);
         let segments = std::mem::take(&mut found.segments);
         let shared = Arc::new(Shared::new(index, segments));
-        let plot = Plot {
+        let config = SegmentConfig {
             disk: Arc::clone(&disk),
             dir: dir.to_path_buf(),
             incarnation,
             segment_bytes: options.segment_bytes,
             recycles: record::is_secret(found.flush),
         };
-        let house = House::new(plot, Arc::clone(&shared), &found.active, found.ahead.take());
-        house.free(std::mem::take(&mut found.retired));
-        let house = Arc::new(house);
+        let manager = SegmentManager::new(config, Arc::clone(&shared), &found.active, found.ahead.take());
+        manager.free(std::mem::take(&mut found.retired));
+        let manager = Arc::new(manager);
         let writer =
-            Writer::new(Arc::clone(&shared), Arc::clone(&house), options.cache_bytes, &found, state, watermark);
+            Writer::new(Arc::clone(&shared), Arc::clone(&manager), options.cache_bytes, &found, state, watermark);
         let writer = Arc::new(Mutex::new(writer));
-        house.prepare(found.active.number + 1);
+        manager.prepare(found.active.number + 1);
 
         let flusher = options.flusher;
         let mut wal =
-            Self { shared, house, writer, flusher, threads: Mutex::default(), task: None, skipped: found.skipped };
+            Self { shared, manager, writer, flusher, threads: Mutex::default(), task: None, skipped: found.skipped };
         match flusher {
             Flusher::Thread => wal.start_threads()?,
             Flusher::Task => wal.start_task(disk),
-            Flusher::Inline => wal.house.work(),
+            Flusher::Inline => wal.manager.work(),
         }
         Ok(wal)
     }
@@ -206,23 +209,23 @@ impl Wal {
                 }
             }
         };
-        let house = Arc::clone(&self.house);
+        let manager = Arc::clone(&self.manager);
         let flush = std::thread::Builder::new().name("wal-flush".to_owned()).spawn(flush)?;
         self.threads.lock().push(flush);
-        let house = std::thread::Builder::new().name("wal-house".to_owned()).spawn(move || house.run())?;
-        self.threads.lock().push(house);
+        let manager = std::thread::Builder::new().name("wal-house".to_owned()).spawn(move || manager.run())?;
+        self.threads.lock().push(manager);
         Ok(())
     }
 
     fn start_task(&mut self, disk: Arc<dyn Disk>) {
-        let (shared, writer, house) = (Arc::clone(&self.shared), Arc::clone(&self.writer), Arc::clone(&self.house));
+        let (shared, writer, manager) = (Arc::clone(&self.shared), Arc::clone(&self.writer), Arc::clone(&self.manager));
         let flush = async move {
             loop {
                 shared.wake_task.notified().await;
                 loop {
                     tokio::time::sleep(disk.pause()).await;
                     let step = writer.lock().step();
-                    house.work();
+                    manager.work();
                     match step {
                         Step::Worked => {}
                         Step::Full => tokio::time::sleep(RETRY).await,
@@ -234,7 +237,7 @@ impl Wal {
         self.task = Some(tokio::spawn(flush).abort_handle());
     }
 
-    /// Puts an operation in the queue. `act` changes the index first and says what to write.
+    /// Queues an operation. `act` updates the index, and returns what to write.
     fn submit(&self, act: impl FnOnce(&mut Inner) -> io::Result<Option<Op>>) -> io::Result<()> {
         let mut inner = self.shared.lock_alive()?;
         let Some(op) = act(&mut inner)? else { return Ok(()) };
@@ -242,41 +245,41 @@ impl Wal {
         drop(inner);
         match self.flusher {
             Flusher::Inline => {
-                self.flush_here();
+                self.flush_inline();
             }
             _ => self.shared.wake(),
         }
         Ok(())
     }
 
-    fn flush_here(&self) -> Step {
+    fn flush_inline(&self) -> Step {
         let mut writer = self.writer.lock();
         loop {
             match writer.step() {
-                Step::Worked => self.house.work(),
+                Step::Worked => self.manager.work(),
                 step => return step,
             }
         }
     }
 
-    /// Writes what waits, then ends the flusher. Afterwards nothing is accepted.
+    /// Writes the queued operations, and stops the flusher. Later operations fail.
     pub fn close(&self) {
         self.shared.lock().closing = true;
         self.shared.wake();
-        self.shared.room.notify_waiters();
+        self.shared.queue_shrunk.notify_waiters();
         let threads = std::mem::take(&mut *self.threads.lock());
-        self.house.close();
+        self.manager.close();
         for thread in threads {
-            // A panic there was reported when it happened; closing goes on.
+            // A panic in the thread has already been reported.
             let _ = thread.join();
         }
-        if self.flush_here() == Step::Full {
+        if self.flush_inline() == Step::Full {
             self.shared.fail(&io::Error::new(io::ErrorKind::StorageFull, "closed while the disk was full"));
-            self.flush_here();
+            self.flush_inline();
         }
     }
 
-    /// Tells when the log fails, and why. A node must stop then.
+    /// Receives the error if the log fails. The node must stop then.
     pub fn fatal(&self) -> watch::Receiver<Option<Arc<str>>> {
         self.shared.fatal()
     }
@@ -289,8 +292,8 @@ impl Wal {
             .segments
             .values()
             .next_back()
-            .map(|known| known.segment.capacity.saturating_sub(known.used));
-        active.unwrap_or(0) + self.house.ready_bytes()
+            .map(|info| info.segment.capacity.saturating_sub(info.used));
+        active.unwrap_or(0) + self.manager.ready_bytes()
     }
 
     /// The term of the entry at this index, if the log has it or begins right after it.
@@ -305,7 +308,7 @@ impl Wal {
         self.ends().purged.is_none_or(|purged| purged.index < index).then_some((index, error))
     }
 
-    /// Whether writes wait for room on the disk.
+    /// Whether writes are waiting for disk space.
     pub fn is_full(&self) -> bool {
         self.shared.is_full()
     }
@@ -325,26 +328,26 @@ impl Wal {
         self.shared.stats.counts()
     }
 
-    /// The same, as it goes on.
+    /// The live counters behind [`Wal::io`].
     pub(super) fn stats(&self) -> Arc<IoStats> {
         Arc::clone(&self.shared.stats)
     }
 
-    /// What the segments take on disk, but for one made ahead and those that were just freed.
+    /// The size of the segments, without the prepared one and those that were just freed.
     pub fn disk_bytes(&self) -> u64 {
-        self.shared.lock().segments.values().map(|known| known.segment.capacity).sum()
+        self.shared.lock().segments.values().map(|info| info.segment.capacity).sum()
     }
 
-    /// Calls back when all that was submitted before is on disk.
+    /// Calls `done` once all earlier operations are durable.
     pub fn barrier(&self, done: Done) -> io::Result<()> {
         self.submit(|_| Ok(Some(Op::Barrier(Some(done)))))
     }
 
     fn fetch(&self, inner: &Inner, plan: Plan) -> impl FnOnce() -> io::Result<Vec<Entry>> + Send + 'static {
         let mut wanted = Vec::new();
-        for (id, place) in plan.places {
-            let known = inner.segments.get(&place.segment).map(|known| known.segment.clone());
-            wanted.push((id, place, known));
+        for (id, location) in plan.locations {
+            let info = inner.segments.get(&location.segment).map(|info| info.segment.clone());
+            wanted.push((id, location, info));
         }
         let shared = Arc::clone(&self.shared);
         move || {
@@ -365,32 +368,30 @@ impl Wal {
 
 const RETRY: Duration = Duration::from_millis(limits::LOG_RETRY_MS);
 
-type Wanted = (LogId, Place, Option<Segment>);
+type Wanted = (LogId, Location, Option<Segment>);
 
-/// How many of the first places can be read at once: same segment, near each other, and not too
-/// much together.
+/// How many leading entries can be fetched with one read: those in the same segment, within `LOG_READ_BYTES` of the first.
 fn run_length(wanted: &[Wanted]) -> usize {
     let first = wanted[0].1;
-    let near = |(_, place, _): &&Wanted| {
-        place.segment == first.segment
-            && place.offset >= first.offset
-            && u64::from(place.offset - first.offset) + u64::from(place.size) <= limits::LOG_READ_BYTES
+    let near = |(_, location, _): &&Wanted| {
+        location.segment == first.segment
+            && location.offset >= first.offset
+            && u64::from(location.offset - first.offset) + u64::from(location.size) <= limits::LOG_READ_BYTES
     };
     wanted.iter().take_while(near).count().max(1)
 }
 
-/// Reads neighbouring records with one read. The payloads share its buffer: they are for sending,
-/// not for keeping.
-fn read_run(segment: &Segment, first: Place, run: &[Wanted], entries: &mut Vec<Entry>) -> Result<(), Error> {
-    let end = run.iter().map(|(_, place, _)| place.offset + place.size).max().unwrap_or(first.offset);
+/// Reads adjacent records with one read. The payloads share its buffer, so callers should not keep them for long.
+fn read_run(segment: &Segment, first: Location, run: &[Wanted], entries: &mut Vec<Entry>) -> Result<(), Error> {
+    let end = run.iter().map(|(_, location, _)| location.offset + location.size).max().unwrap_or(first.offset);
     let mut bytes = vec![0; (end - first.offset) as usize];
     read_full(&*segment.file, &mut bytes, first.offset.into())
         .map_err(|error| segment.damaged(first.offset.into(), error))?;
     let bytes = Bytes::from(bytes);
-    for (id, place, _) in run {
-        let from = (place.offset - first.offset) as usize;
-        let record = bytes.slice(from..from + place.size as usize);
-        let damaged = |what: String| segment.damaged(place.offset.into(), what);
+    for (id, location, _) in run {
+        let from = (location.offset - first.offset) as usize;
+        let record = bytes.slice(from..from + location.size as usize);
+        let damaged = |what: String| segment.damaged(location.offset.into(), what);
         let entry = record::read_entry(&record, segment.seed).map_err(|what| damaged(what.to_owned()))?;
         if entry.id != *id {
             return Err(damaged(format!("found entry {} instead of {}", entry.id.index, id.index)));
@@ -453,7 +454,7 @@ impl Log for Wal {
     fn read(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Read> {
         let mut inner = self.shared.lock_alive()?;
         let plan = inner.index.plan(range, max_bytes);
-        if plan.places.is_empty() {
+        if plan.locations.is_empty() {
             return Ok(Read::Ready(plan.cached));
         }
         inner.index.missed();
@@ -474,21 +475,21 @@ impl Log for Wal {
         if !inner.index.has_after(index) {
             return 0;
         }
-        let Some(place) = inner.index.place_after(index) else { return inner.queue_bytes as u64 };
-        let used = inner.segments.range(place.segment..).map(|(_, known)| known.used).sum::<u64>();
-        used.saturating_sub(place.offset.into()) + inner.queue_bytes as u64
+        let Some(location) = inner.index.location_after(index) else { return inner.queue_bytes as u64 };
+        let used = inner.segments.range(location.segment..).map(|(_, info)| info.used).sum::<u64>();
+        used.saturating_sub(location.offset.into()) + inner.queue_bytes as u64
     }
 
     fn room(&self) -> BoxFuture<'_, ()> {
         async {
             loop {
-                let mut room = std::pin::pin!(self.shared.room.notified());
-                room.as_mut().enable();
+                let mut dequeued = std::pin::pin!(self.shared.queue_shrunk.notified());
+                dequeued.as_mut().enable();
                 let waiting = self.shared.lock().queue_bytes >= limits::LOG_QUEUE_BYTES;
                 if !waiting || self.shared.lock_alive().is_err() {
                     return;
                 }
-                room.await;
+                dequeued.await;
             }
         }
         .boxed()
@@ -496,8 +497,7 @@ impl Log for Wal {
 }
 
 impl Drop for Wal {
-    /// Ends the flusher. A task is dropped with what waits, as in a crash; call [`Wal::close`] to
-    /// have it written.
+    /// Stops the flusher. With [`Flusher::Task`], queued operations are lost as in a crash, unless [`Wal::close`] was called.
     fn drop(&mut self) {
         match (&self.task, self.flusher) {
             (Some(task), _) => task.abort(),

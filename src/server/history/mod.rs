@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use wharf_base::env::Env;
 use wharf_base::types::{NodeId, limits};
-pub use wharf_storage::history::{Attempt, Failure, Finished, Gap, Keep, Page, Place, Query};
+pub use wharf_storage::history::{Attempt, Failure, Finished, Gap, Retention, Page, Cursor, Query};
 
 pub use crate::compat::history::*;
 use crate::raft;
@@ -101,7 +101,7 @@ impl Handle {
     }
 
     /// Starts recording the node's changes. On `stop`, it writes and flushes what it has read.
-    pub fn start(raft: &raft::Handle, location: Location, keep: Keep, env: &Env, stop: CancellationToken) -> Self {
+    pub fn start(raft: &raft::Handle, location: Location, keep: Retention, env: &Env, stop: CancellationToken) -> Self {
         let stats = Arc::new(Stats::default());
         stats.enabled.store(true, Ordering::Relaxed);
         let (jobs, receiver) = job_channel();

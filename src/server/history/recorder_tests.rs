@@ -8,7 +8,7 @@ use wharf_base::types::{Cause, Fence, QueueName, Wall};
 use wharf_machine::ChangeList;
 use wharf_machine::change::{Carried, LeaseEnd};
 use wharf_machine::view::Profile;
-use wharf_storage::history::Keep;
+use wharf_storage::history::Retention;
 
 use super::super::runner::Runner;
 use super::super::{Location, Stats, job_channel};
@@ -192,7 +192,7 @@ async fn a_stalled_store_fills_its_channel_and_dropped_changes_are_counted() {
     }
     assert_eq!(receiver.len(), limits::HISTORY_JOBS);
     let stats = Arc::new(Stats::default());
-    let keep = Keep { age_ms: u64::MAX / 2, bytes: u64::MAX };
+    let keep = Retention { age_ms: u64::MAX / 2, bytes: u64::MAX };
     Runner::new(Location::Memory, keep, Env::real(), stats.clone()).start(receiver);
     let covered = || stats.covered.load(Ordering::Relaxed);
     wait_until("the store has caught up", || covered() == LAST).await;

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Duration, Instant};
 use wharf_base::env::Env;
 use wharf_base::types::{Wall, limits};
-use wharf_storage::history::{Error, Gap, History, Keep, Page, Query, Row};
+use wharf_storage::history::{Error, Gap, History, Retention, Page, Query, Row};
 
 use super::{Location, Stats};
 
@@ -55,7 +55,7 @@ pub enum Job {
 /// Owns the history store.
 pub struct Runner {
     location: Location,
-    keep: Keep,
+    keep: Retention,
     env: Env,
     stats: Arc<Stats>,
     /// `None` while the store is unavailable.
@@ -66,7 +66,7 @@ pub struct Runner {
 }
 
 impl Runner {
-    pub fn new(location: Location, keep: Keep, env: Env, stats: Arc<Stats>) -> Self {
+    pub fn new(location: Location, keep: Retention, env: Env, stats: Arc<Stats>) -> Self {
         Self { location, keep, env, stats, history: None, retry_at: Instant::now(), received: 0 }
     }
 

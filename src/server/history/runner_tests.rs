@@ -4,7 +4,7 @@ use wharf_storage::history::Finished;
 
 use super::*;
 
-const KEEP: Keep = Keep { age_ms: u64::MAX / 2, bytes: u64::MAX };
+const KEEP: Retention = Retention { age_ms: u64::MAX / 2, bytes: u64::MAX };
 
 struct Fixture {
     dir: tempfile::TempDir,

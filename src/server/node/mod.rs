@@ -525,7 +525,7 @@ fn start_history(
         Blocking::Inline => history::Location::Memory,
     };
     let keep =
-        history::Keep { age_ms: config.history.keep.as_millis() as u64, bytes: config.history.max_size.as_u64() };
+        history::Retention { age_ms: config.history.keep.as_millis() as u64, bytes: config.history.max_size.as_u64() };
     history::Handle::start(raft, location, keep, env, leaving.clone())
 }
 

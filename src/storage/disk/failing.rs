@@ -1,16 +1,15 @@
-//! Syncs that fail on demand, as those of a broken disk do. For tests of whole processes: only a build with the
-//! `faults` feature calls this.
+//! Injects sync failures into a real process, for tests. Only builds with the `faults` feature call this.
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-/// Names a file: while it is there, every sync of this process's files and directories fails.
+/// The environment variable with the path of a trigger file. While that file exists, every sync in this process fails.
 pub const VARIABLE: &str = "WHARF_SYNCS_FAIL_IF";
 
 static FILE: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::var_os(VARIABLE).map(PathBuf::from));
 
-/// To be called before a sync.
+/// Called before each sync. Fails while the trigger file exists.
 #[inline]
 pub fn check() -> io::Result<()> {
     match &*FILE {

@@ -1,4 +1,4 @@
-//! The machine's own file system.
+//! [`Disk`] on the host's file system.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
@@ -11,19 +11,19 @@ use rustix::io::Errno;
 
 use super::{Disk, File, PAGE_BYTES, Space, linux};
 
-/// So many zeros are written at once, where they have to be.
-const ZERO_PIECE_BYTES: usize = 256 << 10;
+/// The write size for filling a file with zeros.
+const ZERO_CHUNK_BYTES: usize = 256 << 10;
 
-/// A read of so many bytes is shared by two threads: most of its time goes into finding memory for them, not into the disk.
-const SHARED_READ_BYTES: usize = 16 << 20;
+/// Reads of this size are split between two threads, because page faults, not the disk, take most of their time.
+const PARALLEL_READ_BYTES: usize = 16 << 20;
 
-/// See [`Disk`].
+/// The host's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
 pub(super) struct RealFile {
     file: fs::File,
-    /// The same past the system's cache, where that is possible.
+    /// The same file opened for direct I/O, where that is supported.
     direct: Option<fs::File>,
     path: PathBuf,
 }
@@ -56,7 +56,7 @@ fn make_private(path: &Path, file: &fs::File) -> io::Result<()> {
 
 /// Root may run a command in the directory of the service's user, who must be able to open what it creates.
 pub(super) fn inherit_owner(path: &Path, file: &fs::File) {
-    // Not through a link, which could lead to any file.
+    // Skip symbolic links, which could point to any file.
     if rustix::process::geteuid().is_root()
         && !path.is_symlink()
         && let Some(Ok(parent)) = path.parent().map(fs::metadata)
@@ -73,7 +73,7 @@ impl RealFile {
 
     fn open(path: &Path, options: &OpenOptions) -> io::Result<Arc<dyn File>> {
         let mut file = Self::open_raw(path, options)?;
-        file.go_direct();
+        file.open_direct();
         Ok(Arc::new(file))
     }
 
@@ -83,8 +83,7 @@ impl RealFile {
         Ok(Self::buffered(file, path))
     }
 
-    /// The same past the system's cache, where that is possible.
-    fn go_direct(&mut self) {
+    fn open_direct(&mut self) {
         self.direct = linux::open_direct(&self.path);
     }
 
@@ -92,18 +91,18 @@ impl RealFile {
         let half = buf.len() / 2;
         let (first, second) = buf.split_at_mut(half);
         std::thread::scope(|scope| {
-            let beside =
+            let helper =
                 std::thread::Builder::new().spawn_scoped(scope, || self.file.read_at(second, offset + half as u64));
             let read = self.file.read_at(first, offset)?;
-            // What does not follow without a gap is left to the next read, as is what found no thread.
-            match beside.ok().and_then(|beside| beside.join().ok()) {
+            // After a short first half, or if the thread could not be started, the caller's next read gets the rest.
+            match helper.ok().and_then(|helper| helper.join().ok()) {
                 Some(more) if read == half => Ok(read + more?),
                 _ => Ok(read),
             }
         })
     }
 
-    /// Takes room for `len` zeros, which are written only where a file system has no other way to promise it.
+    /// Preallocates `len` bytes. Zeros are written only if the file system does not support `fallocate`.
     fn reserve(&self, len: u64) -> io::Result<()> {
         match linux::allocate(&self.file, len) {
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => self.fill(len),
@@ -112,27 +111,27 @@ impl RealFile {
     }
 
     fn fill(&self, len: u64) -> io::Result<()> {
-        let zeros = vec![0; ZERO_PIECE_BYTES.min(len as usize)];
-        for offset in (0..len).step_by(ZERO_PIECE_BYTES) {
+        let zeros = vec![0; ZERO_CHUNK_BYTES.min(len as usize)];
+        for offset in (0..len).step_by(ZERO_CHUNK_BYTES) {
             self.write_at(&zeros[..zeros.len().min((len - offset) as usize)], offset)?;
         }
         Ok(())
     }
 }
 
-/// To be asked before a sync: a test may have it fail.
-fn may_sync() -> io::Result<()> {
+/// Lets fault-injection builds fail a sync.
+fn injected_sync_failure() -> io::Result<()> {
     if wharf_base::types::mutant::PLANTED { super::failing::check() } else { Ok(()) }
 }
 
-/// Whole pages from whole pages of memory: what may go past the cache.
-fn is_whole_pages(bytes: &[u8], offset: u64) -> bool {
-    let places = [bytes.as_ptr().addr(), bytes.len(), offset as usize];
-    places.iter().all(|place| place.is_multiple_of(PAGE_BYTES))
+/// Whether the address, length and offset are page-aligned, as direct I/O requires.
+fn is_page_aligned(bytes: &[u8], offset: u64) -> bool {
+    let values = [bytes.as_ptr().addr(), bytes.len(), offset as usize];
+    values.iter().all(|part| part.is_multiple_of(PAGE_BYTES))
 }
 
-/// A file system that writes through its cache only.
-fn refuses(error: &io::Error) -> bool {
+/// Whether the error means that the file system does not support direct I/O.
+fn is_direct_unsupported(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported)
 }
 
@@ -163,7 +162,7 @@ impl Disk for RealDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let mut file = RealFile::open_raw(path, options().create(true).truncate(true))?;
         inherit_owner(path, &file.file);
-        file.go_direct();
+        file.open_direct();
         Ok(Arc::new(file))
     }
 
@@ -172,8 +171,8 @@ impl Disk for RealDisk {
         if len > 0 {
             file.reserve(len)?;
         }
-        may_sync().and_then(|()| file.file.sync_all()).map_err(at("sync", path))?;
-        file.go_direct();
+        injected_sync_failure().and_then(|()| file.file.sync_all()).map_err(at("sync", path))?;
+        file.open_direct();
         Ok(Arc::new(file))
     }
 
@@ -200,7 +199,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        may_sync().and_then(|()| fs::File::open(dir)?.sync_all()).map_err(at("sync directory", dir))
+        injected_sync_failure().and_then(|()| fs::File::open(dir)?.sync_all()).map_err(at("sync directory", dir))
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
@@ -223,7 +222,7 @@ impl File for RealFile {
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         match buf.len() {
-            ..SHARED_READ_BYTES => self.file.read_at(buf, offset),
+            ..PARALLEL_READ_BYTES => self.file.read_at(buf, offset),
             _ => self.read_halves(buf, offset),
         }
         .map_err(at("read", &self.path))
@@ -238,10 +237,10 @@ impl File for RealFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let direct = self.direct.as_ref().filter(|_| is_whole_pages(bytes, offset));
+        let direct = self.direct.as_ref().filter(|_| is_page_aligned(bytes, offset));
         match direct.map(|file| file.write_all_at(bytes, offset)) {
-            // A file system may open files so, and then refuse to write.
-            Some(Err(error)) if refuses(&error) => self.file.write_all_at(bytes, offset),
+            // Some file systems accept `O_DIRECT` in `open`, and then reject the writes.
+            Some(Err(error)) if is_direct_unsupported(&error) => self.file.write_all_at(bytes, offset),
             Some(written) => written,
             None => self.file.write_all_at(bytes, offset),
         }
@@ -253,7 +252,7 @@ impl File for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        may_sync().and_then(|()| self.file.sync_data()).map_err(at("sync", &self.path))
+        injected_sync_failure().and_then(|()| self.file.sync_data()).map_err(at("sync", &self.path))
     }
 }
 
@@ -265,32 +264,32 @@ mod tests {
 
     #[test]
     fn files_are_kept_private_and_a_shared_directory_is_accepted() {
-        let home = tempfile::tempdir().expect("a temporary directory");
-        let dir = home.path().join("data");
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp.path().join("data");
         RealDisk.create_dir(&dir).expect("created");
-        assert_eq!(fs::metadata(&dir).expect("there").permissions().mode() & 0o777, 0o700);
+        assert_eq!(fs::metadata(&dir).expect("it exists").permissions().mode() & 0o777, 0o700);
         let path = dir.join("file");
         RealDisk.create_zeroed(&path, 10).expect("created");
-        assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::metadata(&path).expect("it exists").permissions().mode() & 0o777, 0o600);
 
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).expect("changed");
         RealDisk.open(&path).expect("opened");
-        assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::metadata(&path).expect("it exists").permissions().mode() & 0o777, 0o600);
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).expect("changed");
         RealDisk.create_dir(&dir).expect("accepted");
-        assert_eq!(fs::metadata(&dir).expect("there").permissions().mode() & 0o777, 0o755);
+        assert_eq!(fs::metadata(&dir).expect("it exists").permissions().mode() & 0o777, 0o755);
     }
 
     #[test]
-    fn a_new_segment_is_all_zeros_and_has_its_room_whichever_way_it_is_made() {
-        let home = tempfile::tempdir().expect("a temporary directory");
-        let path = home.path().join("segment");
-        for len in [0, 10, PAGE_BYTES, 3 * ZERO_PIECE_BYTES, 2 * ZERO_PIECE_BYTES + 1] {
+    fn a_preallocated_file_is_all_zeros_with_or_without_fallocate() {
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let path = temp.path().join("segment");
+        for len in [0, 10, PAGE_BYTES, 3 * ZERO_CHUNK_BYTES, 2 * ZERO_CHUNK_BYTES + 1] {
             fs::write(&path, vec![7; 100]).expect("written");
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("changed");
             let file = RealDisk.create_zeroed(&path, len as u64).expect("created");
-            assert_eq!(file.size().expect("there"), len as u64);
-            assert!(fs::metadata(&path).expect("there").blocks() * 512 >= len as u64, "{len}");
+            assert_eq!(file.size().expect("it exists"), len as u64);
+            assert!(fs::metadata(&path).expect("it exists").blocks() * 512 >= len as u64, "{len}");
             assert!(fs::read(&path).expect("read").iter().all(|byte| *byte == 0), "{len}");
             file.write_at(b"after", 0).expect("written");
             assert_eq!(fs::read(&path).expect("read").get(..5).unwrap_or_default(), b"after");
@@ -301,19 +300,19 @@ mod tests {
         }
     }
 
-    /// Whole pages go past the cache where that is possible, parts of them never do.
+    /// Aligned writes use direct I/O where it is supported, and unaligned ones never do.
     #[test]
-    fn what_was_written_to_a_segment_is_read_whichever_way_it_went() {
-        let home = tempfile::tempdir().expect("a temporary directory");
-        let path = home.path().join("segment");
+    fn direct_and_buffered_writes_are_both_read_back() {
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let path = temp.path().join("segment");
         let mut expected = vec![0; 8 * PAGE_BYTES];
         let file = RealDisk.create_zeroed(&path, expected.len() as u64).expect("created");
         let writes =
             [(0, 100), (0, 2 * PAGE_BYTES), (PAGE_BYTES - 9, 99), (PAGE_BYTES, 7 * PAGE_BYTES), (3 * PAGE_BYTES, 5)];
         for (value, (offset, len)) in (1..).zip(writes) {
-            let room = vec![value; len + PAGE_BYTES];
-            let from = room.as_ptr().align_offset(PAGE_BYTES);
-            file.write_at(&room[from..from + len], offset as u64).expect("written");
+            let buffer = vec![value; len + PAGE_BYTES];
+            let from = buffer.as_ptr().align_offset(PAGE_BYTES);
+            file.write_at(&buffer[from..from + len], offset as u64).expect("written");
             file.sync().expect("synced");
             expected[offset..offset + len].fill(value);
             assert!(fs::read(&path).expect("read") == expected, "{len} bytes at {offset}");
@@ -322,21 +321,21 @@ mod tests {
 
     #[test]
     fn a_large_read_ends_where_the_file_does() {
-        let home = tempfile::tempdir().expect("a temporary directory");
-        let file = RealDisk.create(&home.path().join("large")).expect("created");
-        let content: Vec<u8> = (0..SHARED_READ_BYTES + 3).map(|at| (at % 251) as u8).collect();
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let file = RealDisk.create(&temp.path().join("large")).expect("created");
+        let content: Vec<u8> = (0..PARALLEL_READ_BYTES + 3).map(|at| (at % 251) as u8).collect();
         file.write_at(&content, 0).expect("written");
-        for left in [0, 9, SHARED_READ_BYTES / 2, SHARED_READ_BYTES / 2 + 9, content.len()] {
-            let (mut found, from) = (vec![0; SHARED_READ_BYTES + 1], content.len() - left);
+        for left in [0, 9, PARALLEL_READ_BYTES / 2, PARALLEL_READ_BYTES / 2 + 9, content.len()] {
+            let (mut found, from) = (vec![0; PARALLEL_READ_BYTES + 1], content.len() - left);
             let read = crate::disk::read_full(&*file, &mut found, from as u64).expect("read");
             assert!(read == left.min(found.len()) && found[..read] == content[from..][..read], "{left} bytes left");
         }
     }
 
     #[test]
-    fn a_lock_is_held_once() {
-        let home = tempfile::tempdir().expect("a temporary directory");
-        let path = home.path().join("lock");
+    fn a_lock_is_exclusive() {
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let path = temp.path().join("lock");
         let held = RealDisk.lock(&path).expect("free");
         let refused = RealDisk.lock(&path).err().expect("held");
         assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);

@@ -1,9 +1,8 @@
-//! A disk in memory that behaves as badly as a real one may.
+//! An in-memory disk that simulates crashes, torn writes and I/O errors.
 //!
-//! Writes sit in a cache until their file is synced, names until their directory is. A crash keeps
-//! what was synced and, by the chosen [`Crash`], none, all or an arbitrary part of the rest, sector
-//! by sector. A failed sync drops the dirty data for good, as Linux does. Everything is
-//! deterministic: the same calls and seeds give the same bytes.
+//! Writes stay in a cache until their file is synced, and directory changes until their directory is. A crash keeps what was
+//! synced and, depending on the [`Crash`], none, all or random sectors of the rest. A failed sync discards the dirty data, as
+//! Linux does. It is deterministic: the same calls and seeds give the same bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,47 +14,47 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{Disk, File, Space};
 
-/// What a disk writes as a whole or not at all.
+/// The unit of atomic writes.
 const SECTOR_BYTES: usize = 512;
-/// As a good disk.
-const FLUSH_TAKES: Duration = Duration::from_micros(300);
+/// The flush latency of a fast SSD.
+const FLUSH_LATENCY: Duration = Duration::from_micros(300);
 
-/// What becomes of unsynced writes and names.
+/// What a crash does to unsynced writes and directory changes.
 #[derive(Clone, Copy, Debug)]
 pub enum Crash {
     /// All are lost.
     DropUnsynced,
     /// All survive, as when only the process died.
     KeepUnsynced,
-    /// Any sectors survive and any first part of the changes of names, by seed.
+    /// A random set of sectors and a random prefix of the directory changes survive, chosen by this seed.
     Tear(u64),
 }
 
-/// What happens at a chosen operation.
+/// An injected failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// That operation fails; a write may be done half.
+    /// One operation fails. A failed write is half done.
     Error,
     /// That operation and all after it fail, until [`SimDisk::crash`].
     Halt,
 }
 
-/// See the module. Cheap to clone; clones share the disk.
+/// A simulated disk. Clones share its content.
 #[derive(Clone, Default)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
-    goes_on: Arc<Condvar>,
+    resumed: Arc<Condvar>,
 }
 
 #[derive(Clone, Default)]
 struct State {
-    /// Counts crashes: handles from before one are dead.
+    /// The number of crashes. Handles from before a crash are invalid.
     boot: u64,
     operations: u64,
     fault: Option<(u64, Fault)>,
     halted: bool,
     hangs: bool,
-    slower_by: Duration,
+    extra_latency: Duration,
     capacity: Option<u64>,
     inodes: Vec<Inode>,
     names: BTreeMap<PathBuf, usize>,
@@ -81,7 +80,7 @@ enum NameChange {
 
 struct SimFile {
     state: Arc<Mutex<State>>,
-    goes_on: Arc<Condvar>,
+    resumed: Arc<Condvar>,
     boot: u64,
     inode: usize,
 }
@@ -97,26 +96,26 @@ impl SimDisk {
         Self::default()
     }
 
-    /// A disk of its own with the same content.
+    /// An independent copy of the disk.
     pub fn fork(&self) -> Self {
-        Self { state: Arc::new(Mutex::new(self.state.lock().clone())), goes_on: Arc::default() }
+        Self { state: Arc::new(Mutex::new(self.state.lock().clone())), resumed: Arc::default() }
     }
 
-    /// Loses power: open files and locks are gone, unsynced data goes the way of `crash`.
+    /// Simulates a power loss. Open files and locks become invalid, and `crash` decides which unsynced data survives.
     pub fn crash(&self, crash: Crash) {
         let mut state = self.state.lock();
-        let mut dice = Dice(match crash {
+        let mut rng = Rng(match crash {
             Crash::Tear(seed) => seed,
             _ => 0,
         });
         for inode in &mut state.inodes {
-            inode.crash(crash, &mut dice);
+            inode.crash(crash, &mut rng);
         }
         let changes = std::mem::take(&mut state.unsynced_names);
         let kept = match crash {
             Crash::DropUnsynced => 0,
             Crash::KeepUnsynced => changes.len(),
-            Crash::Tear(_) => dice.below(changes.len() as u64 + 1) as usize,
+            Crash::Tear(_) => rng.below(changes.len() as u64 + 1) as usize,
         };
         for change in &changes[..kept] {
             change.apply(&mut state.durable_names);
@@ -128,24 +127,24 @@ impl SimDisk {
         state.fault = None;
     }
 
-    /// Lets an operation fail: the `after`th changing one from now, counted from 0.
+    /// Injects a fault after `after` more mutating operations.
     pub fn fail(&self, after: u64, fault: Fault) {
         let mut state = self.state.lock();
         state.fault = Some((state.operations + after, fault));
     }
 
-    /// Nothing fails any more that was to fail.
+    /// Cancels any injected fault.
     pub fn recover(&self) {
         let mut state = self.state.lock();
         state.fault = None;
         state.halted = false;
     }
 
-    /// Everything is gone, as from a new disk. Operations are counted on: who compares sees that it is used.
+    /// Erases the disk. The operation count continues, so that a test can still detect activity.
     pub fn wipe(&self) {
         let mut state = self.state.lock();
-        let (boot, operations, slower_by) = (state.boot + 1, state.operations, state.slower_by);
-        *state = State { boot, operations, slower_by, ..State::default() };
+        let (boot, operations, extra_latency) = (state.boot + 1, state.operations, state.extra_latency);
+        *state = State { boot, operations, extra_latency, ..State::default() };
     }
 
     /// Loses power and continues with the durable content of `copy`.
@@ -155,39 +154,39 @@ impl SimDisk {
         self.crash(Crash::DropUnsynced);
     }
 
-    /// Changing operations so far.
+    /// The number of mutating operations so far.
     pub fn operations(&self) -> u64 {
         self.state.lock().operations
     }
 
-    /// Bounds what the files together may hold.
+    /// Limits the total size of the files.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state.lock().capacity = bytes;
     }
 
-    /// Nothing is stored on it.
+    /// Whether the disk stores no data.
     pub fn is_blank(&self) -> bool {
         self.state.lock().used() == 0
     }
 
-    /// Has room for nothing more.
+    /// Makes the disk full, by setting its capacity to its current usage.
     pub fn fill(&self) {
         let mut state = self.state.lock();
         state.capacity = Some(state.used());
     }
 
-    /// Each flush takes so much longer than usual.
+    /// Adds latency to each flush.
     pub fn slow_down(&self, by: Duration) {
-        self.state.lock().slower_by = by;
+        self.state.lock().extra_latency = by;
     }
 
-    /// Hangs: whoever writes or syncs a file waits, on its thread, until it goes on.
+    /// While set, writing or syncing a file blocks the calling thread.
     pub fn hang(&self, hangs: bool) {
         self.state.lock().hangs = hangs;
-        self.goes_on.notify_all();
+        self.resumed.notify_all();
     }
 
-    /// Changes a file's bytes behind everybody's back, as rot does.
+    /// Corrupts a file's bytes, both cached and durable.
     pub fn damage(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state.lock();
         let inode = state.names[path];
@@ -205,7 +204,7 @@ impl SimDisk {
 }
 
 impl State {
-    /// Counts a changing operation and lets the planned one fail.
+    /// Counts a mutating operation, and fails it if a fault is due.
     fn change(&mut self) -> io::Result<()> {
         if self.halted {
             return Err(io::Error::other("the disk is gone"));
@@ -227,7 +226,7 @@ impl State {
         self.names.get(path).copied().ok_or_else(missing)
     }
 
-    fn rename_now(&mut self, change: NameChange) {
+    fn change_name(&mut self, change: NameChange) {
         change.apply(&mut self.names);
         self.unsynced_names.push(change);
     }
@@ -236,7 +235,7 @@ impl State {
         self.names.values().map(|inode| self.inodes[*inode].current.len() as u64).sum()
     }
 
-    /// Refuses to grow past the capacity.
+    /// Fails if growing would exceed the capacity.
     fn grow(&self, by: u64) -> io::Result<()> {
         match self.capacity {
             Some(capacity) if self.used() + by > capacity => {
@@ -256,7 +255,7 @@ impl Inode {
         bytes[offset as usize..end].copy_from_slice(data);
     }
 
-    fn crash(&mut self, crash: Crash, dice: &mut Dice) {
+    fn crash(&mut self, crash: Crash, rng: &mut Rng) {
         for (offset, data) in std::mem::take(&mut self.dirty) {
             match crash {
                 Crash::DropUnsynced => {}
@@ -267,7 +266,7 @@ impl Inode {
                     while done < data.len() {
                         let position = offset as usize + done;
                         let piece = (SECTOR_BYTES - position % SECTOR_BYTES).min(data.len() - done);
-                        if dice.below(2) == 0 {
+                        if rng.below(2) == 0 {
                             Self::write(&mut self.durable, position as u64, &data[done..done + piece]);
                         }
                         done += piece;
@@ -302,10 +301,10 @@ impl NameChange {
     }
 }
 
-/// A small seeded generator (splitmix64): the simulation needs no better.
-struct Dice(u64);
+/// A small seeded random number generator (splitmix64).
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -319,8 +318,8 @@ impl SimDisk {
     fn link(&self, state: &mut State, path: &Path, bytes: Vec<u8>) -> Arc<dyn File> {
         let inode = state.inodes.len();
         state.inodes.push(Inode { durable: bytes.clone(), current: bytes, dirty: Vec::new() });
-        state.rename_now(NameChange::Link(path.to_path_buf(), inode));
-        Arc::new(SimFile { state: self.state.clone(), goes_on: self.goes_on.clone(), boot: state.boot, inode })
+        state.change_name(NameChange::Link(path.to_path_buf(), inode));
+        Arc::new(SimFile { state: self.state.clone(), resumed: self.resumed.clone(), boot: state.boot, inode })
     }
 }
 
@@ -352,14 +351,14 @@ impl Disk for SimDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let state = self.state.lock();
         let inode = state.inode(path)?;
-        Ok(Arc::new(SimFile { state: self.state.clone(), goes_on: self.goes_on.clone(), boot: state.boot, inode }))
+        Ok(Arc::new(SimFile { state: self.state.clone(), resumed: self.resumed.clone(), boot: state.boot, inode }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.change()?;
         state.inode(from)?;
-        state.rename_now(NameChange::Rename(from.to_path_buf(), to.to_path_buf()));
+        state.change_name(NameChange::Rename(from.to_path_buf(), to.to_path_buf()));
         Ok(())
     }
 
@@ -367,7 +366,7 @@ impl Disk for SimDisk {
         let mut state = self.state.lock();
         state.change()?;
         state.inode(path)?;
-        state.rename_now(NameChange::Unlink(path.to_path_buf()));
+        state.change_name(NameChange::Unlink(path.to_path_buf()));
         Ok(())
     }
 
@@ -390,7 +389,7 @@ impl Disk for SimDisk {
     }
 
     fn pause(&self) -> Duration {
-        FLUSH_TAKES + self.state.lock().slower_by
+        FLUSH_LATENCY + self.state.lock().extra_latency
     }
 
     fn space(&self, _dir: &Path) -> io::Result<Space> {
@@ -420,7 +419,7 @@ impl Drop for SimLock {
 impl SimFile {
     fn lock_to_change(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
-        self.goes_on.wait_while(&mut state, |state| state.hangs);
+        self.resumed.wait_while(&mut state, |state| state.hangs);
         state
     }
 
@@ -492,11 +491,11 @@ mod tests {
         disk.crash(Crash::DropUnsynced);
         assert_eq!(disk.content(kept), b"one");
         assert_eq!(disk.list(dir).expect("listed"), ["kept"]);
-        assert!(file.sync().is_err(), "handles die with the crash");
+        assert!(file.sync().is_err(), "a crash invalidates open handles");
     }
 
     #[test]
-    fn a_new_disk_is_empty_and_counts_on() {
+    fn a_wiped_disk_is_empty_and_keeps_its_operation_count() {
         let disk = SimDisk::new();
         let file = disk.create(Path::new("/d/file")).expect("created");
         let before = disk.operations();
@@ -507,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_loses_its_data_for_good() {
+    fn a_failed_sync_discards_its_data() {
         let disk = SimDisk::new();
         let path = Path::new("/d/file");
         let file = disk.create(path).expect("created");
@@ -515,7 +514,7 @@ mod tests {
         file.write_at(b"data", 0).expect("written");
         disk.fail(0, Fault::Error);
         assert!(file.sync().is_err());
-        file.sync().expect("the second try lies");
+        file.sync().expect("a retry succeeds without writing the data");
         disk.crash(Crash::DropUnsynced);
         assert_eq!(disk.content(path), b"");
     }

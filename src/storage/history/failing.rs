@@ -2,7 +2,7 @@
 
 use super::kv::{Kv, Writes};
 use super::rows::Bounds;
-use super::{Error, History, Keep};
+use super::{Error, History, Retention};
 
 /// A store that holds nothing.
 struct Broken;
@@ -39,6 +39,6 @@ impl History {
     /// A history that panics when it is dropped, as sled can on a damaged disk.
     #[doc(hidden)]
     pub fn that_panics_at_its_end() -> Self {
-        Self::of(Box::new(Broken), Keep { age_ms: 1_000_000, bytes: u64::MAX }).expect("it holds nothing")
+        Self::with_store(Box::new(Broken), Retention { age_ms: 1_000_000, bytes: u64::MAX }).expect("the store is empty")
     }
 }

@@ -1,7 +1,6 @@
-//! The ordered map below history: sled on disk, and its twin in memory.
+//! The ordered key-value store under history: sled on disk, or a `BTreeMap` in memory.
 //!
-//! The only user of sled. It may panic on what it finds on a damaged disk: whoever calls it here does so
-//! on a thread of its own.
+//! This is the only user of sled, which can panic on a corrupt file. Callers run it on a dedicated thread and catch its panics.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -13,25 +12,24 @@ use wharf_base::types::limits;
 use super::Error;
 use super::rows::Bounds;
 
-/// Changes to make at once: a value, or none for a key that goes.
+/// A batch of changes. `None` deletes the key.
 pub type Writes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// An ordered map of bytes.
 pub trait Kv: Send {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error>;
 
-    /// All of them or none.
+    /// Applies a batch atomically.
     fn apply(&mut self, writes: Writes) -> Result<(), Error>;
 
-    /// Shows keys and values in order, or backwards, until told false.
-    fn scan(&self, bounds: &Bounds, backwards: bool, show: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Error>;
+    /// Visits the keys in a range, in order or backwards, until `visit` returns false.
+    fn scan(&self, bounds: &Bounds, backwards: bool, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Error>;
 
     fn flush(&mut self) -> Result<(), Error>;
 
     fn disk_bytes(&self) -> u64;
 }
 
-/// On disk.
 pub struct Sled(sled::Db);
 
 impl Sled {
@@ -41,7 +39,7 @@ impl Sled {
             .path(dir)
             .cache_capacity(limits::HISTORY_CACHE_BYTES)
             .mode(sled::Mode::LowSpace)
-            // It is flushed by who writes it.
+            // The caller decides when to flush.
             .flush_every_ms(None);
         Ok(Self(config.open()?))
     }
@@ -76,11 +74,11 @@ impl Kv for Sled {
         Ok(self.0.apply_batch(batch)?)
     }
 
-    fn scan(&self, bounds: &Bounds, backwards: bool, show: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Error> {
+    fn scan(&self, bounds: &Bounds, backwards: bool, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Error> {
         let mut found = self.0.range(range(bounds));
         while let Some(next) = if backwards { found.next_back() } else { found.next() } {
             let (key, value) = next?;
-            if !show(&key, &value) {
+            if !visit(&key, &value) {
                 break;
             }
         }
@@ -97,7 +95,6 @@ impl Kv for Sled {
     }
 }
 
-/// In memory.
 #[derive(Default)]
 pub struct Memory(BTreeMap<Vec<u8>, Vec<u8>>);
 
@@ -116,11 +113,11 @@ impl Kv for Memory {
         Ok(())
     }
 
-    fn scan(&self, bounds: &Bounds, backwards: bool, show: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Error> {
+    fn scan(&self, bounds: &Bounds, backwards: bool, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Error> {
         let Range { start, end } = range(bounds);
         let mut found = self.0.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)));
         while let Some((key, value)) = if backwards { found.next_back() } else { found.next() } {
-            if !show(key, value) {
+            if !visit(key, value) {
                 break;
             }
         }

@@ -1,12 +1,12 @@
-//! The rows of history and their keys. Rows are JSON, for ever readable; fields are only added.
+//! History's rows and their keys. Rows are JSON. Fields are only ever added, so old rows stay readable.
 //!
 //! ```text
 //! p queue\0 len(id) id create_revision fence   a finished package
-//! a queue\0 len(id) id create_revision fence   a lease of it that ended
-//! t queue\0 finish_time revision               -> its `p` key
-//! g time number                                -> the key of what ended or was noticed then: `p`, `a` or `x`
+//! a queue\0 len(id) id create_revision fence   an attempt (an ended lease)
+//! t queue\0 finish_time revision               index by finish time -> a `p` key
+//! g time number                                index by age, for trimming -> a `p`, `a` or `x` key
 //! x from_revision                              a gap
-//! m name                                       a number
+//! m name                                       a counter
 //! ```
 
 use std::collections::BTreeMap;
@@ -17,9 +17,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use wharf_base::types::Wall;
 
-use super::{Error, Place};
+use super::{Error, Cursor};
 
-/// One end of one package.
+/// A package as it was when it finished.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Finished {
@@ -34,7 +34,7 @@ pub struct Finished {
     pub priority: u32,
     pub max_attempts: u32,
     pub attempts: u32,
-    /// Its number in the API.
+    /// The API's `State` number.
     pub state: u32,
     pub fence: u64,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -64,7 +64,7 @@ pub struct Finished {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Failure {
-    /// Its number in the API.
+    /// The API's `Cause` number.
     pub cause: u32,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
@@ -75,7 +75,7 @@ pub struct Failure {
     pub worker: String,
 }
 
-/// One lease of a package, after its end.
+/// An ended lease of a package.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Attempt {
@@ -85,21 +85,21 @@ pub struct Attempt {
     pub fence: u64,
     pub worker: String,
     pub session: String,
-    /// None: it was granted before this node looked.
+    /// `None` if this node did not record the start of the lease.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub begin_ms: Option<u64>,
     pub end_ms: u64,
-    /// The package's state after it, by its number in the API.
+    /// The package's state afterwards, as the API's `State` number.
     pub state: u32,
-    /// Its number in the API; 0: it ended by a completion or a cancel.
+    /// The API's `Cause` number, or 0 for a completion or a cancellation.
     pub cause: u32,
-    /// It counted.
+    /// Whether it counted against `max_attempts`.
     pub charged: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
 }
 
-/// Revisions of which nothing is known, both included.
+/// An inclusive range of revisions that were not recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Gap {
@@ -109,7 +109,7 @@ pub struct Gap {
     pub time_ms: u64,
 }
 
-/// Anything that is written.
+/// A row of any kind.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Row {
     Finished(Box<Finished>),
@@ -126,7 +126,7 @@ impl Row {
         }
     }
 
-    /// The keys that lead to it.
+    /// The keys of its index entries.
     pub fn indexes(&self) -> Vec<Vec<u8>> {
         match self {
             Row::Finished(row) => vec![Key::by_time(row), Key::by_age(row.finish_ms, row.revision)],
@@ -154,8 +154,8 @@ impl Finished {
         parse(bytes)
     }
 
-    pub fn place(&self) -> Place {
-        Place { finish: Wall(self.finish_ms), revision: self.revision }
+    pub fn place(&self) -> Cursor {
+        Cursor { finish: Wall(self.finish_ms), revision: self.revision }
     }
 }
 
@@ -171,7 +171,7 @@ impl Gap {
     }
 }
 
-/// Makes keys and reads them.
+/// Builds and parses keys.
 pub struct Key;
 
 impl Key {
@@ -187,12 +187,12 @@ impl Key {
     }
 
     fn package(kind: u8, queue: &str, id: &str) -> Vec<u8> {
-        // Of one length for one id, so that no id is the beginning of another.
+        // The length prefix keeps one id's keys from matching a longer id that starts with it.
         [&[kind][..], queue.as_bytes(), &[0], &(id.len() as u32).to_be_bytes(), id.as_bytes()].concat()
     }
 
-    /// Whether it is that of a finished package.
-    pub fn is_end(key: &[u8]) -> bool {
+    /// Whether this is a finished package's key.
+    pub fn is_finished(key: &[u8]) -> bool {
         key.first() == Some(&b'p')
     }
 
@@ -200,30 +200,30 @@ impl Key {
         Self::time(&row.queue, row.place())
     }
 
-    fn time(queue: &str, place: Place) -> Vec<u8> {
-        [b"t", queue.as_bytes(), &[0], &place.finish.0.to_be_bytes(), &place.revision.to_be_bytes()].concat()
+    fn time(queue: &str, cursor: Cursor) -> Vec<u8> {
+        [b"t", queue.as_bytes(), &[0], &cursor.finish.0.to_be_bytes(), &cursor.revision.to_be_bytes()].concat()
     }
 
-    /// A lease's number is that of its begin, so it comes before the end of its package.
+    /// An attempt's number is its fence, so it sorts before the revision at which its package finished.
     fn by_age(time_ms: u64, number: u64) -> Vec<u8> {
         [&b"g"[..], &time_ms.to_be_bytes(), &number.to_be_bytes()].concat()
     }
 
-    /// The time and revision at the end of an index.
-    pub fn place_of(index: &[u8]) -> Option<Place> {
+    /// Parses the time and revision at the end of an index key.
+    pub fn cursor_of(index: &[u8]) -> Option<Cursor> {
         let (rest, revision) = index.split_last_chunk::<8>()?;
         let (_, finish) = rest.split_last_chunk::<8>()?;
-        Some(Place { finish: Wall(u64::from_be_bytes(*finish)), revision: u64::from_be_bytes(*revision) })
+        Some(Cursor { finish: Wall(u64::from_be_bytes(*finish)), revision: u64::from_be_bytes(*revision) })
     }
 
-    /// The key by time of what has this key by age and this key itself.
-    pub fn time_of_age(age: &[u8], row: &[u8]) -> Vec<u8> {
+    /// Derives a row's `t` index key from its `g` index key and its own key.
+    pub fn time_key_from_age_key(age: &[u8], row: &[u8]) -> Vec<u8> {
         let queue = row.get(1..).unwrap_or_default().split(|byte| *byte == 0).next().unwrap_or_default();
         [b"t", queue, &[0], age.get(1..).unwrap_or_default()].concat()
     }
 }
 
-/// A range of keys: from this one on, before that one.
+/// A half-open range of keys.
 #[derive(Clone, Debug)]
 pub struct Bounds {
     pub from: Vec<u8>,
@@ -231,10 +231,10 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// All keys that begin so.
+    /// All keys with this prefix.
     fn prefix(prefix: Vec<u8>) -> Self {
         let mut to = prefix.clone();
-        // Prefixes begin with a letter, so there is always a next one.
+        // Prefixes start with a letter, so there is always a successor.
         while let Some(last) = to.pop() {
             if last < u8::MAX {
                 to.push(last + 1);
@@ -264,11 +264,11 @@ impl Bounds {
         Self { from: key(0), to }
     }
 
-    /// What finished at `since` or later, before `before`.
-    pub fn by_time(queue: &str, since: Wall, before: Place) -> Self {
-        let from = Key::time(queue, Place { finish: since, revision: 0 });
+    /// The packages that finished at or after `since`, and before `before`.
+    pub fn by_time(queue: &str, since: Wall, before: Cursor) -> Self {
+        let from = Key::time(queue, Cursor { finish: since, revision: 0 });
         let to = Key::time(queue, before);
-        // A range that ends before it begins is none.
+        // An inverted range becomes an empty one.
         if from <= to { Self { from, to } } else { Self { from: to.clone(), to } }
     }
 }

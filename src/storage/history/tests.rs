@@ -1,19 +1,19 @@
-//! Rows go in once, come out in order, and go when their time is over: on disk as in memory.
+//! Tests for writing, listing and trimming history, both on disk and in memory.
 
 use tokio::time::{Duration, Instant};
 
 use super::*;
 
-const KEEP: Keep = Keep { age_ms: 1_000_000, bytes: u64::MAX };
+const KEEP: Retention = Retention { age_ms: 1_000_000, bytes: u64::MAX };
 
-/// Both twins.
-fn both(keep: Keep) -> Vec<(History, Option<tempfile::TempDir>)> {
+/// One store in memory and one on disk.
+fn both(keep: Retention) -> Vec<(History, Option<tempfile::TempDir>)> {
     let dir = tempfile::tempdir().unwrap();
     let on_disk = History::open(&dir.path().join("history"), keep).unwrap();
     vec![(History::in_memory(keep), None), (on_disk, Some(dir))]
 }
 
-/// What was closed just now. sled's own threads let go of it a moment later.
+/// Reopens a store. sled's background threads release its lock with a short delay.
 fn reopened(path: &Path) -> History {
     let until = Instant::now() + Duration::from_secs(20);
     loop {
@@ -58,7 +58,7 @@ fn ids(page: &Page) -> Vec<&str> {
 #[test]
 fn packages_are_found_by_id_and_by_time_newest_first() {
     for (mut history, _dir) in both(KEEP) {
-        // One id begins with another, one queue with another.
+        // Some ids and queue names are prefixes of others.
         let rows = [("q", "a", 10), ("q", "aa", 20), ("qq", "a", 30), ("q", "b", 40), ("q", "a", 50)];
         let rows: Vec<Row> = rows.into_iter().map(|(queue, id, at)| finished(queue, id, at)).collect();
         history.write(&rows, 50).unwrap();
@@ -69,10 +69,10 @@ fn packages_are_found_by_id_and_by_time_newest_first() {
         assert_eq!(ids(&history.list(&query("qq")).unwrap()), ["a"]);
         let found = history.list(&Query { id: "a".into(), ..query("q") }).unwrap();
         let fences = |at: usize| found.entries[at].1.iter().map(|attempt| attempt.fence).collect::<Vec<_>>();
-        assert_eq!((fences(0), fences(1)), (vec![5, 9, 49], vec![5, 9]), "only what came before its end");
+        assert_eq!((fences(0), fences(1)), (vec![5, 9, 49], vec![5, 9]), "only the attempts before it finished");
         assert_eq!(found.entries[0].0.result, b"\x00\xffresult");
         let between = Query { since: Some(Wall(200)), until: Some(Wall(500)), ..query("q") };
-        assert_eq!(ids(&history.list(&between).unwrap()), ["b", "aa"], "from, but not to");
+        assert_eq!(ids(&history.list(&between).unwrap()), ["b", "aa"], "`since` is inclusive and `until` is exclusive");
         assert_eq!(
             ids(&history.list(&Query { since: Some(Wall(600)), until: Some(Wall(5)), ..query("q") }).unwrap()),
             [""; 0]
@@ -82,7 +82,7 @@ fn packages_are_found_by_id_and_by_time_newest_first() {
 }
 
 #[test]
-fn pages_follow_each_other_and_rows_that_come_meanwhile_disturb_nobody() {
+fn paging_is_unaffected_by_concurrent_writes() {
     for (mut history, _dir) in both(KEEP) {
         let rows: Vec<Row> = (1..=25).map(|n| finished("q", &format!("p{n:02}"), n * 10)).collect();
         history.write(&rows, 250).unwrap();
@@ -111,9 +111,9 @@ fn a_page_is_bounded_by_bytes() {
     };
     history.write(&(1..=20).map(large).collect::<Vec<_>>(), 200).unwrap();
     let page = history.list(&query("q")).unwrap();
-    let least = limits::HISTORY_PAGE_BYTES / (2 << 20);
-    let most = limits::HISTORY_PAGE_BYTES / (1 << 20) + 1;
-    assert!((least..=most).contains(&page.entries.len()) && page.next.is_some(), "{} entries", page.entries.len());
+    let min = limits::HISTORY_PAGE_BYTES / (2 << 20);
+    let max = limits::HISTORY_PAGE_BYTES / (1 << 20) + 1;
+    assert!((min..=max).contains(&page.entries.len()) && page.next.is_some(), "{} entries", page.entries.len());
 }
 
 #[test]
@@ -132,12 +132,12 @@ fn a_page_is_bounded_by_the_bytes_of_attempts_too() {
         history.write(&rows, 1_000 + n).unwrap();
     }
     let page = history.list(&query("q")).unwrap();
-    let most = limits::HISTORY_PAGE_BYTES / (limits::HISTORY_ATTEMPTS * 4096) + 1;
-    assert!((1..=most).contains(&page.entries.len()) && page.next.is_some(), "{} entries", page.entries.len());
+    let max = limits::HISTORY_PAGE_BYTES / (limits::HISTORY_ATTEMPTS * 4096) + 1;
+    assert!((1..=max).contains(&page.entries.len()) && page.next.is_some(), "{} entries", page.entries.len());
 }
 
 #[test]
-fn writing_again_changes_nothing() {
+fn writes_are_idempotent() {
     for (mut history, _dir) in both(KEEP) {
         let rows = [finished("q", "a", 10), attempt("q", "a", 9), finished("q", "b", 20)];
         history.write(&rows, 20).unwrap();
@@ -150,24 +150,24 @@ fn writing_again_changes_nothing() {
 }
 
 #[test]
-fn what_is_old_or_too_much_goes_oldest_first_and_the_count_comes_out_even() {
+fn trimming_deletes_the_oldest_rows_and_keeps_the_totals_exact() {
     for bound in ["age", "bytes"] {
-        let keep = Keep { age_ms: 5_000, bytes: if bound == "age" { u64::MAX } else { 10_000 } };
+        let keep = Retention { age_ms: 5_000, bytes: if bound == "age" { u64::MAX } else { 10_000 } };
         for (mut history, _dir) in both(keep) {
             let rows: Vec<Row> = (1..=1_500)
                 .flat_map(|n| [attempt("q", &format!("p{n}"), n * 10 - 1), finished("q", &format!("p{n}"), n * 10)])
                 .collect();
             history.write(&rows, 15_000).unwrap();
-            // The first five hundred are older than five seconds in the one case.
+            // With the age limit, the first 500 packages are older than five seconds.
             let now = Wall(if bound == "age" { 55_000 } else { 0 });
             let mut steps = 0;
             while history.trim(now).unwrap() {
                 steps += 1;
             }
-            assert!(steps <= 2, "bounded steps, and few");
+            assert!(steps <= 2, "trimming takes few steps");
             let found = history.list(&query("q")).unwrap();
             assert_eq!(found.entries[0].0.id, "p1500");
-            // An attempt goes before the end of its package: the oldest may have lost its own.
+            // An attempt is deleted before its package, so the oldest package may have none.
             assert!(found.entries.iter().rev().skip(1).all(|(_, attempts)| attempts.len() == 1));
             if bound == "age" {
                 assert_eq!(history.sums().rows, 1_000, "those that finished within the last five seconds");
@@ -182,15 +182,15 @@ fn what_is_old_or_too_much_goes_oldest_first_and_the_count_comes_out_even() {
             while history.sums().bytes > 0 {
                 history.trim(Wall(u64::MAX)).unwrap();
             }
-            assert_eq!(history.sums(), Sums::default());
-            assert_eq!(history.covered(), 15_000, "how far it came is not forgotten");
+            assert_eq!(history.sums(), Totals::default());
+            assert_eq!(history.covered(), 15_000, "trimming keeps the covered revision");
         }
     }
 }
 
 #[test]
-fn attempts_of_packages_that_never_finished_go_by_age() {
-    for (mut history, _dir) in both(Keep { age_ms: 100, bytes: u64::MAX }) {
+fn attempts_of_unfinished_packages_are_trimmed_by_age() {
+    for (mut history, _dir) in both(Retention { age_ms: 100, bytes: u64::MAX }) {
         let rows: Vec<Row> = (1..=2_500).map(|n| attempt("q", &format!("p{n}"), n)).collect();
         history.write(&rows, 2_500).unwrap();
         let before = history.sums().bytes;
@@ -205,10 +205,10 @@ fn attempts_of_packages_that_never_finished_go_by_age() {
     }
 }
 
-/// What happened: packages that failed for hours filled the disk, and whatever had finished went for it.
+/// Otherwise packages that keep failing would fill the disk, and push out every finished package.
 #[test]
-fn attempts_and_gaps_are_bounded_by_bytes_and_age_as_ends_are() {
-    for (mut history, _dir) in both(Keep { age_ms: 1_000, bytes: 50_000 }) {
+fn attempts_and_gaps_count_against_the_limits() {
+    for (mut history, _dir) in both(Retention { age_ms: 1_000, bytes: 50_000 }) {
         let mut rows = vec![finished("q", "early", 1)];
         rows.extend((2..=2_500).map(|n| attempt("q", &format!("p{n}"), n)));
         rows.push(Row::Gap(Gap { from: 2_501, to: 2_510, time_ms: 25_010 }));
@@ -217,15 +217,15 @@ fn attempts_and_gaps_are_bounded_by_bytes_and_age_as_ends_are() {
         while history.trim(Wall(0)).unwrap() {}
         assert!((40_000..=50_000).contains(&history.sums().bytes), "{:?}", history.sums());
         let found = history.list(&query("q")).unwrap();
-        assert_eq!((ids(&found), found.gaps.len()), (vec!["late"], 1), "the oldest goes first, whatever it is");
+        assert_eq!((ids(&found), found.gaps.len()), (vec!["late"], 1), "the oldest rows are deleted, of any kind");
         history.trim(Wall(u64::MAX)).unwrap();
-        assert_eq!((history.sums(), history.list(&query("q")).unwrap().gaps), (Sums::default(), vec![]));
+        assert_eq!((history.sums(), history.list(&query("q")).unwrap().gaps), (Totals::default(), vec![]));
     }
 }
 
 #[test]
 fn attempts_of_packages_that_never_finish_are_bounded_by_bytes_too() {
-    for (mut history, _dir) in both(Keep { age_ms: u64::MAX, bytes: 100_000 }) {
+    for (mut history, _dir) in both(Retention { age_ms: u64::MAX, bytes: 100_000 }) {
         for round in 0..3 {
             let fences = round * 2_000 + 1..=(round + 1) * 2_000;
             let rows: Vec<Row> = fences.map(|fence| attempt("q", "released again and again", fence)).collect();
@@ -238,8 +238,8 @@ fn attempts_of_packages_that_never_finish_are_bounded_by_bytes_too() {
 }
 
 #[test]
-fn gaps_are_told_for_as_long_as_anything_of_their_time_is_kept() {
-    for (mut history, _dir) in both(Keep { age_ms: 100, bytes: u64::MAX }) {
+fn gaps_are_trimmed_by_age() {
+    for (mut history, _dir) in both(Retention { age_ms: 100, bytes: u64::MAX }) {
         for (from, time_ms) in [(1, 500), (11, 1_000)] {
             history.write_gap(Gap { from, to: from + 5, time_ms }).unwrap();
         }
@@ -251,7 +251,7 @@ fn gaps_are_told_for_as_long_as_anything_of_their_time_is_kept() {
 }
 
 #[test]
-fn gaps_are_told_and_what_is_on_disk_is_there_again() {
+fn rows_and_gaps_survive_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("history");
     let gap = Gap { from: 11, to: 19, time_ms: 5 };
@@ -270,18 +270,18 @@ fn gaps_are_told_and_what_is_on_disk_is_there_again() {
 }
 
 #[test]
-fn the_latest_attempts_and_gaps_are_told_and_one_package_s_ends_are_bounded() {
+fn results_are_limited_to_the_latest_attempts_and_gaps() {
     let mut history = History::in_memory(KEEP);
-    let most = limits::HISTORY_ATTEMPTS as u64;
-    let rows: Vec<Row> = (1..=most + 5).map(|fence| attempt("q", "a", fence)).collect();
+    let max = limits::HISTORY_ATTEMPTS as u64;
+    let rows: Vec<Row> = (1..=max + 5).map(|fence| attempt("q", "a", fence)).collect();
     history.write(&rows, 1).unwrap();
-    history.write(&[finished("q", "a", most + 6)], 1).unwrap();
+    history.write(&[finished("q", "a", max + 6)], 1).unwrap();
     for at in 0..limits::HISTORY_GAPS as u64 + 5 {
         history.write_gap(Gap { from: at * 10, to: at * 10 + 5, time_ms: 1 }).unwrap();
     }
     let page = history.list(&query("q")).unwrap();
     let fences: Vec<_> = page.entries[0].1.iter().map(|attempt| attempt.fence).collect();
-    assert_eq!(fences, (6..=most + 5).collect::<Vec<_>>());
+    assert_eq!(fences, (6..=max + 5).collect::<Vec<_>>());
     assert_eq!((page.gaps.len(), page.gaps[0].from), (limits::HISTORY_GAPS, 50));
     let ends: Vec<Row> = (1_000..1_000 + limits::HISTORY_PAGE as u64 + 5).map(|at| finished("q", "b", at)).collect();
     history.write(&ends, 1).unwrap();
@@ -289,7 +289,7 @@ fn the_latest_attempts_and_gaps_are_told_and_one_package_s_ends_are_bounded() {
     assert!(history.list(&one).unwrap().entries.len() <= limits::HISTORY_PAGE);
 }
 
-/// Stored once, readable for ever.
+/// Rows from earlier releases must stay readable.
 #[test]
 fn stored_rows_read_back() {
     let row = include_str!("../../../tests/fixtures/history/finished.json");
@@ -300,7 +300,7 @@ fn stored_rows_read_back() {
     let attempt = Attempt::from_bytes(row.as_bytes()).unwrap();
     assert_eq!((attempt.fence, attempt.begin_ms, attempt.charged), (7, Some(1_000), true));
     assert_eq!(serde_json::to_string(&attempt).unwrap(), row.trim());
-    // What an older version did not write is not there.
+    // Missing fields get defaults, and unknown fields are ignored.
     assert_eq!(Attempt::from_bytes(b"{\"fence\":7,\"of a later version\":1}").unwrap().fence, 7);
     assert!(matches!(Finished::from_bytes(b"\xff"), Err(Error::Damaged(_))));
 }

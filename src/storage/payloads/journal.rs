@@ -38,7 +38,7 @@ impl Key {
     }
 }
 
-/// See the module. Its payloads stay on disk for as long as it lists them.
+/// The journal. The payloads that it lists are not removed from disk.
 pub struct Journal {
     files: PayloadFiles,
     entries: BTreeMap<Key, StoredPayload>,

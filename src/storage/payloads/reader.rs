@@ -18,12 +18,12 @@ const WINDOW_BYTES: usize = 32 << 10;
 const READ_AHEAD_BYTES: u64 = 1 << 20;
 const MAX_OPEN_FILES: usize = 4;
 
-/// Whether a read failed because the payload is corrupt or missing. Other errors may pass.
+/// Whether a read failed because the payload is corrupt or missing. Other errors may be transient.
 pub fn is_damage(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidData
 }
 
-/// See the module. It blocks.
+/// A blocking reader of payloads, with a small read buffer.
 pub struct Reader {
     files: PayloadFiles,
     open: BTreeMap<u64, Arc<dyn File>>,
@@ -61,7 +61,7 @@ impl Reader {
             Ok(None) => format!("the {} bytes at offset {} fail their checksum", at.len, at.offset),
             Err(error) if error.kind() == io::ErrorKind::NotFound => error.to_string(),
             Err(error) => {
-                // A bad sector cannot be told from a passing fault. The file is rewritten, and no package is given up.
+                // The error may be transient, so have the file rewritten, but do not report the payload as lost.
                 self.files.report_damage(payload.file(), &error);
                 return Err(io::Error::other(error));
             }

@@ -71,9 +71,9 @@ fn a_flipped_bit_a_truncation_and_a_missing_file_are_detected() {
     let locations = write(&open(&disk).expect("opened"), 2);
     let path = Path::new("/payloads/0000000001.payloads");
     for (number, at) in locations.iter().enumerate().filter(|(_, at)| at.file == 1) {
-        for place in [at.offset, at.offset + at.len / 2, at.offset + at.len - 1] {
+        for offset in [at.offset, at.offset + at.len / 2, at.offset + at.len - 1] {
             let disk = disk.fork();
-            disk.damage(path, |bytes| bytes[place as usize] ^= 1);
+            disk.damage(path, |bytes| bytes[offset as usize] ^= 1);
             let files = open(&disk).expect("opened");
             let expected: Vec<_> = (0..locations.len()).map(|other| other != number).collect();
             assert_eq!((read(&files, &locations), files.damages()), (expected, 1));

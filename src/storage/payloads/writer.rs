@@ -15,7 +15,8 @@ use crate::disk::{File, PAGE_BYTES};
 /// About this much is written and synced at once. The log's syncs wait behind it.
 pub const BATCH_BYTES: usize = 1 << 20;
 
-/// See the module. After an error, every location since the last [`Writer::sync`] is invalid, and a new file is started.
+/// Appends payloads to files. After an error, every location since the last [`Writer::sync`] is invalid, and a new file is
+/// started.
 pub struct Writer {
     files: PayloadFiles,
     current: Option<Current>,

@@ -1,6 +1,6 @@
-//! A snapshot's state, read frame by frame, and through its parts.
+//! Reads a snapshot's state frame by frame, including its parts, and verifies the checksums.
 //!
-//! Invariant: it ends only where the snapshot was meant to end. That a part is the one that was meant is known at the end of the part.
+//! Invariant: the reader reports the end of the file only after a valid end frame. A part's digest is verified at the part's end.
 
 use std::io::{self, Read};
 
@@ -11,15 +11,15 @@ use super::{END_BYTES, FRAME_HEAD_BYTES, PART, Snapshot, digest, frame_crc, u32_
 use crate::disk::read_full;
 use crate::error::Error;
 
-/// See the module.
+/// A reader of a snapshot's state.
 pub struct Body {
     own: Frames,
-    /// How many parts are behind it, and the one that it is in.
+    /// The number of parts that have been read, and the current part.
     parts: usize,
     part: Option<Frames>,
     frame: Bytes,
     ended: bool,
-    /// What a reader was told that went wrong.
+    /// The first error, which every later read returns too.
     failed: Option<String>,
 }
 
@@ -28,19 +28,19 @@ impl Body {
         Self { own: Frames::new(snapshot), parts: 0, part: None, frame: Bytes::new(), ended: false, failed: None }
     }
 
-    /// Checks what was not read. Fails, too, if a read did.
+    /// Verifies the unread frames. It also fails if an earlier read failed.
     pub(super) fn check_rest(&mut self) -> io::Result<()> {
         while !self.take_frame()?.is_empty() {}
         Ok(())
     }
 
-    /// What is left of the frame, or the next; empty at the end.
+    /// Returns the rest of the current frame, or the next frame. It is empty at the end.
     pub(super) fn take_frame(&mut self) -> io::Result<Bytes> {
         self.fill()?;
         Ok(std::mem::take(&mut self.frame))
     }
 
-    /// Afterwards the frame is empty only at the end.
+    /// Loads the next frame if the current one is used up.
     fn fill(&mut self) -> io::Result<()> {
         if let Some(why) = &self.failed {
             return Err(io::Error::other(why.clone()));
@@ -98,7 +98,7 @@ enum Frame {
     End,
 }
 
-/// Those of one file.
+/// Reads the frames of one file.
 struct Frames {
     snapshot: Snapshot,
     at: u64,
@@ -125,7 +125,7 @@ impl Frames {
         let (len, crc) = (u32_at(&head, 0), u32_at(&head, 4));
         let mut bytes = match len {
             PART => Vec::new(),
-            // The end's frame holds the state's length instead of state.
+            // The end frame holds the state's length.
             0 => vec![0; END_BYTES - FRAME_HEAD_BYTES],
             len if len as usize <= limits::SNAPSHOT_FRAME_BYTES => vec![0; len as usize],
             _ => return Err(self.damaged("a frame is too long")),
@@ -136,11 +136,11 @@ impl Frames {
         if frame_crc(self.snapshot.body.1, self.count, &bytes) != crc {
             return Err(self.damaged("a frame fails its checksum"));
         }
-        let behind = self.at + (FRAME_HEAD_BYTES + bytes.len()) as u64;
-        if len == 0 && (file.size()? != behind || bytes != self.state_bytes.to_le_bytes()) {
+        let end = self.at + (FRAME_HEAD_BYTES + bytes.len()) as u64;
+        if len == 0 && (file.size()? != end || bytes != self.state_bytes.to_le_bytes()) {
             return Err(self.damaged("the length does not match the recorded length"));
         }
-        (self.at, self.count, self.digest) = (behind, self.count + 1, digest(self.digest, crc));
+        (self.at, self.count, self.digest) = (end, self.count + 1, digest(self.digest, crc));
         Ok(match len {
             PART => Frame::Part,
             0 => Frame::End,

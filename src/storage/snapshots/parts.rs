@@ -1,7 +1,8 @@
-//! Parts: what snapshots have alike, written once. Each is a file in the form of a snapshot that covers nothing (`docs/adr/performance.md#shared-tombstone-files`).
+//! Parts: data that successive snapshots share, written only once (`docs/adr/performance.md#shared-tombstone-files`). A part's
+//! file has the snapshot format, with empty metadata.
 //!
-//! Invariants: a part never changes, and its number is given once. It is removed only when nobody holds it, and no snapshot that names it can
-//! come back in a crash.
+//! Invariants: a part is immutable, and its number is never reused. It is removed only when nothing holds it, and no snapshot
+//! that lists it can reappear after a crash.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,17 +17,17 @@ use parking_lot::Mutex;
 use wharf_base::types::limits;
 
 use super::Snapshot;
-use super::pace::rest;
+use super::throttle::pause;
 use crate::disk::Disk;
 
 const SUFFIX: &str = ".part";
 
-/// How a snapshot's header names a part.
+/// A part's entry in a snapshot's header.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reference {
     pub number: u64,
     pub state_bytes: u64,
-    /// Of the checksums of all its frames.
+    /// A checksum of its frames' checksums.
     pub digest: u32,
 }
 
@@ -43,7 +44,7 @@ impl Reference {
     }
 }
 
-/// See the module. Its file is opened only to be read: there may be hundreds.
+/// A file of shared state. It is open only while it is read, because there can be hundreds.
 pub struct Part {
     pub(super) reference: Reference,
     disk: Arc<dyn Disk>,
@@ -52,7 +53,7 @@ pub struct Part {
 }
 
 impl Part {
-    /// False once a read of a snapshot that has it failed: a new snapshot had better write it again.
+    /// False once a read of a snapshot that lists it has failed. The next snapshot should then write it again.
     pub fn is_trusted(&self) -> bool {
         self.is_trusted.load(Relaxed)
     }
@@ -66,18 +67,18 @@ impl Part {
     }
 
     pub(super) fn open(self: &Arc<Self>) -> io::Result<Snapshot> {
-        // It names none; one that does is refused as it is read.
+        // A part lists no parts. One that does fails when it is read.
         Ok(Snapshot::open(&*self.disk, self.path.clone(), |_| Arc::clone(self))?)
     }
 }
 
-/// All that are in a directory, or should be.
+/// The parts that are in a directory, or that its snapshots list.
 pub struct Parts {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     by_number: Mutex<BTreeMap<u64, Arc<Part>>>,
     next: AtomicU64,
-    /// Of snapshots that failed, and that the next start may find all the same.
+    /// The parts of snapshots whose publication failed, but which the next start may still find.
     held: Mutex<Vec<Arc<Part>>>,
 }
 
@@ -95,8 +96,8 @@ impl Parts {
         self.dir.join(format!("{number:010}{SUFFIX}"))
     }
 
-    /// The part that is named so. Whether it is there shows when it is read.
-    pub fn of(&self, reference: Reference) -> Arc<Part> {
+    /// Returns the part for a reference, without checking that its file exists.
+    pub fn get_or_insert(&self, reference: Reference) -> Arc<Part> {
         self.next.fetch_max(reference.number.saturating_add(1), Relaxed);
         let new = || {
             let (disk, path) = (Arc::clone(&self.disk), self.path(reference.number));
@@ -105,43 +106,43 @@ impl Parts {
         Arc::clone(self.by_number.lock().entry(reference.number).or_insert_with(new))
     }
 
-    /// Of the names in the directory, when all snapshots have named their parts: the others go with the next that are unused.
-    pub fn note_others(&self, names: &[String]) {
+    /// Registers the part files that no snapshot lists, so that [`Self::remove_unused`] removes them.
+    pub fn add_unreferenced(&self, names: &[String]) {
         for number in names.iter().filter_map(|name| name.strip_suffix(SUFFIX)?.parse().ok()) {
-            self.of(Reference { number, ..Reference::default() });
+            self.get_or_insert(Reference { number, ..Reference::default() });
         }
     }
 
-    /// These stay until the next start.
+    /// Keeps these parts until the next start.
     pub fn hold(&self, parts: &[Arc<Part>]) {
         self.held.lock().extend_from_slice(parts);
     }
 
-    /// About what they take on disk.
+    /// Their approximate size on disk.
     pub fn bytes(&self) -> u64 {
         self.by_number.lock().values().map(|part| part.reference.state_bytes).sum()
     }
 
-    /// What cannot be removed is only in the way: it is tried again after the next start.
+    /// Removes the parts that nothing holds. A failure is retried after the next start.
     pub fn remove_unused(&self) {
         let mut unused = Vec::new();
         let mut by_number = self.by_number.lock();
         for (number, part) in std::mem::take(&mut *by_number) {
-            // In one step, for somebody may have a weak reference.
+            // `try_unwrap` is atomic, which matters because weak references can be upgraded concurrently.
             match Arc::try_unwrap(part) {
                 Ok(part) => unused.push(part),
                 Err(held) => drop(by_number.insert(number, held)),
             }
         }
         drop(by_number);
-        // The snapshots that named them have lost their own names for good.
+        // First make the removal of the snapshots that listed them durable.
         if unused.is_empty() || self.disk.sync_dir(&self.dir).is_err() {
             return;
         }
         for Part { path, reference, .. } in unused {
             let _ = self.disk.remove(&path);
             let share = reference.state_bytes as f64 / limits::REMOVED_AT_ONCE_BYTES as f64;
-            rest(Duration::from_millis(limits::SNAPSHOT_REST_MS).mul_f64(share));
+            pause(Duration::from_millis(limits::SNAPSHOT_REST_MS).mul_f64(share));
         }
     }
 }

@@ -1,5 +1,5 @@
-//! What the log holds, in memory: where each entry stands on disk, the newest entries themselves,
-//! and the vote. Readers and the writer's callers share it under one lock; nothing here does IO.
+//! The log's in-memory state: each entry's location on disk, a cache of the newest entries, and the vote. Readers and writers
+//! share it under one lock. It does no I/O.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -8,9 +8,9 @@ use wharf_base::types::limits;
 
 use crate::log::{Ends, Entry, LogId, Vote};
 
-/// Where a record stands.
+/// A record's location on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
     pub segment: u32,
     pub offset: u32,
     pub size: u32,
@@ -19,11 +19,11 @@ pub struct Place {
 #[derive(Clone, Copy)]
 struct Slot {
     term: u64,
-    /// None until the entry is on disk; such an entry is in the cache.
-    place: Option<Place>,
+    /// `None` until the entry is on disk. It stays in the cache until then.
+    location: Option<Location>,
 }
 
-/// See the module.
+/// The log's entries by index, with its vote and commit hint.
 #[derive(Default)]
 pub struct Index {
     pub vote: Option<Vote>,
@@ -34,21 +34,21 @@ pub struct Index {
     /// The index of the first slot; meaningless without slots.
     first: u64,
     slots: VecDeque<Slot>,
-    /// The newest entries, without a hole up to the last.
+    /// A contiguous suffix of the log.
     cache: VecDeque<Entry>,
     cache_bytes: usize,
-    /// Until this entry is applied, the cache keeps all that it has room for.
-    keeps_until: u64,
+    /// Applied entries are not evicted early until this index is applied.
+    keep_until: u64,
 }
 
-/// Where the entries of a read are: first those on disk, then those in memory.
+/// The sources for a read: the older entries on disk, then the cached ones.
 pub struct Plan {
-    pub places: Vec<(LogId, Place)>,
+    pub locations: Vec<(LogId, Location)>,
     pub cached: Vec<Entry>,
 }
 
 impl Index {
-    /// An index that goes on after `base`, whose entries up to `purged` may be gone.
+    /// An empty index that continues after `base`, for a log that is purged up to `purged`.
     pub fn starting(purged: Option<LogId>, base: Option<LogId>) -> Self {
         Self { purged, base, ..Self::default() }
     }
@@ -64,9 +64,8 @@ impl Index {
         }
     }
 
-    /// What is known to be committed, if the log has that very entry; else what was purged, for
-    /// only committed entries are. The stored id alone may name an entry that a torn write lost, and
-    /// in its place may stand another that was never committed.
+    /// The commit hint if the log has exactly that entry, and otherwise the purge point, since only committed entries are purged.
+    /// The hint can name an entry that a torn write lost, whose index now holds an entry that was never committed.
     pub fn committed_held(&self) -> Option<LogId> {
         let committed = self.committed.filter(|id| match id.index.checked_sub(self.first) {
             Some(at) if !self.slots.is_empty() => self.slots.get(at as usize).is_some_and(|slot| slot.term == id.term),
@@ -87,7 +86,7 @@ impl Index {
     }
 
     /// Whether no entry between what was purged and the first one is missing.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_contiguous(&self) -> bool {
         let wanted = self.purged.map_or(0, |purged| purged.index + 1);
         match self.slots.is_empty() {
             true => self.base.is_none_or(|base| base.index < wanted),
@@ -95,7 +94,7 @@ impl Index {
         }
     }
 
-    /// Adds an entry at the end; refuses a hole. A log that never held anything begins anywhere.
+    /// Appends an entry to the index and the cache. It rejects a gap, but an empty log can start at any index.
     pub fn push(&mut self, entry: Entry) -> Result<(), String> {
         self.push_slot(entry.id, None)?;
         self.cache_bytes += entry.cost_bytes();
@@ -103,13 +102,13 @@ impl Index {
         Ok(())
     }
 
-    /// The same for one that recovery finds on the disk, before any other is added. It stays there: nearly all would leave the cache at once.
-    pub fn push_found(&mut self, id: LogId, place: Place) -> Result<(), String> {
+    /// Appends an entry that recovery found on disk. It is not cached, because nearly all would be evicted at once.
+    pub fn push_found(&mut self, id: LogId, location: Location) -> Result<(), String> {
         debug_assert!(self.cache.is_empty());
-        self.push_slot(id, Some(place))
+        self.push_slot(id, Some(location))
     }
 
-    fn push_slot(&mut self, id: LogId, place: Option<Place>) -> Result<(), String> {
+    fn push_slot(&mut self, id: LogId, location: Option<Location>) -> Result<(), String> {
         match self.last() {
             Some(last) if last.index + 1 != id.index => {
                 return Err(format!("entry {} follows entry {}", id.index, last.index));
@@ -119,7 +118,7 @@ impl Index {
         if self.slots.is_empty() {
             self.first = id.index;
         }
-        self.slots.push_back(Slot { term: id.term, place });
+        self.slots.push_back(Slot { term: id.term, location });
         Ok(())
     }
 
@@ -132,13 +131,13 @@ impl Index {
                 self.cache_bytes -= entry.cost_bytes();
             }
         }
-        // Only while replaying: what precedes the first segment may have been cut by a record in it.
+        // This happens only in recovery, when a record truncates entries from before the first segment.
         if self.slots.is_empty() && self.base > last {
             self.base = last.max(self.purged);
         }
     }
 
-    /// Drops every entry up to `upto`; false if that was done before.
+    /// Drops every entry up to `upto`. Returns false if they were already purged.
     pub fn purge(&mut self, upto: LogId) -> bool {
         if self.purged.is_some_and(|purged| purged.index >= upto.index) {
             return false;
@@ -151,46 +150,46 @@ impl Index {
             self.first += 1;
         }
         self.purged = Some(upto);
-        // Also while entries are left: they may all be truncated.
+        // Update the base even if entries remain, because they may all be truncated later.
         if self.base.is_none_or(|base| base.index <= upto.index) {
             self.base = Some(upto);
         }
         true
     }
 
-    /// Notes where an entry now stands. Index and term name one content for ever, so an entry that
-    /// was dropped and came back is the same.
-    pub fn placed(&mut self, id: LogId, place: Place) {
+    /// Records an entry's location on disk. A term and index identify one content, so this is also correct for an entry that was
+    /// truncated and appended again.
+    pub fn set_location(&mut self, id: LogId, location: Location) {
         let Some(at) = id.index.checked_sub(self.first) else { return };
         if let Some(slot) = self.slots.get_mut(at as usize)
             && slot.term == id.term
         {
-            slot.place = Some(place);
+            slot.location = Some(location);
         }
     }
 
-    /// Lets the oldest cached entries go until `limit_bytes` are kept. What is not on disk stays.
+    /// Evicts the oldest cached entries down to `limit_bytes`, except those that are not on disk yet.
     pub fn evict(&mut self, limit_bytes: usize) {
         self.evict_before(u64::MAX, limit_bytes);
     }
 
-    /// Keeps few of the entries before this one, unless somebody has missed some lately. Then the next ones come into memory that is
-    /// still in the processor's caches.
+    /// Evicts most applied entries, unless a reader missed the cache recently. New entries then reuse memory that is still in the
+    /// CPU's caches.
     pub fn applied_before(&mut self, index: u64) {
-        if index >= self.keeps_until {
+        if index >= self.keep_until {
             self.evict_before(index, limits::LOG_CACHE_LEAN_BYTES);
         }
     }
 
-    /// A reader was further behind than the cache reaches.
+    /// Records a cache miss, which keeps the cache at its full size for a while.
     pub fn missed(&mut self) {
-        self.keeps_until = self.end() + limits::LOG_CACHE_FULL_FOR_ENTRIES;
+        self.keep_until = self.end() + limits::LOG_CACHE_FULL_FOR_ENTRIES;
     }
 
     fn evict_before(&mut self, index: u64, limit_bytes: usize) {
         while self.cache_bytes > limit_bytes
             && self.cache.front().is_some_and(|oldest| oldest.id.index < index)
-            && self.oldest_cached().is_some_and(|slot| slot.place.is_some())
+            && self.oldest_cached().is_some_and(|slot| slot.location.is_some())
         {
             self.uncache();
         }
@@ -214,11 +213,11 @@ impl Index {
         self.cache.len()
     }
 
-    /// The place of the first entry past `index` that is on disk.
-    pub fn place_after(&self, index: Option<u64>) -> Option<Place> {
+    /// The location of the first entry after `index`, if that is on disk.
+    pub fn location_after(&self, index: Option<u64>) -> Option<Location> {
         let from = index.map_or(0, |index| (index + 1).saturating_sub(self.first));
         let from = (from as usize).min(self.slots.len());
-        self.slots.get(from).and_then(|slot| slot.place)
+        self.slots.get(from).and_then(|slot| slot.location)
     }
 
     /// Whether there is an entry past `index`.
@@ -226,25 +225,25 @@ impl Index {
         !self.slots.is_empty() && index.is_none_or(|index| index + 1 < self.end())
     }
 
-    /// Where the entries of a range are, until `max_bytes` are reached; one at least.
+    /// Locates the entries in a range, up to `max_bytes` but at least one.
     pub fn plan(&self, range: Range<u64>, max_bytes: u64) -> Plan {
-        let mut plan = Plan { places: Vec::new(), cached: Vec::new() };
+        let mut plan = Plan { locations: Vec::new(), cached: Vec::new() };
         let cached_from = self.end() - self.cache.len() as u64;
         let mut bytes = 0;
         for index in range.start.max(self.first)..range.end.min(self.end()) {
             let slot = self.slots[(index - self.first) as usize];
             let cached = index.checked_sub(cached_from).map(|at| &self.cache[at as usize]);
-            bytes += match (cached, slot.place) {
+            bytes += match (cached, slot.location) {
                 (Some(entry), _) => entry.cost_bytes() as u64,
-                (None, Some(place)) => u64::from(place.size),
-                (None, None) => unreachable!("an entry is cached until it is placed"),
+                (None, Some(location)) => u64::from(location.size),
+                (None, None) => unreachable!("an entry is cached until it is on disk"),
             };
-            if bytes > max_bytes && !(plan.places.is_empty() && plan.cached.is_empty()) {
+            if bytes > max_bytes && !(plan.locations.is_empty() && plan.cached.is_empty()) {
                 break;
             }
-            match (cached, slot.place) {
+            match (cached, slot.location) {
                 (Some(entry), _) => plan.cached.push(entry.clone()),
-                (None, Some(place)) => plan.places.push((LogId { term: slot.term, index }, place)),
+                (None, Some(location)) => plan.locations.push((LogId { term: slot.term, index }, location)),
                 (None, None) => {}
             }
         }

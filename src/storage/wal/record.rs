@@ -1,16 +1,15 @@
-//! A record's bytes.
+//! Encodes and decodes the log's records.
 //!
 //! ```text
 //! crc32c u32 | length u32 | flush u64 | type u8 | flags u8 | 0 u16 | payload, zeros up to 8 bytes
 //! ```
 //!
-//! Little endian. The checksum covers the segment's number and the log's incarnation first, then
-//! everything behind itself up to the payload's end: a record of another segment, of an older log
-//! or at another length does not check. All records of one write share a flush number; the last of
-//! them says so. Zeros where a header would stand mean that nothing was written there.
+//! Integers are little endian. The checksum is seeded with the segment's number and the log's incarnation, and covers the rest of
+//! the header and the payload. So a record from another segment or an older log, or with a corrupt length, fails it. All records
+//! of one write share a flush number, and a flag marks the last one. An all-zero header means that nothing was written.
 //!
-//! Flushes are numbered on from a secret. So what a client puts into a payload cannot pass for a record, though it may stand behind
-//! the end of a recycled segment.
+//! Flush numbers start from a secret. So a client's payload, which can remain after the end of the log in a recycled segment,
+//! cannot pass for a record.
 
 use bytes::Bytes;
 use wharf_base::types::mutant::{self, Mutant};
@@ -22,7 +21,7 @@ use crate::log::{Entry, Kind, LogId, Vote};
 pub const HEADER_BYTES: usize = 20;
 /// Records begin at multiples of this.
 pub const ALIGN: usize = 8;
-/// The format of segments and records that this program writes.
+/// The format version that this release writes.
 pub const FORMAT: u32 = 1;
 /// There is one Raft group so far.
 pub const SHARD: u32 = 0;
@@ -30,7 +29,7 @@ pub const SHARD: u32 = 0;
 const LAST_OF_FLUSH: u8 = 1;
 const ENTRY_HEAD_BYTES: usize = 16;
 
-/// What a record is. The numbers are stored.
+/// A record's type. The numbers are stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Type {
@@ -63,7 +62,7 @@ impl Type {
     }
 }
 
-/// What the head of a segment tells: all that the records of deleted segments had built up.
+/// The first record of each segment. It summarizes all earlier records, so that earlier segments can be deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct State {
     pub incarnation: u64,
@@ -72,15 +71,15 @@ pub struct State {
     pub purged: Option<LogId>,
     /// The last entry before this segment.
     pub last: Option<LogId>,
-    /// What the segment's file was made with; a shorter one lost its end. 0: not told.
+    /// The size with which the file was created, to detect truncation. 0 in logs from before this field existed.
     pub size_bytes: u64,
 }
 
-/// What a record says.
+/// A record's decoded content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body<'a> {
     State(State),
-    /// A segment's head in a format that this program does not know.
+    /// A state record in an unknown format version.
     NewerState(u32),
     Entry {
         id: LogId,
@@ -94,35 +93,35 @@ pub enum Body<'a> {
     Close,
 }
 
-/// A record as found.
+/// A record that was read from a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found<'a> {
     pub flush: u64,
     pub last_of_flush: bool,
-    /// What it takes in the file, zeros included.
+    /// Its size in the file, including padding.
     pub size: usize,
     pub body: Body<'a>,
 }
 
-/// Bytes that a record with such a payload takes.
+/// The size on disk of a record with a payload of this length.
 pub fn size_of(payload: usize) -> usize {
     (HEADER_BYTES + payload).next_multiple_of(ALIGN)
 }
 
-/// Bytes that the record which begins `bytes` claims to take.
+/// The size on disk that the record at the start of `bytes` claims to have.
 pub fn claimed_size(bytes: &[u8]) -> Option<usize> {
     Some(size_of(u32_at(bytes.get(..HEADER_BYTES)?, 4) as usize))
 }
 
-/// Bytes that an entry takes.
+/// The size on disk of an entry's record.
 pub fn size_of_entry(entry: &Entry) -> usize {
     size_of(ENTRY_HEAD_BYTES + entry.payload.len())
 }
 
-/// Bytes that any record but an entry takes at most.
+/// The maximum size of any record other than an entry.
 pub const MAX_SMALL_BYTES: usize = 160;
 
-/// The checksum's start: binds records to one segment of one log.
+/// The checksum's initial value, which binds records to one segment of one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seed(u32);
 
@@ -135,11 +134,11 @@ impl Seed {
 /// Builds the bytes of one flush. The buffer is reused from flush to flush.
 pub struct Encoder {
     bytes: Pages,
-    /// So many of them stand in the flush's first page since an earlier one.
+    /// The length of the buffer's prefix that earlier flushes wrote to the same page.
     before: usize,
     seed: Seed,
     flush: u64,
-    /// The record that still lacks its checksum: only now is it known whether it is the last.
+    /// The last record's range. Its checksum is computed once it is known whether the record ends the flush.
     open: Option<(usize, usize)>,
 }
 
@@ -148,21 +147,21 @@ impl Encoder {
         Self::in_page(seed, flush, &[])
     }
 
-    /// Goes on in a page that holds `before` already.
+    /// Continues in a page that already starts with `before`.
     pub fn in_page(seed: Seed, flush: u64, before: &[u8]) -> Self {
         let mut bytes = Pages::default();
         bytes.extend_from_slice(before);
         Self { bytes, before: before.len(), seed, flush, open: None }
     }
 
-    /// Forgets the bytes and begins a segment.
+    /// Clears the buffer for a new segment.
     pub fn restart(&mut self, seed: Seed, flush: u64) {
         self.bytes.resize(0);
         (self.before, self.seed, self.flush, self.open) = (0, seed, flush, None);
     }
 
-    /// Begins the next flush behind this one of `len` bytes, whose last page may have room.
-    pub fn go_on(&mut self, len: usize, flush: u64, keep_bytes: usize) {
+    /// Starts the next flush after one of `len` bytes, keeping its last partial page.
+    pub fn next_flush(&mut self, len: usize, flush: u64, keep_bytes: usize) {
         let end = self.before + len;
         let page = end - end % PAGE_BYTES;
         self.bytes.copy_within(page..end, 0);
@@ -219,15 +218,15 @@ impl Encoder {
         self.record(Type::Close, |_| {});
     }
 
-    /// Marks the end of the flush and gives its bytes.
+    /// Marks the end of the flush, and returns its bytes.
     pub fn finish(&mut self) -> &[u8] {
         self.seal(LAST_OF_FLUSH);
         &self.bytes
     }
 
-    /// The same as whole pages, and where they go, for a flush at `offset`. Before it stands what earlier flushes left
-    /// in its first page, behind it zeros up to the end of its last (or of the file), where nothing counts. A disk
-    /// writes no less, and nobody has to read a page to write a part of it.
+    /// Like [`Self::finish`] for a flush at `offset`, but returns whole pages and their file offset. The first page starts with
+    /// the bytes of earlier flushes, and the last is padded with zeros, up to `capacity` at most. The disk writes whole pages
+    /// anyway, and this avoids reading a page in order to change part of it.
     pub fn finish_pages(&mut self, offset: u64, capacity: u64) -> (&[u8], u64) {
         self.seal(LAST_OF_FLUSH);
         let begin = offset - self.before as u64;
@@ -259,12 +258,12 @@ impl Encoder {
     }
 }
 
-/// Reads the record that begins `bytes`. `Err` says what is wrong with it.
+/// Reads the record at the start of `bytes`. The error describes the corruption.
 pub fn read(bytes: &[u8], seed: Seed) -> Result<Found<'_>, &'static str> {
     decode(bytes, Some(seed))
 }
 
-/// The same without verifying the checksum.
+/// Like [`read`], without verifying the checksum.
 pub fn read_unchecked(bytes: &[u8]) -> Option<Found<'_>> {
     decode(bytes, None).ok()
 }
@@ -287,7 +286,7 @@ fn decode(bytes: &[u8], seed: Option<Seed>) -> Result<Found<'_>, &'static str> {
     Ok(Found { flush: u64_at(header, 8), last_of_flush: header[17] == LAST_OF_FLUSH, size: size_of(length), body })
 }
 
-/// Reads the entry that begins `bytes`, sharing the payload.
+/// Reads the entry at the start of `bytes`, without copying its payload.
 pub fn read_entry(bytes: &Bytes, seed: Seed) -> Result<Entry, &'static str> {
     match read(bytes, seed)?.body {
         Body::Entry { id, kind, payload } => Ok(Entry { id, kind, payload: bytes.slice_ref(payload) }),
@@ -295,39 +294,38 @@ pub fn read_entry(bytes: &Bytes, seed: Seed) -> Result<Entry, &'static str> {
     }
 }
 
-/// Whether nothing was written where a record would begin.
+/// Whether the record header at the start of `bytes` is all zeros.
 pub fn is_blank(bytes: &[u8]) -> bool {
     all_zero(&bytes[..bytes.len().min(HEADER_BYTES)])
 }
 
-/// Whether there is nothing but zeros.
 pub fn all_zero(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|chunk| chunk == &ZEROS[..chunk.len()])
 }
 
 static ZEROS: [u8; 4096] = [0; 4096];
 
-/// The first valid record behind `from` that is of a flush past `after`, and that flush: what proves that a
-/// bad record before it had been synced. Lengths cannot be trusted there: every place is tried.
+/// Finds the first valid record at or after `from` whose flush is later than `after`, and returns its offset and flush. Such a
+/// record proves that a bad record before it had been synced. Lengths cannot be trusted here, so every aligned offset is tried.
 pub fn later_flush(bytes: &[u8], from: usize, seed: Seed, after: u64) -> Option<(usize, u64)> {
-    // No more have room. Only what has such a number is worth a checksum.
+    // The segment cannot hold more flushes than this, so other numbers need no checksum test.
     let later = after + 1..=after + 1 + (bytes.len() / size_of(0)) as u64;
-    let places = (from.next_multiple_of(ALIGN)..=bytes.len().checked_sub(HEADER_BYTES)?).step_by(ALIGN);
-    let mut claims = places.map(|at| (at, u64_at(bytes, at + 8)));
+    let offsets = (from.next_multiple_of(ALIGN)..=bytes.len().checked_sub(HEADER_BYTES)?).step_by(ALIGN);
+    let mut claims = offsets.map(|at| (at, u64_at(bytes, at + 8)));
     claims.find(|(at, flush)| later.contains(flush) && read(&bytes[*at..], seed).is_ok())
 }
 
-/// The number of a new log's first flush, made of a random one that is told to nobody.
+/// Derives a new log's first flush number from its secret.
 pub fn first_flush(secret: u64) -> u64 {
     SECRET_FLUSHES + secret % (1 << 63)
 }
 
-/// Whether this is a flush of a log that began so. The first logs began with 1.
+/// Whether this flush belongs to a log that was created with a secret. Older logs started at 1.
 pub fn is_secret(flush: u64) -> bool {
     flush >= SECRET_FLUSHES
 }
 
-/// No log ever counts so far.
+/// A log that started at 1 never reaches this number.
 const SECRET_FLUSHES: u64 = 1 << 56;
 
 fn body(kind: Type, payload: &[u8]) -> Option<Body<'_>> {
@@ -353,7 +351,7 @@ fn body(kind: Type, payload: &[u8]) -> Option<Body<'_>> {
                 committed: take_option(&mut rest, take_id)?,
                 purged: take_option(&mut rest, take_id)?,
                 last: take_option(&mut rest, take_id)?,
-                // The first logs did not tell.
+                // Older logs do not have this field.
                 size_bytes: if rest.is_empty() { 0 } else { take_u64(&mut rest)? },
             })
         }
@@ -410,7 +408,7 @@ fn take_vote(rest: &mut &[u8]) -> Option<Vote> {
     Some(Vote { term: take_u64(rest)?, node: take_u64(rest)?, committed: take_u8(rest)? == 1 })
 }
 
-/// The outer option: readable; the inner: there.
+/// Returns `None` if the bytes are invalid, and `Some(None)` for an absent value.
 fn take_option<T>(rest: &mut &[u8], take: impl FnOnce(&mut &[u8]) -> Option<T>) -> Option<Option<T>> {
     match take_u8(rest)? {
         0 => Some(None),

@@ -1,23 +1,22 @@
-//! Opening: what the segments say, and the one rule about what may be missing.
+//! Recovery: reads the segments when the log is opened, and distinguishes a torn write from damage.
 //!
-//! A flush is written only after the one before it was synced. So a bad record with something valid
-//! of a later flush behind it was durable once, and is damage. A bad record at the end of the last
-//! segment with nothing of a later flush behind it was never reported as durable: it is a torn
-//! write, and is dropped. Everything else is damage: nothing is changed, and the error names the
-//! file and the offset. A file shorter than it was made is damage, too: no write of ours, whole or
-//! torn, changes a length.
+//! A flush is written only after the previous one was synced. So a bad record that is followed by a valid record of a later flush
+//! was once durable, and is damage. A bad record at the end of the last segment, with no later flush after it, was never reported
+//! as durable. That is a torn write, and is discarded. Everything else is damage: nothing is changed, and the error names the
+//! file and the offset. A file that is shorter than it was created is damage too, because no write changes a segment's length.
 //!
-//! The exception is damage that a snapshot covers. An entry is skipped if its header and the records around it are consistent, and
-//! whole segments are skipped if a later one begins within the snapshot.
+//! The exception is damage that a snapshot covers. An entry is skipped if its header and the records around it are consistent,
+//! and whole segments are skipped if a later one begins within the snapshot.
 //!
-//! What a recycled segment held before is bad records of no later flush: a log that ends in one looks torn there, and loses nothing by it.
+//! The old content of a recycled segment reads as bad records with no later flush. So a log that ends in such a segment looks
+//! torn, but loses nothing.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use wharf_base::types::limits;
 
-use super::index::{Index, Place};
+use super::index::{Index, Location};
 use super::record::{self, Body, Encoder, Seed, State};
 use super::replay::Replay;
 use super::segment::{self, Segment};
@@ -25,18 +24,18 @@ use crate::disk::{Disk, PAGE_BYTES, read_full};
 use crate::error::{Error, without_advice};
 use crate::watermark::Watermark;
 
-/// A log as it was found, ready to go on.
+/// The result of recovery, from which writing continues.
 pub struct Recovered {
     pub index: Index,
-    pub segments: BTreeMap<u32, Known>,
+    pub segments: BTreeMap<u32, SegmentInfo>,
     /// Where the next flush goes.
     pub active: Segment,
     pub offset: u64,
-    /// What stands before it in its page.
+    /// The bytes before `offset` in the same page.
     pub page: Vec<u8>,
     /// The number of the next flush.
     pub flush: u64,
-    /// A segment made ahead that nothing was written to.
+    /// A prepared segment that is still empty.
     pub ahead: Option<Segment>,
     /// Segments that were freed, and neither removed nor recycled.
     pub retired: Vec<Segment>,
@@ -52,17 +51,17 @@ pub struct Skipped {
     pub what: String,
 }
 
-/// What is known of a segment that holds records.
-pub struct Known {
+/// A segment that holds records, and its usage.
+pub struct SegmentInfo {
     pub segment: Segment,
     pub used: u64,
     /// No entry of the log above this index is stored there.
     pub last_index: Option<u64>,
-    /// What is wrong with it.
+    /// A description of its damage, if any was found.
     pub damage: Option<String>,
 }
 
-impl Known {
+impl SegmentInfo {
     pub fn new(segment: Segment) -> Self {
         Self { segment, used: 0, last_index: None, damage: None }
     }
@@ -73,20 +72,20 @@ impl Known {
     }
 }
 
-/// How far the records were read.
+/// The state of the scan over the records.
 struct Scan {
     index: Index,
-    segments: BTreeMap<u32, Known>,
+    segments: BTreeMap<u32, SegmentInfo>,
     flush: u64,
     /// Whether the last record read ends its flush.
     complete: bool,
-    /// What stands behind the last record read.
+    /// Where and why the scan of the last segment stopped.
     stopped: Stop,
     replay: Replay,
     /// The index of the newest snapshot.
     covered: Option<u64>,
     skipped: Option<Skipped>,
-    /// It begins after damaged or missing segments.
+    /// Whether the scan starts after damaged or missing segments.
     is_resumed: bool,
 }
 
@@ -130,8 +129,8 @@ pub fn recover(
     };
     let mut recovered = recover_segments(disk, dir, incarnation, numbers[at..].to_vec(), scan, stop.as_ref())?;
     for number in &numbers[..at] {
-        let known = Known::new(Segment::open(disk, dir, *number, incarnation)?);
-        recovered.segments.insert(*number, Known { last_index: Some(index), damage: Some(damage.clone()), ..known });
+        let info = SegmentInfo::new(Segment::open(disk, dir, *number, incarnation)?);
+        recovered.segments.insert(*number, SegmentInfo { last_index: Some(index), damage: Some(damage.clone()), ..info });
     }
     Ok(recovered)
 }
@@ -144,15 +143,15 @@ fn recover_segments(
     mut scan: Scan,
     stop: Option<&Watermark>,
 ) -> Result<Recovered, Error> {
-    // One that waits to be the next shows, too, that the one before it had its name.
-    let waits = segment::unfinished_numbers(disk, dir)?.pop().filter(|number| Some(number) > numbers.last());
-    let all: Vec<u32> = numbers.iter().copied().chain(waits).collect();
+    // A prepared segment under its temporary name also proves that its predecessor existed.
+    let prepared = segment::unfinished_numbers(disk, dir)?.pop().filter(|number| Some(number) > numbers.last());
+    let all: Vec<u32> = numbers.iter().copied().chain(prepared).collect();
     if let Some(gap) = all.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
         return Err(damaged(&segment::path(dir, gap[0] + 1), 0, "the segment is missing, but later ones exist"));
     }
     let open = |number: u32| -> Result<Segment, Error> {
         let segment = Segment::open(disk, dir, number, incarnation)?;
-        // Made whole before it had this name.
+        // A segment has its full size before it gets its name.
         if segment.capacity < record::MAX_SMALL_BYTES as u64 {
             let what = "the file is truncated before the end of its first record";
             return Err(damaged(&segment.path, segment.capacity, what));
@@ -160,7 +159,7 @@ fn recover_segments(
         Ok(segment)
     };
 
-    // Segments made ahead are zeros and come last.
+    // Prepared segments are all zeros, and come last.
     let mut unused = Vec::new();
     while let Some(number) = numbers.last().copied() {
         let segment = open(number)?;
@@ -188,8 +187,8 @@ fn recover_segments(
     }
     scan.replay.end();
     scan.check_tail(&bytes, open(last)?.seed)?;
-    if !scan.index.is_whole() && !scan.is_resumed {
-        let first = scan.segments.values().next().map_or(dir, |known| &known.segment.path);
+    if !scan.index.is_contiguous() && !scan.is_resumed {
+        let first = scan.segments.values().next().map_or(dir, |info| &info.segment.path);
         return Err(damaged(first, 0, "earlier entries are missing and were not purged"));
     }
 
@@ -208,15 +207,15 @@ fn recover_segments(
         );
     }
 
-    // The last segment's very first write may be torn: then the log ends in the one before. One clean segment made ahead is
-    // kept; a torn or left over one is made anew.
+    // If the last segment's first write was torn, the log ends in the previous segment. Keep one clean prepared segment, and
+    // remove any torn or surplus ones.
     let mut ahead = None;
     if !scan.segments.contains_key(&last) {
         unused.insert(0, open(last)?);
-        let Known { segment, used, .. } = scan.active();
+        let SegmentInfo { segment, used, .. } = scan.active();
         segment.read_all(&mut bytes)?;
         let stop = Stop { file: segment.path.clone(), offset: *used, what: "no valid record begins here" };
-        scan.check_behind(&stop, &bytes, segment.seed)?;
+        scan.check_no_later_flush(&stop, &bytes, segment.seed)?;
     } else if !unused.is_empty() {
         ahead = Some(unused.remove(0));
     }
@@ -259,11 +258,11 @@ impl Scan {
         }
     }
 
-    /// Reads a segment's records as far as they are good. A segment whose first record is bad is
-    /// not entered into `segments`. `next`: the first flush of the following segment.
+    /// Reads a segment's records up to the first bad one. A segment whose first record is bad is not added to `segments`. `next`
+    /// is the first flush of the following segment.
     fn segment(&mut self, segment: Segment, bytes: &[u8], next: Option<u64>) -> Result<(), Error> {
         let path = segment.path.clone();
-        let mut known = Known::new(segment);
+        let mut info = SegmentInfo::new(segment);
         let mut at = 0;
         let what = loop {
             // The last record's padding may be cut off.
@@ -271,40 +270,40 @@ impl Scan {
             if record::is_blank(rest) {
                 break "expected a record, but found empty space";
             }
-            let found = match record::read(rest, known.segment.seed) {
+            let found = match record::read(rest, info.segment.seed) {
                 Ok(found) => found,
-                Err(what) => match self.skip_covered(&known.segment, bytes, at, next) {
+                Err(what) => match self.skip_covered(&info.segment, bytes, at, next) {
                     Some(found) => {
-                        known.damage = Some(without_advice(&damaged(&path, at as u64, what).to_string()));
+                        info.damage = Some(without_advice(&damaged(&path, at as u64, what).to_string()));
                         found
                     }
                     None => break what,
                 },
             };
             if at == 0 {
-                self.head(&path, &found, bytes.len() as u64)?;
+                self.check_first_record(&path, &found, bytes.len() as u64)?;
             } else if found.flush != self.flush + u64::from(self.complete) {
                 let what = format!("a record of flush {} follows flush {}", found.flush, self.flush);
                 return Err(damaged(&path, at as u64, what));
             }
             (self.flush, self.complete) = (found.flush, found.last_of_flush);
-            let place = Place { segment: known.segment.number, offset: at as u32, size: found.size as u32 };
+            let location = Location { segment: info.segment.number, offset: at as u32, size: found.size as u32 };
             match found.body {
-                Body::Entry { id, .. } => known.last_index = known.last_index.max(Some(id.index)),
+                Body::Entry { id, .. } => info.last_index = info.last_index.max(Some(id.index)),
                 Body::Truncate(last) => {
                     let kept = last.map(|last| last.index);
-                    self.segments.values_mut().chain([&mut known]).for_each(|known| known.truncate(kept));
+                    self.segments.values_mut().chain([&mut info]).for_each(|info| info.truncate(kept));
                 }
                 _ => {}
             }
-            self.apply(&found.body, place).map_err(|what| damaged(&path, at as u64, what))?;
+            self.apply(&found.body, location).map_err(|what| damaged(&path, at as u64, what))?;
             self.replay.found(&found.body);
             at += found.size;
         };
         self.stopped = Stop { file: path, offset: at as u64, what };
         if at > 0 {
-            known.used = at as u64;
-            self.segments.insert(known.segment.number, known);
+            info.used = at as u64;
+            self.segments.insert(info.segment.number, info);
         }
         Ok(())
     }
@@ -338,7 +337,7 @@ impl Scan {
     }
 
     /// Checks a segment's first record against its file and what precedes it.
-    fn head(&mut self, path: &Path, found: &record::Found<'_>, file_bytes: u64) -> Result<(), Error> {
+    fn check_first_record(&mut self, path: &Path, found: &record::Found<'_>, file_bytes: u64) -> Result<(), Error> {
         let state = match found.body {
             Body::State(state) => state,
             Body::NewerState(format) => {
@@ -346,7 +345,7 @@ impl Scan {
             }
             _ => return Err(damaged(path, 0, "the segment does not begin with a state record")),
         };
-        // No write changes a segment's length, so a torn one does not either.
+        // Not even a torn write changes a segment's length.
         if file_bytes < state.size_bytes {
             let what = format!("the file is truncated: it was created with {} bytes", state.size_bytes);
             return Err(damaged(path, file_bytes, what));
@@ -357,7 +356,7 @@ impl Scan {
             self.index.committed = state.committed;
             return Ok(());
         }
-        // The segment before was left only when its last flush was synced.
+        // The writer leaves a segment only after syncing its last flush.
         if !self.complete || found.flush != self.flush + 1 {
             return Err(self.stopped.damage());
         }
@@ -376,13 +375,13 @@ impl Scan {
         Ok(())
     }
 
-    fn apply(&mut self, body: &Body<'_>, place: Place) -> Result<(), String> {
+    fn apply(&mut self, body: &Body<'_>, location: Location) -> Result<(), String> {
         match *body {
-            Body::State(_) | Body::NewerState(_) if place.offset > 0 => {
+            Body::State(_) | Body::NewerState(_) if location.offset > 0 => {
                 return Err("a state record inside a segment".to_owned());
             }
             Body::State(_) | Body::NewerState(_) | Body::Close => {}
-            Body::Entry { id, .. } => self.index.push_found(id, place)?,
+            Body::Entry { id, .. } => self.index.push_found(id, location)?,
             Body::Vote(vote) => self.index.vote = Some(vote),
             Body::Committed(committed) => self.index.committed = committed,
             Body::Truncate(last) => {
@@ -416,35 +415,35 @@ impl Scan {
         Err(damaged(&self.stopped.file, self.stopped.offset, what))
     }
 
-    /// The rule of the torn tail; `bytes` and `seed` are the last segment's.
+    /// Checks that the scan stopped at the end of the log or at a torn write. `bytes` and `seed` are the last segment's.
     fn check_tail(&self, bytes: &[u8], seed: Seed) -> Result<(), Error> {
         if self.stopped.offset == 0 && !self.complete {
             let before = self.active();
             return Err(damaged(&before.segment.path, before.used, "the segment's last flush is incomplete"));
         }
-        self.check_behind(&self.stopped, bytes, seed)
+        self.check_no_later_flush(&self.stopped, bytes, seed)
     }
 
-    /// That no later flush follows where the records of a segment end.
-    fn check_behind(&self, Stop { file, offset, what }: &Stop, bytes: &[u8], seed: Seed) -> Result<(), Error> {
+    /// Fails if a record of a later flush follows the point at which the scan stopped.
+    fn check_no_later_flush(&self, Stop { file, offset, what }: &Stop, bytes: &[u8], seed: Seed) -> Result<(), Error> {
         let suspect = self.flush + u64::from(self.complete);
         match record::later_flush(bytes, *offset as usize, seed, suspect) {
             None => Ok(()),
-            Some((behind, flush)) => Err(damaged(
+            Some((found_at, flush)) => Err(damaged(
                 file,
                 *offset,
-                format!("{what}, and flush {flush} at offset {behind} was written after flush {suspect} was synced"),
+                format!("{what}, and flush {flush} at offset {found_at} was written after flush {suspect} was synced"),
             )),
         }
     }
 
     /// The last segment that holds records.
-    fn active(&self) -> &Known {
+    fn active(&self) -> &SegmentInfo {
         self.segments.values().next_back().expect("a first segment was read")
     }
 
-    /// Clears what is torn, ends its flush, and syncs: what was read may only be in the system's
-    /// memory, and from here on it counts as durable. `bytes` are the active segment's; `unused` ones are removed.
+    /// Zeroes a torn tail, closes its flush, and syncs. The sync is needed because the records may have been read from the page
+    /// cache, and count as durable from now on. `bytes` are the active segment's, and the `unused` segments are removed.
     fn repair(
         self,
         disk: &dyn Disk,
@@ -455,7 +454,7 @@ impl Scan {
     ) -> Result<Recovered, Error> {
         let (active, mut offset) = (self.active().segment.clone(), self.active().used);
         let rest = bytes.get(offset as usize..).unwrap_or_default();
-        // No record of a flush begins later.
+        // No record of the torn flush can start beyond this.
         let rest = &rest[..rest.len().min(limits::MAX_FLUSH_BYTES)];
         if !record::all_zero(rest)
             && let Some(dirty) = rest.iter().rposition(|byte| *byte != 0)
@@ -473,12 +472,12 @@ impl Scan {
         active.file.sync()?;
         let before = offset as usize % PAGE_BYTES;
         let mut page = vec![0; before];
-        // The next flush writes the page whole.
+        // The next flush rewrites this whole page.
         if read_full(&*active.file, &mut page, offset - before as u64)? < before {
             return Err(damaged(&active.path, offset, "the file shrank while it was being read"));
         }
 
-        // From the last on, so that a crash leaves no gap.
+        // Remove the last segment first, so that a crash leaves no gap.
         let first = self.segments.keys().next().copied().unwrap_or(active.number);
         let retired = Segment::clear_unfinished(disk, dir, first, incarnation)?;
         for segment in unused.iter().rev() {
@@ -487,8 +486,8 @@ impl Scan {
         }
 
         let mut segments = self.segments;
-        if let Some(known) = segments.get_mut(&active.number) {
-            known.used = offset;
+        if let Some(info) = segments.get_mut(&active.number) {
+            info.used = offset;
         }
         Ok(Recovered {
             index: self.index,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use super::index::Place;
+use super::index::Location;
 use super::read_run;
 use super::record::{self, Body};
 use super::segment::{self, Segment};
@@ -17,7 +17,7 @@ use crate::log::{Entry, LogId};
 /// Less damage than this cannot hide both a truncation and an entry.
 const REPLACEMENT_BYTES: usize = 80;
 
-/// See the module.
+/// The usable entries of a damaged log.
 #[derive(Default)]
 pub struct Salvage {
     segments: BTreeMap<u32, Segment>,
@@ -30,7 +30,7 @@ pub struct Salvage {
 
 struct Found {
     id: LogId,
-    place: Place,
+    location: Location,
     /// Damage before this record may hide that the previous entry was replaced.
     follows_damage: bool,
 }
@@ -53,8 +53,8 @@ impl Salvage {
                 };
                 follows_damage |= at - end >= REPLACEMENT_BYTES || (end == 0 && found.flush > next_flush);
                 next_flush = found.flush + u64::from(found.last_of_flush);
-                let place = Place { segment: number, offset: at as u32, size: found.size as u32 };
-                salvage.apply(&found.body, place, &mut follows_damage);
+                let location = Location { segment: number, offset: at as u32, size: found.size as u32 };
+                salvage.apply(&found.body, location, &mut follows_damage);
                 at += found.size;
                 end = at;
             }
@@ -64,13 +64,13 @@ impl Salvage {
         Ok(salvage)
     }
 
-    fn apply(&mut self, record: &Body<'_>, place: Place, follows_damage: &mut bool) {
+    fn apply(&mut self, record: &Body<'_>, location: Location, follows_damage: &mut bool) {
         let mut keep_below =
             |index| self.entries.truncate(self.entries.partition_point(|found| found.id.index < index));
         match *record {
             Body::Entry { id, .. } => {
                 keep_below(id.index);
-                self.entries.push(Found { id, place, follows_damage: std::mem::take(follows_damage) });
+                self.entries.push(Found { id, location, follows_damage: std::mem::take(follows_damage) });
                 self.last_seen = Some(id);
             }
             Body::Truncate(last) => {
@@ -103,8 +103,8 @@ impl Salvage {
     /// The usable entry at this index.
     pub fn read(&self, index: u64) -> io::Result<Option<Entry>> {
         let Ok(at) = self.entries.binary_search_by_key(&index, |found| found.id.index) else { return Ok(None) };
-        let (Found { id, place, .. }, mut entries) = (&self.entries[at], Vec::new());
-        read_run(&self.segments[&place.segment], *place, &[(*id, *place, None)], &mut entries)?;
+        let (Found { id, location, .. }, mut entries) = (&self.entries[at], Vec::new());
+        read_run(&self.segments[&location.segment], *location, &[(*id, *location, None)], &mut entries)?;
         Ok(entries.pop())
     }
 }

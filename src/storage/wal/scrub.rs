@@ -28,10 +28,10 @@ impl Wal {
     /// The damage that has been found and not removed yet.
     pub fn damage(&self) -> Option<LogDamage> {
         let inner = self.shared.lock();
-        let segments = || inner.segments.range(..=self.shared.last_damaged.load(Relaxed)).map(|(_, known)| known);
-        let description = segments().find_map(|known| known.damage.clone())?;
+        let segments = || inner.segments.range(..=self.shared.last_damaged.load(Relaxed)).map(|(_, info)| info);
+        let description = segments().find_map(|info| info.damage.clone())?;
         Some(LogDamage {
-            purge_through: segments().filter_map(|known| known.last_index).max().unwrap_or(0),
+            purge_through: segments().filter_map(|info| info.last_index).max().unwrap_or(0),
             description,
         })
     }
@@ -43,19 +43,19 @@ impl Wal {
 
     /// Marks the segments that no longer exist, and makes the writer leave a damaged one even if nothing is written.
     pub(crate) fn check_files(&self) -> io::Result<()> {
-        let plot = self.house.plot();
-        let segments: Vec<_> = self.shared.lock().segments.values().map(|known| known.segment.clone()).collect();
-        let names = list_or_create(&*plot.disk, &plot.dir)?;
+        let config = self.manager.config();
+        let segments: Vec<_> = self.shared.lock().segments.values().map(|info| info.segment.clone()).collect();
+        let names = list_or_create(&*config.disk, &config.dir)?;
         for segment in segments.iter().filter(|segment| !is_listed(&names, &segment.path)) {
             self.shared.report_damage(segment.number, &segment.damaged(0, "the file is missing"));
         }
-        self.house.check_ready()?;
+        self.manager.check_ready()?;
         self.damage().map_or(Ok(()), |_| self.submit(|_| Ok(Some(Op::Barrier(None)))))
     }
 
     /// Begins a pass over the records that are on disk now.
     pub fn scrub(self: &Arc<Self>) -> Scrub {
-        let left = self.shared.lock().segments.iter().rev().map(|(number, known)| (*number, known.used)).collect();
+        let left = self.shared.lock().segments.iter().rev().map(|(number, info)| (*number, info.used)).collect();
         Scrub { log: Arc::clone(self), left, offset: 0 }
     }
 }
@@ -65,7 +65,7 @@ pub struct Scrub {
     log: Arc<Wal>,
     /// The segments' numbers and used bytes, oldest last.
     left: Vec<(u32, u64)>,
-    /// Of the next record in the oldest segment.
+    /// The offset of the next record in the oldest segment.
     offset: u64,
 }
 
@@ -74,7 +74,7 @@ impl Iterator for Scrub {
 
     fn next(&mut self) -> Option<u64> {
         let (number, used) = *self.left.last()?;
-        let segment = self.log.shared.lock().segments.get(&number).map(|known| known.segment.clone());
+        let segment = self.log.shared.lock().segments.get(&number).map(|info| info.segment.clone());
         let verified = segment.and_then(|segment| {
             self.verify(&segment, used).inspect_err(|error| self.log.shared.report_damage(number, error)).ok()?
         });
@@ -92,7 +92,7 @@ impl Scrub {
     fn verify(&self, segment: &Segment, used: u64) -> Result<Option<u64>, Error> {
         let (start, left) = (self.offset, used - self.offset);
         // By name, because a restart would not find a file that is only open.
-        let Ok(file) = self.log.house.plot().disk.open(&segment.path) else { return Ok(None) };
+        let Ok(file) = self.log.manager.config().disk.open(&segment.path) else { return Ok(None) };
         if let Some(size) = file.size().ok().filter(|size| *size < segment.capacity) {
             return Err(segment.damaged(size, "the file is truncated"));
         }
@@ -107,7 +107,7 @@ impl Scrub {
             bytes = read(size.min(limits::MAX_PEER_MESSAGE_BYTES) as u64)?;
         }
         let mut at = 0;
-        // A record that crosses the end of this piece begins the next one.
+        // A record that crosses the end of this buffer starts the next step.
         let fits = |at: usize| record::claimed_size(&bytes[at..]).is_some_and(|size| at + size <= bytes.len());
         while at < bytes.len() && (at == 0 || fits(at)) {
             at +=

@@ -1,4 +1,5 @@
-//! A segment: one file of the log, of its full length before anything is written: zeros, or what a freed one held.
+//! A segment is one file of the log. It has its full size before the first write, and holds zeros or, if it was recycled, old
+//! records.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use crate::disk::{Disk, File, read_full};
 use crate::error::Error;
 
 const SUFFIX: &str = ".wal";
-/// What is not whole yet, or no longer: a segment under its own name is.
+/// The suffix of a file that is not part of the log: it is being created, or has been retired.
 const UNFINISHED: &str = ".new";
 
 /// An open segment.
@@ -22,7 +23,7 @@ pub struct Segment {
     pub file: Arc<dyn File>,
     pub capacity: u64,
     pub seed: Seed,
-    /// It is known to have been another segment before.
+    /// Whether this process recycled it from an older segment.
     pub is_recycled: bool,
 }
 
@@ -34,12 +35,12 @@ fn unfinished(dir: &Path, number: u32) -> PathBuf {
     dir.join(format!("{number:010}{UNFINISHED}"))
 }
 
-/// The numbers of the segments in a directory, ascending. Other names are not ours.
+/// The numbers of the segments in a directory, ascending. Other files are ignored.
 pub fn numbers(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<u32>> {
     numbers_with(disk, dir, SUFFIX)
 }
 
-/// The same of what is no segment yet, or no longer.
+/// The numbers of the unfinished and retired files, ascending.
 pub fn unfinished_numbers(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<u32>> {
     numbers_with(disk, dir, UNFINISHED)
 }
@@ -52,8 +53,7 @@ fn numbers_with(disk: &dyn Disk, dir: &Path, suffix: &str) -> io::Result<Vec<u32
 }
 
 impl Segment {
-    /// Makes a segment of zeros, durable with its name. What a failed attempt left is removed, so
-    /// that a full disk is not made fuller.
+    /// Durably creates a segment of zeros. After a failure it removes the partial file, which would take space on a full disk.
     pub fn create(disk: &dyn Disk, dir: &Path, number: u32, capacity: u64, incarnation: u64) -> io::Result<Self> {
         let (path, unfinished) = (path(dir, number), unfinished(dir, number));
         let created = disk.create_zeroed(&unfinished, capacity).and_then(|file| {
@@ -67,26 +67,26 @@ impl Segment {
                 Ok(Self { number, path, file, capacity, seed, is_recycled: false })
             }
             Err(error) => {
-                // The first error is the one to tell; the next attempt truncates the file anyway.
+                // Report the first error. The next attempt truncates the file anyway.
                 let _ = disk.remove(&unfinished);
                 Err(error)
             }
         }
     }
 
-    /// Takes a freed segment's name from it, durably: it is no part of the log, whatever is done to it afterwards.
+    /// Durably renames a freed segment, so that it is no longer part of the log.
     pub fn retire(self, disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
         let path = unfinished(dir, self.number);
         self.rename(disk, dir, path)
     }
 
-    /// Gives a retired segment a later number, but not its name yet. What it holds does not check under that number.
+    /// Renumbers a retired segment, still under a temporary name. Its old records fail their checksums under the new number.
     pub fn recycle(self, disk: &dyn Disk, dir: &Path, number: u32, incarnation: u64) -> io::Result<Self> {
         let seed = Seed::new(number.into(), incarnation);
         Self { number, seed, is_recycled: true, ..self }.rename(disk, dir, unfinished(dir, number))
     }
 
-    /// Gives it its name, durably, if it lacks that.
+    /// Durably gives the segment its final name, unless it has that already.
     pub fn name(self, disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
         let path = path(dir, self.number);
         self.rename(disk, dir, path)
@@ -100,7 +100,7 @@ impl Segment {
         Ok(Self { path, ..self })
     }
 
-    /// Removes what was to become a segment, and answers the retired ones, which are those before `first`: to remove them takes long.
+    /// Removes the unfinished segments. Returns the retired ones (those before `first`), because removing them is slow.
     pub fn clear_unfinished(disk: &dyn Disk, dir: &Path, first: u32, incarnation: u64) -> io::Result<Vec<Self>> {
         let mut retired = Vec::new();
         for number in unfinished_numbers(disk, dir)? {
@@ -127,19 +127,19 @@ impl Segment {
         Error::Damaged { file: self.path.clone(), offset, what: what.to_string() }
     }
 
-    /// Whether it holds nothing but zeros. One that was written to is seen by its first piece.
+    /// Whether the file is all zeros. For a used segment, the first read decides this.
     pub fn is_blank(&self) -> io::Result<bool> {
-        let mut piece = vec![0; limits::SEGMENT_PIECE_BYTES];
-        for offset in (0..self.capacity).step_by(piece.len()) {
-            let read = read_full(&*self.file, &mut piece, offset)?;
-            if !all_zero(&piece[..read]) {
+        let mut chunk = vec![0; limits::SEGMENT_PIECE_BYTES];
+        for offset in (0..self.capacity).step_by(chunk.len()) {
+            let read = read_full(&*self.file, &mut chunk, offset)?;
+            if !all_zero(&chunk[..read]) {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// The whole file, into a buffer that is reused.
+    /// Reads the whole file into a reusable buffer.
     pub fn read_all(&self, bytes: &mut Vec<u8>) -> io::Result<()> {
         bytes.resize(self.capacity as usize, 0);
         let read = read_full(&*self.file, bytes, 0)?;

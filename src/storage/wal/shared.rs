@@ -1,4 +1,4 @@
-//! What the log's callers and its writer share: the index and the queue, under one short lock.
+//! The state that the log's callers share with its writer: the index and the queue of operations, under one short-held lock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -10,7 +10,7 @@ use tokio::sync::{Notify, watch};
 
 use super::index::Index;
 use super::record;
-use super::recover::Known;
+use super::recover::SegmentInfo;
 use crate::error::{Error, without_advice};
 use crate::log::{Done, Entry, LogId, Vote};
 use crate::stats::IoStats;
@@ -20,15 +20,15 @@ pub enum Op {
     Append(std::vec::IntoIter<Entry>, Option<Done>),
     Vote(Vote, Option<Done>),
     Committed(Option<LogId>),
-    /// The last entry that is left.
+    /// Holds the last entry that remains.
     Truncate(Option<LogId>),
     Purge(LogId),
-    /// Writes nothing; done when all before it is.
+    /// Writes nothing, and completes once all earlier operations have.
     Barrier(Option<Done>),
 }
 
 impl Op {
-    /// The bytes of its next record, at most.
+    /// An upper bound on the size of its next record.
     pub fn size(&self) -> usize {
         match self {
             Op::Append(entries, _) => entries.as_slice().first().map_or(0, record::size_of_entry),
@@ -44,8 +44,8 @@ pub struct Shared {
     wake: Condvar,
     /// Wakes the flush task.
     pub wake_task: Notify,
-    /// Told when the queue got shorter.
-    pub room: Notify,
+    /// Notified when the queue gets shorter.
+    pub queue_shrunk: Notify,
     pub stats: Arc<IoStats>,
     fatal: watch::Sender<Option<Arc<str>>>,
     full: AtomicBool,
@@ -57,7 +57,7 @@ pub struct Shared {
 
 pub struct Inner {
     pub index: Index,
-    pub segments: BTreeMap<u32, Known>,
+    pub segments: BTreeMap<u32, SegmentInfo>,
     pub queue: Vec<Op>,
     /// Bytes of entries that are not on disk yet.
     pub queue_bytes: usize,
@@ -67,16 +67,16 @@ pub struct Inner {
 }
 
 impl Shared {
-    pub fn new(index: Index, segments: BTreeMap<u32, Known>) -> Self {
+    pub fn new(index: Index, segments: BTreeMap<u32, SegmentInfo>) -> Self {
         let damaged: Vec<u32> =
-            segments.values().filter(|known| known.damage.is_some()).map(|known| known.segment.number).collect();
+            segments.values().filter(|info| info.damage.is_some()).map(|info| info.segment.number).collect();
         let inner =
             Inner { index, segments, queue: Vec::new(), queue_bytes: 0, committed_changed: false, closing: false };
         Self {
             inner: Mutex::new(inner),
             wake: Condvar::new(),
             wake_task: Notify::new(),
-            room: Notify::new(),
+            queue_shrunk: Notify::new(),
             stats: Arc::default(),
             fatal: watch::Sender::new(None),
             full: AtomicBool::new(false),
@@ -103,9 +103,8 @@ impl Shared {
         self.wake_task.notify_one();
     }
 
-    /// Moves what waits to the writer. A changed `committed` goes along, but is no reason by itself.
-    /// It comes last: it may name an entry of this very queue, and a torn write must not keep it
-    /// without that entry.
+    /// Moves the queued operations to the writer. A changed commit hint is added, but does not cause a flush by itself. It goes
+    /// last, because it can name an entry in this queue, and a torn write must not keep the hint without that entry.
     pub fn take_queue(&self, backlog: &mut VecDeque<Op>) {
         let mut inner = self.inner.lock();
         let written = !inner.queue.is_empty() || inner.closing;
@@ -116,7 +115,7 @@ impl Shared {
         }
     }
 
-    /// Blocks the flush thread until something waits; false when the log closes and nothing does.
+    /// Blocks the flush thread until an operation is queued. Returns false once the log is closing and the queue is empty.
     pub fn wait(&self) -> bool {
         let mut inner = self.inner.lock();
         loop {
@@ -130,16 +129,16 @@ impl Shared {
         }
     }
 
-    /// Blocks the flush thread for a while, or until the log closes; false when it does.
-    pub fn pause(&self, how_long: std::time::Duration) -> bool {
+    /// Blocks the flush thread for up to this long. Returns false if the log is closing.
+    pub fn pause(&self, timeout: std::time::Duration) -> bool {
         let mut inner = self.inner.lock();
         if !inner.closing {
-            self.wake.wait_for(&mut inner, how_long);
+            self.wake.wait_for(&mut inner, timeout);
         }
         !inner.closing
     }
 
-    /// Poisons the log: the first error is the one that is kept and told.
+    /// Marks the log as failed. Only the first error is kept and reported.
     pub fn fail(&self, error: &io::Error) {
         let first = self.fatal.send_if_modified(|fatal| {
             let first = fatal.is_none();
@@ -149,7 +148,7 @@ impl Shared {
             first
         });
         if first {
-            self.room.notify_waiters();
+            self.queue_shrunk.notify_waiters();
             self.wake();
         }
     }
@@ -157,9 +156,9 @@ impl Shared {
     /// Marks a segment as damaged, unless it has been freed meanwhile.
     pub fn report_damage(&self, number: u32, error: &Error) {
         let mut inner = self.inner.lock();
-        let Some(known) = inner.segments.get_mut(&number).filter(|known| known.damage.is_none()) else { return };
+        let Some(info) = inner.segments.get_mut(&number).filter(|info| info.damage.is_none()) else { return };
         let what = without_advice(&error.to_string());
-        known.damage = Some(what.clone());
+        info.damage = Some(what.clone());
         self.last_damaged.fetch_max(number, Ordering::Relaxed);
         self.damages.fetch_add(1, Ordering::Relaxed);
         drop(inner);

@@ -1,4 +1,4 @@
-//! The log against a disk that does its worst. The memory twin says what is right.
+//! Tests the WAL on a simulated disk with crashes and torn writes. [`MemoryLog`] is the model.
 
 mod bounds;
 mod damage;
@@ -31,7 +31,7 @@ fn inline(segment_bytes: u64) -> Options {
         flusher: Flusher::Inline,
         segment_bytes,
         first_segment_bytes: segment_bytes,
-        // Little enough that most reads go to the file.
+        // Small enough that most reads go to the file.
         cache_bytes: 500,
         secret: Some(SECRET),
     }
@@ -56,7 +56,7 @@ fn entry(term: u64, index: u64, len: usize) -> Entry {
     Entry { id: id(term, index), kind, payload: payload.into() }
 }
 
-/// One call of the log.
+/// One call to a [`Log`].
 #[derive(Clone, Debug)]
 enum Call {
     Append(Vec<Entry>),
@@ -82,7 +82,7 @@ fn vote(term: u64, committed: bool) -> Vote {
     Vote { term, node: term % 3 + 1, committed }
 }
 
-/// Votes, appends of every kind and size, truncations before and across a segment's head, purges.
+/// Votes, appends of every kind and size, truncations within and across segments, and purges.
 fn workload() -> Vec<Call> {
     let mut calls = vec![Call::Vote(vote(1, false)), Call::Vote(vote(1, true))];
     calls.push(Call::Append(vec![entry(1, 0, 0)]));
@@ -105,7 +105,7 @@ fn workload() -> Vec<Call> {
     calls
 }
 
-/// All that a log holds. `committed` is a hint and compared only where nothing may be lost.
+/// A log's observable content. The commit hint is omitted, because it may be lost.
 #[derive(Clone, Debug, PartialEq)]
 struct Content {
     ends: Ends,
@@ -118,7 +118,7 @@ fn content(log: &dyn Log) -> Content {
     Content { ends: log.ends(), vote: log.vote(), entries }
 }
 
-/// What the log may hold after each call, by the memory twin: an append may be there in part.
+/// The model's valid states after each call. An append has one for each entry, because it can be partly written.
 fn expected(calls: &[Call]) -> Vec<Vec<Content>> {
     let model = MemoryLog::new();
     calls
@@ -130,7 +130,7 @@ fn expected(calls: &[Call]) -> Vec<Vec<Content>> {
             };
             let mut stages = Vec::new();
             for part in parts {
-                part.on(&model, Box::new(|_| {})).expect("the model takes it");
+                part.on(&model, Box::new(|_| {})).expect("the model accepts it");
                 stages.push(content(&model));
             }
             stages
@@ -144,19 +144,19 @@ fn run(log: &dyn Log, calls: &[Call]) {
         let seen = Arc::clone(&acked);
         call.on(log, Box::new(move |result| seen.store(1 + u64::from(result.is_err()), Ordering::SeqCst)))
             .expect("accepted");
-        let answers = u64::from(matches!(call, Call::Append(_) | Call::Vote(_)));
-        assert_eq!(acked.load(Ordering::SeqCst), answers, "{call:?}");
+        let callbacks = u64::from(matches!(call, Call::Append(_) | Call::Vote(_)));
+        assert_eq!(acked.load(Ordering::SeqCst), callbacks, "{call:?}");
     }
 }
 
 fn last_segment(log: &Wal) -> (PathBuf, u64) {
     let inner = log.shared.lock();
-    let known = inner.segments.values().next_back().expect("a log has a segment");
-    (known.segment.path.clone(), known.used)
+    let info = inner.segments.values().next_back().expect("a log has a segment");
+    (info.segment.path.clone(), info.used)
 }
 
 #[test]
-fn everything_is_there_again_after_a_crash() {
+fn all_acknowledged_writes_survive_a_crash() {
     for segment_bytes in [512, 1024, 4096, 1 << 20] {
         let disk = SimDisk::new();
         let calls = workload();
@@ -174,12 +174,12 @@ fn everything_is_there_again_after_a_crash() {
 }
 
 #[test]
-fn the_committed_hint_goes_with_the_next_flush() {
+fn the_commit_hint_is_written_with_the_next_flush() {
     let disk = SimDisk::new();
     let log = create(&disk, inline(4096)).expect("created");
     run(&log, &[Call::Append(vec![entry(1, 0, 5)]), Call::Committed(id(1, 0))]);
     let before = log.io().fsyncs;
-    assert_eq!(before, 1, "the hint is no reason to sync");
+    assert_eq!(before, 1, "the hint alone causes no sync");
     run(&log, &[Call::Append(vec![entry(1, 1, 5)])]);
     disk.crash(Crash::DropUnsynced);
     let log = open(&disk, inline(4096)).expect("opened");
@@ -190,13 +190,13 @@ fn the_committed_hint_goes_with_the_next_flush() {
     assert_eq!(open(&disk, inline(4096)).expect("opened").committed(), Some(id(1, 1)));
 }
 
-/// The hint may name an entry that is written by the same flush, and by a torn one only in part.
+/// The hint can name an entry in its own flush, which a torn write may keep only in part.
 #[test]
-fn the_committed_hint_never_names_an_entry_that_is_not_there() {
+fn the_commit_hint_never_names_a_missing_entry() {
     let disk = SimDisk::new();
     let log = create(&disk, inline(4096)).expect("created");
     run(&log, &[Call::Append((0..4).map(|index| entry(1, index, 20)).collect())]);
-    // Entries 2 and 3 were never committed: others take their place, in one flush with the hint.
+    // Entries 2 and 3 were never committed. They are replaced in the same flush that writes the hint.
     let (path, start) = last_segment(&log);
     {
         let mut inner = log.shared.lock();
@@ -221,10 +221,10 @@ fn the_committed_hint_never_names_an_entry_that_is_not_there() {
     }
 }
 
-/// As a writer leaves it that puts the hint before the entries.
+/// A writer that puts the hint before the entries could leave such a log.
 #[test]
-fn a_committed_hint_that_the_log_does_not_hold_is_not_believed() {
-    for (hint, believed) in [(id(1, 9), None), (id(2, 1), None), (id(1, 1), Some(id(1, 1)))] {
+fn a_commit_hint_for_a_missing_entry_is_ignored() {
+    for (hint, accepted) in [(id(1, 9), None), (id(2, 1), None), (id(1, 1), Some(id(1, 1)))] {
         let disk = SimDisk::new();
         let log = create(&disk, inline(4096)).expect("created");
         run(&log, &[Call::Append(vec![entry(1, 0, 5), entry(1, 1, 5)])]);
@@ -232,18 +232,17 @@ fn a_committed_hint_that_the_log_does_not_hold_is_not_believed() {
         drop(log);
         disk.crash(Crash::DropUnsynced);
         let log = open(&disk, inline(4096)).expect("opened");
-        assert_eq!(log.committed(), believed);
-        // The stored hint stands in the next segments' heads, which must match.
+        assert_eq!(log.committed(), accepted);
+        // The stored hint is repeated in the next segments' state records, which must match.
         run(&log, &[Call::Purge(id(1, 0)), Call::Append(vec![entry(2, 2, 5000)])]);
         drop(log);
         disk.crash(Crash::DropUnsynced);
         let log = open(&disk, inline(4096)).expect("opened again");
-        assert_eq!(log.committed(), believed.or(Some(id(1, 0))));
+        assert_eq!(log.committed(), accepted.or(Some(id(1, 0))));
     }
 }
 
-/// Many calls in one flush, a crash at any moment: what was acknowledged is there, and nothing that
-/// was never written.
+/// With many calls per flush and a crash at any point, all acknowledged entries survive, and no others are invented.
 #[tokio::test(start_paused = true)]
 async fn group_commit_acknowledges_only_what_is_synced() {
     for seed in 0..150u64 {
@@ -281,8 +280,8 @@ async fn group_commit_acknowledges_only_what_is_synced() {
 
 #[test]
 fn the_flush_thread_writes_in_order_on_a_real_disk() {
-    let home = tempfile::tempdir().expect("a temporary directory");
-    let dir = home.path().join("log");
+    let temp = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp.path().join("log");
     let options = Options { flusher: Flusher::Thread, ..inline(64 << 10) };
     Wal::create(&RealDisk, &dir, INCARNATION, &options).expect("created");
     let log = Wal::open(Arc::new(RealDisk), &dir, INCARNATION, options).expect("opened");
@@ -308,14 +307,14 @@ fn the_flush_thread_writes_in_order_on_a_real_disk() {
     assert_eq!(live.entries.len(), 400);
 }
 
-/// Random lives with random crashes, against the memory twin.
+/// Random operations and crashes, compared with the model.
 #[test]
-fn random_lives_are_remembered() {
+fn random_workloads_match_the_model() {
     for seed in 0..400u64 {
-        let mut dice = seed;
+        let mut rng = seed;
         let mut roll = |bound: u64| {
-            dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (dice >> 33) % bound
+            rng = rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (rng >> 33) % bound
         };
         let options = inline([512, 700, 3000][roll(3) as usize]);
         let disk = SimDisk::new();
@@ -349,7 +348,7 @@ fn random_lives_are_remembered() {
                 4 if roll(4) == 0 => Call::Purge(id(term, next + roll(20))),
                 _ => Call::Append((0..1 + roll(4)).map(|i| entry(term, next + i, roll(200) as usize)).collect()),
             };
-            call.on(&model, Box::new(|_| {})).expect("the model takes it");
+            call.on(&model, Box::new(|_| {})).expect("the model accepts it");
             run(&log, std::slice::from_ref(&call));
             let at = format!("seed {seed}, step {step}, {call:?}");
             assert_eq!(content(&log), content(&model), "{at}");
@@ -363,19 +362,19 @@ fn random_lives_are_remembered() {
     }
 }
 
-/// The housekeeping thread may come to its wish after the writer made the segment itself.
+/// The manager's thread can process a request to prepare a segment after the writer has created it itself.
 #[test]
-fn a_segment_in_use_is_never_made_again() {
+fn a_segment_in_use_is_never_recreated() {
     let disk = SimDisk::new();
     let log = create(&disk, inline(512)).expect("created");
     run(&log, &(0..20).map(|index| Call::Append(vec![entry(1, index, 30)])).collect::<Vec<_>>());
     let (path, _) = last_segment(&log);
     let before = disk.content(&path);
     let active = *log.shared.lock().segments.keys().next_back().expect("a log has a segment");
-    log.house.take(active + 1, 0).expect("made");
+    log.manager.take(active + 1, 0).expect("made");
     for number in [active, active + 1] {
-        log.house.prepare(number);
-        log.house.work();
+        log.manager.prepare(number);
+        log.manager.work();
     }
     assert_eq!(disk.content(&path), before);
     assert_eq!(segment::numbers(&disk, dir()).expect("listed").last(), Some(&(active + 1)));

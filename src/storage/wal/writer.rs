@@ -1,7 +1,7 @@
-//! The one writer: takes what waits, writes it at once, syncs it once, and calls back.
+//! The log's single writer: it takes the queued operations, writes and syncs them together, and runs their callbacks.
 //!
-//! Whoever runs [`Writer::step`] (a thread, a task, or the caller itself) does so under one lock, so
-//! the order of the queue is the order of the file and of the callbacks.
+//! A thread, a task or the caller runs [`Writer::step`], always under one lock. So the file and the callbacks follow the order of
+//! the queue.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,38 +12,38 @@ use tokio::time::Instant;
 use wharf_base::types::limits;
 use wharf_base::types::mutant::{self, Mutant};
 
-use super::house::House;
-use super::index::Place;
+use super::manager::SegmentManager;
+use super::index::Location;
 use super::record::{self, Encoder, State};
-use super::recover::{Known, Recovered};
-use super::runway::Runway;
+use super::recover::{SegmentInfo, Recovered};
+use super::zero_fill::ZeroFill;
 use super::segment::Segment;
 use super::shared::{Op, Shared};
 use crate::log::{Done, LogId};
 use crate::watermark::WatermarkFile;
 
-/// What a step found to do.
+/// The result of [`Writer::step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing waits.
+    /// The queue was empty.
     Idle,
     Worked,
-    /// The disk has no room for the next segment; what waits keeps its order. Try again later.
+    /// There is no disk space for the next segment. The operations stay queued in order, and should be retried later.
     Full,
-    /// The log is poisoned; whoever waited was told.
+    /// The log has failed, and all pending callbacks have received the error.
     Failed,
 }
 
 pub struct Writer {
     shared: Arc<Shared>,
-    house: Arc<House>,
+    manager: Arc<SegmentManager>,
     cache_bytes: usize,
     active: Segment,
     offset: u64,
     flush: u64,
     encoder: Encoder,
-    runway: Runway,
-    /// What the records up to here have built: the next segment's head.
+    zero_fill: ZeroFill,
+    /// The state after the records so far, which becomes the next segment's state record.
     state: State,
     /// Taken from the queue, not yet encoded.
     backlog: VecDeque<Op>,
@@ -53,33 +53,33 @@ pub struct Writer {
     recorded_segment: Option<u32>,
 }
 
-/// What the bytes in the encoder stand for.
+/// The bookkeeping for the flush that is being encoded.
 #[derive(Default)]
 struct Batch {
     done: Vec<Done>,
-    places: Vec<(LogId, Place)>,
+    locations: Vec<(LogId, Location)>,
     appended_bytes: usize,
     last_index: Option<u64>,
     /// The lowest index that a truncation kept, if there was one. The inner None: it kept nothing.
     truncated_to: Option<Option<u64>>,
 }
 
-enum Stuck {
+enum WriteError {
     Full,
     Fatal(io::Error),
 }
 
-impl From<io::Error> for Stuck {
+impl From<io::Error> for WriteError {
     fn from(error: io::Error) -> Self {
-        Stuck::Fatal(error)
+        WriteError::Fatal(error)
     }
 }
 
 impl Writer {
-    /// Goes on where recovery ended; `state` is what it found.
+    /// Continues where recovery ended, with the `state` that it found.
     pub fn new(
         shared: Arc<Shared>,
-        house: Arc<House>,
+        manager: Arc<SegmentManager>,
         cache_bytes: usize,
         found: &Recovered,
         state: State,
@@ -88,13 +88,13 @@ impl Writer {
         let encoder = Encoder::in_page(found.active.seed, found.flush, &found.page);
         Self {
             shared,
-            house,
+            manager,
             cache_bytes,
             active: found.active.clone(),
             offset: found.offset,
             flush: found.flush,
             encoder,
-            runway: Runway::default(),
+            zero_fill: ZeroFill::default(),
             state,
             backlog: VecDeque::new(),
             batch: Batch::default(),
@@ -110,10 +110,10 @@ impl Writer {
         }
     }
 
-    /// Writes and syncs all that waits now.
+    /// Writes and syncs all queued operations.
     pub fn step(&mut self) -> Step {
         if self.shared.failed().is_some() {
-            self.refuse_all();
+            self.fail_pending();
             return Step::Failed;
         }
         self.shared.take_queue(&mut self.backlog);
@@ -122,22 +122,22 @@ impl Writer {
         }
         match self.drain() {
             Ok(()) => Step::Worked,
-            Err(Stuck::Full) => {
+            Err(WriteError::Full) => {
                 self.shared.set_full(true);
                 Step::Full
             }
-            Err(Stuck::Fatal(error)) => {
+            Err(WriteError::Fatal(error)) => {
                 self.shared.fail(&error);
-                self.refuse_all();
+                self.fail_pending();
                 Step::Failed
             }
         }
     }
 
-    fn drain(&mut self) -> Result<(), Stuck> {
-        // Only a segment that the log has left can be removed. On a full disk, the next step tries again.
+    fn drain(&mut self) -> Result<(), WriteError> {
+        // Leave a damaged segment, because the active one cannot be removed. On a full disk, the next step tries again.
         if self.shared.last_damaged.load(Ordering::Relaxed) == self.active.number
-            && let Err(Stuck::Fatal(error)) = self.roll(0)
+            && let Err(WriteError::Fatal(error)) = self.roll(0)
         {
             return Err(error.into());
         }
@@ -153,15 +153,15 @@ impl Writer {
         Ok(self.commit()?)
     }
 
-    /// Whether the flush can take `need` more bytes, in size and in the segment's room.
+    /// Whether `need` more bytes fit in both the flush and the segment.
     fn fits(&self, need: usize) -> bool {
-        let room = self.active.capacity.saturating_sub(self.offset) as usize;
+        let remaining = self.active.capacity.saturating_sub(self.offset) as usize;
         let len = self.encoder.len();
-        len + need <= room && (len == 0 || self.flush_is_head() || len + need <= limits::MAX_FLUSH_BYTES)
+        len + need <= remaining && (len == 0 || self.has_only_state_record() || len + need <= limits::MAX_FLUSH_BYTES)
     }
 
-    /// A new segment's state record goes out with at least one record behind it.
-    fn flush_is_head(&self) -> bool {
+    /// Whether the flush has only a new segment's state record, which is always written with at least one more record.
+    fn has_only_state_record(&self) -> bool {
         self.offset == 0 && self.encoder.len() <= record::MAX_SMALL_BYTES
     }
 
@@ -174,8 +174,8 @@ impl Writer {
                 if let Some(entry) = entries.next() {
                     self.encoder.entry(&entry);
                     let size = self.offset as usize + self.encoder.len() - offset;
-                    let place = Place { segment: self.active.number, offset: offset as u32, size: size as u32 };
-                    self.batch.places.push((entry.id, place));
+                    let location = Location { segment: self.active.number, offset: offset as u32, size: size as u32 };
+                    self.batch.locations.push((entry.id, location));
                     self.batch.appended_bytes += entry.cost_bytes();
                     self.batch.last_index = self.batch.last_index.max(Some(entry.id.index));
                     self.state.last = Some(entry.id);
@@ -224,21 +224,21 @@ impl Writer {
         self.batch.done.extend(done);
     }
 
-    /// One write, now and then zeros behind it, one sync, then the callbacks. A failed sync is never tried again: the pages may
-    /// be gone while a second sync succeeds.
+    /// Writes the flush, and zeros after it if they are due, syncs, and runs the callbacks. A failed sync is never retried,
+    /// because the kernel may have dropped the dirty pages, and a second sync would still succeed.
     fn commit(&mut self) -> io::Result<()> {
         if !self.encoder.is_empty() {
             let (len, before) = (self.encoder.len(), Instant::now());
             let (pages, begin) = self.encoder.finish_pages(self.offset, self.active.capacity);
             self.active.file.write_at(pages, begin)?;
-            self.runway.extend(&self.active, len, begin + pages.len() as u64)?;
+            self.zero_fill.extend(&self.active, len, begin + pages.len() as u64)?;
             if !mutant::is(Mutant::SkipSync) {
                 self.active.file.sync()?;
             }
             self.shared.stats.flushed(len, before.elapsed());
             self.offset += len as u64;
             self.flush += 1;
-            self.encoder.go_on(len, self.flush, limits::MAX_FLUSH_BYTES);
+            self.encoder.next_flush(len, self.flush, limits::MAX_FLUSH_BYTES);
             if self.recorded_segment.replace(self.active.number) != Some(self.active.number) {
                 self.record_end();
             }
@@ -251,18 +251,18 @@ impl Writer {
         Ok(())
     }
 
-    /// Tells readers where the entries are now, and drops the segments that a purge freed: the
-    /// active one begins with a state record, and this flush of it is on disk.
+    /// Records the entries' locations in the index, and frees the purged segments. That is safe because the active segment's
+    /// state record is now durable.
     fn publish(&self, batch: &Batch) {
         let mut inner = self.shared.lock();
         if let Some(kept) = batch.truncated_to {
-            inner.segments.values_mut().for_each(|known| known.truncate(kept));
+            inner.segments.values_mut().for_each(|info| info.truncate(kept));
         }
-        let known = inner.segments.entry(self.active.number).or_insert_with(|| Known::new(self.active.clone()));
-        known.used = self.offset;
-        known.last_index = known.last_index.max(batch.last_index);
-        for (id, place) in &batch.places {
-            inner.index.placed(*id, *place);
+        let info = inner.segments.entry(self.active.number).or_insert_with(|| SegmentInfo::new(self.active.clone()));
+        info.used = self.offset;
+        info.last_index = info.last_index.max(batch.last_index);
+        for (id, location) in &batch.locations {
+            inner.index.set_location(*id, *location);
         }
         inner.index.evict(self.cache_bytes);
         inner.queue_bytes -= batch.appended_bytes;
@@ -277,29 +277,29 @@ impl Writer {
         }
         drop(inner);
         if batch.appended_bytes > 0 {
-            self.shared.room.notify_waiters();
+            self.shared.queue_shrunk.notify_waiters();
         }
-        self.house.free(freed);
+        self.manager.free(freed);
     }
 
-    /// Goes on in the next segment, which begins with the state so far.
-    fn roll(&mut self, need: usize) -> Result<(), Stuck> {
+    /// Switches to the next segment, and starts it with a state record.
+    fn roll(&mut self, need: usize) -> Result<(), WriteError> {
         let number = self.active.number + 1;
-        let taken = self.house.take(number, (need + record::MAX_SMALL_BYTES) as u64);
+        let taken = self.manager.take(number, (need + record::MAX_SMALL_BYTES) as u64);
         self.active = taken.map_err(|error| match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Stuck::Full,
-            _ => Stuck::Fatal(error),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => WriteError::Full,
+            _ => WriteError::Fatal(error),
         })?;
         self.shared.set_full(false);
         self.offset = 0;
         self.encoder.restart(self.active.seed, self.flush);
         self.encoder.state(&State { size_bytes: self.active.capacity, ..self.state });
-        self.house.prepare(number + 1);
+        self.manager.prepare(number + 1);
         Ok(())
     }
 
-    /// Tells everybody who waits that the log has failed, in order.
-    fn refuse_all(&mut self) {
+    /// Fails all pending callbacks, in order.
+    fn fail_pending(&mut self) {
         self.shared.take_queue(&mut self.backlog);
         let why = self.shared.failed().map_or_else(|| "the log has failed".to_owned(), |why| why.to_string());
         let error = || io::Error::other(why.clone());

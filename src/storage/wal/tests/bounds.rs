@@ -1,9 +1,9 @@
-//! The bounds of the log: its disk, its segments, its reads, its memory.
+//! Tests for the log's limits on disk space, segment size, read size and memory.
 
 use super::*;
 
 #[test]
-fn purged_segments_go_and_the_rest_stays() {
+fn a_purge_removes_only_the_covered_segments() {
     let disk = SimDisk::new();
     let log = create(&disk, inline(512)).expect("created");
     run(&log, &(0..60).map(|index| Call::Append(vec![entry(1, index, 30)])).collect::<Vec<_>>());
@@ -29,24 +29,24 @@ fn small_flushes_write_zeros_ahead_in_every_segment() {
     let mut appends = (0..).map(|index| Call::Append(vec![entry(1, index, 6_000)]));
     for _ in 0..2 {
         let (path, _) = last_segment(&log);
-        // Ones show what is never written.
+        // Fill with ones, to see which bytes are never written.
         disk.damage(&path, |bytes| bytes[2 * PIECE..].fill(1));
-        let mut most_ahead = 0;
+        let mut max_ahead = 0;
         while let (active, used) = last_segment(&log)
             && active == path
         {
             if used as usize > 2 * PIECE {
                 let ahead = disk.content(&path)[used as usize..].iter().take_while(|byte| **byte == 0).count();
-                most_ahead = most_ahead.max(ahead);
+                max_ahead = max_ahead.max(ahead);
             }
             run(&log, appends.next().as_slice());
         }
-        assert!(most_ahead >= PIECE, "{most_ahead} in {}", path.display());
+        assert!(max_ahead >= PIECE, "{max_ahead} in {}", path.display());
     }
 }
 
 #[test]
-fn a_full_disk_delays_and_loses_nothing() {
+fn a_full_disk_delays_writes_and_loses_nothing() {
     let disk = SimDisk::new();
     let log = create(&disk, inline(1024)).expect("created");
     disk.set_capacity(Some(4096));
@@ -94,22 +94,22 @@ fn reads_are_capped_by_bytes_and_the_cache_is_bounded() {
     assert!((5..10).contains(&some.len()), "{}", some.len());
     assert_eq!(some[0].id.index, 10);
     let one = log.read(10..50, 1).and_then(Read::wait).expect("readable");
-    assert_eq!(one.len(), 1, "never nothing");
-    assert!(log.append(vec![entry(1, 60, 0)], Box::new(|_| {})).is_err(), "a hole is refused");
+    assert_eq!(one.len(), 1, "at least one entry is returned");
+    assert!(log.append(vec![entry(1, 60, 0)], Box::new(|_| {})).is_err(), "a gap is rejected");
 }
 
 const MIB: usize = 1 << 20;
 
-/// Lets the disk go on, also if the test fails: closing a log waits for its threads.
-struct GoesOn(SimDisk);
+/// Resumes the disk on drop, even if the test fails, because closing a log waits for its threads.
+struct ResumeOnDrop(SimDisk);
 
-impl Drop for GoesOn {
+impl Drop for ResumeOnDrop {
     fn drop(&mut self) {
         self.0.hang(false);
     }
 }
 
-/// A log of its own threads on a disk that may hang, with room for everything in one segment.
+/// A threaded log on a disk that can hang, with one segment large enough for the whole test.
 fn threaded() -> (SimDisk, Wal) {
     let disk = SimDisk::new();
     let segment_bytes = limits::SEGMENT_BYTES * 2;
@@ -123,16 +123,16 @@ fn large(index: u64) -> Entry {
 }
 
 #[test]
-fn past_the_bytes_that_may_wait_an_append_is_held_back() {
+fn a_full_write_queue_applies_backpressure() {
     let (disk, log) = threaded();
-    let _goes_on = GoesOn(disk.clone());
+    let _resume = ResumeOnDrop(disk.clone());
     disk.hang(true);
-    let most = (limits::LOG_QUEUE_BYTES / MIB) as u64;
-    (0..most - 1).for_each(|index| log.append(vec![large(index)], Box::new(|_| {})).expect("accepted"));
+    let limit = (limits::LOG_QUEUE_BYTES / MIB) as u64;
+    (0..limit - 1).for_each(|index| log.append(vec![large(index)], Box::new(|_| {})).expect("accepted"));
     assert!(log.room().now_or_never().is_some());
-    log.append(vec![large(most - 1)], Box::new(|_| {})).expect("accepted");
+    log.append(vec![large(limit - 1)], Box::new(|_| {})).expect("accepted");
     let mut room = log.room();
-    assert!((&mut room).now_or_never().is_none(), "as much as may wait does");
+    assert!((&mut room).now_or_never().is_none(), "the queue is at its limit");
     disk.hang(false);
     futures::executor::block_on(room);
     assert!(log.shared.lock().queue_bytes < limits::LOG_QUEUE_BYTES);
@@ -141,39 +141,39 @@ fn past_the_bytes_that_may_wait_an_append_is_held_back() {
 #[test]
 fn a_long_queue_takes_several_writes() {
     let (disk, log) = threaded();
-    let _goes_on = GoesOn(disk.clone());
+    let _resume = ResumeOnDrop(disk.clone());
     disk.hang(true);
     let (done, all) = std::sync::mpsc::sync_channel(1);
-    // The first is taken alone, perhaps, and waits for the disk.
+    // The first entry may be flushed alone, and blocks on the disk.
     log.append(vec![entry(1, 0, 1)], Box::new(|_| {})).expect("accepted");
     let count = 3 * limits::MAX_FLUSH_BYTES / MIB;
     (1..=count as u64).for_each(|index| log.append(vec![large(index)], Box::new(|_| {})).expect("accepted"));
     log.barrier(Box::new(move |result| drop(done.send(result)))).expect("accepted");
     disk.hang(false);
     all.recv().expect("called back").expect("durable");
-    // One less fits, for every record has its frame.
+    // One entry fewer fits, because of the record headers.
     let fits = limits::MAX_FLUSH_BYTES / MIB - 1;
-    let least = count.div_ceil(fits) as u64;
+    let minimum = count.div_ceil(fits) as u64;
     let fsyncs = log.io().fsyncs;
-    assert!((least..=least + 1).contains(&fsyncs), "{fsyncs} writes");
+    assert!((minimum..=minimum + 1).contains(&fsyncs), "{fsyncs} writes");
 }
 
 #[test]
-fn a_file_is_read_in_pieces() {
-    let places = |sizes: &[u32]| {
+fn reads_are_split_at_the_size_limit() {
+    let locations = |sizes: &[u32]| {
         let mut offset = 0;
-        let place = |(index, size): (usize, &u32)| {
-            let place = Place { segment: 1, offset, size: *size };
+        let location = |(index, size): (usize, &u32)| {
+            let location = Location { segment: 1, offset, size: *size };
             offset += size;
-            (id(1, index as u64), place, None)
+            (id(1, index as u64), location, None)
         };
-        sizes.iter().enumerate().map(place).collect::<Vec<Wanted>>()
+        sizes.iter().enumerate().map(location).collect::<Vec<Wanted>>()
     };
     let piece = limits::LOG_READ_BYTES as u32;
-    assert_eq!(run_length(&places(&[piece / 2, piece / 2, 1])), 2);
-    assert_eq!(run_length(&places(&[piece / 2, piece / 2 + 1])), 1);
-    assert_eq!(run_length(&places(&[3 * piece, 1])), 1, "one that is larger is read alone");
-    let mut apart = places(&[1, 1]);
+    assert_eq!(run_length(&locations(&[piece / 2, piece / 2, 1])), 2);
+    assert_eq!(run_length(&locations(&[piece / 2, piece / 2 + 1])), 1);
+    assert_eq!(run_length(&locations(&[3 * piece, 1])), 1, "one that is larger is read alone");
+    let mut apart = locations(&[1, 1]);
     apart[1].1.segment = 2;
     assert_eq!(run_length(&apart), 1);
 }
@@ -199,7 +199,7 @@ fn a_new_log_is_small_at_first_and_keeps_its_tail_in_memory() {
 }
 
 #[test]
-fn what_is_applied_leaves_memory_unless_a_reader_has_missed_some_lately() {
+fn applied_entries_are_evicted_unless_a_reader_missed_the_cache_recently() {
     const LEAN: usize = limits::LOG_CACHE_LEAN_BYTES;
     let log = create(&SimDisk::new(), Options { flusher: Flusher::Inline, ..Options::default() }).expect("created");
     let entries = |indexes: Range<u64>, bytes| -> Vec<_> {
@@ -209,7 +209,7 @@ fn what_is_applied_leaves_memory_unless_a_reader_has_missed_some_lately() {
     let cached = || log.shared.lock().index.cached();
     append(0..12, LEAN / 3);
     log.applied_before(5);
-    assert_eq!(cached(), 7, "what is not applied stays");
+    assert_eq!(cached(), 7, "unapplied entries stay cached");
     log.applied_before(12);
     assert_eq!(cached(), 2);
 

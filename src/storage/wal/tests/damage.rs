@@ -1,4 +1,4 @@
-//! Cut, flipped, torn and mixed up files: what was acknowledged is recovered, or refused aloud.
+//! Tests with truncated, corrupt, torn and swapped files. Acknowledged writes are recovered, or opening fails with an error.
 
 use super::*;
 
@@ -24,7 +24,7 @@ fn a_cut_at_any_byte_of_the_last_flush_loses_nothing_else() {
             let log = open(&disk, inline(segment_bytes)).unwrap_or_else(|error| panic!("cut at {cut}: {error}"));
             let found = content(&log);
             assert!(&found == kept || states[before.len()].contains(&found), "cut at {cut}: {found:?}");
-            // And it goes on from there, for good.
+            // The recovered log accepts writes, which survive another crash.
             let next = found.ends.last.expect("entries").index + 1;
             run(&log, &[Call::Append(vec![entry(9, next, 99), entry(9, next + 1, 0)])]);
             let found = content(&log);
@@ -36,9 +36,9 @@ fn a_cut_at_any_byte_of_the_last_flush_loses_nothing_else() {
     }
 }
 
-/// A file that became shorter lost what was acknowledged, however much looks like a torn tail.
+/// A truncated file has lost acknowledged writes, even if it looks like a torn tail.
 #[test]
-fn a_file_cut_off_anywhere_is_refused() {
+fn a_file_truncated_anywhere_is_refused() {
     let disk = SimDisk::new();
     let log = create(&disk, inline(768)).expect("created");
     run(&log, &workload());
@@ -54,17 +54,17 @@ fn a_file_cut_off_anywhere_is_refused() {
         assert!(matches!(error, Error::Damaged { .. }) && text.contains("truncated"), "cut at {len}: {text}");
         assert_eq!(cut.content(&last).len(), len, "a refusal changes nothing");
     }
-    open(&disk, inline(768)).expect("whole, it opens");
+    open(&disk, inline(768)).expect("the intact log opens");
 }
 
-/// Every bit of every file. What was acknowledged is recovered, or opening refuses, changes nothing
-/// and says why. The one exception is the very last flush: to one disk its damage is a torn write.
+/// Flips every bit of every file. Either all acknowledged writes are recovered, or opening fails, changes nothing and says why.
+/// The exception is the last flush, where corruption cannot be distinguished from a torn write.
 #[test]
 fn any_flipped_bit_is_harmless_or_refused() {
     let options = inline(768);
     let disk = SimDisk::new();
     let mut calls = workload();
-    // Two flushes in the last segment, so that the exception is not its head.
+    // Put two flushes in the last segment, so that the last flush does not include its state record.
     calls.push(Call::Append(vec![entry(3, 33, 3)]));
     let (last, before) = calls.split_last().expect("calls");
     let states = expected(&calls);
@@ -83,11 +83,11 @@ fn any_flipped_bit_is_harmless_or_refused() {
     for number in segment::numbers(&disk, dir()).expect("listed") {
         let file = segment::path(dir(), number);
         for bit in 0..disk.content(&file).len() * 8 {
-            let hurt = disk.fork();
-            hurt.damage(&file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
-            let damaged = hurt.content(&file);
+            let corrupt = disk.fork();
+            corrupt.damage(&file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+            let damaged = corrupt.content(&file);
             let in_last_flush = file == path && (start..end).contains(&(bit as u64 / 8));
-            match open(&hurt, options) {
+            match open(&corrupt, options) {
                 Ok(log) if content(&log) == *whole => harmless += 1,
                 Ok(log) => {
                     assert!(in_last_flush, "{}, bit {bit}: lost something", file.display());
@@ -99,7 +99,7 @@ fn any_flipped_bit_is_harmless_or_refused() {
                     assert!(matches!(error, Error::Damaged { .. }), "{text}");
                     assert!(text.contains("/log/") && text.contains("at offset"), "{text}");
                     assert!(text.contains("Nothing was changed"), "{text}");
-                    assert_eq!(hurt.content(&file), damaged, "a refusal changes nothing");
+                    assert_eq!(corrupt.content(&file), damaged, "a refusal changes nothing");
                     assert!(!in_last_flush, "bit {bit} of the last flush looks torn");
                     refused += 1;
                 }
@@ -109,7 +109,7 @@ fn any_flipped_bit_is_harmless_or_refused() {
     assert!(refused > 1000 && excepted > 100 && harmless > 1000, "{refused} {excepted} {harmless}");
 }
 
-/// Lets each changing operation of a whole life fail in turn, and crashes then.
+/// Fails each mutating disk operation of the workload in turn, and then crashes.
 #[test]
 fn a_failure_at_any_operation_loses_nothing_acknowledged() {
     let calls = workload();
@@ -128,7 +128,7 @@ fn a_failure_at_any_operation_loses_nothing_acknowledged() {
                 let disk = SimDisk::new();
                 disk.fail(operation, fault);
                 let Ok(log) = create(&disk, options) else {
-                    // No identity was written yet: the creation is simply done again.
+                    // No identity has been written yet, so the log is simply created again.
                     disk.crash(crash);
                     create(&disk, options).unwrap_or_else(|error| panic!("{at}: {error}"));
                     continue;
@@ -158,7 +158,7 @@ fn a_failure_at_any_operation_loses_nothing_acknowledged() {
 }
 
 #[test]
-fn what_does_not_belong_together_is_refused() {
+fn missing_foreign_and_swapped_segments_are_refused() {
     let disk = SimDisk::new();
     let options = inline(512);
     let refused = |disk: &SimDisk, incarnation| {
@@ -175,19 +175,19 @@ fn what_does_not_belong_together_is_refused() {
     let gap = disk.fork();
     gap.remove(&segment::path(dir(), 2)).expect("removed");
     assert!(refused(&gap, INCARNATION).contains("0000000002.wal is damaged at offset 0: the segment is missing"));
-    let beheaded = disk.fork();
-    beheaded.remove(&segment::path(dir(), 1)).expect("removed");
-    assert!(refused(&beheaded, INCARNATION).contains("missing and were not purged"));
+    let without_first = disk.fork();
+    without_first.remove(&segment::path(dir(), 1)).expect("removed");
+    assert!(refused(&without_first, INCARNATION).contains("missing and were not purged"));
     let swapped = disk.fork();
     let second = disk.content(&segment::path(dir(), 2));
     swapped.damage(&segment::path(dir(), 3), |bytes| *bytes = second);
     assert!(refused(&swapped, INCARNATION).contains("0000000003.wal is damaged at offset 0"));
 }
 
-/// A process dies between its write and its sync; the system lives on and shows the next process
-/// bytes that no disk has. They count from then on, so opening must sync them.
+/// If a process dies between a write and its sync, the next process reads those bytes from the page cache. It treats them as
+/// durable, so opening must sync them.
 #[test]
-fn what_a_killed_process_wrote_is_synced_before_it_counts() {
+fn unsynced_writes_of_a_killed_process_are_synced_on_open() {
     let disk = SimDisk::new();
     let log = create(&disk, inline(4096)).expect("created");
     run(&log, &[Call::Append(vec![entry(1, 0, 5)])]);
@@ -201,13 +201,13 @@ fn what_a_killed_process_wrote_is_synced_before_it_counts() {
     assert_eq!(log.vote(), Some(vote(7, true)));
     dead.crash(Crash::DropUnsynced);
     let log = open(&dead, inline(4096)).expect("opened");
-    assert_eq!(log.vote(), Some(vote(7, true)), "a vote that was told is kept");
+    assert_eq!(log.vote(), Some(vote(7, true)), "a vote that was reported survives");
 }
 
-/// What is left of a torn flush must not join what is written over its beginning.
+/// The remains of a torn flush must not become valid when its start is overwritten.
 #[test]
 fn the_rest_of_a_torn_flush_never_comes_back() {
-    for hurt in 0..3 {
+    for corrupt_record in 0..3 {
         let disk = SimDisk::new();
         let log = create(&disk, inline(4096)).expect("created");
         run(&log, &[Call::Append(vec![entry(1, 0, 5)])]);
@@ -215,16 +215,16 @@ fn the_rest_of_a_torn_flush_never_comes_back() {
         let three = (1..4).map(|index| Entry { id: id(1, index), ..entry(1, 1, 0) });
         run(&log, &[Call::Append(three.collect())]);
         let record = (last_segment(&log).1 - from) as usize / 3;
-        disk.damage(&path, |bytes| bytes[from as usize + record * hurt] ^= 1);
+        disk.damage(&path, |bytes| bytes[from as usize + record * corrupt_record] ^= 1);
         disk.crash(Crash::DropUnsynced);
         let log = open(&disk, inline(4096)).expect("torn");
-        assert_eq!(content(&log).entries.len(), 1 + hurt);
-        // As long as the record it replaces, or as the mark that closed the flush and it together.
-        let next = Entry { id: id(2, 1 + hurt as u64), ..entry(2, 1, 0) };
+        assert_eq!(content(&log).entries.len(), 1 + corrupt_record);
+        // The new record has the size of the one that it replaces, by itself or together with the `Close` record.
+        let next = Entry { id: id(2, 1 + corrupt_record as u64), ..entry(2, 1, 0) };
         run(&log, &[Call::Append(vec![next])]);
         let found = content(&log);
         drop(log);
         disk.crash(Crash::DropUnsynced);
-        assert_eq!(content(&open(&disk, inline(4096)).expect("opened")), found, "hurt {hurt}");
+        assert_eq!(content(&open(&disk, inline(4096)).expect("opened")), found, "hurt {corrupt_record}");
     }
 }

@@ -1,4 +1,4 @@
-//! What a recycled segment held before never counts. The lives and crashes of the other tests go through such segments, too.
+//! Tests that the old content of a recycled segment is never read as records. The crash tests also use recycled segments.
 
 use super::*;
 
@@ -14,8 +14,8 @@ fn active(log: &Wal) -> Segment {
     log.shared.lock().segments.values().next_back().expect("a log has a segment").segment.clone()
 }
 
-/// A log that has written one small entry to segment 7. Those up to 5 were full of `before`, and are freed.
-fn worn(disk: &SimDisk, options: Options, before: &[u8]) -> Wal {
+/// A log with one small entry in segment 7. The segments up to 5 were filled with `before`, and have been freed.
+fn recycled_log(disk: &SimDisk, options: Options, before: &[u8]) -> Wal {
     let log = create(disk, options).expect("created");
     while active(&log).number < 5 {
         append(&log, before.to_vec());
@@ -30,15 +30,15 @@ fn worn(disk: &SimDisk, options: Options, before: &[u8]) -> Wal {
 #[test]
 fn only_a_log_with_a_secret_recycles() {
     for secret in [None, Some(0), Some(u64::MAX)] {
-        let log = worn(&SimDisk::new(), Options { secret, ..inline(SEGMENT) }, &[7; 3_000]);
+        let log = recycled_log(&SimDisk::new(), Options { secret, ..inline(SEGMENT) }, &[7; 3_000]);
         assert_eq!(active(&log).is_recycled, secret.is_some());
     }
 }
 
 #[test]
-fn what_was_freed_before_a_crash_is_recycled_after_it() {
+fn segments_freed_before_a_crash_are_recycled_after_it() {
     let disk = SimDisk::new();
-    let log = worn(&disk, inline(SEGMENT), &[7; 3_000]);
+    let log = recycled_log(&disk, inline(SEGMENT), &[7; 3_000]);
     drop(log);
     disk.crash(Crash::DropUnsynced);
     let log = open(&disk, inline(SEGMENT)).expect("opened");
@@ -48,23 +48,23 @@ fn what_was_freed_before_a_crash_is_recycled_after_it() {
     assert!(active(&log).is_recycled);
 }
 
-/// The client knows the incarnation and the segment, and how many flushes there will be: all but the secret.
+/// The client is assumed to know everything but the secret: the incarnation, the segment and the number of flushes.
 #[test]
-fn records_that_a_client_forged_neither_count_nor_hinder_a_start() {
+fn records_forged_in_a_payload_are_ignored() {
     let forged = |first_flush: u64| -> Vec<u8> {
         let record = |flush| {
             let mut encoder = Encoder::new(Seed::new(7, INCARNATION), first_flush + flush);
             encoder.vote(vote(99, true));
             encoder.finish().to_vec()
         };
-        // An entry's payload begins four bytes before a place where a record may.
+        // An entry's payload starts four bytes before an aligned offset.
         [0; 4].into_iter().chain((0..75).flat_map(|flush| record(3 * flush))).collect()
     };
     let start = |first_flush| {
         let disk = SimDisk::new();
-        // Flushes are whole pages, with zeros behind them: these have a second one.
+        // Flushes are padded with zeros to a whole page, so use segments of two pages.
         let options = inline(2 * SEGMENT);
-        let log = worn(&disk, options, &forged(first_flush + 150));
+        let log = recycled_log(&disk, options, &forged(first_flush + 150));
         let found = content(&log);
         drop(log);
         disk.crash(Crash::DropUnsynced);
@@ -75,26 +75,26 @@ fn records_that_a_client_forged_neither_count_nor_hinder_a_start() {
 }
 
 #[test]
-fn damage_in_a_recycled_segment_is_told_from_its_end() {
+fn damage_in_a_recycled_segment_is_distinguished_from_its_end() {
     let disk = SimDisk::new();
     let options = inline(4 * SEGMENT);
-    let log = worn(&disk, options, &[7; 3_000]);
+    let log = recycled_log(&disk, options, &[7; 3_000]);
     append(&log, vec![2; 5_000]);
     let (path, last_flush) = last_segment(&log);
     let kept = content(&log);
     append(&log, vec![3; 100]);
     drop(log);
-    for place in (0..last_flush + 100).step_by(8) {
-        let hurt = disk.fork();
-        hurt.damage(&path, |bytes| bytes[place as usize] ^= 1);
-        let found = open(&hurt, options).map(|log| content(&log));
-        assert_eq!(found.ok(), (place >= last_flush).then(|| kept.clone()), "at {place}");
+    for offset in (0..last_flush + 100).step_by(8) {
+        let corrupt = disk.fork();
+        corrupt.damage(&path, |bytes| bytes[offset as usize] ^= 1);
+        let found = open(&corrupt, options).map(|log| content(&log));
+        assert_eq!(found.ok(), (offset >= last_flush).then(|| kept.clone()), "at {offset}");
     }
 }
 
-/// What happened: only the segment that has no valid record was searched for later flushes.
+/// Both the segment without a valid record and the one before it must be searched for later flushes.
 #[test]
-fn a_segment_that_was_just_begun_hides_no_damage_in_the_one_before() {
+fn a_torn_new_segment_does_not_hide_damage_in_the_previous_one() {
     let disk = SimDisk::new();
     let log = create(&disk, inline(SEGMENT)).expect("created");
     append(&log, vec![1; 9]);
@@ -110,9 +110,9 @@ fn a_segment_that_was_just_begun_hides_no_damage_in_the_one_before() {
 }
 
 #[test]
-fn a_last_segment_that_is_gone_is_missed() {
+fn a_missing_last_segment_is_detected() {
     let disk = SimDisk::new();
-    drop(worn(&disk, inline(SEGMENT), &[7; 3_000]));
+    drop(recycled_log(&disk, inline(SEGMENT), &[7; 3_000]));
     disk.remove(&segment::path(dir(), 7)).expect("removed");
     let refused = open(&disk, inline(SEGMENT)).err().expect("refused").to_string();
     assert!(refused.contains("0000000007.wal is damaged at offset 0: the segment is missing"), "{refused}");

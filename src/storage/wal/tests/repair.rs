@@ -20,20 +20,20 @@ fn expected(index: u64) -> Entry {
     entry(if index < 25 { 1 } else { 2 }, index, 30)
 }
 
-/// A position inside the header of each record, which no padding can be.
+/// A position inside each record's header, so that it is never padding.
 fn records(disk: &SimDisk, log: &Wal) -> Vec<(PathBuf, usize)> {
     let mut found = Vec::new();
-    for known in log.shared.lock().segments.values() {
-        let (bytes, mut at) = (disk.content(&known.segment.path), 0);
-        while at < known.used as usize {
-            found.push((known.segment.path.clone(), at + found.len() % record::HEADER_BYTES));
+    for info in log.shared.lock().segments.values() {
+        let (bytes, mut at) = (disk.content(&info.segment.path), 0);
+        while at < info.used as usize {
+            found.push((info.segment.path.clone(), at + found.len() % record::HEADER_BYTES));
             at += record::claimed_size(&bytes[at..]).expect("a record");
         }
     }
     found
 }
 
-/// Does what a node does about damage, and checks that the log then opens with its vote and its end.
+/// Repairs the damage as a node would, and checks that the log then opens with its vote and its last entry.
 fn assert_repairs(disk: &SimDisk, log: Arc<Wal>, what: &str) {
     log.scrub().for_each(drop);
     log.check_files().expect("checked");
@@ -120,16 +120,16 @@ fn a_salvage_keeps_the_entries_before_the_first_gap() {
         let kept: Vec<_> = (5..).map_while(|index| salvage.read(index).expect("readable")).collect();
         let what = format!("{} at {at}", path.display());
         assert_eq!(kept, (5..5 + kept.len() as u64).map(expected).collect::<Vec<_>>(), "{what}");
-        // Nothing is given up before the damage, and the loss is reported unless it is the last entry.
+        // No entry before the damage is lost, and a loss is reported unless it is only the last entry.
         let next = 5 + kept.len() as u64;
         let lost = log
             .shared
             .lock()
             .index
             .plan(next..next + 1, 0)
-            .places
+            .locations
             .pop()
-            .map(|(_, place)| segment::path(dir(), place.segment));
+            .map(|(_, location)| segment::path(dir(), location.segment));
         assert!(lost.is_none_or(|lost| lost >= path), "{what}");
         assert!(salvage.last_seen >= Some(id(2, LAST - 1)), "{what}");
     }

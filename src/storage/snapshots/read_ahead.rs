@@ -1,8 +1,8 @@
-//! A large snapshot is fetched and checked by one thread while another makes the state of it: it comes from the disk, for it was
-//! written past the system's cache.
+//! Reads and verifies a large snapshot on a second thread, while the caller decodes it. Snapshots are written with direct I/O, so
+//! they are not in the page cache.
 //!
-//! Invariant: the reader gets the frames that check, in their order, and the end after the last of them. Whether that is the
-//! snapshot's own end, [`Body::check_rest`] tells.
+//! Invariant: the caller gets the valid frames in order, and then an end of file. [`Body::check_rest`] reports whether that was
+//! the real end or an error.
 
 use std::io::{self, Read};
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -12,22 +12,22 @@ use bytes::{Buf, Bytes};
 
 use super::Body;
 
-/// A smaller snapshot is not worth a thread.
+/// Smaller snapshots are read without a second thread.
 pub const LARGE_BYTES: u64 = 16 << 20;
-/// So many wait for the reader, at most.
+/// The most frames that are buffered.
 const FRAMES: usize = 16;
 
-/// What `read` makes of the state.
+/// Calls `read` with a reader of the state, and returns its result.
 pub fn read<T>(body: &mut Body, read: impl Fn(&mut dyn Read) -> T) -> T {
     let (sender, frames) = sync_channel(FRAMES);
-    let made = thread::scope(|scope| {
+    let result = thread::scope(|scope| {
         let checked = std::iter::from_fn(|| body.take_frame().ok().filter(|frame| !frame.is_empty()));
         let fetch = move || { checked }.try_for_each(|frame| sender.send(frame));
         thread::Builder::new().name("snapshot-read".into()).spawn_scoped(scope, fetch).ok()?;
         Some(read(&mut Fetched { frames, frame: Bytes::new() }))
     });
-    // The system had no thread to give.
-    made.unwrap_or_else(|| read(body))
+    // If the thread could not be started, read directly.
+    result.unwrap_or_else(|| read(body))
 }
 
 struct Fetched {
