@@ -5,7 +5,7 @@ pub(crate) mod config {
 }
 
 pub(crate) mod history {
-    pub use crate::history::{Location as Home, is_history_thread as is_its_panic};
+    pub use crate::history::{Cursor as Place, Location as Home, Retention as Keep, is_history_thread as is_its_panic};
 }
 
 pub(crate) mod node {

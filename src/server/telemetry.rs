@@ -79,6 +79,7 @@ fn filter(level: &str) -> Result<EnvFilter, Error> {
 const MODULES: &[(&str, &str)] = &[
     ("api::health", "server::api::services::health"),
     ("api::package", "server::api::services::package"),
+    ("history::keeper", "server::history::runner"),
     ("raft::bootstrap", "server::raft::membership::bootstrap"),
     ("raft::data_dir", "server::raft::store::data_dir"),
     ("raft::failover", "server::raft::election::failover"),

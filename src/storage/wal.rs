@@ -212,7 +212,7 @@ impl Wal {
         let manager = Arc::clone(&self.manager);
         let flush = std::thread::Builder::new().name("wal-flush".to_owned()).spawn(flush)?;
         self.threads.lock().push(flush);
-        let manager = std::thread::Builder::new().name("wal-house".to_owned()).spawn(move || manager.run())?;
+        let manager = std::thread::Builder::new().name("wal-segments".to_owned()).spawn(move || manager.run())?;
         self.threads.lock().push(manager);
         Ok(())
     }

@@ -225,6 +225,6 @@ fn the_rest_of_a_torn_flush_never_comes_back() {
         let found = content(&log);
         drop(log);
         disk.crash(Crash::DropUnsynced);
-        assert_eq!(content(&open(&disk, inline(4096)).expect("opened")), found, "hurt {corrupt_record}");
+        assert_eq!(content(&open(&disk, inline(4096)).expect("opened")), found, "corrupt record {corrupt_record}");
     }
 }
