@@ -7,10 +7,11 @@
 //! file, the offset and a remedy. A failed sync is never retried.
 
 pub mod acknowledged;
+mod compat;
+pub mod data_dir;
 pub mod disk;
 pub mod error;
 pub mod history;
-pub mod home;
 pub mod identity;
 pub mod log;
 pub mod memory;
@@ -24,8 +25,9 @@ mod watermark;
 #[cfg(test)]
 mod fixtures;
 
+pub use compat::root::*;
+pub use data_dir::Storage;
 pub use error::Error;
-pub use home::Home;
 pub use identity::{ClusterId, Identity};
 pub use log::{Entry, Kind, Log, LogId, Vote};
 pub use snapshots::Snapshots;

@@ -34,9 +34,9 @@ use wharf_base::types::pages::Pages;
 use wharf_base::types::stored::Pins;
 
 pub use self::body::Body;
-use self::throttle::{Throttle, pause};
 pub use self::parts::Part;
 use self::parts::{Parts, Reference};
+use self::throttle::{Throttle, pause};
 use super::disk::{self, Disk, File, PAGE_BYTES, read_full};
 use super::error::Error;
 use super::log::LogId;
@@ -131,8 +131,8 @@ impl Snapshots {
         Ok(Self { inner: Arc::new(inner), log: Arc::default() })
     }
 
-    /// Paces writes, so that they do not delay this log's syncs.
-    pub(super) fn beside(self, log: Arc<IoStats>) -> Self {
+    /// Throttles writes, so that they do not delay this log's syncs.
+    pub(super) fn throttled_by(self, log: Arc<IoStats>) -> Self {
         Self { log, ..self }
     }
 
@@ -188,7 +188,7 @@ impl Snapshots {
     }
 
     /// Returns the newest intact snapshot with the result of `read`, and the errors of the others. The caller must check that
-    /// the log reaches back to it (`Home::check_covers`).
+    /// the log reaches back to it (`Storage::check_covers`).
     pub fn read_latest<T>(&self, read: impl Fn(&mut dyn Read) -> T) -> (Option<(Snapshot, T)>, Vec<String>) {
         let mut errors = self.unopened();
         let stored = self.inner.stored.lock().clone();
@@ -240,7 +240,11 @@ impl Snapshots {
         write(&mut builder)?;
         builder.end()?;
         builder.temporary.named = true;
-        Ok(self.inner.parts.get_or_insert(Reference { number, state_bytes: builder.state_bytes, digest: builder.digest }))
+        Ok(self.inner.parts.get_or_insert(Reference {
+            number,
+            state_bytes: builder.state_bytes,
+            digest: builder.digest,
+        }))
     }
 
     /// Removes unreferenced parts. Finishing a snapshot does so too.

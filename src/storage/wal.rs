@@ -46,8 +46,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use wharf_base::types::limits;
 
-use self::manager::{SegmentManager, SegmentConfig};
 use self::index::{Location, Plan};
+use self::manager::{SegmentConfig, SegmentManager};
 use self::record::{Encoder, Seed, State};
 use self::recover::Skipped;
 pub use self::replay::Replay;

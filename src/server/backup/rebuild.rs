@@ -15,8 +15,8 @@ use wharf_machine::command::Batch;
 use wharf_machine::payloads::Scan;
 use wharf_machine::view::PackageBody;
 use wharf_machine::{Machine, Meta, version};
+use wharf_storage::data_dir::{LockedDir, Storage};
 use wharf_storage::disk::ReadOnlyDisk;
-use wharf_storage::home::{Claim, Home};
 use wharf_storage::log::{Entry, Kind, Log, LogId};
 use wharf_storage::payloads::{BATCH_BYTES, PayloadFiles};
 use wharf_storage::snapshots::Snapshots;
@@ -42,9 +42,9 @@ pub fn placeholder(body: &PackageBody) -> Option<u32> {
 /// A locked data directory.
 pub enum Source {
     /// Its log opens as it would for the node.
-    Opened(Home),
+    Opened(Storage),
     /// The node would refuse to start.
-    Damaged(Claim),
+    Damaged(LockedDir),
 }
 
 /// The result of [`Source::rebuild`].
@@ -60,19 +60,19 @@ pub struct Rebuilt {
 
 impl Source {
     pub fn open(dir: &Path, identity: &Identity) -> Result<Self, Error> {
-        let claim = claim(dir, identity)?;
-        let covered = claim.snapshots.latest().and_then(|snapshot| snapshot.meta.last).map(|id| id.index);
-        Ok(Self::Opened(claim.recover(wal::Replay::covered(covered))?))
+        let locked = lock(dir, identity)?;
+        let covered = locked.snapshots.latest().and_then(|snapshot| snapshot.meta.last).map(|id| id.index);
+        Ok(Self::Opened(locked.recover(wal::Replay::covered(covered))?))
     }
 
     pub fn open_damaged(dir: &Path, identity: &Identity) -> Result<Self, Error> {
-        claim(dir, identity).map(Self::Damaged)
+        lock(dir, identity).map(Self::Damaged)
     }
 
     pub fn files(&self) -> (&Snapshots, &PayloadFiles) {
         match self {
-            Self::Opened(home) => (&home.snapshots, &home.payloads),
-            Self::Damaged(claim) => (&claim.snapshots, &claim.payloads),
+            Self::Opened(storage) => (&storage.snapshots, &storage.payloads),
+            Self::Damaged(locked) => (&locked.snapshots, &locked.payloads),
         }
     }
 
@@ -88,17 +88,17 @@ impl Source {
             None => Default::default(),
         };
         let (read, committed, last_seen): (ReadFrom<'_>, _, _) = match self {
-            Self::Opened(home) => {
-                home.check_covers(meta.last)?;
-                let end = if home.log_continues(meta.last) { u64::MAX } else { 0 };
+            Self::Opened(storage) => {
+                storage.check_covers(meta.last)?;
+                let end = if storage.log_continues(meta.last) { u64::MAX } else { 0 };
                 (
-                    Box::new(move |next| home.log.read(next..end, limits::MAX_APPEND_BYTES)?.wait()),
-                    home.log.committed(),
+                    Box::new(move |next| storage.log.read(next..end, limits::MAX_APPEND_BYTES)?.wait()),
+                    storage.log.committed(),
                     None,
                 )
             }
-            Self::Damaged(claim) => {
-                let salvage = claim.salvage(meta.last)?;
+            Self::Damaged(locked) => {
+                let salvage = locked.salvage(meta.last)?;
                 let (committed, last_seen) = (salvage.committed, salvage.last_seen);
                 (Box::new(move |next| salvage.read(next).map(Vec::from_iter)), committed, last_seen)
             }
@@ -139,9 +139,9 @@ impl Source {
     }
 }
 
-fn claim(dir: &Path, identity: &Identity) -> Result<Claim, Error> {
+fn lock(dir: &Path, identity: &Identity) -> Result<LockedDir, Error> {
     let options = wal::Options { flusher: wal::Flusher::Inline, ..wal::Options::default() };
-    Ok(Claim::take(Arc::new(ReadOnlyDisk::default()), dir, identity.node, identity.incarnation, options)?)
+    Ok(LockedDir::take(Arc::new(ReadOnlyDisk::default()), dir, identity.node, identity.incarnation, options)?)
 }
 
 struct Evictor<'a> {

@@ -133,7 +133,7 @@ impl Survivor {
 
     /// Whether another node has seen this one acknowledge more than it has.
     pub fn is_stale(&self) -> bool {
-        matches!(&self.source, Source::Opened(home) if home.acknowledged.get(self.identity.incarnation) > Some(home.position()))
+        matches!(&self.source, Source::Opened(storage) if storage.acknowledged.get(self.identity.incarnation) > Some(storage.position()))
     }
 
     /// None unless the node cannot start.
@@ -174,9 +174,9 @@ impl Survivor {
                 .and_then(|snapshot| io::copy(&mut snapshot.body(), &mut io::sink()).err())
                 .map(|error| error.to_string()),
         );
-        if let Source::Opened(home) = &self.source {
-            let skipped = home.log.skipped().map(|(_, error)| error.to_string());
-            damage.files.extend(skipped.or(home.log.damage().map(|damage| damage.description)));
+        if let Source::Opened(storage) = &self.source {
+            let skipped = storage.log.skipped().map(|(_, error)| error.to_string());
+            damage.files.extend(skipped.or(storage.log.damage().map(|damage| damage.description)));
         }
         // The state was rebuilt in spite of them, so their advice to replace the node does not apply.
         damage.files.iter_mut().for_each(|error| *error = without_advice(error));

@@ -311,7 +311,7 @@ mod tests {
         assert_eq!(handle.streams(), 0);
         assert_eq!(waiting.woken().await, Wake::LeaderLost);
         let newer = stream(2, 2);
-        pump.follow(&office(2));
+        pump.update_leadership(&period(2));
         assert!(!newer.outbox.ended());
     }
 }

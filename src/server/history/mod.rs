@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use wharf_base::env::Env;
 use wharf_base::types::{NodeId, limits};
-pub use wharf_storage::history::{Attempt, Failure, Finished, Gap, Retention, Page, Cursor, Query};
+pub use wharf_storage::history::{Attempt, Cursor, Failure, Finished, Gap, Page, Query, Retention};
 
 pub use crate::compat::history::*;
 use crate::raft;

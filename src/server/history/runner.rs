@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Duration, Instant};
 use wharf_base::env::Env;
 use wharf_base::types::{Wall, limits};
-use wharf_storage::history::{Error, Gap, History, Retention, Page, Query, Row};
+use wharf_storage::history::{Error, Gap, History, Page, Query, Retention, Row};
 
 use super::{Location, Stats};
 

@@ -32,8 +32,8 @@ use tonic::transport::Server;
 use wharf_base::env::{Env, Listener};
 use wharf_base::types::limits;
 use wharf_machine as machine;
+use wharf_storage::data_dir::LockedDir;
 use wharf_storage::disk::{Disk, RealDisk};
-use wharf_storage::home::Claim;
 use wharf_storage::wal::{self, Flusher};
 
 use self::listen::Port;
@@ -154,7 +154,7 @@ async fn supervise(
     let mut certificates = CertificateFiles::new(config.clone());
     let mut node = tokio::select! {
         started = Node::start(&config, platform) => started?,
-        // The node serves nobody yet, and startup is safe to interrupt.
+        // The node has no clients yet, and startup is safe to interrupt.
         () = signals.next() => return Ok(()),
     };
     // There may be no service manager to notify.
@@ -455,7 +455,7 @@ async fn lock_data_dir(
     disk: Arc<dyn Disk>,
     flusher: Flusher,
     blocking: Blocking,
-) -> Result<Claim, Error> {
+) -> Result<LockedDir, Error> {
     let options = wal::Options {
         flusher,
         segment_bytes: config.limits.log_segment.as_u64(),
@@ -464,7 +464,7 @@ async fn lock_data_dir(
         ..wal::Options::default()
     };
     let (dir, node, incarnation) = (config.data_dir.clone(), config.node, env.random.next());
-    Ok(blocking.run(move || Claim::take(disk, &dir, node, incarnation, options)).await??)
+    Ok(blocking.run(move || LockedDir::take(disk, &dir, node, incarnation, options)).await??)
 }
 
 fn bootstrap_list(config: &Config, member: &Member) -> Vec<BootstrapNode> {

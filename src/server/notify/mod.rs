@@ -155,7 +155,7 @@ impl Notifier {
                         heartbeats.push(self.settle(Op::Heard(Heard { speaker: Some(stream.speaker()) })));
                     }
                     Taken::Message(_) | Taken::Settled(_) => {}
-                    // Whoever resumes the session repeats the calls that were not settled.
+                    // The calls that were not settled are repeated when the session is resumed.
                     Taken::End(_) => {
                         while calls.next().await.is_some() {}
                         return;

@@ -39,6 +39,7 @@ impl History {
     /// A history that panics when it is dropped, as sled can on a damaged disk.
     #[doc(hidden)]
     pub fn that_panics_at_its_end() -> Self {
-        Self::with_store(Box::new(Broken), Retention { age_ms: 1_000_000, bytes: u64::MAX }).expect("the store is empty")
+        Self::with_store(Box::new(Broken), Retention { age_ms: 1_000_000, bytes: u64::MAX })
+            .expect("the store is empty")
     }
 }

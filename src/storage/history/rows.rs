@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use wharf_base::types::Wall;
 
-use super::{Error, Cursor};
+use super::{Cursor, Error};
 
 /// A package as it was when it finished.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -35,7 +35,13 @@ pub struct Throttle {
 
 impl Throttle {
     pub fn new(log: Arc<IoStats>) -> Self {
-        Self { logged: log.counts().bytes_written, log, is_quiet: false, frame_start: Instant::now(), unyielded_bytes: 0 }
+        Self {
+            logged: log.counts().bytes_written,
+            log,
+            is_quiet: false,
+            frame_start: Instant::now(),
+            unyielded_bytes: 0,
+        }
     }
 
     /// Counts bytes that were added to the frame, and yields the CPU if that is due.

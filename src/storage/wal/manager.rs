@@ -304,7 +304,11 @@ mod tests {
         manager.free([1, 2, 3].map(|number| manager.create(number, 4096, 0).expect("created")).into());
         manager.prepare(10);
         manager.work();
-        assert_eq!(names(), ["2.new", "3.new", "9.wal", "10.new"], "segment 1 is recycled as 10, and is not renamed yet");
+        assert_eq!(
+            names(),
+            ["2.new", "3.new", "9.wal", "10.new"],
+            "segment 1 is recycled as 10, and is not renamed yet"
+        );
         assert_eq!(manager.tasks.lock().idle_for(), Some(Duration::from_millis(limits::FREED_SEGMENT_KEPT_MS)));
         assert!(manager.take(10, 4096).expect("taken").is_recycled);
         assert!(!manager.take(11, 4097).expect("taken").is_recycled, "they are too small");

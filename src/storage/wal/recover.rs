@@ -130,7 +130,9 @@ pub fn recover(
     let mut recovered = recover_segments(disk, dir, incarnation, numbers[at..].to_vec(), scan, stop.as_ref())?;
     for number in &numbers[..at] {
         let info = SegmentInfo::new(Segment::open(disk, dir, *number, incarnation)?);
-        recovered.segments.insert(*number, SegmentInfo { last_index: Some(index), damage: Some(damage.clone()), ..info });
+        recovered
+            .segments
+            .insert(*number, SegmentInfo { last_index: Some(index), damage: Some(damage.clone()), ..info });
     }
     Ok(recovered)
 }

@@ -75,7 +75,9 @@ impl Replay {
 
     fn commit(&mut self, id: LogId) {
         let at = self.uncommitted.front().and_then(|first| id.index.checked_sub(first.id.index));
-        let Some(at) = at.filter(|at| self.uncommitted.get(*at as usize).is_some_and(|entry| entry.id == id)) else { return };
+        let Some(at) = at.filter(|at| self.uncommitted.get(*at as usize).is_some_and(|entry| entry.id == id)) else {
+            return;
+        };
         for entry in self.uncommitted.drain(..=at as usize) {
             self.uncommitted_bytes -= entry.cost_bytes();
             self.batch_bytes += entry.cost_bytes();

@@ -30,10 +30,7 @@ impl Wal {
         let inner = self.shared.lock();
         let segments = || inner.segments.range(..=self.shared.last_damaged.load(Relaxed)).map(|(_, info)| info);
         let description = segments().find_map(|info| info.damage.clone())?;
-        Some(LogDamage {
-            purge_through: segments().filter_map(|info| info.last_index).max().unwrap_or(0),
-            description,
-        })
+        Some(LogDamage { purge_through: segments().filter_map(|info| info.last_index).max().unwrap_or(0), description })
     }
 
     /// How many segments were found damaged since the log was opened.

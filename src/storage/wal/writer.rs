@@ -12,13 +12,13 @@ use tokio::time::Instant;
 use wharf_base::types::limits;
 use wharf_base::types::mutant::{self, Mutant};
 
-use super::manager::SegmentManager;
 use super::index::Location;
+use super::manager::SegmentManager;
 use super::record::{self, Encoder, State};
-use super::recover::{SegmentInfo, Recovered};
-use super::zero_fill::ZeroFill;
+use super::recover::{Recovered, SegmentInfo};
 use super::segment::Segment;
 use super::shared::{Op, Shared};
+use super::zero_fill::ZeroFill;
 use crate::log::{Done, LogId};
 use crate::watermark::WatermarkFile;
 

@@ -1,13 +1,13 @@
-//! A node's data directory as a whole: lock, identity, log and snapshots, opened in the one order
-//! that is safe.
+//! Opens a node's data directory. [`LockedDir::take`] locks it and checks or creates its identity, and [`LockedDir::recover`]
+//! then recovers the log and returns the [`Storage`].
 //!
 //! ```text
 //! <data>/lock          held by the process that runs the node
-//! <data>/identity      written last when the directory is made
+//! <data>/identity      written last when the directory is created
 //! <data>/clean-stop    a flush that the log must contain
-//! <data>/acknowledged  how far the members are known to have come
-//! <data>/log/          segments
-//! <data>/snapshots/    and their parts
+//! <data>/acknowledged  the positions that members are known to have stored
+//! <data>/log/          the log's segments
+//! <data>/snapshots/    snapshots and their parts
 //! <data>/payloads/     payloads that are not in memory
 //! ```
 
@@ -24,7 +24,7 @@ use super::identity::{ClusterId, Identity};
 use super::log::{Ends, Log, LogId};
 use super::payloads::PayloadFiles;
 use super::snapshots::Snapshots;
-use super::space::Room;
+use super::space::SpaceStatus;
 use super::wal::{Options, Replay, Salvage, Wal};
 use super::watermark::WatermarkFile;
 
@@ -32,16 +32,16 @@ const LOCK: &str = "lock";
 const LOG: &str = "log";
 const PAYLOADS: &str = "payloads";
 
-/// See the module. Holds the directory's lock.
-pub struct Home {
-    /// Whether this call made the directory.
+/// An open data directory. It holds the directory's lock.
+pub struct Storage {
+    /// Whether the directory was created when it was opened.
     pub is_new: bool,
     pub log: Arc<Wal>,
     pub snapshots: Snapshots,
     pub payloads: PayloadFiles,
     pub acknowledged: Acknowledged,
     identity: Mutex<Identity>,
-    room: Mutex<Room>,
+    status: Mutex<SpaceStatus>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     lock: Lock,
@@ -60,7 +60,7 @@ impl Drop for Lock {
 }
 
 /// A directory that is locked and known to be this node's. Its snapshots can be read while its log is recovered.
-pub struct Claim {
+pub struct LockedDir {
     pub snapshots: Snapshots,
     pub payloads: PayloadFiles,
     is_new: bool,
@@ -71,8 +71,8 @@ pub struct Claim {
     lock: Lock,
 }
 
-impl Claim {
-    /// Takes the directory of `node`, or makes it with `incarnation`, a fresh random number.
+impl LockedDir {
+    /// Locks the directory of `node`, or creates it with `incarnation`, which must be a new random number.
     /// An identity without its log is refused, and so is a log or a snapshot without its identity.
     pub fn take(disk: Arc<dyn Disk>, dir: &Path, node: u64, incarnation: u64, options: Options) -> Result<Self, Error> {
         disk.create_dir(dir)?;
@@ -86,7 +86,7 @@ impl Claim {
         let identity = match found {
             Some(identity) => identity,
             None => {
-                // A new node would begin with the state of the old one.
+                // Otherwise a new node would start with the old node's state.
                 if Snapshots::are_in(&*disk, &snapshots_dir) {
                     return Err(Error::NoIdentity { dir: dir.to_path_buf() });
                 }
@@ -107,19 +107,19 @@ impl Claim {
         Ok(Self { snapshots, payloads, is_new, identity, options, disk, dir: dir.to_path_buf(), lock })
     }
 
-    /// Reads through the log.
-    pub fn recover(self, replay: Replay) -> Result<Home, Error> {
+    /// Recovers the log, and opens the rest of the directory.
+    pub fn recover(self, replay: Replay) -> Result<Storage, Error> {
         let Self { snapshots, payloads, is_new, identity, options, disk, dir, lock } = self;
         let watermark = Some(WatermarkFile::new(Arc::clone(&disk), &dir, identity.incarnation));
         let log = Wal::open_after(Arc::clone(&disk), &dir.join(LOG), identity.incarnation, options, replay, watermark)?;
-        Ok(Home {
+        Ok(Storage {
             is_new,
-            snapshots: snapshots.beside(log.stats()),
+            snapshots: snapshots.throttled_by(log.stats()),
             payloads,
             log: Arc::new(log),
             acknowledged: Acknowledged::open(Arc::clone(&disk), &dir, identity.incarnation),
             identity: Mutex::new(identity),
-            room: Mutex::default(),
+            status: Mutex::default(),
             disk,
             dir,
             lock,
@@ -132,17 +132,17 @@ impl Claim {
     }
 }
 
-impl Home {
-    /// [`Claim::take`], then [`Claim::recover`].
+impl Storage {
+    /// [`LockedDir::take`], then [`LockedDir::recover`].
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, node: u64, incarnation: u64, options: Options) -> Result<Self, Error> {
-        Claim::take(disk, dir, node, incarnation, options)?.recover(Replay::default())
+        LockedDir::take(disk, dir, node, incarnation, options)?.recover(Replay::default())
     }
 
     pub fn identity(&self) -> Identity {
         self.identity.lock().clone()
     }
 
-    /// Remembers for good which cluster this node belongs to. A second cluster is refused.
+    /// Durably records this node's cluster. Fails if it already belongs to another.
     pub fn join(&self, cluster: ClusterId) -> Result<(), Error> {
         let mut identity = self.identity.lock();
         match identity.cluster {
@@ -203,22 +203,22 @@ impl Home {
         identity.write(&*self.disk, &self.dir).map(|()| true)
     }
 
-    /// What is left of the file system.
+    /// The free and total space of the directory's file system.
     pub fn space(&self) -> io::Result<Space> {
         self.disk.space(&self.dir)
     }
 
-    /// What that allows. Ask every so often: to get better takes more than to get worse.
-    pub fn room(&self) -> io::Result<Room> {
+    /// Updates and returns the space status. Call it periodically, because the status has hysteresis.
+    pub fn room(&self) -> io::Result<SpaceStatus> {
         self.room_for(u64::MAX)
     }
 
-    /// Like [`Home::room`], with a smaller reserve if the state has shrunk to `state_bytes` since the latest snapshot.
-    pub fn room_for(&self, state_bytes: u64) -> io::Result<Room> {
+    /// Like [`Storage::room`], with a smaller reserve if the state has shrunk to `state_bytes` since the latest snapshot.
+    pub fn room_for(&self, state_bytes: u64) -> io::Result<SpaceStatus> {
         let snapshot_bytes = self.snapshots.latest().map_or(0, |snapshot| snapshot.state_bytes).min(state_bytes);
-        let mut room = self.room.lock();
-        *room = room.next(self.space()?, snapshot_bytes, self.log.is_full());
-        Ok(*room)
+        let mut status = self.status.lock();
+        *status = status.next(self.space()?, snapshot_bytes, self.log.is_full());
+        Ok(*status)
     }
 
     pub fn dir(&self) -> &Path {
@@ -285,43 +285,43 @@ mod tests {
         secret: None,
     };
 
-    fn open(disk: &SimDisk, incarnation: u64) -> Result<Home, Error> {
-        Home::open(Arc::new(disk.clone()), Path::new("/data"), 1, incarnation, SMALL)
+    fn open(disk: &SimDisk, incarnation: u64) -> Result<Storage, Error> {
+        Storage::open(Arc::new(disk.clone()), Path::new("/data"), 1, incarnation, SMALL)
     }
 
-    fn refused(opened: Result<Home, Error>) -> String {
+    fn refused(opened: Result<Storage, Error>) -> String {
         opened.err().expect("refused").to_string()
     }
 
     #[test]
-    fn a_directory_is_made_once_and_keeps_its_incarnation() {
+    fn a_directory_is_created_once_and_keeps_its_incarnation() {
         let disk = SimDisk::new();
-        let home = open(&disk, 11).expect("made");
-        assert!(home.is_new);
+        let storage = open(&disk, 11).expect("created");
+        assert!(storage.is_new);
         assert!(refused(open(&disk, 12)).contains("in use by another process"));
-        home.join(ClusterId([1; 16])).expect("joined");
-        home.join(ClusterId([1; 16])).expect("joined again");
-        assert!(home.join(ClusterId([2; 16])).is_err());
-        drop(home);
+        storage.join(ClusterId([1; 16])).expect("joined");
+        storage.join(ClusterId([1; 16])).expect("joined again");
+        assert!(storage.join(ClusterId([2; 16])).is_err());
+        drop(storage);
         disk.crash(Crash::DropUnsynced);
-        let home = open(&disk, 12).expect("opened");
-        assert_eq!(home.identity(), Identity { node: 1, incarnation: 11, cluster: Some(ClusterId([1; 16])) });
-        assert!(!home.is_new);
-        drop(home);
-        let other = Home::open(Arc::new(disk.clone()), Path::new("/data"), 2, 12, SMALL);
+        let storage = open(&disk, 12).expect("opened");
+        assert_eq!(storage.identity(), Identity { node: 1, incarnation: 11, cluster: Some(ClusterId([1; 16])) });
+        assert!(!storage.is_new);
+        drop(storage);
+        let other = Storage::open(Arc::new(disk.clone()), Path::new("/data"), 2, 12, SMALL);
         assert!(refused(other).contains("belongs to node 1, but the configuration says node 2"));
     }
 
     #[test]
-    fn half_of_a_node_is_refused() {
+    fn an_identity_without_data_or_data_without_an_identity_is_refused() {
         let disk = SimDisk::new();
-        let home = open(&disk, 11).expect("made");
-        home.log.save_vote(Vote { term: 1, node: 1, committed: false }, Box::new(|_| {})).expect("saved");
-        let kept = home.snapshots.build(Meta::default()).and_then(Builder::finish).expect("kept").path().to_owned();
-        drop(home);
+        let storage = open(&disk, 11).expect("created");
+        storage.log.save_vote(Vote { term: 1, node: 1, committed: false }, Box::new(|_| {})).expect("saved");
+        let kept = storage.snapshots.build(Meta::default()).and_then(Builder::finish).expect("kept").path().to_owned();
+        drop(storage);
         let logless = disk.fork();
         for number in 1..=2 {
-            // The second was made ahead.
+            // The second segment was prepared in advance.
             logless.remove(&Path::new("/data/log").join(format!("{number:010}.wal"))).expect("removed");
         }
         assert!(refused(open(&logless, 12)).contains("has an identity but no log"));
@@ -333,17 +333,18 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_was_not_finished_is_made_again() {
+    fn an_interrupted_creation_is_repeated() {
         let disk = SimDisk::new();
-        open(&disk, 1).expect("made");
+        open(&disk, 1).expect("created");
         for operation in 0..disk.operations() {
             for crash in [Crash::DropUnsynced, Crash::KeepUnsynced, Crash::Tear(operation)] {
                 let disk = SimDisk::new();
                 disk.fail(operation, Fault::Halt);
                 let first = open(&disk, 1).map(drop);
                 disk.crash(crash);
-                let home = open(&disk, 2).unwrap_or_else(|error| panic!("operation {operation}, {crash:?}: {error}"));
-                assert!(first.is_err() || home.identity().incarnation == 1);
+                let storage =
+                    open(&disk, 2).unwrap_or_else(|error| panic!("operation {operation}, {crash:?}: {error}"));
+                assert!(first.is_err() || storage.identity().incarnation == 1);
             }
         }
     }
@@ -352,11 +353,11 @@ mod tests {
     fn a_log_that_ends_before_its_clean_stop_is_refused_until_the_loss_is_accepted() {
         let disk = SimDisk::new();
         let segment = Path::new("/data/log/0000000001.wal");
-        let home = open(&disk, 1).expect("made");
+        let storage = open(&disk, 1).expect("created");
         let before = disk.content(segment);
-        home.log.save_vote(Vote { term: 1, node: 1, committed: false }, Box::new(|_| {})).expect("saved");
-        home.close();
-        drop(home);
+        storage.log.save_vote(Vote { term: 1, node: 1, committed: false }, Box::new(|_| {})).expect("saved");
+        storage.close();
+        drop(storage);
         drop(open(&disk, 1).expect("the log is complete"));
         disk.damage(segment, |bytes| *bytes = before);
         let error = refused(open(&disk, 1));
@@ -368,11 +369,11 @@ mod tests {
     #[test]
     fn a_log_without_its_newest_segments_is_refused_after_a_crash() {
         let disk = SimDisk::new();
-        let home = open(&disk, 1).expect("made");
+        let storage = open(&disk, 1).expect("created");
         for index in 0..20 {
             let id = LogId { term: 1, index };
             let entry = crate::Entry { id, kind: crate::Kind::Blank, payload: vec![1; 1000].into() };
-            home.log.append(vec![entry], Box::new(drop)).expect("appended");
+            storage.log.append(vec![entry], Box::new(drop)).expect("appended");
             let mut files = disk.list(Path::new("/data/log")).expect("listed");
             files.sort();
             let crashed = disk.fork();
@@ -389,16 +390,16 @@ mod tests {
     #[test]
     fn a_log_in_which_committed_entries_were_truncated_is_refused() {
         let disk = SimDisk::new();
-        let home = open(&disk, 1).expect("made");
+        let storage = open(&disk, 1).expect("created");
         let id = |index| LogId { term: 1, index };
         let entry = |index| crate::Entry { id: id(index), kind: crate::Kind::Blank, payload: bytes::Bytes::new() };
-        home.log.save_committed(Some(id(2))).expect("saved");
-        home.log.append((0..5).map(entry).collect(), Box::new(|_| {})).expect("appended");
-        home.log.truncate_after(Some(id(2))).expect("truncated");
-        drop(home);
-        let home = open(&disk, 1).expect("only uncommitted entries were removed");
-        home.log.truncate_after(Some(id(1))).expect("truncated");
-        drop(home);
+        storage.log.save_committed(Some(id(2))).expect("saved");
+        storage.log.append((0..5).map(entry).collect(), Box::new(|_| {})).expect("appended");
+        storage.log.truncate_after(Some(id(2))).expect("truncated");
+        drop(storage);
+        let storage = open(&disk, 1).expect("only uncommitted entries were removed");
+        storage.log.truncate_after(Some(id(1))).expect("truncated");
+        drop(storage);
         assert!(refused(open(&disk, 1)).contains("committed entries 2 to 2"));
     }
 
@@ -414,59 +415,59 @@ mod tests {
             (id(1, 20), id(1, 20)),
         ] {
             let disk = SimDisk::new();
-            let home = open(&disk, 1).expect("made");
+            let storage = open(&disk, 1).expect("created");
             let entry =
                 |index| crate::Entry { id: id(2, index), kind: crate::Kind::Blank, payload: bytes::Bytes::new() };
-            home.log.save_committed(Some(id(2, 3))).expect("saved");
-            home.log.append((0..9).map(entry).collect(), Box::new(drop)).expect("appended");
-            let error = home.start_from(Some(id(3, 3))).expect_err("it contradicts a committed entry");
+            storage.log.save_committed(Some(id(2, 3))).expect("saved");
+            storage.log.append((0..9).map(entry).collect(), Box::new(drop)).expect("appended");
+            let error = storage.start_from(Some(id(3, 3))).expect_err("it contradicts a committed entry");
             assert!(error.to_string().contains("different committed entries"), "{error}");
-            home.start_from(Some(snapshot)).expect("started");
-            drop(home);
-            let home = open(&disk, 1).expect("opened");
-            assert!(home.log_continues(Some(snapshot)), "{snapshot:?}");
-            assert_eq!(home.log.ends().last, Some(last));
+            storage.start_from(Some(snapshot)).expect("started");
+            drop(storage);
+            let storage = open(&disk, 1).expect("opened");
+            assert!(storage.log_continues(Some(snapshot)), "{snapshot:?}");
+            assert_eq!(storage.log.ends().last, Some(last));
         }
     }
 
     #[test]
     fn deleted_files_are_noticed_while_the_directory_is_open() {
         let disk = SimDisk::new();
-        let home = open(&disk, 1).expect("made");
-        let snapshot = || home.snapshots.build(Meta::default()).and_then(Builder::finish).expect("kept");
+        let storage = open(&disk, 1).expect("created");
+        let snapshot = || storage.snapshots.build(Meta::default()).and_then(Builder::finish).expect("kept");
         let deleted = [snapshot(), snapshot()].map(|kept| kept.path().to_owned());
-        assert!(!home.check_files().expect("checked") && !home.snapshots.has_damage());
+        assert!(!storage.check_files().expect("checked") && !storage.snapshots.has_damage());
         for path in deleted.iter().map(PathBuf::as_path).chain([Path::new("/data/identity")]) {
             disk.remove(path).expect("removed");
         }
-        assert!(home.check_files().expect("checked") && home.snapshots.has_damage());
+        assert!(storage.check_files().expect("checked") && storage.snapshots.has_damage());
         snapshot();
-        assert!(!home.check_files().expect("checked") && !home.snapshots.has_damage());
-        drop(home);
+        assert!(!storage.check_files().expect("checked") && !storage.snapshots.has_damage());
+        drop(storage);
         assert_eq!(open(&disk, 2).expect("opened").identity().incarnation, 1);
     }
 
     #[test]
     fn the_reserve_shrinks_with_the_state() {
         let disk = SimDisk::new();
-        let home = open(&disk, 1).expect("made");
-        let mut snapshot = home.snapshots.build(Meta::default()).expect("begun");
+        let storage = open(&disk, 1).expect("created");
+        let mut snapshot = storage.snapshots.build(Meta::default()).expect("begun");
         let bytes = wharf_base::types::limits::DISK_RESERVE_BYTES * 3 / 4;
         io::copy(&mut io::Read::take(io::repeat(1), bytes), &mut snapshot).expect("written");
         snapshot.finish().expect("kept");
         disk.set_capacity(Some(3 * bytes - (1 << 20)));
-        assert_eq!(home.room().expect("known"), Room::Reserve);
-        assert_eq!(home.room_for(0).expect("known"), Room::Ok);
+        assert_eq!(storage.room().expect("the status"), SpaceStatus::Reserve);
+        assert_eq!(storage.room_for(0).expect("the status"), SpaceStatus::Ok);
     }
 
     #[test]
     fn a_log_that_does_not_reach_the_snapshot_is_refused() {
         let disk = SimDisk::new();
-        let home = open(&disk, 1).expect("made");
-        home.check_covers(None).expect("nothing is purged");
-        home.log.purge(LogId { term: 1, index: 5 }).expect("purged");
-        home.check_covers(Some(LogId { term: 1, index: 5 })).expect("covered");
-        assert!(home.check_covers(Some(LogId { term: 1, index: 4 })).is_err());
-        assert!(home.check_covers(None).is_err());
+        let storage = open(&disk, 1).expect("created");
+        storage.check_covers(None).expect("nothing is purged");
+        storage.log.purge(LogId { term: 1, index: 5 }).expect("purged");
+        storage.check_covers(Some(LogId { term: 1, index: 5 })).expect("covered");
+        assert!(storage.check_covers(Some(LogId { term: 1, index: 4 })).is_err());
+        assert!(storage.check_covers(None).is_err());
     }
 }
