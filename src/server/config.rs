@@ -89,7 +89,6 @@ pub const KEYS: &[&str] = &[
     "recovery.skip_entry",
 ];
 
-/// The settings of one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
@@ -175,7 +174,6 @@ pub struct Raft {
 pub struct Limits {
     /// Connections per listener.
     pub connections: usize,
-    /// The size of a log segment.
     #[serde(serialize_with = "exact", deserialize_with = "de::size")]
     pub log_segment: ByteSize,
     /// Bytes of the log's tail that are cached while a follower lags. Otherwise only 1 MiB of applied entries is cached.
@@ -253,7 +251,6 @@ pub struct Log {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// Human-readable lines.
     Text,
     /// One JSON object per line.
     Json,
@@ -527,7 +524,6 @@ impl ListenerKind {
     }
 }
 
-/// Parses `"1=host:7412"`.
 fn parse_node(entry: &str) -> Result<(NodeId, String), String> {
     let invalid = || format!("{} is not a valid node: expected ID=HOST:PORT, such as `1=host:7412`", quote(entry));
     let (node, addr) = entry.split_once('=').ok_or_else(invalid)?;

@@ -11,7 +11,6 @@ use tracing_subscriber::fmt::format::{DefaultFields, FmtSpan, Writer};
 use tracing_subscriber::{EnvFilter, reload};
 use wharf_base::proto::text::escape;
 
-/// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("log.level: {0}")]

@@ -133,7 +133,6 @@ impl LockedDir {
 }
 
 impl Storage {
-    /// [`LockedDir::take`], then [`LockedDir::recover`].
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, node: u64, incarnation: u64, options: Options) -> Result<Self, Error> {
         LockedDir::take(disk, dir, node, incarnation, options)?.recover(Replay::default())
     }

@@ -38,7 +38,6 @@ pub trait Disk: Send + Sync + 'static {
     /// Creates and syncs a preallocated file of `len` zeros. Writes within it cannot fail for lack of space.
     fn create_zeroed(&self, path: &Path, len: u64) -> io::Result<Arc<dyn File>>;
 
-    /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
@@ -88,7 +87,6 @@ pub trait File: Send + Sync {
     fn sync(&self) -> io::Result<()>;
 }
 
-/// The space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     /// Free for this user.

@@ -15,10 +15,8 @@ pub fn without_advice(message: &str) -> String {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Stored bytes are corrupt.
     #[error("{} is damaged at offset {offset}: {what}. {REJOIN}", file.display())]
     Damaged { file: PathBuf, offset: u64, what: String },
-    /// A file was written by a newer release.
     #[error("{} has format version {found}, but this binary supports up to {known}: upgrade this node", file.display())]
     NewerFormat { file: PathBuf, found: u32, known: u32 },
     /// The directory has an identity, but its log is missing.
@@ -37,7 +35,6 @@ pub enum Error {
     /// The directory belongs to another node or cluster.
     #[error("{} belongs to {found}, but the configuration says {wanted}: check the data directory and the node id", dir.display())]
     OtherNode { dir: PathBuf, found: String, wanted: String },
-    /// Another process holds the directory's lock.
     #[error("{} is in use by another process: stop it first", dir.display())]
     InUse { dir: PathBuf },
     #[error(transparent)]

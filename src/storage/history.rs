@@ -20,7 +20,6 @@ use wharf_base::types::{Wall, limits};
 
 pub use crate::compat::history::*;
 
-/// Why history cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The store is corrupt and must be replaced.
@@ -37,7 +36,6 @@ pub struct Retention {
     pub bytes: u64,
 }
 
-/// A query for finished packages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
     /// The queue's canonical name.
@@ -70,7 +68,6 @@ pub struct Page {
     pub covered: u64,
 }
 
-/// One node's history store.
 pub struct History {
     kv: Box<dyn Kv>,
     keep: Retention,
@@ -89,7 +86,6 @@ pub struct Totals {
 }
 
 impl History {
-    /// Opens or creates the store in this directory.
     pub fn open(dir: &Path, keep: Retention) -> Result<Self, Error> {
         Self::with_store(Box::new(Sled::open(dir)?), keep)
     }
@@ -168,7 +164,6 @@ impl History {
         Ok(())
     }
 
-    /// Records a range of missing revisions.
     pub fn write_gap(&mut self, gap: Gap) -> Result<(), Error> {
         self.write(&[Row::Gap(gap)], gap.to)
     }

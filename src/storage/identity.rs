@@ -35,7 +35,6 @@ impl TryFrom<&[u8]> for ClusterId {
     }
 }
 
-/// The content of the identity file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub node: u64,

@@ -21,7 +21,6 @@ pub struct Vote {
     pub committed: bool,
 }
 
-/// The type of an entry's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// No payload: a leader's first entry.
@@ -50,7 +49,6 @@ impl Entry {
 /// The approximate overhead of an entry, in memory and in a message.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// The two ends of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ends {
     /// The last entry that was removed because a snapshot covers it.
@@ -63,9 +61,7 @@ pub struct Ends {
 /// thread, and must not block.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// The result of [`Log::read`].
 pub enum Read {
-    /// The entries are available now.
     Ready(Vec<Entry>),
     /// Some entries must be read from disk. Call this where blocking is allowed.
     Blocking(Box<dyn FnOnce() -> io::Result<Vec<Entry>> + Send>),

@@ -46,7 +46,6 @@ struct Inner {
     files: Mutex<BTreeMap<u64, Arc<PayloadFile>>>,
     /// A placeholder file for discarded payloads, which need no repair.
     discarded: Arc<PayloadFile>,
-    /// See [`PayloadFiles::protect`].
     protected: Mutex<Vec<Arc<PayloadFile>>>,
     /// The lowest number of a file that was created since the directory was opened.
     first_new: u64,

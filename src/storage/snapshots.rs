@@ -56,7 +56,6 @@ const END_BYTES: usize = 16;
 /// The frame length that marks a part's position.
 const PART: u32 = u32::MAX;
 
-/// What a snapshot covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Meta {
     /// The last entry that it includes.
@@ -222,7 +221,6 @@ impl Snapshots {
         self.build(meta)
     }
 
-    /// Begins a snapshot.
     pub fn build(&self, meta: Meta) -> io::Result<Builder> {
         self.build_of(meta, Vec::new())
     }
@@ -274,7 +272,6 @@ impl Snapshots {
         })
     }
 
-    /// The total size of the snapshots and their parts.
     pub fn disk_bytes(&self) -> u64 {
         let own: u64 = self.inner.stored.lock().iter().map(|snapshot| snapshot.file_bytes).sum();
         own + self.inner.parts.bytes()
@@ -438,7 +435,6 @@ impl Builder {
         Ok(())
     }
 
-    /// The bytes of state in the open frame.
     fn frame_bytes(&self) -> usize {
         self.unwritten.len() - self.body
     }
@@ -630,7 +626,6 @@ impl Snapshot {
         self.file.uncache(0, self.file_bytes);
     }
 
-    /// The file's path.
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -16,7 +16,6 @@ pub struct IoStats {
     bytes_written: AtomicU64,
 }
 
-/// [`IoStats`] at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IoCounts {
     pub fsyncs: u64,

@@ -73,7 +73,6 @@ pub enum Flusher {
     Inline,
 }
 
-/// The log's settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub flusher: Flusher,
@@ -97,7 +96,6 @@ impl Default for Options {
     }
 }
 
-/// An open write-ahead log.
 pub struct Wal {
     skipped: Option<Skipped>,
     shared: Arc<Shared>,
@@ -328,7 +326,6 @@ impl Wal {
         self.shared.stats.counts()
     }
 
-    /// The live counters behind [`Wal::io`].
     pub(super) fn stats(&self) -> Arc<IoStats> {
         Arc::clone(&self.shared.stats)
     }

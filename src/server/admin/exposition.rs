@@ -10,7 +10,6 @@ pub enum Format {
 }
 
 impl Format {
-    /// Chooses the format from an `Accept` header.
     pub fn from_accept(accept: &str) -> Self {
         if accept.contains("application/openmetrics-text") { Format::OpenMetrics } else { Format::Text }
     }

@@ -19,7 +19,6 @@ use crate::telemetry::metric;
 /// Upper bounds of [`Metrics::group_sizes`]; the last bucket has none.
 const GROUP_BUCKETS: [u64; 6] = [1, 4, 16, 64, 256, 1024];
 
-/// A node's metrics registry.
 pub struct Registry {
     /// Locked for a whole scrape, so that concurrent scrapes each encode their own sample.
     text: Mutex<Text>,

@@ -98,7 +98,6 @@ impl Sample {
         Cause::ALL.into_iter().zip(queue.lease_ends.into_iter().skip(1))
     }
 
-    /// Committed entries that are not applied.
     pub fn apply_lag(&self) -> u64 {
         self.status.committed_index.saturating_sub(self.status.applied_index)
     }
@@ -194,7 +193,6 @@ impl Sample {
     }
 }
 
-/// The resident set size of this process.
 fn resident_bytes() -> Option<u64> {
     let pages: u64 = std::fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse().ok()?;
     Some(pages * rustix::param::page_size() as u64)

@@ -109,7 +109,6 @@ impl Grant {
         self.end_reason.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Waits until the grant ends.
     pub async fn ended(&self) -> Failure {
         self.ended.cancelled().await;
         self.end_reason.get().cloned().unwrap_or(Failure::Changed)

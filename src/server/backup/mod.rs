@@ -29,7 +29,6 @@ use self::rewrite::{Change, Extract, Rewriter};
 const MAGIC: &[u8; 8] = b"WHARFBAK";
 pub const FORMAT: u32 = 1;
 
-/// Why a backup cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("it is not a Wharf backup")]

@@ -47,7 +47,6 @@ pub enum Source {
     Damaged(LockedDir),
 }
 
-/// The result of [`Source::rebuild`].
 pub struct Rebuilt {
     pub state: Machine,
     pub last: Option<LogId>,

@@ -23,11 +23,9 @@ const READ_BYTES: u64 = 64 << 10;
 
 /// Changes the packages of a state.
 pub trait Change {
-    /// Returns whether it changed the package.
     fn change(&mut self, queue: &str, package: &mut SnapshotPackage) -> io::Result<bool>;
 }
 
-/// Changes nothing.
 impl Change for () {
     fn change(&mut self, _: &str, _: &mut SnapshotPackage) -> io::Result<bool> {
         Ok(false)

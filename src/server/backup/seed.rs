@@ -28,7 +28,6 @@ const UNFINISHED: &str = "seed.tmp";
 /// What belongs to one incarnation of a node.
 const REPLACED: [&str; 6] = ["log", "snapshots", PAYLOADS, "clean-stop", "acknowledged", "identity"];
 
-/// Why a data directory cannot be seeded or started.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{dir} is not empty (it contains `{found}`); restore into a new or empty directory")]
@@ -50,7 +49,6 @@ pub enum Error {
     Io(#[from] io::Error),
 }
 
-/// The seed file of a data directory.
 #[derive(Clone, Debug)]
 pub struct Seed {
     path: PathBuf,

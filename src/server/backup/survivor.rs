@@ -35,7 +35,6 @@ pub struct Salvaged {
     pub last_seen: Option<LogId>,
 }
 
-/// What [`Survivor::verify`] found.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Damage {

@@ -58,7 +58,6 @@ impl Provider for Layer {
     }
 }
 
-/// The environment variable of a key.
 pub fn env_name(key: &str) -> String {
     format!("WHARF_{}", key.replace('.', "_").to_ascii_uppercase())
 }

@@ -13,7 +13,6 @@ use super::list_or_commas;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Tls {
-    /// See [`Tls::mode`].
     #[serde(deserialize_with = "mode_if_set")]
     pub mode: Option<TlsMode>,
     /// A directory with `ca.crt`, `tls.crt` and `tls.key`. The next three keys override single files.

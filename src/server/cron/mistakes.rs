@@ -4,7 +4,6 @@
 const FIELDS: [(&str, u32); 5] =
     [("minute", 60), ("hour", 24), ("day of month", 31), ("month", 12), ("day of week", 7)];
 
-/// Describes each probable mistake.
 pub fn find(expression: &str) -> impl Iterator<Item = String> {
     let fields: Vec<&str> = expression.split_whitespace().collect();
     let mut found = Vec::new();

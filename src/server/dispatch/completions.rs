@@ -17,7 +17,6 @@ use crate::raft::apply::changes::Reader;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(limits::WAIT_CHECK_MS);
 
-/// Runs until `stop`.
 pub(super) async fn follow(shared: Arc<Shared>, stop: CancellationToken) {
     tokio::select! {
         () = stop.cancelled() => {}

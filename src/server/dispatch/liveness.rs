@@ -62,7 +62,6 @@ pub(super) struct Recallable {
     pub epoch: Epoch,
     pub count: u32,
     pub newest_lease: Option<Fence>,
-    /// See `Outbox::unanswered`.
     pub unanswered: Range<u64>,
 }
 

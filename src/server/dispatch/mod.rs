@@ -129,12 +129,10 @@ impl Handle {
         self.shared.overload.is_delayed.store(true, Ordering::Relaxed);
     }
 
-    /// The number of open worker streams.
     pub fn streams(&self) -> usize {
         self.shared.registry.lock().len()
     }
 
-    /// The number of waiting calls.
     pub fn waiters(&self) -> usize {
         self.shared.waiters.len()
     }
@@ -147,7 +145,6 @@ pub struct Attachment {
 }
 
 impl Attachment {
-    /// The stream, for its reader and writer.
     pub fn stream(&self) -> &Arc<Stream> {
         &self.stream
     }

@@ -23,7 +23,6 @@ use crate::raft::handle::ProposeError;
 /// A lease runs while its delivery waits, so shorter ones are not paced.
 const MIN_PACED_LEASE_MS: u64 = 20 * MAX_DELAY.as_millis() as u64;
 
-/// A message for a worker.
 #[derive(Debug)]
 pub enum Message {
     Welcome { session: SessionId, epoch: Epoch, term: u64, verdicts: Vec<Verdict>, session_grace_ms: u64 },
@@ -87,16 +86,16 @@ impl Refusal {
     }
 }
 
-/// Why a stream ends.
 #[derive(Clone, Debug)]
 pub enum End {
     /// The session has drained, or the client ended the stream.
     Clean,
     /// The worker should reconnect and report the leases that it holds.
-    Goaway { leader: String, reason: &'static str },
-    /// The worker reads too slowly.
+    Goaway {
+        leader: String,
+        reason: &'static str,
+    },
     Lagging,
-    /// The worker sent nothing for too long.
     Silent,
     /// The stream's reader rejected a request, and has the error to report.
     Refused,

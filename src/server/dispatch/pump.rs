@@ -22,7 +22,6 @@ use super::registry::Detach;
 use super::waiters::Wake;
 use crate::raft::handle::{EffectBatch, Feed, Lane, ProposeError, Responder, Sink, Standing};
 
-/// The interval between liveness checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(limits::LIVENESS_EVERY_MS);
 /// The interval while there are no streams. The first check after it counts as a stall, and restarts the silence timers.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,7 +61,6 @@ impl Pump {
         }
     }
 
-    /// Like [`Self::run`], with a given feed.
     pub(crate) async fn run_on(mut self, mut feed: mpsc::Receiver<Feed>, stop: CancellationToken) {
         tokio::spawn(super::completions::follow(self.shared.clone(), stop.clone()));
         let _pacer = AbortOnDropHandle::new(tokio::spawn(self.shared.pacer.clone().run()));
@@ -254,7 +252,6 @@ fn send_detach(shared: &Arc<Shared>, token: u64, detach: Detach) {
     shared.raft.send(Lane::Settle, command, Responder::Sink(sink, token));
 }
 
-/// Receives the results of detach proposals.
 impl Sink for Shared {
     fn answer(&self, token: u64, result: Result<Outcome, ProposeError>) {
         let mut registry = self.registry.lock();

@@ -13,7 +13,6 @@ use wharf_machine::effect::{Delivery, SessionId};
 
 use super::outbox::{End, Message, Outbox, Settled};
 
-/// One open worker stream.
 pub struct Stream {
     /// The number that identifies this stream in `OpenSession`.
     pub attach: u64,
@@ -29,7 +28,6 @@ pub struct Stream {
     bound: Notify,
     /// The highest fence that the worker has confirmed receiving.
     received: AtomicU64,
-    /// The latest revision seen on this stream.
     revision: AtomicU64,
     /// When the reader started to wait for the client, in microseconds after `began` plus 1. 0 if it is not waiting.
     reading_since: AtomicU64,
@@ -128,7 +126,6 @@ impl Stream {
         self.revision.fetch_max(revision.0, Ordering::Relaxed);
     }
 
-    /// The latest revision seen on this stream.
     pub fn revision(&self) -> u64 {
         self.revision.load(Ordering::Relaxed)
     }
@@ -216,7 +213,6 @@ impl Stream {
         }
     }
 
-    /// Queues the responses to one request.
     pub fn settled(&self, responses: Settled, permit: Option<OwnedSemaphorePermit>) {
         if responses.refused.iter().any(|(_, refusal)| refusal.lacks_room()) {
             self.refused_at.store(self.micros(Instant::now()), Ordering::Relaxed);
@@ -238,7 +234,6 @@ impl Stream {
         self.ended.cancel();
     }
 
-    /// Resolves when the stream has ended.
     pub async fn ended(&self) {
         self.ended.cancelled().await;
     }

@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use wharf_base::types::{PackageId, QueueName, limits};
 
-/// Why a waiter was woken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wake {
     /// The event happened, or may have. Read the state again.
@@ -53,7 +52,6 @@ struct Inner {
     swept: VecDeque<(u64, u64)>,
 }
 
-/// One registered call.
 pub struct Waiter {
     entry_key: Option<(Key, u64)>,
     wake: oneshot::Receiver<Wake>,
@@ -61,7 +59,6 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    /// Waits for the wake-up, which happens only once.
     pub async fn woken(&mut self) -> Wake {
         (&mut self.wake).await.unwrap_or(Wake::LeaderLost)
     }

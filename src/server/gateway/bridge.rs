@@ -79,7 +79,6 @@ pub fn text<'a>(head: &'a Parts, name: &str) -> Result<Option<&'a str>, Error> {
     }
 }
 
-/// Parses how long a caller will wait.
 pub fn wait(field: &str, text: &str) -> Result<Duration, Error> {
     match input::duration(text).map_err(|problem| Error::bad_field(field, problem))? {
         time if time.is_zero() || time > MAX_TIMEOUT => {
@@ -90,7 +89,6 @@ pub fn wait(field: &str, text: &str) -> Result<Duration, Error> {
 }
 
 impl Call {
-    /// The parameters of the query string.
     pub fn query(&self) -> impl Iterator<Item = (String, String)> {
         form_urlencoded::parse(self.head.uri.query().unwrap_or_default().as_bytes()).into_owned()
     }
@@ -123,7 +121,6 @@ impl Call {
         prost::Message::decode(self.unary(R::PATH, timeout, message).await?).map_err(super::json::internal)
     }
 
-    /// Calls an RPC that streams its responses.
     pub async fn stream(&self, path: &str, message: Bytes) -> Result<Streaming<Bytes>, Error> {
         let (mut grpc, path) = self.client(path).await?;
         Ok(grpc.server_streaming(self.request(message, None), path, Raw).await?.into_inner())

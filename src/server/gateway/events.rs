@@ -18,7 +18,6 @@ use super::json;
 
 pub const LAST_EVENT_ID: &str = "Last-Event-ID";
 
-/// The query parameters, with their descriptions.
 pub const PARAMETERS: [(&str, &str); 4] = [
     ("queue", "Report only packages in this queue."),
     ("states", "Report only changes to these states, separated by commas."),

@@ -21,7 +21,6 @@ use crate::api::errors;
 
 pub const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
 
-/// The query parameters, with their descriptions.
 pub const PARAMETERS: [(&str, &str); 12] = [
     ("wait", "Wait this long for the result, such as `30s`."),
     ("kind", "Job type."),

@@ -26,7 +26,6 @@ pub use wharf_storage::history::{Attempt, Cursor, Failure, Finished, Gap, Page, 
 pub use crate::compat::history::*;
 use crate::raft;
 
-/// Where history is stored.
 #[derive(Clone, Debug)]
 pub enum Location {
     /// In this directory, served by a dedicated thread.
@@ -44,7 +43,6 @@ pub struct Handle {
     stats: Arc<Stats>,
 }
 
-/// Why a query failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     #[error("history is disabled on this node")]
@@ -58,7 +56,6 @@ pub fn is_history_thread() -> bool {
     std::thread::current().name().is_some_and(|name| name == runner::THREAD || name.starts_with("sled"))
 }
 
-/// Live counters for the metrics.
 #[derive(Debug, Default)]
 pub struct Stats {
     enabled: AtomicBool,
@@ -77,7 +74,6 @@ pub struct Snapshot {
     pub enabled: bool,
     /// Whether the store is open.
     pub ready: bool,
-    /// The number of finished packages stored.
     pub rows: u64,
     pub bytes: u64,
     pub disk_bytes: u64,
@@ -95,7 +91,6 @@ fn job_channel() -> (mpsc::Sender<Job>, mpsc::Receiver<Job>) {
 }
 
 impl Handle {
-    /// A handle for a node without history.
     pub fn disabled(node: NodeId) -> Self {
         Self { node, jobs: None, stats: Arc::default() }
     }

@@ -58,7 +58,6 @@ fn recorder() -> (Recorder, mpsc::Receiver<Job>) {
     (Recorder { jobs, lease_starts: LeaseStarts::default(), written: 0 }, receiver)
 }
 
-/// The rows for one change.
 fn rows(recorder: &mut Recorder, change: &Change<'_>) -> Vec<Row> {
     recorder.rows(std::iter::once(std::iter::once(*change)))
 }
@@ -154,7 +153,6 @@ async fn changes_dropped_from_the_ring_become_a_gap() {
     running.await.unwrap();
 }
 
-/// Yields until the condition holds.
 async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let seen = async {
         while !condition() {

@@ -23,7 +23,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(limits::HISTORY_RETRY_MS);
 /// The thread's name, by which the panic hook recognizes it.
 pub const THREAD: &str = "wharf-history";
 
-/// A request to the store thread.
 pub enum Job {
     /// Returns the revision at which recording resumes: the one after the last covered.
     Begin {
@@ -58,7 +57,6 @@ pub struct Runner {
     keep: Retention,
     env: Env,
     stats: Arc<Stats>,
-    /// `None` while the store is unavailable.
     history: Option<History>,
     retry_at: Instant,
     /// The last revision that the recorder has sent. Anything up to it that the store lacks is a gap.

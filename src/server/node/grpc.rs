@@ -72,7 +72,6 @@ impl Drop for Overflow {
     }
 }
 
-/// What a listener serves.
 #[derive(Clone)]
 pub(super) struct Service {
     pub server: Server,

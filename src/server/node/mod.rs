@@ -367,7 +367,6 @@ impl Node {
         self.secrets.reload(config);
     }
 
-    /// Access to the replicated state.
     pub fn handle(&self) -> &Handle {
         &self.handle
     }
@@ -542,7 +541,6 @@ async fn serve_admin(port: Port, ready: watch::Receiver<Option<admin::Served>>, 
     admin::serve_connections(port.connections(), move || ready.borrow().clone(), ended).await
 }
 
-/// SIGTERM and SIGINT.
 struct Signals {
     term: Signal,
     int: Signal,

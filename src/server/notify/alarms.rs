@@ -18,7 +18,6 @@ use crate::raft::handle::{Lane, Responder};
 /// Longer than the interval at which a node evaluates its alarms.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2 * limits::NOTIFY_LOOK_MS);
 
-/// Runs until Raft stops.
 pub async fn report(raft: &raft::Handle) {
     let mut standing = raft.standing();
     let mut seen = BTreeSet::new();

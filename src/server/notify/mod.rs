@@ -54,7 +54,6 @@ impl Counts {
         self.0.delivered.load(Ordering::Relaxed)
     }
 
-    /// Calls that failed.
     pub fn failed(&self) -> u64 {
         self.0.failed.load(Ordering::Relaxed)
     }

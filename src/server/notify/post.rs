@@ -18,7 +18,6 @@ use wharf_base::types::{Wall, Webhook, limits};
 use super::targets::Targets;
 use super::tls::{self, Trust};
 
-/// The content of a call.
 #[derive(Default)]
 pub struct Firing<'a> {
     /// Unique to the firing and the same for each attempt, so that the receiver can deduplicate.

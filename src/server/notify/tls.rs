@@ -16,7 +16,6 @@ use wharf_machine::alerts::detail;
 /// How long the loaded CA certificates are reused.
 const RELOAD_INTERVAL: Duration = Duration::from_millis(limits::NOTIFY_TRUST_MS);
 
-/// Why a TLS connection could not be established.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("`{0}` is not a valid TLS server name")]

@@ -107,7 +107,6 @@ impl Certificates {
     }
 }
 
-/// When a certificate expires.
 pub struct Expiry {
     file: PathBuf,
     pub at: Wall,
@@ -129,7 +128,6 @@ impl Expiry {
     }
 }
 
-/// The fields that Wharf reads from a certificate.
 pub struct CertificateInfo {
     common_name: String,
     /// `wharf tls` issued it to a node.

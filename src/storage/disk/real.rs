@@ -11,13 +11,11 @@ use rustix::io::Errno;
 
 use super::{Disk, File, PAGE_BYTES, Space, linux};
 
-/// The write size for filling a file with zeros.
 const ZERO_CHUNK_BYTES: usize = 256 << 10;
 
 /// Reads of this size are split between two threads, because page faults, not the disk, take most of their time.
 const PARALLEL_READ_BYTES: usize = 16 << 20;
 
-/// The host's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 

@@ -30,7 +30,6 @@ pub enum Crash {
     Tear(u64),
 }
 
-/// An injected failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// One operation fails. A failed write is half done.
@@ -154,17 +153,14 @@ impl SimDisk {
         self.crash(Crash::DropUnsynced);
     }
 
-    /// The number of mutating operations so far.
     pub fn operations(&self) -> u64 {
         self.state.lock().operations
     }
 
-    /// Limits the total size of the files.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state.lock().capacity = bytes;
     }
 
-    /// Whether the disk stores no data.
     pub fn is_blank(&self) -> bool {
         self.state.lock().used() == 0
     }
@@ -175,7 +171,6 @@ impl SimDisk {
         state.capacity = Some(state.used());
     }
 
-    /// Adds latency to each flush.
     pub fn slow_down(&self, by: Duration) {
         self.state.lock().extra_latency = by;
     }
@@ -235,7 +230,6 @@ impl State {
         self.names.values().map(|inode| self.inodes[*inode].current.len() as u64).sum()
     }
 
-    /// Fails if growing would exceed the capacity.
     fn grow(&self, by: u64) -> io::Result<()> {
         match self.capacity {
             Some(capacity) if self.used() + by > capacity => {

@@ -4,7 +4,6 @@ use super::kv::{Kv, Writes};
 use super::rows::Bounds;
 use super::{Error, History, Retention};
 
-/// A store that holds nothing.
 struct Broken;
 
 impl Kv for Broken {

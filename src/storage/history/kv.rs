@@ -15,7 +15,6 @@ use super::rows::Bounds;
 /// A batch of changes. `None` deletes the key.
 pub type Writes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// An ordered map of bytes.
 pub trait Kv: Send {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error>;
 

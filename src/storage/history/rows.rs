@@ -60,7 +60,6 @@ pub struct Finished {
     pub failure: Option<Failure>,
 }
 
-/// Why a lease failed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Failure {
@@ -109,7 +108,6 @@ pub struct Gap {
     pub time_ms: u64,
 }
 
-/// A row of any kind.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Row {
     Finished(Box<Finished>),
@@ -171,7 +169,6 @@ impl Gap {
     }
 }
 
-/// Builds and parses keys.
 pub struct Key;
 
 impl Key {
@@ -191,7 +188,6 @@ impl Key {
         [&[kind][..], queue.as_bytes(), &[0], &(id.len() as u32).to_be_bytes(), id.as_bytes()].concat()
     }
 
-    /// Whether this is a finished package's key.
     pub fn is_finished(key: &[u8]) -> bool {
         key.first() == Some(&b'p')
     }
@@ -231,7 +227,6 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// All keys with this prefix.
     fn prefix(prefix: Vec<u8>) -> Self {
         let mut to = prefix.clone();
         // Prefixes start with a letter, so there is always a successor.

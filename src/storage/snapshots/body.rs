@@ -11,7 +11,6 @@ use super::{END_BYTES, FRAME_HEAD_BYTES, PART, Snapshot, digest, frame_crc, u32_
 use crate::disk::read_full;
 use crate::error::Error;
 
-/// A reader of a snapshot's state.
 pub struct Body {
     own: Frames,
     /// The number of parts that have been read, and the current part.
@@ -98,7 +97,6 @@ enum Frame {
     End,
 }
 
-/// Reads the frames of one file.
 struct Frames {
     snapshot: Snapshot,
     at: u64,

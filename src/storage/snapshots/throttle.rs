@@ -21,7 +21,6 @@ const YIELD_BYTES: usize = 8 << 10;
 /// A frame that has taken this long stops yielding, so that busy threads cannot starve the snapshot.
 const MAX_YIELD_TIME: Duration = Duration::from_millis(limits::SNAPSHOT_REST_MS);
 
-/// The throttle for one snapshot.
 pub struct Throttle {
     log: Arc<IoStats>,
     /// The log's `bytes_written` at the last frame.

@@ -8,7 +8,6 @@ use wharf_base::types::limits;
 
 use crate::log::{Ends, Entry, LogId, Vote};
 
-/// A record's location on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Location {
     pub segment: u32,
@@ -122,7 +121,6 @@ impl Index {
         Ok(())
     }
 
-    /// Drops every entry after `last`.
     pub fn truncate(&mut self, last: Option<LogId>) {
         let keep = last.map_or(0, |last| (last.index + 1).saturating_sub(self.first)) as usize;
         while self.slots.len() > keep {
@@ -220,7 +218,6 @@ impl Index {
         self.slots.get(from).and_then(|slot| slot.location)
     }
 
-    /// Whether there is an entry past `index`.
     pub fn has_after(&self, index: Option<u64>) -> bool {
         !self.slots.is_empty() && index.is_none_or(|index| index + 1 < self.end())
     }

@@ -26,7 +26,6 @@ use crate::disk::{self, Disk};
 const MIN_SEGMENT_BYTES: u64 = 256 << 10;
 const KEEP_FOR: Duration = Duration::from_millis(limits::FREED_SEGMENT_KEPT_MS);
 
-/// The location and settings of a log's segments.
 pub struct SegmentConfig {
     pub disk: Arc<dyn Disk>,
     pub dir: PathBuf,
@@ -48,7 +47,6 @@ struct Prepared {
     ready: Option<Segment>,
     /// The highest number in use. A late request to prepare it must not create it again, which would erase it.
     taken: u32,
-    /// Bytes of the newest segment.
     newest_bytes: u64,
 }
 
@@ -246,7 +244,6 @@ impl SegmentManager {
         }
     }
 
-    /// The body of the manager's thread.
     pub fn run(&self) {
         loop {
             let mut tasks = self.tasks.lock();

@@ -75,7 +75,6 @@ pub struct State {
     pub size_bytes: u64,
 }
 
-/// A record's decoded content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body<'a> {
     State(State),
@@ -93,7 +92,6 @@ pub enum Body<'a> {
     Close,
 }
 
-/// A record that was read from a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found<'a> {
     pub flush: u64,
@@ -113,7 +111,6 @@ pub fn claimed_size(bytes: &[u8]) -> Option<usize> {
     Some(size_of(u32_at(bytes.get(..HEADER_BYTES)?, 4) as usize))
 }
 
-/// The size on disk of an entry's record.
 pub fn size_of_entry(entry: &Entry) -> usize {
     size_of(ENTRY_HEAD_BYTES + entry.payload.len())
 }
@@ -263,7 +260,6 @@ pub fn read(bytes: &[u8], seed: Seed) -> Result<Found<'_>, &'static str> {
     decode(bytes, Some(seed))
 }
 
-/// Like [`read`], without verifying the checksum.
 pub fn read_unchecked(bytes: &[u8]) -> Option<Found<'_>> {
     decode(bytes, None).ok()
 }

@@ -57,7 +57,6 @@ pub struct SegmentInfo {
     pub used: u64,
     /// No entry of the log above this index is stored there.
     pub last_index: Option<u64>,
-    /// A description of its damage, if any was found.
     pub damage: Option<String>,
 }
 
@@ -72,7 +71,6 @@ impl SegmentInfo {
     }
 }
 
-/// The state of the scan over the records.
 struct Scan {
     index: Index,
     segments: BTreeMap<u32, SegmentInfo>,

@@ -15,7 +15,6 @@ const SUFFIX: &str = ".wal";
 /// The suffix of a file that is not part of the log: it is being created, or has been retired.
 const UNFINISHED: &str = ".new";
 
-/// An open segment.
 #[derive(Clone)]
 pub struct Segment {
     pub number: u32,

@@ -40,11 +40,8 @@ impl Op {
 
 pub struct Shared {
     inner: Mutex<Inner>,
-    /// Wakes the flush thread.
     wake: Condvar,
-    /// Wakes the flush task.
     pub wake_task: Notify,
-    /// Notified when the queue gets shorter.
     pub queue_shrunk: Notify,
     pub stats: Arc<IoStats>,
     fatal: watch::Sender<Option<Arc<str>>>,

@@ -56,7 +56,6 @@ fn entry(term: u64, index: u64, len: usize) -> Entry {
     Entry { id: id(term, index), kind, payload: payload.into() }
 }
 
-/// One call to a [`Log`].
 #[derive(Clone, Debug)]
 enum Call {
     Append(Vec<Entry>),

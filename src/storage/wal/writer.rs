@@ -22,7 +22,6 @@ use super::zero_fill::ZeroFill;
 use crate::log::{Done, LogId};
 use crate::watermark::WatermarkFile;
 
-/// The result of [`Writer::step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// The queue was empty.
